@@ -1,5 +1,8 @@
 //! What `ferrolb-proxy` reports about the path that each Service's traffic takes through its node.
 
+mod details;
+mod step;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,6 +12,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+
+pub use self::details::{Details, FamilyDetails, Obstacle};
+pub use self::step::{Cause, Step, StepDown};
 
 /// The type of the Service condition that names the path.
 pub const CONDITION: &str = "ferrolb.io/Datapath";
@@ -22,7 +28,7 @@ pub const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// An object's annotations are limited to 256 KiB.
 const MAX_BYTES_PER_FAMILY: usize = 100_000;
 
-/// On a Service: `false` leaves its traffic to kube-proxy.
+/// On a Service: `false` leaves its traffic to kube-proxy, and the name of a [`Step`] pins it to that step.
 pub const ANNOTATION: &str = "ferrolb.io/datapath";
 
 /// Whether a Service's annotations allow steering. An invalid value does not.
@@ -30,6 +36,7 @@ pub fn is_enabled(annotations: &BTreeMap<String, String>) -> bool {
     annotations
         .get(ANNOTATION)
         .is_none_or(|value| value.trim().eq_ignore_ascii_case("true"))
+        || Step::pinned(annotations).is_some()
 }
 
 /// Why new connections are left to kube-proxy.
@@ -112,12 +119,7 @@ impl Report {
     pub fn into_lease(mut self, node: &str, now: MicroTime) -> Lease {
         for family in [&mut self.ipv4, &mut self.ipv6] {
             if let FamilyReport::Steering { fallbacks, .. } = family {
-                let mut bytes = 0;
-                fallbacks.retain(|service, fallback| {
-                    bytes += json!([service, fallback]).to_string().len();
-                    bytes <= MAX_BYTES_PER_FAMILY
-                });
-                self.truncated |= bytes > MAX_BYTES_PER_FAMILY;
+                self.truncated |= details::truncate(fallbacks, MAX_BYTES_PER_FAMILY);
             }
         }
         let mut lease = Lease::default();

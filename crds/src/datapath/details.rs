@@ -1,0 +1,132 @@
+//! The second annotation of a proxy's Lease. The first has a closed list of reasons, which older controllers read.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use ferrolb_core::net::address::Family;
+use ipnet::IpNet;
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{Cause, Step, StepDown};
+
+const ANNOTATION: &str = "ferrolb.io/datapath-details";
+
+/// Each of the four maps may take this much of what the report leaves of an object's 256 KiB of annotations.
+const MAX_BYTES_PER_MAP: usize = 13_000;
+
+/// What a proxy publishes beside its [`Report`](super::Report). A proxy without it does not answer path probes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Details {
+    ipv4: FamilyDetails,
+    ipv6: FamilyDetails,
+    truncated: bool,
+}
+
+/// The details of one IP family.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct FamilyDetails {
+    /// The interfaces whose traffic is steered.
+    pub interfaces: Vec<String>,
+    /// The node's addresses on them.
+    pub addresses: Vec<IpNet>,
+    /// Applies to every Service that is not pinned.
+    pub all: Option<StepDown>,
+    /// Further Services below the direct path, by `namespace/name`. A pinned Service is listed if `all` is set, also
+    /// when it is pinned to the direct path.
+    pub services: BTreeMap<String, StepDown>,
+    /// What this node found on the way to its own pods, by `namespace/name`. The other proxies follow it.
+    pub obstacles: BTreeMap<String, Obstacle>,
+}
+
+/// An obstacle between a client and the pods on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Obstacle {
+    /// The highest step that works.
+    pub step: Step,
+    /// What is wrong with the direct path.
+    pub cause: Cause,
+    /// The client that failed.
+    pub client: IpAddr,
+    /// The VIP and port that it used.
+    pub server: SocketAddr,
+    /// Whether it used UDP.
+    pub udp: bool,
+}
+
+impl Obstacle {
+    /// Combines the fields.
+    pub const fn new(step: Step, cause: Cause, client: IpAddr, server: SocketAddr, udp: bool) -> Self {
+        Self {
+            step,
+            cause,
+            client,
+            server,
+            udp,
+        }
+    }
+}
+
+impl FamilyDetails {
+    /// The step of a Service, by `namespace/name`, unless nothing applies to it.
+    pub fn step_down(&self, service: &str) -> Option<&StepDown> {
+        self.services.get(service).or(self.all.as_ref())
+    }
+}
+
+impl Details {
+    /// Combines the details of both families.
+    pub const fn new(ipv4: FamilyDetails, ipv6: FamilyDetails) -> Self {
+        Self {
+            ipv4,
+            ipv6,
+            truncated: false,
+        }
+    }
+
+    /// The details of one family.
+    pub const fn family(&self, family: Family) -> &FamilyDetails {
+        match family {
+            Family::V4 => &self.ipv4,
+            Family::V6 => &self.ipv6,
+        }
+    }
+
+    /// Whether Services were omitted to fit the Lease.
+    pub const fn is_truncated(&self) -> bool {
+        self.truncated
+    }
+
+    /// Stores the details in a proxy's Lease.
+    pub fn add_to(mut self, lease: &mut Lease) {
+        for family in [&mut self.ipv4, &mut self.ipv6] {
+            self.truncated |= truncate(&mut family.services, MAX_BYTES_PER_MAP);
+            self.truncated |= truncate(&mut family.obstacles, MAX_BYTES_PER_MAP);
+        }
+        lease
+            .annotations_mut()
+            .insert(ANNOTATION.into(), json!(self).to_string());
+    }
+
+    /// Reads the details in a Lease.
+    pub fn from_lease(lease: &Lease) -> Option<Self> {
+        serde_json::from_str(lease.annotations().get(ANNOTATION)?).ok()
+    }
+}
+
+/// Keeps the entries that fit into so many bytes of JSON, and returns whether any was removed.
+pub(super) fn truncate<V: Serialize>(entries: &mut BTreeMap<String, V>, limit: usize) -> bool {
+    let mut bytes = 0;
+    entries.retain(|service, value| {
+        bytes += json!([service, value]).to_string().len();
+        bytes <= limit
+    });
+    bytes > limit
+}

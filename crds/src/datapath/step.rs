@@ -1,0 +1,115 @@
+//! The steps from the direct path down to kube-proxy, and the causes of a step down.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::ANNOTATION;
+
+/// How new connections reach their pods. A greater step is further down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Step {
+    /// Steered to the pod's node. The pod sees the client's address.
+    Direct,
+    /// Steered to the pod's node and masqueraded there. Only under policy Cluster.
+    Masquerade,
+    /// Left to kube-proxy on the owner.
+    KubeProxy,
+}
+
+impl Step {
+    /// All steps, from the top.
+    pub const ALL: [Self; 3] = [Self::Direct, Self::Masquerade, Self::KubeProxy];
+
+    /// The name in [`ANNOTATION`], logs and metrics.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Direct => "direct",
+            Self::Masquerade => "masquerade",
+            Self::KubeProxy => "kube-proxy",
+        }
+    }
+
+    /// The step that a Service's annotations pin it to.
+    pub fn pinned(annotations: &BTreeMap<String, String>) -> Option<Self> {
+        let value = annotations.get(ANNOTATION)?.trim();
+        Self::ALL
+            .into_iter()
+            .find(|step| value.eq_ignore_ascii_case(step.as_str()))
+    }
+}
+
+/// Why a Service is not on the direct path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Cause {
+    /// [`ANNOTATION`] names the step.
+    Pinned,
+    /// The endpoints have topology hints, which only kube-proxy follows.
+    TopologyHints,
+    /// The VIP is on a second network, on which the node has no address.
+    NotOnSegment,
+    /// The first segment of a connection passes between this node and that one, and later ones do not.
+    StatefulFirewall,
+    /// No packet with a foreign source address passes between this node and that one.
+    SourceFilter,
+    /// The node's own output rules drop packets that conntrack ignores.
+    OutputFilter,
+    /// The proxy on the node cannot send probes, because it lacks `NET_RAW`.
+    ProbesUnavailable,
+    /// The node drops a client's packets on their way to the pod.
+    ForwardFilter,
+    /// A client's packets leave the node for the pod, and no reply comes back through the node.
+    PodRoute,
+    /// The node routes the pod's replies to an interface that is not steered.
+    NodeRoute,
+    /// A client's connections through the node keep failing, and no probe tells why.
+    ConnectionsFail,
+    /// A cause of a later version.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Cause {
+    /// The reason code.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Pinned => "Pinned",
+            Self::TopologyHints => "TopologyHints",
+            Self::NotOnSegment => "NotOnSegment",
+            Self::StatefulFirewall => "StatefulFirewall",
+            Self::SourceFilter => "SourceFilter",
+            Self::OutputFilter => "OutputFilter",
+            Self::ProbesUnavailable => "ProbesUnavailable",
+            Self::ForwardFilter => "ForwardFilter",
+            Self::PodRoute => "PodRoute",
+            Self::NodeRoute => "NodeRoute",
+            Self::ConnectionsFail => "ConnectionsFail",
+            Self::Unknown => "Unknown",
+        }
+    }
+}
+
+/// A step below [`Step::Direct`], with its cause.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StepDown {
+    /// The step.
+    pub step: Step,
+    /// The cause.
+    pub cause: Cause,
+    /// The node that has the obstacle, or the far end of a blocked path. Empty if the Service itself is the cause.
+    pub node: String,
+}
+
+impl StepDown {
+    /// Combines the fields.
+    pub fn new(step: Step, cause: Cause, node: &str) -> Self {
+        Self {
+            step,
+            cause,
+            node: node.to_owned(),
+        }
+    }
+}
