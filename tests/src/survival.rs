@@ -41,14 +41,19 @@ pub struct Stage {
 impl Stage {
     /// Starts the lab without the datapath.
     pub async fn start(nodes: u8) -> Result<Self> {
+        Self::start_with(nodes, &[]).await
+    }
+
+    /// Like [`Stage::start`], with additional flags for the speakers.
+    pub async fn start_with(nodes: u8, speaker_flags: &[&str]) -> Result<Self> {
         let lab = Lab::builder().process_nodes(nodes).start().await?;
         lab.install_crds().await?;
-        let _controller = lab.start_controller(1, &[]).await?;
+        let _controller = lab.start_controller(1, &["--datapath"]).await?;
         lab.create_pool("lan", &["192.0.2.200-192.0.2.209", "2001:db8::200/124"])
             .await?;
         // As the chart does when the datapath is enabled.
-        lab.start_speakers(&["--proxy-health-url=http://127.0.0.1:7983/readyz"])
-            .await?;
+        let health = ["--proxy-health-url=http://127.0.0.1:7983/readyz"];
+        lab.start_speakers(&[&health, speaker_flags].concat()).await?;
         for node in lab.nodes() {
             lab.run_app(APP, &[&node.name()]).await?;
         }
@@ -89,7 +94,15 @@ impl Stage {
 
     /// Starts the proxies and waits until they steer.
     pub async fn enable_datapath(&self) -> Result<()> {
-        self.lab.nodes().iter().try_for_each(Node::start_datapath)?;
+        self.enable_datapath_with(&[]).await
+    }
+
+    /// Like [`Stage::enable_datapath`], with additional flags that restarts and boots keep.
+    pub async fn enable_datapath_with(&self, proxy_flags: &[&str]) -> Result<()> {
+        for node in self.lab.nodes() {
+            node.set_datapath_flags(proxy_flags);
+            node.start_datapath()?;
+        }
         self.wait_datapath().await
     }
 

@@ -70,6 +70,7 @@ struct State {
     dead: Option<Machine>,
     speaker: Option<Launch>,
     has_datapath: bool,
+    proxy: datapath::Settings,
     pods: Vec<AppPod>,
 }
 

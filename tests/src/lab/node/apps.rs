@@ -37,7 +37,7 @@ impl Node {
     }
 
     /// The namespace and IPv4 address of an application's first pod on this node.
-    pub(crate) fn app_network(&self, app: &str) -> Result<(Netns, Ipv4Addr)> {
+    pub fn app_network(&self, app: &str) -> Result<(Netns, Ipv4Addr)> {
         let state = self.state.lock();
         let network = state
             .pods

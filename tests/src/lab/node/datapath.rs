@@ -1,6 +1,7 @@
 //! Starts, stops and inspects a process node's `ferrolb-proxy`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 
@@ -12,13 +13,32 @@ use crate::lab::{eventually, http};
 
 const ADMIN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7983);
 
+/// How the node starts its proxy.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Settings {
+    /// Replaces the working tree's binary.
+    program: Option<PathBuf>,
+    flags: Vec<String>,
+}
+
 impl Node {
+    /// Sets additional flags for every later start of the proxy.
+    pub fn set_datapath_flags(&self, flags: &[&str]) {
+        self.state.lock().proxy.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
+    }
+
+    /// Sets the binary for every later start of the proxy.
+    pub fn set_datapath_program(&self, program: PathBuf) {
+        self.state.lock().proxy.program = Some(program);
+    }
+
     /// Starts the proxy, now and at every later boot.
     pub fn start_datapath(&self) -> Result<()> {
         self.state.lock().has_datapath = true;
+        let settings = self.state.lock().proxy.clone();
         let mut running = self.running()?;
         ensure!(running.datapath.is_none(), "{} has a proxy already", self.name());
-        running.datapath = Some(self.spawn_datapath(&running.machine.netns)?);
+        running.datapath = Some(self.spawn_datapath(&running.machine.netns, &settings)?);
         Ok(())
     }
 
@@ -43,7 +63,7 @@ impl Node {
         eventually(READY, &what, async || {
             self.with_datapath(Process::check_running)?;
             product::check_ready(&netns, ADMIN).await?;
-            let page = http::request(&netns, "GET", ADMIN, "/metrics").await?.body;
+            let page = self.datapath_metrics().await?;
             let samples: Vec<_> = page
                 .lines()
                 .filter(|line| line.contains("state=\"up\""))
@@ -55,6 +75,13 @@ impl Node {
         .await
     }
 
+    /// The proxy's `/metrics` page.
+    pub async fn datapath_metrics(&self) -> Result<String> {
+        Ok(http::request(&self.netns()?, "GET", ADMIN, "/metrics")
+            .await?
+            .body)
+    }
+
     /// Inspects the running proxy.
     pub fn with_datapath<T>(&self, work: impl FnOnce(&Process) -> Result<T>) -> Result<T> {
         let running = self.running()?;
@@ -62,13 +89,15 @@ impl Node {
         work(proxy.with_context(|| format!("{} has no proxy", self.name()))?)
     }
 
-    pub(super) fn spawn_datapath(&self, netns: &Netns) -> Result<Process> {
+    pub(super) fn spawn_datapath(&self, netns: &Netns, settings: &Settings) -> Result<Process> {
         let (name, site) = (self.name(), &self.site);
-        Launch::new(format!("proxy-{name}"), netns, site.artifacts.proxy())
+        let program = settings.program.clone().unwrap_or_else(|| site.artifacts.proxy());
+        Launch::new(format!("proxy-{name}"), netns, program)
             .args(product::common(&site.home, "admin"))
             .args([format!("--node-name={name}"), format!("--admin-bind={ADMIN}")])
             // An emulated CPU pauses for longer than the default allows.
             .args(site.has_guest.then_some("--probe-interval-ms=500"))
+            .args(&settings.flags)
             .start(&site.home)
     }
 

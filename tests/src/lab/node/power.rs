@@ -43,7 +43,9 @@ impl Node {
         for pod in &mut state.pods {
             pod.start(&site.home, &site.artifacts, &netns)?;
         }
-        let datapath = state.has_datapath.then(|| self.spawn_datapath(&netns));
+        let datapath = state
+            .has_datapath
+            .then(|| self.spawn_datapath(&netns, &state.proxy));
         let programs = launches.iter().map(|launch| launch.start(&site.home));
         let speaker = state.speaker.as_ref().map(|launch| launch.start(&site.home));
         let running = Running {
