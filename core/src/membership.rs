@@ -25,6 +25,7 @@ use crate::time::Time;
 
 mod clock;
 mod codec;
+mod detection;
 mod envelope;
 mod ethernet;
 #[cfg(any(test, feature = "fuzz"))]
@@ -44,6 +45,7 @@ mod roster;
 mod send;
 mod swim;
 
+pub use detection::{Detection, DetectionError};
 pub use envelope::MAX_DATAGRAM;
 pub use ethernet::{Neighbor, Peer};
 pub use identity::SenderId;
@@ -103,8 +105,7 @@ pub enum Output {
     },
     /// A member joined or restarted.
     Up(Member),
-    /// A member left, or sent nothing for 3.5 of its heartbeat intervals, which is at least 175 ms. The election
-    /// relies on that minimum when it reassigns the member's VIPs.
+    /// A member left, or sent nothing for 3.5 of its heartbeat intervals, which is 175 ms by default.
     Down {
         /// Its node.
         name: NodeName,
@@ -151,16 +152,22 @@ pub struct Membership {
 impl Membership {
     /// Creates a member without peers.
     pub fn new(config: Config, now: Time) -> Self {
+        let detection = config.profile.into();
+        Self::with_detection(config, detection, now)
+    }
+
+    /// Like [`Self::new`], with `detection` in place of [`Config::profile`].
+    pub fn with_detection(config: Config, detection: Detection, now: Time) -> Self {
         let Config {
             name,
             boot,
             advertise,
             keys,
-            profile,
+            profile: _,
             seed,
         } = config;
         let own = SenderId::of(&name);
-        let heartbeats = Heartbeats::new(name.clone(), profile.interval());
+        let heartbeats = Heartbeats::new(name.clone(), detection.heartbeat());
         let identity = Identity {
             name,
             boot,
@@ -173,7 +180,7 @@ impl Membership {
             own,
             sealer: Sealer::new(own, boot),
             opener: Opener::new(own),
-            swim: Swim::new(identity, profile, seed),
+            swim: Swim::new(identity, detection.profile(), seed),
             heartbeats,
             join: Join::new(now),
             ethernet: EthernetFallback::new(now),

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::k8s::node::{Boot, NodeName};
-use crate::membership::{self, FailoverProfile, Keys, Membership, Neighbor, Peer, Rejected};
+use crate::membership::{self, Detection, FailoverProfile, Keys, Membership, Neighbor, Peer, Rejected};
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::ownership::{self, ConflictingHost, Effect, Extension, MemberEvent, Message, Ownership, Timing};
 use crate::placement::facts::Facts;
@@ -34,7 +34,7 @@ const MAX_RECEIVES: usize = 4096;
 /// How long a speaker may go unscheduled before it must call [`Speaker::handle_stall`]. Peers take over after
 /// 3.5 heartbeat intervals.
 pub fn stall_threshold(profile: FailoverProfile) -> Duration {
-    profile.interval() * 3
+    Detection::from(profile).stall_threshold()
 }
 
 /// One boot of a speaker.
@@ -71,13 +71,19 @@ enum Step {
 impl Speaker {
     /// Creates a speaker without peers or cluster state.
     pub fn new(config: membership::Config, now: Time) -> Self {
+        let detection = config.profile.into();
+        Self::with_detection(config, detection, now)
+    }
+
+    /// Like [`Self::new`], with `detection` in place of the configured profile.
+    pub fn with_detection(config: membership::Config, detection: Detection, now: Time) -> Self {
         let ownership = ownership::Config {
             node: config.name.clone(),
             boot: config.boot,
             timing: Timing::default(),
         };
         Self {
-            membership: Membership::new(config, now),
+            membership: Membership::with_detection(config, detection, now),
             ownership: Ownership::new(ownership, now),
             step: Step::Idle,
             received: 0,
@@ -129,7 +135,8 @@ impl Speaker {
         self.ownership.handle_drain(now);
     }
 
-    /// Starts recovery after the process did not run for [`stall_threshold`]. Call it before [`Self::begin_turn`].
+    /// Starts recovery after the process did not run for [`Detection::stall_threshold`]. Call it before
+    /// [`Self::begin_turn`].
     ///
     /// Peers may have taken over, so the speaker emits [`Output::Suspend`], and no plan until it has synced again.
     pub fn handle_stall(&mut self, now: Time) {

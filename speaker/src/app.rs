@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use ferrolb_core::membership::Keys;
+use ferrolb_core::membership::{Detection, Keys};
 use ferrolb_runtime::admin;
 use ferrolb_runtime::shutdown::{self, Shutdown};
 use ferrolb_runtime::supervisor::Supervisor;
@@ -26,6 +26,7 @@ use tokio::time::timeout;
 mod wiring;
 
 use crate::args::Args;
+use crate::command_line::CommandLine;
 use crate::frames::Frames;
 use crate::gossip::BoundGossip;
 use crate::key_file::KeyFile;
@@ -55,6 +56,15 @@ struct Prepared {
 /// # Errors
 /// If startup or a vital task fails. The message tells the operator what to fix.
 pub fn run(args: Args) -> anyhow::Result<()> {
+    run_with(args.into())
+}
+
+/// Like [`run`], with any failover profile.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
+    let CommandLine { args, detection } = command_line;
     logging::init(&args.log)?;
     let prepared = prepare(args)?;
     // Must precede the first thread, which would keep its privileges.
@@ -70,7 +80,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     // Descriptors opened from here on register with this runtime.
     let _context = protocol_runtime.enter();
     let shutdown = shutdown::on_signals().context("installing signal handlers")?;
-    protocol_runtime.block_on(start(prepared, shutdown)?)
+    protocol_runtime.block_on(start(prepared, detection, shutdown)?)
 }
 
 fn prepare(args: Args) -> anyhow::Result<Prepared> {
@@ -122,7 +132,11 @@ fn runtime() -> anyhow::Result<Runtime> {
 }
 
 /// Opens the remaining resources and starts the API thread. Returns the future for the protocol thread.
-fn start(prepared: Prepared, shutdown: Shutdown) -> anyhow::Result<impl Future<Output = anyhow::Result<()>>> {
+fn start(
+    prepared: Prepared,
+    detection: Detection,
+    shutdown: Shutdown,
+) -> anyhow::Result<impl Future<Output = anyhow::Result<()>>> {
     let Prepared {
         args,
         key_file,
@@ -157,7 +171,7 @@ fn start(prepared: Prepared, shutdown: Shutdown) -> anyhow::Result<impl Future<O
         announcer,
         interfaces,
         api,
-    } = connect(&args, parts);
+    } = connect(&args, detection, parts);
 
     let (finish, finish_requested) = shutdown::channel();
     let (ended, mut api_ended) = oneshot::channel();

@@ -65,8 +65,8 @@ pub struct Args {
     )]
     pub seeds: Vec<Peer>,
 
-    /// How quickly peers detect that this speaker failed while owning a VIP: fast (0.2 s), balanced (0.7 s, for
-    /// lossy networks) or relaxed (3.5 s, for slow links)
+    /// How quickly peers detect that this speaker failed while owning a VIP
+    // `CommandLine` adds the value `rapid` and the full help text.
     #[arg(
         long,
         env = "FERROLB_FAILOVER_PROFILE",

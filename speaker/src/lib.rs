@@ -6,6 +6,7 @@ pub mod announcer;
 pub mod api;
 pub mod app;
 pub mod args;
+pub mod command_line;
 mod entropy;
 pub mod frames;
 pub mod gossip;

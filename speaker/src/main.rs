@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
 use ferrolb_speaker::app;
-use ferrolb_speaker::args::Args;
+use ferrolb_speaker::command_line::CommandLine;
 
 fn main() -> ExitCode {
-    match app::run(Args::parse()) {
+    let command_line = CommandLine::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    match app::run_with(command_line) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let sentence = ferrolb_runtime::error::chain(error.as_ref());

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrolb_core::k8s::node::Boot;
-use ferrolb_core::membership::{Config, FailoverProfile, Keys};
+use ferrolb_core::membership::{Config, Detection, Keys};
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_runtime::clock;
 use ferrolb_runtime::shutdown::Shutdown;
@@ -58,7 +58,7 @@ const BOOT_ENTROPY_BITS: u32 = 20;
 /// The channels and settings of the protocol thread.
 pub(crate) struct Ports {
     pub(crate) keys: watch::Receiver<Keys>,
-    pub(crate) profile: FailoverProfile,
+    pub(crate) detection: Detection,
     pub(crate) watchdog: Watchdog,
     pub(crate) timer: Timer,
     pub(crate) addresses: Addresses,
@@ -106,7 +106,7 @@ pub(crate) async fn run(udp: Gossip, ethernet: Frames, mut ports: Ports) {
             boot,
             advertise: advertised,
             keys: ports.keys.borrow_and_update().clone(),
-            profile: ports.profile,
+            profile: ports.detection.profile(),
             seed: entropy::random(),
         };
         let driver = Driver::new(&mut transport, &mut ports, &mut inputs, &mut reporter, config);

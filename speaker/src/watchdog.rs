@@ -9,8 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ferrolb_core::membership::FailoverProfile;
-use ferrolb_core::speaker::stall_threshold;
+use ferrolb_core::membership::Detection;
 use ferrolb_core::time::Time;
 use ferrolb_runtime::clock;
 
@@ -35,9 +34,9 @@ pub(crate) struct StallDetector {
 }
 
 impl Watchdog {
-    pub(crate) fn new(profile: FailoverProfile) -> Self {
+    pub(crate) fn new(detection: Detection) -> Self {
         Self {
-            threshold: stall_threshold(profile),
+            threshold: detection.stall_threshold(),
             turn: Arc::default(),
         }
     }

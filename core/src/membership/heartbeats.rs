@@ -86,6 +86,10 @@ impl Heartbeats {
         }
     }
 
+    pub(super) const fn interval(&self) -> Duration {
+        self.interval
+    }
+
     /// Starts or stops sending heartbeats.
     pub(super) fn set_beating(&mut self, is_beating: bool, now: Time) {
         if self.next_heartbeat.is_some() != is_beating {

@@ -10,8 +10,9 @@ use super::send::Receiver;
 use crate::k8s::node::{Boot, NodeName};
 use crate::time::Time;
 
-/// An indirect probe is not forwarded if its target was heard within this many milliseconds.
-const FRESH: u16 = 50;
+/// An indirect probe is not forwarded if its target was heard within this time, or one heartbeat interval if that
+/// is shorter.
+const FRESH: Duration = Duration::from_millis(50);
 
 impl Membership {
     /// Sets whether this member owns any VIP, and therefore sends heartbeats. Call it before answering for the
@@ -33,7 +34,7 @@ impl Membership {
             Some((sign, heard)) if sign > asked => {
                 let ago = to_millis(now - heard);
                 self.tell(from, &Packet::Heard { sign, ago });
-                if ago < FRESH {
+                if now - heard < FRESH.min(self.heartbeats.interval()) {
                     return;
                 }
             }

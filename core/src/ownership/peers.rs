@@ -30,7 +30,7 @@ pub enum MemberEvent {
         /// The instance of its speaker.
         boot: Boot,
     },
-    /// The peer left, or no datagram has arrived from it for at least 175 ms.
+    /// The peer left, or no datagram has arrived from it for 3.5 heartbeat intervals.
     ///
     /// Its records stop counting. A later message makes it live again, even before membership reports it up.
     Down {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use ferrolb_core::membership::Detection;
 use rand::rngs::StdRng;
+use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::FAILOVER;
@@ -10,17 +12,18 @@ use crate::group::{Group, vip};
 
 const MEDIAN_BUDGET: Duration = Duration::from_millis(200);
 
-/// Crashes a random owner at a random time, and returns how long its VIP had no owner.
-fn outage(size: u8, seed: u32) -> Duration {
+/// Crashes a random owner that uses the first of the profiles, at a random time. Returns how long its VIP had no owner.
+fn outage(size: u8, detections: &[Detection], seed: u32) -> Duration {
     let context = format!("{size} members, seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed.into());
-    let mut group = Group::new(size, seed).unwrap();
+    let mut group = Group::with_detections(size, detections, seed).unwrap();
     let uptime = Duration::from_micros(rng.random_range(5_000_000..6_000_000));
     group.run(uptime).expect(&context);
     group.check_shares().expect(&context);
 
-    let vip = vip(rng.random_range(0..size));
-    let owner = group.owners(vip).next().expect(&context);
+    let owner = (0..size).step_by(detections.len()).choose(&mut rng).unwrap();
+    let mut vips = (0..size).map(vip);
+    let vip = vips.find(|vip| group.owners(*vip).eq([owner])).expect(&context);
     group.crash(owner);
     let crashed_at = group.now;
     while group.owners(vip).next().is_none() {
@@ -38,10 +41,36 @@ fn outage(size: u8, seed: u32) -> Duration {
 #[test]
 fn another_speaker_announces_within_300_ms_of_an_owner_crash() {
     for (size, seeds) in [(2, 0..20), (3, 20..40), (5, 40..47), (10, 47..50)] {
-        let mut outages: Vec<_> = seeds.clone().map(|seed| outage(size, seed)).collect();
+        let mut outages: Vec<_> = seeds
+            .clone()
+            .map(|seed| outage(size, &[Detection::default()], seed))
+            .collect();
         println!("{size} members, seeds {seeds:?}: {outages:?}");
         outages.sort();
         let median = outages[outages.len() / 2];
         assert!(median <= MEDIAN_BUDGET, "{size} members: p50 is {median:?}");
+    }
+}
+
+#[test]
+fn rapid_owner_is_replaced_within_55_ms_whatever_profile_its_peers_use() {
+    for detections in [&[Detection::RAPID][..], &[Detection::RAPID, Detection::default()]] {
+        for (size, seeds) in [(2, 0..8), (3, 8..16), (5, 16..19), (10, 19..20)] {
+            for seed in seeds {
+                let outage = outage(size, detections, seed).as_millis();
+                assert!(
+                    (35..=55).contains(&outage),
+                    "{detections:?}, seed {seed}: {outage} ms"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn rapid_peers_give_a_fast_owner_its_full_timeout() {
+    for seed in 0..5 {
+        let outage = outage(3, &[Detection::default(), Detection::RAPID], seed);
+        assert!(outage >= Duration::from_millis(125), "seed {seed}: {outage:?}");
     }
 }

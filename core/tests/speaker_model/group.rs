@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use ferrolb_core::k8s::node::{Boot, NodeName};
 use ferrolb_core::k8s::service::{ServiceKey, TrafficPolicy};
-use ferrolb_core::membership::{Config, FailoverProfile, Keys, Neighbor, Peer};
+use ferrolb_core::membership::{Config, Detection, Keys, Neighbor, Peer};
 use ferrolb_core::net::interface::{IfIndex, Interface, MacAddress};
 use ferrolb_core::placement::facts::{Advertisement, ClaimFacts, Facts, HolderFacts, NodeFacts};
 use ferrolb_core::responder::plan::Plan;
-use ferrolb_core::speaker::{Event, Output, Speaker, stall_threshold};
+use ferrolb_core::speaker::{Event, Output, Speaker};
 use ferrolb_core::time::Time;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -29,6 +29,8 @@ pub(crate) struct Group {
     pub(crate) network: Network,
     pub(crate) sent: Sent,
     size: u8,
+    /// Each node's failover profile.
+    detections: Vec<Detection>,
     seed: u32,
     rng: StdRng,
     /// The nodes whose speaker has not exited.
@@ -68,11 +70,17 @@ struct Node {
 impl Group {
     /// Starts all speakers at the same time.
     pub(crate) fn new(size: u8, seed: u32) -> Result<Self> {
+        Self::with_detections(size, &[Detection::default()], seed)
+    }
+
+    /// Like `new`, with these failover profiles assigned in turn.
+    pub(crate) fn with_detections(size: u8, detections: &[Detection], seed: u32) -> Result<Self> {
         let mut group = Self {
             now: Time::from_millis(1_000),
             network: Network::default(),
             sent: Sent::default(),
             size,
+            detections: detections.iter().copied().cycle().take(size.into()).collect(),
             seed,
             rng: StdRng::seed_from_u64(seed.into()),
             nodes: BTreeMap::new(),
@@ -88,15 +96,16 @@ impl Group {
         self.crash(index);
         let boot = &mut self.boots[usize::from(index)];
         *boot += 1;
+        let detection = self.detections[usize::from(index)];
         let config = Config {
             name: name(index),
             boot: Boot(*boot),
             advertise: address(index),
             keys: Keys::parse(&[b'x'; 32]).map_err(Error::other)?,
-            profile: FailoverProfile::default(),
+            profile: detection.profile(),
             seed: u64::from(self.seed) << 8 | u64::from(index),
         };
-        let mut speaker = Speaker::new(config, self.now);
+        let mut speaker = Speaker::with_detection(config, detection, self.now);
         speaker.set_seeds(self.now, (0..self.size).map(address).collect());
         let facts = Facts {
             interfaces: vec![mk_interface(index)?],
@@ -169,7 +178,7 @@ impl Group {
             return Ok(false);
         };
         self.now = now;
-        let threshold = stall_threshold(FailoverProfile::default());
+        let threshold = self.detections[usize::from(index)].stall_threshold();
         let node = self.node(index);
         if now - node.last_turn >= threshold {
             node.speaker.handle_stall(now);

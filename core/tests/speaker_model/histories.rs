@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use ferrolb_core::membership::Detection;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -121,14 +122,14 @@ impl History {
     }
 }
 
-fn run_history(size: u8, seed: u32) {
+fn run_history(size: u8, detections: &[Detection], seed: u32) {
     use Fault::{Crash, Drain, Loss, Partition, Stall, UdpBlocked};
 
     println!("{size} members, seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed.into());
     let mut faults = [Crash, Crash, Drain, Stall, Stall, Partition, UdpBlocked, Loss];
     faults.shuffle(&mut rng);
-    let mut group = Group::new(size, seed).unwrap();
+    let mut group = Group::with_detections(size, detections, seed).unwrap();
     group.run(Duration::from_secs(5)).unwrap();
     let mut history = History { group, size, rng };
     for fault in faults {
@@ -139,6 +140,15 @@ fn run_history(size: u8, seed: u32) {
 #[test]
 fn fault_histories_keep_one_owner_per_vip_and_fail_over_within_300_ms() {
     for (size, seeds) in [(2, 0..8), (3, 8..16), (5, 16..24)] {
-        seeds.for_each(|seed| run_history(size, seed));
+        seeds.for_each(|seed| run_history(size, &[Detection::default()], seed));
+    }
+}
+
+#[test]
+fn fault_histories_hold_with_the_rapid_profile_on_all_or_some_nodes() {
+    for detections in [&[Detection::RAPID][..], &[Detection::RAPID, Detection::default()]] {
+        for (size, seeds) in [(2, 0..3), (3, 3..6), (5, 6..8)] {
+            seeds.for_each(|seed| run_history(size, detections, seed));
+        }
     }
 }

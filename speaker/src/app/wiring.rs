@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ferrolb_core::membership::Keys;
+use ferrolb_core::membership::{Detection, Keys};
 use ferrolb_runtime::admin::{Pages, StateSource};
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::shutdown::Shutdown;
@@ -60,7 +60,7 @@ pub(super) struct ApiTask {
 }
 
 /// Connects everything. Nothing runs yet.
-pub(super) fn connect(args: &Args, parts: Parts) -> Components {
+pub(super) fn connect(args: &Args, detection: Detection, parts: Parts) -> Components {
     let Parts {
         bound,
         keys,
@@ -86,7 +86,7 @@ pub(super) fn connect(args: &Args, parts: Parts) -> Components {
         answers_pings: args.answer_ping,
         seed: entropy::random(),
     };
-    let watchdog = Watchdog::new(args.failover_profile);
+    let watchdog = Watchdog::new(detection);
     let (pooled, pooled_watch) = watch::channel(Arc::default());
     let watches = Watches {
         plan: plan_watch,
@@ -101,7 +101,7 @@ pub(super) fn connect(args: &Args, parts: Parts) -> Components {
     let (ask_api, api_asks) = mpsc::channel(STATE_REQUESTS);
     let protocol = protocol::Ports {
         keys,
-        profile: args.failover_profile,
+        detection,
         watchdog,
         timer,
         addresses: Addresses {

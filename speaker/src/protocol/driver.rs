@@ -95,7 +95,7 @@ impl<'a> Driver<'a> {
     ) -> Self {
         Self {
             advertised: config.advertise,
-            speaker: Speaker::new(config, now()),
+            speaker: Speaker::with_detection(config, ports.detection, now()),
             stalls: StallDetector::new(ports.watchdog.clone()),
             telemetry: Telemetry::new(ports.metrics.clone()),
             transport,

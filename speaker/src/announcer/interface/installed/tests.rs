@@ -1,6 +1,6 @@
 //! Tests of applying a plan to an interface.
 
-use ferrolb_core::membership::FailoverProfile;
+use ferrolb_core::membership::Detection;
 use ferrolb_core::net::interface::MacAddress;
 use ferrolb_core::reason::MoveReason;
 use ferrolb_core::responder::plan::Announcement;
@@ -18,7 +18,7 @@ fn mk_shared() -> Shared {
         interfaces: watch::channel(None).1,
         pooled: watch::channel(Arc::default()).1,
     };
-    let watchdog = Watchdog::new(FailoverProfile::default());
+    let watchdog = Watchdog::new(Detection::default());
     let sockets = SocketPool::open(1, false).unwrap();
     Announcer::new(Settings::default(), watchdog, watches, sockets).shared
 }

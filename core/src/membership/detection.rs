@@ -1,0 +1,72 @@
+//! The values of `--failover-profile`: every [`FailoverProfile`], and `rapid`.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use super::profile::FailoverProfile;
+
+/// How quickly peers detect a failure of this member.
+///
+/// Members may use different values, since each heartbeat carries its interval.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Detection {
+    profile: FailoverProfile,
+    heartbeat: Duration,
+}
+
+/// An unknown profile name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown profile; use rapid, fast, balanced or relaxed")]
+#[non_exhaustive]
+pub struct DetectionError;
+
+impl Detection {
+    /// Heartbeats every 15 ms, so that an owner is down after 53 ms. SWIM keeps the pace of `fast`: it would cost
+    /// more CPU than the heartbeats, and no client waits for it.
+    pub const RAPID: Self = Self {
+        profile: FailoverProfile::Fast,
+        heartbeat: Duration::from_millis(15),
+    };
+
+    /// The profile that sets SWIM's timeouts.
+    pub const fn profile(self) -> FailoverProfile {
+        self.profile
+    }
+
+    /// The heartbeat interval.
+    pub const fn heartbeat(self) -> Duration {
+        self.heartbeat
+    }
+
+    /// How long a speaker may go unscheduled before it must assume that it was replaced. Peers take over after
+    /// 3.5 heartbeat intervals.
+    pub fn stall_threshold(self) -> Duration {
+        self.heartbeat * 3
+    }
+}
+
+impl Default for Detection {
+    fn default() -> Self {
+        FailoverProfile::default().into()
+    }
+}
+
+impl From<FailoverProfile> for Detection {
+    fn from(profile: FailoverProfile) -> Self {
+        Self {
+            profile,
+            heartbeat: profile.interval(),
+        }
+    }
+}
+
+impl FromStr for Detection {
+    type Err = DetectionError;
+
+    fn from_str(text: &str) -> Result<Self, DetectionError> {
+        let profile = text.parse::<FailoverProfile>().ok().map(Self::from);
+        profile
+            .or_else(|| (text == "rapid").then_some(Self::RAPID))
+            .ok_or(DetectionError)
+    }
+}

@@ -1,0 +1,80 @@
+//! Parses the command line into [`Args`] and the one value that they cannot hold: `--failover-profile=rapid`.
+
+use std::ffi::{OsStr, OsString};
+
+use clap::{CommandFactory as _, FromArgMatches as _};
+use ferrolb_core::membership::Detection;
+
+use crate::args::Args;
+
+/// The ID of `--failover-profile`.
+const PROFILE: &str = "failover_profile";
+
+const PROFILE_HELP: &str = "How quickly peers detect that this speaker failed while owning a VIP: rapid (0.05 s, for \
+    wired networks with the datapath), fast (0.2 s), balanced (0.7 s, for lossy networks) or relaxed (3.5 s, for \
+    slow links)";
+
+/// The speaker's configuration.
+#[derive(Clone, Debug)]
+pub struct CommandLine {
+    pub(crate) args: Args,
+    /// Takes precedence over [`Args::failover_profile`].
+    pub(crate) detection: Detection,
+}
+
+impl CommandLine {
+    /// Parses the program's name and flags, and the environment.
+    ///
+    /// # Errors
+    /// If a flag is invalid, or asks for the help or the version.
+    pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Self, clap::Error> {
+        let parser = |text: &str| text.parse().map(Detection::profile);
+        let command = Args::command().mut_arg(PROFILE, |flag| flag.value_parser(parser).help(PROFILE_HELP));
+        let matches = command.try_get_matches_from(words)?;
+        let name = matches
+            .get_raw(PROFILE)
+            .into_iter()
+            .flatten()
+            .find_map(OsStr::to_str);
+        let args = Args::from_arg_matches(&matches)?;
+        let detection = name.and_then(|name| name.parse().ok());
+        Ok(Self {
+            detection: detection.unwrap_or_else(|| args.failover_profile.into()),
+            args,
+        })
+    }
+}
+
+impl From<Args> for CommandLine {
+    fn from(args: Args) -> Self {
+        Self {
+            detection: args.failover_profile.into(),
+            args,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(flags: &[&str]) -> Result<CommandLine, clap::Error> {
+        let required = ["ferrolb-speaker", "--node-name=n1", "--gossip-key-file=key"];
+        CommandLine::parse(required.iter().chain(flags))
+    }
+
+    #[test]
+    fn each_failover_profile_sets_its_heartbeat() {
+        let heartbeat = |flags: &[&str]| parse(flags).unwrap().detection.heartbeat().as_millis();
+        assert_eq!(heartbeat(&[]), 50);
+        for (name, millis) in [("rapid", 15), ("fast", 50), ("balanced", 200), ("relaxed", 1000)] {
+            assert_eq!(heartbeat(&["--failover-profile", name]), millis, "{name}");
+        }
+    }
+
+    #[test]
+    fn unknown_profile_error_lists_all_profiles() {
+        let text = parse(&["--failover-profile=quick"]).unwrap_err().to_string();
+        assert!(text.contains("use rapid, fast, balanced or relaxed"), "{text}");
+    }
+}
