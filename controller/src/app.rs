@@ -104,6 +104,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         client: client.clone(),
         namespace: args.client.namespace.clone(),
         leadership: leadership.clone(),
+        notices: notices.clone(),
         is_enabled: args.datapath,
         leftovers: Leftovers::default(),
     };

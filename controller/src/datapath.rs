@@ -1,6 +1,9 @@
 //! Tells each Service which path its traffic takes, according to the proxy on the owner of each VIP.
 
 mod conditions;
+mod explanation;
+mod history;
+mod proxy_state;
 mod verdict;
 
 use std::sync::Arc;
@@ -21,16 +24,18 @@ use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 use self::conditions::{Conditions, Event};
+use crate::events::EventQueue;
 use crate::executor::params;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const WRITES_PER_INTERVAL: usize = 50;
 
-/// The task that writes the conditions.
+/// The task that writes the conditions and their Events.
 pub(crate) struct DatapathReporter {
     pub(crate) client: Client,
     pub(crate) namespace: String,
     pub(crate) leadership: Leadership,
+    pub(crate) notices: EventQueue,
     pub(crate) is_enabled: bool,
     pub(crate) leftovers: Leftovers,
 }
@@ -59,6 +64,7 @@ impl DatapathReporter {
             tokio::select! {
                 Some(event) = events.recv() => conditions.absorb(event, clock::boottime()),
                 () = sleep_until(due) => {
+                    self.publish_events(&mut conditions);
                     self.write(&conditions).await;
                     due = Instant::now() + INTERVAL;
                 }
@@ -84,6 +90,16 @@ impl DatapathReporter {
         let services = Watch::new(Api::all(client()), guard(), &metrics).fields("spec.type=LoadBalancer");
         tokio::spawn(follow(services, conditions::status, Event::Service, sink));
         events
+    }
+
+    /// A standby discards its Events, because the leader publishes the same ones.
+    fn publish_events(&self, conditions: &mut Conditions) {
+        let events = conditions.take_events(clock::boottime());
+        if self.leadership.borrow().is_some() {
+            for event in events {
+                self.notices.report(event);
+            }
+        }
     }
 
     async fn write(&self, conditions: &Conditions) {

@@ -2,6 +2,8 @@
 
 mod details;
 mod step;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +20,9 @@ pub use self::step::{Cause, Step, StepDown};
 
 /// The type of the Service condition that names the path.
 pub const CONDITION: &str = "ferrolb.io/Datapath";
+
+/// The reason of [`CONDITION`] on [`Step::Masquerade`], whatever the [`Cause`].
+pub const MASQUERADED: &str = "Masqueraded";
 
 /// The label of the proxies' Leases. The annotation with the same key holds the report.
 pub const LEASE_LABEL: &str = "ferrolb.io/datapath-report";

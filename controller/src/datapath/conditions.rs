@@ -1,4 +1,4 @@
-//! Decides which Services need a different condition.
+//! Decides which Services need a different condition or an Event.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,15 +7,18 @@ use std::time::Duration;
 use ferrolb_core::net::address::{Family, claim_name};
 use ferrolb_crds::annotation::ADDRESS_ASSIGNED;
 use ferrolb_crds::convert::claim::NamedClaim;
-use ferrolb_crds::datapath::{CONDITION, RENEW_INTERVAL, Report, lease_name};
+use ferrolb_crds::datapath::{CONDITION, RENEW_INTERVAL, lease_name};
 use ferrolb_runtime::index::{Change, Index, ObjectKey};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use serde_json::{Value, json};
 
-use super::condition;
-use super::verdict::Verdict;
+use super::history::{History, Severity};
+use super::proxy_state::{Owner, ProxyState};
+use super::verdict::{PROXY_NOT_RUNNING, Path, Verdict};
+use super::{condition, explanation};
+use crate::events::Report;
 
 /// Allows one missed renewal.
 const STALE_AFTER: Duration = RENEW_INTERVAL.saturating_mul(3);
@@ -28,26 +31,22 @@ pub(super) enum Event {
 
 #[derive(PartialEq)]
 pub(super) struct Status {
+    uid: Option<String>,
     version: Option<String>,
     /// Empty if FerroLB does not handle the Service.
     vips: Vec<IpAddr>,
     written: Option<Box<Condition>>,
 }
 
+/// A proxy's state, and the resource version of its Lease.
 #[derive(PartialEq)]
-pub(super) struct Owner {
-    node: String,
-    interfaces: Vec<String>,
-}
-
-/// A report, and the resource version of its Lease.
-#[derive(PartialEq)]
-pub(super) struct Heartbeat(Option<Report>, Option<String>);
+pub(super) struct Heartbeat(Option<Box<ProxyState>>, Option<String>);
 
 #[derive(Default)]
 pub(super) struct Conditions {
     is_enabled: bool,
     services: Index<Status>,
+    histories: BTreeMap<ObjectKey, History>,
     claims: Index<Option<Owner>>,
     leases: Index<Heartbeat>,
     /// By Lease name, with the local time of its last change, so that no clocks are compared.
@@ -68,6 +67,7 @@ pub(super) fn status(service: Service) -> Status {
             .filter_map(|entry| entry.ip.as_ref()?.parse().ok())
             .collect(),
         written: condition(&service, CONDITION).cloned().map(Box::new),
+        uid: service.metadata.uid,
         version: service.metadata.resource_version,
     }
 }
@@ -81,7 +81,10 @@ pub(super) fn owner(claim: NamedClaim) -> Option<Owner> {
 }
 
 pub(super) fn heartbeat(lease: Lease) -> Heartbeat {
-    Heartbeat(Report::from_lease(&lease), lease.metadata.resource_version)
+    Heartbeat(
+        ProxyState::from_lease(&lease).map(Box::new),
+        lease.metadata.resource_version,
+    )
 }
 
 impl Conditions {
@@ -94,7 +97,7 @@ impl Conditions {
 
     pub(super) fn absorb(&mut self, event: Event, now: Duration) {
         match event {
-            Event::Service(change) => drop(self.services.absorb(change)),
+            Event::Service(change) => self.absorb_services(change),
             Event::Claim(change) => drop(self.claims.absorb(change)),
             Event::Lease(change) => {
                 // Proxies cannot renew during an API server outage.
@@ -107,6 +110,46 @@ impl Conditions {
                 self.renewed.retain(|_, (key, _)| self.leases.get(key).is_some());
             }
         }
+    }
+
+    fn absorb_services(&mut self, change: Change<Status>) {
+        for changed in self.services.absorb(change) {
+            let Some(status) = self.services.get(&changed.key) else {
+                self.histories.remove(&changed.key);
+                continue;
+            };
+            if changed.before.is_none_or(|before| before.uid != status.uid) {
+                let reason = status.written.as_ref().map(|written| written.reason.as_str());
+                self.histories.insert(changed.key, History::new(reason));
+            }
+        }
+    }
+
+    /// Events for the changes of step or cause that have reached a Service's status since the last call.
+    pub(super) fn take_events(&mut self, now: Duration) -> Vec<Report> {
+        let mut events = Vec::new();
+        for (key, status) in self.services.iter() {
+            let verdict = self.verdict(key, &status.vips, now);
+            if let Some(verdict) = verdict.filter(|verdict| verdict.is_written(status.written.as_deref()))
+                && let Some(history) = self.histories.get_mut(key)
+                && let Some(severity) = history.record(&verdict, now)
+            {
+                events.push(Report {
+                    regarding: ObjectReference {
+                        api_version: Some("v1".into()),
+                        kind: Some("Service".into()),
+                        namespace: Some(key.namespace.clone()),
+                        name: Some(key.name.clone()),
+                        uid: status.uid.clone(),
+                        ..ObjectReference::default()
+                    },
+                    is_warning: severity == Severity::Warning,
+                    reason: verdict.reason.into(),
+                    message: verdict.message,
+                });
+            }
+        }
+        events
     }
 
     /// Strategic-merge patches of `services/status`.
@@ -125,36 +168,45 @@ impl Conditions {
         })
     }
 
-    /// The first VIP that is not steered decides. `None` while an owner or the reports are unknown.
+    /// The first VIP on the lowest step decides. `None` while an owner or the reports are unknown.
     fn verdict(&self, service: &ObjectKey, vips: &[IpAddr], now: Duration) -> Option<Verdict> {
         if !self.leases.is_listed() || self.leases.is_outdated() {
             return None;
         }
+        let mut lowest: Option<Verdict> = None;
         for vip in vips {
             let owner = self.claims.get(&ObjectKey::cluster(claim_name(*vip)))?.as_ref()?;
-            let Some(report) = self.report(&owner.node, now) else {
-                return Some(Verdict::proxy_not_running(&owner.node));
-            };
-            let problem = Verdict::problem(report, Family::of(*vip), &service.to_string(), &owner.interfaces);
-            if problem.is_some() {
-                return problem;
+            let verdict = self.proxy(&owner.node, now).map_or_else(
+                || Verdict::kube_proxy(PROXY_NOT_RUNNING, &explanation::proxy_not_running(&owner.node)),
+                |proxy| proxy.verdict(owner, Family::of(*vip), &service.to_string()),
+            );
+            if verdict.path() == Path::KubeProxy {
+                return Some(verdict);
+            }
+            if lowest
+                .as_ref()
+                .is_none_or(|lowest| verdict.path() > lowest.path())
+            {
+                lowest = Some(verdict);
             }
         }
-        Some(Verdict::direct())
+        lowest
     }
 
-    fn report(&self, node: &str, now: Duration) -> Option<&Report> {
+    fn proxy(&self, node: &str, now: Duration) -> Option<&ProxyState> {
         let (key, _) = self
             .renewed
             .get(&lease_name(node))
             .filter(|(_, at)| now < *at + STALE_AFTER)?;
-        self.leases.get(key)?.0.as_ref()
+        self.leases.get(key)?.0.as_deref()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use ferrolb_crds::datapath::{Fallback, FamilyReport};
+    use ferrolb_crds::datapath::{
+        Cause, Details, Fallback, FamilyDetails, FamilyReport, Report, Step, StepDown,
+    };
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
     use k8s_openapi::jiff::Timestamp;
 
@@ -197,15 +249,51 @@ mod tests {
     }
 
     fn store(conditions: &mut Conditions, entry: Value) {
-        let written = serde_json::from_value(entry).unwrap();
-        conditions.services.apply(
-            web(),
-            Status {
-                version: None,
-                vips: vec![[10, 0, 0, 1].into()],
-                written,
-            },
-        );
+        store_as(conditions, "u1", &["10.0.0.1"], entry);
+    }
+
+    fn store_as(conditions: &mut Conditions, uid: &str, vips: &[&str], entry: Value) {
+        let status = Status {
+            uid: Some(uid.into()),
+            version: None,
+            vips: vips.iter().map(|vip| vip.parse().unwrap()).collect(),
+            written: serde_json::from_value(entry).unwrap(),
+        };
+        conditions.absorb(Event::Service(Change::Apply(web(), status)), Duration::ZERO);
+    }
+
+    /// Gives a VIP to a node whose proxy has `shop/web` on a step.
+    fn announce(conditions: &mut Conditions, vip: &str, node: &str, step: Step) {
+        let report = FamilyReport::Steering {
+            interface: "eth0".into(),
+            fallbacks: [].into(),
+        };
+        let mut details = FamilyDetails::default();
+        details.interfaces.push("eth0".into());
+        let down = StepDown::new(step, Cause::SourceFilter, "n9");
+        details.services.insert(web().to_string(), down);
+        let mut lease =
+            Report::new(report.clone(), report).into_lease(node, MicroTime(Timestamp::UNIX_EPOCH));
+        Details::new(details.clone(), details).add_to(&mut lease);
+        let change = Change::Apply(ObjectKey::of(&lease.metadata), heartbeat(lease));
+        conditions.absorb(Event::Lease(change), Duration::ZERO);
+        let owner = Owner {
+            node: node.into(),
+            interfaces: vec!["eth0".into()],
+        };
+        let claim = ObjectKey::cluster(claim_name(vip.parse().unwrap()));
+        conditions.claims.apply(claim, Some(owner));
+    }
+
+    /// Writes the pending condition and returns the reasons of the Events that follow.
+    fn settle(conditions: &mut Conditions, uid: &str) -> Vec<String> {
+        assert!(conditions.take_events(Duration::ZERO).is_empty());
+        let entry = entry(conditions, Duration::ZERO);
+        assert!(entry.is_object(), "the condition is unchanged");
+        store_as(conditions, uid, &["10.0.0.1"], entry);
+        let events = conditions.take_events(Duration::ZERO).into_iter();
+        let ours = events.filter(|event| event.regarding.uid.as_deref() == Some(uid));
+        ours.map(|event| event.reason).collect()
     }
 
     fn entry(conditions: &Conditions, now: Duration) -> Value {
@@ -226,6 +314,39 @@ mod tests {
         ] {
             assert_eq!(entry(&conditions, Duration::ZERO)["reason"], reason);
         }
+    }
+
+    #[test]
+    fn the_lowest_step_of_both_families_decides() {
+        for (ipv4, ipv6, reason) in [
+            (Step::Direct, Step::Direct, "Direct"),
+            (Step::Direct, Step::Masquerade, "Masqueraded"),
+            (Step::Masquerade, Step::Direct, "Masqueraded"),
+            (Step::Masquerade, Step::KubeProxy, "SourceFilter"),
+            (Step::KubeProxy, Step::Masquerade, "SourceFilter"),
+        ] {
+            let mut conditions = conditions("eth0", []);
+            announce(&mut conditions, "10.0.0.1", "n1", ipv4);
+            announce(&mut conditions, "fd00::1", "n2", ipv6);
+            store_as(&mut conditions, "u1", &["10.0.0.1", "fd00::1"], Value::Null);
+            assert_eq!(entry(&conditions, Duration::ZERO)["reason"], reason);
+        }
+    }
+
+    #[test]
+    fn an_event_follows_a_written_step_but_not_a_move() {
+        let mut conditions = conditions("eth0", []);
+        assert_eq!(settle(&mut conditions, "u1"), [""; 0]);
+        announce(&mut conditions, "10.0.0.1", "n1", Step::KubeProxy);
+        assert_eq!(settle(&mut conditions, "u1"), ["SourceFilter"]);
+        announce(&mut conditions, "10.0.0.1", "n2", Step::KubeProxy);
+        assert_eq!(settle(&mut conditions, "u1"), [""; 0]);
+
+        // A new Service of the same name has not been told yet.
+        store_as(&mut conditions, "u2", &["10.0.0.1"], Value::Null);
+        assert_eq!(settle(&mut conditions, "u2"), ["SourceFilter"]);
+        conditions.absorb(Event::Service(Change::Delete(web())), Duration::ZERO);
+        assert!(conditions.histories.is_empty());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use kube::{Resource, ResourceExt};
 
 use super::spelling;
 use crate::convert::service::requested_addresses;
-use crate::datapath;
+use crate::datapath::{self, Step};
 
 /// An annotation that has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,16 +40,51 @@ pub fn check_service(object: &api::Service, service: &Service) -> Vec<Warning> {
 
 fn check_datapath(object: &api::Service) -> Option<Warning> {
     let (key, value) = object.annotations().get_key_value(datapath::ANNOTATION)?;
-    value
-        .trim()
-        .to_lowercase()
-        .parse::<bool>()
-        .is_err()
-        .then(|| Warning {
+    let spec = object.spec.as_ref();
+    let is_local = spec.and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local");
+    let is_boolean = value.trim().to_lowercase().parse::<bool>().is_ok();
+    let value = quote(value);
+    match Step::pinned(object.annotations()) {
+        Some(Step::Masquerade) if is_local => Some(Warning {
+            reason: "AnnotationIgnored",
+            message: format!(
+                "{key}: {value} is ignored, because externalTrafficPolicy Local preserves the client's address. Use policy Cluster, or remove the annotation"
+            ),
+        }),
+        None if !is_boolean => Some(Warning {
             reason: "InvalidAnnotation",
             message: format!(
-                "{key}: {} is treated as \"false\". Use \"true\" or \"false\"",
-                quote(value)
+                "{key}: {value} is treated as \"false\". Use \"true\" or \"false\", or pin a step with \"direct\", \"masquerade\" or \"kube-proxy\""
             ),
-        })
+        }),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn datapath_takes_a_boolean_or_a_step_that_the_policy_allows() {
+        for (value, policy, expected) in [
+            ("true", "Local", None),
+            (" False", "Cluster", None),
+            ("direct", "Local", None),
+            ("Kube-Proxy ", "Local", None),
+            ("masquerade", "Cluster", None),
+            ("masquerade", "Local", Some("AnnotationIgnored")),
+            ("kubeproxy", "Cluster", Some("InvalidAnnotation")),
+            ("", "Cluster", Some("InvalidAnnotation")),
+        ] {
+            let service = json!({
+                "metadata": {"annotations": {datapath::ANNOTATION: value}},
+                "spec": {"externalTrafficPolicy": policy},
+            });
+            let warning = check_datapath(&serde_json::from_value(service).unwrap());
+            assert_eq!(warning.map(|it| it.reason), expected, "{value:?} under {policy}");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! `doctor`: the problems of `status`, and the setup mistakes that no object reports.
 
 mod crds;
+mod datapath;
 mod neighbors;
 mod pools;
 mod speakers;
@@ -46,6 +47,7 @@ pub(super) async fn run(api: &Api) -> Result<Diagnosis> {
         findings.extend(result.unwrap_or_else(|error| vec![Finding::skipped(check, &error)]));
     }
     findings.extend(pools::check(&snapshot));
+    findings.extend(datapath::check(&snapshot));
     // These come last, because they are often symptoms of the above.
     findings.extend(problems::all(&snapshot, None));
     findings.sort_by_key(|finding| finding.severity);

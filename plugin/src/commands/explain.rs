@@ -316,6 +316,13 @@ fn describe_path(service: &Service) -> String {
         _ => "endpoints on any node",
     };
     match service_condition(service, datapath::CONDITION) {
+        Some(condition) if condition.reason == datapath::MASQUERADED => format!(
+            "FerroLB's datapath steers from the owner to the pods' nodes, which masquerade and reply directly. Datapath {}: {}",
+            condition.reason, condition.message
+        ),
+        Some(condition) if condition.status == "Unknown" => {
+            format!("Unknown. Datapath {}: {}", condition.reason, condition.message)
+        }
         Some(condition) if condition.status == "True" => {
             "FerroLB's datapath steers from the owner to the pods' nodes, which reply directly".to_owned()
         }
@@ -429,6 +436,33 @@ mod tests {
         ] {
             let explanation = explain(&with(&[merged(service("db", None), change)]), "db");
             assert_eq!(reasons(&explanation.findings), [reason, "NoEndpoints"]);
+        }
+    }
+
+    #[test]
+    fn describes_each_step_of_the_datapath() {
+        for (status, reason, text) in [
+            ("True", "Direct", "nodes, which reply directly"),
+            (
+                "True",
+                "Masqueraded",
+                "which masquerade and reply directly. Datapath Masqueraded: as reported",
+            ),
+            (
+                "False",
+                "NodeRoute",
+                "on any node. Datapath NodeRoute: as reported",
+            ),
+            (
+                "Unknown",
+                "ReportTruncated",
+                "Unknown. Datapath ReportTruncated: as reported",
+            ),
+        ] {
+            let status = json!({"status": {"conditions": [condition(datapath::CONDITION, status, reason)]}});
+            let snapshot = with(&[merged(service("web", Some(VIP)), status)]);
+            let path = explain(&snapshot, "web").services.remove(0).path;
+            assert!(path.ends_with(text), "{path}");
         }
     }
 

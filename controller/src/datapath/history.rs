@@ -1,0 +1,128 @@
+//! Decides which changes of a Service's path deserve an Event.
+
+use std::time::Duration;
+
+use ferrolb_crds::datapath::Cause;
+
+use super::verdict::{DIRECT, DISABLED, NO_ENDPOINTS, PROXY_NOT_RUNNING, Path, REPORT_TRUNCATED, Verdict};
+
+/// A proxy may still be starting after an installation, or after a VIP has moved to a node that just booted.
+pub(super) const STARTUP: Duration = Duration::from_secs(60);
+
+/// These say nothing about obstacles, so the last step stays in effect.
+const NEUTRAL: [&str; 2] = [NO_ENDPOINTS, REPORT_TRUNCATED];
+
+/// The last step and cause of one Service. Standbys follow it too, so a new leader repeats no Event.
+pub(super) struct History {
+    reason: String,
+    /// Unknown after a restart, until the next verdict.
+    cause: Option<&'static str>,
+    no_proxy_since: Option<Duration>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Severity {
+    Normal,
+    Warning,
+}
+
+impl History {
+    /// Starts from the reason of the condition that a Service has when it is first seen.
+    pub(super) fn new(written: Option<&str>) -> Self {
+        let reason = written.filter(|reason| !NEUTRAL.contains(reason));
+        Self {
+            reason: reason.unwrap_or(DIRECT).to_owned(),
+            cause: None,
+            no_proxy_since: None,
+        }
+    }
+
+    /// Takes a verdict that is in the Service's status. Returns the type of the Event, if one is due.
+    pub(super) fn record(&mut self, verdict: &Verdict, now: Duration) -> Option<Severity> {
+        let since = self.no_proxy_since.unwrap_or(now);
+        self.no_proxy_since = (verdict.reason == PROXY_NOT_RUNNING).then_some(since);
+        if NEUTRAL.contains(&verdict.reason) || self.no_proxy_since.is_some_and(|at| now < at + STARTUP) {
+            return None;
+        }
+        let cause = self.cause.replace(verdict.cause);
+        if self.reason == verdict.reason && cause.is_none_or(|cause| cause == verdict.cause) {
+            return None;
+        }
+        let is_step_up = verdict.path() < Path::of(&self.reason);
+        verdict.reason.clone_into(&mut self.reason);
+        let is_chosen =
+            [DISABLED, Cause::Pinned.as_str(), Cause::TopologyHints.as_str()].contains(&verdict.cause);
+        Some(if is_step_up || is_chosen {
+            Severity::Normal
+        } else {
+            Severity::Warning
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ferrolb_crds::datapath::Step;
+
+    use super::Severity::{Normal, Warning};
+    use super::*;
+
+    fn masquerade(cause: Cause) -> Verdict {
+        Verdict::at_step(Step::Masquerade, cause, "")
+    }
+
+    fn kube_proxy(reason: &'static str) -> Verdict {
+        Verdict::kube_proxy(reason, "")
+    }
+
+    #[test]
+    fn reports_each_change_of_step_or_cause_once() {
+        let mut history = History::new(None);
+        for (verdict, expected) in [
+            (kube_proxy(NO_ENDPOINTS), None),
+            (Verdict::direct(), None),
+            (masquerade(Cause::ForwardFilter), Some(Warning)),
+            (kube_proxy(NO_ENDPOINTS), None),
+            (Verdict::truncated(), None),
+            (masquerade(Cause::ForwardFilter), None),
+            (masquerade(Cause::PodRoute), Some(Warning)),
+            (kube_proxy("SourceFilter"), Some(Warning)),
+            (Verdict::kube_proxy("SourceFilter", "of another owner"), None),
+            (kube_proxy("StatefulFirewall"), Some(Warning)),
+            (masquerade(Cause::PodRoute), Some(Normal)),
+            (Verdict::direct(), Some(Normal)),
+            (masquerade(Cause::Pinned), Some(Normal)),
+            (kube_proxy("Pinned"), Some(Normal)),
+            (kube_proxy("TopologyHints"), Some(Normal)),
+            (kube_proxy(DISABLED), Some(Normal)),
+            (kube_proxy("RulesRejected"), Some(Warning)),
+        ] {
+            assert_eq!(history.record(&verdict, Duration::ZERO), expected, "{verdict:?}");
+            assert_eq!(history.record(&verdict, Duration::ZERO), None, "{verdict:?}");
+        }
+    }
+
+    #[test]
+    fn a_restart_reports_only_what_changed_meanwhile() {
+        for (written, verdict, expected) in [
+            ("Masqueraded", masquerade(Cause::PodRoute), None),
+            ("SourceFilter", kube_proxy("SourceFilter"), None),
+            (NO_ENDPOINTS, Verdict::direct(), None),
+            (NO_ENDPOINTS, kube_proxy("SourceFilter"), Some(Warning)),
+            ("SourceFilter", Verdict::direct(), Some(Normal)),
+        ] {
+            let found = History::new(Some(written)).record(&verdict, Duration::ZERO);
+            assert_eq!(found, expected, "{written} to {verdict:?}");
+        }
+    }
+
+    #[test]
+    fn waits_for_a_proxy_to_start() {
+        let (mut history, missing) = (History::new(None), kube_proxy(PROXY_NOT_RUNNING));
+        assert_eq!(history.record(&missing, Duration::ZERO), None);
+        assert_eq!(history.record(&Verdict::direct(), STARTUP / 2), None);
+        assert_eq!(history.record(&missing, STARTUP), None);
+        assert_eq!(history.record(&missing, STARTUP * 2), Some(Warning));
+        assert_eq!(history.record(&Verdict::direct(), STARTUP * 2), Some(Normal));
+    }
+}

@@ -1,0 +1,108 @@
+//! Finds Services that are off the datapath's direct path against the user's will.
+
+use std::collections::BTreeMap;
+
+use ferrolb_core::k8s::service::ServiceKey;
+use ferrolb_crds::datapath::{CONDITION, Cause, MASQUERADED, Step};
+use k8s_openapi::api::core::v1::Service;
+use kube::ResourceExt;
+
+use crate::finding::Finding;
+use crate::snapshot::{Snapshot, service_condition};
+
+/// One obstacle can affect every Service.
+const MAX_NAMES: usize = 5;
+
+/// Only warnings, because the Services are still served.
+pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (key, service) in &snapshot.services {
+        if let Some(condition) = service_condition(service, CONDITION)
+            && is_unwanted(&condition.reason, service)
+        {
+            let group = (&condition.reason, &condition.message);
+            groups.entry(group).or_default().push(key);
+        }
+    }
+    groups
+        .into_iter()
+        .map(|((reason, message), keys)| Finding::warning(reason, name(&keys), message))
+        .collect()
+}
+
+fn is_unwanted(reason: &str, service: &Service) -> bool {
+    match reason {
+        // Other checks report missing endpoints and an invalid annotation.
+        "Direct" | "NoEndpoints" | "Disabled" => false,
+        MASQUERADED => Step::pinned(service.annotations()) != Some(Step::Masquerade),
+        _ => reason != Cause::Pinned.as_str() && reason != Cause::TopologyHints.as_str(),
+    }
+}
+
+fn name(keys: &[&ServiceKey]) -> String {
+    let names: Vec<_> = keys.iter().take(MAX_NAMES).map(ToString::to_string).collect();
+    let names = names.join(", ");
+    match keys.len() {
+        1 => format!("Service {names}"),
+        count if count <= MAX_NAMES => format!("Services {names}"),
+        count => format!("Services {names} and {} more", count - MAX_NAMES),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::finding::{has_errors, reasons};
+    use crate::snapshot::fixture::{VIP, condition, healthy, merged, service, with};
+
+    fn reported(name: &str, reason: &str, message: &str) -> Value {
+        let condition = merged(condition(CONDITION, "False", reason), json!({"message": message}));
+        merged(
+            service(name, Some(VIP)),
+            json!({"status": {"conditions": [condition]}}),
+        )
+    }
+
+    #[test]
+    fn warns_only_about_steps_that_the_user_did_not_choose() {
+        assert_eq!(check(&healthy()), []);
+        for reason in ["Direct", "Disabled", "NoEndpoints", "Pinned", "TopologyHints"] {
+            assert_eq!(check(&with(&[reported("web", reason, "")])), []);
+        }
+        for reason in [
+            "Masqueraded",
+            "StatefulFirewall",
+            "RulesRejected",
+            "ProxyNotRunning",
+        ] {
+            let findings = check(&with(&[reported("web", reason, "")]));
+            assert_eq!(reasons(&findings), [reason]);
+            assert!(!has_errors(&findings));
+        }
+        let pin = json!({"metadata": {"annotations": {"ferrolb.io/datapath": "masquerade"}}});
+        assert_eq!(
+            check(&with(&[merged(reported("web", "Masqueraded", ""), pin)])),
+            []
+        );
+    }
+
+    #[test]
+    fn groups_services_with_the_same_message() {
+        let messages = ["n1", "n2", "n2", "n3", "n3", "n3", "n3", "n3", "n3", "n3"].into_iter();
+        let services: Vec<_> = messages
+            .zip('a'..)
+            .map(|(message, name)| reported(&name.to_string(), "NodeRoute", message))
+            .collect();
+        let findings = check(&with(&services)).into_iter();
+        let found: Vec<_> = findings
+            .map(|it| format!("{}: {}", it.object, it.message))
+            .collect();
+        let many = "Services default/d, default/e, default/f, default/g, default/h and 2 more: n3";
+        assert_eq!(
+            found,
+            ["Service default/a: n1", "Services default/b, default/c: n2", many]
+        );
+    }
+}
