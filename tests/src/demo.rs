@@ -215,6 +215,7 @@ async fn power_off_owner(lab: &Lab, vips: &[Vip]) -> Result<()> {
             node: victim.clone(),
             owned: owned.map(|vip| vip.address).collect(),
         }),
+        disruption: None,
     };
     step(&format!("powering off {victim}, with its pod"), async {
         lab.node(victim)?.power_off().await?;

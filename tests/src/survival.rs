@@ -15,18 +15,31 @@ use crate::lab::node::Node;
 use crate::lab::product::Controller;
 use crate::lab::{Lab, eventually};
 
+mod disturbance;
+mod held;
 mod log;
 mod outcome;
 mod scenario;
+mod session;
 mod traffic;
 
+pub use self::disturbance::Disturbance;
+pub use self::held::Held;
 pub use self::log::{Flow, FlowLog};
 pub use self::outcome::{Event, Failure, Outcome, outcomes};
 pub use self::scenario::{Loss, Scenario};
+pub use self::session::{Answer, Protocol, Session};
 pub use self::traffic::{Load, Traffic};
 
 /// The application behind both Services.
 pub const APP: &str = "web";
+
+/// The proxy's default for `--reset-grace-ms`.
+pub const GRACE: Duration = Duration::from_secs(5);
+
+/// How long new connections may fail after a fault: the benchmark's p99 budget of 300 ms twice, and 200 ms until a
+/// client's next attempt shows the recovery.
+pub const RECOVERY: Duration = Duration::from_millis(800);
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -46,7 +59,11 @@ impl Stage {
 
     /// Like [`Stage::start`], with additional flags for the speakers.
     pub async fn start_with(nodes: u8, speaker_flags: &[&str]) -> Result<Self> {
-        let lab = Lab::builder().process_nodes(nodes).start().await?;
+        Self::start_in(Lab::builder().process_nodes(nodes).start().await?, speaker_flags).await
+    }
+
+    /// Like [`Stage::start_with`], in a lab with process nodes that the caller has prepared.
+    pub async fn start_in(lab: Lab, speaker_flags: &[&str]) -> Result<Self> {
         lab.install_crds().await?;
         let _controller = lab.start_controller(1, &["--datapath"]).await?;
         lab.create_pool("lan", &["192.0.2.200-192.0.2.209", "2001:db8::200/124"])
@@ -103,7 +120,19 @@ impl Stage {
             node.set_datapath_flags(proxy_flags);
             node.start_datapath()?;
         }
-        self.wait_datapath().await
+        self.wait_datapath().await?;
+        eventually(TIMEOUT, "every proxy steers every Service", async || {
+            for node in self.lab.nodes() {
+                let page = node.datapath_metrics().await?;
+                let mut samples = page
+                    .lines()
+                    .filter(|line| line.starts_with("ferrolb_proxy_services{"));
+                let left = samples.find(|line| line.contains("kube-proxy") && !line.ends_with(" 0"));
+                ensure!(left.is_none(), "{} reports {left:?}", node.name());
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Starts traffic to every VIP, from the LAN and from behind the router.
@@ -122,7 +151,7 @@ impl Stage {
     }
 
     /// Waits until every proxy sends new connections to all nodes.
-    async fn wait_datapath(&self) -> Result<()> {
+    pub async fn wait_datapath(&self) -> Result<()> {
         for node in self.lab.nodes() {
             node.wait_datapath(self.lab.nodes().len() - 1).await?;
         }
@@ -131,7 +160,7 @@ impl Stage {
 
     /// Moves a VIP as soon as the node is a candidate. Only a new request skips the hold-down, so a slow one is
     /// repeated.
-    async fn hand_over(&self, vip: IpAddr, node: &Node) -> Result<()> {
+    pub async fn hand_over(&self, vip: IpAddr, node: &Node) -> Result<()> {
         let (name, claims) = (node.name(), Api::<AddressClaim>::all(self.lab.client()));
         let request = async |target: Option<&str>| {
             let patch = json!({"metadata": {"annotations": {"ferrolb.io/move-to": target}}});

@@ -21,6 +21,7 @@ mod go;
 mod guests;
 mod kubernetes;
 pub(crate) mod packages;
+mod previous_proxy;
 mod previous_release;
 mod unpacked;
 
@@ -156,6 +157,12 @@ impl<'a> Artifacts<'a> {
     pub(crate) fn add_previous_release(&self) -> Result<()> {
         let built = previous_release::ensure(self.workspace)?;
         link(&built, &self.directory.join("previous-release"))
+    }
+
+    /// Builds and adds the released proxy that the working tree's must forward for.
+    pub(crate) fn add_previous_proxy(&self) -> Result<()> {
+        let built = previous_proxy::ensure(self.workspace)?;
+        link(&built, &self.directory.join("previous-proxy"))
     }
 
     /// Adds the older versions of Kubernetes and Helm.

@@ -84,8 +84,9 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
     artifacts.add_registry()?;
     artifacts.add_prometheus()?;
     if full {
-        // First, because it fails in a shallow clone.
+        // First, because they fail in a shallow clone.
         artifacts.add_previous_release()?;
+        artifacts.add_previous_proxy()?;
         artifacts.add_version_matrix()?;
         artifacts.add_example_programs()?;
         artifacts.add_browser()?;

@@ -103,6 +103,11 @@ impl Artifacts {
         self.directory.join("previous-release")
     }
 
+    /// The first released proxy. Only `cargo xtask test --full` provides it.
+    pub fn previous_proxy(&self) -> PathBuf {
+        self.directory.join("previous-proxy")
+    }
+
     /// The allocator benchmark.
     pub fn allocations(&self) -> PathBuf {
         self.directory.join("allocations")

@@ -32,6 +32,18 @@ impl Lab {
         self.set_drop_rules(&[format!("numgen random mod 100 < {percent} drop")])
     }
 
+    /// Drops so many frames that any node may lose contact with the others: 100 is a switch that restarts.
+    pub fn disrupt_lan(&self, percent: u8) -> Result<()> {
+        for node in self.nodes() {
+            self.oracle()?
+                .tell(&node.name(), Happening::Isolated(Cause::Partition));
+        }
+        match percent {
+            100.. => self.set_drop_rules(&["drop".to_owned()]),
+            _ => self.lose_percent(percent),
+        }
+    }
+
     /// Drops all frames in one direction for each `(from, to)` pair.
     pub fn lose_from_to(&self, pairs: &[(&str, &str)]) -> Result<()> {
         let rules = pairs

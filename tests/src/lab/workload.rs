@@ -1,6 +1,7 @@
 //! Creates applications, Services, Nodes and other objects in a lab.
 
 use std::io::Write;
+use std::net::IpAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -146,6 +147,23 @@ impl Lab {
             let addresses = [lan.ipv4().into(), lan.ipv6().into()];
             agent::report_ready(&api, &node.name(), &addresses).await?;
         }
+        Ok(())
+    }
+
+    /// Adds a Node object with these InternalIPs and no machine.
+    pub async fn add_node_object(&self, name: &str, addresses: &[IpAddr]) -> Result<()> {
+        let api: Api<NodeObject> = Api::all(self.client());
+        let object = serde_json::from_value(json!({ "metadata": { "name": name } }))?;
+        api.create(&PostParams::default(), &object).await?;
+        agent::report_ready(&api, name, addresses).await
+    }
+
+    /// Applies a merge patch to a Service in `default`.
+    pub async fn patch_service(&self, name: &str, patch: &Value) -> Result<()> {
+        let services: Api<Service> = Api::default_namespaced(self.client());
+        services
+            .patch(name, &PatchParams::default(), &Patch::Merge(patch))
+            .await?;
         Ok(())
     }
 

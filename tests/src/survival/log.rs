@@ -50,8 +50,6 @@ pub(super) struct Connection {
     pub(super) pod: Arc<Pod>,
     /// The client's port.
     pub(super) port: u16,
-    /// Until when a node may have a conntrack entry of an earlier connection from that port.
-    pub(super) remembered_until: Option<Instant>,
     pub(super) opened: Instant,
     /// When the last answered request was sent.
     pub(super) confirmed: Instant,

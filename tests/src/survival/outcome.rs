@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use super::RECOVERY;
 use super::log::{Attempt, Connection, Flow, FlowLog};
 
 /// An attempt that started this long before a node failed may still be in progress.
@@ -19,9 +20,19 @@ pub struct Event {
     pub at: Instant,
     /// Set if a node failed.
     pub failure: Option<Failure>,
+    /// Set if frames were dropped for less than the grace: for how long no node was a safe choice for a new
+    /// connection.
+    pub disruption: Option<Duration>,
 }
 
-/// A node that lost its power or its link.
+impl Event {
+    /// Whether no frame was lost, so that no connection may fail.
+    pub const fn is_planned(&self) -> bool {
+        self.failure.is_none() && self.disruption.is_none()
+    }
+}
+
+/// A node that is gone for longer than the grace.
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// Its name.
@@ -55,8 +66,6 @@ pub struct Outcome {
     pub resets: Vec<Duration>,
     /// The number that timed out instead.
     pub hung: usize,
-    /// Those of them whose port conntrack still remembered from an earlier connection.
-    pub hung_on_reused_port: usize,
 }
 
 /// Returns an outcome for every event and flow, in that order.
@@ -67,7 +76,11 @@ pub fn outcomes(events: &[Event], logs: &[FlowLog]) -> Vec<Outcome> {
         for log in logs {
             let mut outcome = Outcome::new(event, &log.flow);
             let position = |event: &Event| {
-                let lead = event.failure.as_ref().map_or(Duration::ZERO, |_| IN_FLIGHT);
+                let lead = if event.is_planned() {
+                    Duration::ZERO
+                } else {
+                    IN_FLIGHT
+                };
                 log.attempts
                     .partition_point(|attempt| attempt.started + lead < event.at)
             };
@@ -96,7 +109,6 @@ impl Outcome {
             broken: Vec::new(),
             resets: Vec::new(),
             hung: 0,
-            hung_on_reused_port: 0,
         }
     }
 
@@ -131,11 +143,7 @@ impl Outcome {
         let is_lost = matches!(&self.event.failure, Some(failure) if failure.node == pod.node);
         match connection.ended.filter(|(ended, _)| !is_over(*ended)) {
             Some((ended, Some(ErrorKind::ConnectionReset))) if is_lost => self.resets.push(ended - at),
-            Some((_, Some(_))) if is_lost => {
-                self.hung += 1;
-                self.hung_on_reused_port +=
-                    usize::from(connection.remembered_until.is_some_and(|until| until > at));
-            }
+            Some((_, Some(_))) if is_lost => self.hung += 1,
             Some((ended, Some(error))) => self.broken.push(format!(
                 "port {port} to {}: {error} after {:.0?}",
                 pod.name,
@@ -151,7 +159,7 @@ impl Outcome {
         Some(failure.owned.contains(&self.flow.vip))
     }
 
-    /// Describes the established connections that should have survived or been reset, and did not.
+    /// Describes the connections that should have been served, survived or been reset, and were not.
     pub fn damage(&self) -> Vec<String> {
         let mut found = self.broken.clone();
         if self.hung > 0 {
@@ -160,11 +168,25 @@ impl Outcome {
                 self.hung
             ));
         }
-        if self.event.failure.is_none() && self.failed.contains(&ErrorKind::ConnectionReset) {
-            found.push("a new connection was reset".to_owned());
+        if self.event.is_planned() && !self.failed.is_empty() {
+            found.push(format!("new connections failed: {:?}", self.failed));
         }
         let describe = |problem| format!("{}, {}: {problem}", self.event.name, self.flow);
         found.into_iter().map(describe).collect()
+    }
+
+    /// Describes an outage of new connections that took too long. Only for CPUs that are not saturated.
+    pub fn slow_recovery(&self) -> Option<String> {
+        let Self {
+            event, flow, outage, ..
+        } = self;
+        let limit = event.disruption.unwrap_or_default() + RECOVERY;
+        (*outage > limit).then(|| {
+            format!(
+                "{}, {flow}: new connections failed for {outage:.0?}; the limit is {limit:.0?}",
+                event.name
+            )
+        })
     }
 }
 
@@ -214,7 +236,6 @@ mod tests {
             log.connections.push(Connection {
                 pod: pod(node),
                 port: 1,
-                remembered_until: None,
                 opened: at(0),
                 confirmed: at(ended.map_or(2000, |_| 400)),
                 ended: ended.map(|(millis, error)| (at(millis), Some(error))),
@@ -227,6 +248,7 @@ mod tests {
                 node: node.to_owned(),
                 owned: Vec::new(),
             }),
+            disruption: None,
         };
         let [moved, failed] = &outcomes(&[event(5, None), event(1000, Some("n1"))], &[log])[..] else {
             panic!("expected an outcome per event");
@@ -241,5 +263,32 @@ mod tests {
         assert_eq!(failed.resets, [Duration::from_millis(300)]);
         assert_eq!((failed.kept, failed.broken.len(), failed.hung), (1, 1, 1));
         assert_eq!(failed.damage().len(), 2);
+    }
+
+    #[test]
+    fn new_connections_may_fail_only_during_a_disruption_and_its_recovery() {
+        let start = clock::now();
+        let mut log = FlowLog::new(Flow {
+            vip: [192, 0, 2, 200].into(),
+            policy: "Cluster",
+            client: "LAN",
+        });
+        log.attempts.push(Attempt {
+            started: start + RECOVERY * 2,
+            outcome: Some(Err(ErrorKind::TimedOut)),
+        });
+        let judge = |disruption| {
+            let event = Event {
+                name: String::new(),
+                at: start,
+                failure: None,
+                disruption,
+            };
+            let outcome = outcomes(&[event], std::slice::from_ref(&log)).remove(0);
+            (outcome.damage().len(), outcome.slow_recovery().is_some())
+        };
+        assert_eq!(judge(None), (1, true));
+        assert_eq!(judge(Some(Duration::ZERO)), (0, true));
+        assert_eq!(judge(Some(RECOVERY)), (0, false));
     }
 }

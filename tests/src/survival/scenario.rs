@@ -1,11 +1,12 @@
 //! The events that connections must survive. Each returns once the traffic is steady again.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
 
-use super::{APP, Event, Failure, Load, Outcome, Stage, Traffic, outcomes};
+use super::{APP, Disturbance, Event, Failure, Load, Outcome, Stage, Traffic, outcomes};
 use crate::lab::clock;
 use crate::lab::node::Node;
 
@@ -16,6 +17,8 @@ pub enum Loss {
     Power,
     /// Its LAN link.
     Cable,
+    /// Every frame, while its link keeps the carrier, as is usual for a VM.
+    Frames,
 }
 
 /// A sequence of events under continuous traffic.
@@ -79,10 +82,12 @@ impl<'a> Scenario<'a> {
                 node: node.name(),
                 owned,
             }),
+            disruption: None,
         });
         match loss {
             Loss::Power => node.power_off().await?,
             Loss::Cable => node.cut_link()?,
+            Loss::Frames => lab.block_port(&node.name())?,
         }
         self.traffic.settle().await?;
         if is_api_out {
@@ -99,12 +104,41 @@ impl<'a> Scenario<'a> {
         match loss {
             Loss::Power => node.boot()?,
             Loss::Cable => node.restore_link()?,
+            Loss::Frames => self.stage.lab().heal_lan()?,
         }
         if node.with_datapath(|_| Ok(())).is_ok() {
             try_join_all(owned.iter().map(|vip| self.stage.hand_over(*vip, node))).await?;
             self.stage.wait_datapath().await?;
         }
         self.settle().await
+    }
+
+    /// Drops frames for less than the grace, so that every held connection must survive.
+    pub async fn disturb(&mut self, disturbance: Disturbance<'_>, length: Duration) -> Result<()> {
+        let (at, name) = (clock::now(), format!("{disturbance} for {length:.1?}"));
+        let result = disturbance.inflict(self.stage.lab(), length).await;
+        let disruption = Some(match disturbance {
+            Disturbance::SilentNode(_) => Duration::ZERO,
+            Disturbance::SilentSwitch | Disturbance::Loss(_) => at.elapsed(),
+        });
+        self.events.push(Event {
+            name,
+            at,
+            failure: None,
+            disruption,
+        });
+        result?;
+        self.settle().await?;
+        self.stage.wait_datapath().await
+    }
+
+    /// Waits until the new connections of every flow have reached every pod.
+    pub async fn reach_every_pod(&self) -> Result<()> {
+        let nodes = self.stage.lab().nodes().iter();
+        let pods: Vec<_> = nodes.flat_map(|node| node.app_pods(APP)).collect();
+        try_join_all(pods.iter().map(|pod| self.traffic.wait_reached(pod)))
+            .await
+            .map(drop)
     }
 
     /// Kills a speaker, and starts it again once its VIPs have moved.
@@ -169,6 +203,7 @@ impl<'a> Scenario<'a> {
             name: name.to_owned(),
             at: clock::now(),
             failure: None,
+            disruption: None,
         });
     }
 

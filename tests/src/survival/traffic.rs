@@ -1,6 +1,6 @@
 //! Clients that open TCP connections at a steady rate, hold others open, and log what happens to each.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -9,29 +9,36 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::log::{Attempt, Connection, Flow, FlowLog, Pod};
+use super::session::request;
+use super::{GRACE, RECOVERY};
 use crate::lab::host::{Host, Served};
-use crate::lab::{as_soon_as, clock};
+use crate::lab::{as_soon_as, clock, lean};
 
 const PORT: u16 = 80;
 
 /// Shorter than the kernel's 1 s SYN retransmission timeout, so one lost SYN fails an attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// A held connection without a response for this long counts as broken. It allows five retransmissions.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+/// The kernel's minimum retransmission timeout.
+const RTO: Duration = Duration::from_millis(200);
+
+/// A held connection without a response for this long counts as broken. It works again or is reset at the client's
+/// first retransmission after the grace. The intervals double, so that one comes within twice the time waited.
+const REQUEST_TIMEOUT: Duration = GRACE
+    .saturating_add(RECOVERY)
+    .saturating_mul(2)
+    .saturating_add(RTO);
 
 /// A client whose request was acknowledged just before the node failed has nothing to retransmit, and only a
-/// segment can draw a reset.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(2));
-
-/// How long conntrack remembers a closed connection.
-const TIME_WAIT: Duration = Duration::from_secs(120);
+/// segment can draw a reset. The probes outlast [`REQUEST_TIMEOUT`].
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(2))
+    .with_interval(Duration::from_secs(2));
 
 /// A flow works if its attempts have been served for this long.
 const STEADY: Duration = Duration::from_millis(400);
@@ -66,8 +73,6 @@ struct Client {
     log: Mutex<FlowLog>,
     /// Each pod once, to keep the log small.
     pods: Mutex<BTreeSet<Arc<Pod>>>,
-    /// When the last connection from each port ended.
-    ports: Mutex<BTreeMap<u16, Instant>>,
     /// The pod whose held connections are closed after their next response.
     draining: Mutex<Option<String>>,
 }
@@ -82,7 +87,6 @@ impl Traffic {
                 server: SocketAddr::new(flow.vip, PORT),
                 log: Mutex::new(FlowLog::new(flow)),
                 pods: Mutex::default(),
-                ports: Mutex::default(),
                 draining: Mutex::default(),
             });
             clients.push(Arc::clone(&client));
@@ -198,10 +202,7 @@ impl Client {
             });
             attempts.len() - 1
         };
-        let outcome = self.connect().await.map(|(stream, pod)| {
-            self.release(port(&stream));
-            pod
-        });
+        let outcome = self.connect().await.map(|(_, pod)| pod);
         if let Some(attempt) = self.log.lock().attempts.get_mut(index) {
             attempt.outcome = Some(outcome);
         }
@@ -216,12 +217,9 @@ impl Client {
             let Ok((mut stream, pod)) = self.connect().await else {
                 continue;
             };
-            let port = port(&stream);
-            let released = self.ports.lock().get(&port).copied();
             let connection = Connection {
                 pod: Arc::clone(&pod),
-                port,
-                remembered_until: released.map(|released| released + TIME_WAIT),
+                port: stream.local_addr().map_or(0, |local| local.port()),
                 opened: clock::now(),
                 confirmed: opened,
                 ended: None,
@@ -240,12 +238,7 @@ impl Client {
                 remaining = if is_last { 0 } else { remaining - 1 };
                 self.record(index, result.map(|_| sent), remaining == 0);
             }
-            self.release(port);
         }
-    }
-
-    fn release(&self, port: u16) {
-        self.ports.lock().insert(port, clock::now());
     }
 
     fn record(&self, index: usize, answered: Result<Instant, ErrorKind>, is_last: bool) {
@@ -257,15 +250,21 @@ impl Client {
 
     /// Opens a connection and makes one request.
     async fn connect(&self) -> Result<(TcpStream, Arc<Pod>), ErrorKind> {
-        within(ATTEMPT_TIMEOUT, async {
-            let mut stream = TcpStream::connect(self.server).await?;
+        let started = clock::now();
+        let mut stream = within(ATTEMPT_TIMEOUT, TcpStream::connect(self.server)).await?;
+        // The kernel completes a handshake at once, but on the default suite's saturated CPUs the server can be slow.
+        let limit = if lean::is_requested() {
+            REQUEST_TIMEOUT
+        } else {
+            ATTEMPT_TIMEOUT.saturating_sub(started.elapsed())
+        };
+        let pod = within(limit, async {
             SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
-            let response = request(&mut stream).await?;
-            let body = response.split_once("\r\n\r\n").ok_or(ErrorKind::InvalidData)?.1;
-            let pod = self.intern(serde_json::from_str(body)?, stream.local_addr()?.ip());
-            Ok((stream, pod))
+            let served = request(&mut stream).await?;
+            Ok(self.intern(served, stream.local_addr()?.ip()))
         })
-        .await
+        .await?;
+        Ok((stream, pod))
     }
 
     fn intern(&self, served: Served, own: IpAddr) -> Arc<Pod> {
@@ -280,23 +279,7 @@ impl Client {
     }
 }
 
-fn port(stream: &TcpStream) -> u16 {
-    stream.local_addr().map_or(0, |local| local.port())
-}
-
 async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> Result<T, ErrorKind> {
     let result = timeout(limit, work).await.map_err(|_| ErrorKind::TimedOut)?;
     result.map_err(|error| error.kind())
-}
-
-/// Returns the test server's response, which ends with a line of JSON.
-async fn request(stream: &mut TcpStream) -> io::Result<String> {
-    stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n").await?;
-    let mut response = Vec::with_capacity(512);
-    while !response.ends_with(b"}\n") {
-        if stream.read_buf(&mut response).await? == 0 {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
-    }
-    String::from_utf8(response).map_err(io::Error::other)
 }

@@ -6,6 +6,7 @@ mod crash;
 mod docs;
 mod join;
 mod migration;
+mod networks;
 mod oracle;
 mod ownership;
 mod plugin;

@@ -1,7 +1,7 @@
 //! Builds the previous release from git history, for the upgrade test.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -24,19 +24,8 @@ pub(super) fn ensure(workspace: &Workspace) -> Result<PathBuf> {
         return Ok(directory);
     }
     let draft = directory.with_extension("new");
-    fs::create_dir_all(&draft).with_context(|| format!("cannot create {}", draft.display()))?;
-    // In a shared target directory, Cargo would mistake the working tree's crates for the release's.
-    let release = workspace.other(draft.join("source"), draft.join("target"));
     process::step(&format!("building release {COMMIT} (once)"), || {
-        let archive = draft.join("source.tar");
-        let mut git = Command::new("git");
-        git.args(["archive", COMMIT, "--output"]).arg(&archive);
-        process::run(git.current_dir(workspace.root())).with_context(|| {
-            format!("the upgrade test needs commit {COMMIT}; in a shallow clone, run `git fetch --unshallow`")
-        })?;
-        tar::Archive::new(fs::File::open(&archive)?).unpack(release.root())?;
-        fs::remove_file(archive)?;
-
+        let release = check_out(workspace, COMMIT, &draft)?;
         let mut build = binaries::release_command(&release, &PACKAGES);
         process::run(build.arg("--locked").env("FERROLB_COMMIT", COMMIT))?;
         for name in PACKAGES {
@@ -47,4 +36,20 @@ pub(super) fn ensure(workspace: &Workspace) -> Result<PathBuf> {
         Ok(fs::rename(&draft, &directory)?)
     })?;
     Ok(directory)
+}
+
+/// Unpacks a commit into `source/` of a directory.
+pub(super) fn check_out(workspace: &Workspace, commit: &str, directory: &Path) -> Result<Workspace> {
+    fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
+    // In a shared target directory, Cargo would mistake the working tree's crates for the release's.
+    let release = workspace.other(directory.join("source"), directory.join("target"));
+    let archive = directory.join("source.tar");
+    let mut git = Command::new("git");
+    git.args(["archive", commit, "--output"]).arg(&archive);
+    process::run(git.current_dir(workspace.root())).with_context(|| {
+        format!("the upgrade tests need commit {commit}; in a shallow clone, run `git fetch --unshallow`")
+    })?;
+    tar::Archive::new(fs::File::open(&archive)?).unpack(release.root())?;
+    fs::remove_file(archive)?;
+    Ok(release)
 }

@@ -1,12 +1,15 @@
 //! Connections survive failures and planned changes, with real speakers and proxies. The failover benchmark
 //! checks the times.
 
+mod disturbances;
+mod nodes;
 mod soak;
+mod upgrade;
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use ferrolb_tests::survival::{Load, Loss, Outcome, Scenario, Stage};
+use anyhow::{Context, Result, ensure};
+use ferrolb_tests::survival::{Disturbance, GRACE, Held, Load, Loss, Outcome, Protocol, Scenario, Stage};
 use tokio::time::sleep;
 
 /// Light enough for a busy machine.
@@ -16,10 +19,12 @@ const LOAD: Load = Load {
     pause: Duration::from_millis(500),
 };
 
+const TIMEOUT: Duration = Duration::from_secs(60);
+
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_survive_a_move_and_a_power_cut() -> Result<()> {
     let stage = Stage::start(3).await?;
-    stage.enable_datapath().await?;
+    stage.enable_datapath_with(&["--reset-grace-ms=0"]).await?;
     let mut scenario = Scenario::start(&stage, LOAD).await?;
     let (one, other) = (stage.node(0)?, stage.node(1)?);
     scenario.move_vips([other, one, one, other]).await?;
@@ -30,20 +35,47 @@ async fn connections_survive_a_move_and_a_power_cut() -> Result<()> {
     scenario.restore().await?;
     let outcomes = scenario.finish().await?;
     check(&outcomes)?;
-    let resets: usize = outcomes.iter().map(|outcome| outcome.resets.len()).sum();
-    ensure!(resets > 0, "no connection was on the failed node");
+    let first = first_reset(&outcomes)?;
+    ensure!(first < GRACE, "without a grace, the first reset took {first:?}");
     Ok(())
 }
 
-/// The returning node gets its VIPs back before its proxy hears the other node.
+#[tokio::test(flavor = "multi_thread")]
+async fn udp_sessions_stay_with_their_pods_and_a_pause_breaks_nothing() -> Result<()> {
+    let stage = Stage::start(3).await?;
+    stage.enable_datapath().await?;
+    let (one, other, third) = (stage.node(0)?, stage.node(1)?, stage.node(2)?);
+    let mut held = Held::open(&stage.lab().remote_host()?, &stage.vips(), &[Protocol::Udp]).await?;
+    let mut scenario = Scenario::start(&stage, LOAD).await?;
+    scenario.scale_up(other).await?;
+    check_held(&held, "a scale-up").await?;
+    for owner in [third, one] {
+        scenario.move_vips([owner; 4]).await?;
+        check_held(&held, "a move").await?;
+    }
+    scenario
+        .disturb(Disturbance::SilentNode("n2"), Duration::from_secs(1))
+        .await?;
+    check_held(&held, "a pause").await?;
+    scenario.fail(third, Loss::Power, false).await?;
+    held.forget_node("n3");
+    check_held(&held, "another node's death").await?;
+    check(&scenario.finish().await?)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_survive_the_return_of_one_of_two_nodes() -> Result<()> {
+    return_one_of_two_nodes(Loss::Cable).await
+}
+
+/// The returning node gets its VIPs back before its proxy hears the other node.
+async fn return_one_of_two_nodes(loss: Loss) -> Result<()> {
     let stage = Stage::start(2).await?;
     stage.enable_datapath().await?;
     let mut scenario = Scenario::start(&stage, LOAD).await?;
     let node = stage.node(0)?;
     scenario.move_vips([node; 4]).await?;
-    scenario.fail(node, Loss::Cable, false).await?;
+    scenario.fail(node, loss, false).await?;
     let mute = "table inet mute { chain out { type filter hook output priority 0; udp dport 7978 drop; }; }";
     node.exec("nft", &[mute])?;
     let unmute = async {
@@ -55,7 +87,29 @@ async fn connections_survive_the_return_of_one_of_two_nodes() -> Result<()> {
         node.exec("nft", &["delete table inet mute"])
     };
     tokio::try_join!(scenario.restore(), unmute)?;
-    check(&scenario.finish().await?)
+    let outcomes = scenario.finish().await?;
+    check(&outcomes)?;
+    let first = first_reset(&outcomes)?;
+    ensure!(
+        first >= GRACE,
+        "a connection was reset after {first:?}, within the grace"
+    );
+    Ok(())
+}
+
+/// The time from a node's failure to the first reset of one of its connections.
+fn first_reset(outcomes: &[Outcome]) -> Result<Duration> {
+    let resets = outcomes.iter().flat_map(|outcome| &outcome.resets);
+    resets
+        .min()
+        .copied()
+        .context("no connection was on the failed node")
+}
+
+async fn check_held(held: &Held, event: &str) -> Result<()> {
+    let lost = held.lost(TIMEOUT).await;
+    ensure!(lost.is_empty(), "{event} broke sessions: {lost:#?}");
+    Ok(())
 }
 
 /// Fails if a connection broke although its pod lived, or kube-proxy took over.

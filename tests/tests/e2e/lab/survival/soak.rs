@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use ferrolb_tests::lab::process::Process;
 use ferrolb_tests::lab::{clock, eventually};
-use ferrolb_tests::survival::{APP, Loss, Outcome, Scenario, Stage};
+use ferrolb_tests::survival::{APP, Disturbance, Loss, Outcome, Scenario, Stage};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
@@ -21,6 +21,12 @@ const WITNESS: usize = 0;
 
 /// The allocator's slack, and code that is paged in when it first runs.
 const MEMORY_TOLERANCE_KIB: u64 = 1024;
+
+/// The longest pause that must break no connection.
+const MAX_PAUSE_MS: u64 = 4_000;
+
+/// The sets that the kernel fills from the traffic.
+const DYNAMIC_SETS: [&str; 4] = ["flows", "attempts", "retries", "strays"];
 
 struct Soak<'a> {
     stage: &'a Stage,
@@ -58,7 +64,7 @@ async fn random_faults_break_no_connection_and_leak_nothing() -> Result<()> {
             soak.scenario.scale_down(node).await?;
         }
     }
-    let mut outcomes = soak.scenario.finish().await?;
+    let outcomes = soak.scenario.finish().await?;
     report(&outcomes);
     let (warm, last) = (memory[memory.len() / 4], memory[memory.len() - 1]);
     println!("Proxy memory: {warm} KiB after a quarter of the run, {last} KiB at its end");
@@ -73,10 +79,8 @@ async fn random_faults_break_no_connection_and_leak_nothing() -> Result<()> {
         Ok(())
     })
     .await?;
-    // A documented limit: the reset waits until the earlier connection's conntrack entry expires.
-    for outcome in &mut outcomes {
-        outcome.hung -= outcome.hung_on_reused_port;
-    }
+    let slow: Vec<_> = outcomes.iter().filter_map(Outcome::slow_recovery).collect();
+    ensure!(slow.is_empty(), "{slow:#?}");
     check(&outcomes)
 }
 
@@ -84,7 +88,7 @@ impl Soak<'_> {
     async fn step(&mut self) -> Result<()> {
         let number = self.random.random_range(0..NODES);
         let node = self.stage.node(number)?;
-        match self.random.random_range(0..12) {
+        match self.random.random_range(0..16) {
             0..=3 => self.failure(number).await,
             4 if self.pods[number] < 3 => {
                 self.pods[number] += 1;
@@ -101,11 +105,23 @@ impl Soak<'_> {
                     .await
             }
             8 => self.churn_service().await,
+            9..=12 => self.drop_frames(&node.name()).await,
             _ => self.disturb(&[0, 1, 2]).await,
         }
     }
 
-    /// Fails a node for up to 12 s, which may or may not make it NotReady.
+    /// Silences this node or the whole switch, or makes the switch lose frames.
+    async fn drop_frames(&mut self, node: &str) -> Result<()> {
+        let disturbance = match self.random.random_range(0..4) {
+            0 => Disturbance::SilentSwitch,
+            1 => Disturbance::Loss(self.random.random_range(1..=20)),
+            _ => Disturbance::SilentNode(node),
+        };
+        let length = Duration::from_millis(self.random.random_range(100..=MAX_PAUSE_MS));
+        self.scenario.disturb(disturbance, length).await
+    }
+
+    /// Fails a node until its connections are reset and up to 12 s longer, which may or may not make it NotReady.
     async fn failure(&mut self, number: usize) -> Result<()> {
         let loses_power = self.random.random_bool(0.7) && number != WITNESS;
         let loss = if loses_power { Loss::Power } else { Loss::Cable };
@@ -153,6 +169,9 @@ fn count_rules(stage: &Stage) -> Result<Vec<usize>> {
             let table = node.exec("nft", &["--json", "list", "table", family, "ferrolb"])?;
             let table: Value = serde_json::from_str(&table)?;
             for object in table["nftables"].as_array().context("nft listed no objects")? {
+                if DYNAMIC_SETS.iter().any(|name| object["set"]["name"] == *name) {
+                    continue;
+                }
                 let elements = ["set", "map"].map(|kind| object[kind]["elem"].as_array().map_or(0, Vec::len));
                 count += 1 + elements.iter().sum::<usize>();
             }
@@ -167,14 +186,16 @@ fn report(outcomes: &[Outcome]) {
     for flows in events.clone() {
         let (event, failed) = (&flows[0].event, flows.iter().map(|flow| flow.failed.len()));
         println!(
-            "{:7.1?} {} {}: {} new connections failed",
+            "{:7.1?} {} {}: {} new connections failed, within {:.0?}",
             event.at - outcomes[0].event.at,
             event.name,
             event.failure.as_ref().map_or("", |failure| &failure.node),
-            failed.sum::<usize>()
+            failed.sum::<usize>(),
+            flows.iter().map(|flow| flow.outage).max().unwrap_or_default(),
         );
     }
-    for problem in outcomes.iter().flat_map(Outcome::damage) {
+    let slow = outcomes.iter().filter_map(Outcome::slow_recovery);
+    for problem in outcomes.iter().flat_map(Outcome::damage).chain(slow) {
         println!("{problem}");
     }
     let sum = |count: fn(&Outcome) -> usize| outcomes.iter().map(count).sum::<usize>();
@@ -186,9 +207,8 @@ fn report(outcomes: &[Outcome]) {
         sum(|outcome| outcome.broken.len()),
     );
     println!(
-        "{} lost connections were reset and {} were not, {} of them on a reused port",
+        "{} lost connections were reset and {} were not",
         sum(|outcome| outcome.resets.len()),
         sum(|outcome| outcome.hung),
-        sum(|outcome| outcome.hung_on_reused_port),
     );
 }

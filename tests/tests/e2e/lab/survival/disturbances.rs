@@ -1,0 +1,93 @@
+//! Pauses and loss break no connection of a steered Service. A twin shows what they do under kube-proxy.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use ferrolb_crds::datapath::ANNOTATION;
+use ferrolb_tests::survival::Disturbance::{self, Loss, SilentNode, SilentSwitch};
+use ferrolb_tests::survival::{APP, GRACE, Held, Protocol, Stage};
+use futures::future::try_join_all;
+use serde_json::json;
+
+use super::TIMEOUT;
+
+/// Each with its length in seconds. `n1` owns the VIPs.
+const TABLE: [(Disturbance<'_>, u64); 8] = [
+    (SilentNode("n1"), 1),
+    (SilentNode("n1"), 4),
+    (SilentNode("n2"), 1),
+    (SilentNode("n2"), 4),
+    (SilentSwitch, 1),
+    (SilentSwitch, 4),
+    (Loss(5), 10),
+    (Loss(20), 10),
+];
+
+const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn break_no_connection_on_three_nodes() -> Result<()> {
+    check(3).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn break_no_connection_on_two_nodes() -> Result<()> {
+    check(2).await
+}
+
+async fn check(nodes: u8) -> Result<()> {
+    let stage = Stage::start(nodes).await?;
+    stage.enable_datapath().await?;
+    let (vips, twin_vips) = (stage.vips(), create_twin(&stage).await?);
+    let (client, owner) = (stage.lab().remote_host()?, stage.node(0)?);
+    let mut problems = Vec::new();
+    println!(
+        "{:<36} {:>12} {:>12}",
+        format!("sessions kept on {nodes} nodes"),
+        "kube-proxy",
+        "datapath"
+    );
+    for (disturbance, seconds) in TABLE {
+        let all = vips.iter().chain(&twin_vips);
+        try_join_all(all.map(|vip| stage.hand_over(*vip, owner))).await?;
+        stage.wait_datapath().await?;
+        let (steered, twin) = tokio::try_join!(
+            Held::open(&client, &vips, &PROTOCOLS),
+            Held::open(&client, &twin_vips, &PROTOCOLS)
+        )?;
+        disturbance
+            .inflict(stage.lab(), Duration::from_secs(seconds))
+            .await?;
+        let lost = steered.lost(TIMEOUT).await;
+        // The twin's sessions have had as long to recover, and those that lost their NAT state never will.
+        let twin_lost = twin.lost(GRACE).await;
+        let kept =
+            |held: &Held, lost: &[String]| format!("{} of {}", held.count() - lost.len(), held.count());
+        let name = format!("{disturbance} for {seconds} s");
+        println!(
+            "{name:<36} {:>12} {:>12}",
+            kept(&twin, &twin_lost),
+            kept(&steered, &lost)
+        );
+        problems.extend(lost.iter().take(4).map(|problem| format!("{name}: {problem}")));
+    }
+    ensure!(problems.is_empty(), "{problems:#?}");
+    Ok(())
+}
+
+async fn create_twin(stage: &Stage) -> Result<Vec<IpAddr>> {
+    let lab = stage.lab();
+    lab.create_load_balancer("twin", json!({"selector": {"app": APP}}))
+        .await?;
+    lab.patch_service(
+        "twin",
+        &json!({"metadata": {"annotations": {ANNOTATION: "false"}}}),
+    )
+    .await?;
+    let vips = lab.wait_addresses("twin", 2).await?;
+    for node in lab.nodes() {
+        node.wait_forwards(&vips).await?;
+    }
+    Ok(vips)
+}

@@ -1,0 +1,44 @@
+//! The first released proxy and the working tree's forward for each other.
+
+use std::slice;
+
+use anyhow::{Result, ensure};
+use ferrolb_tests::survival::{Held, Protocol, Scenario, Stage};
+
+use super::{LOAD, check, check_held};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proxies_are_upgraded_and_rolled_back_under_traffic() -> Result<()> {
+    let stage = Stage::start(3).await?;
+    let (lab, nodes) = (stage.lab(), stage.lab().nodes());
+    let (released, current) = (lab.artifacts().previous_proxy(), lab.artifacts().proxy());
+    ensure!(
+        released.exists(),
+        "no released proxy: run `cargo xtask test --full`"
+    );
+    for node in nodes {
+        node.set_datapath_program(released.clone());
+    }
+    stage.enable_datapath().await?;
+    let (client, vips) = (lab.remote_host()?, stage.vips());
+    let open = || Held::open(&client, &vips, &[Protocol::Tcp, Protocol::Udp]);
+    let from_the_start = open().await?;
+    let mut scenario = Scenario::start(&stage, LOAD).await?;
+    for (change, program) in [("upgrade", current), ("rollback", released)] {
+        for (number, node) in nodes.iter().enumerate() {
+            let recent = open().await?;
+            node.set_datapath_program(program.clone());
+            scenario.restart(slice::from_ref(node)).await?;
+            // Each VIP enters at the node that has just changed, and at the next one, which has not.
+            let next = stage.node(number + 1)?;
+            for owners in [[node, next, next, node], [next, node, node, next]] {
+                scenario.move_vips(owners).await?;
+                scenario.reach_every_pod().await?;
+                for held in [&from_the_start, &recent] {
+                    check_held(held, &format!("the {change} of {}", node.name())).await?;
+                }
+            }
+        }
+    }
+    check(&scenario.finish().await?)
+}
