@@ -34,7 +34,7 @@ pub(super) fn step_down(step_down: &StepDown, owner: &str, family: Family) -> St
             "the firewall of node {node} drops the untracked {family} packets that the proxy sends. The likely cause is an egress default-deny policy. Accept packets in the state UNTRACKED in the node's output chain"
         ),
         Cause::ProbesUnavailable => format!(
-            "the proxy on node {node} cannot send path probes. The likely cause is that its container lacks the capability NET_RAW. Add it to datapath.securityContext, and allow it in any admission policy"
+            "the proxy on node {node} cannot send path probes. The likely cause is that its container lacks the capability NET_RAW. Add it beside NET_ADMIN, also in datapath.securityContext if that lists capabilities, and allow it in any admission policy"
         ),
         Cause::ForwardFilter => format!(
             "node {node} drops {family} packets from a client's address on their way to the pod. The likely cause is Docker's or ufw's forward policy, a NetworkPolicy or strict rp_filter. Allow traffic from the clients to the pods, or set rp_filter to 2"

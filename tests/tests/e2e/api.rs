@@ -9,6 +9,7 @@ mod chart;
 mod classes;
 mod crash;
 mod creation_order;
+mod datapath;
 mod finalizer;
 mod input;
 mod malformed;
