@@ -128,8 +128,8 @@ speaker:
   nodeSelector: {}
   # By default, speakers tolerate all taints, like kube-proxy.
   tolerations: [{operator: Exists}]
-  # Failover time after a node fails: fast (0.2 s), balanced (0.7 s, for lossy networks) or relaxed (3.5 s,
-  # for slow links).
+  # Failover time after a node fails: rapid (0.05 s, for wired networks), fast (0.2 s), balanced (0.7 s, for
+  # lossy networks) or relaxed (3.5 s, for slow links). rapid also shortens datapath.probeIntervalMs.
   failoverProfile: fast
   # Maximum gratuitous ARP and unsolicited NA packets per second per interface. Some switches disable a port
   # above 15 ARP packets per second. Higher values speed up the failover of thousands of addresses.
@@ -148,7 +148,7 @@ speaker:
   ignoreExcludeLabel: false
   # Health endpoint of the node's service proxy: http://127.0.0.1:10256/healthz for kube-proxy, or
   # http://127.0.0.1:9879/healthz for Cilium. Addresses move away from a node whose proxy stays unhealthy.
-  # If empty, only ferrolb-proxy is checked, when the datapath is enabled.
+  # Leave it empty with the datapath, because it replaces the check of ferrolb-proxy.
   proxyHealthURL: ""
   # IP address and port that serve /metrics on each node, such as "[::]:7982". If empty, metrics are available
   # only on the admin port, 127.0.0.1:7981.
@@ -159,12 +159,16 @@ speaker:
     limits: {memory: 128Mi}
 
 datapath:
-  # Run ferrolb-proxy, so that connections survive node failures and moves. It needs NET_ADMIN, and pods then
-  # see the client's address.
+  # Run ferrolb-proxy, so that connections survive node failures and moves. It needs NET_ADMIN and NET_RAW.
+  # Pods then see the client's address.
   enabled: false
-  # UDP port and interval of the probes between nodes. A node that misses four is removed.
+  # UDP port of the probes between nodes.
   probePort: 7978
-  probeIntervalMs: 40
+  # Interval of the probes. New connections avoid a node that misses four. Defaults to 40, or to 10 if
+  # speaker.failoverProfile is rapid.
+  # probeIntervalMs: 40
+  # How long a node may be silent before its established connections are reset, from 0 to 60000.
+  resetGraceMs: 5000
   # Port of the admin server on 127.0.0.1.
   adminPort: 7983
   # IP address and port that serve /metrics on each node, such as "[::]:7984".

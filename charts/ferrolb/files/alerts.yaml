@@ -109,6 +109,20 @@ groups:
         Connections through node {{ $labels.node }} may not survive a failover.
         Check its ferrolb-proxy pod, and the log for rules_rejected and rules_damaged.
 
+  - alert: FerroLBDatapathSteppedDown
+    # The delay is shorter than the 10 minutes after which the proxy retries a Service whose connections failed.
+    expr: |
+      max by (step, reason, obstacle_node) (
+        ferrolb_proxy_stepped_down_services{reason!~"Pinned|TopologyHints"}
+      ) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: An obstacle in the network keeps Services off the direct path.
+      description: >-
+        Services on the step {{ $labels.step }} because of {{ $labels.reason }} at node {{ $labels.obstacle_node }}: {{ $value }}.
+        `kubectl ferrolb doctor` gives the likely cause and the fix.
+
   - alert: FerroLBControllerMissing
     expr: absent(ferrolb_controller_leading == 1)
     for: 10m

@@ -1,7 +1,7 @@
 {{- if include "ferrolb.openshift" . }}
 {{- $needs := dict "speaker" (list "NET_RAW" "SETUID" "SETGID") }}
 {{- if (.Values.datapath).enabled }}
-{{- $_ := set $needs "proxy" (list "NET_ADMIN") }}
+{{- $_ := set $needs "proxy" (list "NET_ADMIN" "NET_RAW") }}
 {{- end }}
 {{- range $component, $capabilities := $needs }}
 ---

@@ -14,14 +14,14 @@ spec:
     resourceRules:
     - apiGroups: [coordination.k8s.io]
       apiVersions: ["*"]
-      operations: [CREATE, UPDATE]
+      operations: [CREATE, UPDATE, DELETE]
       resources: [leases]
   matchConditions:
   - name: is-proxy
     expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:ferrolb-proxy'
   validations:
   - expression: >-
-      object.metadata.name ==
+      (request.operation == 'DELETE' ? oldObject : object).metadata.name ==
       'ferrolb-proxy-' + request.userInfo.?extra[?'authentication.kubernetes.io/node-name'][?0].orValue('')
     message: a proxy may write only the Lease ferrolb-proxy-NODE of its own node
 ---

@@ -34,7 +34,8 @@ spec:
         - --admin-bind=127.0.0.1:{{ $adminPort }}
         {{- include "ferrolb.flags" (dict
           "probe-port" .Values.datapath.probePort
-          "probe-interval-ms" .Values.datapath.probeIntervalMs
+          "probe-interval-ms" (include "ferrolb.probeIntervalMs" .)
+          "reset-grace-ms" .Values.datapath.resetGraceMs
           "metrics-bind" (include "ferrolb.metricsBind" $pod)
         ) | nindent 8 }}
         {{- include "ferrolb.args" $pod | nindent 8 }}
@@ -48,5 +49,5 @@ spec:
         {{- end }}
         {{- include "ferrolb.hostProbes" $adminPort | nindent 8 }}
         resources: {{- .Values.datapath.resources | default dict | toYaml | nindent 10 }}
-        securityContext: {{- include "ferrolb.securityContext" (list $pod "NET_ADMIN") | nindent 10 }}
+        securityContext: {{- include "ferrolb.securityContext" (list $pod "NET_ADMIN" "NET_RAW") | nindent 10 }}
 {{- end }}

@@ -19,7 +19,7 @@ rules:
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
 - {apiGroups: [ferrolb.io], resources: [addressclaims], verbs: [list, watch]}
 ---
-# Each proxy reports its state in a Lease. The admission policy confines it to its own.
+# Each proxy reports its state in a Lease, and follows the others'. The admission policy confines its writes to its own.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -28,7 +28,11 @@ metadata:
   labels:
     {{- include "ferrolb.labels" . | nindent 4 }}
 rules:
-- {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create, patch]}
+- {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list, watch, create, patch]}
+{{- if include "ferrolb.openshift" . }}
+# OwnerReferencesPermissionEnforcement requires this of a client that changes the owner of an existing Lease.
+- {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [delete]}
+{{- end }}
 {{- range $kind := list "ClusterRole" "Role" }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -222,7 +222,7 @@ async fn node_agents_can_write_only_for_their_own_node() {
         .await
         .expect("a takeover");
 
-    proxy::writes_only_its_own_lease(client_with(&lab, "ferrolb-proxy", &binding).await).await;
+    proxy::writes_only_its_own_lease(&lab, client_with(&lab, "ferrolb-proxy", &binding).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -191,6 +191,29 @@ tests:
           Connections through node n3 may not survive a failover.
           Check its ferrolb-proxy pod, and the log for rules_rejected and rules_damaged.
 
+- name: an obstacle lasts, unlike a short one, a pin or topology hints
+  interval: 1m
+  input_series:
+  - series: 'ferrolb_proxy_stepped_down_services{node="n1",step="masquerade",reason="PodRoute",obstacle_node="n2"}'
+    values: 3x6
+  - series: 'ferrolb_proxy_stepped_down_services{node="n2",step="masquerade",reason="PodRoute",obstacle_node="n2"}'
+    values: 3x6
+  - series: 'ferrolb_proxy_stepped_down_services{node="n1",step="kube-proxy",reason="OutputFilter",obstacle_node="n1"}'
+    values: 9 9 0x4
+  - {series: 'ferrolb_proxy_stepped_down_services{node="n1",step="kube-proxy",reason="Pinned"}', values: 1x6}
+  - {series: 'ferrolb_proxy_stepped_down_services{node="n1",step="kube-proxy",reason="TopologyHints"}', values: 1x6}
+  alert_rule_test:
+  - {alertname: FerroLBDatapathSteppedDown, eval_time: 4m}
+  - alertname: FerroLBDatapathSteppedDown
+    eval_time: 5m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, step: masquerade, reason: PodRoute, obstacle_node: n2}
+      exp_annotations:
+        summary: An obstacle in the network keeps Services off the direct path.
+        description: >-
+          Services on the step masquerade because of PodRoute at node n2: 3.
+          `kubectl ferrolb doctor` gives the likely cause and the fix.
+
 - name: the controllers run but none leads
   interval: 1m
   input_series:

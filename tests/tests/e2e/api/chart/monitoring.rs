@@ -16,7 +16,7 @@ const RULES: &str = "--set=monitoring.prometheusRule.enabled=true";
 const DASHBOARD: &str = "--set=monitoring.dashboard.enabled=true";
 
 /// Runs `work` with the path of an empty directory.
-fn in_directory<T>(name: &str, work: impl FnOnce(&str) -> Result<T>) -> Result<T> {
+pub(super) fn in_directory<T>(name: &str, work: impl FnOnce(&str) -> Result<T>) -> Result<T> {
     let directory = env::temp_dir().join(format!("ferrolb-{name}-{}", process::id()));
     fs::create_dir_all(&directory)?;
     let result = work(&directory.display().to_string());
@@ -66,8 +66,10 @@ fn every_alert_fires_in_promtool_and_is_documented() -> Result<()> {
     }
     // The tests supply their own series, so they would accept a misspelled metric.
     let reference = fs::read_to_string(chart::source().join("docs/reference.md"))?;
-    let words = rules.split(|c: char| !c.is_alphanumeric() && c != '_');
+    let queries = rules + &fs::read_to_string(chart::directory().join("files/dashboard.json"))?;
+    let words = queries.split(|c: char| !c.is_alphanumeric() && c != '_');
     for metric in words.filter(|word| word.starts_with("ferrolb_")) {
+        let metric = metric.trim_end_matches("_bucket");
         ensure!(
             reference.contains(&format!("| `{metric}` |")),
             "there is no {metric}"

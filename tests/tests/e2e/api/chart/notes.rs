@@ -58,6 +58,26 @@ fn notes_omit_pool_creation_when_values_define_a_pool() {
 }
 
 #[test]
+fn notes_warn_about_values_that_weaken_the_datapath() {
+    let url = "speaker.proxyHealthURL=http://127.0.0.1:10256/healthz";
+    let slow = "speaker.failoverProfile=rapid,datapath.probeIntervalMs=40";
+    for (is_enabled, values, expected) in [
+        (true, url, Some("speaker.proxyHealthURL")),
+        (false, url, None),
+        (true, "speaker.proxyHealthURL=http://127.0.0.1:7983/readyz", None),
+        (true, slow, Some("datapath.probeIntervalMs")),
+        (false, slow, None),
+        (true, "speaker.failoverProfile=rapid", None),
+        (true, "datapath.probeIntervalMs=100", None),
+    ] {
+        let printed = notes(&[&format!("--set=datapath.enabled={is_enabled},{values}")]);
+        let warning = printed.split_once("WARNING: ");
+        let subject = warning.and_then(|(_, text)| text.split(' ').next());
+        assert_eq!(subject, expected, "{values}");
+    }
+}
+
+#[test]
 fn notes_warn_about_servicelb_on_k3s() -> anyhow::Result<()> {
     // Only `helm template` can simulate a platform, and it omits the notes unless a template includes them.
     let directory = env::temp_dir().join(format!("ferrolb-notes-{}", process::id()));

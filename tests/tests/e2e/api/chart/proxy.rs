@@ -1,16 +1,93 @@
-//! The proxy's admission policy.
+//! The proxy's DaemonSet and admission policy.
 
-use anyhow::Context;
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
 use ferrolb_tests::chart;
-use ferrolb_tests::lab::eventually;
+use ferrolb_tests::lab::{Lab, eventually};
 use k8s_openapi::api::coordination::v1::Lease;
-use kube::api::{Patch, PatchParams};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
+use serde_json::{Value, json};
 
-use super::PATIENCE;
+use super::monitoring::in_directory;
+use super::values::object;
+use super::{PATIENCE, helm, render};
+
+const DAEMON_SET: [&str; 2] = [
+    "--set=datapath.enabled=true",
+    "--show-only=templates/proxy/daemonset.yaml",
+];
+
+fn container(rendered: &str) -> Result<Value> {
+    Ok(object(rendered, "DaemonSet")?["spec"]["template"]["spec"]["containers"][0].take())
+}
+
+/// The probe interval and the grace period, if their flags are passed.
+fn timers(rendered: &str) -> [Option<u32>; 2] {
+    ["- --probe-interval-ms=", "- --reset-grace-ms="].map(|flag| {
+        let value = rendered.lines().find_map(|line| line.trim().strip_prefix(flag))?;
+        Some(value.parse().unwrap())
+    })
+}
+
+#[test]
+fn timers_follow_the_profile_unless_they_are_set() -> Result<()> {
+    for (values, expected) in [
+        ("speaker.failoverProfile=fast", [None, Some(5000)]),
+        ("speaker.failoverProfile=null", [None, Some(5000)]),
+        ("datapath.resetGraceMs=0", [None, Some(0)]),
+        ("datapath.resetGraceMs=null", [None, None]),
+        ("datapath.probeIntervalMs=100", [Some(100), Some(5000)]),
+        ("speaker.failoverProfile=rapid", [Some(10), Some(5000)]),
+        (
+            "speaker.failoverProfile=rapid,datapath.probeIntervalMs=40",
+            [Some(40), Some(5000)],
+        ),
+    ] {
+        let rendered = render(&[&DAEMON_SET[..], &["--set", values]].concat())?;
+        assert_eq!(timers(&rendered), expected, "{values}");
+    }
+    Ok(())
+}
+
+/// `helm upgrade --reuse-values` replaces the chart's defaults with those of the installed release.
+#[test]
+fn the_rapid_profile_overrides_the_reused_default_interval() -> Result<()> {
+    in_directory("reused-interval", |directory| {
+        let mut copy = Command::new("cp");
+        copy.arg("-R").arg(chart::directory().join(".")).arg(directory);
+        ensure!(copy.status()?.success(), "cannot copy the chart");
+        let path = format!("{directory}/values.yaml");
+        let values = fs::read_to_string(&path)?;
+        fs::write(path, values.replace("resetGraceMs: 5000", "probeIntervalMs: 40"))?;
+        for (values, interval) in [
+            ("speaker.failoverProfile=fast", 40),
+            ("speaker.failoverProfile=rapid", 10),
+            ("speaker.failoverProfile=rapid,datapath.probeIntervalMs=25", 25),
+        ] {
+            let rendered = helm(&[&["template", directory, "--set", values], &DAEMON_SET[..]].concat())?;
+            assert_eq!(timers(&rendered), [Some(interval), None], "{values}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn may_write_rules_and_send_probes_also_on_openshift() -> Result<()> {
+    let expected = json!(["NET_ADMIN", "NET_RAW"]);
+    let container = container(&render(&DAEMON_SET)?)?;
+    assert_eq!(container["securityContext"]["capabilities"]["add"], expected);
+    let rendered = render(&["--set=datapath.enabled=true,openshift=true"])?;
+    let constraints = object(&rendered, "SecurityContextConstraints")?;
+    assert_eq!(constraints["metadata"]["name"], "ferrolb-proxy");
+    assert_eq!(constraints["allowedCapabilities"], expected);
+    Ok(())
+}
 
 /// Takes a client with the token of the proxy on n1.
-pub(super) async fn writes_only_its_own_lease(client: Client) {
+pub(super) async fn writes_only_its_own_lease(lab: &Lab, client: Client) {
     let leases: Api<Lease> = Api::namespaced(client, chart::NAMESPACE);
     let write = async |name: &str| {
         let mut lease = Lease::default();
@@ -28,4 +105,24 @@ pub(super) async fn writes_only_its_own_lease(client: Client) {
         assert!(refused.contains("of its own node"), "{refused}");
     }
     write("ferrolb-proxy-n1").await.unwrap();
+    deletes_only_its_own_lease(lab, &leases).await.unwrap();
+}
+
+/// With the Role that the chart creates on OpenShift.
+async fn deletes_only_its_own_lease(lab: &Lab, leases: &Api<Lease>) -> Result<()> {
+    let values = "--set=datapath.enabled=true,openshift=true";
+    lab.apply(&render(&[values, "--show-only=templates/proxy/rbac.yaml"])?)?;
+    let mut other = Lease::default();
+    other.metadata.name = Some("ferrolb-proxy-n3".to_owned());
+    let as_admin: Api<Lease> = Api::namespaced(lab.client(), chart::NAMESPACE);
+    as_admin.create(&PostParams::default(), &other).await?;
+    let params = DeleteParams::default();
+    eventually(PATIENCE, "the Role is in force", async || {
+        Ok(leases.delete("ferrolb-proxy-n1", &params).await?)
+    })
+    .await?;
+    let refused = leases.delete("ferrolb-proxy-n3", &params).await.err();
+    let refused = refused.context("the proxy deleted another Lease")?.to_string();
+    ensure!(refused.contains("of its own node"), "{refused}");
+    Ok(())
 }

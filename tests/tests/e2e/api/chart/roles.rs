@@ -100,11 +100,16 @@ fn proxy_reads_its_inputs_and_writes_only_leases() {
         granted(&rendered, "ClusterRole", "ferrolb-proxy"),
         reads.collect()
     );
-    let writes = [
+    let mut leases = vec![
+        "list leases.coordination.k8s.io",
+        "watch leases.coordination.k8s.io",
         "create leases.coordination.k8s.io",
         "patch leases.coordination.k8s.io",
     ];
-    assert_eq!(granted(&rendered, "Role", "ferrolb-proxy"), words(&writes));
+    assert_eq!(granted(&rendered, "Role", "ferrolb-proxy"), words(&leases));
+    let openshift = render(&["--set=datapath.enabled=true,openshift=true"]).unwrap();
+    leases.push("delete leases.coordination.k8s.io");
+    assert_eq!(granted(&openshift, "Role", "ferrolb-proxy"), words(&leases));
 }
 
 #[tokio::test(flavor = "multi_thread")]

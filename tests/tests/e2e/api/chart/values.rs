@@ -75,6 +75,8 @@ fn values_that_would_crash_a_pod_are_rejected() {
         ("loadBalancerClasses", json!(["a".repeat(254) + "/b"])),
         ("controller.leaseDurationSeconds", json!(3)),
         ("controller.image.repository", json!("registry.example/lb:7")),
+        ("datapath.resetGraceMs", json!(-1)),
+        ("datapath.resetGraceMs", json!(60_001)),
         ("gossip.bindAddress", json!("::")),
         ("gossip.port", json!(7978)),
         ("gossip.seeds", json!(["node1"])),
