@@ -32,7 +32,7 @@ mod full {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn obstacles_on_a_pods_node() -> Result<()> {
-        check(Wiring::Plain, table::ON_A_PODS_NODE).await
+        check(Wiring::Overlay, table::ON_A_PODS_NODE).await
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -23,8 +23,8 @@ use crate::suite::sized;
 /// The time between two requests of each IP family and protocol.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// The addresses that the owner masquerades with on the LAN.
-const OWNER_ADDRESSES: [&str; 2] = ["192.0.2.11", "2001:db8::11"];
+/// The addresses that the owner masquerades with toward other nodes, on the LAN and on the overlay.
+const OWNER_ADDRESSES: [&str; 4] = ["192.0.2.11", "2001:db8::11", "10.244.255.1", "fd00:10:244:ff::1"];
 
 /// Running requests. Dropping it stops them.
 pub(super) struct Requests {

@@ -21,6 +21,8 @@ pub(super) const OWNER: &str = "n1";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wiring {
     Plain,
+    /// The pod network is an overlay, as in k3s.
+    Overlay,
     /// Each node is behind a bridge in a namespace of its own.
     Hypervisors,
     /// Each node's LAN interface is a bridge.
@@ -45,6 +47,7 @@ impl Site {
         let mut addresses = ["192.0.2.200-192.0.2.249", "2001:db8::200/120"];
         match wiring {
             Wiring::Plain => {}
+            Wiring::Overlay => run_on_nodes(&lab, include_str!("scripts/overlay.sh"))?,
             Wiring::Hypervisors => hypervisors = add_hypervisors(&lab)?,
             Wiring::Bridges => bridge_lan_interfaces(&lab)?,
             Wiring::SecondSegment => {
@@ -142,10 +145,9 @@ impl Site {
 
 /// Replaces each node's LAN interface with a bridge that has `br_netfilter` on.
 pub(in crate::lab) fn bridge_lan_interfaces(lab: &Lab) -> Result<()> {
-    for (node, number) in lab.nodes().iter().zip(1..) {
-        run(lab, &node.netns()?, number, include_str!("scripts/bridge.sh"))?;
-    }
-    Ok(())
+    run_on_nodes(lab, include_str!("scripts/bridge.sh"))?;
+    // kube-proxy needs the overlay: after DNAT, br_netfilter sends no frame back out of the port that it came from.
+    run_on_nodes(lab, include_str!("scripts/overlay.sh"))
 }
 
 fn add_hypervisors(lab: &Lab) -> Result<Vec<Netns>> {
@@ -172,6 +174,11 @@ fn add_second_segment(lab: &Lab) -> Result<()> {
         run(lab, host.netns(), number, include_str!("scripts/second_leg.sh"))?;
     }
     Ok(())
+}
+
+fn run_on_nodes(lab: &Lab, script: &str) -> Result<()> {
+    let mut nodes = lab.nodes().iter().zip(1..);
+    nodes.try_for_each(|(node, number)| run(lab, &node.netns()?, number, script))
 }
 
 fn run(lab: &Lab, netns: &Netns, number: u8, script: &str) -> Result<()> {

@@ -184,9 +184,10 @@ pub(super) const WITHOUT_OBSTACLE: &[Row] = &[
     Row {
         name: "pod MTU 1450",
         set_up: &[
+            // First, or the client would learn the path MTU and fragment every datagram itself.
+            Change::Client("echo 1 > /proc/sys/net/ipv4/ip_no_pmtu_disc"),
             Nodes(&NODES, "ip link set veth-p2 mtu 1450"),
             Pods("ip link set eth0 mtu 1450"),
-            Change::Client("echo 1 > /proc/sys/net/ipv4/ip_no_pmtu_disc"),
         ],
         undo: &[
             Pods("ip link set eth0 mtu 1500"),
