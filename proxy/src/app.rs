@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::datapath::Report;
+use ferrolb_crds::datapath::{Details, Report};
 use ferrolb_runtime::admin::{self, Pages};
 use ferrolb_runtime::readiness::{Guard, Readiness};
 use ferrolb_runtime::supervisor::Supervisor;
 use ferrolb_runtime::watch::WatchMetrics;
-use ferrolb_runtime::{client, logging, shutdown};
+use ferrolb_runtime::{client, clock, logging, shutdown};
 use prometheus_client::registry::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, sleep_until};
@@ -18,12 +18,11 @@ use tracing::{error, info};
 
 use crate::args::Args;
 use crate::cluster::{self, Cluster, Event};
-use crate::datapath::Datapath;
+use crate::datapath::{Datapath, TICK};
+use crate::kernel::Kernel;
 use crate::metrics::Metrics;
 use crate::peers::{Prober, Targets};
-use crate::report;
-
-const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+use crate::report::{self, State};
 
 /// After a sync, changes in the cluster wait so many times as long as it took. Changes of peers never wait.
 const PAUSE_FACTOR: u32 = 4;
@@ -46,14 +45,31 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let mut registry = Registry::with_prefix("ferrolb_proxy");
     let metrics = Metrics::register(&mut registry);
     let (reports, reported) = watch::channel(None);
+    let config = args.config();
+    let datapath = |family| -> Result<Datapath<Kernel>> {
+        let kernel =
+            Kernel::open(family).context("cannot open a netfilter socket; the kernel needs nf_tables")?;
+        Ok(Datapath::new(
+            family,
+            config.clone(),
+            kernel,
+            metrics.clone(),
+            clock::boottime(),
+        ))
+    };
     let proxy = Proxy {
-        events: cluster::watch::start(&client, &readiness, &WatchMetrics::register(&mut registry)),
+        node: &args.node_name,
+        events: cluster::watch::start(
+            &client,
+            &args.client.namespace,
+            &readiness,
+            &WatchMetrics::register(&mut registry),
+        ),
         cluster: Cluster::default(),
-        prober: Prober::start(args.probe_port, args.probe_interval()).context("starting the prober")?,
-        datapaths: [
-            Datapath::new(Family::V4, &args, &metrics)?,
-            Datapath::new(Family::V6, &args, &metrics)?,
-        ],
+        prober: Prober::start(args.probe_port, args.probe_interval(), config.grace)
+            .context("starting the prober")?,
+        datapaths: [datapath(Family::V4)?, datapath(Family::V6)?],
+        metrics: metrics.clone(),
         reports,
         first_sync: readiness.guard("first sync"),
     };
@@ -96,17 +112,19 @@ async fn serve(args: &Args, registry: Registry, readiness: Readiness) -> Result<
 }
 
 struct Proxy<'a> {
+    node: &'a str,
     events: mpsc::Receiver<Event>,
     cluster: Cluster,
     prober: Prober,
-    datapaths: [Datapath<'a>; 2],
-    reports: watch::Sender<Option<Report>>,
+    datapaths: [Datapath<Kernel>; 2],
+    metrics: Metrics,
+    reports: watch::Sender<Option<State>>,
     first_sync: Guard,
 }
 
 impl Proxy<'_> {
     async fn run(mut self) -> Result<()> {
-        let mut maintenance = interval(MAINTENANCE_INTERVAL);
+        let mut maintenance = interval(TICK);
         let (mut needs_sync, mut paused_until) = (false, Instant::now());
         loop {
             tokio::select! {
@@ -135,7 +153,7 @@ impl Proxy<'_> {
         let needs_sync = self
             .datapaths
             .each_mut()
-            .map(|datapath| datapath.maintain(&self.cluster, Instant::now()));
+            .map(|datapath| datapath.tick(&self.cluster, clock::boottime()));
         self.prober.targets.send_replace(Targets {
             nodes: self
                 .datapaths
@@ -149,13 +167,29 @@ impl Proxy<'_> {
 
     fn sync(&mut self) {
         let peers = self.prober.peers.borrow_and_update().clone();
-        for datapath in &mut self.datapaths {
-            datapath.sync(&self.cluster, peers.clone());
+        for (datapath, family) in self.datapaths.iter_mut().zip(Family::ALL) {
+            let started = Instant::now();
+            if datapath.sync(&self.cluster, peers.clone(), clock::boottime()) {
+                let elapsed = started.elapsed();
+                info!(
+                    event = "rules_applied",
+                    family = family.as_str(),
+                    services = self.cluster.count_services(family),
+                    elapsed_ms = elapsed.as_micros() as f64 / 1e3,
+                    "Applied rules"
+                );
+                self.metrics.applied(elapsed);
+            }
         }
         if let [Some(ipv4), Some(ipv6)] = self.datapaths.each_ref().map(Datapath::report) {
             self.first_sync.ready();
+            let state = State {
+                report: Report::new(ipv4.0, ipv6.0),
+                details: Details::new(ipv4.1, ipv6.1),
+                node_uid: self.cluster.node_uid(self.node).map(str::to_owned),
+            };
             self.reports
-                .send_if_modified(|known| known.replace(Report::new(ipv4, ipv6)) != *known);
+                .send_if_modified(|known| known.replace(state) != *known);
         }
     }
 }

@@ -1,169 +1,373 @@
-//! Keeps the kernel's rules for one IP family in line with the cluster and the peers.
+//! The state machine of one IP family: decides what to steer, and keeps the back end in line with that.
+//!
+//! It reads no clock and opens no socket. Time is an argument, and every effect goes through [`Backend`].
 
+mod endpoints;
+mod host;
+mod monitor;
+mod obstacles;
+mod paths;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::datapath::{Fallback, FamilyReport};
-use tokio::time::Instant;
+use ferrolb_crds::datapath::{Cause, Fallback, FamilyDetails, FamilyReport, Step};
 use tracing::{debug, error, info, warn};
 
-use crate::args::Args;
-use crate::cluster::Cluster;
-use crate::kernel::conntrack::{Cleaner, Translations};
-use crate::kernel::{Table, host};
+use self::endpoints::LocalEndpoints;
+use self::monitor::{Monitor, Surroundings};
+use self::steps::{Decisions, Evidence};
+use crate::backend::{Backend, Network, Stale};
+use crate::cluster::{Cluster, Member};
 use crate::metrics::Metrics;
-use crate::peers::{Link, Peers};
-use crate::plan::{Host, ServicePort, plan};
+use crate::peers::{Link, PeerState, Peers};
+use crate::steering::{Frontend, Host, Protocol, ServicePort, Steering};
 
-/// Every node probes all others, and a search can visit all.
-const MAX_NODES: usize = 32;
+/// The interval of [`Datapath::tick`], and the time that a probe has to return.
+pub(crate) const TICK: Duration = Duration::from_millis(250);
+
+/// The interval between looks at the interfaces, the rules and the traffic.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval between lease renewals, and between retries of rejected rules.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(crate) struct Datapath<'a> {
-    family: Family,
-    args: &'a Args,
-    metrics: Metrics,
-    table: Table,
-    cleaner: Cleaner,
-    /// `None` while the datapath is off.
-    host: Option<Host>,
-    link: Link,
-    /// Whether the state of all peers has been learned. Until then, the previous process's rules stay in force.
-    is_warm: bool,
-    renew_at: Instant,
-    report: Option<FamilyReport>,
+/// How long the first sync waits for the list of Leases, which hold the known obstacles.
+const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Config {
+    pub(crate) node: String,
+    pub(crate) probe_port: u16,
+    pub(crate) masquerade_mark: u32,
+    /// How long a peer must be silent before its connections are reset.
+    pub(crate) grace: Duration,
 }
 
-impl<'a> Datapath<'a> {
-    pub(crate) fn new(family: Family, args: &'a Args, metrics: &Metrics) -> Result<Self> {
-        Ok(Self {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// Waiting for the Leases, since that time.
+    Starting(Option<Duration>),
+    /// Learning the state of all peers and paths. Until then, the previous process's rules stay in force.
+    Warming,
+    Steering,
+}
+
+pub(crate) struct Datapath<B> {
+    family: Family,
+    config: Config,
+    backend: B,
+    metrics: Metrics,
+    phase: Phase,
+    network: Network,
+    /// `None` while the datapath is off.
+    host: Option<Host>,
+    /// Whether the back end has accepted the rules for probes.
+    is_listening: bool,
+    /// Whether any connection may be on another node than its VIP's owner.
+    has_steered: bool,
+    /// The peers as the liveness probes show them, and those among them whose connections are reset.
+    peers: Peers,
+    dead: BTreeSet<IpAddr>,
+    link: Link,
+    monitor: Monitor,
+    lowered: BTreeSet<(Frontend, Step)>,
+    check_at: Duration,
+    renew_at: Duration,
+    report: Option<(FamilyReport, FamilyDetails)>,
+}
+
+impl<B: Backend> Datapath<B> {
+    pub(crate) fn new(
+        family: Family,
+        config: Config,
+        mut backend: B,
+        metrics: Metrics,
+        now: Duration,
+    ) -> Self {
+        Self {
             family,
-            args,
-            metrics: metrics.clone(),
-            table: Table::open(family)
-                .context("cannot open a netfilter socket; the kernel needs nf_tables")?,
-            cleaner: Cleaner::default(),
+            link: Link::new(config.grace),
+            config,
+            has_steered: backend.was_steering(),
+            backend,
+            metrics,
+            phase: Phase::Starting(None),
+            network: Network::default(),
             host: None,
-            link: Link::default(),
-            is_warm: false,
-            renew_at: Instant::now() + RENEW_INTERVAL,
+            is_listening: false,
+            peers: Peers::new(),
+            dead: BTreeSet::new(),
+            monitor: Monitor::new(now.subsec_micros() as u16),
+            lowered: BTreeSet::new(),
+            check_at: now,
+            renew_at: now + RENEW_INTERVAL,
             report: None,
-        })
-    }
-
-    /// `None` until the first sync.
-    pub(crate) fn report(&self) -> Option<FamilyReport> {
-        self.report.clone()
-    }
-
-    /// The nodes to probe.
-    pub(crate) fn peers(&self, cluster: &Cluster) -> Vec<IpAddr> {
-        let mut nodes = cluster.addresses(self.family);
-        let own = nodes.remove(self.args.node_name.as_str());
-        match self.host {
-            None => Vec::new(),
-            Some(_) => nodes.into_values().filter(|node| Some(*node) != own).collect(),
         }
     }
 
+    /// `None` until the first sync.
+    pub(crate) fn report(&self) -> Option<(FamilyReport, FamilyDetails)> {
+        self.report.clone()
+    }
+
+    /// The nodes whose liveness to probe, each with the address to probe it from.
+    pub(crate) fn peers(&self, cluster: &Cluster) -> Vec<(IpAddr, IpAddr)> {
+        let Some(host) = &self.host else {
+            return Vec::new();
+        };
+        let searched = cluster
+            .members(self.family)
+            .into_iter()
+            .filter(Member::is_searched);
+        let pairs = searched.map(|member| (member.address, host.address));
+        pairs.filter(|(peer, own)| peer != own).collect()
+    }
+
     /// Does the periodic work and returns whether a sync is needed.
-    pub(crate) fn maintain(&mut self, cluster: &Cluster, now: Instant) -> bool {
-        self.cleaner.poll(self.family);
-        let mut needs_sync = self.follow_host(cluster);
-        if self.table.detect_damage() {
+    pub(crate) fn tick(&mut self, cluster: &Cluster, now: Duration) -> bool {
+        let members = cluster.members(self.family);
+        let mut needs_sync = self.start(cluster, &members, now);
+        let is_check_due = now >= self.check_at;
+        if is_check_due {
+            self.check_at = now + CHECK_INTERVAL;
+            needs_sync |= self.check(cluster, now);
+        }
+        let stale = self.monitor.obstacles.take_stale(now);
+        self.backend.forget(stale);
+        let Some(host) = self.host.as_ref().filter(|_| self.is_listening) else {
+            return needs_sync;
+        };
+        let around = Surroundings {
+            host,
+            members: &members,
+            peers: &self.peers,
+        };
+        needs_sync |= self.monitor.tick(now, around, &mut self.backend, is_check_due);
+        needs_sync | self.link.tick(now, || self.backend.has_strays())
+    }
+
+    /// Decides and applies the steering. Returns whether that changed any rule.
+    pub(crate) fn sync(&mut self, cluster: &Cluster, mut peers: Peers, now: Duration) -> bool {
+        peers.retain(|node, _| Family::of(*node) == self.family);
+        self.metrics.peers(self.family, &peers);
+        self.peers = peers;
+        if self.phase == Phase::Steering && !self.peers.values().any(|state| state.is_searched()) {
+            // The carrier may return before the next check.
+            self.follow_host(cluster);
+        }
+        let members = cluster.members(self.family);
+        let Some(host) = self.warm_host(cluster, &members) else {
+            self.metrics
+                .unsteered(self.family, cluster.count_services(self.family));
+            return false;
+        };
+        let mut peers = self.peers.clone();
+        self.monitor.withhold_new(&mut peers);
+        self.link.judge(&mut peers, host.primary.has_carrier);
+        let mut resolved = cluster.resolve(host.address, &members, &peers);
+        let evidence = Evidence {
+            node: &self.config.node,
+            host: &host,
+            members: &members,
+            paths: &self.monitor.paths,
+            obstacles: &self.monitor.obstacles,
+        };
+        let decisions = evidence.decide(&mut resolved);
+        let mut ports = resolved.ports;
+        let endpoints = LocalEndpoints::new(host.address, &ports);
+        self.monitor.choose_server(&ports);
+        self.release_unreachable(&mut ports, &peers, &decisions);
+        let steering = Steering {
+            host: &host,
+            peers: &peers,
+            ports: &ports,
+        };
+        let applied = self.backend.apply(steering);
+        match &applied {
+            Ok(_) => {
+                self.forget_stale(steering, endpoints, &decisions, now);
+                self.publish(&host, decisions);
+            }
+            Err(error) => {
+                self.metrics.unsteered(self.family, resolved.services.len());
+                self.rejected(error);
+            }
+        }
+        applied.unwrap_or(false)
+    }
+
+    /// Takes over the obstacles that the previous process published. Returns whether it just did.
+    fn start(&mut self, cluster: &Cluster, members: &[Member<'_>], now: Duration) -> bool {
+        let Phase::Starting(since) = &mut self.phase else {
+            return false;
+        };
+        if !cluster.has_reports() && now < *since.get_or_insert(now) + REPORTS_TIMEOUT {
+            return false;
+        }
+        let own = members.iter().find(|member| member.name == self.config.node);
+        for obstacle in own
+            .and_then(|own| own.details)
+            .iter()
+            .flat_map(|own| own.obstacles.values())
+        {
+            self.monitor.obstacles.restore(now, obstacle);
+        }
+        self.phase = Phase::Warming;
+        true
+    }
+
+    /// Follows the host, and repairs and renews the rules. Returns whether a sync is needed.
+    fn check(&mut self, cluster: &Cluster, now: Duration) -> bool {
+        let family = self.family.as_str();
+        let mut needs_sync = false;
+        if !self.backend.verify() {
             warn!(
                 event = "rules_damaged",
-                family = self.family.as_str(),
-                "The table was changed externally; reloading it"
+                family, "The table was changed externally; reloading it"
             );
             self.metrics.repaired();
             needs_sync = true;
         }
         if now >= self.renew_at {
             self.renew_at = now + RENEW_INTERVAL;
-            if let Err(error) = self.table.renew() {
-                self.rejected(&error);
+            if let Err(error) = self.backend.renew() {
+                warn!(event = "update_rejected", family, %error, "Lease renewal failed; reloading the table");
+                needs_sync = true;
             }
-            needs_sync |= matches!(
-                self.report,
-                Some(FamilyReport::Unavailable(Fallback::RulesRejected(_)))
-            );
+            needs_sync |= matches!(self.unavailable(), Some(Fallback::RulesRejected(_)));
         }
-        needs_sync
+        if needs_sync {
+            self.listen();
+        }
+        needs_sync | self.follow_host(cluster)
     }
 
-    /// Plans and applies the rules.
-    pub(crate) fn sync(&mut self, cluster: &Cluster, mut peers: Peers) {
-        let started = Instant::now();
-        peers.retain(|node, _| Family::of(*node) == self.family);
-        self.metrics.peers(self.family, &peers);
-        if self.is_warm && !peers.values().any(|state| state.is_searched()) {
-            // The carrier may return before the next maintenance.
-            self.follow_host(cluster);
+    fn listen(&mut self) {
+        let result = self.host.as_ref().map(|host| self.backend.listen(host));
+        self.is_listening = matches!(result, Some(Ok(())));
+        if let Some(Err(error)) = result {
+            self.rejected(&error);
         }
-        let services = cluster.count_services(self.family);
-        self.is_warm = self.host.is_some()
-            && (self.is_warm || self.peers(cluster).iter().all(|node| peers.contains_key(node)));
-        let Some(host) = self.host.as_ref().filter(|_| self.is_warm) else {
-            return self.metrics.services(self.family, 0, services);
+    }
+
+    /// The host, once everything that its rules depend on is known.
+    fn warm_host(&mut self, cluster: &Cluster, members: &[Member<'_>]) -> Option<Host> {
+        let host = self.host.clone().filter(|_| self.is_listening)?;
+        let around = Surroundings {
+            host: &host,
+            members,
+            peers: &self.peers,
         };
-        self.link.judge(&mut peers, host.has_carrier);
-        let resolved = cluster.resolve(host.address, &peers);
-        match self.table.apply(plan(host, &peers, &resolved.ports)) {
-            Ok(false) => {}
-            Ok(true) => {
-                let elapsed_ms = started.elapsed().as_micros() as f64 / 1e3;
-                info!(
-                    event = "rules_applied",
-                    family = self.family.as_str(),
-                    services,
-                    elapsed_ms,
-                    "Applied rules"
-                );
-                self.metrics.applied(started.elapsed());
-            }
-            Err(error) => {
-                self.metrics.services(self.family, 0, services);
-                return self.rejected(&error);
-            }
+        if self.phase == Phase::Warming
+            && self
+                .peers(cluster)
+                .iter()
+                .all(|(node, _)| self.peers.contains_key(node))
+            && self.monitor.has_probed(around)
+        {
+            self.phase = Phase::Steering;
         }
-        self.cleaner
-            .update(local_translations(host.address, &resolved.ports));
-        self.metrics
-            .services(self.family, services - resolved.fallbacks.len(), services);
-        self.report = Some(FamilyReport::Steering {
-            interface: host.interface.clone(),
-            fallbacks: resolved.fallbacks,
+        (self.phase == Phase::Steering).then_some(host)
+    }
+
+    /// Leaves out the ports for which a search behind a blocked path could only lose packets.
+    fn release_unreachable(&mut self, ports: &mut Vec<ServicePort>, peers: &Peers, decisions: &Decisions) {
+        let Some(blocked) = &decisions.details.all else {
+            self.has_steered |= peers.values().any(|state| state.is_searched());
+            return;
+        };
+        // A TCP connection may work although the probes fail. A UDP session can continue through kube-proxy.
+        let passes_udp = matches!(blocked.cause, Cause::StatefulFirewall | Cause::ProbesUnavailable);
+        ports.retain(|port| {
+            port.step != Step::KubeProxy
+                || self.has_steered && (port.frontend.protocol == Protocol::Tcp || passes_udp)
         });
     }
 
-    /// Follows the node's address, interface and carrier. Returns whether they changed.
-    fn follow_host(&mut self, cluster: &Cluster) -> bool {
-        let nodes = cluster.addresses(self.family);
-        let found = match nodes.get(self.args.node_name.as_str()) {
-            None => Ok(Err(Fallback::NoNodeAddress)),
-            Some(_) if nodes.len() > MAX_NODES => Ok(Err(Fallback::TooManyNodes(MAX_NODES))),
-            Some(address) => host::discover(*address, self.args.probe_port),
+    fn forget_stale(
+        &mut self,
+        applied: Steering<'_>,
+        endpoints: LocalEndpoints,
+        new: &Decisions,
+        now: Duration,
+    ) {
+        let mut stale = self.monitor.endpoints.replace(endpoints);
+        stale.extend(self.monitor.obstacles.take_stale(now));
+        let lowered = new.lowered.difference(&self.lowered);
+        stale.extend(lowered.map(|(frontend, _)| Stale::Unanswered(*frontend)));
+        self.lowered.clone_from(&new.lowered);
+        let dead = applied
+            .peers
+            .iter()
+            .filter(|(_, state)| **state == PeerState::Down);
+        let dead: BTreeSet<IpAddr> = dead.map(|(node, _)| *node).collect();
+        if !dead.is_subset(&self.dead) {
+            stale.extend(applied.ports.iter().map(|port| Stale::Closed(port.frontend.vip)));
+        }
+        self.dead = dead;
+        self.backend.forget(stale);
+    }
+
+    fn publish(&mut self, host: &Host, decisions: Decisions) {
+        self.metrics
+            .services(self.family, &decisions.steps, &decisions.causes);
+        let mut details = decisions.details;
+        details.interfaces = host.interfaces().map(|link| link.name.clone()).collect();
+        details.addresses = host::addresses(host, &self.network);
+        let cause = details.all.as_ref().map(|all| all.cause);
+        let report = match &self.network.ebpf_interface {
+            Some(name) if cause == Some(Cause::SourceFilter) => {
+                FamilyReport::Unavailable(Fallback::EbpfDatapath(name.clone()))
+            }
+            _ => FamilyReport::Steering {
+                interface: host.primary.name.clone(),
+                fallbacks: decisions.fallbacks,
+            },
         };
-        match found {
+        let before = self.report.take().map(|(_, details)| details).unwrap_or_default();
+        log_steps(self.family, &before, &details);
+        self.report = Some((report, details));
+    }
+
+    /// Follows the node's address, interfaces and carrier. Returns whether they changed.
+    fn follow_host(&mut self, cluster: &Cluster) -> bool {
+        let network = match self.backend.discover() {
+            Ok(network) => network,
             Err(error) => {
                 warn!(event = "interfaces_unreadable", %error, "Failed to list the interfaces");
-                false
+                return false;
             }
-            Ok(Err(reason)) => self.turn_off(reason),
-            Ok(Ok(host)) => self.host.replace(host) != self.host,
+        };
+        let has_vip = |matches: &dyn Fn(IpAddr) -> bool| cluster.vips(self.family).any(matches);
+        let found = host::describe(&self.config, &network, &cluster.members(self.family), has_vip);
+        let before = std::mem::replace(&mut self.network, network);
+        match found {
+            Err(reason) => self.turn_off(reason),
+            Ok(host) => {
+                let has_moved = host::addresses(&host, &before) != host::addresses(&host, &self.network);
+                let has_changed = self.host.replace(host) != self.host;
+                if has_changed {
+                    self.listen();
+                }
+                has_changed || has_moved
+            }
         }
     }
 
     fn turn_off(&mut self, reason: Fallback) -> bool {
-        self.host = None;
+        (self.host, self.is_listening) = (None, false);
+        if self.phase == Phase::Steering {
+            self.phase = Phase::Warming;
+        }
         // Some network managers remove the address along with the carrier.
-        self.link = Link::default();
-        if matches!(&self.report, Some(FamilyReport::Unavailable(known)) if *known == reason) {
+        self.link = Link::new(self.config.grace);
+        if self.unavailable() == Some(&reason) {
             return false;
         }
         info!(
@@ -172,27 +376,44 @@ impl<'a> Datapath<'a> {
             ?reason,
             "Leaving this IP family to kube-proxy"
         );
-        if let Err(error) = self.table.delete() {
+        if let Err(error) = self.backend.remove() {
             debug!(%error, "Failed to delete the table; its leases will expire");
         }
-        self.report = Some(FamilyReport::Unavailable(reason));
+        self.report = Some((FamilyReport::Unavailable(reason), FamilyDetails::default()));
         true
     }
 
     fn rejected(&mut self, error: &anyhow::Error) {
         error!(event = "rules_rejected", family = self.family.as_str(), %error, "The kernel rejected the rules; the previous ones stay in force until their leases expire");
         self.metrics.rejected();
-        self.report = Some(FamilyReport::Unavailable(Fallback::RulesRejected(
-            error.to_string(),
-        )));
+        let reason = Fallback::RulesRejected(error.to_string());
+        self.report = Some((FamilyReport::Unavailable(reason), FamilyDetails::default()));
+    }
+
+    fn unavailable(&self) -> Option<&Fallback> {
+        match &self.report {
+            Some((FamilyReport::Unavailable(reason), _)) => Some(reason),
+            _ => None,
+        }
     }
 }
 
-fn local_translations(node: IpAddr, ports: &[ServicePort]) -> Translations {
-    let all = ports
-        .iter()
-        .flat_map(|port| port.endpoints.iter().map(|endpoint| (port.frontend, endpoint)));
-    all.filter(|(_, endpoint)| endpoint.node == node)
-        .map(|(frontend, endpoint)| (frontend, endpoint.address))
-        .collect()
+fn log_steps(family: Family, before: &FamilyDetails, after: &FamilyDetails) {
+    let names: BTreeSet<&String> = before.services.keys().chain(after.services.keys()).collect();
+    let services = names
+        .into_iter()
+        .map(|name| (name.as_str(), before.step_down(name), after.step_down(name)));
+    for (service, old, new) in services.chain([("*", before.all.as_ref(), after.all.as_ref())]) {
+        if old != new {
+            info!(
+                event = "step_changed",
+                family = family.as_str(),
+                service,
+                step = new.map_or(Step::Direct, |down| down.step).as_str(),
+                reason = new.map(|down| down.cause.as_str()),
+                obstacle_node = new.map(|down| down.node.as_str()),
+                "The path of new connections changed"
+            );
+        }
+    }
 }

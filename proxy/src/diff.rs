@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::ruleset::{Chain, Elements, Key, Lease, Rule, Ruleset, Set, Value};
+use crate::ruleset::{Chain, Elements, Key, Role, Rule, Ruleset, Set, Value};
+use crate::steering::Lease;
 
 /// Keeps a command's elements within the 64 KiB of a netlink attribute.
 const ELEMENTS_PER_COMMAND: usize = 256;
@@ -51,7 +52,7 @@ pub(crate) fn update<'a>(old: &'a Ruleset, new: &'a Ruleset) -> Vec<Command<'a>>
             commands.extend(rules.iter().map(|rule| Command::AddRule(*chain, rule)));
         }
     }
-    for set in Set::ALL {
+    for &set in old.sets.keys().chain(new.sets.keys()).collect::<BTreeSet<_>>() {
         let (old, new) = (old.elements(set), new.elements(set));
         if old == new {
             continue;
@@ -68,29 +69,25 @@ pub(crate) fn update<'a>(old: &'a Ruleset, new: &'a Ruleset) -> Vec<Command<'a>>
     commands
 }
 
-/// Replaces the unknown contents of a table that has these chains. Hooks and affinity pins stay in place.
-pub(crate) fn reload(mut chains: BTreeSet<String>, new: &Ruleset) -> Vec<Command<'_>> {
+/// Replaces the unknown contents of a table that has these chains. Hooks, and the sets that follow the traffic, stay in place.
+pub(crate) fn reload(role: Role, mut chains: BTreeSet<String>, new: &Ruleset) -> Vec<Command<'_>> {
     static EMPTY: Ruleset = Ruleset::EMPTY;
     for chain in new.chains.keys() {
         chains.remove(&chain.to_string());
     }
     let mut commands = vec![Command::AddTable, Command::FlushTable];
-    commands.extend(Set::ALL.map(Command::AddSet));
-    commands.extend(
-        Set::ALL
-            .into_iter()
-            .filter(|set| *set != Set::Pins)
-            .map(Command::FlushSet),
-    );
+    let sets = role.sets().iter().copied();
+    commands.extend(sets.clone().map(Command::AddSet));
+    commands.extend(sets.filter(|set| set.is_planned()).map(Command::FlushSet));
     commands.extend(chains.into_iter().map(Command::DeleteChain));
     commands.extend(update(&EMPTY, new));
     commands
 }
 
 /// Replaces the table itself, for example one whose sets have the types of another version.
-pub(crate) fn recreate(new: &Ruleset) -> Vec<Command<'_>> {
+pub(crate) fn recreate(role: Role, new: &Ruleset) -> Vec<Command<'_>> {
     let mut commands = vec![Command::AddTable, Command::DeleteTable];
-    commands.extend(reload(BTreeSet::new(), new));
+    commands.extend(reload(role, BTreeSet::new(), new));
     commands
 }
 

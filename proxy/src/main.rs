@@ -1,9 +1,10 @@
 //! `ferrolb-proxy`: steers each connection to the node of its pod, so that it survives the loss of any other.
 //!
 //! ```text
-//!  watches --> cluster --+
-//!                        +--> plan --> ruleset --> diff --> kernel (one nftables batch)
-//!  probes ---> peers ----+
+//!  watches --> cluster --+               steering
+//!                        +--> datapath ------------> kernel: plan --> ruleset --> diff --> nftables
+//!  liveness --> peers ---+       ^                     |
+//!                                +---------------------+ path probes, traffic samples
 //! ```
 //!
 //! The kernel forwards the packets. `docs/datapath.md` describes their path.
@@ -12,6 +13,7 @@
 
 mod app;
 mod args;
+mod backend;
 mod cluster;
 mod datapath;
 mod diff;
@@ -19,8 +21,10 @@ mod kernel;
 mod metrics;
 mod peers;
 mod plan;
+mod probe;
 mod report;
 mod ruleset;
+mod steering;
 
 use std::process::ExitCode;
 

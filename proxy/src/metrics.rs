@@ -1,8 +1,10 @@
 //! The proxy's metrics.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
+use ferrolb_crds::datapath::{Step, StepDown};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -13,9 +15,14 @@ use crate::peers::{PeerState, Peers};
 
 type Labeled<const N: usize, M> = family::Family<[(&'static str, &'static str); N], M>;
 
+type Labels = [(&'static str, String); 4];
+
 #[derive(Clone)]
 pub(crate) struct Metrics {
     services: Labeled<2, Gauge>,
+    stepped_down: family::Family<Labels, Gauge>,
+    /// The series that this handle has set. Each family's datapath has its own handle.
+    stepped_down_series: Vec<Labels>,
     peers: Labeled<2, Gauge>,
     applied: Counter,
     rejected: Counter,
@@ -29,6 +36,8 @@ impl Metrics {
         let result = |label| syncs.get_or_create(&[("result", label)]).clone();
         let metrics = Self {
             services: Labeled::default(),
+            stepped_down: family::Family::default(),
+            stepped_down_series: Vec::new(),
             peers: Labeled::default(),
             applied: result("ok"),
             rejected: result("error"),
@@ -39,6 +48,11 @@ impl Metrics {
             "services",
             "Services by the path of their new connections",
             metrics.services.clone(),
+        );
+        registry.register(
+            "stepped_down_services",
+            "Services below the direct path, by step, reason and the node with the obstacle",
+            metrics.stepped_down.clone(),
         );
         registry.register("peers", "Other nodes by state", metrics.peers.clone());
         registry.register("syncs", "Rule updates by result", syncs);
@@ -55,12 +69,42 @@ impl Metrics {
         metrics
     }
 
-    pub(crate) fn services(&self, family: Family, direct: usize, total: usize) {
-        for (path, count) in [("direct", direct), ("kube-proxy", total - direct)] {
+    pub(crate) fn services(
+        &mut self,
+        family: Family,
+        steps: &BTreeMap<Step, usize>,
+        causes: &BTreeMap<StepDown, usize>,
+    ) {
+        for step in Step::ALL {
             self.services
-                .get_or_create(&[("family", family.as_str()), ("path", path)])
-                .set(count as i64);
+                .get_or_create(&[("family", family.as_str()), ("path", step.as_str())])
+                .set(steps.get(&step).map_or(0, |count| *count as i64));
         }
+        let mut series = Vec::new();
+        for (down, count) in causes {
+            let labels = [
+                ("family", family.as_str()),
+                ("step", down.step.as_str()),
+                ("reason", down.cause.as_str()),
+                ("obstacle_node", down.node.as_str()),
+            ];
+            let labels = labels.map(|(name, value)| (name, value.to_owned()));
+            self.stepped_down.get_or_create(&labels).set(*count as i64);
+            series.push(labels);
+        }
+        for gone in self
+            .stepped_down_series
+            .iter()
+            .filter(|old| !series.contains(old))
+        {
+            self.stepped_down.remove(gone);
+        }
+        self.stepped_down_series = series;
+    }
+
+    /// No Service of the family is steered.
+    pub(crate) fn unsteered(&mut self, family: Family, services: usize) {
+        self.services(family, &[(Step::KubeProxy, services)].into(), &BTreeMap::new());
     }
 
     pub(crate) fn peers(&self, family: Family, peers: &Peers) {

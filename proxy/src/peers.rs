@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 pub(crate) use self::link::Link;
+#[cfg(test)]
+pub(crate) use self::liveness::{Liveness, Replies};
 pub(crate) use self::prober::{Prober, Targets};
 
 /// The state of each peer, by its node address.
@@ -20,7 +22,9 @@ pub(crate) type Peers = BTreeMap<IpAddr, PeerState>;
 pub(crate) enum PeerState {
     /// Runs without rules, or has never replied. If it has ready endpoints, it lacks a proxy.
     Absent,
-    /// Does not answer.
+    /// Has not answered for less than the grace period, and may only be paused.
+    Suspect,
+    /// Has not answered for longer.
     Down,
     /// Does not answer, but the fault may be in this node's own link.
     Unreachable,
@@ -50,7 +54,7 @@ impl PeerState {
         match self {
             Self::Up => "up",
             Self::Answering | Self::Joining => "joining",
-            Self::Down | Self::Unreachable => "down",
+            Self::Suspect | Self::Down | Self::Unreachable => "down",
             Self::Absent | Self::Expired => "absent",
         }
     }
@@ -59,9 +63,14 @@ impl PeerState {
 /// Whether a failed search proves that a connection is gone. It does not if a peer that may be alive was left
 /// out, or if the others may still be looking for a returning node's connections.
 pub(crate) fn is_settled(peers: &Peers) -> bool {
-    use PeerState::{Answering, Joining, Unreachable};
+    !is_changing(peers) && !peers.values().any(|state| *state == PeerState::Unreachable)
+}
 
-    !peers
+/// Whether a peer has just gone silent or come back.
+pub(crate) fn is_changing(peers: &Peers) -> bool {
+    use PeerState::{Answering, Joining, Suspect};
+
+    peers
         .values()
-        .any(|state| matches!(state, Unreachable | Answering | Joining))
+        .any(|state| matches!(state, Suspect | Answering | Joining))
 }

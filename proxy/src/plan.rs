@@ -1,4 +1,4 @@
-//! Computes one node's ruleset for one IP family from Service ports and the state of its peers.
+//! Computes one node's nftables rulesets for one IP family.
 
 mod buckets;
 #[cfg(test)]
@@ -6,65 +6,32 @@ pub(crate) mod fixtures;
 #[cfg(test)]
 mod interpreter;
 mod pipeline;
+pub(crate) mod probes;
 #[cfg(test)]
 mod properties;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use ipnet::IpNet;
+use ferrolb_crds::datapath::Step;
 
+pub(crate) use self::buckets::node_id;
 use self::buckets::{Groups, Weights};
-use crate::peers::{PeerState, Peers};
-use crate::ruleset::Statement::{Dnat, DnatToSlot, ForwardToBucket, OneIn, Pin, Pinned, SourceIn, Verdict};
+use crate::peers::PeerState;
+use crate::ruleset::Statement::{
+    AllowFragments, BucketHas, Dnat, DnatToSlot, Forward, ForwardToBucket, OneIn, Pin, Pinned, SourceIn,
+    Verdict,
+};
 use crate::ruleset::Verdict::{Accept, Drop, Goto, Jump, Return};
-use crate::ruleset::{Chain, FlowHash, Frontend, Key, Lease, Rule, Ruleset, Set, Value};
+use crate::ruleset::{Chain, FlowHash, Forwarding, Key, Rule, Ruleset, Set, Value};
+use crate::steering::{Frontend, Lease, Protocol, ServicePort, Steering};
 
-/// The node that a ruleset is for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Host {
-    pub(crate) address: IpAddr,
-    pub(crate) interface: String,
-    pub(crate) interface_index: u32,
-    pub(crate) has_carrier: bool,
-    pub(crate) probe_port: u16,
-    /// `nf_conntrack_tcp_loose`: conntrack classifies a segment of an unknown connection as new, not invalid.
-    pub(crate) is_tracking_loose: bool,
-}
-
-/// One port of a Service on one VIP.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ServicePort {
-    pub(crate) frontend: Frontend,
-    /// The timeout of ClientIP affinity.
-    pub(crate) affinity: Option<Duration>,
-    /// The allowed clients; all if empty.
-    pub(crate) sources: Vec<IpNet>,
-    /// If empty, new flows are left to kube-proxy and only established connections are steered.
-    pub(crate) endpoints: Vec<Endpoint>,
-}
-
-/// An endpoint that is ready, or terminating and still serving.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Endpoint {
-    pub(crate) address: SocketAddr,
-    pub(crate) node: IpAddr,
-    pub(crate) is_ready: bool,
-}
-
-impl ServicePort {
-    /// The endpoints for new flows. Terminating ones are the last resort.
-    fn usable(&self) -> impl Iterator<Item = &Endpoint> {
-        let has_ready = self.endpoints.iter().any(|endpoint| endpoint.is_ready);
-        self.endpoints
-            .iter()
-            .filter(move |endpoint| endpoint.is_ready == has_ready)
-    }
-}
-
-pub(crate) fn plan(host: &Host, peers: &Peers, ports: &[ServicePort]) -> Ruleset {
+/// The steering table.
+pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
+    let Steering { host, peers, ports } = steering;
     let mut planner = Planner {
         node: host.address,
+        forwarding,
         ruleset: Ruleset::EMPTY,
         groups: Groups::default(),
     };
@@ -75,18 +42,34 @@ pub(crate) fn plan(host: &Host, peers: &Peers, ports: &[ServicePort]) -> Ruleset
         mut ruleset, groups, ..
     } = planner;
     let is_up = |node| node == host.address || peers.get(&node) == Some(&PeerState::Up);
-    for (bucket, node) in groups.assign(is_up).filter(|(_, node)| *node != host.address) {
+    let is_joining = |node| peers.get(&node) == Some(&PeerState::Joining);
+    for (bucket, node) in groups
+        .assign(is_up, is_joining)
+        .filter(|(_, node)| *node != host.address)
+    {
         ruleset.insert(Set::Buckets, Key::Number(bucket), Value::Node(node));
     }
     for lease in Lease::ALL {
-        ruleset.insert(Set::Lease(lease), Key::Number(host.interface_index), Value::None);
+        for link in host.interfaces() {
+            ruleset.insert(Set::Lease(lease), Key::Number(link.index), Value::None);
+        }
     }
-    ruleset.chains.extend(pipeline::chains(host, peers));
+    ruleset.chains.extend(pipeline::chains(steering, forwarding));
     ruleset
+}
+
+/// The ingress table. Forwarding sets Don't Fragment, which would lose a datagram that exceeds the pod's MTU.
+/// Newer kernels let only the netdev family clear it.
+pub(crate) fn ingress() -> Ruleset {
+    Ruleset {
+        chains: [(Chain::Ingress, vec![vec![AllowFragments]])].into(),
+        ..Ruleset::EMPTY
+    }
 }
 
 struct Planner {
     node: IpAddr,
+    forwarding: Forwarding,
     ruleset: Ruleset,
     groups: Groups,
 }
@@ -96,15 +79,28 @@ impl Planner {
         let frontend = port.frontend;
         self.ruleset
             .insert(Set::Vips, Key::Address(frontend.vip), Value::None);
-        self.ruleset
-            .insert(Set::Frontends, Key::Frontend(frontend), Value::None);
-        if port.endpoints.is_empty() {
+        self.include(Set::Frontends, frontend);
+        let is_udp = frontend.protocol == Protocol::Udp;
+        if port.endpoints.is_empty() || port.step == Step::KubeProxy {
+            if is_udp {
+                self.include(Set::Fallbacks, frontend);
+            }
             return;
         }
         self.restrict_sources(port);
         self.spread(port);
         let local = port.usable().filter(|endpoint| endpoint.node == self.node);
         let local: Vec<SocketAddr> = local.map(|endpoint| endpoint.address).collect();
+        if !local.is_empty() {
+            self.include(Set::Hosted, frontend);
+            if port.step == Step::Masquerade {
+                self.include(Set::Masqueraded, frontend);
+            }
+            if is_udp && port.affinity.is_none() && port.endpoints.len() == 1 {
+                self.ruleset
+                    .insert(Set::Affinities, Key::Frontend(frontend), Value::Verdict(Accept));
+            }
+        }
         match port.affinity {
             Some(timeout) => self.pick_pinned(frontend, &local, timeout),
             None => self.pick_randomly(frontend, &local),
@@ -135,12 +131,21 @@ impl Planner {
         for endpoint in port.usable() {
             *weights.entry(endpoint.node).or_default() += 1;
         }
+        let peers: Vec<IpAddr> = weights
+            .keys()
+            .copied()
+            .filter(|node| *node != self.node)
+            .collect();
         let group = self.groups.id(weights);
         let hash = match port.affinity {
             Some(_) => FlowHash::Source,
             None => FlowHash::SourceAndPort,
         };
-        let rules = vec![vec![ForwardToBucket(group, hash)]];
+        let to = |node| vec![BucketHas(group, hash, node), Forward(node)];
+        let rules = match self.forwarding {
+            Forwarding::Dup => vec![vec![ForwardToBucket(group, hash)]],
+            Forwarding::Tee => peers.into_iter().map(to).collect(),
+        };
         self.dispatch(Set::Groups, port.frontend, Chain::Group(group, hash), rules);
     }
 
@@ -148,8 +153,6 @@ impl Planner {
         if local.is_empty() {
             return;
         }
-        self.ruleset
-            .insert(Set::Hosted, Key::Frontend(frontend), Value::None);
         for (slot, endpoint) in (0..).zip(local) {
             self.ruleset.insert(
                 Set::Endpoints,
@@ -187,6 +190,10 @@ impl Planner {
             Chain::PickPinned(frontend),
             [pinned, unpinned].concat(),
         );
+    }
+
+    fn include(&mut self, set: Set, frontend: Frontend) {
+        self.ruleset.insert(set, Key::Frontend(frontend), Value::None);
     }
 
     /// Adds a chain, and the map element that jumps to it.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use ferrolb_crds::datapath::{RENEW_INTERVAL, Report};
-use ferrolb_runtime::error::ApiError;
+use ferrolb_crds::datapath::{Details, RENEW_INTERVAL, Report};
+use ferrolb_runtime::error::{ApiError, Reason};
 use ferrolb_runtime::{clock, latest};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use tokio::sync::watch;
@@ -15,21 +15,42 @@ use tracing::warn;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The contents of the Lease.
+#[derive(Clone, PartialEq)]
+pub(crate) struct State {
+    pub(crate) report: Report,
+    pub(crate) details: Details,
+    pub(crate) node_uid: Option<String>,
+}
+
+impl State {
+    /// The Node owns the Lease, so that both are deleted together.
+    fn into_lease(self, node: &str) -> Lease {
+        let mut lease = self.report.into_lease(node, MicroTime(clock::timestamp()));
+        self.details.add_to(&mut lease);
+        lease.metadata.owner_references = self.node_uid.map(|uid| {
+            vec![OwnerReference {
+                api_version: "v1".to_owned(),
+                kind: "Node".to_owned(),
+                name: node.to_owned(),
+                uid,
+                ..OwnerReference::default()
+            }]
+        });
+        lease
+    }
+}
+
 /// Writes the report when it changes, and periodically. A failed write waits for the next.
 pub(crate) async fn publish(
     leases: Api<Lease>,
     node: String,
-    mut reports: watch::Receiver<Option<Report>>,
+    mut reports: watch::Receiver<Option<State>>,
 ) -> anyhow::Result<()> {
-    let params = PatchParams::apply("ferrolb-proxy").force();
     loop {
         let report = reports.borrow_and_update().clone();
         if let Some(report) = report {
-            let lease = report.into_lease(&node, MicroTime(clock::timestamp()));
-            if let Err(error) = leases
-                .patch(&lease.name_any(), &params, &Patch::Apply(&lease))
-                .await
-            {
+            if let Err(error) = write(&leases, report.into_lease(&node)).await {
                 warn!(
                     event = "report_failed",
                     error = ApiError::of(&error).sentence,
@@ -39,5 +60,17 @@ pub(crate) async fn publish(
             sleep(MIN_INTERVAL).await;
         }
         let _due = timeout(RENEW_INTERVAL, latest::changed(&mut reports)).await;
+    }
+}
+
+/// With OwnerReferencesPermissionEnforcement, as on OpenShift, an existing Lease cannot get an owner.
+async fn write(leases: &Api<Lease>, mut lease: Lease) -> kube::Result<Lease> {
+    let (name, params) = (lease.name_any(), PatchParams::apply("ferrolb-proxy").force());
+    match leases.patch(&name, &params, &Patch::Apply(&lease)).await {
+        Err(error) if ApiError::of(&error).reason == Reason::Forbidden => {
+            lease.metadata.owner_references = None;
+            leases.patch(&name, &params, &Patch::Apply(&lease)).await
+        }
+        result => result,
     }
 }

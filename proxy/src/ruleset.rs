@@ -9,6 +9,9 @@ use std::time::Duration;
 use ferrolb_core::net::address::claim_name;
 use ipnet::IpNet;
 
+use crate::probe::{Checkpoint, ProbeKind};
+use crate::steering::{Frontend, Lease, Protocol};
+
 /// The number of buckets that flows are hashed into.
 pub(crate) const BUCKETS: u32 = 256;
 
@@ -40,66 +43,85 @@ impl Ruleset {
     }
 }
 
-/// One port of a VIP.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Frontend {
-    pub(crate) vip: IpAddr,
-    pub(crate) protocol: Protocol,
-    pub(crate) port: u16,
+/// One of the proxy's tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Steering,
+    Probes,
+    /// Of the netdev family, for IPv4 only.
+    Ingress,
 }
 
-/// The discriminant is the IP protocol number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Protocol {
-    Tcp = 6,
-    Udp = 17,
-}
-
-/// A set element that expires unless the proxy renews it. Rules therefore survive a restart, but not an
-/// uninstall. The discriminant is the payload of the probe for this lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Lease {
-    /// Enables steering of new flows.
-    New = 1,
-    /// Enables steering of established TCP connections.
-    Established = 2,
-}
-
-impl Lease {
-    pub(crate) const ALL: [Self; 2] = [Self::New, Self::Established];
-
-    pub(crate) const fn duration(self) -> Duration {
+impl Role {
+    pub(crate) const fn table(self) -> &'static str {
         match self {
-            Self::New => Duration::from_secs(30),
-            Self::Established => Duration::from_secs(630),
+            Self::Steering => "ferrolb",
+            Self::Probes => "ferrolb-probe",
+            Self::Ingress => "ferrolb-ingress",
         }
     }
+
+    pub(crate) const fn sets(self) -> &'static [Set] {
+        match self {
+            Self::Steering => &Set::STEERING,
+            Self::Probes => &[Set::Targets, Set::Results],
+            Self::Ingress => &[],
+        }
+    }
+}
+
+/// How the kernel sends a packet to a next hop of our choice after conntrack has seen it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Forwarding {
+    /// nftables' `dup`.
+    Dup,
+    /// The xtables target that does the same, for kernels without `nft_dup`. Its next hop is a constant.
+    Tee,
 }
 
 /// Why a peer forwarded a packet. A packet only ever moves to a later phase.
 ///
 /// The discriminant is the TTL on the wire, so it is frozen. Clients start at 64, 128 or 255 and would need
-/// over 50 hops to arrive with one of these. A node that routes the packet instead also advances its phase.
+/// over 40 hops to arrive with one of these. A node that routes the packet instead also advances its phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
+    /// A path probe on its way to a peer.
+    Probe = 210,
+    /// A path probe on its way back. Skipping a value shows that the peer's kernel lets rules set the TTL.
+    Returned = 208,
     /// The flow's bucket points to the receiver.
     Hashed = 203,
     /// The packet visits the nodes in order of address until one knows the flow.
     Search = 202,
-    /// A search that ends without a reset.
+    /// A search that ends without a reset, and without assigning a datagram.
     QuietSearch = 201,
     /// The packet must not be forwarded again.
     Final = 200,
+    /// A datagram for kube-proxy visits the nodes until it is back on the owner. To any other packet, and to an
+    /// older proxy, this is the same as [`Self::Final`].
+    Return = 199,
 }
 
 impl Phase {
-    /// The TTLs from this phase up to and including a later one.
-    pub(crate) const fn ttls_through(self, last: Self) -> RangeInclusive<u8> {
-        match last {
-            Self::Final => 129..=self as u8,
-            Self::Hashed | Self::Search | Self::QuietSearch => last as u8..=self as u8,
-        }
+    /// What is left of the last phase after two nodes have routed the packet.
+    const LOWEST_TTL: u8 = Self::Return as u8 - 2;
+
+    pub(crate) const fn only(self) -> RangeInclusive<u8> {
+        self as u8..=self as u8
     }
+
+    /// The TTLs of this phase and all later ones.
+    pub(crate) const fn onward(self) -> RangeInclusive<u8> {
+        Self::LOWEST_TTL..=self as u8
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TcpFlags {
+    /// SYN without ACK.
+    Syn,
+    Reset,
+    SynOrReset,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,7 +130,15 @@ pub(crate) enum Statement {
     In(Set),
     NotIn(Set),
     Ttl(RangeInclusive<u8>),
+    Proto(Protocol),
+    Tcp(TcpFlags),
     SourceIn(IpNet),
+    FromVip,
+    /// The destination before DNAT was a VIP.
+    OriginallyToVip,
+    /// The index of the output interface.
+    LeavesBy(u32),
+    HasMark(u32),
     /// This node has a conntrack entry for the flow.
     Tracked,
     /// Conntrack ignores the packet, as it does all that [`Self::Forward`] sends.
@@ -119,8 +149,18 @@ pub(crate) enum Statement {
     OutOfWindow,
     /// Destination Unreachable or Packet Too Big.
     IcmpError,
-    /// A probe from the local segment for this address and lease.
+    /// A liveness probe from the local segment for this address and lease.
     Probe(SocketAddr, Lease),
+    /// A path probe of one of these two kinds, or of one between them.
+    PathProbe(ProbeKind, ProbeKind),
+    /// A path probe from the node with this ID.
+    ProbeFrom(u32),
+    /// An endpoint's reply to a path probe.
+    ProbeReply,
+    /// The flow's bucket of this group has this node.
+    BucketHas(u32, FlowHash, IpAddr),
+    /// Matches a few hundred times a second at most.
+    Sample,
     /// The client is pinned to the endpoint with this ID.
     Pinned(u32),
     /// Matches at random, once in so many times.
@@ -132,16 +172,33 @@ pub(crate) enum Statement {
     Pin(u32, Duration),
     /// Scrambles the destination port, or restores it.
     TogglePort,
+    /// Adds the packet's key to a set, unless the set is full.
+    Add(Set),
+    /// The same, and restarts the timeout of an element that exists.
+    Refresh(Set),
+    /// Removes the flow that this packet replies to from [`Set::Attempts`].
+    RemoveAttempt,
+    /// Records that a path probe, or the reply to it, has reached this point.
+    Pass(Checkpoint),
+    SetMark(u32),
+    NoTrack,
+    /// Swaps the addresses and ports of a liveness probe for this address.
+    Reflect(SocketAddr),
+    /// Clears Don't Fragment in a forwarded IPv4 datagram.
+    AllowFragments,
 
     /// Sends the packet to a node with its addresses unchanged.
     Forward(IpAddr),
     /// Forwards to the node in the flow's bucket of this group, unless the bucket is empty.
     ForwardToBucket(u32, FlowHash),
-    /// Returns a probe for this address to its sender.
-    Reflect(SocketAddr),
+    /// Sends the packet on without passing the forward hook.
+    ForwardToDestination,
     Dnat(Protocol, SocketAddr),
     /// Translates to a random one of the frontend's slots, of which there are so many.
     DnatToSlot(u32),
+    /// Translates a path probe to its endpoint.
+    DnatToTarget,
+    Masquerade,
     Reset,
     /// Applies the verdict that the map has for the packet, if any.
     VerdictMap(Set),
@@ -167,12 +224,26 @@ pub(crate) enum Verdict {
 /// The planner documents each chain with its rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Chain {
+    Ingress,
+    RawPrerouting,
     Prerouting,
     Translate,
+    AfterInput,
+    RawOutput,
     BeforeIpvs,
     AfterIpvs,
+    AfterForward,
+    Masquerade,
+    Postrouting,
+    Bounce,
+    Answer,
+    Known,
+    Reply,
     Steer,
     Segment,
+    Datagram,
+    Locate,
+    Return,
     Assign,
     Search,
     SearchQuietly,
@@ -187,15 +258,19 @@ pub(crate) enum Chain {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Set {
-    /// The index of the steered interface.
+    /// The index of each steered interface.
     Lease(Lease),
     Vips,
     Frontends,
-    /// Frontends with an endpoint on this node.
+    /// Frontends whose new flows can go to an endpoint on this node.
     Hosted,
+    /// Those of them that are masqueraded.
+    Masqueraded,
+    /// UDP frontends whose new flows are left to kube-proxy.
+    Fallbacks,
     /// Frontend to [`Chain::Sources`].
     Firewalls,
-    /// Frontend to [`Chain::Affinity`].
+    /// Frontend to [`Chain::Affinity`], or to "accept" if a search for a UDP flow is pointless.
     Affinities,
     /// Frontend to [`Chain::Group`].
     Groups,
@@ -205,17 +280,31 @@ pub(crate) enum Set {
     Buckets,
     /// Frontend and slot to a local endpoint.
     Endpoints,
-    /// Client and endpoint ID. Only the kernel adds elements.
+    /// Client and endpoint ID.
     Pins,
+    /// The UDP flows that entered the cluster on this node.
+    Flows,
+    /// Flows to local endpoints that have had no reply yet.
+    Attempts,
+    /// Connections to local endpoints whose SYN came again.
+    Retries,
+    /// The interfaces on which segments of unknown connections arrive while no peer answers.
+    Strays,
+    /// Protocol and ID of a path probe to its endpoint.
+    Targets,
+    /// ID of a path probe and a checkpoint that it passed.
+    Results,
 }
 
 impl Set {
-    pub(crate) const ALL: [Self; 12] = [
+    const STEERING: [Self; 18] = [
         Self::Lease(Lease::New),
         Self::Lease(Lease::Established),
         Self::Vips,
         Self::Frontends,
         Self::Hosted,
+        Self::Masqueraded,
+        Self::Fallbacks,
         Self::Firewalls,
         Self::Affinities,
         Self::Groups,
@@ -223,7 +312,21 @@ impl Set {
         Self::Buckets,
         Self::Endpoints,
         Self::Pins,
+        Self::Flows,
+        Self::Attempts,
+        Self::Retries,
+        Self::Strays,
     ];
+
+    /// Whether its elements are part of the ruleset. Those of the other sets follow the traffic and expire.
+    pub(crate) const fn is_planned(self) -> bool {
+        use Set::{Attempts, Flows, Pins, Results, Retries, Strays, Targets};
+
+        !matches!(
+            self,
+            Pins | Flows | Attempts | Retries | Strays | Targets | Results
+        )
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -232,6 +335,7 @@ pub(crate) enum Key {
     Address(IpAddr),
     Frontend(Frontend),
     Slot(Frontend, u32),
+    Probe(Protocol, u16),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -255,6 +359,20 @@ impl fmt::Display for Frontend {
 impl fmt::Display for Chain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Ingress => f.write_str("ingress"),
+            Self::RawPrerouting => f.write_str("raw-prerouting"),
+            Self::AfterInput => f.write_str("after-input"),
+            Self::RawOutput => f.write_str("raw-output"),
+            Self::AfterForward => f.write_str("after-forward"),
+            Self::Masquerade => f.write_str("source-nat"),
+            Self::Postrouting => f.write_str("postrouting"),
+            Self::Bounce => f.write_str("bounce"),
+            Self::Answer => f.write_str("answer"),
+            Self::Known => f.write_str("known"),
+            Self::Reply => f.write_str("replies"),
+            Self::Datagram => f.write_str("datagram"),
+            Self::Locate => f.write_str("locate"),
+            Self::Return => f.write_str("return-to-owner"),
             Self::Prerouting => f.write_str("prerouting"),
             Self::Translate => f.write_str("translate"),
             Self::BeforeIpvs => f.write_str("before-ipvs"),
@@ -291,6 +409,14 @@ impl fmt::Display for Set {
             Self::Buckets => "buckets",
             Self::Endpoints => "endpoints",
             Self::Pins => "pins",
+            Self::Masqueraded => "masqueraded",
+            Self::Fallbacks => "fallbacks",
+            Self::Flows => "flows",
+            Self::Attempts => "attempts",
+            Self::Retries => "retries",
+            Self::Strays => "strays",
+            Self::Targets => "targets",
+            Self::Results => "results",
         })
     }
 }

@@ -2,8 +2,16 @@
 
 use serde_json::{Value, from_value, json};
 
+use ferrolb_crds::datapath::Fallback;
+
 use super::*;
 use crate::peers::PeerState;
+use crate::steering::ServicePort;
+
+struct Resolved {
+    ports: Vec<ServicePort>,
+    fallback: Option<Fallback>,
+}
 
 /// Resolves the Service `shop/web` on node `a`, after replacing the value at a JSON pointer.
 fn resolve(pointer: &str, value: Value, peer: PeerState) -> Resolved {
@@ -39,7 +47,12 @@ fn resolve(pointer: &str, value: Value, peer: PeerState) -> Resolved {
     cluster
         .slices
         .apply(key(), view::slice(from_value(objects["slice"].take()).unwrap()));
-    cluster.resolve([10, 0, 0, 1].into(), &[([10, 0, 0, 2].into(), peer)].into())
+    let peers = [([10, 0, 0, 2].into(), peer)].into();
+    let mut resolved = cluster.resolve([10, 0, 0, 1].into(), &cluster.members(Family::V4), &peers);
+    Resolved {
+        fallback: resolved.services.pop().and_then(|service| service.fallback),
+        ports: resolved.ports,
+    }
 }
 
 #[test]
@@ -84,12 +97,7 @@ fn says_why_a_service_is_left_to_kube_proxy() {
         ),
         ("/slice/addressType", json!("FQDN"), Fallback::NoEndpoints),
     ] {
-        let resolved = resolve(pointer, value, PeerState::Up);
-        assert_eq!(resolved.fallbacks["shop/web"], reason);
-        assert!(
-            resolved.ports.iter().all(|port| port.endpoints.is_empty()),
-            "{reason:?}"
-        );
+        assert_eq!(resolve(pointer, value, PeerState::Up).fallback, Some(reason));
     }
 }
 
@@ -97,13 +105,10 @@ fn says_why_a_service_is_left_to_kube_proxy() {
 fn a_node_without_a_proxy_causes_a_fallback_and_a_dead_node_does_not() {
     let with = |peer| resolve("/slice/endpoints/0/nodeName", json!("b"), peer);
     for peer in [PeerState::Absent, PeerState::Expired] {
-        assert_eq!(
-            with(peer).fallbacks["shop/web"],
-            Fallback::ProxyUnreachable("b".into())
-        );
+        assert_eq!(with(peer).fallback, Some(Fallback::ProxyUnreachable("b".into())));
     }
     let resolved = with(PeerState::Down);
-    assert!(resolved.fallbacks.is_empty());
+    assert_eq!(resolved.fallback, None);
     assert_eq!(
         resolved.ports[0].endpoints[0].address.to_string(),
         "10.2.0.1:8080"

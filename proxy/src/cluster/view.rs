@@ -6,23 +6,30 @@ use std::time::Duration;
 use ferrolb_core::net::address::Family;
 use ferrolb_crds::address_claim::{ClaimHolder, ClaimPort, ClaimProtocol};
 use ferrolb_crds::convert::claim::claim_facts;
+use ferrolb_crds::datapath::{Details, Step};
 use ferrolb_crds::{AddressClaim, datapath};
 use ferrolb_runtime::index::ObjectKey;
 use ipnet::IpNet;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use kube::ResourceExt;
 
-use crate::ruleset::Protocol;
+use crate::steering::Protocol;
 
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// Kubernetes' default.
 const AFFINITY_SECONDS: u32 = 10_800;
 
-/// A node's addresses, internal ones first.
 #[derive(PartialEq)]
-pub(crate) struct Node(Vec<IpAddr>);
+pub(crate) struct Node {
+    pub(super) uid: Option<String>,
+    /// Seconds since the Unix epoch.
+    pub(super) created: i64,
+    /// Internal ones first.
+    addresses: Vec<IpAddr>,
+}
 
 /// A Service that a VIP is allocated to.
 #[derive(PartialEq)]
@@ -37,6 +44,9 @@ pub(crate) struct Holder {
 pub(crate) struct Service {
     pub(super) uid: String,
     pub(super) is_enabled: bool,
+    pub(super) pin: Option<Step>,
+    /// `externalTrafficPolicy: Local`.
+    pub(super) is_local: bool,
     pub(super) ports: Box<[Port]>,
     /// The protocol of a port that is neither TCP nor UDP.
     pub(super) other_protocol: Option<String>,
@@ -50,6 +60,7 @@ pub(crate) struct Slice {
     pub(super) service: ObjectKey,
     ports: Box<[Port]>,
     pub(super) endpoints: Box<[Endpoint]>,
+    pub(super) has_hints: bool,
 }
 
 #[derive(PartialEq)]
@@ -69,7 +80,7 @@ pub(super) struct Endpoint {
 
 impl Node {
     pub(super) fn address(&self, family: Family) -> Option<IpAddr> {
-        self.0
+        self.addresses
             .iter()
             .copied()
             .find(|address| Family::of(*address) == family)
@@ -86,21 +97,39 @@ impl Slice {
     }
 }
 
-pub(super) fn node(node: core::Node) -> Node {
+pub(crate) fn node(node: core::Node) -> Node {
     let mut addresses = node
         .status
         .and_then(|status| status.addresses)
         .unwrap_or_default();
     addresses.sort_by_key(|entry| entry.type_ != "InternalIP");
-    Node(
-        addresses
+    Node {
+        uid: node.metadata.uid,
+        created: node
+            .metadata
+            .creation_timestamp
+            .map_or(0, |time| time.0.as_second()),
+        addresses: addresses
             .iter()
             .filter_map(|entry| entry.address.parse().ok())
             .collect(),
-    )
+    }
 }
 
-pub(super) fn holders(claim: AddressClaim) -> Vec<Holder> {
+/// `None` for the Lease of a proxy that is too old to publish details.
+#[expect(clippy::needless_pass_by_value, reason = "a watch passes objects by value")]
+pub(crate) fn report(lease: Lease) -> Option<Details> {
+    let details = Details::from_lease(&lease)?;
+    let [ipv4, ipv6] = Family::ALL.map(|family| {
+        let mut details = details.family(family).clone();
+        // These follow from the rest. Dropping them saves memory and syncs.
+        (details.all, details.services) = Default::default();
+        details
+    });
+    Some(Details::new(ipv4, ipv6))
+}
+
+pub(crate) fn holders(claim: AddressClaim) -> Vec<Holder> {
     let Some((vip, _)) = claim_facts(&claim) else {
         return Vec::new();
     };
@@ -118,9 +147,11 @@ pub(super) fn holders(claim: AddressClaim) -> Vec<Holder> {
     claim.spec.holders.into_iter().map(holder).collect()
 }
 
-pub(super) fn service(service: core::Service) -> Service {
+pub(crate) fn service(service: core::Service) -> Service {
     let is_enabled = datapath::is_enabled(service.annotations());
+    let pin = Step::pinned(service.annotations());
     let spec = service.spec.unwrap_or_default();
+    let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
     let ports = spec.ports.unwrap_or_default();
     let timeout = spec
         .session_affinity_config
@@ -130,6 +161,8 @@ pub(super) fn service(service: core::Service) -> Service {
     Service {
         uid: service.metadata.uid.unwrap_or_default(),
         is_enabled,
+        pin: pin.filter(|step| !(is_local && *step == Step::Masquerade)),
+        is_local,
         other_protocol: ports
             .iter()
             .filter_map(|entry| entry.protocol.clone())
@@ -145,7 +178,7 @@ pub(super) fn service(service: core::Service) -> Service {
     }
 }
 
-pub(super) fn slice(slice: discovery::EndpointSlice) -> Slice {
+pub(crate) fn slice(slice: discovery::EndpointSlice) -> Slice {
     let name = slice
         .labels()
         .get(SERVICE_NAME_LABEL)
@@ -157,6 +190,7 @@ pub(super) fn slice(slice: discovery::EndpointSlice) -> Slice {
         ports: ports
             .filter_map(|entry| port(entry.name, entry.protocol.as_deref(), entry.port?))
             .collect(),
+        has_hints: slice.endpoints.iter().any(|endpoint| endpoint.hints.is_some()),
         // The API server does not check that the "names" in an FQDN slice are not loopback addresses.
         endpoints: slice
             .endpoints

@@ -1,5 +1,6 @@
 //! Starts the proxy's watches.
 
+use ferrolb_crds::datapath::LEASE_LABEL;
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::watch::{Watch, WatchMetrics, follow};
 use kube::{Api, Client};
@@ -11,7 +12,12 @@ use super::{Event, view};
 const QUEUE: usize = 256;
 
 /// The watches end when the receiver is dropped.
-pub(crate) fn start(client: &Client, readiness: &Readiness, metrics: &WatchMetrics) -> mpsc::Receiver<Event> {
+pub(crate) fn start(
+    client: &Client,
+    namespace: &str,
+    readiness: &Readiness,
+    metrics: &WatchMetrics,
+) -> mpsc::Receiver<Event> {
     let (sink, events) = mpsc::channel(QUEUE);
     let guard = |what| readiness.guard(what);
 
@@ -27,6 +33,12 @@ pub(crate) fn start(client: &Client, readiness: &Readiness, metrics: &WatchMetri
 
     let slices = Watch::new(Api::all(client.clone()), guard("list of EndpointSlices"), metrics)
         .labels("!service.kubernetes.io/headless");
-    tokio::spawn(follow(slices, view::slice, Event::Slice, sink));
+    tokio::spawn(follow(slices, view::slice, Event::Slice, sink.clone()));
+
+    // Without the peers' reports, the proxy still steers.
+    let optional = Readiness::new().guard("list of Leases");
+    let leases =
+        Watch::new(Api::namespaced(client.clone(), namespace), optional, metrics).labels(LEASE_LABEL);
+    tokio::spawn(follow(leases, view::report, Event::Report, sink));
     events
 }

@@ -1,95 +1,130 @@
-//! Encodes commands as netlink messages. Each names FerroLB's table, so none can affect another.
+//! Encodes commands as netlink messages. Each names one of FerroLB's tables, so none can affect another.
 
 use ferrolb_core::net::address::Family;
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterMessageInner;
+use netlink_packet_netfilter::nftables::InetHookNumber::{LocalIn, LocalOut, PostRouting, PreRouting};
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, Hook, HookNumber, InetHookNumber, ListAttribute,
-    NfTablesMessage as Message, RuleAttribute, RuleMessage, SetAttribute, SetElementList, SetElementMessage,
-    SetMessage, TableAttribute, TableMessage,
+    ChainAttribute, ChainMessage, DevHookNumber, Hook, HookNumber, ListAttribute, NfTablesMessage as Message,
+    RuleAttribute, RuleMessage, SetAttribute, SetElementList, SetElementMessage, SetMessage, TableAttribute,
+    TableMessage,
 };
 
 use super::{set, statement};
 use crate::diff::Command;
-use crate::ruleset::{Chain, Key, Set, Value};
+use crate::ruleset::{Chain, Forwarding, Key, Role, Set, Value};
 
-pub(super) const TABLE: &str = "ferrolb";
+/// The table that commands apply to.
+pub(super) struct Scope {
+    pub(super) family: Family,
+    pub(super) role: Role,
+    pub(super) forwarding: Forwarding,
+    /// The interface that [`Chain::Ingress`] is attached to.
+    pub(super) device: Option<String>,
+}
 
-/// Returns the message and its flags.
-pub(super) fn encode(family: Family, command: &Command<'_>) -> (NetfilterMessageInner, u16) {
-    let table = || TableMessage {
-        attributes: vec![TableAttribute::Name(TABLE.into())],
-    };
-    let of = |chain: &Chain| RuleAttribute::Chain(chain.to_string());
-    let (message, flags) = match command {
-        Command::AddTable => (Message::NewTable(table()), NLM_F_CREATE),
-        Command::DeleteTable => (Message::DeleteTable(table()), 0),
-        Command::FlushTable => (Message::DeleteRule(rules(Vec::new())), 0),
-        Command::AddSet(set) => {
-            let mut attributes = set::declaration(family, *set);
-            attributes.push(SetAttribute::Table(TABLE.into()));
-            (Message::NewSet(SetMessage { attributes }), NLM_F_CREATE)
+impl Scope {
+    pub(super) const fn new(family: Family, role: Role) -> Self {
+        Self {
+            family,
+            role,
+            forwarding: Forwarding::Dup,
+            device: None,
         }
-        Command::FlushSet(set) => (Message::DeleteSetElement(all_elements(*set)), 0),
-        Command::AddElements(set, added) => (Message::NewSetElement(elements(*set, added)), NLM_F_CREATE),
-        Command::DeleteElements(set, deleted) => (Message::DeleteSetElement(elements(*set, deleted)), 0),
-        Command::AddChain(name) => (
-            Message::NewChain(chain(name.to_string(), hook(*name))),
-            NLM_F_CREATE,
-        ),
-        Command::FlushChain(chain) => (Message::DeleteRule(rules(vec![of(chain)])), 0),
-        Command::DeleteChain(name) => (Message::DeleteChain(chain(name.clone(), Vec::new())), 0),
-        Command::AddRule(chain, rule) => {
-            let expressions = statement::compile(family, rule).into_iter().map(Into::into);
-            let rule = rules(vec![of(chain), RuleAttribute::Expressions(expressions.collect())]);
-            (Message::NewRule(rule), NLM_F_CREATE | NLM_F_APPEND)
-        }
-    };
-    (NetfilterMessageInner::NfTables(message), flags)
-}
-
-pub(super) fn rules(mut attributes: Vec<RuleAttribute>) -> RuleMessage {
-    attributes.push(RuleAttribute::Table(TABLE.into()));
-    RuleMessage { attributes }
-}
-
-pub(super) fn elements(set: Set, elements: &[(&Key, &Value)]) -> SetElementMessage {
-    let encoded = elements
-        .iter()
-        .map(|(key, value)| ListAttribute::Element(set::element(key, value)));
-    let mut message = all_elements(set);
-    message
-        .attributes
-        .push(SetElementList::Elements(encoded.collect()));
-    message
-}
-
-fn all_elements(set: Set) -> SetElementMessage {
-    SetElementMessage {
-        attributes: vec![
-            SetElementList::Table(TABLE.into()),
-            SetElementList::Set(set.to_string()),
-        ],
     }
-}
 
-fn chain(name: String, mut attributes: Vec<ChainAttribute>) -> ChainMessage {
-    attributes.extend([ChainAttribute::Table(TABLE.into()), ChainAttribute::Name(name)]);
-    ChainMessage { attributes }
-}
+    /// Returns the message and its flags.
+    pub(super) fn encode(&self, command: &Command<'_>) -> (NetfilterMessageInner, u16) {
+        let table = || TableMessage {
+            attributes: vec![TableAttribute::Name(self.table())],
+        };
+        let of = |chain: &Chain| RuleAttribute::Chain(chain.to_string());
+        let (message, flags) = match command {
+            Command::AddTable => (Message::NewTable(table()), NLM_F_CREATE),
+            Command::DeleteTable => (Message::DeleteTable(table()), 0),
+            Command::FlushTable => (Message::DeleteRule(self.rules(Vec::new())), 0),
+            Command::AddSet(set) => {
+                let mut attributes = set::declaration(self.family, *set);
+                attributes.push(SetAttribute::Table(self.table()));
+                (Message::NewSet(SetMessage { attributes }), NLM_F_CREATE)
+            }
+            Command::FlushSet(set) => (Message::DeleteSetElement(self.all_elements(*set)), 0),
+            Command::AddElements(set, added) => {
+                (Message::NewSetElement(self.elements(*set, added)), NLM_F_CREATE)
+            }
+            Command::DeleteElements(set, deleted) => {
+                (Message::DeleteSetElement(self.elements(*set, deleted)), 0)
+            }
+            Command::AddChain(name) => (
+                Message::NewChain(self.chain(name.to_string(), self.hook(*name))),
+                NLM_F_CREATE,
+            ),
+            Command::FlushChain(chain) => (Message::DeleteRule(self.rules(vec![of(chain)])), 0),
+            Command::DeleteChain(name) => (Message::DeleteChain(self.chain(name.clone(), Vec::new())), 0),
+            Command::AddRule(chain, rule) => {
+                let expressions = statement::compile(self.family, self.forwarding, rule);
+                let expressions = expressions.into_iter().map(Into::into).collect();
+                let rule = self.rules(vec![of(chain), RuleAttribute::Expressions(expressions)]);
+                (Message::NewRule(rule), NLM_F_CREATE | NLM_F_APPEND)
+            }
+        };
+        (NetfilterMessageInner::NfTables(message), flags)
+    }
 
-/// Conntrack runs at priority -200, kube-proxy's filters at -110, its DNAT at -100, and IPVS at -99 and -98.
-fn hook(chain: Chain) -> Vec<ChainAttribute> {
-    let (kind, hook, priority): (_, _, i32) = match chain {
-        Chain::Prerouting => ("filter", InetHookNumber::PreRouting, -150),
-        Chain::Translate => ("nat", InetHookNumber::PreRouting, -101),
-        Chain::BeforeIpvs => ("filter", InetHookNumber::LocalOut, -101),
-        Chain::AfterIpvs => ("filter", InetHookNumber::LocalOut, -97),
-        _ => return Vec::new(),
-    };
-    let hook = vec![
-        Hook::Number(HookNumber::Inet(hook)),
-        Hook::Priority(priority.cast_unsigned()),
-    ];
-    vec![ChainAttribute::Type(kind.into()), ChainAttribute::Hook(hook)]
+    pub(super) fn table(&self) -> String {
+        self.role.table().to_owned()
+    }
+
+    pub(super) fn rules(&self, mut attributes: Vec<RuleAttribute>) -> RuleMessage {
+        attributes.push(RuleAttribute::Table(self.table()));
+        RuleMessage { attributes }
+    }
+
+    pub(super) fn elements(&self, set: Set, elements: &[(&Key, &Value)]) -> SetElementMessage {
+        let encoded = elements
+            .iter()
+            .map(|(key, value)| ListAttribute::Element(set::element(key, value)));
+        let mut message = self.all_elements(set);
+        message
+            .attributes
+            .push(SetElementList::Elements(encoded.collect()));
+        message
+    }
+
+    pub(super) fn all_elements(&self, set: Set) -> SetElementMessage {
+        SetElementMessage {
+            attributes: vec![
+                SetElementList::Table(self.table()),
+                SetElementList::Set(set.to_string()),
+            ],
+        }
+    }
+
+    fn chain(&self, name: String, mut attributes: Vec<ChainAttribute>) -> ChainMessage {
+        attributes.extend([ChainAttribute::Table(self.table()), ChainAttribute::Name(name)]);
+        ChainMessage { attributes }
+    }
+
+    /// Conntrack runs at priority -200, kube-proxy's filters at -110, its DNAT at -100, IPVS at -99 and -98,
+    /// firewalls near 0, and source NAT at 100.
+    fn hook(&self, chain: Chain) -> Vec<ChainAttribute> {
+        let inet = HookNumber::Inet;
+        let (kind, hook, priority): (_, _, i32) = match chain {
+            Chain::Ingress => ("filter", HookNumber::Dev(DevHookNumber::Ingress), 0),
+            Chain::RawPrerouting => ("filter", inet(PreRouting), -310),
+            Chain::Prerouting => ("filter", inet(PreRouting), -150),
+            Chain::Translate => ("nat", inet(PreRouting), -101),
+            Chain::AfterInput => ("filter", inet(LocalIn), 99),
+            Chain::RawOutput => ("filter", inet(LocalOut), -310),
+            Chain::BeforeIpvs => ("filter", inet(LocalOut), -101),
+            Chain::AfterIpvs => ("filter", inet(LocalOut), -97),
+            Chain::AfterForward => ("filter", inet(PostRouting), 99),
+            Chain::Masquerade => ("nat", inet(PostRouting), 101),
+            Chain::Postrouting => ("filter", inet(PostRouting), 110),
+            _ => return Vec::new(),
+        };
+        let mut hook = vec![Hook::Number(hook), Hook::Priority(priority.cast_unsigned())];
+        hook.extend(self.device.clone().map(Hook::NetDeviceName));
+        vec![ChainAttribute::Type(kind.into()), ChainAttribute::Hook(hook)]
+    }
 }

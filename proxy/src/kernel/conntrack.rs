@@ -1,69 +1,102 @@
-//! Deletes the conntrack entries that would keep sending a client to a removed endpoint.
+//! Looks up and deletes conntrack entries.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::{io, mem};
 
 use ferrolb_core::net::address::Family;
-use netlink_packet_core::NLM_F_DUMP;
-use netlink_packet_netfilter::NetfilterMessageInner::Conntrack;
+use netlink_packet_core::{NLM_F_DUMP, Nla as _};
+use netlink_packet_netfilter::NetfilterMessageInner::Conntrack as Request;
 use netlink_packet_netfilter::conntrack::{
-    self, ConntrackAttribute as Attribute, ConntrackMessage as Message, IPTuple, ProtoTuple, Status, Tuple,
+    self, ConntrackAttribute as Attribute, ConntrackMessage as Message, IPTuple, ProtoInfo, ProtoInfoTCP,
+    ProtoTuple, Status, Tuple,
 };
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::warn;
 
 use super::socket::Socket;
-use crate::ruleset::{Frontend, Protocol};
+use crate::backend::{FlowState, Stale};
+use crate::steering::{Flow, Frontend, Protocol};
 
-/// Frontends and the endpoints that they are translated to.
-pub(crate) type Translations = BTreeSet<(Frontend, SocketAddr)>;
+/// Tells an entry from a later one with the same tuple.
+const CTA_ID: u16 = 12;
 
-/// Works in the background, because a dump of a large conntrack table is slow.
-#[derive(Default)]
-pub(crate) struct Cleaner {
-    current: Translations,
-    removed: Translations,
+/// Values of `enum tcp_conntrack`.
+const SYN_SENT: u8 = 1;
+const SYN_RECV: u8 = 2;
+const LAST_ACK: u8 = 6;
+const TIME_WAIT: u8 = 7;
+const CLOSE: u8 = 8;
+
+pub(super) struct Conntrack {
+    family: Family,
+    socket: Socket,
+    stale: BTreeSet<Stale>,
     running: Option<JoinHandle<()>>,
 }
 
-impl Cleaner {
-    pub(crate) fn update(&mut self, current: Translations) {
-        self.removed.extend(self.current.difference(&current));
-        self.removed.retain(|translation| !current.contains(translation));
-        self.current = current;
+struct Entry {
+    flow: Flow,
+    endpoint: SocketAddr,
+    status: Status,
+    tcp_state: Option<u8>,
+}
+
+impl Conntrack {
+    pub(super) fn open(family: Family) -> io::Result<Self> {
+        Ok(Self {
+            family,
+            socket: Socket::open(family)?,
+            stale: BTreeSet::new(),
+            running: None,
+        })
     }
 
-    /// Starts a clean-up if one is needed and none is running.
-    pub(crate) fn poll(&mut self, family: Family) {
-        if self.removed.is_empty() || self.running.as_ref().is_some_and(|task| !task.is_finished()) {
+    pub(super) fn state(&self, flow: Flow) -> FlowState {
+        let mut found = None;
+        let request = Request(Message::Get(vec![Attribute::CtaTupleOrig(tuple(flow))]));
+        // A flow whose first packet was dropped has no entry.
+        let _ = self.socket.request(request, 0, |reply| {
+            if let Request(Message::New(attributes)) = reply {
+                found = Entry::parse(&attributes);
+            }
+        });
+        match found.filter(|entry| entry.status.contains(Status::SeenReply)) {
+            None => FlowState::Unanswered,
+            Some(entry) if entry.tcp_state == Some(SYN_RECV) => FlowState::HalfOpen,
+            Some(_) => FlowState::Answered,
+        }
+    }
+
+    /// Works in the background, because a dump of a large table is slow. Flows that come in meanwhile wait for
+    /// the next call.
+    pub(super) fn forget(&mut self, flows: Vec<Stale>) {
+        self.stale.extend(flows);
+        if self.stale.is_empty() || self.running.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
         }
-        let removed = mem::take(&mut self.removed);
+        let (family, stale) = (self.family, mem::take(&mut self.stale));
         self.running = Some(spawn_blocking(move || {
-            if let Err(error) = delete(family, &removed) {
+            if let Err(error) = delete(family, &stale) {
                 warn!(event = "conntrack_cleanup_failed", %error, "Failed to delete stale conntrack entries");
             }
         }));
     }
 }
 
-fn delete(family: Family, removed: &Translations) -> io::Result<()> {
+fn delete(family: Family, stale: &BTreeSet<Stale>) -> io::Result<()> {
     let socket = Socket::open(family)?;
-    let mut stale = Vec::new();
-    let dumped = socket.request(Conntrack(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
-        if let Conntrack(Message::New(entry)) = reply
-            && movable_translation(&entry).is_some_and(|translation| removed.contains(&translation))
+    let mut selected = Vec::new();
+    let dumped = socket.request(Request(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
+        if let Request(Message::New(mut attributes)) = reply
+            && Entry::parse(&attributes).is_some_and(|entry| entry.is_among(stale))
         {
-            stale.extend(
-                entry
-                    .into_iter()
-                    .find(|attribute| matches!(attribute, Attribute::CtaTupleOrig(_))),
-            );
+            attributes.retain(|found| matches!(found, Attribute::CtaTupleOrig(_)) || found.kind() == CTA_ID);
+            selected.push(attributes);
         }
     });
-    for tuple in stale {
-        match socket.request(Conntrack(Message::Delete(vec![tuple])), 0, drop) {
+    for attributes in selected {
+        match socket.request(Request(Message::Delete(attributes)), 0, drop) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => result?,
         }
@@ -71,24 +104,75 @@ fn delete(family: Family, removed: &Translations) -> io::Result<()> {
     dumped
 }
 
-/// The translation of a UDP flow or an unanswered SYN. An established TCP connection ends by itself.
-fn movable_translation(entry: &[Attribute]) -> Option<(Frontend, SocketAddr)> {
-    let (mut original, mut reply, mut is_answered) = (None, None, false);
-    for attribute in entry {
-        match attribute {
-            Attribute::CtaTupleOrig(tuple) => original = parse(tuple),
-            Attribute::CtaTupleReply(tuple) => reply = parse(tuple),
-            Attribute::CtaStatus(status) => is_answered = status.contains(Status::SeenReply),
-            _ => {}
+impl Entry {
+    fn parse(attributes: &[Attribute]) -> Option<Self> {
+        let (mut original, mut reply, mut status, mut tcp_state) = (None, None, Status::empty(), None);
+        for attribute in attributes {
+            match attribute {
+                Attribute::CtaTupleOrig(tuple) => original = parse(tuple),
+                Attribute::CtaTupleReply(tuple) => reply = parse(tuple),
+                Attribute::CtaStatus(found) => status = *found,
+                Attribute::CtaProtoInfo(info) => {
+                    if let [ProtoInfo::TCP(tcp)] = info.as_slice()
+                        && let [ProtoInfoTCP::State(state), ..] = tcp.as_slice()
+                    {
+                        tcp_state = Some(*state);
+                    }
+                }
+                _ => {}
+            }
         }
+        let ((protocol, client, server), (_, endpoint, _)) = (original?, reply?);
+        let frontend = Frontend {
+            vip: server.ip(),
+            protocol,
+            port: server.port(),
+        };
+        Some(Self {
+            flow: Flow { frontend, client },
+            endpoint,
+            status,
+            tcp_state,
+        })
     }
-    let ((protocol, _, service), (_, endpoint, _)) = (original?, reply?);
-    let frontend = Frontend {
-        vip: service.ip(),
-        protocol,
-        port: service.port(),
+
+    fn is_among(&self, stale: &BTreeSet<Stale>) -> bool {
+        let (frontend, client) = (self.flow.frontend, self.flow.client.ip());
+        let is_udp = frontend.protocol == Protocol::Udp;
+        let is_in = |states: &[u8]| self.tcp_state.is_some_and(|state| states.contains(&state));
+        let is_unfinished = is_udp || is_in(&[SYN_SENT, SYN_RECV]);
+        let is_direct = !self.status.contains(Status::SrcNat);
+        [
+            (
+                is_udp || is_in(&[SYN_SENT]),
+                Stale::Endpoint(frontend, self.endpoint),
+            ),
+            (is_in(&[SYN_SENT]), Stale::Unanswered(frontend)),
+            (is_unfinished, Stale::Client(frontend, client)),
+            (is_unfinished && is_direct, Stale::DirectClient(frontend, client)),
+            (is_in(&[LAST_ACK, TIME_WAIT, CLOSE]), Stale::Closed(frontend.vip)),
+        ]
+        .iter()
+        .any(|(applies, flows)| *applies && stale.contains(flows))
+    }
+}
+
+fn tuple(Flow { frontend, client }: Flow) -> Vec<Tuple> {
+    let protocol = match frontend.protocol {
+        Protocol::Tcp => conntrack::Protocol::Tcp,
+        Protocol::Udp => conntrack::Protocol::Udp,
     };
-    (protocol == Protocol::Udp || !is_answered).then_some((frontend, endpoint))
+    vec![
+        Tuple::Ip(vec![
+            IPTuple::SourceAddress(client.ip()),
+            IPTuple::DestinationAddress(frontend.vip),
+        ]),
+        Tuple::Proto(vec![
+            ProtoTuple::Protocol(protocol),
+            ProtoTuple::SourcePort(client.port()),
+            ProtoTuple::DestinationPort(frontend.port),
+        ]),
+    ]
 }
 
 /// Returns protocol, source and destination, which the kernel always emits in this order.

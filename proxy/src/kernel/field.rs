@@ -9,14 +9,24 @@ use netlink_packet_netfilter::nftables::{Expressions, Meta, MetaKey, Payload, Re
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Field {
     Interface,
+    OutputInterface,
+    EtherType,
+    Mark,
     Source,
     Destination,
     Ttl,
+    /// The flags and the fragment offset of IPv4.
+    Fragmentation,
     Protocol,
     SourcePort,
     DestinationPort,
-    /// The byte at this offset from the transport header.
-    Transport(u32),
+    /// Bytes after the start of the transport header.
+    Transport {
+        offset: u32,
+        bytes: u32,
+    },
+    /// The destination before DNAT.
+    OriginalDestination,
     ConntrackState,
     ConntrackStatus,
     /// A random number from `first` up to `first + count`. It is also the only way to put a constant into a key
@@ -30,9 +40,10 @@ pub(super) enum Field {
 impl Field {
     pub(super) const fn bytes(self, family: Family) -> u32 {
         match (self, family) {
-            (Self::Ttl | Self::Protocol | Self::Transport(_), _) => 1,
-            (Self::SourcePort | Self::DestinationPort, _) => 2,
-            (Self::Source | Self::Destination, Family::V6) => 16,
+            (Self::Transport { bytes, .. }, _) => bytes,
+            (Self::Ttl | Self::Protocol, _) => 1,
+            (Self::SourcePort | Self::DestinationPort | Self::EtherType | Self::Fragmentation, _) => 2,
+            (Self::Source | Self::Destination | Self::OriginalDestination, Family::V6) => 16,
             _ => 4,
         }
     }
@@ -49,6 +60,7 @@ impl Field {
             libc::NFT_PAYLOAD_TRANSPORT_HEADER,
         );
         let (base, offset) = match (self, family) {
+            (Self::Fragmentation, _) => (network, 6),
             (Self::Ttl, Family::V4) => (network, 8),
             (Self::Source, Family::V4) => (network, 12),
             (Self::Destination, Family::V4) => (network, 16),
@@ -57,7 +69,7 @@ impl Field {
             (Self::Destination, Family::V6) => (network, 24),
             (Self::SourcePort, _) => (transport, 0),
             (Self::DestinationPort, _) => (transport, 2),
-            (Self::Transport(offset), _) => (transport, offset),
+            (Self::Transport { offset, .. }, _) => (transport, offset),
             _ => return Vec::new(),
         };
         vec![
@@ -74,6 +86,16 @@ impl Field {
         let conntrack = |key: i32| expression("ct", numbers(&[(1, to.into()), (2, key as u32)]));
         match self {
             Self::Interface => meta(MetaKey::Iif),
+            Self::OutputInterface => meta(MetaKey::Oif),
+            Self::EtherType => meta(MetaKey::EtherTypeProtocol),
+            Self::Mark => meta(MetaKey::Mark),
+            Self::OriginalDestination => {
+                // NFT_CT_DST_IP or _DST_IP6, with NFTA_CT_DIRECTION
+                let key = if family == Family::V4 { 20 } else { 22 };
+                let mut attributes = numbers(&[(1, to.into()), (2, key)]);
+                attributes.push(DefaultNla::new(3, vec![0]));
+                expression("ct", attributes)
+            }
             Self::Protocol => meta(MetaKey::L4Proto),
             Self::ConntrackState => conntrack(libc::NFT_CT_STATE),
             Self::ConntrackStatus => conntrack(libc::NFT_CT_STATUS),

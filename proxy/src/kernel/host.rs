@@ -1,49 +1,70 @@
-//! Finds the interface to steer on, and checks that netfilter sees its packets.
+//! Reads the node's interfaces and settings.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::{fs, io};
 
-use ferrolb_crds::datapath::Fallback;
+use ferrolb_core::net::address::Family;
+use ipnet::IpNet;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
-use nix::net::if_::{InterfaceFlags, if_nametoindex};
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::SockaddrStorage;
 
-use crate::plan::Host;
+use crate::backend::Network;
+use crate::steering::Interface;
 
 /// Created by Cilium, and by Calico in eBPF mode.
 const EBPF_INTERFACES: [&str; 2] = ["cilium_host", "bpfin.cali"];
 
 const TCP_LOOSE: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_loose";
 
-/// The outer error is a failure to look; the inner one is why this node cannot steer.
-pub(crate) fn discover(address: IpAddr, probe_port: u16) -> io::Result<Result<Host, Fallback>> {
-    let links: Vec<InterfaceAddress> = getifaddrs()?.collect();
-    // Looking up a missing interface by name would make the kernel run modprobe each time.
-    let mut names = links.iter().map(|link| &link.interface_name);
-    if let Some(name) = names.find(|name| EBPF_INTERFACES.contains(&name.as_str())) {
-        return Ok(Err(Fallback::EbpfDatapath(name.clone())));
+pub(super) fn discover(family: Family) -> io::Result<Network> {
+    let entries: Vec<InterfaceAddress> = getifaddrs()?.collect();
+    let mut interfaces = BTreeMap::new();
+    for entry in entries.iter().filter(|entry| is_ethernet(entry.flags)) {
+        if let Some(link) = entry.address.as_ref().and_then(SockaddrStorage::as_link_addr) {
+            let interface = Interface {
+                name: entry.interface_name.clone(),
+                index: link.ifindex() as u32,
+                has_carrier: entry.flags.contains(InterfaceFlags::IFF_LOWER_UP),
+                addresses: Vec::new(),
+            };
+            interfaces.insert(entry.interface_name.as_str(), interface);
+        }
     }
-    let Some(link) = links
-        .into_iter()
-        .find(|link| ip(link) == Some(address) && is_ethernet(link.flags))
-    else {
-        return Ok(Err(Fallback::NoNodeAddress));
-    };
-    Ok(Ok(Host {
-        address,
-        interface_index: if_nametoindex(link.interface_name.as_str())?,
-        interface: link.interface_name,
-        has_carrier: link.flags.contains(InterfaceFlags::IFF_LOWER_UP),
-        probe_port,
+    for entry in &entries {
+        // An IPv4 address may have a label such as `eth0:1`.
+        let name = entry.interface_name.split(':').next().unwrap_or_default();
+        let address = subnet(entry).filter(|address| Family::of(address.addr()) == family);
+        if let Some(interface) = interfaces.get_mut(name) {
+            interface.addresses.extend(address);
+        }
+    }
+    let mut names = entries.iter().map(|entry| &entry.interface_name);
+    Ok(Network {
+        interfaces: interfaces
+            .into_values()
+            .filter(|link| !link.addresses.is_empty())
+            .collect(),
         is_tracking_loose: !fs::read_to_string(TCP_LOOSE).is_ok_and(|value| value.trim() == "0"),
-    }))
+        ebpf_interface: names
+            .find(|name| EBPF_INTERFACES.contains(&name.as_str()))
+            .cloned(),
+    })
 }
 
 fn is_ethernet(flags: InterfaceFlags) -> bool {
     flags.contains(InterfaceFlags::IFF_BROADCAST) && !flags.contains(InterfaceFlags::IFF_NOARP)
 }
 
-fn ip(link: &InterfaceAddress) -> Option<IpAddr> {
-    let address = link.address?;
+fn subnet(entry: &InterfaceAddress) -> Option<IpNet> {
+    match ip(entry.address?)? {
+        IpAddr::V6(address) if address.is_unicast_link_local() => None,
+        address => IpNet::with_netmask(address, ip(entry.netmask?)?).ok(),
+    }
+}
+
+fn ip(address: SockaddrStorage) -> Option<IpAddr> {
     let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
     v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
 }

@@ -1,6 +1,9 @@
-//! Encodes set declarations and elements.
+//! Encodes set declarations and elements, and decodes the elements that rules add.
 
 mod types;
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
 use netlink_packet_netfilter::nftables::{
@@ -8,10 +11,42 @@ use netlink_packet_netfilter::nftables::{
 };
 
 use super::field::{Field, octets};
-use crate::ruleset::{Frontend, Key, Set, Value, Verdict};
+use crate::probe::Checkpoint;
+use crate::ruleset::{Key, Set, Value, Verdict};
+use crate::steering::{Flow, Frontend, Protocol};
 
 /// Further clients of Services with affinity are left to kube-proxy.
 const MAX_PINS: u32 = 262_144;
+
+/// Further UDP sessions can move to another pod while their node is silent.
+const MAX_FLOWS: u32 = 65_536;
+
+/// Longer than the usual keepalive intervals.
+const FLOW_TIMEOUT: Duration = Duration::from_secs(60);
+
+const MAX_SAMPLES: u32 = 4096;
+
+/// A flow stays long enough to be in two samples, and so do the results of a probe to be read.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The key of the flow that a packet replies to.
+pub(super) const REPLY_FIELDS: [Field; 5] = [
+    Field::Destination,
+    Field::DestinationPort,
+    Field::Source,
+    Field::Protocol,
+    Field::SourcePort,
+];
+
+/// A probe's ID is its source port, and so the destination port of a reply.
+pub(super) const fn result_fields(checkpoint: Checkpoint) -> [Field; 2] {
+    let id = match checkpoint {
+        Checkpoint::Replied | Checkpoint::Answered => Field::DestinationPort,
+        Checkpoint::Returned | Checkpoint::AckReturned | Checkpoint::Delivered => Field::SourcePort,
+    };
+    let first = checkpoint as u32;
+    [id, Field::Number { first, count: 1 }]
+}
 
 pub(super) const fn slot_fields(count: u32) -> [Field; 4] {
     [
@@ -28,14 +63,28 @@ pub(super) const fn pin_fields(id: u32) -> [Field; 2] {
 
 pub(super) const fn key_fields(set: Set) -> &'static [Field] {
     match set {
-        Set::Lease(_) => &[Field::Interface],
+        Set::Lease(_) | Set::Strays => &[Field::Interface],
         Set::Vips => &[Field::Destination],
-        Set::Frontends | Set::Hosted | Set::Firewalls | Set::Affinities | Set::Groups | Set::Pickers => {
-            &[Field::Destination, Field::Protocol, Field::DestinationPort]
-        }
+        Set::Frontends
+        | Set::Hosted
+        | Set::Masqueraded
+        | Set::Fallbacks
+        | Set::Firewalls
+        | Set::Affinities
+        | Set::Groups
+        | Set::Pickers => &[Field::Destination, Field::Protocol, Field::DestinationPort],
         Set::Buckets => &[Field::Number { first: 0, count: 1 }],
         Set::Endpoints => const { &slot_fields(1) },
         Set::Pins => const { &pin_fields(0) },
+        Set::Flows | Set::Attempts | Set::Retries => &[
+            Field::Source,
+            Field::SourcePort,
+            Field::Destination,
+            Field::Protocol,
+            Field::DestinationPort,
+        ],
+        Set::Targets => &[Field::Protocol, Field::SourcePort],
+        Set::Results => const { &result_fields(Checkpoint::Returned) },
     }
 }
 
@@ -50,29 +99,36 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
     let key = key_fields(set);
     let value: &[Field] = match set {
         Set::Buckets => &[Field::Destination],
-        Set::Endpoints => &[Field::Destination, Field::DestinationPort],
+        Set::Endpoints | Set::Targets => &[Field::Destination, Field::DestinationPort],
         _ => &[],
     };
+    let timeout = |duration: Duration| Timeout(duration.as_millis() as u64);
+    let size = |elements| Description(vec![SetDescription::Size(elements)]);
+    let dynamic = || Flags(SetFlags::Timeout | SetFlags::Eval);
+    let map = |flags| {
+        vec![
+            Flags(flags),
+            DataType(types::id(family, value)),
+            DataLen(length(family, value)),
+        ]
+    };
     let mut attributes = match set {
-        Set::Vips | Set::Frontends | Set::Hosted => Vec::new(),
-        Set::Lease(lease) => vec![
-            Flags(SetFlags::Timeout),
-            Timeout(lease.duration().as_millis() as u64),
-        ],
-        Set::Pins => vec![
-            Flags(SetFlags::Timeout | SetFlags::Eval),
-            Description(vec![SetDescription::Size(MAX_PINS)]),
-        ],
+        Set::Vips | Set::Frontends | Set::Hosted | Set::Masqueraded | Set::Fallbacks => Vec::new(),
+        Set::Lease(lease) => vec![Flags(SetFlags::Timeout), timeout(lease.duration())],
+        Set::Pins => vec![dynamic(), size(MAX_PINS)],
+        Set::Flows => vec![dynamic(), size(MAX_FLOWS), timeout(FLOW_TIMEOUT)],
+        Set::Attempts | Set::Retries | Set::Strays | Set::Results => {
+            vec![dynamic(), size(MAX_SAMPLES), timeout(SAMPLE_TIMEOUT)]
+        }
         Set::Firewalls | Set::Affinities | Set::Groups | Set::Pickers => {
             vec![Flags(SetFlags::Map), DataType(libc::NFT_DATA_VERDICT)]
         }
-        Set::Buckets | Set::Endpoints => {
-            vec![
-                Flags(SetFlags::Map),
-                DataType(types::id(family, value)),
-                DataLen(length(family, value)),
-            ]
-        }
+        Set::Buckets | Set::Endpoints => map(SetFlags::Map),
+        Set::Targets => [
+            map(SetFlags::Map | SetFlags::Timeout),
+            vec![timeout(SAMPLE_TIMEOUT)],
+        ]
+        .concat(),
     };
     attributes.extend([
         Name(set.to_string()),
@@ -91,6 +147,7 @@ pub(super) fn element(key: &Key, value: &Value) -> Vec<SetElementAttribute> {
         Key::Address(address) => octets(address),
         Key::Frontend(at) => frontend(at),
         Key::Slot(at, slot) => concatenate(&[&frontend(at), &slot.to_ne_bytes()]),
+        Key::Probe(protocol, id) => concatenate(&[&[protocol as u8], &id.to_be_bytes()]),
     };
     let data = match *value {
         Value::None => None,
@@ -106,6 +163,42 @@ pub(super) fn element(key: &Key, value: &Value) -> Vec<SetElementAttribute> {
         .into_iter()
         .chain(data.map(SetElementAttribute::Data))
         .collect()
+}
+
+/// Decodes a key of [`Set::Attempts`] or [`Set::Retries`].
+pub(super) fn flow(family: Family, key: &[u8]) -> Option<Flow> {
+    let address = |bytes: &[u8]| match family {
+        Family::V4 => Some(IpAddr::from(*bytes.first_chunk::<4>()?)),
+        Family::V6 => Some(IpAddr::from(*bytes.first_chunk::<16>()?)),
+    };
+    let (source, rest) = key.split_at_checked(Field::Source.bytes(family) as usize)?;
+    let (source_port, rest) = rest.split_first_chunk::<4>()?;
+    let (vip, rest) = rest.split_at_checked(source.len())?;
+    let ([protocol, ..], rest) = rest.split_first_chunk::<4>()?;
+    let mut protocols = [Protocol::Tcp, Protocol::Udp].into_iter();
+    Some(Flow {
+        frontend: Frontend {
+            vip: address(vip)?,
+            protocol: protocols.find(|known| *known as u8 == *protocol)?,
+            port: port(rest)?,
+        },
+        client: SocketAddr::new(address(source)?, port(source_port)?),
+    })
+}
+
+/// Decodes a key of [`Set::Results`].
+pub(super) fn result(key: &[u8]) -> Option<(u16, Checkpoint)> {
+    let number = u32::from_ne_bytes(*key.last_chunk()?);
+    Some((
+        port(key)?,
+        Checkpoint::ALL
+            .into_iter()
+            .find(|known| *known as u32 == number)?,
+    ))
+}
+
+fn port(bytes: &[u8]) -> Option<u16> {
+    bytes.first_chunk().copied().map(u16::from_be_bytes)
 }
 
 pub(super) fn verdict(verdict: Verdict) -> DataAttribute {

@@ -35,15 +35,18 @@ impl From<io::Error> for Failure {
 
 impl Socket {
     pub(super) fn open(family: Family) -> io::Result<Self> {
+        Self::open_for(match family {
+            Family::V4 => NetfilterProtoFamily::IPv4,
+            Family::V6 => NetfilterProtoFamily::IPv6,
+        })
+    }
+
+    pub(super) fn open_for(family: NetfilterProtoFamily) -> io::Result<Self> {
         let socket = netlink_sys::Socket::new(NETLINK_NETFILTER)?;
         socket.set_non_blocking(true)?;
         socket.set_cap_ack(true)?;
         // A rejected batch can cause more errors than the receive buffer holds. The first one matters.
         socket.set_no_enobufs(true)?;
-        let family = match family {
-            Family::V4 => NetfilterProtoFamily::IPv4,
-            Family::V6 => NetfilterProtoFamily::IPv6,
-        };
         Ok(Self { socket, family })
     }
 

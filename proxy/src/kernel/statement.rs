@@ -2,28 +2,33 @@
 //!
 //! Use only sequences that the `nft` language can express, or `nft list ruleset` fails on the node.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
+use ipnet::IpNet;
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::nftables::Operator::{self, Equal, GreatherThanEqual, LessThanEqual, NotEqual};
 use netlink_packet_netfilter::nftables::{
-    Bitwise, ChecksumFlags, ChecksumType, Cmp, DataAttribute, Expressions, Immediate, Lookup, Payload,
-    Register,
+    Bitwise, ChecksumFlags, ChecksumType, Cmp, DataAttribute, Expressions, Immediate, Lookup, Meta, MetaKey,
+    Payload, Register,
 };
 
 use super::field::{Field, expression, numbers, octets, register};
+use super::packet::{ACK, KIND_OFFSET, SENDER_OFFSET, SEQUENCE, SYN};
 use super::set;
-use crate::ruleset::{BUCKETS, FlowHash, Lease, Protocol, Rule, Set, Statement, Verdict};
+use crate::ruleset::{BUCKETS, FlowHash, Forwarding, Phase, Rule, Set, Statement, TcpFlags, Verdict};
+use crate::steering::{Lease, Protocol};
 
-const TCP_FLAGS: Field = Field::Transport(13);
+const TCP_FLAGS: Field = transport(13, 1);
+const TCP_ACKNOWLEDGMENT: Field = transport(8, 4);
 const FIN: u8 = 0x01;
-const SYN: u8 = 0x02;
 const RST: u8 = 0x04;
-const ACK: u8 = 0x10;
-const ICMP_TYPE: Field = Field::Transport(0);
-const UDP_PAYLOAD: Field = Field::Transport(8);
+const ICMP_TYPE: Field = transport(0, 1);
+const UDP_PAYLOAD: Field = transport(8, 1);
+const PROBE_SENDER: Field = transport(SENDER_OFFSET, 4);
+const PROBE_KIND: Field = transport(KIND_OFFSET, 2);
+const DONT_FRAGMENT: u16 = 0x4000;
 const IPV4_CHECKSUM_OFFSET: u32 = 10;
 const UDP_CHECKSUM_OFFSET: u32 = 6;
 
@@ -37,9 +42,20 @@ const HASH_SEED: u32 = 0xfe22_01b0;
 /// Maps common ports to unlikely ones.
 const PORT_TOGGLE: u16 = 0xf5a3;
 
-pub(super) fn compile(family: Family, rule: &Rule) -> Vec<Expressions> {
+const SAMPLES_PER_SECOND: u64 = 200;
+
+/// Values of `enum nft_dynset_ops`.
+const ADD: u32 = 0;
+const UPDATE: u32 = 1;
+const DELETE: u32 = 2;
+
+/// The size of `struct xt_tee_tginfo`, which starts with the next hop.
+const TEE_INFO_BYTES: usize = 40;
+
+pub(super) fn compile(family: Family, forwarding: Forwarding, rule: &Rule) -> Vec<Expressions> {
     let program = Program {
         family,
+        forwarding,
         expressions: Vec::new(),
     };
     rule.iter().fold(program, Program::statement).expressions
@@ -48,66 +64,130 @@ pub(super) fn compile(family: Family, rule: &Rule) -> Vec<Expressions> {
 /// Each step works on the value that starts in the first register.
 struct Program {
     family: Family,
+    forwarding: Forwarding,
     expressions: Vec<Expressions>,
 }
 
 impl Program {
     fn statement(self, statement: &Statement) -> Self {
-        let into = Lookup::DestinationRegister;
         match *statement {
             Statement::In(set) => self.load(set::key_fields(set)).lookup(set, None),
             Statement::NotIn(set) => self
                 .load(set::key_fields(set))
                 .lookup(set, Some(Lookup::Flags(libc::NFT_LOOKUP_F_INV as u32))),
-            Statement::VerdictMap(set) => self
-                .load(set::key_fields(set))
-                .lookup(set, Some(into(Register::Verdict))),
-            Statement::Ttl(ref range) => self.within(Field::Ttl, *range.start(), *range.end()),
-            Statement::SourceIn(range) => self
-                .masked(Field::Source, &octets(range.netmask()))
-                .compare(Equal, &octets(range.network())),
+            Statement::Ttl(ref range) => self.within(Field::Ttl, &[*range.start()], &[*range.end()]),
+            Statement::Proto(protocol) => self.protocol(protocol),
+            Statement::Tcp(flags) => self.tcp(flags),
+            Statement::SourceIn(range) => self.source_in(range),
+            Statement::FromVip => self.load(&[Field::Source]).lookup(Set::Vips, None),
+            Statement::OriginallyToVip => self.load(&[Field::OriginalDestination]).lookup(Set::Vips, None),
+            Statement::LeavesBy(index) => self.equals(Field::OutputInterface, &index.to_ne_bytes()),
+            Statement::HasMark(mark) => self.has_bit(Field::Mark, mark),
             Statement::Tracked => self.has_bit(Field::ConntrackStatus, STATUS_CONFIRMED),
             Statement::Untracked => self.has_bit(Field::ConntrackState, STATE_UNTRACKED),
             Statement::MidStream => self.tcp_flags(SYN | ACK).compare(NotEqual, &[SYN]),
-            Statement::OutOfWindow => self
-                .has_bit(Field::ConntrackState, STATE_INVALID)
-                .tcp_flags(FIN | SYN | RST)
-                .compare(Equal, &[0]),
+            Statement::OutOfWindow => self.out_of_window(),
             Statement::IcmpError => self.icmp_error(),
             Statement::Probe(address, lease) => self.probe(address, lease),
+            Statement::PathProbe(first, last) => self.path_probe(first as u16, last as u16),
+            Statement::ProbeFrom(id) => self.equals(PROBE_SENDER, &id.to_be_bytes()),
+            Statement::ProbeReply => self.probe_reply(),
+            Statement::BucketHas(group, hash, node) => self.bucket(group, hash).compare(Equal, &octets(node)),
+            Statement::Sample => self.sample(),
             Statement::Pinned(id) => self.load(&set::pin_fields(id)).lookup(Set::Pins, None),
             Statement::OneIn(count) => self.equals(Field::Number { first: 0, count }, &[0; 4]),
             // Forwarding decrements the TTL.
             Statement::Enter(phase) => self.constant(0, &[phase as u8 + 1]).store(Field::Ttl, Vec::new()),
             Statement::Pin(id, timeout) => self.pin(id, timeout),
-            Statement::TogglePort => self
-                .load(&[Field::DestinationPort])
-                .bitwise(&[0xff; 2], &PORT_TOGGLE.to_be_bytes())
-                .store(Field::DestinationPort, Vec::new()),
-            Statement::Forward(node) => self.constant(0, &octets(node)).forward(),
-            Statement::ForwardToBucket(group, hash) => self
-                .bucket(group, hash)
-                .lookup(Set::Buckets, Some(into(register(0))))
-                .forward(),
+            Statement::TogglePort => self.toggle_port(),
+            Statement::Add(set) => self.load(set::key_fields(set)).change(set, ADD, None),
+            Statement::Refresh(set) => self.load(set::key_fields(set)).change(set, UPDATE, None),
+            Statement::RemoveAttempt => self.load(&set::REPLY_FIELDS).change(Set::Attempts, DELETE, None),
+            Statement::Pass(at) => self.load(&set::result_fields(at)).change(Set::Results, ADD, None),
+            Statement::SetMark(mark) => self.set_mark(mark),
+            Statement::NoTrack => self.then(expression("notrack", Vec::new())),
             Statement::Reflect(address) => self.reflect(address),
+            Statement::AllowFragments => self.allow_fragments(),
+            Statement::Forward(node) => self.forward_to(node),
+            Statement::ForwardToBucket(group, hash) => self.bucket(group, hash).forward(),
+            Statement::ForwardToDestination => self.load(&[Field::Destination]).forward(),
             Statement::Dnat(protocol, endpoint) => self.protocol(protocol).endpoint(endpoint).dnat(),
-            Statement::DnatToSlot(slots) => self
-                .load(&set::slot_fields(slots))
-                .lookup(Set::Endpoints, Some(into(register(0))))
-                .dnat(),
+            Statement::DnatToSlot(slots) => self.load(&set::slot_fields(slots)).map(Set::Endpoints).dnat(),
+            Statement::DnatToTarget => self.load(set::key_fields(Set::Targets)).map(Set::Targets).dnat(),
+            Statement::Masquerade => self.then(expression("masq", Vec::new())),
             Statement::Reset => self.reset(),
+            Statement::VerdictMap(set) => self
+                .load(set::key_fields(set))
+                .lookup(set, Some(Lookup::DestinationRegister(Register::Verdict))),
             Statement::Verdict(verdict) => self.verdict(verdict),
         }
     }
 
+    fn tcp(self, flags: TcpFlags) -> Self {
+        match flags {
+            TcpFlags::Syn => self.tcp_flags(SYN | ACK).compare(Equal, &[SYN]),
+            TcpFlags::Reset => self.tcp_flags(RST).compare(NotEqual, &[0]),
+            TcpFlags::SynOrReset => self.tcp_flags(SYN | RST).compare(NotEqual, &[0]),
+        }
+    }
+
+    fn source_in(self, range: IpNet) -> Self {
+        self.masked(Field::Source, &octets(range.netmask()))
+            .compare(Equal, &octets(range.network()))
+    }
+
+    fn out_of_window(self) -> Self {
+        self.has_bit(Field::ConntrackState, STATE_INVALID)
+            .tcp_flags(FIN | SYN | RST)
+            .compare(Equal, &[0])
+    }
+
+    fn path_probe(self, first: u16, last: u16) -> Self {
+        self.within(PROBE_KIND, &first.to_be_bytes(), &last.to_be_bytes())
+    }
+
+    fn probe_reply(self) -> Self {
+        self.tcp(TcpFlags::SynOrReset)
+            .equals(TCP_ACKNOWLEDGMENT, &(SEQUENCE + 1).to_be_bytes())
+    }
+
+    fn sample(self) -> Self {
+        // NFTA_LIMIT_RATE, _UNIT
+        let attributes = [(1, SAMPLES_PER_SECOND), (2, 1)];
+        let attributes = attributes.map(|(kind, value)| DefaultNla::new(kind, value.to_be_bytes().into()));
+        self.then(expression("limit", attributes.into()))
+    }
+
+    fn toggle_port(self) -> Self {
+        self.load(&[Field::DestinationPort])
+            .bitwise(&[0xff; 2], &PORT_TOGGLE.to_be_bytes())
+            .store(Field::DestinationPort, Vec::new())
+    }
+
+    fn set_mark(self, mark: u32) -> Self {
+        let store = vec![Meta::Key(MetaKey::Mark), Meta::SourceRegister(register(0))];
+        self.load(&[Field::Mark])
+            .bitwise(&(!mark).to_ne_bytes(), &mark.to_ne_bytes())
+            .then(Expressions::Meta(store))
+    }
+
+    fn allow_fragments(self) -> Self {
+        self.equals(Field::EtherType, &(libc::ETH_P_IP as u16).to_be_bytes())
+            .protocol(Protocol::Udp)
+            .statement(&Statement::Ttl(Phase::Hashed.onward()))
+            .masked(Field::Fragmentation, &(!DONT_FRAGMENT).to_be_bytes())
+            .store(Field::Fragmentation, checksum(IPV4_CHECKSUM_OFFSET))
+    }
+
     fn icmp_error(self) -> Self {
         match self.family {
-            Family::V4 => self
-                .equals(Field::Protocol, &[libc::IPPROTO_ICMP as u8])
-                .within(ICMP_TYPE, 3, 3),
+            Family::V4 => {
+                self.equals(Field::Protocol, &[libc::IPPROTO_ICMP as u8])
+                    .within(ICMP_TYPE, &[3], &[3])
+            }
             Family::V6 => self
                 .equals(Field::Protocol, &[libc::IPPROTO_ICMPV6 as u8])
-                .within(ICMP_TYPE, 1, 2),
+                .within(ICMP_TYPE, &[1], &[2]),
         }
     }
 
@@ -129,10 +209,9 @@ impl Program {
             .store(Field::DestinationPort, checksum(UDP_CHECKSUM_OFFSET))
             .constant(0, &address.port().to_be_bytes())
             .store(Field::SourcePort, checksum(UDP_CHECKSUM_OFFSET))
-            .load(&[Field::Destination])
-            .forward()
     }
 
+    /// Loads the node in the flow's bucket.
     fn bucket(self, group: u32, hash: FlowHash) -> Self {
         let fields: &[Field] = match hash {
             FlowHash::Source => &[Field::Source],
@@ -148,10 +227,23 @@ impl Program {
             (5, HASH_SEED),
             (6, group * BUCKETS),
         ];
-        self.load(fields).then(expression("hash", numbers(&attributes)))
+        self.load(fields)
+            .then(expression("hash", numbers(&attributes)))
+            .map(Set::Buckets)
     }
 
-    /// Only `dup` can send a packet to a next hop of our choice after conntrack has seen it.
+    fn forward_to(self, node: IpAddr) -> Self {
+        if self.forwarding == Forwarding::Dup {
+            return self.constant(0, &octets(node)).forward();
+        }
+        let mut info = octets(node);
+        info.resize(TEE_INFO_BYTES, 0);
+        // NFTA_TARGET_REV, _NAME, _INFO
+        let mut attributes = numbers(&[(2, 1)]);
+        attributes.extend([DefaultNla::new(1, b"TEE\0".into()), DefaultNla::new(3, info)]);
+        self.then(expression("target", attributes)).verdict(Verdict::Drop)
+    }
+
     fn forward(self) -> Self {
         // NFTA_DUP_SREG_ADDR
         self.then(expression("dup", numbers(&[(1, register(0).into())])))
@@ -181,15 +273,17 @@ impl Program {
     }
 
     fn pin(self, id: u32, timeout: Duration) -> Self {
-        // NFTA_DYNSET_OP, _SREG_KEY, _SET_NAME, _TIMEOUT
-        let mut attributes = numbers(&[(3, libc::NFT_DYNSET_OP_UPDATE as u32), (4, register(0).into())]);
-        attributes.push(DefaultNla::new(1, format!("{}\0", Set::Pins).into()));
-        attributes.push(DefaultNla::new(
-            6,
-            (timeout.as_millis() as u64).to_be_bytes().into(),
-        ));
         self.load(&set::pin_fields(id))
-            .then(expression("dynset", attributes))
+            .change(Set::Pins, UPDATE, Some(timeout))
+    }
+
+    fn change(self, set: Set, operation: u32, timeout: Option<Duration>) -> Self {
+        // NFTA_DYNSET_OP, _SREG_KEY, _SET_NAME, _TIMEOUT
+        let mut attributes = numbers(&[(3, operation), (4, register(0).into())]);
+        attributes.push(DefaultNla::new(1, format!("{set}\0").into()));
+        let millis = timeout.map(|timeout| timeout.as_millis() as u64);
+        attributes.extend(millis.map(|millis| DefaultNla::new(6, millis.to_be_bytes().into())));
+        self.then(expression("dynset", attributes))
     }
 
     fn reset(self) -> Self {
@@ -212,13 +306,13 @@ impl Program {
         self.load(&[field]).compare(Equal, value)
     }
 
-    fn within(self, field: Field, low: u8, high: u8) -> Self {
+    fn within(self, field: Field, low: &[u8], high: &[u8]) -> Self {
         if low == high {
-            return self.equals(field, &[low]);
+            return self.equals(field, low);
         }
         self.load(&[field])
-            .compare(GreatherThanEqual, &[low])
-            .compare(LessThanEqual, &[high])
+            .compare(GreatherThanEqual, low)
+            .compare(LessThanEqual, high)
     }
 
     fn has_bit(self, field: Field, bit: u32) -> Self {
@@ -283,6 +377,11 @@ impl Program {
         ]))
     }
 
+    /// Replaces a key with its value.
+    fn map(self, set: Set) -> Self {
+        self.lookup(set, Some(Lookup::DestinationRegister(register(0))))
+    }
+
     fn lookup(self, set: Set, option: Option<Lookup>) -> Self {
         let attributes = [Lookup::Set(set.to_string()), Lookup::SourceRegister(register(0))];
         self.then(Expressions::Lookup(
@@ -294,6 +393,10 @@ impl Program {
         self.expressions.push(expression);
         self
     }
+}
+
+const fn transport(offset: u32, bytes: u32) -> Field {
+    Field::Transport { offset, bytes }
 }
 
 fn checksum(offset: u32) -> Vec<Payload> {

@@ -1,4 +1,4 @@
-//! FerroLB's nftables table of one IP family.
+//! One of FerroLB's nftables tables.
 
 #[cfg(test)]
 mod tests;
@@ -7,37 +7,43 @@ use std::collections::BTreeSet;
 use std::io;
 
 use anyhow::{Result, anyhow};
-use ferrolb_core::net::address::Family;
 use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_netfilter::NetfilterMessageInner::NfTables;
-use netlink_packet_netfilter::nftables::{ChainAttribute, ChainMessage, NfTablesMessage as Message};
+use netlink_packet_netfilter::NetfilterProtoFamily;
+use netlink_packet_netfilter::nftables::{
+    ChainAttribute, ChainMessage, DataAttribute, ListAttribute, NfTablesMessage as Message,
+    SetElementAttribute, SetElementList,
+};
 use tracing::warn;
 
-use super::command::{self, TABLE};
+use super::command::Scope;
 use super::socket::{Failure, Socket};
 use crate::diff::{self, Command};
-use crate::ruleset::Ruleset;
+use crate::ruleset::{Key, Role, Ruleset, Set, Value};
 
 /// Dropping it leaves the rules in force until their leases expire.
-pub(crate) struct Table {
-    family: Family,
+pub(super) struct Table {
+    pub(super) scope: Scope,
     socket: Socket,
     /// `None` if the kernel's state is unknown.
     applied: Option<Ruleset>,
 }
 
 impl Table {
-    pub(crate) fn open(family: Family) -> io::Result<Self> {
+    pub(super) fn open(scope: Scope) -> io::Result<Self> {
         Ok(Self {
-            family,
-            socket: Socket::open(family)?,
+            socket: match scope.role {
+                Role::Ingress => Socket::open_for(NetfilterProtoFamily::NetDev)?,
+                Role::Steering | Role::Probes => Socket::open(scope.family)?,
+            },
+            scope,
             applied: None,
         })
     }
 
     /// Installs a ruleset atomically and returns whether that changed anything. After an error the previous
     /// rules stay in force, but their leases are no longer renewed.
-    pub(crate) fn apply(&mut self, new: Ruleset) -> Result<bool> {
+    pub(super) fn apply(&mut self, new: Ruleset) -> Result<bool> {
         match self.applied.take() {
             Some(old) if old == new => {
                 self.applied = Some(old);
@@ -53,21 +59,49 @@ impl Table {
         Ok(true)
     }
 
-    /// Renews the leases.
-    pub(crate) fn renew(&self) -> Result<()> {
-        self.applied
+    /// Renews the leases. After an error, the next [`Self::apply`] reloads the table.
+    pub(super) fn renew(&mut self) -> Result<()> {
+        let renewed = self
+            .applied
             .as_ref()
-            .map_or(Ok(()), |applied| self.commit(&diff::renew(applied)))
+            .map_or(Ok(()), |applied| self.commit(&diff::renew(applied)));
+        renewed.inspect_err(|_| self.abandon())
     }
 
-    pub(crate) fn delete(&mut self) -> Result<()> {
+    /// Leaves the rules in force without renewing their leases.
+    pub(super) fn abandon(&mut self) {
+        self.applied = None;
+    }
+
+    pub(super) const fn is_applied(&self) -> bool {
+        self.applied.is_some()
+    }
+
+    /// Adds an element that expires.
+    pub(super) fn add(&self, set: Set, key: &Key, value: &Value) -> Result<()> {
+        self.commit(&[Command::AddElements(set, vec![(key, value)])])
+    }
+
+    /// The keys in a set. One that is missing has none.
+    pub(super) fn keys(&self, set: Set) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        let dump = NfTables(Message::GetSetElement(self.scope.all_elements(set)));
+        let _ = self.socket.request(dump, NLM_F_DUMP, |reply| {
+            if let NfTables(Message::NewSetElement(message)) = reply {
+                keys.extend(message.attributes.into_iter().flat_map(element_keys));
+            }
+        });
+        keys
+    }
+
+    pub(super) fn delete(&mut self) -> Result<()> {
         self.applied = None;
         self.commit(&[Command::AddTable, Command::DeleteTable])
     }
 
     /// Returns true if another program has flushed a set, or added or deleted rules. The next
     /// [`Self::apply`] then reloads the table.
-    pub(crate) fn detect_damage(&mut self) -> bool {
+    pub(super) fn detect_damage(&mut self) -> bool {
         let is_damaged = self
             .applied
             .as_ref()
@@ -77,19 +111,19 @@ impl Table {
 
     fn matches(&self, ruleset: &Ruleset) -> io::Result<bool> {
         for (set, elements) in &ruleset.sets {
-            let sample = command::elements(*set, elements.first_key_value().as_slice());
+            let sample = self.scope.elements(*set, elements.first_key_value().as_slice());
             self.socket
                 .request(NfTables(Message::GetSetElement(sample)), 0, drop)?;
         }
         let mut rules: usize = 0;
-        let dump = NfTables(Message::GetRule(command::rules(Vec::new())));
+        let dump = NfTables(Message::GetRule(self.scope.rules(Vec::new())));
         self.socket.request(dump, NLM_F_DUMP, |_| rules += 1)?;
         Ok(rules == ruleset.chains.values().map(Vec::len).sum::<usize>())
     }
 
     fn reload(&self, new: &Ruleset) -> Result<()> {
-        self.commit(&diff::reload(self.chains(), new))
-            .or_else(|_| self.commit(&diff::recreate(new)))
+        self.commit(&diff::reload(self.scope.role, self.chains(), new))
+            .or_else(|_| self.commit(&diff::recreate(self.scope.role, new)))
     }
 
     /// A failed dump at worst leaves empty chains behind, and the batch that follows reports the cause.
@@ -100,7 +134,9 @@ impl Table {
         }));
         let _ = self.socket.request(dump, NLM_F_DUMP, |reply| {
             if let NfTables(Message::NewChain(chain)) = reply
-                && chain.attributes.contains(&ChainAttribute::Table(TABLE.into()))
+                && chain
+                    .attributes
+                    .contains(&ChainAttribute::Table(self.scope.table()))
             {
                 names.extend(
                     chain
@@ -117,24 +153,37 @@ impl Table {
     }
 
     fn commit(&self, commands: &[Command<'_>]) -> Result<()> {
-        let messages = commands
-            .iter()
-            .map(|command| command::encode(self.family, command));
+        let messages = commands.iter().map(|command| self.scope.encode(command));
         self.socket.batch(messages).map_err(|Failure { index, error }| {
             let object = index.and_then(|index| commands.get(index)?.object());
             let hint = match error.kind() {
                 io::ErrorKind::PermissionDenied => {
-                    "; the proxy needs NET_ADMIN, and no other program may own the table"
+                    "; the proxy needs NET_ADMIN outside any user namespace, such as an unprivileged LXC container's, and no other program may own the table"
                 }
                 io::ErrorKind::NotFound | io::ErrorKind::Unsupported => {
-                    "; the kernel may lack an nftables module"
+                    "; the kernel may lack an nftables module, or be older than Linux 5.9"
                 }
                 _ => "",
             };
             anyhow!(
                 "{}: {error}{hint}",
-                object.unwrap_or_else(|| format!("table {TABLE}"))
+                object.unwrap_or_else(|| format!("table {}", self.scope.table()))
             )
         })
     }
+}
+
+fn element_keys(list: SetElementList) -> Vec<Vec<u8>> {
+    let SetElementList::Elements(elements) = list else {
+        return Vec::new();
+    };
+    let attributes = elements.into_iter().flat_map(|element| match element {
+        ListAttribute::Element(attributes) => attributes,
+        _ => Vec::new(),
+    });
+    let key = |attribute| match attribute {
+        SetElementAttribute::Key(DataAttribute::Value(key)) => Some(key),
+        _ => None,
+    };
+    attributes.filter_map(key).collect()
 }

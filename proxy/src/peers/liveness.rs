@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use super::PeerState;
-use crate::ruleset::Lease;
+use crate::steering::Lease;
 
-/// Consecutive unanswered rounds after which a peer is down.
+/// Consecutive unanswered rounds after which a peer gets no new flows.
 const MAX_MISSED: u32 = 4;
 
 /// [`Lease::New`] is probed in one of so many rounds.
@@ -23,15 +23,18 @@ const ABSENT_AFTER: Duration = Duration::from_secs(120);
 
 /// What a round of probes returned.
 #[derive(Debug, Default)]
-pub(super) struct Replies {
-    pub(super) leases: Vec<Lease>,
+pub(crate) struct Replies {
+    pub(crate) leases: Vec<Lease>,
     /// An ICMP Port Unreachable: the peer is alive, but has no rules or is behind a router.
-    pub(super) is_refused: bool,
+    pub(crate) is_refused: bool,
 }
 
-pub(super) struct Liveness {
+pub(crate) struct Liveness {
     interval: Duration,
+    grace: Duration,
     /// Rounds since the last answer.
+    silent: u32,
+    /// Those of them that count toward [`ABSENT_AFTER`].
     missed: u32,
     /// Rounds since the peer was last down.
     alive: u32,
@@ -44,9 +47,11 @@ pub(super) struct Liveness {
 
 impl Liveness {
     /// A peer that answers the first probes was up before this process started, and skips the joining stages.
-    pub(super) const fn new(interval: Duration) -> Self {
+    pub(crate) const fn new(interval: Duration, grace: Duration) -> Self {
         Self {
             interval,
+            grace,
+            silent: 0,
             missed: 0,
             alive: u32::MAX,
             unleased: u32::MAX,
@@ -56,7 +61,7 @@ impl Liveness {
     }
 
     /// The probes to send in this round.
-    pub(super) const fn probes(&self) -> &'static [Lease] {
+    pub(crate) const fn probes(&self) -> &'static [Lease] {
         if self.unleased >= NEW_LEASE_ROUNDS - 1 {
             &Lease::ALL
         } else {
@@ -65,8 +70,17 @@ impl Liveness {
     }
 
     /// Ends a round. During an API server outage a dead node keeps its endpoints, so it must not become absent.
-    pub(super) fn record(&mut self, replies: &Replies, is_api_current: bool) {
+    pub(crate) fn record(&mut self, replies: &Replies, is_api_current: bool) {
         let is_answered = !replies.leases.is_empty();
+        if is_answered && self.state() == Some(PeerState::Suspect) {
+            // Within the grace period it resets nothing either, so it can be searched at once.
+            self.alive = SEARCHED_AFTER.div_duration_f64(self.interval) as u32;
+        }
+        self.silent = if is_answered {
+            0
+        } else {
+            self.silent.saturating_add(1)
+        };
         if is_answered {
             self.missed = 0;
         } else if replies.is_refused && self.state().is_none() {
@@ -90,9 +104,10 @@ impl Liveness {
     }
 
     /// `None` until the peer has replied or missed its first probes.
-    pub(super) fn state(&self) -> Option<PeerState> {
+    pub(crate) fn state(&self) -> Option<PeerState> {
         Some(match self.interval * self.alive {
             _ if self.interval * self.missed >= ABSENT_AFTER => PeerState::Absent,
+            Duration::ZERO if self.interval * self.silent < self.grace => PeerState::Suspect,
             Duration::ZERO => PeerState::Down,
             _ if !self.has_answered => return None,
             alive if alive < SEARCHED_AFTER => PeerState::Answering,
@@ -105,7 +120,7 @@ impl Liveness {
 
 #[cfg(test)]
 mod tests {
-    use super::PeerState::{Absent, Answering, Down, Expired, Joining, Up};
+    use super::PeerState::{Absent, Answering, Down, Expired, Joining, Suspect, Up};
     use super::*;
 
     const DEAD: Option<&[Lease]> = Some(&[]);
@@ -137,7 +152,7 @@ mod tests {
     }
 
     fn new() -> Liveness {
-        Liveness::new(Duration::from_millis(40))
+        Liveness::new(Duration::from_millis(40), Duration::ZERO)
     }
 
     fn up() -> Liveness {
@@ -160,6 +175,16 @@ mod tests {
         let mut peer = up();
         assert_eq!(run(&mut peer, 3, DEAD, true), [Up]);
         assert_eq!(run(&mut peer, 1, DEAD, true), [Up, Down]);
+        assert_eq!(run(&mut peer, 50, HEALTHY, true), [Down, Answering, Joining, Up]);
+    }
+
+    #[test]
+    fn a_silent_peer_is_suspect_for_the_grace_period_and_searched_as_soon_as_it_answers() {
+        let mut peer = Liveness::new(Duration::from_millis(40), Duration::from_secs(5));
+        assert_eq!(run(&mut peer, 1, HEALTHY, true), [Up]);
+        assert_eq!(run(&mut peer, 124, DEAD, false), [Up, Suspect]);
+        assert_eq!(run(&mut peer, 50, HEALTHY, true), [Suspect, Joining, Up]);
+        assert_eq!(run(&mut peer, 125, DEAD, false), [Up, Suspect, Down]);
         assert_eq!(run(&mut peer, 50, HEALTHY, true), [Down, Answering, Joining, Up]);
     }
 

@@ -1,6 +1,6 @@
 //! Sends probes on a thread of its own, so that a long sync does not delay failure detection.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 use std::{io, mem, thread};
@@ -11,7 +11,7 @@ use tracing::info;
 
 use super::liveness::{Liveness, Replies};
 use super::{PeerState, Peers};
-use crate::ruleset::Lease;
+use crate::steering::Lease;
 
 /// Bounds the work per round during a flood.
 const MAX_ANSWERS: usize = 64;
@@ -19,7 +19,8 @@ const MAX_ANSWERS: usize = 64;
 /// The peers to probe.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Targets {
-    pub(crate) nodes: BTreeSet<IpAddr>,
+    /// Each peer with this node's address, which some peers need as the source.
+    pub(crate) nodes: BTreeMap<IpAddr, IpAddr>,
     pub(crate) is_api_current: bool,
 }
 
@@ -30,27 +31,34 @@ pub(crate) struct Prober {
 }
 
 impl Prober {
-    pub(crate) fn start(port: u16, interval: Duration) -> io::Result<Self> {
+    pub(crate) fn start(port: u16, interval: Duration, grace: Duration) -> io::Result<Self> {
         let (targets, wanted) = watch::channel(Targets::default());
         let (found, peers) = watch::channel(Peers::new());
         thread::Builder::new()
             .name("prober".to_owned())
-            .spawn(move || run(port, interval, &wanted, &found))?;
+            .spawn(move || run(port, interval, grace, &wanted, &found))?;
         Ok(Self { targets, peers })
     }
 }
 
-fn run(port: u16, interval: Duration, targets: &watch::Receiver<Targets>, found: &watch::Sender<Peers>) {
+fn run(
+    port: u16,
+    interval: Duration,
+    grace: Duration,
+    targets: &watch::Receiver<Targets>,
+    found: &watch::Sender<Peers>,
+) {
     let mut sessions = BTreeMap::<IpAddr, Session>::new();
     while !found.is_closed() {
         let targets = targets.borrow().clone();
-        sessions.retain(|node, _| targets.nodes.contains(node));
-        for node in targets.nodes {
+        sessions.retain(|node, session| targets.nodes.get(node) == Some(&session.source));
+        for (node, source) in targets.nodes {
             let session = sessions.entry(node).or_insert_with(|| Session {
                 peer: SocketAddr::new(node, port),
+                source,
                 socket: None,
                 replies: Replies::default(),
-                liveness: Liveness::new(interval),
+                liveness: Liveness::new(interval, grace),
             });
             session.send();
         }
@@ -67,6 +75,7 @@ fn run(port: u16, interval: Duration, targets: &watch::Receiver<Targets>, found:
 /// Each peer has its own socket, because probes that wait for ARP would fill a shared send buffer.
 struct Session {
     peer: SocketAddr,
+    source: IpAddr,
     socket: Option<UdpSocket>,
     replies: Replies,
     liveness: Liveness,
@@ -98,7 +107,11 @@ impl Session {
 
     /// A probe that cannot be sent counts as unanswered. A send that reports an earlier probe's refusal is repeated.
     fn send(&mut self) {
-        let Ok(socket) = self.socket.take().map_or_else(|| connect(self.peer), Ok) else {
+        let Ok(socket) = self
+            .socket
+            .take()
+            .map_or_else(|| connect(self.source, self.peer), Ok)
+        else {
             return;
         };
         for lease in self.liveness.probes() {
@@ -122,12 +135,13 @@ fn is_refusal(error: &io::Error) -> bool {
 }
 
 /// Peers answer only probes with a TTL of 255, which have crossed no router (RFC 5082).
-fn connect(peer: SocketAddr) -> io::Result<UdpSocket> {
+fn connect(source: IpAddr, peer: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(peer), Type::DGRAM.nonblocking(), None)?;
     match peer {
         SocketAddr::V4(_) => socket.set_ttl_v4(255)?,
         SocketAddr::V6(_) => socket.set_unicast_hops_v6(255)?,
     }
+    socket.bind(&SocketAddr::new(source, 0).into())?;
     socket.connect(&peer.into())?;
     Ok(socket.into())
 }

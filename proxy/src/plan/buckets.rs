@@ -29,13 +29,20 @@ impl Groups {
         id
     }
 
-    /// The node for each bucket of each group. When a node goes down, only its own buckets move.
-    pub(super) fn assign(self, is_up: impl Fn(IpAddr) -> bool) -> impl Iterator<Item = (u32, IpAddr)> {
+    /// The node for each bucket of each group. When a node goes down, only its own buckets move. A node that
+    /// is still joining is the last resort.
+    pub(super) fn assign(
+        self,
+        is_up: impl Fn(IpAddr) -> bool,
+        is_joining: impl Fn(IpAddr) -> bool,
+    ) -> impl Iterator<Item = (u32, IpAddr)> {
         self.0.into_iter().flat_map(move |(id, mut weights)| {
             let mut table = BTreeMap::new();
             fill(&mut table, &weights);
-            table.retain(|_, node| is_up(*node));
-            weights.retain(|node, _| is_up(*node));
+            let has_up = weights.keys().any(|node| is_up(*node));
+            let is_usable = |node| if has_up { is_up(node) } else { is_joining(node) };
+            table.retain(|_, node| is_usable(*node));
+            weights.retain(|node, _| is_usable(*node));
             fill(&mut table, &weights);
             table
                 .into_iter()
@@ -81,6 +88,11 @@ fn quotas(mut buckets: u32, weights: &Weights) -> Weights {
         (*node, quota)
     };
     nodes.into_iter().map(take).collect()
+}
+
+/// Names a node in its path probes.
+pub(crate) fn node_id(address: IpAddr) -> u32 {
+    hash(0, address) as u32
 }
 
 /// The same on every architecture and in every version. Built on the finalizer of SplitMix64.

@@ -4,9 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use ferrolb_core::net::address::Family;
 
-use super::{Endpoint, Host, ServicePort};
+use ferrolb_crds::datapath::Step;
+
 use crate::peers::{PeerState, Peers};
-use crate::ruleset::{Frontend, Protocol};
+use crate::steering::{Endpoint, Frontend, Host, Interface, Protocol, ServicePort};
 
 pub(crate) fn address(family: Family, network: u8, number: usize) -> IpAddr {
     let number = number as u16 + 1;
@@ -19,9 +20,15 @@ pub(crate) fn address(family: Family, network: u8, number: usize) -> IpAddr {
 pub(crate) fn host(family: Family, node: usize) -> Host {
     Host {
         address: address(family, 0, node),
-        interface: "lo".to_owned(),
-        interface_index: 1,
-        has_carrier: true,
+        primary: Interface {
+            name: "lo".to_owned(),
+            index: 1,
+            has_carrier: true,
+            addresses: Vec::new(),
+        },
+        secondary: Vec::new(),
+        nodes: (0..3).map(|node| address(family, 0, node)).collect(),
+        masquerade_mark: 0x4000,
         probe_port: 7978,
         is_tracking_loose: true,
     }
@@ -52,6 +59,7 @@ pub(crate) fn port(family: Family, service: usize, pods: &[usize]) -> ServicePor
             protocol: Protocol::Tcp,
             port: 80,
         },
+        step: Step::Direct,
         affinity: None,
         sources: Vec::new(),
         endpoints: nodes.enumerate().map(endpoint).collect(),

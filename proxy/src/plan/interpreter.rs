@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::ruleset::{BUCKETS, Chain, Frontend, Key, Ruleset, Set, Statement, Value, Verdict};
+use crate::ruleset::{BUCKETS, Chain, Key, Ruleset, Set, Statement, Value, Verdict};
+use crate::steering::{Frontend, Protocol};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Kind {
     Syn,
     Segment,
+    Datagram,
     IcmpError,
 }
 
@@ -18,10 +20,12 @@ pub(super) struct Packet {
     pub(super) frontend: Frontend,
     pub(super) bucket: u32,
     pub(super) ttl: u8,
-    /// The nodes that track the flow, have a contradicting entry for it, and have pinned its client.
+    /// The nodes that track the flow, have a contradicting entry for it, have pinned its client, and remember
+    /// that it entered there.
     pub(super) tracked_on: Option<IpAddr>,
     pub(super) invalid_on: Option<IpAddr>,
     pub(super) pinned_on: Option<IpAddr>,
+    pub(super) entered_on: Option<IpAddr>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -57,12 +61,14 @@ fn run(ruleset: &Ruleset, node: IpAddr, chain: Chain, packet: &mut Packet) -> Op
                     packet.ttl = phase as u8 + 1;
                     continue;
                 }
+                Statement::Refresh(Set::Flows) => {
+                    packet.entered_on = Some(node);
+                    continue;
+                }
+                Statement::Refresh(_) | Statement::Add(_) => continue,
                 Statement::Reset => return Some(Fate::Reset),
                 Statement::Forward(next) => Some(Value::Node(next)),
-                Statement::ForwardToBucket(group, _) => ruleset
-                    .elements(Set::Buckets)
-                    .get(&Key::Number(group * BUCKETS + packet.bucket))
-                    .copied(),
+                Statement::ForwardToBucket(group, _) => bucket(ruleset, group, packet),
                 Statement::VerdictMap(set) => lookup(ruleset, set, packet),
                 Statement::Verdict(verdict) => Some(Value::Verdict(verdict)),
                 _ if holds(ruleset, node, statement, packet) => continue,
@@ -88,6 +94,10 @@ fn run(ruleset: &Ruleset, node: IpAddr, chain: Chain, packet: &mut Packet) -> Op
 
 fn holds(ruleset: &Ruleset, node: IpAddr, statement: &Statement, packet: &Packet) -> bool {
     match statement {
+        Statement::In(Set::Flows) => packet.entered_on == Some(node),
+        Statement::NotIn(Set::Flows) => packet.entered_on != Some(node),
+        Statement::BucketHas(group, _, node) => bucket(ruleset, *group, packet) == Some(Value::Node(*node)),
+        Statement::Proto(Protocol::Udp) => packet.kind == Kind::Datagram,
         Statement::In(set) => lookup(ruleset, *set, packet).is_some(),
         Statement::NotIn(set) => lookup(ruleset, *set, packet).is_none(),
         Statement::Ttl(range) => range.contains(&packet.ttl),
@@ -96,9 +106,14 @@ fn holds(ruleset: &Ruleset, node: IpAddr, statement: &Statement, packet: &Packet
         Statement::Pinned(_) => packet.pinned_on == Some(node),
         Statement::MidStream => packet.kind == Kind::Segment,
         Statement::IcmpError => packet.kind == Kind::IcmpError,
-        Statement::Probe(..) => false,
+        Statement::Probe(..) | Statement::Tcp(_) | Statement::Sample => false,
         other => panic!("{other:?} is not modeled"),
     }
+}
+
+fn bucket(ruleset: &Ruleset, group: u32, packet: &Packet) -> Option<Value> {
+    let key = Key::Number(group * BUCKETS + packet.bucket);
+    ruleset.elements(Set::Buckets).get(&key).copied()
 }
 
 fn lookup(ruleset: &Ruleset, set: Set, packet: &Packet) -> Option<Value> {

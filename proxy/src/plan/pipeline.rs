@@ -5,55 +5,80 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::Host;
-use crate::peers::{self, Peers};
-use crate::ruleset::Phase::{self, Final, Hashed, QuietSearch, Search};
+use ferrolb_crds::datapath::Step;
+use ipnet::IpNet;
+
+use crate::peers::{self, PeerState, Peers};
+use crate::ruleset::Phase::{self, Final, Hashed, QuietSearch, Return, Search};
 use crate::ruleset::Statement::{
-    self, Enter, Forward, IcmpError, In, MidStream, NotIn, OutOfWindow, Probe, Reflect, Reset, TogglePort,
-    Tracked, Ttl, Untracked, VerdictMap,
+    self, Add, Enter, Forward, ForwardToDestination, FromVip, HasMark, IcmpError, In, LeavesBy, Masquerade,
+    MidStream, NotIn, OriginallyToVip, OutOfWindow, Probe, Proto, Reflect, Refresh, RemoveAttempt, Reset,
+    Sample, SetMark, SourceIn, Tcp, TogglePort, Tracked, Ttl, Untracked, VerdictMap,
 };
-use crate::ruleset::{Chain, Lease, Rule, Set, Verdict};
+use crate::ruleset::{Chain, Forwarding, Rule, Set, TcpFlags, Verdict};
+use crate::steering::{Host, Lease, Protocol, Steering};
 
 const ACCEPT: Statement = Statement::Verdict(Verdict::Accept);
 const DROP: Statement = Statement::Verdict(Verdict::Drop);
+const UDP: Statement = Proto(Protocol::Udp);
 const NEW_LEASE: Set = Set::Lease(Lease::New);
 const ESTABLISHED_LEASE: Set = Set::Lease(Lease::Established);
 
-pub(super) fn chains(host: &Host, peers: &Peers) -> [(Chain, Vec<Rule>); 11] {
+pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Chain, Vec<Rule>)> {
+    let Steering { host, peers, ports } = steering;
     let searched = || {
         peers
             .iter()
             .filter(|(_, state)| state.is_searched())
             .map(|(node, _)| *node)
     };
-    [
-        (Chain::Prerouting, prerouting(host)),
+    let leaving = host
+        .interfaces()
+        .map(|link| vec![LeavesBy(link.index), goto(Chain::Reply)]);
+    let mut chains = vec![
+        (Chain::Prerouting, prerouting(host, forwarding)),
+        (Chain::Answer, answer(host, forwarding)),
+        (Chain::Known, known()),
         (Chain::Steer, steer()),
         (Chain::Segment, segment(host, peers)),
+        (Chain::Datagram, datagram(peers)),
+        (Chain::Locate, locate()),
         (Chain::Assign, assign()),
         (Chain::Search, search()),
         (Chain::SearchQuietly, search_quietly()),
+        (Chain::Return, return_to_owner()),
         (Chain::FirstNode, forward(searched().next())),
         (
             Chain::NextNode,
             forward(searched().find(|node| *node > host.address)),
         ),
-        (
-            Chain::Translate,
-            vec![vec![In(NEW_LEASE), VerdictMap(Set::Pickers)]],
-        ),
+        (Chain::Translate, translate(host)),
+        (Chain::Postrouting, leaving.collect()),
+        (Chain::Reply, reply()),
         (Chain::BeforeIpvs, hide_from_ipvs()),
         (Chain::AfterIpvs, hide_from_ipvs()),
-    ]
+    ];
+    if ports.iter().any(|port| port.step == Step::Masquerade) {
+        // kube-proxy has done it by now, unless it uses another mark.
+        let rule = vec![HasMark(host.masquerade_mark), OriginallyToVip, Masquerade];
+        chains.push((Chain::Masquerade, vec![rule]));
+    }
+    chains
 }
 
-fn prerouting(host: &Host) -> Vec<Rule> {
+fn prerouting(host: &Host, forwarding: Forwarding) -> Vec<Rule> {
     let probed = SocketAddr::new(host.address, host.probe_port);
-    let answer = |lease| vec![Probe(probed, lease), In(Set::Lease(lease)), Reflect(probed)];
-    vec![
+    let answer = |lease| vec![Probe(probed, lease), In(Set::Lease(lease)), goto(Chain::Answer)];
+    let mut rules = vec![
         answer(Lease::Established),
         answer(Lease::New),
         // This includes connections that kube-proxy set up.
+        vec![
+            Tracked,
+            In(Set::Hosted),
+            In(ESTABLISHED_LEASE),
+            goto(Chain::Known),
+        ],
         vec![Tracked, ACCEPT],
         vec![In(Set::Frontends), goto(Chain::Steer)],
         // Path MTU discovery needs these on the node that has the flow.
@@ -63,6 +88,36 @@ fn prerouting(host: &Host) -> Vec<Rule> {
             In(ESTABLISHED_LEASE),
             goto(Chain::SearchQuietly),
         ],
+    ];
+    if forwarding == Forwarding::Dup {
+        // On a bridge with br_netfilter, a peer sends its reset to the previous hop instead of routing it.
+        rules.push(vec![
+            Tcp(TcpFlags::Reset),
+            FromVip,
+            In(ESTABLISHED_LEASE),
+            ForwardToDestination,
+        ]);
+    }
+    rules
+}
+
+/// Returns a liveness probe to its sender.
+fn answer(host: &Host, forwarding: Forwarding) -> Vec<Rule> {
+    let reflect = || Reflect(SocketAddr::new(host.address, host.probe_port));
+    match forwarding {
+        Forwarding::Dup => vec![vec![reflect(), ForwardToDestination]],
+        Forwarding::Tee => {
+            let to = |node: &IpAddr| vec![SourceIn(IpNet::from(*node)), reflect(), Forward(*node)];
+            host.nodes.iter().map(to).chain([vec![DROP]]).collect()
+        }
+    }
+}
+
+/// A further packet of a flow on this node. An obstacle can appear in the middle of a UDP session.
+fn known() -> Vec<Rule> {
+    vec![
+        vec![UDP, Sample, Add(Set::Attempts)],
+        vec![Tcp(TcpFlags::Syn), Add(Set::Retries)],
     ]
 }
 
@@ -74,12 +129,56 @@ fn steer() -> Vec<Rule> {
         vec![MidStream, goto(Chain::Segment)],
         vec![NotIn(NEW_LEASE), NotIn(NEW_LEASE), ACCEPT],
         vec![VerdictMap(Set::Firewalls)],
-        vec![phases(QuietSearch, Final), ACCEPT],
+        vec![UDP, goto(Chain::Datagram)],
+        vec![Ttl(QuietSearch.onward()), ACCEPT],
         vec![VerdictMap(Set::Affinities)],
         vec![phase(Hashed), In(Set::Hosted), ACCEPT],
         // The sender's endpoints differ from ours.
         vec![phases(Hashed, Search), goto(Chain::Assign)],
         vec![Enter(Hashed), VerdictMap(Set::Groups)],
+    ]
+}
+
+/// A datagram does not show whether its flow is new, so it is searched for. The owner remembers the flows that it
+/// has seen, because only those have a pod to wait for or to stay with.
+fn datagram(peers: &Peers) -> Vec<Rule> {
+    let mut rules = vec![
+        vec![phase(Return), In(Set::Fallbacks), goto(Chain::Return)],
+        vec![Ttl(Final.onward()), ACCEPT],
+        vec![phase(QuietSearch), goto(Chain::SearchQuietly)],
+        vec![phases(Hashed, Search), goto(Chain::Locate)],
+        vec![In(Set::Fallbacks), NotIn(Set::Flows), ACCEPT],
+    ];
+    let suspects = peers
+        .values()
+        .filter(|state| **state == PeerState::Suspect)
+        .count();
+    rules.push(match suspects {
+        0 => vec![Refresh(Set::Flows)],
+        // This node is probably the silent one, and knows only the flows of VIPs that it owned before.
+        2.. if is_alone(peers) => vec![DROP],
+        _ => vec![In(Set::Flows), goto(Chain::SearchQuietly)],
+    });
+    rules.push(vec![goto(Chain::Locate)]);
+    rules
+}
+
+/// Searches for a UDP flow, and treats it as new if no node has it.
+fn locate() -> Vec<Rule> {
+    vec![
+        vec![VerdictMap(Set::Affinities)],
+        vec![jump(Chain::Search)],
+        vec![In(Set::Fallbacks), goto(Chain::Return)],
+        vec![goto(Chain::Assign)],
+    ]
+}
+
+/// Visits the nodes until one remembers the flow. That is the owner, whose kube-proxy takes it.
+fn return_to_owner() -> Vec<Rule> {
+    vec![
+        vec![In(Set::Flows), ACCEPT],
+        vec![phase(Return), Enter(Return), goto(Chain::NextNode)],
+        vec![Enter(Return), goto(Chain::FirstNode)],
     ]
 }
 
@@ -90,13 +189,22 @@ fn assign() -> Vec<Rule> {
 
 /// A segment of a TCP connection that is on another node, or was on a dead one.
 fn segment(host: &Host, peers: &Peers) -> Vec<Rule> {
-    let mut rules = vec![vec![phases(QuietSearch, Final), goto(Chain::SearchQuietly)]];
+    let mut rules = Vec::from_iter(is_alone(peers).then(|| vec![Refresh(Set::Strays)]));
+    rules.push(vec![Ttl(QuietSearch.onward()), goto(Chain::SearchQuietly)]);
     if host.is_tracking_loose {
         // Either our entry is left from an earlier connection, or the connection is ours and must not be reset.
         rules.push(vec![OutOfWindow, goto(Chain::SearchQuietly)]);
     }
-    rules.push(vec![jump(Chain::Search)]);
-    rules.push(vec![if peers::is_settled(peers) { Reset } else { DROP }]);
+    if peers::is_settled(peers) {
+        rules.extend([vec![jump(Chain::Search)], vec![Reset]]);
+    } else {
+        // The last node of the search may not know that this one skips a peer.
+        rules.extend([
+            vec![phases(Hashed, Search), goto(Chain::SearchQuietly)],
+            vec![Enter(Hashed), VerdictMap(Set::Groups)],
+            vec![goto(Chain::SearchQuietly)],
+        ]);
+    }
     rules
 }
 
@@ -118,7 +226,7 @@ fn search_quietly() -> Vec<Rule> {
             Enter(QuietSearch),
             jump(Chain::NextNode),
         ],
-        vec![phases(Search, Final), DROP],
+        vec![Ttl(Search.onward()), DROP],
         vec![Enter(QuietSearch), jump(Chain::FirstNode)],
         vec![DROP],
     ]
@@ -128,17 +236,38 @@ fn forward(node: Option<IpAddr>) -> Vec<Rule> {
     node.into_iter().map(|node| vec![Forward(node)]).collect()
 }
 
+/// The first packet of a flow that stays on this node.
+fn translate(host: &Host) -> Vec<Rule> {
+    vec![
+        vec![In(Set::Hosted), In(NEW_LEASE), Add(Set::Attempts)],
+        vec![In(Set::Masqueraded), In(NEW_LEASE), SetMark(host.masquerade_mark)],
+        vec![In(NEW_LEASE), VerdictMap(Set::Pickers)],
+    ]
+}
+
+/// A packet that leaves by a steered interface. A firewall's reset belongs to no tracked flow, unlike a pod's.
+fn reply() -> Vec<Rule> {
+    vec![
+        vec![Tcp(TcpFlags::SynOrReset), Tracked, FromVip, RemoveAttempt],
+        vec![UDP, FromVip, RemoveAttempt],
+    ]
+}
+
 /// A forwarded packet passes the output hook, where kube-proxy's IPVS service would capture it.
 fn hide_from_ipvs() -> Vec<Rule> {
-    vec![vec![Untracked, phases(Hashed, Final), In(Set::Vips), TogglePort]]
+    vec![vec![Untracked, Ttl(Hashed.onward()), In(Set::Vips), TogglePort]]
+}
+
+fn is_alone(peers: &Peers) -> bool {
+    !peers.values().any(|state| state.is_searched())
 }
 
 const fn phase(only: Phase) -> Statement {
-    phases(only, only)
+    Ttl(only.only())
 }
 
 const fn phases(first: Phase, last: Phase) -> Statement {
-    Ttl(first.ttls_through(last))
+    Ttl(last as u8..=first as u8)
 }
 
 const fn goto(chain: Chain) -> Statement {

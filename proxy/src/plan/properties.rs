@@ -9,7 +9,7 @@ use proptest::sample::select;
 
 use super::interpreter::{Fate, Kind, Packet, follow};
 use super::*;
-use crate::peers::PeerState::{Absent, Answering, Down, Expired, Joining, Unreachable, Up};
+use crate::peers::PeerState::{Absent, Answering, Down, Expired, Joining, Suspect, Unreachable, Up};
 use crate::ruleset::BUCKETS;
 
 const NODES: usize = 5;
@@ -20,19 +20,38 @@ struct View {
     states: Vec<PeerState>,
     pods: Vec<usize>,
     has_affinity: bool,
+    step: Step,
+    forwarding: Forwarding,
 }
 
 fn views() -> impl Strategy<Value = Vec<View>> {
     let states = vec(
-        select(&[Absent, Down, Unreachable, Answering, Joining, Expired, Up, Up, Up][..]),
+        select(
+            &[
+                Absent,
+                Suspect,
+                Down,
+                Unreachable,
+                Answering,
+                Joining,
+                Expired,
+                Up,
+                Up,
+                Up,
+            ][..],
+        ),
         NODES,
     );
-    let view = (states, vec(0..3_usize, NODES), any::<bool>());
+    let steps = select(&[Step::Direct, Step::Direct, Step::Masquerade, Step::KubeProxy][..]);
+    let forwarding = select(&[Forwarding::Dup, Forwarding::Tee][..]);
+    let view = (states, vec(0..3_usize, NODES), any::<bool>(), steps, forwarding);
     vec(
-        view.prop_map(|(states, pods, has_affinity)| View {
+        view.prop_map(|(states, pods, has_affinity, step, forwarding)| View {
             states,
             pods,
             has_affinity,
+            step,
+            forwarding,
         }),
         NODES,
     )
@@ -43,7 +62,9 @@ fn agreed(states: &[PeerState], pods: &[usize]) -> Vec<View> {
         View {
             states: states.into(),
             pods: pods.into(),
-            has_affinity: false
+            has_affinity: false,
+            step: Step::Direct,
+            forwarding: Forwarding::Dup,
         };
         states.len()
     ]
@@ -57,21 +78,25 @@ fn rulesets(views: &[View]) -> BTreeMap<IpAddr, Ruleset> {
     let ruleset = |(number, view): (usize, &View)| {
         let mut port = fixtures::port(V4, 0, &view.pods);
         port.affinity = view.has_affinity.then_some(Duration::from_secs(60));
-        (
-            node(number),
-            plan(
-                &fixtures::host(V4, number),
-                &fixtures::peers(V4, number, &view.states),
-                &[port],
-            ),
-        )
+        port.step = view.step;
+        let mut udp = port.clone();
+        udp.frontend.protocol = Protocol::Udp;
+        let steering = Steering {
+            host: &fixtures::host(V4, number),
+            peers: &fixtures::peers(V4, number, &view.states),
+            ports: &[port, udp],
+        };
+        (node(number), plan(steering, view.forwarding))
     };
     views.iter().enumerate().map(ruleset).collect()
 }
 
 /// A packet from a client for each bucket.
 fn packets(kind: Kind) -> impl Iterator<Item = Packet> {
-    let frontend = fixtures::port(V4, 0, &[]).frontend;
+    let mut frontend = fixtures::port(V4, 0, &[]).frontend;
+    if kind == Kind::Datagram {
+        frontend.protocol = Protocol::Udp;
+    }
     (0..BUCKETS).map(move |bucket| Packet {
         kind,
         frontend,
@@ -80,6 +105,7 @@ fn packets(kind: Kind) -> impl Iterator<Item = Packet> {
         tracked_on: None,
         invalid_on: None,
         pinned_on: None,
+        entered_on: None,
     })
 }
 
@@ -96,9 +122,11 @@ proptest! {
     #[test]
     fn no_packet_loops_whatever_its_ttl_and_the_views(views in views(), owner in 0..NODES, stale in 0..NODES * 2) {
         let nodes = rulesets(&views);
-        for mut packet in [Kind::Syn, Kind::Segment, Kind::IcmpError].into_iter().flat_map(packets) {
+        for mut packet in [Kind::Syn, Kind::Segment, Kind::Datagram, Kind::IcmpError].into_iter().flat_map(packets) {
             (packet.ttl, packet.invalid_on) = (packet.bucket as u8, Some(node(stale)));
-            prop_assert!(follow(&nodes, node(owner), packet).1 <= NODES + 2);
+            // A datagram for kube-proxy can visit all nodes twice.
+            let rounds = if packet.kind == Kind::Datagram { 2 } else { 1 };
+            prop_assert!(follow(&nodes, node(owner), packet).1 <= rounds * NODES + 2);
         }
     }
 
@@ -127,9 +155,64 @@ proptest! {
     }
 
     #[test]
+    fn a_connection_is_not_reset_while_any_view_has_its_node_in_the_grace_period(
+        mut views in views(),
+        (owner, home) in (0..NODES, 0..NODES),
+        states in vec(select(&[Suspect, Joining, Up][..]), NODES),
+    ) {
+        views.iter_mut().zip(states).for_each(|(view, state)| view.states[home] = state);
+        let nodes = rulesets(&views);
+        for mut packet in packets(Kind::Segment) {
+            packet.tracked_on = Some(node(home));
+            let fate = follow(&nodes, node(owner), packet).0;
+            prop_assert!([Fate::Dropped, Fate::Accepted(node(home))].contains(&fate), "{fate:?}");
+        }
+    }
+
+    #[test]
+    fn a_udp_session_stays_on_its_node_whatever_the_pods_and_the_step(
+        mut pods in vec(0..3_usize, NODES),
+        (owner, home) in (0..NODES, 0..NODES),
+        mut states in vec(select(&[Suspect, Down, Joining, Up, Up][..]), NODES),
+        step in select(&Step::ALL[..]),
+    ) {
+        (pods[home], states[home], states[owner]) = (1, Up, Up);
+        let mut views = agreed(&states, &pods);
+        views.iter_mut().for_each(|view| view.step = step);
+        let nodes = rulesets(&views);
+        for mut packet in packets(Kind::Datagram) {
+            // After a move, the owner does not remember the flow.
+            let is_remembered = step == Step::KubeProxy || packet.bucket % 2 == 0;
+            (packet.tracked_on, packet.entered_on) = (Some(node(home)), is_remembered.then(|| node(owner)));
+            prop_assert_eq!(follow(&nodes, node(owner), packet).0, Fate::Accepted(node(home)));
+        }
+    }
+
+    #[test]
+    fn a_new_flow_on_the_lowest_step_ends_on_the_owner(pods in vec(0..3_usize, NODES), owner in 0..NODES) {
+        let mut views = agreed(&[Up; NODES], &pods);
+        views.iter_mut().for_each(|view| view.step = Step::KubeProxy);
+        let nodes = rulesets(&views);
+        for mut packet in packets(Kind::Syn).chain(packets(Kind::Datagram)) {
+            packet.entered_on = (packet.bucket % 2 == 0).then(|| node(owner));
+            prop_assert_eq!(follow(&nodes, node(owner), packet).0, Fate::Accepted(node(owner)));
+        }
+    }
+
+    #[test]
+    fn tee_and_dup_forward_alike(mut views in views(), owner in 0..NODES) {
+        let [dup, tee] = [Forwarding::Dup, Forwarding::Tee].map(|forwarding| {
+            views.iter_mut().for_each(|view| view.forwarding = forwarding);
+            [Kind::Syn, Kind::Segment, Kind::Datagram].map(|kind| fates(&views, owner, kind))
+        });
+        prop_assert_eq!(dup, tee);
+    }
+
+    #[test]
     fn a_pinned_client_returns_to_its_node(mut views in views(), owner in 0..NODES, home in 0..NODES) {
         for view in &mut views {
             (view.states[home], view.pods[home], view.has_affinity) = (Up, 1, true);
+            view.step = view.step.min(Step::Masquerade);
         }
         let nodes = rulesets(&views);
         for mut packet in packets(Kind::Syn) {
@@ -175,6 +258,34 @@ fn an_isolated_node_and_one_that_sees_a_peer_return_reset_nothing() {
     ] {
         let fates = fates(&agreed(&states, &[1, 1, 1]), 0, Kind::Segment);
         assert!(fates.iter().all(|fate| *fate == Fate::Dropped), "{states:?}");
+    }
+}
+
+#[test]
+fn a_silent_nodes_udp_sessions_wait_for_the_grace_period_and_new_ones_do_not() {
+    for (state, is_remembered, is_served) in
+        [(Suspect, true, false), (Suspect, false, true), (Down, true, true)]
+    {
+        let nodes = rulesets(&agreed(&[Up, Up, state], &[1, 1, 1]));
+        for mut packet in packets(Kind::Datagram) {
+            (packet.tracked_on, packet.entered_on) = (Some(node(2)), is_remembered.then(|| node(0)));
+            let fate = follow(&nodes, node(0), packet).0;
+            assert_ne!(fate, Fate::Accepted(node(2)));
+            assert_eq!(
+                fate != Fate::Dropped,
+                is_served,
+                "{state:?}, remembered: {is_remembered}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_client_with_an_unusual_ttl_is_steered() {
+    let nodes = rulesets(&agreed(&[Up; 2], &[0, 1]));
+    for mut packet in packets(Kind::Syn).chain(packets(Kind::Datagram)) {
+        packet.ttl = 129 + (packet.bucket % 68) as u8;
+        assert_eq!(follow(&nodes, node(0), packet).0, Fate::Accepted(node(1)));
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn id(family: Family, fields: &[Field]) -> u32 {
         (Field::Source | Field::Destination, Family::V4) => 7,
         (Field::Source | Field::Destination, Family::V6) => 8,
         (Field::Protocol, _) => 12,
-        (Field::DestinationPort, _) => 13,
+        (Field::SourcePort | Field::DestinationPort, _) => 13,
         (Field::Interface, _) => 20,
         _integer => 4,
     };
@@ -64,6 +64,7 @@ fn expression(family: Family, fields: &[Field]) -> Vec<u8> {
         ([Field::Destination], Family::V4) => (PAYLOAD, numbers(&[12, 12])),
         ([Field::Source], Family::V6) => (PAYLOAD, numbers(&[13, 8])),
         ([Field::Destination], Family::V6) => (PAYLOAD, numbers(&[13, 9])),
+        ([Field::SourcePort], _) => (PAYLOAD, numbers(&[11, 1])),
         ([Field::DestinationPort], _) => (PAYLOAD, numbers(&[11, 2])),
         ([Field::Protocol], _) => (META, numbers(&[libc::NFT_META_L4PROTO as u32])),
         ([_integer], _) => (NUMGEN, numbers(&[libc::NFT_NG_RANDOM as u32, 1, 0])),

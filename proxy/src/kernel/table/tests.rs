@@ -3,28 +3,40 @@
 use std::process;
 use std::time::Duration;
 
+use ferrolb_core::net::address::Family;
+use ferrolb_crds::datapath::Step;
 use nix::sched::{CloneFlags, unshare};
 
 use super::*;
-use crate::peers::PeerState::{self, Down, Up};
-use crate::plan::{fixtures, plan};
-use crate::ruleset::Chain;
+use crate::peers::PeerState::{self, Down, Suspect, Up};
+use crate::plan::{self, fixtures};
+use crate::ruleset::{Chain, Forwarding};
+use crate::steering::{Protocol, Steering};
+
+const STEERING: Role = Role::Steering;
 
 fn open(family: Family) -> Table {
     unshare(CloneFlags::CLONE_NEWNET).expect("needs root");
-    Table::open(family).unwrap()
+    Table::open(Scope::new(family, STEERING)).unwrap()
 }
 
-/// Uses every statement.
 fn ruleset(family: Family, pods: &[usize], states: &[PeerState]) -> Ruleset {
+    ruleset_for(Forwarding::Dup, family, pods, states)
+}
+
+/// Uses every statement of the steering table.
+fn ruleset_for(forwarding: Forwarding, family: Family, pods: &[usize], states: &[PeerState]) -> Ruleset {
     let mut special = fixtures::port(family, pods[0] + 1, &[2, 1]);
     special.affinity = Some(Duration::from_secs(60));
     special.sources = vec![ipnet::IpNet::new(fixtures::address(family, 3, 0), 23).unwrap()];
-    plan(
-        &fixtures::host(family, 0),
-        &fixtures::peers(family, 0, states),
-        &[fixtures::port(family, 0, pods), special],
-    )
+    let mut udp = fixtures::port(family, 0, &[1]);
+    (udp.frontend.protocol, udp.step) = (Protocol::Udp, Step::Masquerade);
+    let steering = Steering {
+        host: &fixtures::host(family, 0),
+        peers: &fixtures::peers(family, 0, states),
+        ports: &[fixtures::port(family, 0, pods), special, udp],
+    };
+    plan::plan(steering, forwarding)
 }
 
 fn usual(family: Family) -> Ruleset {
@@ -55,13 +67,45 @@ fn listing() -> Vec<String> {
 
 #[test]
 #[ignore = "needs root; run by cargo xtask test"]
-fn nft_can_save_and_restore_the_table() {
-    for family in Family::ALL {
-        let mut table = open(family);
-        table.apply(usual(family)).unwrap();
+fn nft_can_save_and_restore_the_tables() {
+    for (family, states) in [(Family::V4, [Up; 2]), (Family::V6, [Up, Suspect])] {
+        let mut tables = vec![open(family)];
+        tables
+            .extend([Role::Probes, Role::Ingress].map(|role| Table::open(Scope::new(family, role)).unwrap()));
+        tables[2].scope = Scope {
+            device: Some("lo".to_owned()),
+            ..Scope::new(Family::V4, Role::Ingress)
+        };
+        let host = fixtures::host(family, 0);
+        let rulesets = [
+            ruleset(family, &[2, 1], &states),
+            plan::probes::ruleset(&host),
+            plan::ingress(),
+        ];
+        for (table, ruleset) in tables.iter_mut().zip(rulesets) {
+            table.apply(ruleset).unwrap();
+        }
         println!("{}", shell("nft --terse list ruleset"));
         shell(r#"saved=$(nft list ruleset); nft flush ruleset; echo "$saved" | nft -f -"#);
-        assert!(!table.detect_damage());
+        assert!(!tables.iter_mut().any(Table::detect_damage));
+    }
+}
+
+#[test]
+#[ignore = "needs root; run by cargo xtask test"]
+fn the_rules_for_a_kernel_without_nft_dup_load_and_can_be_listed() {
+    for family in Family::ALL {
+        let mut table = open(family);
+        table.scope.forwarding = Forwarding::Tee;
+        table
+            .apply(ruleset_for(Forwarding::Tee, family, &[1, 1, 1], &[Up; 3]))
+            .unwrap();
+        // nft prints the target as the equivalent statement.
+        let listing = shell("nft --debug=netlink list ruleset 2>&1");
+        assert!(
+            listing.contains("[ target name TEE") && !listing.contains("[ dup"),
+            "{listing}"
+        );
     }
 }
 
@@ -74,12 +118,14 @@ fn an_update_and_a_reload_give_the_same_table_as_a_fresh_start() {
             ruleset(family, &[1_500, 700, 700], &[Up, Down, Up]),
         );
         let table = open(family);
-        table.commit(&diff::recreate(&new)).unwrap();
+        table.commit(&diff::recreate(STEERING, &new)).unwrap();
         let fresh = listing();
         table.commit(&diff::update(&new, &old)).unwrap();
-        table.commit(&diff::reload(table.chains(), &new)).unwrap();
+        table
+            .commit(&diff::reload(STEERING, table.chains(), &new))
+            .unwrap();
         assert_eq!(listing(), fresh);
-        table.commit(&diff::recreate(&old)).unwrap();
+        table.commit(&diff::recreate(STEERING, &old)).unwrap();
         table.commit(&diff::update(&old, &new)).unwrap();
         table.commit(&diff::renew(&new)).unwrap();
         assert_eq!(listing(), fresh);

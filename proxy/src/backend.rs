@@ -1,0 +1,101 @@
+//! What the datapath needs from the node. The kernel implements it, and a fake does in tests.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::Result;
+
+use crate::probe::{Probe, Results};
+use crate::steering::{Flow, Frontend, Host, Interface, Steering};
+
+/// One IP family of one node.
+pub(crate) trait Backend {
+    fn discover(&mut self) -> io::Result<Network>;
+
+    /// Whether a previous process left rules for any Service.
+    fn was_steering(&mut self) -> bool;
+
+    /// Starts to return the probes of other nodes and to record this node's. It affects no other traffic.
+    fn listen(&mut self, host: &Host) -> Result<()>;
+
+    /// Takes effect atomically, and returns whether it changed anything. After an error, the previous steering
+    /// stays in force until its leases expire.
+    fn apply(&mut self, steering: Steering<'_>) -> Result<bool>;
+
+    /// Renews the leases. After an error, the next [`Self::apply`] installs everything again.
+    fn renew(&mut self) -> Result<()>;
+
+    /// Returns false if another program has changed the rules. They are installed again by the next
+    /// [`Self::listen`] and [`Self::apply`].
+    fn verify(&mut self) -> bool;
+
+    fn remove(&mut self) -> Result<()>;
+
+    fn send(&mut self, probe: &Probe) -> Result<(), SendError>;
+
+    fn results(&mut self) -> Results;
+
+    /// Samples the traffic of the last seconds.
+    fn traffic(&mut self) -> Traffic;
+
+    /// Whether segments of unknown connections have arrived lately while no peer answered.
+    fn has_strays(&mut self) -> bool;
+
+    fn flow_state(&mut self, flow: Flow) -> FlowState;
+
+    /// Forgets flows in the background, so that their next packet is steered as a new flow's.
+    fn forget(&mut self, flows: Vec<Stale>);
+}
+
+/// The node's network configuration.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Network {
+    /// Those with an address of the family.
+    pub(crate) interfaces: Vec<Interface>,
+    pub(crate) is_tracking_loose: bool,
+    /// An interface of a network plugin that may take packets before netfilter.
+    pub(crate) ebpf_interface: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SendError {
+    /// The process may not send probes.
+    Forbidden,
+    /// The node's firewall dropped the probe.
+    Filtered,
+    Other,
+}
+
+/// Flows to this node's endpoints that may be in trouble.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Traffic {
+    /// No reply has left by a steered interface.
+    pub(crate) unanswered: BTreeSet<Flow>,
+    /// The client has repeated its SYN.
+    pub(crate) retried: BTreeSet<Flow>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FlowState {
+    /// The node dropped its packets, or has seen no reply.
+    Unanswered,
+    /// The endpoint has sent a SYN-ACK, and the client no ACK.
+    HalfOpen,
+    Answered,
+}
+
+/// Selects flows to forget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stale {
+    /// UDP sessions and unanswered SYNs of a removed endpoint. An established TCP connection ends by itself.
+    Endpoint(Frontend, SocketAddr),
+    /// Unanswered SYNs.
+    Unanswered(Frontend),
+    /// A client's UDP sessions and unfinished handshakes.
+    Client(Frontend, IpAddr),
+    /// Those of them that are not masqueraded.
+    DirectClient(Frontend, IpAddr),
+    /// Closed TCP connections to a VIP. They would hide a later connection from the same port from a search.
+    Closed(IpAddr),
+}

@@ -1,0 +1,189 @@
+//! Joins claims, Services and EndpointSlices into the ports to steer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
+
+use ferrolb_core::net::address::Family;
+use ferrolb_crds::datapath::{Fallback, Step};
+use ferrolb_runtime::index::ObjectKey;
+
+use super::{Cluster, MAX_SEARCHED, Member, view};
+use crate::peers::Peers;
+use crate::steering::{Endpoint, Frontend, ServicePort};
+
+/// What to steer in one IP family.
+#[derive(Debug, Default)]
+pub(crate) struct Resolved<'a> {
+    /// All on the direct path.
+    pub(crate) ports: Vec<ServicePort>,
+    pub(crate) services: Vec<Service<'a>>,
+}
+
+/// A Service on one VIP.
+#[derive(Debug)]
+pub(crate) struct Service<'a> {
+    pub(crate) name: &'a ObjectKey,
+    pub(crate) vip: IpAddr,
+    /// Its part of [`Resolved::ports`].
+    pub(crate) ports: Range<usize>,
+    /// Why it cannot be steered on any network.
+    pub(crate) fallback: Option<Fallback>,
+    /// The protocol of a port that is left out.
+    pub(crate) other_protocol: Option<&'a str>,
+    pub(crate) pin: Option<Step>,
+    /// Whether kube-proxy would choose endpoints by topology.
+    pub(crate) has_hints: bool,
+    is_local: bool,
+}
+
+impl Service<'_> {
+    /// This step, or the next lower one that the traffic policy allows.
+    pub(crate) fn nearest(&self, step: Step) -> Step {
+        if self.is_local && step == Step::Masquerade {
+            Step::KubeProxy
+        } else {
+            step
+        }
+    }
+}
+
+impl Cluster {
+    /// VIPs and ports come from claims only. A Service's status or spec alone cannot capture traffic.
+    pub(crate) fn resolve(&self, host: IpAddr, members: &[Member<'_>], peers: &Peers) -> Resolved<'_> {
+        let resolver = Resolver::new(self, host, members, peers);
+        let mut resolved = Resolved::default();
+        let mut taken = BTreeSet::new();
+        for holder in self.holders(resolver.family) {
+            let service = self.services.get(&holder.service);
+            let Some(service) = service.filter(|service| service.uid == holder.uid) else {
+                continue;
+            };
+            let (ports, fallback) = resolver.ports(holder, service);
+            let first = resolved.ports.len();
+            resolved
+                .ports
+                .extend(ports.into_iter().filter(|port| taken.insert(port.frontend)));
+            resolved.services.push(Service {
+                name: &holder.service,
+                vip: holder.vip,
+                ports: first..resolved.ports.len(),
+                fallback,
+                other_protocol: service.other_protocol.as_deref(),
+                pin: service.pin,
+                has_hints: !service.is_local && resolver.slices(&holder.service).any(|slice| slice.has_hints),
+                is_local: service.is_local,
+            });
+        }
+        resolved
+    }
+}
+
+struct Resolver<'a> {
+    family: Family,
+    /// Every node, with its address or the reason why it takes no connections.
+    nodes: BTreeMap<&'a str, Result<IpAddr, Fallback>>,
+    slices: BTreeMap<&'a ObjectKey, Vec<&'a view::Slice>>,
+}
+
+impl<'a> Resolver<'a> {
+    fn new(cluster: &'a Cluster, host: IpAddr, members: &[Member<'a>], peers: &Peers) -> Self {
+        let names = cluster.nodes.iter().map(|(key, _)| &key.name);
+        let mut nodes: BTreeMap<_, _> = names
+            .map(|name| (name.as_str(), Err(Fallback::ProxyUnreachable(name.clone()))))
+            .collect();
+        for member in members {
+            let peer = peers.get(&member.address);
+            if !member.is_searched() {
+                nodes.insert(member.name, Err(Fallback::TooManyNodes(MAX_SEARCHED)));
+            } else if member.address == host || peer.is_some_and(|peer| !peer.lacks_proxy()) {
+                nodes.insert(member.name, Ok(member.address));
+            }
+        }
+        let mut slices = BTreeMap::<_, Vec<_>>::new();
+        for (_, slice) in cluster.slices.iter() {
+            slices.entry(&slice.service).or_default().push(slice);
+        }
+        Self {
+            family: Family::of(host),
+            nodes,
+            slices,
+        }
+    }
+
+    fn slices(&self, service: &ObjectKey) -> impl Iterator<Item = &view::Slice> {
+        self.slices.get(service).into_iter().flatten().copied()
+    }
+
+    fn ports(&self, holder: &view::Holder, service: &view::Service) -> (Vec<ServicePort>, Option<Fallback>) {
+        if !service.is_enabled {
+            return (Vec::new(), Some(Fallback::Disabled));
+        }
+        let mut fallback = service.sources.clone().err().map(Fallback::InvalidSourceRange);
+        let mut ports = Vec::new();
+        for port in service
+            .ports
+            .iter()
+            .filter(|port| holder.ports.contains(&(port.protocol, port.number)))
+        {
+            // As in kube-proxy, a family without ranges is unrestricted.
+            let sources = service.sources.iter().flatten();
+            let sources = sources.filter(|range| Family::of(range.addr()) == self.family);
+            ports.push(ServicePort {
+                frontend: Frontend {
+                    vip: holder.vip,
+                    protocol: port.protocol,
+                    port: port.number,
+                },
+                step: Step::Direct,
+                affinity: service.affinity,
+                sources: sources.copied().collect(),
+                endpoints: self.endpoints(&holder.service, port, &mut fallback),
+            });
+        }
+        let has_none = ports.iter().all(|port| port.endpoints.is_empty());
+        let idle = || {
+            service
+                .other_protocol
+                .clone()
+                .map_or(Fallback::NoEndpoints, Fallback::UnsupportedProtocol)
+        };
+        (ports, fallback.or_else(|| has_none.then(idle)))
+    }
+
+    /// The endpoints that can be steered to. A ready one that cannot sets `fallback`.
+    fn endpoints(
+        &self,
+        service: &ObjectKey,
+        port: &view::Port,
+        fallback: &mut Option<Fallback>,
+    ) -> Vec<Endpoint> {
+        let mut endpoints = Vec::new();
+        for slice in self.slices(service) {
+            let Some(target) = slice.target_port(port) else {
+                continue;
+            };
+            for endpoint in slice
+                .endpoints
+                .iter()
+                .filter(|endpoint| Family::of(endpoint.address) == self.family)
+            {
+                let (address, is_ready) = (SocketAddr::new(endpoint.address, target), endpoint.is_ready);
+                match self.nodes.get(endpoint.node.as_str()) {
+                    Some(&Ok(node)) => endpoints.push(Endpoint {
+                        address,
+                        node,
+                        is_ready,
+                    }),
+                    _ if !is_ready || fallback.is_some() => {}
+                    Some(Err(reason)) => *fallback = Some(reason.clone()),
+                    None => *fallback = Some(Fallback::ExternalEndpoint(address.ip().to_string())),
+                }
+            }
+        }
+        // An endpoint can briefly be in two slices.
+        endpoints.sort_unstable();
+        endpoints.dedup();
+        endpoints
+    }
+}

@@ -1,0 +1,69 @@
+//! Derives this node's part in the datapath from its network configuration.
+
+use std::net::IpAddr;
+
+use ferrolb_crds::datapath::Fallback;
+use ipnet::IpNet;
+
+use super::Config;
+use crate::backend::Network;
+use crate::cluster::{MAX_SEARCHED, Member};
+use crate::steering::{Host, Interface};
+
+/// The most subnets that a node publishes.
+const MAX_SUBNETS: usize = 16;
+
+/// The error is why this node cannot steer. `has_vip` tells whether a VIP matches a condition.
+pub(super) fn describe(
+    config: &Config,
+    network: &Network,
+    members: &[Member<'_>],
+    has_vip: impl Fn(&dyn Fn(IpAddr) -> bool) -> bool,
+) -> Result<Host, Fallback> {
+    let own = members.iter().find(|member| member.name == config.node);
+    let own = own.ok_or(Fallback::NoNodeAddress)?;
+    if !own.forwards() {
+        return Err(Fallback::TooManyNodes(MAX_SEARCHED));
+    }
+    // Only a peer's probes can show that packets reach netfilter.
+    if let (Some(name), [_]) = (&network.ebpf_interface, members) {
+        return Err(Fallback::EbpfDatapath(name.clone()));
+    }
+    let has_address = |link: &&Interface| link.addresses.iter().any(|net| net.addr() == own.address);
+    let primary = network.interfaces.iter().find(has_address);
+    let primary = primary.ok_or(Fallback::NoNodeAddress)?;
+    let is_needed = |link: &&Interface| {
+        link.index != primary.index
+            && link.addresses.iter().any(is_subnet)
+            && has_vip(&|vip| link.subnet(vip).is_some() && primary.subnet(vip).is_none())
+    };
+    let forwarding = members.iter().filter(|member| member.forwards());
+    Ok(Host {
+        address: own.address,
+        primary: primary.clone(),
+        secondary: network.interfaces.iter().filter(is_needed).cloned().collect(),
+        nodes: forwarding.map(|member| member.address).collect(),
+        probe_port: config.probe_port,
+        masquerade_mark: config.masquerade_mark,
+        is_tracking_loose: network.is_tracking_loose,
+    })
+}
+
+/// One address in each of the node's subnets, those of the steered interfaces first.
+pub(super) fn addresses(host: &Host, network: &Network) -> Vec<IpNet> {
+    let links = host.interfaces().chain(&network.interfaces);
+    let mut addresses: Vec<IpNet> = Vec::new();
+    for address in links
+        .flat_map(|link| &link.addresses)
+        .filter(|net| is_subnet(net))
+    {
+        if addresses.len() < MAX_SUBNETS && !addresses.iter().any(|known| known.trunc() == address.trunc()) {
+            addresses.push(*address);
+        }
+    }
+    addresses
+}
+
+fn is_subnet(address: &IpNet) -> bool {
+    address.prefix_len() < address.max_prefix_len()
+}

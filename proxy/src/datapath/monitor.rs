@@ -1,0 +1,161 @@
+//! Runs the probes that check the way from clients to pods: between the nodes, and on this node.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use super::endpoints::LocalEndpoints;
+use super::obstacles::{Obstacles, Route};
+use super::paths::{Paths, Target};
+use crate::backend::{Backend, Traffic};
+use crate::cluster::Member;
+use crate::peers::{self, PeerState, Peers};
+use crate::probe::{Ids, Results};
+use crate::steering::{Host, Protocol, ServicePort};
+
+/// The node and its peers.
+#[derive(Clone, Copy)]
+pub(super) struct Surroundings<'a> {
+    pub(super) host: &'a Host,
+    pub(super) members: &'a [Member<'a>],
+    pub(super) peers: &'a Peers,
+}
+
+pub(super) struct Monitor {
+    pub(super) paths: Paths,
+    pub(super) obstacles: Obstacles,
+    pub(super) endpoints: LocalEndpoints,
+    /// A TCP port of a VIP. Probes to it meet the same filters and eBPF programs as clients do.
+    server: Option<SocketAddr>,
+    ids: Ids,
+}
+
+impl Monitor {
+    pub(super) fn new(seed: u16) -> Self {
+        Self {
+            paths: Paths::default(),
+            obstacles: Obstacles::default(),
+            endpoints: LocalEndpoints::default(),
+            server: None,
+            ids: Ids::new(seed),
+        }
+    }
+
+    pub(super) fn choose_server(&mut self, ports: &[ServicePort]) {
+        let mut served = ports.iter().filter(|port| !port.endpoints.is_empty());
+        let port = served.find(|port| port.frontend.protocol == Protocol::Tcp);
+        self.server = port.map(|port| SocketAddr::new(port.frontend.vip, port.frontend.port));
+    }
+
+    /// Ends one round of probes and starts the next. Returns whether a Service's step may have changed.
+    pub(super) fn tick(
+        &mut self,
+        now: Duration,
+        around: Surroundings<'_>,
+        backend: &mut impl Backend,
+        takes_sample: bool,
+    ) -> bool {
+        let results = if self.paths.awaits_results() || self.obstacles.awaits_results() {
+            backend.results()
+        } else {
+            Results::new()
+        };
+        let (targets, before) = (around.targets(), self.obstacles.all());
+        let has_changed = self.paths.judge(&targets, &results);
+        self.obstacles.judge(now, &results, &self.endpoints);
+        let route = self.route(around);
+        if takes_sample {
+            self.sample(now, around, backend, route.is_some());
+        }
+        let (server, port) = (self.server, around.host.probe_port);
+        let destination = |via| server.unwrap_or(SocketAddr::new(via, port));
+        for probe in self.paths.probe(now, &targets, &mut self.ids, destination) {
+            if let Err(error) = backend.send(&probe) {
+                self.paths.note_unsent(probe.via, error);
+            }
+        }
+        let trials = route.map(|route| self.obstacles.probe(now, route, &self.endpoints, &mut self.ids));
+        for probe in trials.into_iter().flatten() {
+            // A trial that lacks a probe is inconclusive.
+            let _ = backend.send(&probe);
+        }
+        has_changed || self.obstacles.all() != before
+    }
+
+    /// Whether every path to a live peer has been probed.
+    pub(super) fn has_probed(&self, around: Surroundings<'_>) -> bool {
+        let mut targets = around.targets().into_iter();
+        targets.all(|(via, target)| !(target.is_alive && self.paths.is_new(via)))
+    }
+
+    /// Keeps all traffic away from peers whose path has not been probed.
+    pub(super) fn withhold_new(&self, peers: &mut Peers) {
+        for (node, state) in peers {
+            if matches!(state, PeerState::Joining | PeerState::Up) && self.paths.is_new(*node) {
+                *state = PeerState::Answering;
+            }
+        }
+    }
+
+    fn sample(
+        &mut self,
+        now: Duration,
+        around: Surroundings<'_>,
+        backend: &mut impl Backend,
+        can_probe: bool,
+    ) {
+        // Handshakes also stall while a node is silent.
+        let traffic = if peers::is_changing(around.peers) {
+            Traffic::default()
+        } else {
+            backend.traffic()
+        };
+        self.obstacles
+            .observe(now, traffic, can_probe, |flow| backend.flow_state(flow));
+        let reported = around.others().filter_map(|member| member.details);
+        for obstacle in reported.flat_map(|details| details.obstacles.values()) {
+            self.obstacles.adopt(now, obstacle, &self.endpoints);
+        }
+    }
+
+    fn route(&self, around: Surroundings<'_>) -> Option<Route> {
+        let is_usable = |member: &&Member<'_>| {
+            around.peers.get(&member.address) == Some(&PeerState::Up)
+                && self.paths.is_open(member.address)
+                && !member.is_legacy
+        };
+        Some(Route {
+            via: around.others().find(is_usable)?.address,
+            port: around.host.probe_port,
+        })
+    }
+}
+
+impl Surroundings<'_> {
+    fn others(&self) -> impl Iterator<Item = &Member<'_>> {
+        let members = self.members.iter();
+        members.filter(|member| member.is_searched() && member.address != self.host.address)
+    }
+
+    /// Each peer that has rules, on every steered network.
+    fn targets(&self) -> BTreeMap<IpAddr, Target> {
+        let mut targets = BTreeMap::new();
+        for member in self.others() {
+            let state = self.peers.get(&member.address);
+            let Some(state) = state.filter(|state| **state != PeerState::Absent) else {
+                continue;
+            };
+            let target = Target {
+                node: member.name.to_owned(),
+                is_alive: matches!(state, PeerState::Answering | PeerState::Joining | PeerState::Up),
+                is_legacy: member.is_legacy,
+            };
+            let addresses = member.details.into_iter().flat_map(|details| &details.addresses);
+            let secondary = addresses
+                .map(|net| net.addr())
+                .filter(|via| self.host.segment(*via).is_some());
+            targets.extend(secondary.chain([member.address]).map(|via| (via, target.clone())));
+        }
+        targets
+    }
+}

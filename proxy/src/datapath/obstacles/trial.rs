@@ -1,0 +1,100 @@
+//! One round of probes to a local endpoint, which shows the highest step that would serve a client.
+
+use std::net::{IpAddr, SocketAddr};
+
+use ferrolb_crds::datapath::{Cause, Step};
+
+use super::Subject;
+use crate::probe::Checkpoint::{Answered, Delivered, Replied, Returned};
+use crate::probe::{Ids, Probe, ProbeKind, Results};
+use crate::steering::Protocol;
+
+/// The peer that returns the probes, and the port of the VIP that they go to.
+#[derive(Clone, Copy)]
+pub(in crate::datapath) struct Route {
+    pub(in crate::datapath) via: IpAddr,
+    pub(in crate::datapath) port: u16,
+}
+
+/// `None` stands for the direct path.
+pub(super) type Verdict = Option<(Step, Cause)>;
+
+/// The probes for each of [`Step::ALL`].
+pub(super) struct Trial([Attempt; 3]);
+
+/// An application need not answer a datagram, so a SYN tests the way back for UDP too. Any reply will do.
+#[derive(Clone, Copy)]
+struct Attempt {
+    tcp: u16,
+    udp: Option<u16>,
+}
+
+impl Trial {
+    pub(super) fn start(
+        subject: Subject,
+        endpoint: SocketAddr,
+        route: Route,
+        ids: &mut Ids,
+    ) -> (Self, Vec<Probe>) {
+        let mut probes = Vec::new();
+        // kube-proxy on another node would masquerade the client as that node.
+        let variants = [
+            (ProbeKind::Direct, subject.client),
+            (ProbeKind::Masqueraded, subject.client),
+            (ProbeKind::Direct, route.via),
+        ];
+        let attempts = variants.map(|(kind, source)| {
+            let mut send = |protocol| {
+                let id = ids.next();
+                probes.push(Probe {
+                    kind,
+                    protocol,
+                    source: SocketAddr::new(source, id),
+                    destination: SocketAddr::new(subject.frontend.vip, route.port),
+                    via: route.via,
+                    endpoint: Some(endpoint),
+                });
+                id
+            };
+            Attempt {
+                tcp: send(Protocol::Tcp),
+                udp: (subject.frontend.protocol == Protocol::Udp).then(|| send(Protocol::Udp)),
+            }
+        });
+        (Self(attempts), probes)
+    }
+
+    /// `None` if the round shows nothing: a probe was lost between the nodes, or no step reaches the endpoint.
+    pub(super) fn verdict(&self, results: &Results) -> Option<Verdict> {
+        let mut ids = self
+            .0
+            .iter()
+            .flat_map(|attempt| attempt.udp.into_iter().chain([attempt.tcp]));
+        if !ids.all(|id| results.contains(&(id, Returned))) {
+            return None;
+        }
+        let [direct, masqueraded, from_node] = self.0.map(|attempt| attempt.failure(results));
+        Some(match (direct, masqueraded, from_node) {
+            (None, ..) => None,
+            (Some(cause), None, _) => Some((Step::Masquerade, cause)),
+            (Some(cause), _, None) => Some((Step::KubeProxy, cause)),
+            (Some(_), Some(_), Some(_)) => return None,
+        })
+    }
+}
+
+impl Attempt {
+    fn failure(self, results: &Results) -> Option<Cause> {
+        let passed = |checkpoint| results.contains(&(self.tcp, checkpoint));
+        if !results.contains(&(self.udp.unwrap_or(self.tcp), Delivered)) {
+            Some(Cause::ForwardFilter)
+        } else if passed(Answered) || !passed(Delivered) {
+            // A policy that admits only the UDP port leaves the way back untested.
+            None
+        } else if passed(Replied) {
+            Some(Cause::NodeRoute)
+        } else {
+            Some(Cause::PodRoute)
+        }
+    }
+}

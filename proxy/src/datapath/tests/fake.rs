@@ -1,0 +1,162 @@
+//! A back end whose network has the obstacles that a test puts there.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::{io, mem};
+
+use anyhow::{Result, ensure};
+use ferrolb_crds::datapath::{Cause, Step};
+
+use crate::backend::{Backend, FlowState, Network, SendError, Stale, Traffic};
+use crate::peers::Peers;
+use crate::probe::{Checkpoint, Probe, ProbeKind, Results};
+use crate::steering::{Flow, Host, ServicePort, Steering};
+
+pub(super) const CLIENT: [u8; 4] = [198, 51, 100, 1];
+
+/// One node's kernel and surroundings. It outlives the node's proxy.
+#[derive(Default)]
+pub(super) struct Machine {
+    pub(super) network: Network,
+    /// What happens to this node's path probes.
+    pub(super) path: Option<Cause>,
+    /// The percentage of probes that are lost at random.
+    pub(super) loss: u64,
+    /// What keeps [`CLIENT`] from the pod, and the highest step that gets around it.
+    pub(super) obstacle: Option<(Cause, Step)>,
+    pub(super) is_pod_dead: bool,
+    /// The state of a flow that [`CLIENT`] starts anew every few seconds, if its flows get no reply for any reason.
+    pub(super) stalled: Option<FlowState>,
+    pub(super) rejects_rules: bool,
+    pub(super) fails_renewal: bool,
+    pub(super) has_strays: bool,
+    /// The steering in force.
+    pub(super) ports: Vec<ServicePort>,
+    pub(super) peers: Peers,
+    pub(super) forgotten: BTreeSet<Stale>,
+    results: Results,
+    samples: u16,
+    random: u64,
+}
+
+pub(super) struct Fake(pub(super) Rc<RefCell<Machine>>);
+
+impl Machine {
+    fn is_lost(&mut self) -> bool {
+        self.random = self
+            .random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
+        (self.random >> 33) % 100 < self.loss
+    }
+
+    fn checkpoints(&self, probe: &Probe) -> &'static [Checkpoint] {
+        use Checkpoint::{AckReturned, Answered, Delivered, Replied, Returned};
+
+        let step = match probe.kind {
+            ProbeKind::Syn => return &[Returned],
+            ProbeKind::Ack if self.path == Some(Cause::StatefulFirewall) => return &[],
+            ProbeKind::Ack => return &[AckReturned],
+            _ if probe.source.ip() != IpAddr::from(CLIENT) => Step::KubeProxy,
+            ProbeKind::Direct => Step::Direct,
+            ProbeKind::Masqueraded => Step::Masquerade,
+        };
+        match self.obstacle.filter(|(_, works)| step < *works) {
+            Some((Cause::ForwardFilter, _)) => &[Returned],
+            _ if self.is_pod_dead => &[Returned, Delivered],
+            Some((Cause::PodRoute, _)) => &[Returned, Delivered],
+            Some((Cause::NodeRoute, _)) => &[Returned, Delivered, Replied],
+            _ => &[Returned, Delivered, Replied, Answered],
+        }
+    }
+}
+
+impl Backend for Fake {
+    fn discover(&mut self) -> io::Result<Network> {
+        Ok(self.0.borrow().network.clone())
+    }
+
+    fn was_steering(&mut self) -> bool {
+        !self.0.borrow().ports.is_empty()
+    }
+
+    fn listen(&mut self, _: &Host) -> Result<()> {
+        Ok(())
+    }
+
+    fn apply(&mut self, steering: Steering<'_>) -> Result<bool> {
+        let mut machine = self.0.borrow_mut();
+        ensure!(!machine.rejects_rules, "rejected");
+        (machine.ports, machine.peers) = (steering.ports.into(), steering.peers.clone());
+        Ok(true)
+    }
+
+    fn renew(&mut self) -> Result<()> {
+        ensure!(!self.0.borrow().fails_renewal, "not renewed");
+        Ok(())
+    }
+
+    fn verify(&mut self) -> bool {
+        true
+    }
+
+    fn remove(&mut self) -> Result<()> {
+        self.0.borrow_mut().ports.clear();
+        Ok(())
+    }
+
+    fn send(&mut self, probe: &Probe) -> Result<(), SendError> {
+        let mut machine = self.0.borrow_mut();
+        let is_lost = machine.is_lost();
+        match machine.path {
+            Some(Cause::ProbesUnavailable) => return Err(SendError::Forbidden),
+            Some(Cause::OutputFilter) => return Err(SendError::Filtered),
+            Some(Cause::SourceFilter) => {}
+            _ if is_lost => {}
+            _ => {
+                let passed = machine.checkpoints(probe).iter();
+                machine
+                    .results
+                    .extend(passed.map(|at| (probe.source.port(), *at)));
+            }
+        }
+        Ok(())
+    }
+
+    fn results(&mut self) -> Results {
+        mem::take(&mut self.0.borrow_mut().results)
+    }
+
+    fn traffic(&mut self) -> Traffic {
+        let mut machine = self.0.borrow_mut();
+        machine.samples += 1;
+        let Some(port) = machine.ports.first().filter(|port| port.step != Step::KubeProxy) else {
+            return Traffic::default();
+        };
+        let flows = BTreeSet::from([Flow {
+            frontend: port.frontend,
+            client: SocketAddr::from((CLIENT, 40_000 + machine.samples / 3)),
+        }]);
+        let mut traffic = Traffic::default();
+        if machine.stalled == Some(FlowState::HalfOpen) {
+            traffic.retried = flows;
+        } else if machine.stalled.is_some() || machine.obstacle.is_some_and(|(_, works)| port.step < works) {
+            traffic.unanswered = flows;
+        }
+        traffic
+    }
+
+    fn has_strays(&mut self) -> bool {
+        self.0.borrow().has_strays
+    }
+
+    fn flow_state(&mut self, _: Flow) -> FlowState {
+        self.0.borrow().stalled.unwrap_or(FlowState::Unanswered)
+    }
+
+    fn forget(&mut self, flows: Vec<Stale>) {
+        self.0.borrow_mut().forgotten.extend(flows);
+    }
+}

@@ -1,0 +1,135 @@
+//! Describes what one node should do with the traffic of one IP family, in terms of no particular back end.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use ferrolb_crds::datapath::Step;
+use ipnet::IpNet;
+
+use crate::peers::Peers;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Steering<'a> {
+    pub(crate) host: &'a Host,
+    pub(crate) peers: &'a Peers,
+    pub(crate) ports: &'a [ServicePort],
+}
+
+/// The node that steers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Host {
+    pub(crate) address: IpAddr,
+    /// Has the address, and carries the packets between nodes.
+    pub(crate) primary: Interface,
+    /// Further interfaces whose traffic is steered.
+    pub(crate) secondary: Vec<Interface>,
+    /// The nodes that may probe this one, itself included.
+    pub(crate) nodes: Vec<IpAddr>,
+    pub(crate) probe_port: u16,
+    /// The packet mark that makes kube-proxy accept and masquerade a flow.
+    pub(crate) masquerade_mark: u32,
+    /// `nf_conntrack_tcp_loose`: conntrack classifies a segment of an unknown connection as new, not invalid.
+    pub(crate) is_tracking_loose: bool,
+}
+
+/// An Ethernet interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Interface {
+    pub(crate) name: String,
+    pub(crate) index: u32,
+    pub(crate) has_carrier: bool,
+    pub(crate) addresses: Vec<IpNet>,
+}
+
+/// One port of a Service on one VIP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ServicePort {
+    pub(crate) frontend: Frontend,
+    /// The path of new flows. Established ones are steered on every step.
+    pub(crate) step: Step,
+    /// The timeout of ClientIP affinity.
+    pub(crate) affinity: Option<Duration>,
+    /// The allowed clients; all if empty.
+    pub(crate) sources: Vec<IpNet>,
+    /// If empty, new flows are left to kube-proxy.
+    pub(crate) endpoints: Vec<Endpoint>,
+}
+
+/// An endpoint that is ready, or terminating and still serving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Endpoint {
+    pub(crate) address: SocketAddr,
+    pub(crate) node: IpAddr,
+    pub(crate) is_ready: bool,
+}
+
+/// One port of a VIP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Frontend {
+    pub(crate) vip: IpAddr,
+    pub(crate) protocol: Protocol,
+    pub(crate) port: u16,
+}
+
+/// The discriminant is the IP protocol number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Protocol {
+    Tcp = 6,
+    Udp = 17,
+}
+
+/// A TCP connection or a UDP session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Flow {
+    pub(crate) frontend: Frontend,
+    pub(crate) client: SocketAddr,
+}
+
+/// A permission to steer that expires unless the proxy renews it. Steering therefore survives a restart, but not
+/// an uninstall. The discriminant is the payload of the liveness probe for this lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lease {
+    /// Enables steering of new flows.
+    New = 1,
+    /// Enables steering of established TCP connections.
+    Established = 2,
+}
+
+impl Lease {
+    pub(crate) const ALL: [Self; 2] = [Self::New, Self::Established];
+
+    pub(crate) const fn duration(self) -> Duration {
+        match self {
+            Self::New => Duration::from_secs(30),
+            Self::Established => Duration::from_secs(630),
+        }
+    }
+}
+
+impl Host {
+    pub(crate) fn interfaces(&self) -> impl Iterator<Item = &Interface> {
+        [&self.primary].into_iter().chain(&self.secondary)
+    }
+
+    /// The subnet of a secondary interface that contains an address.
+    pub(crate) fn segment(&self, address: IpAddr) -> Option<IpNet> {
+        let mut subnets = self.secondary.iter().filter_map(|link| link.subnet(address));
+        subnets.next().filter(|_| self.primary.subnet(address).is_none())
+    }
+}
+
+impl Interface {
+    pub(crate) fn subnet(&self, address: IpAddr) -> Option<IpNet> {
+        self.addresses.iter().copied().find(|own| own.contains(&address))
+    }
+}
+
+impl ServicePort {
+    /// The endpoints for new flows. Terminating ones are the last resort.
+    pub(crate) fn usable(&self) -> impl Iterator<Item = &Endpoint> {
+        let has_ready = self.endpoints.iter().any(|endpoint| endpoint.is_ready);
+        self.endpoints
+            .iter()
+            .filter(move |endpoint| endpoint.is_ready == has_ready)
+    }
+}
