@@ -330,7 +330,7 @@ impl Membership {
                     None
                 }
             };
-            self.report(news);
+            self.report(news, now);
         }
         if std::mem::take(&mut self.is_roster_new) {
             let names = self.roster.members().map(|member| member.name.clone());
@@ -341,7 +341,13 @@ impl Membership {
     }
 
     /// Emits a roster change, if there is one.
-    fn report(&mut self, news: Option<Output>) {
+    fn report(&mut self, news: Option<Output>, now: Time) {
+        if let Some(Output::Down { departure, .. }) = &news
+            && *departure == Departure::Silent
+            && self.roster.members().next().is_none()
+        {
+            self.ethernet.note_isolated(now);
+        }
         self.is_roster_new |= news.is_some();
         self.outputs.extend(news);
     }

@@ -62,7 +62,7 @@ use self::cluster::view::ClusterView;
 use self::conflict::checks::{self, Checks};
 use self::election::floors::{self, FloorSync};
 use self::election::handover::{self, Handovers};
-use self::election::isolation::{Isolation, Verdict};
+use self::election::isolation::{Contact, Isolation, Verdict};
 use self::election::takeover::Takeovers;
 use self::lifecycle::Lifecycle;
 use self::outbox::Outbox;
@@ -75,6 +75,7 @@ use self::vip::damping::RaiseBackoff;
 use crate::k8s::node::{Boot, NodeName};
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::placement::facts::Facts;
+use crate::placement::record::Epoch;
 use crate::placement::table::{Changes, Replica};
 use crate::reason::MoveReason;
 use crate::time::Time;
@@ -225,6 +226,7 @@ impl Ownership {
             // A link came up, so this node may have been isolated and must sync again. It keeps announcing its VIPs:
             // peers took them only if the outage was long, and their records will show it.
             self.isolation.note_link_up();
+            self.takeovers.note_link_up(now, self.timers.timing());
             self.lifecycle.resync(&mut self.timers);
             self.peers.resync(now);
             self.floors.reset(self.peers.live_names());
@@ -285,6 +287,7 @@ impl Ownership {
     /// input that queued up, and [`Self::handle_backlog_read`] afterwards.
     pub fn handle_pause(&mut self, now: Time) {
         if !self.lifecycle.has_left() {
+            self.isolation.note_stall(now);
             self.lifecycle.note_stall(&mut self.timers);
             for vip in self.vips.all_owned().clone() {
                 self.update_plan(vip);
@@ -463,22 +466,31 @@ impl Ownership {
 
     /// Adjusts this node's records if the contact ends an isolation. Must run before the peer is sent the table.
     fn end_isolation(&mut self, now: Time, node: &NodeName, boot: Boot) {
-        let before = self.peers.live().count();
-        let peers = (before, before + usize::from(!self.is_live(node)));
-        let has_restarted = self
-            .peers
-            .get(node)
-            .is_none_or(|peer| peer.received().boot != boot);
+        let peers_before = self.peers.live().count();
+        let contact = Contact {
+            node,
+            peers_before,
+            peers: peers_before + usize::from(!self.is_live(node)),
+            has_restarted: self
+                .peers
+                .get(node)
+                .is_none_or(|peer| peer.received().boot != boot),
+        };
         let owned = self.vips.all_owned().iter().copied();
-        match self.isolation.note_contact(now, &mut self.timers, peers, owned) {
+        match self.isolation.note_contact(now, &mut self.timers, contact, owned) {
             Verdict::Isolated(vips) => vips.into_iter().for_each(|vip| self.publish_owned(vip)),
-            Verdict::KeptServing(vips) if !has_restarted => {
-                for vip in vips {
-                    let peers_epoch = self.vips.floor(vip).next();
-                    self.raise_epoch(vip, peers_epoch.next(), MoveReason::FloorRaised);
+            Verdict::Outbid(bids) => {
+                for (vip, epochs) in bids {
+                    let status = self
+                        .facts()
+                        .claims
+                        .get(&vip)
+                        .map_or(0, |claim| claim.status_epoch);
+                    let epoch = Epoch(self.vips.floor(vip).0.max(status).saturating_add(epochs));
+                    self.raise_epoch(vip, epoch, MoveReason::FloorRaised);
                 }
             }
-            Verdict::KeptServing(_) | Verdict::Neutral => {}
+            Verdict::Neutral => {}
         }
     }
 
@@ -488,6 +500,7 @@ impl Ownership {
             Some(Liveness::Routable) => return self.connect(now, node),
             Some(Liveness::Joined) => {
                 self.connect(now, node);
+                self.takeovers.note_peer_joined(now, self.timers.timing());
                 // An owner whose endpoint is terminating stops being a candidate once a live peer has a ready one.
                 self.dirty.extend(self.cluster.vips_with_endpoint_on(node));
             }

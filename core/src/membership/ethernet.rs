@@ -35,6 +35,15 @@ const UDP_TIMEOUT: Duration = Duration::from_secs(1);
 const PEER_TTL: Duration = Duration::from_secs(10);
 /// The interval between discovery broadcasts of the whole group, and how long a new member tries only UDP.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+/// A member that loses its last peer searches more often, because its announcements misdirect clients from the moment
+/// that its port works again. The interval is this share of the time alone, within the two limits.
+const REJOIN_SHARE: u32 = 250;
+const MIN_REJOIN_INTERVAL: Duration = Duration::from_millis(20);
+/// The limit grows with every so many lost peers, since all of them may be searching.
+const REJOIN_GROUP: usize = 16;
+/// The pause before that search. Peers count a broadcast as a sign of life, and must first mark a member down that
+/// can send but not receive.
+const REJOIN_DELAY: Duration = Duration::from_millis(600);
 /// How long a new member waits for seed addresses before it broadcasts.
 const SEED_TIMEOUT: Duration = Duration::from_millis(25);
 
@@ -62,6 +71,8 @@ pub(super) struct EthernetFallback {
     heard: BTreeMap<SenderId, Heard>,
     since: Time,
     search_at: Time,
+    /// When the last peer timed out; `None` once a peer is up.
+    isolated_at: Option<Time>,
     /// The target of the last discovery broadcast.
     sought: Option<NodeName>,
 }
@@ -106,6 +117,7 @@ impl EthernetFallback {
             heard: BTreeMap::new(),
             since: now,
             search_at: now + SEED_TIMEOUT,
+            isolated_at: None,
             sought: None,
         }
     }
@@ -113,6 +125,12 @@ impl EthernetFallback {
     /// Postpones discovery broadcasts, because seeds are known and UDP is tried first.
     pub(super) fn note_seeds(&mut self) {
         self.search_at = self.search_at.max(self.since + DISCOVERY_INTERVAL);
+    }
+
+    /// Records that the last peer timed out.
+    pub(super) fn note_isolated(&mut self, now: Time) {
+        self.isolated_at = Some(now);
+        self.search_at = now + REJOIN_DELAY;
     }
 
     pub(super) const fn poll_timeout(&self) -> Time {
@@ -198,11 +216,19 @@ impl EthernetFallback {
         down: impl Iterator<Item = &'a NodeName>,
         now: Time,
     ) -> Option<Search> {
+        self.isolated_at = self.isolated_at.filter(|_| up == 0);
         if now < self.search_at {
             return None;
         }
         let turns = u32::try_from(up + 1).unwrap_or(u32::MAX);
         self.search_at = now + DISCOVERY_INTERVAL.saturating_mul(turns);
+        if let Some(isolated_at) = self.isolated_at {
+            let groups = u32::try_from(down.count() / REJOIN_GROUP + 1).unwrap_or(u32::MAX);
+            let interval =
+                ((now - isolated_at) / REJOIN_SHARE).max(MIN_REJOIN_INTERVAL.saturating_mul(groups));
+            self.search_at = self.search_at.min(now + interval);
+            return Some(Search::AnyMember);
+        }
         if up == 0 {
             return Some(Search::AnyMember);
         }

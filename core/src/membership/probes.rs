@@ -105,7 +105,7 @@ impl Membership {
     pub(super) fn mark_down(&mut self, name: &NodeName, notify_peers: bool, now: Time) {
         let sign = self.last_seen(name);
         let news = self.roster.mark_down(name);
-        self.report(news);
+        self.report(news, now);
         if let Some(identity) = self.swim.identity_of(name).cloned() {
             // Cannot fail, because foca knows the identity.
             let _known = self.swim.mark_down(identity, now);

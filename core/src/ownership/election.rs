@@ -3,4 +3,5 @@
 pub(crate) mod floors;
 pub(crate) mod handover;
 pub(crate) mod isolation;
+mod reclaim;
 pub(crate) mod takeover;

@@ -22,6 +22,7 @@ use super::conflict::host::ConflictingHost;
 use super::conflict::split_brain::{Competitor, Reaction};
 use super::conflict::{checks, probe};
 use super::election::handover::{self, Recovery};
+use super::election::isolation::Previous;
 use super::election::{floors, takeover};
 use super::outbox::{Effect, Move};
 use super::timers::Timer;
@@ -122,6 +123,7 @@ impl Ownership {
         {
             uncontested.into_iter().for_each(|vip| self.publish_owned(vip));
             self.dirty.extend(self.vips.all_owned());
+            self.dirty.extend(self.vips.all_orphans());
         }
     }
 
@@ -202,7 +204,13 @@ impl Ownership {
             && let Some((old, new)) =
                 floors::due_raise(now, vip, &mut self.vips, candidates, &mut self.timers)
         {
-            self.isolation.note_raise(vip, old);
+            self.isolation.note_raise(
+                vip,
+                Previous {
+                    epoch: old,
+                    was_own: true,
+                },
+            );
             self.raise_epoch(vip, new, MoveReason::FloorRaised);
         }
         self.review_candidacy(now, vip);
@@ -274,13 +282,22 @@ impl Ownership {
             if takeover::turn_at(vip, &self.vips, &self.peers, self.timers.timing()).is_none_or(|at| now < at)
             {
                 self.dirty.insert(vip);
-            } else if let Some(claim) = self.facts().claims.get(&vip)
+            } else if !self.awaits_former_owner(vip)
+                && let Some(claim) = self.facts().claims.get(&vip)
                 && let Some((previous, term)) = takeover::next_term(vip, claim, &self.vips, &self.peers)
             {
                 self.isolation.note_raise(vip, previous);
                 self.take(now, vip, term);
             }
         }
+    }
+
+    fn awaits_former_owner(&self, vip: IpAddr) -> bool {
+        let former = self
+            .vips
+            .history(vip)
+            .and_then(|history| history.last_loss()?.node.as_ref());
+        former.is_some_and(|node| !self.is_live(node) && self.isolation.awaits(node))
     }
 
     /// Offers each queued VIP to its best target. A VIP that must move and has no target is released.
@@ -571,7 +588,10 @@ impl Ownership {
         let (silenced, is_resuming) = (self.plan().silenced.get(&vip), self.is_resuming());
         let was_announced = silenced.is_some() || self.plan().announcements.contains_key(&vip);
         let is_reason_stale = !is_resuming && silenced == Some(&Withheld::NotSynced);
-        let owned = self.vips.owned(vip).filter(|_| !is_resuming);
+        let owned = self
+            .vips
+            .owned(vip)
+            .filter(|_| !is_resuming && !self.isolation.is_withheld(vip));
         if self.planner.update(vip, owned) || is_reason_stale {
             let reason = was_announced.then(|| self.withheld(vip)).flatten();
             self.planner.set_silenced(vip, reason);

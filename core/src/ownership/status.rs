@@ -266,21 +266,23 @@ impl Ownership {
             return None;
         }
         let owned = self.vips.owned(vip);
-        Some(if !self.lifecycle.is_current() {
-            Withheld::NotSynced
-        } else if let Err(withheld) = self.candidates(vip).local_interfaces(vip) {
-            withheld
-        } else if let Some(probe) = owned.and_then(|owned| owned.probe.as_ref()) {
-            probe.host().map_or(Withheld::Probing, |_| Withheld::InUse)
-        } else if owned.is_some_and(Owned::is_suppressed) {
-            Withheld::OwnerUnheard
-        } else if self.vips.history(vip).and_then(History::owner).is_some() {
-            Withheld::OtherOwner
-        } else if self.vips.is_deleted(vip, claim) {
-            Withheld::ViewOutdated
-        } else {
-            Withheld::Waiting
-        })
+        Some(
+            if !self.lifecycle.is_current() || self.isolation.is_withheld(vip) {
+                Withheld::NotSynced
+            } else if let Err(withheld) = self.candidates(vip).local_interfaces(vip) {
+                withheld
+            } else if let Some(probe) = owned.and_then(|owned| owned.probe.as_ref()) {
+                probe.host().map_or(Withheld::Probing, |_| Withheld::InUse)
+            } else if owned.is_some_and(Owned::is_suppressed) {
+                Withheld::OwnerUnheard
+            } else if self.vips.history(vip).and_then(History::owner).is_some() {
+                Withheld::OtherOwner
+            } else if self.vips.is_deleted(vip, claim) {
+                Withheld::ViewOutdated
+            } else {
+                Withheld::Waiting
+            },
+        )
     }
 
     /// The greatest record of any live speaker.

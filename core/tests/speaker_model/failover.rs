@@ -16,7 +16,7 @@ const MEDIAN_BUDGET: Duration = Duration::from_millis(200);
 fn outage(size: u8, detections: &[Detection], seed: u32) -> Duration {
     let context = format!("{size} members, seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed.into());
-    let mut group = Group::with_detections(size, detections, seed).unwrap();
+    let mut group = Group::new(size, detections, seed).unwrap();
     let uptime = Duration::from_micros(rng.random_range(5_000_000..6_000_000));
     group.run(uptime).expect(&context);
     group.check_shares().expect(&context);
@@ -72,5 +72,20 @@ fn rapid_peers_give_a_fast_owner_its_full_timeout() {
     for seed in 0..5 {
         let outage = outage(3, &[Detection::default(), Detection::RAPID], seed);
         assert!(outage >= Duration::from_millis(125), "seed {seed}: {outage:?}");
+    }
+}
+
+#[test]
+fn owner_that_cannot_receive_is_replaced_although_it_searches_for_peers() {
+    for seed in 0..20 {
+        let mut group = Group::new(3, &[Detection::default()], seed).unwrap();
+        group
+            .run(Duration::from_millis(3_000 + u64::from(seed) * 53))
+            .unwrap();
+        group.network.cuts.extend([(1, 0), (2, 0)]);
+        group.run(Duration::from_secs(1)).unwrap();
+        for vip in (0..3).map(vip) {
+            assert!(group.owners(vip).any(|node| node != 0), "seed {seed}: {vip}");
+        }
     }
 }

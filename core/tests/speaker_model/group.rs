@@ -11,6 +11,7 @@ use ferrolb_core::k8s::node::{Boot, NodeName};
 use ferrolb_core::k8s::service::{ServiceKey, TrafficPolicy};
 use ferrolb_core::membership::{Config, Detection, Keys, Neighbor, Peer};
 use ferrolb_core::net::interface::{IfIndex, Interface, MacAddress};
+use ferrolb_core::ownership::DesiredStatus;
 use ferrolb_core::placement::facts::{Advertisement, ClaimFacts, Facts, HolderFacts, NodeFacts};
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_core::speaker::{Event, Output, Speaker};
@@ -33,6 +34,10 @@ pub(crate) struct Group {
     detections: Vec<Detection>,
     seed: u32,
     rng: StdRng,
+    /// The state of the API server.
+    cluster: Facts,
+    /// The nodes whose LAN interface has no carrier.
+    unplugged: BTreeSet<u8>,
     /// The nodes whose speaker has not exited.
     nodes: BTreeMap<u8, Node>,
     boots: Vec<u64>,
@@ -68,13 +73,8 @@ struct Node {
 }
 
 impl Group {
-    /// Starts all speakers at the same time.
-    pub(crate) fn new(size: u8, seed: u32) -> Result<Self> {
-        Self::with_detections(size, &[Detection::default()], seed)
-    }
-
-    /// Like `new`, with these failover profiles assigned in turn.
-    pub(crate) fn with_detections(size: u8, detections: &[Detection], seed: u32) -> Result<Self> {
+    /// Starts all speakers at the same time, with these failover profiles assigned in turn.
+    pub(crate) fn new(size: u8, detections: &[Detection], seed: u32) -> Result<Self> {
         let mut group = Self {
             now: Time::from_millis(1_000),
             network: Network::default(),
@@ -83,6 +83,8 @@ impl Group {
             detections: detections.iter().copied().cycle().take(size.into()).collect(),
             seed,
             rng: StdRng::seed_from_u64(seed.into()),
+            cluster: mk_facts(size),
+            unplugged: BTreeSet::new(),
             nodes: BTreeMap::new(),
             boots: vec![0; size.into()],
             turns: BTreeSet::new(),
@@ -107,11 +109,6 @@ impl Group {
         };
         let mut speaker = Speaker::with_detection(config, detection, self.now);
         speaker.set_seeds(self.now, (0..self.size).map(address).collect());
-        let facts = Facts {
-            interfaces: vec![mk_interface(index)?],
-            ..mk_facts(self.size)
-        };
-        speaker.handle_facts(self.now, Arc::new(facts));
         let node = Node {
             speaker,
             socket: VecDeque::new(),
@@ -121,7 +118,56 @@ impl Group {
             stalled_until: Time::ZERO,
         };
         self.nodes.insert(index, node);
-        self.schedule(index, self.now);
+        self.update_facts(index)
+    }
+
+    /// Tells a speaker that its LAN interface has or lacks carrier. [`Network::cuts`] decides what it can send.
+    pub(crate) fn set_carrier(&mut self, index: u8, has_carrier: bool) -> Result<()> {
+        match has_carrier {
+            true => self.unplugged.remove(&index),
+            false => self.unplugged.insert(index),
+        };
+        self.update_facts(index)
+    }
+
+    /// Lets every owner write its claims' status, and shows the result to all speakers.
+    pub(crate) fn write_status(&mut self) -> Result<()> {
+        let before = self.cluster.claims.clone();
+        for (vip, claim) in &mut self.cluster.claims {
+            for (index, node) in &self.nodes {
+                if let Some(DesiredStatus::Own { epoch, .. }) = node.speaker.ownership().duty(*vip, None)
+                    && epoch > claim.status_epoch
+                {
+                    let claim = Arc::make_mut(claim);
+                    (claim.status_epoch, claim.status_owner) = (epoch, Some(name(*index)));
+                    claim.version += 1;
+                }
+            }
+        }
+        let running = Vec::from_iter(self.nodes.keys().copied());
+        if self.cluster.claims != before {
+            running
+                .into_iter()
+                .try_for_each(|index| self.update_facts(index))?;
+        }
+        Ok(())
+    }
+
+    /// Delivers a client's ARP request to a node.
+    pub(crate) fn request(&mut self, index: u8, vip: IpAddr) {
+        let (now, client) = (self.now, MacAddress([2, 0, 0, 0, 1, 0]));
+        self.node(index).speaker.handle_request(now, vip, client);
+    }
+
+    fn update_facts(&mut self, index: u8) -> Result<()> {
+        let interface = Some(mk_interface(index)?).filter(|_| !self.unplugged.contains(&index));
+        let facts = Facts {
+            interfaces: Vec::from_iter(interface),
+            ..self.cluster.clone()
+        };
+        let now = self.now;
+        self.node(index).speaker.handle_facts(now, Arc::new(facts));
+        self.schedule(index, now);
         Ok(())
     }
 

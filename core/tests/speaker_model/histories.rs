@@ -129,7 +129,7 @@ fn run_history(size: u8, detections: &[Detection], seed: u32) {
     let mut rng = StdRng::seed_from_u64(seed.into());
     let mut faults = [Crash, Crash, Drain, Stall, Stall, Partition, UdpBlocked, Loss];
     faults.shuffle(&mut rng);
-    let mut group = Group::with_detections(size, detections, seed).unwrap();
+    let mut group = Group::new(size, detections, seed).unwrap();
     group.run(Duration::from_secs(5)).unwrap();
     let mut history = History { group, size, rng };
     for fault in faults {

@@ -6,6 +6,7 @@ use std::time::Duration;
 mod failover;
 mod group;
 mod histories;
+mod interruptions;
 
 /// The advertised limit on the time that a VIP is unanswered after its owner fails.
 const FAILOVER: Duration = Duration::from_millis(300);

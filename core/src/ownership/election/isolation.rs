@@ -1,13 +1,16 @@
-//! Makes a node that was isolated lose to owners that kept serving.
+//! Makes a node that was isolated lose to owners that kept serving, and to former owners if all were isolated.
 //!
 //! A node that hears no peer cannot tell a blocked switch port from dead peers, so it takes over at a higher epoch
 //! either way. It decides which it was when it hears a peer again, before it sends its table. If it was isolated, it
 //! temporarily demotes the records that it created alone. Peers compare records as usual, so they need no new data.
+//!
+//! Two nodes cannot tell which of them was isolated. Each raises its epochs instead, by more if it has better evidence.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::k8s::node::NodeName;
 use crate::ownership::peers::Peers;
 use crate::ownership::timers::{Timer, Timers};
 use crate::placement::facts::Facts;
@@ -15,15 +18,24 @@ use crate::placement::record::{Epoch, LAST_SLOT};
 use crate::placement::table::RecordState;
 use crate::time::Time;
 
-/// Loses to every regular record of the same epoch.
+/// Loses to every regular record of the same epoch. Only the former owner uses it; other nodes use the next slot.
 const DEMOTED_SLOT: u8 = LAST_SLOT + 1;
+
+/// The epochs that the former owner adds when two nodes meet again. The peer's takeover added one.
+const FORMER_OWNER_BID: u64 = 2;
+
+/// The epochs that a node adds if it served clients meanwhile. This beats a former owner that did not.
+const SERVING_BID: u64 = 2 * FORMER_OWNER_BID;
+
+/// A silence that packet loss rarely explains: three digests in a row are missing.
+const CUT_OFF_AFTER: Duration = Duration::from_millis(1_400);
 
 /// When a port opens, a client's request can arrive this much earlier than the first gossip.
 const GOSSIP_DELAY: Duration = Duration::from_secs(2);
 
 /// How long records stay demoted after the latest peer appeared, if some Node is still missing. Membership finds a
 /// reachable peer within a second.
-const REJOIN_TIMEOUT: Duration = Duration::from_millis(1_500);
+pub(super) const REJOIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Tracks what happened since this node last heard a peer.
 #[derive(Clone, Debug, Default)]
@@ -34,10 +46,16 @@ pub(crate) struct Isolation {
     link_came_up: bool,
     /// The first client request received without a live peer.
     served_at: Option<Time>,
-    /// VIPs whose epoch this node raised since the last contact, with the epoch before.
-    previous_epochs: BTreeMap<IpAddr, Epoch>,
+    /// The end of the last stall.
+    stalled_until: Time,
+    /// VIPs whose epoch this node raised since the last contact.
+    raised: BTreeMap<IpAddr, Previous>,
     /// When the latest peer appeared, while this node still waits for its peers' records.
     rejoining_since: Option<Time>,
+    /// The peers heard during the current rejoin.
+    met: BTreeSet<NodeName>,
+    /// The current rejoin began with a peer that had restarted.
+    has_met_restarted_peer: bool,
 }
 
 /// What a contact with a peer says about the time before it.
@@ -47,9 +65,28 @@ pub(crate) enum Verdict {
     Neutral,
     /// This node was isolated. Its records for these VIPs are now demoted.
     Isolated(Vec<IpAddr>),
-    /// This node served clients while its only peer was unreachable. That peer cannot know that it was the isolated
-    /// one, and may have taken these VIPs.
-    KeptServing(Vec<IpAddr>),
+    /// This node lost its only peer, which may have taken its VIPs. It raises the epoch of each of these VIPs by so
+    /// much, and the peer does the same.
+    Outbid(Vec<(IpAddr, u64)>),
+}
+
+/// A VIP's ownership before this node raised its epoch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Previous {
+    pub(crate) epoch: Epoch,
+    /// This node was the last owner.
+    pub(crate) was_own: bool,
+}
+
+/// A message or membership event from a peer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Contact<'a> {
+    pub(crate) node: &'a NodeName,
+    /// The number of live peers before and after it.
+    pub(crate) peers_before: usize,
+    pub(crate) peers: usize,
+    /// The peer's instance is new to this node.
+    pub(crate) has_restarted: bool,
 }
 
 impl Isolation {
@@ -68,42 +105,57 @@ impl Isolation {
         self.served_at.get_or_insert(now);
     }
 
-    /// Records that this node claims a VIP above the `previous` epoch without an offer from its owner.
-    pub(crate) fn note_raise(&mut self, vip: IpAddr, previous: Epoch) {
+    /// Records that the process did not run, so the time until now is no sign that a peer was unreachable.
+    pub(crate) const fn note_stall(&mut self, now: Time) {
+        self.stalled_until = now;
+    }
+
+    /// Records that this node claims a VIP at a higher epoch without an offer from its owner.
+    pub(crate) fn note_raise(&mut self, vip: IpAddr, previous: Previous) {
         if self.rejoining_since.is_none() {
-            self.previous_epochs.entry(vip).or_insert(previous);
+            self.raised.entry(vip).or_insert(previous);
         }
     }
 
-    /// Records a contact with a peer, given the number of live peers before and after it.
+    /// Records a contact with a peer.
     pub(crate) fn note_contact(
         &mut self,
         now: Time,
         timers: &mut Timers,
-        (peers_before, peers): (usize, usize),
+        contact: Contact<'_>,
         owned: impl ExactSizeIterator<Item = IpAddr>,
     ) -> Verdict {
         // Membership takes seconds to mark peers down that own nothing, so silence counts too.
-        let was_alone = peers_before == 0 || self.last_contact + timers.timing().heard <= now;
+        let was_alone = contact.peers_before == 0 || self.last_contact + timers.timing().heard <= now;
+        let was_cut_off =
+            contact.peers_before == 0 || self.last_contact.max(self.stalled_until) + CUT_OFF_AFTER <= now;
         let has_served = self.served_at.take().is_some_and(|at| at + GOSSIP_DELAY <= now);
         let link_came_up = std::mem::take(&mut self.link_came_up);
-        let lost_peers = std::mem::replace(&mut self.peers, peers);
+        let lost_peers = std::mem::replace(&mut self.peers, contact.peers);
         self.last_contact = now;
         if self.is_rejoining() {
-            if peers > peers_before {
+            self.met.insert(contact.node.clone());
+            if contact.peers > contact.peers_before {
                 self.await_peers(now, timers);
             }
             return Verdict::Neutral;
         }
-        let raised = std::mem::take(&mut self.previous_epochs);
+        let raised = std::mem::take(&mut self.raised);
         if !was_alone || owned.len() == 0 {
             Verdict::Neutral
-        } else if has_served && lost_peers == 1 {
-            Verdict::KeptServing(owned.filter(|vip| !raised.contains_key(vip)).collect())
         } else if !has_served && (link_came_up || lost_peers > 1) {
             self.await_peers(now, timers);
-            self.previous_epochs = owned.filter_map(|vip| Some((vip, *raised.get(&vip)?))).collect();
-            Verdict::Isolated(self.previous_epochs.keys().copied().collect())
+            self.met = BTreeSet::from([contact.node.clone()]);
+            self.has_met_restarted_peer = contact.has_restarted;
+            self.raised = owned.filter_map(|vip| Some((vip, *raised.get(&vip)?))).collect();
+            Verdict::Isolated(self.raised.keys().copied().collect())
+        } else if lost_peers == 1 && was_cut_off && !contact.has_restarted {
+            let bid = |vip| {
+                let was_own = raised.get(&vip).is_none_or(|previous| previous.was_own);
+                let epochs = u64::from(was_own) * FORMER_OWNER_BID + u64::from(has_served) * SERVING_BID;
+                (epochs > 0).then_some((vip, epochs))
+            };
+            Verdict::Outbid(owned.filter_map(bid).collect())
         } else {
             Verdict::Neutral
         }
@@ -112,7 +164,23 @@ impl Isolation {
     /// The epoch and slot that replace this node's own for a VIP, while its record is demoted.
     pub(crate) fn demoted(&self, vip: IpAddr) -> Option<(Epoch, u8)> {
         self.rejoining_since?;
-        Some((*self.previous_epochs.get(&vip)?, DEMOTED_SLOT))
+        let previous = self.raised.get(&vip)?;
+        Some((previous.epoch, DEMOTED_SLOT + u8::from(!previous.was_own)))
+    }
+
+    /// Whether this node must not answer for a VIP, because the port of its former owner may be about to open.
+    pub(crate) fn is_withheld(&self, vip: IpAddr) -> bool {
+        self.expects_owners() && self.raised.get(&vip).is_some_and(|previous| !previous.was_own)
+    }
+
+    /// Whether this node must not take the VIPs that a peer lost, because its port may be about to open.
+    pub(crate) fn awaits(&self, peer: &NodeName) -> bool {
+        self.expects_owners() && !self.met.contains(peer)
+    }
+
+    /// A peer that has restarted was really down, so this node was probably the only survivor.
+    const fn expects_owners(&self) -> bool {
+        self.is_rejoining() && !self.has_met_restarted_peer
     }
 
     /// The table entry to publish for a VIP. Giving the VIP up ends its demotion.
@@ -126,7 +194,7 @@ impl Isolation {
             (Some((epoch, slot)), RecordState::Held { .. }) => (epoch, RecordState::Held { slot }),
             (Some((epoch, slot)), RecordState::Tentative { .. }) => (epoch, RecordState::Tentative { slot }),
             (Some(_), RecordState::Released { .. } | RecordState::Silent) => {
-                self.previous_epochs.remove(&vip);
+                self.raised.remove(&vip);
                 (epoch, standing)
             }
             (None, _) => (epoch, standing),
@@ -157,7 +225,7 @@ impl Isolation {
         (has_all_records || timers.is_due(Timer::Rejoin, now)).then(|| {
             self.rejoining_since = None;
             timers.set(Timer::Rejoin, None);
-            self.previous_epochs.keys().copied().collect()
+            self.raised.keys().copied().collect()
         })
     }
 }

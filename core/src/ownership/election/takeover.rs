@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::isolation::Previous;
+use super::reclaim::Reclaim;
 use crate::k8s::node::NodeName;
 use crate::k8s::service::TrafficPolicy;
 use crate::ownership::candidates::{Candidates, Ranker};
@@ -31,6 +33,8 @@ pub(crate) struct Takeovers {
     is_ranking_stale: bool,
     /// VIPs that any speaker took recently, and when this node learned of it.
     recent: BTreeMap<IpAddr, Time>,
+    /// Set when a link comes up.
+    reclaim: Option<Reclaim>,
 }
 
 impl Takeovers {
@@ -41,6 +45,16 @@ impl Takeovers {
 
     pub(crate) const fn invalidate_ranking(&mut self) {
         self.is_ranking_stale = true;
+    }
+
+    pub(crate) fn note_link_up(&mut self, now: Time, timing: &Timing) {
+        self.reclaim = Some(Reclaim::new(now, timing));
+    }
+
+    pub(crate) fn note_peer_joined(&mut self, now: Time, timing: &Timing) {
+        if let Some(reclaim) = &mut self.reclaim {
+            reclaim.extend(now, timing);
+        }
     }
 
     pub(crate) fn note_taken(&mut self, now: Time, vip: IpAddr) {
@@ -117,12 +131,18 @@ impl Takeovers {
         let delay = timers.timing().delay_per_slot(vips.all_orphans().len());
         let mut ranker = Ranker::new(now, candidates);
         for vip in batch {
+            let former_owner = self
+                .reclaim
+                .and_then(|reclaim| reclaim.former_owner(now, vip, vips));
             if self.unranked.contains(&vip)
                 && !awaits_input(now, vip, vips, candidates, timers.timing())
                 && let Some(orphan) = vips.orphan_mut(vip)
             {
                 self.unranked.remove(&vip);
                 assign_turn(now, orphan, ranker.rank(vip, &load), delay);
+                if let Some((reclaim, former_owner)) = self.reclaim.zip(former_owner) {
+                    reclaim.reorder(orphan, former_owner, candidates.peers());
+                }
                 if let Some(at) = turn_at(vip, vips, candidates.peers(), timers.timing()) {
                     self.enqueue(now, vip, Some(at), timers);
                 }
@@ -213,13 +233,13 @@ fn awaits_endpoints(vip: IpAddr, vips: &Vips, facts: &Facts) -> bool {
     })
 }
 
-/// The highest epoch so far, and the term with which this node takes an orphan.
+/// The previous ownership, and the term with which this node takes an orphan.
 pub(crate) fn next_term(
     vip: IpAddr,
     claim: &ClaimFacts,
     vips: &Vips,
     peers: &Peers,
-) -> Option<(Epoch, Term)> {
+) -> Option<(Previous, Term)> {
     let slot = vips.orphan(vip)?.turn?.slot;
     let highest = vips.floor(vip).max(Epoch(claim.status_epoch));
     let loss = last_loss(vip, vips).filter(|loss| match loss.reason {
@@ -243,7 +263,14 @@ pub(crate) fn next_term(
         reason,
         from,
     };
-    Some((highest, term))
+    let previous = Previous {
+        // A higher epoch in the status may come from another isolated node.
+        epoch: Some(vips.floor(vip))
+            .filter(|floor| *floor > Epoch::NONE)
+            .unwrap_or(highest),
+        was_own: last_loss(vip, vips).is_some_and(|loss| loss.node.as_ref() == Some(peers.local())),
+    };
+    Some((previous, term))
 }
 
 fn owner(vip: IpAddr, vips: &Vips) -> Option<&NodeName> {

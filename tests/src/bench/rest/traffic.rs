@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use ferrolb_core::membership::Detection;
 
 use crate::simulation::Group;
 
@@ -38,7 +39,7 @@ pub(super) fn print(sizes: &[u8]) -> Result<()> {
 
 /// Computes what each member of a group sends.
 pub(super) fn of(members: u8) -> Result<Rate> {
-    let mut group = Group::new(members, 0)?;
+    let mut group = Group::new(members, &[Detection::default()], 0)?;
     group.run(SETTLING)?;
     group.check_shares()?;
     let before = group.sent;

@@ -8,6 +8,7 @@ mod disturbances;
 mod failover;
 mod handover;
 mod health;
+mod interruption;
 mod large;
 mod local;
 mod outage;

@@ -1,0 +1,216 @@
+//! After an interruption of the whole LAN, each VIP is with its former owner, and no other node attracts its clients.
+#![allow(clippy::print_stdout, reason = "a failing test shows its case")]
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ferrolb_core::membership::Detection;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+
+use crate::group::{Group, vip};
+
+const TICK: Duration = Duration::from_millis(2);
+
+/// How long a node may answer for other nodes' VIPs once it can reach a peer: two searches and their handshakes.
+const WINDOW: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    size: u8,
+    detection: Detection,
+    length: Duration,
+    /// The time between the first and the last port's return.
+    stagger: Duration,
+    carrier: Carrier,
+    /// The API server is reachable over another network.
+    has_api: bool,
+    /// One node has restarted, and owns nothing.
+    has_standby: bool,
+    seed: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Carrier {
+    Up,
+    Lost,
+    /// It returns after 1 s, and spanning tree blocks the port for the remaining time.
+    LostThenBlocked,
+}
+
+struct Lan {
+    group: Group,
+    case: Case,
+    blocked: BTreeSet<u8>,
+    former: Vec<Vec<u8>>,
+    /// The longest time for which a node that could reach a peer answered for a VIP that it did not own before.
+    misdirected: Duration,
+}
+
+impl Lan {
+    fn start(case: Case) -> Self {
+        println!("{case:?}");
+        let mut lan = Self {
+            group: Group::new(case.size, &[case.detection], case.seed).unwrap(),
+            case,
+            blocked: BTreeSet::new(),
+            former: Vec::new(),
+            misdirected: Duration::ZERO,
+        };
+        lan.run(millis(1_500));
+        if case.has_standby {
+            lan.group.crash(0);
+            lan.group.run(millis(1_000)).unwrap();
+            lan.group.start(0).unwrap();
+        }
+        lan.run(millis(1_500 + u64::from(case.seed) * 37 % 400));
+        lan.former = lan.owners();
+        assert!(lan.former.iter().all(|owners| owners.len() == 1));
+        lan
+    }
+
+    fn owners(&self) -> Vec<Vec<u8>> {
+        let owners = |index| self.group.owners(vip(index)).collect();
+        (0..self.case.size).map(owners).collect()
+    }
+
+    fn set_blocked(&mut self, node: u8, is_blocked: bool) {
+        match is_blocked {
+            true => self.blocked.insert(node),
+            false => self.blocked.remove(&node),
+        };
+        let others = 0..self.case.size;
+        let pairs = |&a: &u8| others.clone().flat_map(move |b| [(a, b), (b, a)]);
+        self.group.network.cuts = self.blocked.iter().flat_map(pairs).collect();
+    }
+
+    /// Runs while clients request every VIP from every node whose port is open.
+    fn run(&mut self, duration: Duration) {
+        let end = self.group.now + duration;
+        let open = Vec::from_iter((0..self.case.size).filter(|node| !self.blocked.contains(node)));
+        let mut stretch = Duration::ZERO;
+        while self.group.now < end {
+            self.group.run(TICK).unwrap();
+            if self.case.has_api {
+                self.group.write_status().unwrap();
+            }
+            let mut is_misdirected = false;
+            for (index, (owners, former)) in (0..).zip(self.owners().iter().zip(&self.former)) {
+                for node in owners.iter().filter(|node| open.contains(node)) {
+                    self.group.request(*node, vip(index));
+                    is_misdirected |= open.len() > 1 && !former.contains(node);
+                }
+            }
+            stretch = (stretch + TICK) * u32::from(is_misdirected);
+            self.misdirected = self.misdirected.max(stretch);
+        }
+    }
+
+    fn set_carrier(&mut self, nodes: &[u8], has_carrier: bool) {
+        for node in nodes {
+            self.group.set_carrier(*node, has_carrier).unwrap();
+        }
+    }
+}
+
+const fn millis(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// Interrupts the LAN and checks the owners afterwards. Returns for how long clients could be misdirected.
+fn interrupt(case: Case) -> Duration {
+    let mut lan = Lan::start(case);
+    let mut nodes = Vec::from_iter(0..case.size);
+    nodes.iter().for_each(|node| lan.set_blocked(*node, true));
+    if case.carrier != Carrier::Up {
+        lan.set_carrier(&nodes, false);
+    }
+    lan.run(millis(1_000));
+    if case.carrier == Carrier::LostThenBlocked {
+        lan.set_carrier(&nodes, true);
+    }
+    lan.run(case.length - millis(1_000));
+    nodes.shuffle(&mut StdRng::seed_from_u64(case.seed.into()));
+    for node in nodes {
+        lan.set_blocked(node, false);
+        lan.set_carrier(&[node], true);
+        lan.run(case.stagger / u32::from(case.size - 1));
+    }
+    lan.run(millis(4_000));
+    assert_eq!(lan.owners(), lan.former, "{case:?}");
+    println!("  misdirected for {:?}", lan.misdirected);
+    lan.misdirected
+}
+
+/// Every combination of size, API access and stagger, with a random length from this range in milliseconds.
+fn cases(carrier: Carrier, lengths: std::ops::RangeInclusive<u64>) -> Vec<Case> {
+    let mut rng = StdRng::seed_from_u64(*lengths.start());
+    let mut cases = Vec::new();
+    for (size, has_standby) in [(2, false), (2, true), (3, false), (3, true), (5, false)] {
+        for (has_api, stagger) in [(false, 0), (true, 0), (false, 1_000), (true, 300)] {
+            cases.push(Case {
+                size,
+                detection: [Detection::default(), Detection::RAPID][usize::from(rng.random_bool(0.25))],
+                length: millis(rng.random_range(lengths.clone())),
+                stagger: millis(stagger),
+                carrier,
+                has_api,
+                has_standby,
+                seed: rng.random_range(0..1_000),
+            });
+        }
+    }
+    cases
+}
+
+#[test]
+fn owners_stay_after_one_second_without_frames() {
+    for case in cases(Carrier::Up, 1_000..=1_100) {
+        interrupt(case);
+    }
+}
+
+#[test]
+fn temporary_owners_stop_answering_within_50_ms_of_reaching_a_peer() {
+    for case in cases(Carrier::Up, 2_000..=5_000) {
+        let misdirected = interrupt(case);
+        assert!(misdirected <= WINDOW, "{case:?}: {misdirected:?}");
+    }
+}
+
+#[test]
+fn owners_stay_after_bidding_for_the_claim_status() {
+    let cases = cases(Carrier::Up, 65_000..=75_000).into_iter();
+    for case in cases.filter(|case| case.has_api && case.size < 5 && case.stagger.is_zero()) {
+        interrupt(case);
+    }
+}
+
+#[test]
+fn no_other_node_answers_after_a_loss_of_carrier() {
+    for case in cases(Carrier::Lost, 1_000..=5_000) {
+        assert_eq!(interrupt(case), Duration::ZERO, "{case:?}");
+    }
+}
+
+#[test]
+fn owners_stay_when_spanning_tree_blocks_the_ports_after_a_loss_of_carrier() {
+    for case in cases(Carrier::LostThenBlocked, 2_000..=8_000) {
+        interrupt(case);
+    }
+}
+
+#[test]
+fn vips_do_not_return_to_a_frozen_node() {
+    for case in cases(Carrier::Up, 1_000..=5_000).into_iter().step_by(4) {
+        let mut lan = Lan::start(case);
+        // Without client requests, the survivor has no sign that its own port works.
+        lan.group.stall(1, case.length);
+        lan.group.run(case.length - TICK).unwrap();
+        let successors = lan.owners();
+        assert_ne!(successors, lan.former, "{case:?}");
+        lan.group.run(millis(4_000)).unwrap();
+        assert_eq!(lan.owners(), successors, "{case:?}");
+    }
+}
