@@ -15,11 +15,13 @@ use serde_json::json;
 
 mod connections;
 mod fault;
+mod idle;
 mod keepalived;
 mod moves;
 mod replay_flood;
 mod summary;
 
+use self::connections::Setting;
 use self::fault::Fault;
 use self::summary::{Round, Summary};
 use crate::lab::prober::ProberOptions;
@@ -60,17 +62,31 @@ pub struct Args {
     /// Such rounds without the datapath, for comparison; 0 skips them.
     #[arg(long, default_value_t = 2)]
     kube_proxy_rounds: usize,
+    /// Run only the rounds with the datapath, with the rapid profile and 10 ms probes, and measure idle CPU use.
+    #[arg(long, conflicts_with_all = ["fault", "rounds", "kube_proxy_rounds"])]
+    rapid: bool,
 }
 
 /// Runs the benchmark and fails if a budget is exceeded.
 pub(super) async fn run(args: Args) -> Result<()> {
+    if args.rapid {
+        let excesses = connections::measure(args.nodes, 0, args.datapath_rounds, &Setting::RAPID).await?;
+        return super::verdict(&excesses);
+    }
     let mut excesses = Vec::new();
     if args.rounds > 0 {
         excesses.extend(address_failover(args).await?);
     }
     if args.fault.is_none() && (args.kube_proxy_rounds > 0 || args.datapath_rounds > 0) {
-        excesses
-            .extend(connections::measure(args.nodes, args.kube_proxy_rounds, args.datapath_rounds).await?);
+        excesses.extend(
+            connections::measure(
+                args.nodes,
+                args.kube_proxy_rounds,
+                args.datapath_rounds,
+                &Setting::DEFAULT,
+            )
+            .await?,
+        );
     }
     super::verdict(&excesses)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use k8s_openapi::jiff::Timestamp;
 
+use super::idle;
 use crate::bench::percentile;
 use crate::lab::clock;
 use crate::survival::{Load, Loss, Outcome, Scenario, Stage};
@@ -16,17 +17,60 @@ const LOAD: Load = Load {
     pause: Duration::from_millis(200),
 };
 
-/// The p99 budget from a node's failure until new connections succeed again.
-const OUTAGE_BUDGET: Duration = Duration::from_millis(300);
-
 /// How far a pod's share of a flow's connections may be from an even one.
 const SHARE_BUDGET: f64 = 0.2;
 
 /// With five pods, chance then moves a share by 5 % (one standard deviation).
 const SHARE_ATTEMPTS: usize = 1_600;
 
+/// The flags of the rounds with the datapath, and their budgets.
+pub(super) struct Setting {
+    speaker_flags: &'static [&'static str],
+    proxy_flags: &'static [&'static str],
+    /// The time from a node's failure until new connections succeed again.
+    p50: Option<Duration>,
+    p99: Duration,
+    /// The CPU use of an idle node's speaker and proxy, in percent of a core.
+    idle_cpu: Option<f64>,
+}
+
+impl Setting {
+    pub(super) const DEFAULT: Self = Self {
+        speaker_flags: &[],
+        proxy_flags: &[],
+        p50: None,
+        p99: Duration::from_millis(300),
+        idle_cpu: None,
+    };
+
+    pub(super) const RAPID: Self = Self {
+        speaker_flags: &["--failover-profile=rapid"],
+        proxy_flags: &["--probe-interval-ms=10"],
+        p50: Some(Duration::from_millis(75)),
+        p99: Duration::from_millis(150),
+        idle_cpu: Some(3.0),
+    };
+
+    /// Describes each outage budget that an event exceeds.
+    fn excess(&self, event: &str, p50: u128, p99: u128) -> Vec<String> {
+        let limits = [(50, p50, self.p50), (99, p99, Some(self.p99))];
+        let describe = |(percent, millis, budget): (u8, u128, Option<Duration>)| {
+            let budget = budget.filter(|budget| millis > budget.as_millis())?;
+            Some(format!(
+                "{event}: p{percent} outage is {millis} ms; the budget is {budget:?}"
+            ))
+        };
+        limits.into_iter().filter_map(describe).collect()
+    }
+}
+
 /// Runs the rounds without and with the datapath, and returns the datapath's budget violations.
-pub(super) async fn measure(nodes: u8, kube_proxy_rounds: usize, rounds: usize) -> Result<Vec<String>> {
+pub(super) async fn measure(
+    nodes: u8,
+    kube_proxy_rounds: usize,
+    rounds: usize,
+    setting: &Setting,
+) -> Result<Vec<String>> {
     println!(
         "\nA pod on each of {nodes} nodes. Eight flows (policies Cluster and Local, IPv4 and IPv6, from the LAN and\n\
          through a router) each hold {} TCP connections and open a new one every {:?}. An outage lasts from the\n\
@@ -38,13 +82,17 @@ pub(super) async fn measure(nodes: u8, kube_proxy_rounds: usize, rounds: usize) 
         println!(
             "\nWithout the datapath, {kube_proxy_rounds} rounds. The lab marks a node NotReady after 8 s, not 40 to 50."
         );
-        print(&outcomes, true)?;
+        print(&outcomes, true, setting)?;
     }
     if rounds == 0 {
         return Ok(Vec::new());
     }
-    let stage = Stage::start(nodes).await?;
-    stage.enable_datapath().await?;
+    let stage = Stage::start_with(nodes, setting.speaker_flags).await?;
+    stage.enable_datapath_with(setting.proxy_flags).await?;
+    let mut excesses = Vec::new();
+    if let Some(budget) = setting.idle_cpu {
+        excesses.extend(idle::measure(stage.lab(), budget).await?);
+    }
     let mut scenario = Scenario::start(&stage, LOAD).await?;
     let (mut completed, mut result) = (0, Ok(()));
     while completed < rounds && result.is_ok() {
@@ -53,9 +101,9 @@ pub(super) async fn measure(nodes: u8, kube_proxy_rounds: usize, rounds: usize) 
     }
     let outcomes = scenario.finish().await?;
     println!("\nWith the datapath, {completed} rounds.");
-    let mut excesses = print(&outcomes, false)?;
+    excesses.extend(print(&outcomes, false, setting)?);
     excesses.extend(outcomes.iter().flat_map(Outcome::damage));
-    print_outliers(&outcomes)?;
+    print_outliers(&outcomes, setting)?;
     // Printed here, because a violation that the lab's packet oracle finds would replace the error.
     excesses.iter().for_each(|excess| println!("{excess}"));
     result.inspect_err(|error| println!("The last round failed: {error:#}"))?;
@@ -135,7 +183,7 @@ fn deviation(served: &BTreeMap<String, usize>, pods: usize) -> f64 {
 }
 
 /// Prints a row per kind of event, and returns the budget violations of new connections.
-fn print(outcomes: &[Outcome], by_policy: bool) -> Result<Vec<String>> {
+fn print(outcomes: &[Outcome], by_policy: bool, setting: &Setting) -> Result<Vec<String>> {
     let mut rows = BTreeMap::<_, Vec<_>>::new();
     for outcome in outcomes {
         let role = match outcome.hit_owner() {
@@ -173,10 +221,8 @@ fn print(outcomes: &[Outcome], by_policy: bool) -> Result<Vec<String>> {
             excesses.push(format!(
                 "{name}: {failed} new connections failed; the budget is 0"
             ));
-        } else if p99 > OUTAGE_BUDGET.as_millis() {
-            excesses.push(format!(
-                "{name}: p99 outage is {p99} ms; the budget is {OUTAGE_BUDGET:?}"
-            ));
+        } else {
+            excesses.extend(setting.excess(&name, p50, p99));
         }
     }
     let masqueraded: usize = outcomes.iter().map(|outcome| outcome.masqueraded).sum();
@@ -187,7 +233,7 @@ fn print(outcomes: &[Outcome], by_policy: bool) -> Result<Vec<String>> {
 }
 
 /// Prints each flow that exceeded a budget, with the time to look for in the logs.
-fn print_outliers(outcomes: &[Outcome]) -> Result<()> {
+fn print_outliers(outcomes: &[Outcome], setting: &Setting) -> Result<()> {
     for outcome in outcomes {
         let Outcome {
             event,
@@ -197,7 +243,7 @@ fn print_outliers(outcomes: &[Outcome]) -> Result<()> {
             masqueraded,
             ..
         } = outcome;
-        let budget = event.failure.as_ref().map_or(Duration::ZERO, |_| OUTAGE_BUDGET);
+        let budget = event.failure.as_ref().map_or(Duration::ZERO, |_| setting.p99);
         if *outage > budget || *masqueraded > 0 || !outcome.damage().is_empty() {
             let at = Timestamp::try_from(clock::wall_clock() - event.at.elapsed())?;
             println!(
@@ -212,6 +258,17 @@ fn print_outliers(outcomes: &[Outcome]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_setting_enforces_its_outage_budgets() {
+        assert!(Setting::RAPID.excess("power", 75, 150).is_empty());
+        assert_eq!(Setting::RAPID.excess("power", 76, 151).len(), 2);
+        assert!(Setting::DEFAULT.excess("power", 300, 300).is_empty());
+        assert_eq!(
+            Setting::DEFAULT.excess("power", 0, 301),
+            ["power: p99 outage is 301 ms; the budget is 300ms"]
+        );
+    }
 
     #[test]
     fn a_pod_without_connections_is_furthest_from_an_even_share() {
