@@ -9,6 +9,7 @@ mod upgrade;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use ferrolb_tests::lab::Lab;
 use ferrolb_tests::survival::{Disturbance, GRACE, Held, Load, Loss, Outcome, Protocol, Scenario, Stage};
 use tokio::time::sleep;
 
@@ -42,7 +43,7 @@ async fn connections_survive_a_move_and_a_power_cut() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn udp_sessions_stay_with_their_pods_and_a_pause_breaks_nothing() -> Result<()> {
-    let stage = Stage::start(3).await?;
+    let stage = stage_with_ready_nodes(3).await?;
     stage.enable_datapath().await?;
     let (one, other, third) = (stage.node(0)?, stage.node(1)?, stage.node(2)?);
     let mut held = Held::open(&stage.lab().remote_host()?, &stage.vips(), &[Protocol::Udp]).await?;
@@ -95,6 +96,12 @@ async fn return_one_of_two_nodes(loss: Loss) -> Result<()> {
         "a connection was reset after {first:?}, within the grace"
     );
     Ok(())
+}
+
+/// On busy CPUs, a healthy node could otherwise become NotReady, and its pods would rightly lose their UDP sessions.
+async fn stage_with_ready_nodes(nodes: u8) -> Result<Stage> {
+    let lab = Lab::builder().process_nodes(nodes).keep_nodes_ready();
+    Stage::start_in(lab.start().await?, &[]).await
 }
 
 /// The time from a node's failure to the first reset of one of its connections.

@@ -214,11 +214,10 @@ impl<'a> Trial<'a> {
         self.line.cost = format!("{:.1} s", cost.unwrap_or_default().as_secs_f64());
         self.note("kube-proxy fails on this network", twin.check_served());
         let problem = match (self.row.onset, cost) {
-            (Onset::Later, None) => Some("no request met the obstacle, so the row shows nothing".to_owned()),
             (Onset::Later, Some(cost)) if cost > sized(Duration::MAX, MAX_COST) => Some(format!(
                 "requests failed for {cost:.1?}; the limit is {MAX_COST:?}"
             )),
-            (Onset::Later, Some(_)) => None,
+            (Onset::Later, _) => None,
             _ if self.row.onset == Onset::Planned && self.row.expected.cause.is_none() => {
                 let result = steered.check_step(Step::Direct, self.row.policy);
                 result

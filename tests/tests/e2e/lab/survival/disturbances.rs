@@ -10,7 +10,7 @@ use ferrolb_tests::survival::{APP, GRACE, Held, Protocol, Stage};
 use futures::future::try_join_all;
 use serde_json::json;
 
-use super::TIMEOUT;
+use super::{TIMEOUT, stage_with_ready_nodes};
 
 /// Each with its length in seconds. `n1` owns the VIPs.
 const TABLE: [(Disturbance<'_>, u64); 8] = [
@@ -37,7 +37,7 @@ async fn break_no_connection_on_two_nodes() -> Result<()> {
 }
 
 async fn check(nodes: u8) -> Result<()> {
-    let stage = Stage::start(nodes).await?;
+    let stage = stage_with_ready_nodes(nodes).await?;
     stage.enable_datapath().await?;
     let (vips, twin_vips) = (stage.vips(), create_twin(&stage).await?);
     let (client, owner) = (stage.lab().remote_host()?, stage.node(0)?);

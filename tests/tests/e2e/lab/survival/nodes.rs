@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_crds::datapath::lease_name;
+use ferrolb_tests::lab::kube_proxy::ProxyMode;
 use ferrolb_tests::lab::product::NAMESPACE;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::survival::{Held, Loss, Protocol, Scenario, Stage};
@@ -11,7 +12,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, ResourceExt};
 
-use super::{LOAD, TIMEOUT, check, check_held, first_reset, return_one_of_two_nodes};
+use super::{LOAD, TIMEOUT, check, check_held, first_reset, return_one_of_two_nodes, stage_with_ready_nodes};
 use crate::lab::networks::bridge_lan_interfaces;
 
 /// The node cannot tell whether it or its peer is gone.
@@ -22,7 +23,9 @@ async fn one_of_two_that_was_cut_off_with_its_carrier_up_resets_nothing() -> Res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resets_reach_the_client_through_linux_bridges() -> Result<()> {
-    let lab = Lab::builder().process_nodes(3).start().await?;
+    // In this mode, kube-proxy drops forwarded packets that conntrack finds invalid.
+    let builder = Lab::builder().process_nodes(3).proxy(ProxyMode::Iptables);
+    let lab = builder.keep_nodes_ready().start().await?;
     bridge_lan_interfaces(&lab)?;
     let stage = Stage::start_in(lab, &[]).await?;
     stage.enable_datapath().await?;
@@ -38,7 +41,7 @@ async fn resets_reach_the_client_through_linux_bridges() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_33rd_node_breaks_no_connection() -> Result<()> {
-    let stage = Stage::start(3).await?;
+    let stage = stage_with_ready_nodes(3).await?;
     stage.enable_datapath().await?;
     let held = Held::open(&stage.lab().remote_host()?, &stage.vips(), &[Protocol::Udp]).await?;
     let mut scenario = Scenario::start(&stage, LOAD).await?;

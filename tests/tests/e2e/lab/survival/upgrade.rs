@@ -3,13 +3,13 @@
 use std::slice;
 
 use anyhow::{Result, ensure};
-use ferrolb_tests::survival::{Held, Protocol, Scenario, Stage};
+use ferrolb_tests::survival::{Held, Protocol, Scenario};
 
-use super::{LOAD, check, check_held};
+use super::{LOAD, check, check_held, stage_with_ready_nodes};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxies_are_upgraded_and_rolled_back_under_traffic() -> Result<()> {
-    let stage = Stage::start(3).await?;
+    let stage = stage_with_ready_nodes(3).await?;
     let (lab, nodes) = (stage.lab(), stage.lab().nodes());
     let (released, current) = (lab.artifacts().previous_proxy(), lab.artifacts().proxy());
     ensure!(
