@@ -37,6 +37,9 @@ const GOSSIP_DELAY: Duration = Duration::from_secs(2);
 /// reachable peer within a second.
 pub(super) const REJOIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
+/// How long of that time other nodes' VIPs go unanswered. It is shorter, because their owners may be dead.
+const WITHHOLD_TIMEOUT: Duration = Duration::from_millis(750);
+
 /// Tracks what happened since this node last heard a peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Isolation {
@@ -54,8 +57,8 @@ pub(crate) struct Isolation {
     rejoining_since: Option<Time>,
     /// The peers heard during the current rejoin.
     met: BTreeSet<NodeName>,
-    /// The current rejoin began with a peer that had restarted.
-    has_met_restarted_peer: bool,
+    /// The rejoin is in its first phase, in which the ports of former owners may be about to open.
+    expects_owners: bool,
 }
 
 /// What a contact with a peer says about the time before it.
@@ -144,9 +147,10 @@ impl Isolation {
         if !was_alone || owned.len() == 0 {
             Verdict::Neutral
         } else if !has_served && (link_came_up || lost_peers > 1) {
+            // A peer that has restarted was really down, so this node was probably the only survivor.
+            self.expects_owners = !contact.has_restarted;
             self.await_peers(now, timers);
             self.met = BTreeSet::from([contact.node.clone()]);
-            self.has_met_restarted_peer = contact.has_restarted;
             self.raised = owned.filter_map(|vip| Some((vip, *raised.get(&vip)?))).collect();
             Verdict::Isolated(self.raised.keys().copied().collect())
         } else if lost_peers == 1 && was_cut_off && !contact.has_restarted {
@@ -170,17 +174,12 @@ impl Isolation {
 
     /// Whether this node must not answer for a VIP, because the port of its former owner may be about to open.
     pub(crate) fn is_withheld(&self, vip: IpAddr) -> bool {
-        self.expects_owners() && self.raised.get(&vip).is_some_and(|previous| !previous.was_own)
+        self.expects_owners && self.raised.get(&vip).is_some_and(|previous| !previous.was_own)
     }
 
     /// Whether this node must not take the VIPs that a peer lost, because its port may be about to open.
     pub(crate) fn awaits(&self, peer: &NodeName) -> bool {
-        self.expects_owners() && !self.met.contains(peer)
-    }
-
-    /// A peer that has restarted was really down, so this node was probably the only survivor.
-    const fn expects_owners(&self) -> bool {
-        self.is_rejoining() && !self.has_met_restarted_peer
+        self.expects_owners && !self.met.contains(peer)
     }
 
     /// The table entry to publish for a VIP. Giving the VIP up ends its demotion.
@@ -207,10 +206,16 @@ impl Isolation {
 
     fn await_peers(&mut self, now: Time, timers: &mut Timers) {
         self.rejoining_since = Some(now);
-        timers.set(Timer::Rejoin, now + REJOIN_TIMEOUT);
+        let timeout = if self.expects_owners {
+            WITHHOLD_TIMEOUT
+        } else {
+            REJOIN_TIMEOUT
+        };
+        timers.set(Timer::Rejoin, now + timeout);
     }
 
-    /// Ends the demotion once every Node has had the chance to contest it, and returns the uncontested VIPs.
+    /// Stops withholding VIPs, and ends their demotion once every Node has had the chance to contest it. Returns the
+    /// uncontested VIPs at each of these steps.
     pub(crate) fn try_rejoin(
         &mut self,
         now: Time,
@@ -223,8 +228,10 @@ impl Isolation {
             && peers.all_sent_digest_after(since)
             && peers.awaits_records_until(now, timers.timing()).is_none();
         (has_all_records || timers.is_due(Timer::Rejoin, now)).then(|| {
-            self.rejoining_since = None;
-            timers.set(Timer::Rejoin, None);
+            let until = Some(since + REJOIN_TIMEOUT).filter(|until| now < *until && !has_all_records);
+            self.expects_owners = false;
+            self.rejoining_since = until.map(|_| since);
+            timers.set(Timer::Rejoin, until);
             self.raised.keys().copied().collect()
         })
     }
