@@ -148,7 +148,7 @@ speaker:
   ignoreExcludeLabel: false
   # Health endpoint of the node's service proxy: http://127.0.0.1:10256/healthz for kube-proxy, or
   # http://127.0.0.1:9879/healthz for Cilium. Addresses move away from a node whose proxy stays unhealthy.
-  # Leave it empty with the datapath, because it replaces the check of ferrolb-proxy.
+  # With the datapath, ferrolb-proxy is checked too.
   proxyHealthURL: ""
   # IP address and port that serve /metrics on each node, such as "[::]:7982". If empty, metrics are available
   # only on the admin port, 127.0.0.1:7981.

@@ -1,4 +1,4 @@
-//! Polls the health endpoint of the node's service proxy, if one is configured.
+//! Polls the health endpoints of the node's service proxies, if any are configured.
 //!
 //! kube-proxy (port 10256) and Cilium (port 9879) both answer `/healthz` with 200 or 503.
 
@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::str::FromStr;
 use std::time::Duration;
 
+use futures::future::join_all;
 use http_body_util::Empty;
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
@@ -24,10 +25,12 @@ use self::tracker::{Check, Tracker};
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Unless this header is `false`, Cilium fails the check while it cannot reach the API server.
 const REQUIRE_API_HEADER: &str = "require-k8s-connectivity";
+/// The endpoint of `ferrolb-proxy`, which only tells whether the rules have been installed.
+const DATAPATH_CHECK: &str = "/readyz";
 
-/// The URL of the proxy's health endpoint.
+/// The URLs of the proxies' health endpoints, written with spaces between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ProxyHealthUrl(Uri);
+pub struct ProxyHealthUrl(Vec<Uri>);
 
 /// An invalid health endpoint URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,26 +38,22 @@ pub struct ProxyHealthUrl(Uri);
 pub struct ProxyHealthUrlError;
 
 impl ProxyHealthUrl {
-    /// Polls forever and publishes changes in health.
+    /// Polls forever and publishes changes in health. One unhealthy proxy makes the node unhealthy.
     pub(crate) async fn follow(self, is_unhealthy: watch::Sender<bool>) -> Infallible {
-        let Self(url) = self;
-        let client: Client<HttpConnector, Empty<Bytes>> = Client::builder(TokioExecutor::new()).build_http();
-        let mut tracker = Tracker::default();
-        let mut request = Request::new(Empty::new());
-        *request.uri_mut() = url.clone();
-        request
-            .headers_mut()
-            .insert(REQUIRE_API_HEADER, HeaderValue::from_static("false"));
+        let Self(urls) = self;
+        let client = Client::builder(TokioExecutor::new()).build_http();
+        let mut trackers: Vec<Tracker> = urls.iter().map(|_| Tracker::default()).collect();
         loop {
-            let (check, error) = match timeout(INTERVAL, client.request(request.clone())).await {
-                Ok(Ok(answer)) if answer.status().is_success() => (Check::Passed, None),
-                Ok(Ok(answer)) => (Check::Failed, Some(answer.status().to_string())),
-                Ok(Err(error)) => (Check::Closed, Some(error.to_string())),
-                Err(_) => (Check::Failed, Some(format!("no answer within {INTERVAL:?}"))),
-            };
+            let checks = join_all(urls.iter().map(|url| check(&client, url))).await;
+            let mut failing = None;
+            for ((url, tracker), (check, error)) in urls.iter().zip(&mut trackers).zip(checks) {
+                if tracker.record(Instant::now(), check) {
+                    failing = Some((url, error));
+                }
+            }
             let was_unhealthy = *is_unhealthy.borrow();
-            match (was_unhealthy, tracker.record(Instant::now(), check)) {
-                (false, true) => {
+            match (was_unhealthy, failing) {
+                (false, Some((url, error))) => {
                     tracing::warn!(
                         event = "proxy_unhealthy",
                         %url,
@@ -63,14 +62,36 @@ impl ProxyHealthUrl {
                     );
                     is_unhealthy.send_replace(true);
                 }
-                (true, false) => {
-                    tracing::info!(event = "proxy_healthy", %url, "The node's proxy is healthy again");
+                (true, None) => {
+                    let url = urls.iter().map(Uri::to_string).collect::<Vec<_>>().join(" ");
+                    tracing::info!(event = "proxy_healthy", url, "The node's proxy is healthy again");
                     is_unhealthy.send_replace(false);
                 }
-                (false, false) | (true, true) => {}
+                (false, None) | (true, Some(_)) => {}
             }
             sleep(INTERVAL).await;
         }
+    }
+}
+
+/// Returns the result and the error.
+async fn check(client: &Client<HttpConnector, Empty<Bytes>>, url: &Uri) -> (Check, Option<String>) {
+    let mut request = Request::new(Empty::new());
+    *request.uri_mut() = url.clone();
+    request
+        .headers_mut()
+        .insert(REQUIRE_API_HEADER, HeaderValue::from_static("false"));
+    // A slow ferrolb-proxy forwards as well as a restarting one, and a move would break kube-proxy's connections.
+    let silent = if url.path() == DATAPATH_CHECK {
+        Check::Closed
+    } else {
+        Check::Failed
+    };
+    match timeout(INTERVAL, client.request(request)).await {
+        Ok(Ok(answer)) if answer.status().is_success() => (Check::Passed, None),
+        Ok(Ok(answer)) => (Check::Failed, Some(answer.status().to_string())),
+        Ok(Err(error)) => (Check::Closed, Some(error.to_string())),
+        Err(_) => (silent, Some(format!("no answer within {INTERVAL:?}"))),
     }
 }
 
@@ -78,9 +99,14 @@ impl FromStr for ProxyHealthUrl {
     type Err = ProxyHealthUrlError;
 
     fn from_str(text: &str) -> Result<Self, ProxyHealthUrlError> {
-        let url: Uri = text.parse().map_err(|_| ProxyHealthUrlError)?;
-        let is_http = url.scheme_str() == Some("http") && url.host().is_some();
-        is_http.then_some(Self(url)).ok_or(ProxyHealthUrlError)
+        let parse = |word: &str| {
+            let url: Uri = word.parse().ok()?;
+            (url.scheme_str() == Some("http") && url.host().is_some()).then_some(url)
+        };
+        let urls: Option<Vec<Uri>> = text.split_whitespace().map(parse).collect();
+        urls.filter(|urls| !urls.is_empty())
+            .map(Self)
+            .ok_or(ProxyHealthUrlError)
     }
 }
 
@@ -94,7 +120,13 @@ mod tests {
     #[test]
     fn accepts_only_http_urls_with_a_host() {
         assert!("http://127.0.0.1:10256/healthz".parse::<ProxyHealthUrl>().is_ok());
-        for text in ["", "/healthz", "127.0.0.1:10256", "https://127.0.0.1/healthz"] {
+        for text in [
+            "",
+            "/healthz",
+            "127.0.0.1:10256",
+            "https://127.0.0.1/healthz",
+            "http://127.0.0.1/ /readyz",
+        ] {
             assert_eq!(text.parse::<ProxyHealthUrl>(), Err(ProxyHealthUrlError), "{text}");
         }
     }
@@ -117,10 +149,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_silent_datapath_proxy_counts_as_restarting_and_any_other_as_failing() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let client = Client::builder(TokioExecutor::new()).build_http();
+        for (path, expected) in [("readyz", Check::Closed), ("healthz", Check::Failed)] {
+            let url = format!("http://{}/{path}", listener.local_addr().expect("it is bound"));
+            assert_eq!(check(&client, &url.parse().expect("a URL")).await.0, expected);
+        }
+    }
+
+    #[tokio::test]
     async fn three_failures_in_a_row_make_it_unhealthy_and_one_answer_healthy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let url = format!("http://{}/healthz", listener.local_addr().expect("it is bound"));
-        let url: ProxyHealthUrl = url.parse().expect("a URL");
+        let healthy = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let urls = [&listener, &healthy]
+            .map(|each| format!("http://{}/healthz", each.local_addr().expect("it is bound")));
+        let url: ProxyHealthUrl = urls.join(" ").parse().expect("a URL");
         let (sender, mut receiver) = watch::channel(false);
         const BAD: &str = "503 Service Unavailable";
         let statuses = ["200 OK", BAD, BAD, "200 OK", BAD, BAD, BAD, "200 OK"];
@@ -136,6 +180,7 @@ mod tests {
         tokio::select! {
             () = follow => {}
             () = answer(listener, &statuses) => {}
+            () = answer(healthy, &["200 OK"]) => {}
             seen = seen => assert_eq!(seen, [true, false]),
         }
     }

@@ -16,7 +16,7 @@ pub(super) enum Check {
     Passed,
     /// An error status or a timeout.
     Failed,
-    /// The connection was refused or reset.
+    /// The connection was refused or reset, or a proxy whose rules work without it did not answer.
     Closed,
 }
 

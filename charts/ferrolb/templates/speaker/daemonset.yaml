@@ -58,7 +58,7 @@ spec:
           "max-interfaces" .Values.speaker.maxInterfaces
           "drain-cordoned" .Values.speaker.drainCordoned
           "ignore-exclude-label" .Values.speaker.ignoreExcludeLabel
-          "proxy-health-url" (.Values.speaker.proxyHealthURL | default $proxyReady)
+          "proxy-health-url" (list (.Values.speaker.proxyHealthURL | default "" | trim) $proxyReady | compact | uniq | join " ")
           "metrics-bind" (include "ferrolb.metricsBind" $pod)
         ) | nindent 8 }}
         {{- include "ferrolb.args" $pod | nindent 8 }}

@@ -59,12 +59,8 @@ fn notes_omit_pool_creation_when_values_define_a_pool() {
 
 #[test]
 fn notes_warn_about_values_that_weaken_the_datapath() {
-    let url = "speaker.proxyHealthURL=http://127.0.0.1:10256/healthz";
     let slow = "speaker.failoverProfile=rapid,datapath.probeIntervalMs=40";
     for (is_enabled, values, expected) in [
-        (true, url, Some("speaker.proxyHealthURL")),
-        (false, url, None),
-        (true, "speaker.proxyHealthURL=http://127.0.0.1:7983/readyz", None),
         (true, slow, Some("datapath.probeIntervalMs")),
         (false, slow, None),
         (true, "speaker.failoverProfile=rapid", None),

@@ -75,6 +75,21 @@ fn the_rapid_profile_overrides_the_reused_default_interval() -> Result<()> {
 }
 
 #[test]
+fn speakers_check_the_proxy_beside_any_other_health_endpoint() -> Result<()> {
+    let (own, other) = ("http://127.0.0.1:7983/readyz", "http://127.0.0.1:10256/healthz");
+    for (url, expected) in [("", own), (own, own), (other, &format!("{other} {own}"))] {
+        let values = format!("--set=datapath.enabled=true,speaker.proxyHealthURL={url}");
+        let speaker = container(&render(&[
+            &values,
+            "--show-only=templates/speaker/daemonset.yaml",
+        ])?)?;
+        let flag = json!(format!("--proxy-health-url={expected}"));
+        assert!(speaker["args"].as_array().unwrap().contains(&flag), "{speaker}");
+    }
+    Ok(())
+}
+
+#[test]
 fn may_write_rules_and_send_probes_also_on_openshift() -> Result<()> {
     let expected = json!(["NET_ADMIN", "NET_RAW"]);
     let container = container(&render(&DAEMON_SET)?)?;
