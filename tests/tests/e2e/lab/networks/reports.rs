@@ -6,6 +6,7 @@ use ferrolb_tests::lab::Lab;
 use k8s_openapi::api::core::v1::{Event, Service};
 use kube::Api;
 use kube::api::ListParams;
+use serde_json::Value;
 
 use super::row::Expected;
 use super::site::OWNER;
@@ -34,9 +35,8 @@ impl Reports<'_> {
         // A masqueraded Service is still steered.
         let is_steered = self.expected.step != Step::KubeProxy;
         ensure!(
-            condition.reason == self.expected.reason()
-                && (condition.status == "True") == is_steered
-                && self.names_node(&condition.message),
+            self.explains(&condition.reason, &condition.message)
+                && (condition.status == "True") == is_steered,
             "the condition is {}, {}: {}",
             condition.status,
             condition.reason,
@@ -91,9 +91,7 @@ impl Reports<'_> {
                 )
             })
             .collect();
-        let fits = |(reason, message): &(String, String)| {
-            reason == self.expected.reason() && self.names_node(message)
-        };
+        let fits = |(reason, message): &(String, String)| self.explains(reason, message);
         ensure!(events.iter().any(fits), "no Event names the obstacle: {events:?}");
         Ok(())
     }
@@ -101,14 +99,26 @@ impl Reports<'_> {
     fn check_doctor(&self) -> Result<()> {
         let report = Plugin::of(self.lab).json("doctor")?;
         let findings = report["findings"].as_array().context("doctor has no findings")?;
-        let mut fitting = findings
-            .iter()
-            .filter(|finding| finding["reason"] == self.expected.reason());
+        let fits = |finding: &Value| {
+            let [reason, message] =
+                ["reason", "message"].map(|field| finding[field].as_str().unwrap_or_default());
+            self.explains(reason, message)
+        };
         ensure!(
-            fitting.any(|finding| self.names_node(&finding.to_string())),
+            findings.iter().any(fits),
             "doctor does not name the obstacle: {findings:?}"
         );
         Ok(())
+    }
+
+    /// Whether a report gives the cause and the node. At the masquerade step, the cause is in the message.
+    fn explains(&self, reason: &str, message: &str) -> bool {
+        let cause = self.expected.reason();
+        let names_cause = match self.expected.step {
+            Step::Masquerade => reason == "Masqueraded" && message.contains(cause),
+            _ => reason == cause,
+        };
+        names_cause && self.names_node(message)
     }
 
     fn names_node(&self, text: &str) -> bool {

@@ -80,7 +80,7 @@ impl Expected {
         }
     }
 
-    /// The reason of the condition.
+    /// The code of the cause, which is the metric's reason.
     pub(super) fn reason(self) -> &'static str {
         self.cause.map_or("Direct", Cause::as_str)
     }
