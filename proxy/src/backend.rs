@@ -67,12 +67,12 @@ pub(crate) enum SendError {
     Other,
 }
 
-/// Flows to this node's endpoints that may be in trouble.
+/// Flows to this node's endpoints that may be in trouble. Each is listed for two seconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Traffic {
-    /// No reply has left by a steered interface.
+    /// No reply has left by a steered interface for a second.
     pub(crate) unanswered: BTreeSet<Flow>,
-    /// The client has repeated its SYN.
+    /// The client repeated its SYN over a second ago.
     pub(crate) retried: BTreeSet<Flow>,
 }
 
@@ -94,8 +94,10 @@ pub(crate) enum Stale {
     Unanswered(Frontend),
     /// A client's UDP sessions and unfinished handshakes.
     Client(Frontend, IpAddr),
-    /// Those of them that are not masqueraded.
-    DirectClient(Frontend, IpAddr),
+    /// Those of them that have never had a reply.
+    UnansweredClient(Frontend, IpAddr),
+    /// A UDP session or an unfinished handshake, unless it is masqueraded.
+    Direct(Flow),
     /// Closed TCP connections to a VIP. They would hide a later connection from the same port from a search.
     Closed(IpAddr),
 }

@@ -13,6 +13,7 @@ mod table;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use anyhow::Result;
 use ferrolb_core::net::address::Family;
@@ -78,8 +79,11 @@ impl Kernel {
         self.ingress.apply(plan::ingress()).map(drop)
     }
 
+    /// Those that have been in the set for a second.
     fn flows(&self, set: Set) -> BTreeSet<Flow> {
-        let keys = self.steering.keys(set);
+        let keys = self
+            .steering
+            .keys_expiring(set, set::SAMPLE_TIMEOUT - Duration::from_secs(1));
         keys.iter()
             .filter_map(|key| set::flow(self.family, key))
             .collect()

@@ -176,6 +176,7 @@ pub(crate) enum Statement {
     Add(Set),
     /// The same, and restarts the timeout of an element that exists.
     Refresh(Set),
+    Remove(Set),
     /// Removes the flow that this packet replies to from [`Set::Attempts`].
     RemoveAttempt,
     /// Records that a path probe, or the reply to it, has reached this point.

@@ -67,8 +67,7 @@ impl Monitor {
         if takes_sample {
             self.sample(now, around, backend, route.is_some());
         }
-        let (server, port) = (self.server, around.host.probe_port);
-        let destination = |via| server.unwrap_or(SocketAddr::new(via, port));
+        let destination = (self.server, around.host.probe_port);
         for probe in self.paths.probe(now, &targets, &mut self.ids, destination) {
             if let Err(error) = backend.send(&probe) {
                 self.paths.note_unsent(probe.via, error);
@@ -111,7 +110,7 @@ impl Monitor {
             backend.traffic()
         };
         self.obstacles
-            .observe(now, traffic, can_probe, |flow| backend.flow_state(flow));
+            .observe(now, &traffic, can_probe, |flow| backend.flow_state(flow));
         let reported = around.others().filter_map(|member| member.details);
         for obstacle in reported.flat_map(|details| details.obstacles.values()) {
             self.obstacles.adopt(now, obstacle, &self.endpoints);
@@ -137,17 +136,21 @@ impl Surroundings<'_> {
         members.filter(|member| member.is_searched() && member.address != self.host.address)
     }
 
-    /// Each peer that has rules, on every steered network.
+    /// Each peer that has or had a proxy, on every steered network.
     fn targets(&self) -> BTreeMap<IpAddr, Target> {
         let mut targets = BTreeMap::new();
         for member in self.others() {
-            let state = self.peers.get(&member.address);
-            let Some(state) = state.filter(|state| **state != PeerState::Absent) else {
+            let Some(state) = self.peers.get(&member.address) else {
                 continue;
             };
+            let is_absent = *state == PeerState::Absent;
+            if is_absent && member.details.is_none() {
+                continue;
+            }
             let target = Target {
                 node: member.name.to_owned(),
                 is_alive: matches!(state, PeerState::Answering | PeerState::Joining | PeerState::Up),
+                own_source: is_absent.then_some(self.host.address),
                 is_legacy: member.is_legacy,
             };
             let addresses = member.details.into_iter().flat_map(|details| &details.addresses);

@@ -7,7 +7,6 @@ mod failures;
 mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -74,7 +73,6 @@ struct Case {
 #[derive(Default)]
 pub(super) struct Obstacles {
     cases: BTreeMap<Frontend, BTreeMap<IpAddr, Case>>,
-    previous: Traffic,
     failures: Failures,
     /// How often each frontend has stepped up, and when it last did.
     recoveries: BTreeMap<Frontend, (u32, Duration)>,
@@ -118,22 +116,20 @@ impl Obstacles {
         }
     }
 
-    /// Takes a sample of the traffic, once a second. Only flows that were also in the previous sample count.
+    /// Takes a sample of the traffic, once a second.
     pub(super) fn observe(
         &mut self,
         now: Duration,
-        traffic: Traffic,
+        traffic: &Traffic,
         can_probe: bool,
         mut state: impl FnMut(Flow) -> FlowState,
     ) {
-        let previous = mem::replace(&mut self.previous, traffic.clone());
         self.failures.expire(now);
         let mut failed = Vec::new();
-        for flow in traffic
-            .unanswered
-            .intersection(&previous.unanswered)
-            .take(MAX_LOOKUPS)
-        {
+        for flow in traffic.unanswered.iter().take(MAX_LOOKUPS) {
+            if self.of(flow.frontend).is_some() {
+                self.stale.insert((now, Stale::Direct(*flow)));
+            }
             match state(*flow) {
                 // Replies may leave by another interface and arrive all the same.
                 FlowState::Answered if flow.frontend.protocol == Protocol::Tcp => {}
@@ -142,7 +138,7 @@ impl Obstacles {
                 FlowState::HalfOpen | FlowState::Answered => {}
             }
         }
-        let retried = traffic.retried.intersection(&previous.retried).take(MAX_LOOKUPS);
+        let retried = traffic.retried.iter().take(MAX_LOOKUPS);
         let half_open = retried.filter(|flow| state(**flow) == FlowState::HalfOpen);
         failed.extend(half_open.map(|flow| (*flow, HALF_OPEN_FLOWS)));
         for (flow, flows) in failed {
@@ -268,9 +264,10 @@ impl Obstacles {
     }
 
     fn step_down(&mut self, now: Duration, subject: Subject, obstacle: (Step, Cause)) {
-        let flows = match obstacle.0 {
-            Step::Masquerade => Stale::DirectClient(subject.frontend, subject.client),
-            _ => Stale::Client(subject.frontend, subject.client),
+        // A filter may still pass established sessions. A wrong route spares none, although each has had replies.
+        let flows = match obstacle.1 {
+            Cause::NodeRoute | Cause::ConnectionsFail => Stale::Client(subject.frontend, subject.client),
+            _ => Stale::UnansweredClient(subject.frontend, subject.client),
         };
         self.stale
             .extend([(now, flows), (now + FORGET_AGAIN_AFTER, flows)]);

@@ -31,6 +31,9 @@ pub(super) struct Target {
     pub(super) node: String,
     /// Whether it answers liveness probes. The silence of a dead node says nothing about the path.
     pub(super) is_alive: bool,
+    /// Set if it seems to have no rules. Probes then only test this node's output filter, which could be hiding the
+    /// peer's answers too, and come from this address so that a refusal goes nowhere else.
+    pub(super) own_source: Option<IpAddr>,
     /// Whether its proxy is too old to return probes. The path then counts as open.
     pub(super) is_legacy: bool,
 }
@@ -86,6 +89,9 @@ impl Paths {
             } else if let Some(round) = path.round.take() {
                 path.judge(round, target.is_alive, results);
             }
+            if target.own_source.is_some() && !path.is_blocked_here() {
+                path.state = State::New;
+            }
             if !target.is_legacy && (path.due == Duration::MAX || target.is_alive && path.state == State::New)
             {
                 path.due = Duration::ZERO;
@@ -94,32 +100,37 @@ impl Paths {
         states(self) != before
     }
 
-    /// Starts the rounds that are due. `destination` is a port of a VIP, if there is one.
+    /// Starts the rounds that are due. `server` is a port of a VIP, if there is one.
     pub(super) fn probe(
         &mut self,
         now: Duration,
         targets: &BTreeMap<IpAddr, Target>,
         ids: &mut Ids,
-        destination: impl Fn(IpAddr) -> SocketAddr,
+        (server, probe_port): (Option<SocketAddr>, u16),
     ) -> Vec<Probe> {
         let mut probes = Vec::new();
         for (via, path) in self.0.iter_mut().filter(|(_, path)| path.due <= now) {
-            let (id, was_alive) = (ids.next(), targets.get(via).is_some_and(|target| target.is_alive));
+            let Some(target) = targets.get(via) else {
+                continue;
+            };
+            let id = ids.next();
             path.round = Some(Round {
                 id,
-                was_alive,
+                was_alive: target.is_alive,
                 error: None,
             });
             path.due = now + INTERVAL;
-            let source = match via {
-                IpAddr::V4(_) => SocketAddr::from((FOREIGN_V4, id)),
-                IpAddr::V6(_) => SocketAddr::from((FOREIGN_V6, id)),
-            };
+            let source = target.own_source.unwrap_or(match via {
+                IpAddr::V4(_) => FOREIGN_V4.into(),
+                IpAddr::V6(_) => FOREIGN_V6.into(),
+            });
+            let server = server.filter(|_| target.own_source.is_none());
+            let destination = server.unwrap_or(SocketAddr::new(*via, probe_port));
             probes.extend([ProbeKind::Syn, ProbeKind::Ack].map(|kind| Probe {
                 kind,
                 protocol: Protocol::Tcp,
-                source,
-                destination: destination(*via),
+                source: SocketAddr::new(source, id),
+                destination,
                 via: *via,
                 endpoint: None,
             }));
@@ -158,21 +169,26 @@ impl Path {
         match (round.error, outcome) {
             (Some(SendError::Forbidden), _) => self.fail(Cause::ProbesUnavailable),
             (Some(SendError::Filtered), _) => self.fail(Cause::OutputFilter),
-            (_, (true, true)) => self.pass(),
+            (_, (true, true)) => self.pass(State::Open),
             // A firewall that missed the SYN may take the ACK for the start of a connection.
             (_, (false, true)) => {}
+            (None, _) if !is_alive && self.is_blocked_here() => self.pass(State::New),
             _ if !(round.was_alive && is_alive) => self.failures = 0,
             (_, (true, false)) => self.fail(Cause::StatefulFirewall),
             (_, (false, false)) => self.fail(Cause::SourceFilter),
         }
     }
 
-    fn pass(&mut self) {
+    fn is_blocked_here(&self) -> bool {
+        matches!(self.state, State::Blocked(cause) if is_local(cause))
+    }
+
+    fn pass(&mut self, next: State) {
         (self.failures, self.passes) = (0, self.passes.saturating_add(1));
         match self.state {
             State::Blocked(_) if self.passes < PASSES << self.recoveries.min(MAX_DOUBLINGS) => {}
-            State::Blocked(_) => (self.state, self.recoveries) = (State::Open, self.recoveries + 1),
-            State::New | State::Open => self.state = State::Open,
+            State::Blocked(_) => (self.state, self.recoveries) = (next, self.recoveries + 1),
+            State::New | State::Open => self.state = next,
         }
     }
 
@@ -195,4 +211,9 @@ impl Path {
             _ => (self.state, self.passes) = (State::Blocked(cause), 0),
         }
     }
+}
+
+/// Whether a cause lies on this node rather than on the way to the peer.
+pub(super) const fn is_local(cause: Cause) -> bool {
+    matches!(cause, Cause::OutputFilter | Cause::ProbesUnavailable)
 }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ferrolb_crds::datapath::{Cause, Fallback, FamilyDetails, Obstacle, Step, StepDown};
 
 use super::obstacles::Obstacles;
-use super::paths::Paths;
+use super::paths::{self, Paths};
 use crate::cluster::{Member, Resolved, Service};
 use crate::steering::{Frontend, Host, ServicePort};
 
@@ -58,7 +58,10 @@ impl Evidence<'_> {
             .fallback
             .clone()
             .or_else(|| self.unverified(service, ports));
-        if let Some(fallback) = fallback {
+        // An output filter also hides the peers' answers.
+        let is_blocked = into.details.all.is_some() && service.pin.is_none();
+        let is_symptom = |reason: &Fallback| is_blocked && matches!(reason, Fallback::ProxyUnreachable(_));
+        if let Some(fallback) = fallback.filter(|reason| !is_symptom(reason)) {
             into.fallbacks.insert(name(), fallback);
             return Step::KubeProxy;
         }
@@ -153,11 +156,10 @@ impl Evidence<'_> {
 
     fn blocked(&self, among: impl Fn(IpAddr) -> bool) -> Option<StepDown> {
         let (cause, peer) = self.paths.blocked(among)?;
-        let is_local = matches!(cause, Cause::OutputFilter | Cause::ProbesUnavailable);
         Some(StepDown::new(
             Step::KubeProxy,
             cause,
-            if is_local { self.node } else { peer },
+            if paths::is_local(cause) { self.node } else { peer },
         ))
     }
 }

@@ -67,6 +67,19 @@ fn a_path_that_is_blocked_later_steps_down_in_time_and_up_again() {
 }
 
 #[test]
+fn an_output_filter_is_named_although_it_hides_the_peers_rules() {
+    let mut lan = Lan::new(2);
+    lan.nodes[1].lacks_rules = true;
+    lan.machine(0).path = Some(Cause::OutputFilter);
+    lan.run(10);
+    assert_eq!(lan.step_down(), down(KubeProxy, Cause::OutputFilter, "n0"));
+    lan.machine(0).path = Some(Cause::SourceFilter);
+    lan.run(15);
+    assert_eq!(lan.step_down(), None);
+    assert_eq!(fallback(&lan), Some(Fallback::ProxyUnreachable("n1".into())));
+}
+
+#[test]
 fn an_obstacle_that_comes_and_goes_causes_ever_fewer_changes() {
     for is_on_path in [true, false] {
         let mut lan = Lan::steady(3);
@@ -111,7 +124,7 @@ fn an_obstacle_on_a_pods_node_lowers_the_service_everywhere_until_it_is_gone() {
         lan.machine(2).obstacle = Some((cause, works));
         lan.run(5);
         assert_eq!(lan.step_down(), down(step, cause, "n2"));
-        let is_client = |flows: &Stale| matches!(flows, Stale::Client(_, client) | Stale::DirectClient(_, client) if *client == IpAddr::from(CLIENT));
+        let is_client = |flows: &Stale| matches!(flows, Stale::Client(_, client) | Stale::UnansweredClient(_, client) if *client == IpAddr::from(CLIENT));
         assert!(
             lan.machine(2).forgotten.iter().any(is_client),
             "the client's flows get the new step"

@@ -149,7 +149,11 @@ impl Entry {
             ),
             (is_in(&[SYN_SENT]), Stale::Unanswered(frontend)),
             (is_unfinished, Stale::Client(frontend, client)),
-            (is_unfinished && is_direct, Stale::DirectClient(frontend, client)),
+            (
+                !self.status.contains(Status::SeenReply),
+                Stale::UnansweredClient(frontend, client),
+            ),
+            (is_unfinished && is_direct, Stale::Direct(self.flow)),
             (is_in(&[LAST_ACK, TIME_WAIT, CLOSE]), Stale::Closed(frontend.vip)),
         ]
         .iter()

@@ -26,8 +26,8 @@ const FLOW_TIMEOUT: Duration = Duration::from_secs(60);
 
 const MAX_SAMPLES: u32 = 4096;
 
-/// A flow stays long enough to be in two samples, and so do the results of a probe to be read.
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Long enough for a busy proxy to read a sample, or the result of a probe.
+pub(super) const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The key of the flow that a packet replies to.
 pub(super) const REPLY_FIELDS: [Field; 5] = [

@@ -100,8 +100,9 @@ impl Program {
             Statement::Enter(phase) => self.constant(0, &[phase as u8 + 1]).store(Field::Ttl, Vec::new()),
             Statement::Pin(id, timeout) => self.pin(id, timeout),
             Statement::TogglePort => self.toggle_port(),
-            Statement::Add(set) => self.load(set::key_fields(set)).change(set, ADD, None),
-            Statement::Refresh(set) => self.load(set::key_fields(set)).change(set, UPDATE, None),
+            Statement::Add(set) => self.keyed(set, ADD),
+            Statement::Refresh(set) => self.keyed(set, UPDATE),
+            Statement::Remove(set) => self.keyed(set, DELETE),
             Statement::RemoveAttempt => self.load(&set::REPLY_FIELDS).change(Set::Attempts, DELETE, None),
             Statement::Pass(at) => self.load(&set::result_fields(at)).change(Set::Results, ADD, None),
             Statement::SetMark(mark) => self.set_mark(mark),
@@ -275,6 +276,10 @@ impl Program {
     fn pin(self, id: u32, timeout: Duration) -> Self {
         self.load(&set::pin_fields(id))
             .change(Set::Pins, UPDATE, Some(timeout))
+    }
+
+    fn keyed(self, set: Set, operation: u32) -> Self {
+        self.load(set::key_fields(set)).change(set, operation, None)
     }
 
     fn change(self, set: Set, operation: u32, timeout: Option<Duration>) -> Self {

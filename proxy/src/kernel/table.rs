@@ -5,6 +5,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use netlink_packet_core::NLM_F_DUMP;
@@ -84,11 +85,21 @@ impl Table {
 
     /// The keys in a set. One that is missing has none.
     pub(super) fn keys(&self, set: Set) -> Vec<Vec<u8>> {
+        self.keys_expiring(set, Duration::MAX)
+    }
+
+    /// The keys that expire within this time.
+    pub(super) fn keys_expiring(&self, set: Set, within: Duration) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
         let dump = NfTables(Message::GetSetElement(self.scope.all_elements(set)));
         let _ = self.socket.request(dump, NLM_F_DUMP, |reply| {
             if let NfTables(Message::NewSetElement(message)) = reply {
-                keys.extend(message.attributes.into_iter().flat_map(element_keys));
+                keys.extend(
+                    message
+                        .attributes
+                        .into_iter()
+                        .flat_map(|list| element_keys(list, within)),
+                );
             }
         });
         keys
@@ -173,12 +184,13 @@ impl Table {
     }
 }
 
-fn element_keys(list: SetElementList) -> Vec<Vec<u8>> {
+fn element_keys(list: SetElementList, within: Duration) -> Vec<Vec<u8>> {
     let SetElementList::Elements(elements) = list else {
         return Vec::new();
     };
+    let expires_later = |attribute: &SetElementAttribute| matches!(attribute, SetElementAttribute::Expiration(millis) if Duration::from_millis(*millis) > within);
     let attributes = elements.into_iter().flat_map(|element| match element {
-        ListAttribute::Element(attributes) => attributes,
+        ListAttribute::Element(attributes) if !attributes.iter().any(expires_later) => attributes,
         _ => Vec::new(),
     });
     let key = |attribute| match attribute {

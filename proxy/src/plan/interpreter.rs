@@ -65,7 +65,7 @@ fn run(ruleset: &Ruleset, node: IpAddr, chain: Chain, packet: &mut Packet) -> Op
                     packet.entered_on = Some(node);
                     continue;
                 }
-                Statement::Refresh(_) | Statement::Add(_) => continue,
+                Statement::Refresh(_) | Statement::Add(_) | Statement::Remove(_) => continue,
                 Statement::Reset => return Some(Fate::Reset),
                 Statement::Forward(next) => Some(Value::Node(next)),
                 Statement::ForwardToBucket(group, _) => bucket(ruleset, group, packet),

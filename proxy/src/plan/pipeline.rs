@@ -12,8 +12,8 @@ use crate::peers::{self, PeerState, Peers};
 use crate::ruleset::Phase::{self, Final, Hashed, QuietSearch, Return, Search};
 use crate::ruleset::Statement::{
     self, Add, Enter, Forward, ForwardToDestination, FromVip, HasMark, IcmpError, In, LeavesBy, Masquerade,
-    MidStream, NotIn, OriginallyToVip, OutOfWindow, Probe, Proto, Reflect, Refresh, RemoveAttempt, Reset,
-    Sample, SetMark, SourceIn, Tcp, TogglePort, Tracked, Ttl, Untracked, VerdictMap,
+    MidStream, NotIn, OriginallyToVip, OutOfWindow, Probe, Proto, Reflect, Refresh, Remove, RemoveAttempt,
+    Reset, Sample, SetMark, SourceIn, Tcp, TogglePort, Tracked, Ttl, Untracked, VerdictMap,
 };
 use crate::ruleset::{Chain, Forwarding, Rule, Set, TcpFlags, Verdict};
 use crate::steering::{Host, Lease, Protocol, Steering};
@@ -173,10 +173,11 @@ fn locate() -> Vec<Rule> {
     ]
 }
 
-/// Visits the nodes until one remembers the flow. That is the owner, whose kube-proxy takes it.
+/// Visits the nodes until one remembers the flow. That is the owner, whose kube-proxy takes it. The owner then
+/// forgets the flow, because a reverse path filter may drop what comes back from a peer.
 fn return_to_owner() -> Vec<Rule> {
     vec![
-        vec![In(Set::Flows), ACCEPT],
+        vec![In(Set::Flows), Remove(Set::Flows), ACCEPT],
         vec![phase(Return), Enter(Return), goto(Chain::NextNode)],
         vec![Enter(Return), goto(Chain::FirstNode)],
     ]

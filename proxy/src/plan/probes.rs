@@ -57,8 +57,9 @@ pub(crate) fn ruleset(host: &Host) -> Ruleset {
                 vec![returned(), kinds(Direct, Masqueraded), DROP],
             ],
         ),
-        (Chain::AfterInput, delivered()),
-        (Chain::AfterForward, delivered()),
+        (Chain::AfterInput, delivered(Phase::Returned as u8)),
+        // Only routed probes. Those that this node returns to a peer pass here too.
+        (Chain::AfterForward, delivered(Phase::Returned as u8 - 1)),
         (Chain::Postrouting, replied(host)),
     ];
     Ruleset {
@@ -68,11 +69,15 @@ pub(crate) fn ruleset(host: &Host) -> Ruleset {
 }
 
 /// An application sees neither a datagram nor a finished handshake.
-fn delivered() -> Vec<Rule> {
-    let routed = || Ttl(Phase::Returned as u8 - 1..=Phase::Returned as u8);
+fn delivered(ttl: u8) -> Vec<Rule> {
     vec![
-        vec![routed(), kinds(Direct, Masqueraded), Pass(Delivered)],
-        vec![routed(), Proto(Protocol::Udp), kinds(Direct, Masqueraded), DROP],
+        vec![Ttl(ttl..=ttl), kinds(Direct, Masqueraded), Pass(Delivered)],
+        vec![
+            Ttl(ttl..=ttl),
+            Proto(Protocol::Udp),
+            kinds(Direct, Masqueraded),
+            DROP,
+        ],
     ]
 }
 

@@ -38,6 +38,8 @@ pub(super) struct Node {
     liveness: BTreeMap<IpAddr, Liveness>,
     peers: Peers,
     pub(super) is_silent: bool,
+    /// It refuses liveness probes.
+    pub(super) lacks_rules: bool,
     needs_sync: bool,
 }
 
@@ -103,6 +105,7 @@ impl Lan {
             liveness: BTreeMap::new(),
             peers: Peers::new(),
             is_silent: false,
+            lacks_rules: false,
             needs_sync: true,
         });
         self.machine(number).network.interfaces = vec![interface(0, address(number))];
@@ -201,10 +204,14 @@ impl Lan {
     }
 
     fn round(&mut self, number: usize) {
-        let silent: Vec<_> = (0..self.nodes.len())
-            .filter(|node| self.nodes[*node].is_silent)
-            .map(address)
-            .collect();
+        let select = |has: fn(&Node) -> bool| {
+            Vec::from_iter(
+                (0..self.nodes.len())
+                    .filter(|node| has(&self.nodes[*node]))
+                    .map(address),
+            )
+        };
+        let (silent, refusing) = (select(|node| node.is_silent), select(|node| node.lacks_rules));
         let node = &mut self.nodes[number];
         let Some(proxy) = &mut node.proxy else { return };
         if self.now.as_millis().is_multiple_of(TICK.as_millis()) {
@@ -216,10 +223,11 @@ impl Lan {
         }
         let mut peers = Peers::new();
         for (peer, liveness) in &mut node.liveness {
-            let answers = !node.is_silent && !silent.contains(peer);
+            let is_refused = refusing.contains(peer);
+            let answers = !node.is_silent && !silent.contains(peer) && !is_refused;
             let replies = Replies {
                 leases: Lease::ALL.into_iter().filter(|_| answers).collect(),
-                is_refused: false,
+                is_refused,
             };
             liveness.record(&replies, true);
             peers.extend(liveness.state().map(|state| (*peer, state)));

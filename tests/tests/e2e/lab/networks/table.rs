@@ -274,8 +274,13 @@ pub(super) const ON_A_SECOND_SEGMENT: &[Row] = &[
     // A routed client would fail the check with kube-proxy too.
     Row {
         name: "second interface, strict rp_filter",
-        set_up: &[Nodes(&NODES, "echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter")],
-        undo: &[Nodes(&NODES, "echo 0 > /proc/sys/net/ipv4/conf/all/rp_filter")],
+        onset: Later,
+        set_up: &[Nodes(&NODES, include_str!("scripts/rp_filter.sh"))],
+        undo: &[
+            Nodes(&NODES, "echo 0 > /proc/sys/net/ipv4/conf/all/rp_filter"),
+            Nodes(&NODES, DELETE_TABLE),
+        ],
+        expected: Expected::down(KubeProxy, ForwardFilter, &["n2", "n3"]),
         client: Client::OnLink,
         ..Row::PLAIN
     },
