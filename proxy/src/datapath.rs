@@ -186,6 +186,7 @@ impl<B: Backend> Datapath<B> {
         let steering = Steering {
             host: &host,
             peers: &peers,
+            mirrors: &mirrors(&members, &peers),
             ports: &ports,
         };
         let applied = self.backend.apply(steering);
@@ -396,6 +397,14 @@ impl<B: Backend> Datapath<B> {
             _ => None,
         }
     }
+}
+
+fn mirrors(members: &[Member<'_>], peers: &Peers) -> Vec<IpAddr> {
+    let current = members.iter().filter(|member| member.details.is_some());
+    let addresses = current.map(|member| member.address);
+    addresses
+        .filter(|node| peers.get(node).is_some_and(|state| state.is_searched()))
+        .collect()
 }
 
 fn log_steps(family: Family, before: &FamilyDetails, after: &FamilyDetails) {

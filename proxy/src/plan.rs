@@ -28,7 +28,9 @@ use crate::steering::{Frontend, Lease, Protocol, ServicePort, Steering};
 
 /// The steering table.
 pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
-    let Steering { host, peers, ports } = steering;
+    let Steering {
+        host, peers, ports, ..
+    } = steering;
     let mut planner = Planner {
         node: host.address,
         forwarding,

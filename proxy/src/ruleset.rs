@@ -100,6 +100,8 @@ pub(crate) enum Phase {
     /// A datagram for kube-proxy visits the nodes until it is back on the owner. To any other packet, and to an
     /// older proxy, this is the same as [`Self::Final`].
     Return = 199,
+    /// A copy of a datagram, which only tells the receiver that its session exists.
+    Mirror = 171,
 }
 
 impl Phase {
@@ -174,13 +176,17 @@ pub(crate) enum Statement {
     TogglePort,
     /// Adds the packet's key to a set, unless the set is full.
     Add(Set),
-    /// The same, and restarts the timeout of an element that exists.
+    /// The same, for a few seconds instead of the set's timeout.
+    AddBriefly(Set),
+    /// Adds the key, or restarts the timeout of an element that exists.
     Refresh(Set),
     Remove(Set),
     /// Removes the flow that this packet replies to from [`Set::Attempts`].
     RemoveAttempt,
     /// Records that a path probe, or the reply to it, has reached this point.
     Pass(Checkpoint),
+    /// Sends a copy of the packet to a node.
+    Copy(IpAddr),
     SetMark(u32),
     NoTrack,
     /// Swaps the addresses and ports of a liveness probe for this address.
@@ -228,6 +234,7 @@ pub(crate) enum Chain {
     Ingress,
     RawPrerouting,
     Prerouting,
+    AfterSteering,
     Translate,
     AfterInput,
     RawOutput,
@@ -239,6 +246,7 @@ pub(crate) enum Chain {
     Bounce,
     Answer,
     Known,
+    Mirror,
     Reply,
     Steer,
     Segment,
@@ -283,8 +291,12 @@ pub(crate) enum Set {
     Endpoints,
     /// Client and endpoint ID.
     Pins,
-    /// The UDP flows that entered the cluster on this node.
+    /// The UDP sessions on other nodes.
     Flows,
+    /// Those on this node that the peers have lately been told about.
+    Mirrored,
+    /// The UDP sessions of [`Self::Fallbacks`] that enter the cluster on this node.
+    Entries,
     /// Flows to local endpoints that have had no reply yet.
     Attempts,
     /// Connections to local endpoints whose SYN came again.
@@ -298,7 +310,7 @@ pub(crate) enum Set {
 }
 
 impl Set {
-    const STEERING: [Self; 18] = [
+    const STEERING: [Self; 20] = [
         Self::Lease(Lease::New),
         Self::Lease(Lease::Established),
         Self::Vips,
@@ -314,6 +326,8 @@ impl Set {
         Self::Endpoints,
         Self::Pins,
         Self::Flows,
+        Self::Mirrored,
+        Self::Entries,
         Self::Attempts,
         Self::Retries,
         Self::Strays,
@@ -321,11 +335,11 @@ impl Set {
 
     /// Whether its elements are part of the ruleset. Those of the other sets follow the traffic and expire.
     pub(crate) const fn is_planned(self) -> bool {
-        use Set::{Attempts, Flows, Pins, Results, Retries, Strays, Targets};
+        use Set::{Attempts, Entries, Flows, Mirrored, Pins, Results, Retries, Strays, Targets};
 
         !matches!(
             self,
-            Pins | Flows | Attempts | Retries | Strays | Targets | Results
+            Pins | Flows | Mirrored | Entries | Attempts | Retries | Strays | Targets | Results
         )
     }
 }
@@ -369,6 +383,8 @@ impl fmt::Display for Chain {
             Self::Postrouting => f.write_str("postrouting"),
             Self::Bounce => f.write_str("bounce"),
             Self::Answer => f.write_str("answer"),
+            Self::AfterSteering => f.write_str("after-steering"),
+            Self::Mirror => f.write_str("mirror"),
             Self::Known => f.write_str("known"),
             Self::Reply => f.write_str("replies"),
             Self::Datagram => f.write_str("datagram"),
@@ -413,6 +429,8 @@ impl fmt::Display for Set {
             Self::Masqueraded => "masqueraded",
             Self::Fallbacks => "fallbacks",
             Self::Flows => "flows",
+            Self::Mirrored => "mirrored",
+            Self::Entries => "entries",
             Self::Attempts => "attempts",
             Self::Retries => "retries",
             Self::Strays => "strays",

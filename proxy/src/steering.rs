@@ -12,6 +12,8 @@ use crate::peers::Peers;
 pub(crate) struct Steering<'a> {
     pub(crate) host: &'a Host,
     pub(crate) peers: &'a Peers,
+    /// The peers to tell about UDP sessions. An older proxy would deliver the copied datagram.
+    pub(crate) mirrors: &'a [IpAddr],
     pub(crate) ports: &'a [ServicePort],
 }
 

@@ -113,6 +113,7 @@ impl Scope {
             Chain::Ingress => ("filter", HookNumber::Dev(DevHookNumber::Ingress), 0),
             Chain::RawPrerouting => ("filter", inet(PreRouting), -310),
             Chain::Prerouting => ("filter", inet(PreRouting), -150),
+            Chain::AfterSteering => ("filter", inet(PreRouting), -140),
             Chain::Translate => ("nat", inet(PreRouting), -101),
             Chain::AfterInput => ("filter", inet(LocalIn), 99),
             Chain::RawOutput => ("filter", inet(LocalOut), -310),

@@ -24,6 +24,8 @@ const MAX_FLOWS: u32 = 65_536;
 /// Longer than the usual keepalive intervals.
 const FLOW_TIMEOUT: Duration = Duration::from_secs(60);
 
+const MIRROR_INTERVAL: Duration = Duration::from_secs(10);
+
 const MAX_SAMPLES: u32 = 4096;
 
 /// Long enough for a busy proxy to read a sample, or the result of a probe.
@@ -76,7 +78,7 @@ pub(super) const fn key_fields(set: Set) -> &'static [Field] {
         Set::Buckets => &[Field::Number { first: 0, count: 1 }],
         Set::Endpoints => const { &slot_fields(1) },
         Set::Pins => const { &pin_fields(0) },
-        Set::Flows | Set::Attempts | Set::Retries => &[
+        Set::Flows | Set::Mirrored | Set::Entries | Set::Attempts | Set::Retries => &[
             Field::Source,
             Field::SourcePort,
             Field::Destination,
@@ -117,6 +119,7 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
         Set::Lease(lease) => vec![Flags(SetFlags::Timeout), timeout(lease.duration())],
         Set::Pins => vec![dynamic(), size(MAX_PINS)],
         Set::Flows => vec![dynamic(), size(MAX_FLOWS), timeout(FLOW_TIMEOUT)],
+        Set::Mirrored | Set::Entries => vec![dynamic(), size(MAX_FLOWS), timeout(MIRROR_INTERVAL)],
         Set::Attempts | Set::Retries | Set::Strays | Set::Results => {
             vec![dynamic(), size(MAX_SAMPLES), timeout(SAMPLE_TIMEOUT)]
         }

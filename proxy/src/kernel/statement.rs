@@ -101,6 +101,7 @@ impl Program {
             Statement::Pin(id, timeout) => self.pin(id, timeout),
             Statement::TogglePort => self.toggle_port(),
             Statement::Add(set) => self.keyed(set, ADD),
+            Statement::AddBriefly(set) => self.add_briefly(set),
             Statement::Refresh(set) => self.keyed(set, UPDATE),
             Statement::Remove(set) => self.keyed(set, DELETE),
             Statement::RemoveAttempt => self.load(&set::REPLY_FIELDS).change(Set::Attempts, DELETE, None),
@@ -109,7 +110,8 @@ impl Program {
             Statement::NoTrack => self.then(expression("notrack", Vec::new())),
             Statement::Reflect(address) => self.reflect(address),
             Statement::AllowFragments => self.allow_fragments(),
-            Statement::Forward(node) => self.forward_to(node),
+            Statement::Copy(node) => self.copy_to(node),
+            Statement::Forward(node) => self.copy_to(node).verdict(Verdict::Drop),
             Statement::ForwardToBucket(group, hash) => self.bucket(group, hash).forward(),
             Statement::ForwardToDestination => self.load(&[Field::Destination]).forward(),
             Statement::Dnat(protocol, endpoint) => self.protocol(protocol).endpoint(endpoint).dnat(),
@@ -233,22 +235,25 @@ impl Program {
             .map(Set::Buckets)
     }
 
-    fn forward_to(self, node: IpAddr) -> Self {
+    fn copy_to(self, node: IpAddr) -> Self {
         if self.forwarding == Forwarding::Dup {
-            return self.constant(0, &octets(node)).forward();
+            return self.constant(0, &octets(node)).copy();
         }
         let mut info = octets(node);
         info.resize(TEE_INFO_BYTES, 0);
         // NFTA_TARGET_REV, _NAME, _INFO
         let mut attributes = numbers(&[(2, 1)]);
         attributes.extend([DefaultNla::new(1, b"TEE\0".into()), DefaultNla::new(3, info)]);
-        self.then(expression("target", attributes)).verdict(Verdict::Drop)
+        self.then(expression("target", attributes))
     }
 
     fn forward(self) -> Self {
+        self.copy().verdict(Verdict::Drop)
+    }
+
+    fn copy(self) -> Self {
         // NFTA_DUP_SREG_ADDR
         self.then(expression("dup", numbers(&[(1, register(0).into())])))
-            .verdict(Verdict::Drop)
     }
 
     fn endpoint(self, endpoint: SocketAddr) -> Self {
@@ -276,6 +281,11 @@ impl Program {
     fn pin(self, id: u32, timeout: Duration) -> Self {
         self.load(&set::pin_fields(id))
             .change(Set::Pins, UPDATE, Some(timeout))
+    }
+
+    fn add_briefly(self, set: Set) -> Self {
+        self.load(set::key_fields(set))
+            .change(set, ADD, Some(set::SAMPLE_TIMEOUT))
     }
 
     fn keyed(self, set: Set, operation: u32) -> Self {

@@ -26,6 +26,8 @@ pub(super) struct Packet {
     pub(super) invalid_on: Option<IpAddr>,
     pub(super) pinned_on: Option<IpAddr>,
     pub(super) entered_on: Option<IpAddr>,
+    /// Whether its node has told all others about the session.
+    pub(super) is_remembered: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -61,11 +63,14 @@ fn run(ruleset: &Ruleset, node: IpAddr, chain: Chain, packet: &mut Packet) -> Op
                     packet.ttl = phase as u8 + 1;
                     continue;
                 }
-                Statement::Refresh(Set::Flows) => {
+                Statement::Refresh(Set::Entries) => {
                     packet.entered_on = Some(node);
                     continue;
                 }
-                Statement::Refresh(_) | Statement::Add(_) | Statement::Remove(_) => continue,
+                Statement::Refresh(_)
+                | Statement::Add(_)
+                | Statement::AddBriefly(_)
+                | Statement::Remove(_) => continue,
                 Statement::Reset => return Some(Fate::Reset),
                 Statement::Forward(next) => Some(Value::Node(next)),
                 Statement::ForwardToBucket(group, _) => bucket(ruleset, group, packet),
@@ -94,8 +99,10 @@ fn run(ruleset: &Ruleset, node: IpAddr, chain: Chain, packet: &mut Packet) -> Op
 
 fn holds(ruleset: &Ruleset, node: IpAddr, statement: &Statement, packet: &Packet) -> bool {
     match statement {
-        Statement::In(Set::Flows) => packet.entered_on == Some(node),
-        Statement::NotIn(Set::Flows) => packet.entered_on != Some(node),
+        Statement::In(Set::Entries) => packet.entered_on == Some(node),
+        Statement::In(Set::Flows) => packet.is_remembered,
+        Statement::NotIn(Set::Flows) => !packet.is_remembered,
+        Statement::NotIn(Set::Mirrored) => false,
         Statement::BucketHas(group, _, node) => bucket(ruleset, *group, packet) == Some(Value::Node(*node)),
         Statement::Proto(Protocol::Udp) => packet.kind == Kind::Datagram,
         Statement::In(set) => lookup(ruleset, *set, packet).is_some(),

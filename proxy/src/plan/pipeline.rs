@@ -9,11 +9,12 @@ use ferrolb_crds::datapath::Step;
 use ipnet::IpNet;
 
 use crate::peers::{self, PeerState, Peers};
-use crate::ruleset::Phase::{self, Final, Hashed, QuietSearch, Return, Search};
+use crate::ruleset::Phase::{self, Final, Hashed, Mirror, QuietSearch, Return, Search};
 use crate::ruleset::Statement::{
-    self, Add, Enter, Forward, ForwardToDestination, FromVip, HasMark, IcmpError, In, LeavesBy, Masquerade,
-    MidStream, NotIn, OriginallyToVip, OutOfWindow, Probe, Proto, Reflect, Refresh, Remove, RemoveAttempt,
-    Reset, Sample, SetMark, SourceIn, Tcp, TogglePort, Tracked, Ttl, Untracked, VerdictMap,
+    self, Add, AddBriefly, Copy, Enter, Forward, ForwardToDestination, FromVip, HasMark, IcmpError, In,
+    LeavesBy, Masquerade, MidStream, NotIn, OriginallyToVip, OutOfWindow, Probe, Proto, Reflect, Refresh,
+    Remove, RemoveAttempt, Reset, Sample, SetMark, SourceIn, Tcp, TogglePort, Tracked, Ttl, Untracked,
+    VerdictMap,
 };
 use crate::ruleset::{Chain, Forwarding, Rule, Set, TcpFlags, Verdict};
 use crate::steering::{Host, Lease, Protocol, Steering};
@@ -25,7 +26,12 @@ const NEW_LEASE: Set = Set::Lease(Lease::New);
 const ESTABLISHED_LEASE: Set = Set::Lease(Lease::Established);
 
 pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Chain, Vec<Rule>)> {
-    let Steering { host, peers, ports } = steering;
+    let Steering {
+        host,
+        peers,
+        mirrors,
+        ports,
+    } = steering;
     let searched = || {
         peers
             .iter()
@@ -39,6 +45,7 @@ pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Cha
         (Chain::Prerouting, prerouting(host, forwarding)),
         (Chain::Answer, answer(host, forwarding)),
         (Chain::Known, known()),
+        (Chain::Mirror, mirror(mirrors)),
         (Chain::Steer, steer()),
         (Chain::Segment, segment(host, peers)),
         (Chain::Datagram, datagram(peers)),
@@ -72,6 +79,7 @@ fn prerouting(host: &Host, forwarding: Forwarding) -> Vec<Rule> {
     let mut rules = vec![
         answer(Lease::Established),
         answer(Lease::New),
+        vec![phase(Mirror), UDP, Refresh(Set::Flows), DROP],
         // This includes connections that kube-proxy set up.
         vec![
             Tracked,
@@ -118,7 +126,14 @@ fn known() -> Vec<Rule> {
     vec![
         vec![UDP, Sample, Add(Set::Attempts)],
         vec![Tcp(TcpFlags::Syn), Add(Set::Retries)],
+        vec![UDP, NotIn(Set::Mirrored), Add(Set::Mirrored), goto(Chain::Mirror)],
     ]
+}
+
+/// Tells the peers that a UDP session exists, so that each can tell it from a new flow.
+fn mirror(peers: &[IpAddr]) -> Vec<Rule> {
+    let copies = peers.iter().map(|peer| vec![Enter(Mirror), Copy(*peer)]);
+    copies.chain([vec![Enter(Final)]]).collect()
 }
 
 /// A packet for a frontend, of a flow that this node does not track.
@@ -139,27 +154,31 @@ fn steer() -> Vec<Rule> {
     ]
 }
 
-/// A datagram does not show whether its flow is new, so it is searched for. The owner remembers the flows that it
-/// has seen, because only those have a pod to wait for or to stay with.
+/// A datagram does not show whether its flow is new, so it is searched for. Only a session that the nodes remember
+/// has a pod to wait for or to stay with.
 fn datagram(peers: &Peers) -> Vec<Rule> {
     let mut rules = vec![
         vec![phase(Return), In(Set::Fallbacks), goto(Chain::Return)],
         vec![Ttl(Final.onward()), ACCEPT],
         vec![phase(QuietSearch), goto(Chain::SearchQuietly)],
+    ];
+    if peers.values().any(|state| *state == PeerState::Suspect) {
+        rules.push(vec![
+            In(Set::Flows),
+            Refresh(Set::Flows),
+            goto(Chain::SearchQuietly),
+        ]);
+    } else {
+        // Every node sees a flow's first datagram. That covers the time until its second one is mirrored.
+        rules.push(vec![NotIn(Set::Fallbacks), AddBriefly(Set::Flows)]);
+    }
+    rules.extend([
         vec![phases(Hashed, Search), goto(Chain::Locate)],
         vec![In(Set::Fallbacks), NotIn(Set::Flows), ACCEPT],
-    ];
-    let suspects = peers
-        .values()
-        .filter(|state| **state == PeerState::Suspect)
-        .count();
-    rules.push(match suspects {
-        0 => vec![Refresh(Set::Flows)],
-        // This node is probably the silent one, and knows only the flows of VIPs that it owned before.
-        2.. if is_alone(peers) => vec![DROP],
-        _ => vec![In(Set::Flows), goto(Chain::SearchQuietly)],
-    });
-    rules.push(vec![goto(Chain::Locate)]);
+        // On this step, the pod's node no longer tells the others about the session.
+        vec![In(Set::Fallbacks), Refresh(Set::Flows), Refresh(Set::Entries)],
+        vec![goto(Chain::Locate)],
+    ]);
     rules
 }
 
@@ -173,11 +192,11 @@ fn locate() -> Vec<Rule> {
     ]
 }
 
-/// Visits the nodes until one remembers the flow. That is the owner, whose kube-proxy takes it. The owner then
+/// Visits the nodes until it reaches the owner, whose kube-proxy takes the flow. The owner then
 /// forgets the flow, because a reverse path filter may drop what comes back from a peer.
 fn return_to_owner() -> Vec<Rule> {
     vec![
-        vec![In(Set::Flows), Remove(Set::Flows), ACCEPT],
+        vec![In(Set::Entries), Remove(Set::Flows), ACCEPT],
         vec![phase(Return), Enter(Return), goto(Chain::NextNode)],
         vec![Enter(Return), goto(Chain::FirstNode)],
     ]
@@ -256,7 +275,8 @@ fn reply() -> Vec<Rule> {
 
 /// A forwarded packet passes the output hook, where kube-proxy's IPVS service would capture it.
 fn hide_from_ipvs() -> Vec<Rule> {
-    vec![vec![Untracked, Ttl(Hashed.onward()), In(Set::Vips), TogglePort]]
+    let toggle = |ttls| vec![Untracked, Ttl(ttls), In(Set::Vips), TogglePort];
+    vec![toggle(Hashed.onward()), toggle(Mirror.only())]
 }
 
 fn is_alone(peers: &Peers) -> bool {

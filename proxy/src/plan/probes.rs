@@ -44,6 +44,11 @@ pub(crate) fn ruleset(host: &Host) -> Ruleset {
                 vec![returned(), kinds(Syn, Ack), DROP],
             ],
         ),
+        // This table outlasts a rollback, after which the steering table would let these through.
+        (
+            Chain::AfterSteering,
+            vec![vec![Ttl(Phase::Mirror.only()), Proto(Protocol::Udp), DROP]],
+        ),
         (Chain::Bounce, bounce.chain([vec![DROP]]).collect()),
         (
             Chain::Translate,

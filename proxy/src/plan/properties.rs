@@ -84,6 +84,7 @@ fn rulesets(views: &[View]) -> BTreeMap<IpAddr, Ruleset> {
         let steering = Steering {
             host: &fixtures::host(V4, number),
             peers: &fixtures::peers(V4, number, &view.states),
+            mirrors: &[],
             ports: &[port, udp],
         };
         (node(number), plan(steering, view.forwarding))
@@ -106,6 +107,7 @@ fn packets(kind: Kind) -> impl Iterator<Item = Packet> {
         invalid_on: None,
         pinned_on: None,
         entered_on: None,
+        is_remembered: bucket % 2 == 0,
     })
 }
 
@@ -155,15 +157,18 @@ proptest! {
     }
 
     #[test]
-    fn a_connection_is_not_reset_while_any_view_has_its_node_in_the_grace_period(
+    fn a_flow_is_not_reset_or_reassigned_while_any_view_has_its_node_in_the_grace_period(
         mut views in views(),
         (owner, home) in (0..NODES, 0..NODES),
         states in vec(select(&[Suspect, Joining, Up][..]), NODES),
     ) {
-        views.iter_mut().zip(states).for_each(|(view, state)| view.states[home] = state);
+        for (view, state) in views.iter_mut().zip(states) {
+            // A node with the only endpoint takes a datagram without a search.
+            (view.states[home], view.pods[home]) = (state, 2);
+        }
         let nodes = rulesets(&views);
-        for mut packet in packets(Kind::Segment) {
-            packet.tracked_on = Some(node(home));
+        for mut packet in packets(Kind::Segment).chain(packets(Kind::Datagram)) {
+            (packet.tracked_on, packet.is_remembered) = (Some(node(home)), true);
             let fate = follow(&nodes, node(owner), packet).0;
             prop_assert!([Fate::Dropped, Fate::Accepted(node(home))].contains(&fate), "{fate:?}");
         }
@@ -181,9 +186,8 @@ proptest! {
         views.iter_mut().for_each(|view| view.step = step);
         let nodes = rulesets(&views);
         for mut packet in packets(Kind::Datagram) {
-            // After a move, the owner does not remember the flow.
-            let is_remembered = step == Step::KubeProxy || packet.bucket % 2 == 0;
-            (packet.tracked_on, packet.entered_on) = (Some(node(home)), is_remembered.then(|| node(owner)));
+            packet.tracked_on = Some(node(home));
+            packet.is_remembered |= step == Step::KubeProxy;
             prop_assert_eq!(follow(&nodes, node(owner), packet).0, Fate::Accepted(node(home)));
         }
     }
@@ -193,8 +197,7 @@ proptest! {
         let mut views = agreed(&[Up; NODES], &pods);
         views.iter_mut().for_each(|view| view.step = Step::KubeProxy);
         let nodes = rulesets(&views);
-        for mut packet in packets(Kind::Syn).chain(packets(Kind::Datagram)) {
-            packet.entered_on = (packet.bucket % 2 == 0).then(|| node(owner));
+        for packet in packets(Kind::Syn).chain(packets(Kind::Datagram)) {
             prop_assert_eq!(follow(&nodes, node(owner), packet).0, Fate::Accepted(node(owner)));
         }
     }
@@ -268,7 +271,7 @@ fn a_silent_nodes_udp_sessions_wait_for_the_grace_period_and_new_ones_do_not() {
     {
         let nodes = rulesets(&agreed(&[Up, Up, state], &[1, 1, 1]));
         for mut packet in packets(Kind::Datagram) {
-            (packet.tracked_on, packet.entered_on) = (Some(node(2)), is_remembered.then(|| node(0)));
+            (packet.tracked_on, packet.is_remembered) = (Some(node(2)), is_remembered);
             let fate = follow(&nodes, node(0), packet).0;
             assert_ne!(fate, Fate::Accepted(node(2)));
             assert_eq!(
@@ -284,7 +287,7 @@ fn a_silent_nodes_udp_sessions_wait_for_the_grace_period_and_new_ones_do_not() {
 fn a_client_with_an_unusual_ttl_is_steered() {
     let nodes = rulesets(&agreed(&[Up; 2], &[0, 1]));
     for mut packet in packets(Kind::Syn).chain(packets(Kind::Datagram)) {
-        packet.ttl = 129 + (packet.bucket % 68) as u8;
+        packet.ttl = [129, 150, 170, 172, 196, 204][packet.bucket as usize % 6];
         assert_eq!(follow(&nodes, node(0), packet).0, Fate::Accepted(node(1)));
     }
 }

@@ -34,6 +34,7 @@ fn ruleset_for(forwarding: Forwarding, family: Family, pods: &[usize], states: &
     let steering = Steering {
         host: &fixtures::host(family, 0),
         peers: &fixtures::peers(family, 0, states),
+        mirrors: &[fixtures::address(family, 0, 1)],
         ports: &[fixtures::port(family, 0, pods), special, udp],
     };
     plan::plan(steering, forwarding)

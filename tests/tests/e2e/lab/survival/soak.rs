@@ -25,9 +25,6 @@ const MEMORY_TOLERANCE_KIB: u64 = 1024;
 /// The longest pause that must break no connection.
 const MAX_PAUSE_MS: u64 = 4_000;
 
-/// The sets that the kernel fills from the traffic.
-const DYNAMIC_SETS: [&str; 4] = ["flows", "attempts", "retries", "strays"];
-
 struct Soak<'a> {
     stage: &'a Stage,
     scenario: Scenario<'a>,
@@ -169,7 +166,8 @@ fn count_rules(stage: &Stage) -> Result<Vec<usize>> {
             let table = node.exec("nft", &["--json", "list", "table", family, "ferrolb"])?;
             let table: Value = serde_json::from_str(&table)?;
             for object in table["nftables"].as_array().context("nft listed no objects")? {
-                if DYNAMIC_SETS.iter().any(|name| object["set"]["name"] == *name) {
+                // The traffic fills the sets that have a maximum size, and their elements expire.
+                if object["set"]["size"].is_number() {
                     continue;
                 }
                 let elements = ["set", "map"].map(|kind| object[kind]["elem"].as_array().map_or(0, Vec::len));
