@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use ipnet::IpNet;
+
 use super::endpoints::LocalEndpoints;
 use super::obstacles::{Obstacles, Route};
 use super::paths::{Paths, Target};
@@ -155,7 +157,7 @@ impl Surroundings<'_> {
             };
             let addresses = member.details.into_iter().flat_map(|details| &details.addresses);
             let secondary = addresses
-                .map(|net| net.addr())
+                .map(IpNet::addr)
                 .filter(|via| self.host.segment(*via).is_some());
             targets.extend(secondary.chain([member.address]).map(|via| (via, target.clone())));
         }
