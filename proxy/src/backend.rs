@@ -70,7 +70,7 @@ pub(crate) enum SendError {
 /// Flows to this node's endpoints that may be in trouble. Each is listed for two seconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Traffic {
-    /// No reply has left by a steered interface for a second.
+    /// No reply has left by an Ethernet interface for a second.
     pub(crate) unanswered: BTreeSet<Flow>,
     /// The client repeated its SYN over a second ago.
     pub(crate) retried: BTreeSet<Flow>,

@@ -181,7 +181,7 @@ impl<B: Backend> Datapath<B> {
         let decisions = evidence.decide(&mut resolved);
         let mut ports = resolved.ports;
         let endpoints = LocalEndpoints::new(host.address, &ports);
-        self.monitor.choose_server(&ports);
+        self.monitor.choose_servers(&ports);
         self.release_unreachable(&mut ports, &peers, &decisions);
         let steering = Steering {
             host: &host,

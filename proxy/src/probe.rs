@@ -16,7 +16,7 @@ pub(crate) struct Probe {
     /// The port is the probe's ID.
     pub(crate) source: SocketAddr,
     pub(crate) destination: SocketAddr,
-    /// The peer that returns it.
+    /// The peer that returns it, or this node if it goes straight to the prerouting hook.
     pub(crate) via: IpAddr,
     /// The local endpoint that it continues to, unless it only tests the path between the nodes.
     pub(crate) endpoint: Option<SocketAddr>,
@@ -46,7 +46,7 @@ pub(crate) enum Checkpoint {
     Delivered,
     /// The endpoint's reply passed them too.
     Replied,
-    /// The reply was about to leave by a steered interface.
+    /// The reply was about to leave by an Ethernet interface.
     Answered,
 }
 

@@ -25,6 +25,8 @@ pub(crate) struct Host {
     pub(crate) primary: Interface,
     /// Further interfaces whose traffic is steered.
     pub(crate) secondary: Vec<Interface>,
+    /// The indexes of the interfaces that replies can leave by. A tunnel is not among them.
+    pub(crate) exits: Vec<u32>,
     /// The nodes that may probe this one, itself included.
     pub(crate) nodes: Vec<IpAddr>,
     pub(crate) probe_port: u16,

@@ -46,7 +46,7 @@ pub(super) fn step_down(step_down: &StepDown, owner: &str, family: Family) -> St
             "node {node} routes {family} replies to a client through an interface that is not steered. The likely cause is Tailscale's accepted routes or another VPN. Route the clients' networks over the LAN, for example with tailscale set --accept-routes=false"
         ),
         Cause::ConnectionsFail => format!(
-            "{family} handshakes through node {node} repeatedly did not finish. The likely cause is a firewall or router that drops that node's replies to the client. Allow replies from the VIP through every node; the proxy tries again after 10 minutes"
+            "{family} handshakes through node {node} repeatedly did not finish. The likely cause is a firewall or router that drops that node's replies to the client. Allow replies from the VIP through every node; the proxy tries again after 10 minutes or more"
         ),
         _ => format!(
             "of a cause that this controller does not know. Finish the upgrade, or see step_changed in the log of the proxy on node {owner}"

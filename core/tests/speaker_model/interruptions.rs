@@ -151,7 +151,11 @@ fn cases(carrier: Carrier, lengths: std::ops::RangeInclusive<u64>) -> Vec<Case> 
         for (has_api, stagger) in [(false, 0), (true, 0), (false, 1_000), (true, 300)] {
             cases.push(Case {
                 size,
-                detection: [Detection::default(), Detection::RAPID][usize::from(rng.random_bool(0.25))],
+                detection: if rng.random_bool(0.25) {
+                    Detection::RAPID
+                } else {
+                    Detection::default()
+                },
                 length: millis(rng.random_range(lengths.clone())),
                 stagger: millis(stagger),
                 carrier,

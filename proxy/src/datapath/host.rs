@@ -37,11 +37,18 @@ pub(super) fn describe(
             && link.addresses.iter().any(is_subnet)
             && has_vip(&|vip| link.subnet(vip).is_some() && primary.subnet(vip).is_none())
     };
+    let is_exit = |link: &&Interface| link.index == primary.index || link.addresses.iter().any(is_subnet);
     let forwarding = members.iter().filter(|member| member.forwards());
     Ok(Host {
         address: own.address,
         primary: primary.clone(),
         secondary: network.interfaces.iter().filter(is_needed).cloned().collect(),
+        exits: network
+            .interfaces
+            .iter()
+            .filter(is_exit)
+            .map(|link| link.index)
+            .collect(),
         nodes: forwarding.map(|member| member.address).collect(),
         probe_port: config.probe_port,
         masquerade_mark: config.masquerade_mark,

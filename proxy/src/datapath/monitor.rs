@@ -9,11 +9,14 @@ use ipnet::IpNet;
 use super::endpoints::LocalEndpoints;
 use super::obstacles::{Obstacles, Route};
 use super::paths::{Paths, Target};
-use crate::backend::{Backend, Traffic};
+use crate::backend::Backend;
 use crate::cluster::Member;
 use crate::peers::{self, PeerState, Peers};
 use crate::probe::{Ids, Results};
 use crate::steering::{Host, Protocol, ServicePort};
+
+/// Fewer than the failed rounds that block an open path, so that each is tried before.
+const MAX_SERVERS: usize = 16;
 
 /// The node and its peers.
 #[derive(Clone, Copy)]
@@ -27,8 +30,8 @@ pub(super) struct Monitor {
     pub(super) paths: Paths,
     pub(super) obstacles: Obstacles,
     pub(super) endpoints: LocalEndpoints,
-    /// A TCP port of a VIP. Probes to it meet the same filters and eBPF programs as clients do.
-    server: Option<SocketAddr>,
+    /// TCP ports of VIPs. Probes to them meet the same filters and eBPF programs as clients do.
+    servers: Vec<SocketAddr>,
     ids: Ids,
 }
 
@@ -38,15 +41,20 @@ impl Monitor {
             paths: Paths::default(),
             obstacles: Obstacles::default(),
             endpoints: LocalEndpoints::default(),
-            server: None,
+            servers: Vec::new(),
             ids: Ids::new(seed),
         }
     }
 
-    pub(super) fn choose_server(&mut self, ports: &[ServicePort]) {
-        let mut served = ports.iter().filter(|port| !port.endpoints.is_empty());
-        let port = served.find(|port| port.frontend.protocol == Protocol::Tcp);
-        self.server = port.map(|port| SocketAddr::new(port.frontend.vip, port.frontend.port));
+    pub(super) fn choose_servers(&mut self, ports: &[ServicePort]) {
+        let served = ports.iter().filter(|port| !port.endpoints.is_empty());
+        let frontends = served
+            .map(|port| port.frontend)
+            .filter(|at| at.protocol == Protocol::Tcp);
+        self.servers = frontends
+            .map(|at| SocketAddr::new(at.vip, at.port))
+            .take(MAX_SERVERS)
+            .collect();
     }
 
     /// Ends one round of probes and starts the next. Returns whether a Service's step may have changed.
@@ -67,16 +75,15 @@ impl Monitor {
         self.obstacles.judge(now, &results, &self.endpoints);
         let route = self.route(around);
         if takes_sample {
-            self.sample(now, around, backend, route.is_some());
+            self.sample(now, around, backend, route.peer.is_some());
         }
-        let destination = (self.server, around.host.probe_port);
+        let destination = (self.servers.as_slice(), around.host.probe_port);
         for probe in self.paths.probe(now, &targets, &mut self.ids, destination) {
             if let Err(error) = backend.send(&probe) {
                 self.paths.note_unsent(probe.via, error);
             }
         }
-        let trials = route.map(|route| self.obstacles.probe(now, route, &self.endpoints, &mut self.ids));
-        for probe in trials.into_iter().flatten() {
+        for probe in self.obstacles.probe(now, route, &self.endpoints, &mut self.ids) {
             // A trial that lacks a probe is inconclusive.
             let _ = backend.send(&probe);
         }
@@ -103,32 +110,33 @@ impl Monitor {
         now: Duration,
         around: Surroundings<'_>,
         backend: &mut impl Backend,
-        can_probe: bool,
+        has_peer: bool,
     ) {
-        // Handshakes also stall while a node is silent.
-        let traffic = if peers::is_changing(around.peers) {
-            Traffic::default()
-        } else {
-            backend.traffic()
-        };
+        let mut traffic = backend.traffic();
+        if peers::is_changing(around.peers) {
+            // Handshakes also stall while a node is silent.
+            traffic.retried.clear();
+        }
         self.obstacles
-            .observe(now, &traffic, can_probe, |flow| backend.flow_state(flow));
+            .observe(now, &traffic, has_peer, |flow| backend.flow_state(flow));
         let reported = around.others().filter_map(|member| member.details);
         for obstacle in reported.flat_map(|details| details.obstacles.values()) {
             self.obstacles.adopt(now, obstacle, &self.endpoints);
         }
     }
 
-    fn route(&self, around: Surroundings<'_>) -> Option<Route> {
+    fn route(&self, around: Surroundings<'_>) -> Route {
         let is_usable = |member: &&Member<'_>| {
             around.peers.get(&member.address) == Some(&PeerState::Up)
                 && self.paths.is_open(member.address)
                 && !member.is_legacy
         };
-        Some(Route {
-            via: around.others().find(is_usable)?.address,
+        Route {
+            peer: around.others().find(is_usable).map(|member| member.address),
+            node: around.host.address,
+            other: around.others().next().map(|member| member.address),
             port: around.host.probe_port,
-        })
+        }
     }
 }
 
@@ -153,6 +161,7 @@ impl Surroundings<'_> {
                 node: member.name.to_owned(),
                 is_alive: matches!(state, PeerState::Answering | PeerState::Joining | PeerState::Up),
                 own_source: is_absent.then_some(self.host.address),
+                is_dead: matches!(state, PeerState::Down | PeerState::Unreachable),
                 is_legacy: member.is_legacy,
             };
             let addresses = member.details.into_iter().flat_map(|details| &details.addresses);

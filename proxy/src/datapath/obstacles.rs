@@ -21,12 +21,15 @@ use crate::probe::{Ids, Probe, Results};
 use crate::steering::{Flow, Frontend, Protocol};
 
 /// Bounds the work that a scan or a one-way protocol causes.
-const MAX_CASES_PER_FRONTEND: usize = 8;
+const MAX_CASES_PER_FRONTEND: usize = 256;
 const MAX_TRIALS_PER_TICK: usize = 4;
 const MAX_LOOKUPS: usize = 256;
 
 /// A suspicion is tried on so many endpoints at most.
 const MAX_ROUNDS: u32 = 8;
+
+/// After so many trials that did not come back, one bypasses the peer. A firewall may admit only the Services' ports.
+const MAX_LOST_TRIALS: u32 = 3;
 
 /// How long a cleared client is not suspected again.
 const REST: Duration = Duration::from_secs(10);
@@ -64,6 +67,10 @@ struct Case {
     /// When to start the next trial.
     due: Duration,
     expires: Duration,
+    /// Whether a trial has shown that the pod's replies to this client bypass the node.
+    is_bypassed: bool,
+    /// Consecutive trials that did not come back from the peer.
+    lost: u32,
     /// Selects the endpoint.
     round: u32,
     /// The latest verdict that differs from `obstacle`, and how many trials in a row gave it.
@@ -74,6 +81,8 @@ struct Case {
 pub(super) struct Obstacles {
     cases: BTreeMap<Frontend, BTreeMap<IpAddr, Case>>,
     failures: Failures,
+    /// The number of samples so far.
+    samples: usize,
     /// How often each frontend has stepped up, and when it last did.
     recoveries: BTreeMap<Frontend, (u32, Duration)>,
     /// The flows to forget, and when.
@@ -121,24 +130,30 @@ impl Obstacles {
         &mut self,
         now: Duration,
         traffic: &Traffic,
-        can_probe: bool,
+        has_peer: bool,
         mut state: impl FnMut(Flow) -> FlowState,
     ) {
         self.failures.expire(now);
         let mut failed = Vec::new();
-        for flow in traffic.unanswered.iter().take(MAX_LOOKUPS) {
-            if self.of(flow.frontend).is_some() {
+        self.samples = self.samples.wrapping_add(1);
+        for flow in share(&traffic.unanswered, self.samples) {
+            let (state, is_tcp) = (state(*flow), flow.frontend.protocol == Protocol::Tcp);
+            // Replies may leave by another interface and arrive all the same.
+            if is_tcp && state == FlowState::Answered {
+                continue;
+            }
+            self.suspect(now, (*flow).into());
+            // A session that has had replies may only be sending keepalives.
+            let is_bypassed = self.case((*flow).into()).is_some_and(|case| case.is_bypassed);
+            if self.of(flow.frontend).is_some() && (state == FlowState::Unanswered || is_bypassed) {
                 self.stale.insert((now, Stale::Direct(*flow)));
             }
-            match state(*flow) {
-                // Replies may leave by another interface and arrive all the same.
-                FlowState::Answered if flow.frontend.protocol == Protocol::Tcp => {}
-                _ if can_probe => self.suspect(now, (*flow).into()),
-                FlowState::Unanswered => failed.push((*flow, 1)),
-                FlowState::HalfOpen | FlowState::Answered => {}
+            // Trials without a peer miss filters that depend on the interface.
+            if !has_peer && is_tcp && state == FlowState::Unanswered {
+                failed.push((*flow, 1));
             }
         }
-        let retried = traffic.retried.iter().take(MAX_LOOKUPS);
+        let retried = share(&traffic.retried, self.samples);
         let half_open = retried.filter(|flow| state(**flow) == FlowState::HalfOpen);
         failed.extend(half_open.map(|flow| (*flow, HALF_OPEN_FLOWS)));
         for (flow, flows) in failed {
@@ -147,10 +162,6 @@ impl Obstacles {
                 .is_some_and(|known| known.step == Step::KubeProxy);
             if self.failures.record(now, flow, flows) && !is_known {
                 self.step_down(now, flow.into(), (Step::KubeProxy, Cause::ConnectionsFail));
-                // Without a peer, this was a guess. Trials check it as soon as one is back.
-                if let Some(case) = self.case(flow.into()).filter(|_| flows < HALF_OPEN_FLOWS) {
-                    case.due = now;
-                }
             }
         }
     }
@@ -164,7 +175,14 @@ impl Obstacles {
     pub(super) fn judge(&mut self, now: Duration, results: &Results, endpoints: &LocalEndpoints) {
         let mut verdicts = Vec::new();
         for (subject, case) in self.cases_mut() {
-            verdicts.extend(case.trial.take().map(|trial| (subject, trial.verdict(results))));
+            match case.trial.take() {
+                Some(trial) if trial.has_returned(results) => {
+                    case.lost = 0;
+                    verdicts.push((subject, trial.verdict(results)));
+                }
+                Some(_) => case.lost = (case.lost + 1) % (MAX_LOST_TRIALS + 1),
+                None => {}
+            }
         }
         for (subject, verdict) in verdicts {
             let count = endpoints.of(subject.frontend).count() as u32;
@@ -194,6 +212,8 @@ impl Obstacles {
                 && *budget > 0
             {
                 *budget -= 1;
+                let peer = route.peer.filter(|_| case.lost < MAX_LOST_TRIALS);
+                let route = Route { peer, ..route };
                 let (trial, packets) = Trial::start(subject, *endpoint, route, ids);
                 (case.trial, case.due) = (Some(trial), now);
                 probes.extend(packets);
@@ -290,6 +310,7 @@ impl Obstacles {
                 Duration::MAX
             },
             expires: now + if is_new { lifetime } else { REST },
+            is_bypassed: cause == Cause::PodRoute,
             round: case.round,
             ..Case::default()
         };
@@ -328,6 +349,12 @@ impl Obstacles {
                 .map(move |(&client, case)| (Subject { frontend, client }, case))
         })
     }
+}
+
+/// A bounded part of the flows, and another one in the next sample.
+fn share(flows: &BTreeSet<Flow>, sample: usize) -> impl Iterator<Item = &Flow> {
+    let parts = flows.len().div_ceil(MAX_LOOKUPS).max(1);
+    flows.iter().skip(sample % parts).step_by(parts)
 }
 
 impl From<Flow> for Subject {

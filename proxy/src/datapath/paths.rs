@@ -31,6 +31,8 @@ pub(super) struct Target {
     pub(super) node: String,
     /// Whether it answers liveness probes. The silence of a dead node says nothing about the path.
     pub(super) is_alive: bool,
+    /// Whether it has been silent for the grace period. It then gets no traffic, so its path does not matter.
+    pub(super) is_dead: bool,
     /// Set if it seems to have no rules. Probes then only test this node's output filter, which could be hiding the
     /// peer's answers too, and come from this address so that a refusal goes nowhere else.
     pub(super) own_source: Option<IpAddr>,
@@ -49,6 +51,9 @@ enum State {
 #[derive(Default)]
 struct Path {
     node: String,
+    is_dead: bool,
+    /// Selects the port to probe. A firewall may admit only some Services.
+    server: usize,
     state: State,
     round: Option<Round>,
     due: Duration,
@@ -78,12 +83,14 @@ impl Paths {
 
     /// Ends the previous round. Returns whether any path changed state.
     pub(super) fn judge(&mut self, targets: &BTreeMap<IpAddr, Target>, results: &Results) -> bool {
-        let states = |paths: &Self| Vec::from_iter(paths.0.iter().map(|(via, path)| (*via, path.state)));
+        let states =
+            |paths: &Self| Vec::from_iter(paths.0.iter().map(|(via, path)| (*via, path.state, path.is_dead)));
         let before = states(self);
         self.0.retain(|via, _| targets.contains_key(via));
         for (via, target) in targets {
             let path = self.0.entry(*via).or_default();
             path.node.clone_from(&target.node);
+            path.is_dead = target.is_dead;
             if target.is_legacy {
                 (path.state, path.round, path.due) = (State::Open, None, Duration::MAX);
             } else if let Some(round) = path.round.take() {
@@ -100,13 +107,13 @@ impl Paths {
         states(self) != before
     }
 
-    /// Starts the rounds that are due. `server` is a port of a VIP, if there is one.
+    /// Starts the rounds that are due. Without `servers`, probes go to the peer itself.
     pub(super) fn probe(
         &mut self,
         now: Duration,
         targets: &BTreeMap<IpAddr, Target>,
         ids: &mut Ids,
-        (server, probe_port): (Option<SocketAddr>, u16),
+        (servers, probe_port): (&[SocketAddr], u16),
     ) -> Vec<Probe> {
         let mut probes = Vec::new();
         for (via, path) in self.0.iter_mut().filter(|(_, path)| path.due <= now) {
@@ -124,6 +131,7 @@ impl Paths {
                 IpAddr::V4(_) => FOREIGN_V4.into(),
                 IpAddr::V6(_) => FOREIGN_V6.into(),
             });
+            let server = servers.get(path.server % servers.len().max(1)).copied();
             let server = server.filter(|_| target.own_source.is_none());
             let destination = server.unwrap_or(SocketAddr::new(*via, probe_port));
             probes.extend([ProbeKind::Syn, ProbeKind::Ack].map(|kind| Probe {
@@ -156,7 +164,9 @@ impl Paths {
     /// The cause and the peer's name for the first blocked path to one of these addresses.
     pub(super) fn blocked(&self, among: impl Fn(IpAddr) -> bool) -> Option<(Cause, &str)> {
         self.0.iter().find_map(|(via, path)| match path.state {
-            State::Blocked(cause) if among(*via) => Some((cause, path.node.as_str())),
+            State::Blocked(cause) if among(*via) && (is_local(cause) || !path.is_dead) => {
+                Some((cause, path.node.as_str()))
+            }
             _ => None,
         })
     }
@@ -170,12 +180,13 @@ impl Path {
             (Some(SendError::Forbidden), _) => self.fail(Cause::ProbesUnavailable),
             (Some(SendError::Filtered), _) => self.fail(Cause::OutputFilter),
             (_, (true, true)) => self.pass(State::Open),
-            // A firewall that missed the SYN may take the ACK for the start of a connection.
-            (_, (false, true)) => {}
             (None, _) if !is_alive && self.is_blocked_here() => self.pass(State::New),
             _ if !(round.was_alive && is_alive) => self.failures = 0,
             (_, (true, false)) => self.fail(Cause::StatefulFirewall),
-            (_, (false, false)) => self.fail(Cause::SourceFilter),
+            (_, (false, _)) => {
+                self.server = self.server.wrapping_add(1);
+                self.fail(Cause::SourceFilter);
+            }
         }
     }
 

@@ -57,7 +57,7 @@ fn a_path_that_is_blocked_later_steps_down_in_time_and_up_again() {
         assert_eq!(lan.step_down().map(|down| down.cause), Some(cause));
         assert_eq!(
             lan.machine(0).ports.len(),
-            1,
+            2,
             "established connections are still steered"
         );
         lan.machine(0).path = None;
@@ -184,14 +184,50 @@ fn flows_that_keep_failing_where_probes_cannot_tell_go_to_kube_proxy_for_a_while
 }
 
 #[test]
-fn a_step_down_without_a_peer_is_checked_when_one_returns() {
-    let mut lan = Lan::steady(2);
+fn obstacles_are_tried_without_a_peer_and_behind_a_firewall_that_admits_one_port() {
+    for nodes in [1, 3] {
+        let mut lan = Lan::steady(nodes);
+        lan.machine(0).open_port = Some(443);
+        lan.machine(0).obstacle = Some((Cause::PodRoute, Masquerade));
+        lan.run(5);
+        assert_eq!(lan.step_down(), down(Masquerade, Cause::PodRoute, "n0"));
+        lan.run(1_300);
+        lan.machine(0).obstacle = None;
+        lan.run(20);
+        assert_eq!(lan.steps, [Direct, Masquerade, Direct]);
+    }
+}
+
+#[test]
+fn a_blocked_path_does_not_count_while_its_node_is_dead() {
+    let mut lan = Lan::new(2);
+    lan.machine(0).path = Some(Cause::StatefulFirewall);
+    lan.run(5);
     lan.nodes[1].is_silent = true;
-    lan.machine(0).stalled = Some(FlowState::Unanswered);
-    lan.run(20);
+    lan.run(6);
+    assert_eq!(lan.steps, [KubeProxy, Direct]);
     lan.nodes[1].is_silent = false;
-    lan.run(15);
-    assert_eq!(lan.steps, [Direct, KubeProxy, Direct]);
+    lan.run_for(TICK * 2);
+    assert_eq!(lan.steps, [KubeProxy, Direct, KubeProxy]);
+}
+
+#[test]
+fn a_step_down_spares_a_flow_that_has_had_replies() {
+    let mut lan = Lan::steady(3);
+    lan.machine(0).obstacle = Some((Cause::ForwardFilter, Masquerade));
+    lan.run(5);
+    for (state, is_forgotten) in [(FlowState::HalfOpen, false), (FlowState::Unanswered, true)] {
+        lan.machine(0).forgotten.clear();
+        lan.machine(0).reports_unanswered = true;
+        lan.machine(0).stalled = Some(state);
+        lan.run(3);
+        let has_flow = lan
+            .machine(0)
+            .forgotten
+            .iter()
+            .any(|flows| matches!(flows, Stale::Direct(_)));
+        assert_eq!(has_flow, is_forgotten);
+    }
 }
 
 #[test]

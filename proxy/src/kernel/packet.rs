@@ -4,8 +4,12 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsRawFd as _;
 
 use ferrolb_core::net::address::Family;
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::{LinkAddr, MsgFlags, sendto};
 use pnet_packet::ip::IpNextHeaderProtocol;
 use pnet_packet::util;
 use socket2::{Domain, Socket, Type};
@@ -31,8 +35,13 @@ pub(super) const ACK: u8 = 0x10;
 
 /// The length of an IPv4 header, and of a probe's TCP segment or UDP datagram.
 const HEADER_BYTES: u8 = 20;
+const IPV4_CHECKSUM_WORD: usize = 5;
 
-pub(super) struct Sender(io::Result<Socket>);
+pub(super) struct Sender {
+    raw: io::Result<Socket>,
+    /// A packet socket that receives nothing, and the address of the loopback interface.
+    loopback: Option<(Socket, LinkAddr)>,
+}
 
 impl Sender {
     pub(super) fn open(family: Family) -> Self {
@@ -40,31 +49,53 @@ impl Sender {
             Family::V4 => Domain::IPV4,
             Family::V6 => Domain::IPV6,
         };
-        Self(Socket::new(
-            domain,
-            Type::RAW.nonblocking(),
-            Some(libc::IPPROTO_RAW.into()),
-        ))
+        let raw = Type::RAW.nonblocking();
+        let entries = getifaddrs().into_iter().flatten();
+        let mut loopback = entries.filter(|entry| entry.flags.contains(InterfaceFlags::IFF_LOOPBACK));
+        let address = loopback.find_map(|entry| entry.address?.as_link_addr().copied());
+        Self {
+            raw: Socket::new(domain, raw, Some(libc::IPPROTO_RAW.into())),
+            loopback: Socket::new(Domain::PACKET, raw, None).ok().zip(address),
+        }
     }
 
     /// With a header of our own, the kernel takes the socket address as the next hop.
     pub(super) fn send(&self, probe: &Probe, node: IpAddr) -> Result<(), SendError> {
-        let socket = self.0.as_ref().map_err(|_| SendError::Forbidden)?;
-        match socket.send_to(&encode(probe, node), &SocketAddr::new(probe.via, 0).into()) {
+        if probe.via == node {
+            return self.inject(probe, node);
+        }
+        let socket = self.raw.as_ref().map_err(|_| SendError::Forbidden)?;
+        match socket.send_to(
+            &encode(probe, node, Phase::Probe),
+            &SocketAddr::new(probe.via, 0).into(),
+        ) {
             Ok(_) => Ok(()),
             Err(error) if error.raw_os_error() == Some(libc::EPERM) => Err(SendError::Filtered),
             Err(_) => Err(SendError::Other),
         }
     }
+
+    /// A frame on the loopback interface skips the output hook, and is routed like one from outside.
+    fn inject(&self, probe: &Probe, node: IpAddr) -> Result<(), SendError> {
+        let (socket, address) = self.loopback.as_ref().ok_or(SendError::Forbidden)?;
+        let ether_type = if node.is_ipv4() {
+            libc::ETH_P_IP
+        } else {
+            libc::ETH_P_IPV6
+        } as u16;
+        let frame = [
+            &[0; 12],
+            ether_type.to_be_bytes().as_slice(),
+            &encode(probe, node, Phase::Returned),
+        ]
+        .concat();
+        let sent = sendto(socket.as_raw_fd(), &frame, address, MsgFlags::empty());
+        sent.map(drop).map_err(|_| SendError::Other)
+    }
 }
 
-/// The kernel fills in the checksum of an IPv4 header.
-fn encode(probe: &Probe, node: IpAddr) -> Vec<u8> {
-    let (protocol, ttl) = (probe.protocol as u8, Phase::Probe as u8);
-    let header: &[u8] = match probe.via {
-        IpAddr::V4(_) => &[0x45, 0, 0, 2 * HEADER_BYTES, 0, 0, 0x40, 0, ttl, protocol, 0, 0],
-        IpAddr::V6(_) => &[0x60, 0, 0, 0, 0, HEADER_BYTES, protocol, ttl],
-    };
+fn encode(probe: &Probe, node: IpAddr, phase: Phase) -> Vec<u8> {
+    let (protocol, ttl) = (probe.protocol as u8, phase as u8);
     let (source, destination) = (probe.source.ip(), probe.destination.ip());
     let (checksum_word, protocol) = match probe.protocol {
         Protocol::Tcp => (8, IpNextHeaderProtocol(protocol)),
@@ -80,13 +111,29 @@ fn encode(probe: &Probe, node: IpAddr) -> Vec<u8> {
         }
         _ => 0,
     };
-    [
-        header,
-        &octets(source),
-        &octets(destination),
-        &transport(probe, node, checksum),
-    ]
-    .concat()
+    let addresses = [octets(source), octets(destination)].concat();
+    let header = |[high, low]: [u8; 2]| {
+        let fixed: &[u8] = match source {
+            IpAddr::V4(_) => &[
+                0x45,
+                0,
+                0,
+                2 * HEADER_BYTES,
+                0,
+                0,
+                0x40,
+                0,
+                ttl,
+                protocol.0,
+                high,
+                low,
+            ],
+            IpAddr::V6(_) => &[0x60, 0, 0, 0, 0, HEADER_BYTES, protocol.0, ttl],
+        };
+        [fixed, &addresses].concat()
+    };
+    let header = header(util::checksum(&header([0; 2]), IPV4_CHECKSUM_WORD).to_be_bytes());
+    [header, transport(probe, node, checksum)].concat()
 }
 
 fn transport(probe: &Probe, node: IpAddr, checksum: u16) -> Vec<u8> {

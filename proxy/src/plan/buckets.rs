@@ -40,7 +40,9 @@ impl Groups {
             let mut table = BTreeMap::new();
             fill(&mut table, &weights);
             let has_up = weights.keys().any(|node| is_up(*node));
-            let is_usable = |node| if has_up { is_up(node) } else { is_joining(node) };
+            let is_usable = |node| {
+                if has_up { is_up(node) } else { is_joining(node) }
+            };
             table.retain(|_, node| is_usable(*node));
             weights.retain(|node, _| is_usable(*node));
             fill(&mut table, &weights);

@@ -39,8 +39,9 @@ pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Cha
             .map(|(node, _)| *node)
     };
     let leaving = host
-        .interfaces()
-        .map(|link| vec![LeavesBy(link.index), goto(Chain::Reply)]);
+        .exits
+        .iter()
+        .map(|index| vec![LeavesBy(*index), goto(Chain::Reply)]);
     let mut chains = vec![
         (Chain::Prerouting, prerouting(host, forwarding)),
         (Chain::Answer, answer(host, forwarding)),
@@ -265,7 +266,7 @@ fn translate(host: &Host) -> Vec<Rule> {
     ]
 }
 
-/// A packet that leaves by a steered interface. A firewall's reset belongs to no tracked flow, unlike a pod's.
+/// A packet that leaves by an Ethernet interface. A firewall's reset belongs to no tracked flow, unlike a pod's.
 fn reply() -> Vec<Rule> {
     vec![
         vec![Tcp(TcpFlags::SynOrReset), Tracked, FromVip, RemoveAttempt],

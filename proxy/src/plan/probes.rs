@@ -89,8 +89,9 @@ fn delivered(ttl: u8) -> Vec<Rule> {
 /// The client does not see the reply.
 fn replied(host: &Host) -> Vec<Rule> {
     let answered = host
-        .interfaces()
-        .map(|link| vec![ProbeReply, LeavesBy(link.index), Pass(Answered)]);
+        .exits
+        .iter()
+        .map(|index| vec![ProbeReply, LeavesBy(*index), Pass(Answered)]);
     answered
         .chain([vec![ProbeReply, Pass(Replied)], vec![ProbeReply, DROP]])
         .collect()

@@ -9,10 +9,16 @@ use crate::probe::Checkpoint::{Answered, Delivered, Replied, Returned};
 use crate::probe::{Ids, Probe, ProbeKind, Results};
 use crate::steering::Protocol;
 
-/// The peer that returns the probes, and the port of the VIP that they go to.
+/// How probes get to this node's prerouting hook.
 #[derive(Clone, Copy)]
 pub(in crate::datapath) struct Route {
-    pub(in crate::datapath) via: IpAddr,
+    /// A peer returns them on the interface that clients' packets use.
+    pub(in crate::datapath) peer: Option<IpAddr>,
+    /// Otherwise, this node sends them to itself.
+    pub(in crate::datapath) node: IpAddr,
+    /// Any other node, as the source that its kube-proxy would use.
+    pub(in crate::datapath) other: Option<IpAddr>,
+    /// The port of the VIP that they go to.
     pub(in crate::datapath) port: u16,
 }
 
@@ -41,7 +47,7 @@ impl Trial {
         let variants = [
             (ProbeKind::Direct, subject.client),
             (ProbeKind::Masqueraded, subject.client),
-            (ProbeKind::Direct, route.via),
+            (ProbeKind::Direct, route.other.unwrap_or(route.node)),
         ];
         let attempts = variants.map(|(kind, source)| {
             let mut send = |protocol| {
@@ -51,7 +57,7 @@ impl Trial {
                     protocol,
                     source: SocketAddr::new(source, id),
                     destination: SocketAddr::new(subject.frontend.vip, route.port),
-                    via: route.via,
+                    via: route.peer.unwrap_or(route.node),
                     endpoint: Some(endpoint),
                 });
                 id
@@ -64,15 +70,16 @@ impl Trial {
         (Self(attempts), probes)
     }
 
-    /// `None` if the round shows nothing: a probe was lost between the nodes, or no step reaches the endpoint.
-    pub(super) fn verdict(&self, results: &Results) -> Option<Verdict> {
+    pub(super) fn has_returned(&self, results: &Results) -> bool {
         let mut ids = self
             .0
             .iter()
             .flat_map(|attempt| attempt.udp.into_iter().chain([attempt.tcp]));
-        if !ids.all(|id| results.contains(&(id, Returned))) {
-            return None;
-        }
+        ids.all(|id| results.contains(&(id, Returned)))
+    }
+
+    /// `None` if no step reaches the endpoint.
+    pub(super) fn verdict(&self, results: &Results) -> Option<Verdict> {
         let [direct, masqueraded, from_node] = self.0.map(|attempt| attempt.failure(results));
         Some(match (direct, masqueraded, from_node) {
             (None, ..) => None,

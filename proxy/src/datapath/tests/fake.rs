@@ -22,6 +22,8 @@ pub(super) struct Machine {
     pub(super) network: Network,
     /// What happens to this node's path probes.
     pub(super) path: Option<Cause>,
+    /// The only port that a firewall between the nodes admits.
+    pub(super) open_port: Option<u16>,
     /// The percentage of probes that are lost at random.
     pub(super) loss: u64,
     /// What keeps [`CLIENT`] from the pod, and the highest step that gets around it.
@@ -29,6 +31,8 @@ pub(super) struct Machine {
     pub(super) is_pod_dead: bool,
     /// The state of a flow that [`CLIENT`] starts anew every few seconds, if its flows get no reply for any reason.
     pub(super) stalled: Option<FlowState>,
+    /// Whether a half-open flow shows as unanswered, as if its reply had left by a tunnel.
+    pub(super) reports_unanswered: bool,
     pub(super) rejects_rules: bool,
     pub(super) fails_renewal: bool,
     pub(super) has_strays: bool,
@@ -110,11 +114,15 @@ impl Backend for Fake {
     fn send(&mut self, probe: &Probe) -> Result<(), SendError> {
         let mut machine = self.0.borrow_mut();
         let is_lost = machine.is_lost();
-        match machine.path {
+        let is_local = machine.network.interfaces[0].addresses[0].addr() == probe.via;
+        let is_closed = machine
+            .open_port
+            .is_some_and(|port| port != probe.destination.port());
+        match machine.path.filter(|_| !is_local) {
             Some(Cause::ProbesUnavailable) => return Err(SendError::Forbidden),
             Some(Cause::OutputFilter) => return Err(SendError::Filtered),
             Some(Cause::SourceFilter) => {}
-            _ if is_lost => {}
+            _ if (is_lost || is_closed) && !is_local => {}
             _ => {
                 let passed = machine.checkpoints(probe).iter();
                 machine
@@ -140,7 +148,7 @@ impl Backend for Fake {
             client: SocketAddr::from((CLIENT, 40_000 + machine.samples / 3)),
         }]);
         let mut traffic = Traffic::default();
-        if machine.stalled == Some(FlowState::HalfOpen) {
+        if machine.stalled == Some(FlowState::HalfOpen) && !machine.reports_unanswered {
             traffic.retried = flows;
         } else if machine.stalled.is_some() || machine.obstacle.is_some_and(|(_, works)| port.step < works) {
             traffic.unanswered = flows;

@@ -115,11 +115,11 @@ impl Lan {
     pub(super) fn set_service(&mut self, vip: &str, annotations: &Value, policy: &str) {
         let key = || ObjectKey::namespaced("shop", "web");
         let claim = json!({"metadata": {"name": vip}, "spec": {"address": vip, "state": "Held", "holders": [
-            {"namespace": "shop", "name": "web", "uid": "1", "ports": [{"protocol": "TCP", "port": 80}]},
+            {"namespace": "shop", "name": "web", "uid": "1", "ports": [{"protocol": "TCP", "port": 80}, {"protocol": "TCP", "port": 443}]},
         ]}});
         let service = json!({
             "metadata": {"uid": "1", "annotations": annotations},
-            "spec": {"ports": [{"port": 80}], "externalTrafficPolicy": policy},
+            "spec": {"ports": [{"port": 80}, {"port": 443}], "externalTrafficPolicy": policy},
         });
         self.absorb(Event::Claim(list([(
             key(),

@@ -111,7 +111,7 @@ impl Site {
                 Change::Client(script) => run(lab, self.client(client)?.netns(), 0, script)?,
                 Change::Service(patch) => {
                     lab.patch_service(services[0], &serde_json::from_str(patch)?)
-                        .await?
+                        .await?;
                 }
                 Change::BothServices(patch) => {
                     for service in services {

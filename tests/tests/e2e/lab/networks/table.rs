@@ -177,6 +177,16 @@ pub(super) const ON_A_PODS_NODE: &[Row] = &[
         policy: "Local",
         ..TAILSCALE
     },
+    // The nodes must send the probes to themselves, as a single node does. The filter stays, so this row is last.
+    Row {
+        name: "Multus macvlan, only Service ports open",
+        set_up: &[
+            Switch(include_str!("scripts/service_ports.sh")),
+            Pods(include_str!("scripts/multus.sh")),
+        ],
+        undo: &[Pods("ip link delete net1")],
+        ..MULTUS
+    },
 ];
 
 pub(super) const WITHOUT_OBSTACLE: &[Row] = &[
