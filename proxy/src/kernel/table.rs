@@ -4,16 +4,16 @@
 mod tests;
 
 use std::collections::BTreeSet;
-use std::io;
 use std::time::Duration;
+use std::{io, mem};
 
 use anyhow::{Result, anyhow};
 use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_netfilter::NetfilterMessageInner::NfTables;
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, DataAttribute, ListAttribute, NfTablesMessage as Message,
-    SetElementAttribute, SetElementList,
+    ChainAttribute, ChainMessage, DataAttribute, GenAttribute, GenMessage, ListAttribute,
+    NfTablesMessage as Message, SetElementAttribute, SetElementList,
 };
 use tracing::warn;
 
@@ -28,6 +28,8 @@ pub(super) struct Table {
     socket: Socket,
     /// `None` if the kernel's state is unknown.
     applied: Option<Ruleset>,
+    /// The generation of the kernel's rules at the last check. Every change to any table increases it.
+    checked: Option<u32>,
 }
 
 impl Table {
@@ -39,6 +41,7 @@ impl Table {
             },
             scope,
             applied: None,
+            checked: None,
         })
     }
 
@@ -113,11 +116,30 @@ impl Table {
     /// Returns true if another program has flushed a set, or added or deleted rules. The next
     /// [`Self::apply`] then reloads the table.
     pub(super) fn detect_damage(&mut self) -> bool {
+        let generation = self.generation();
+        if generation.is_some() && mem::replace(&mut self.checked, generation) == generation {
+            return false;
+        }
         let is_damaged = self
             .applied
             .as_ref()
             .is_some_and(|applied| !self.matches(applied).unwrap_or(false));
         self.applied.take_if(|_| is_damaged).is_some()
+    }
+
+    fn generation(&self) -> Option<u32> {
+        let mut generation = None;
+        let request = NfTables(Message::GetGen(GenMessage {
+            attributes: Vec::new(),
+        }));
+        let sent = self.socket.request(request, 0, |reply| {
+            if let NfTables(Message::NewGen(message)) = reply
+                && let [GenAttribute::Id(id), ..] = message.attributes.as_slice()
+            {
+                generation = Some(*id);
+            }
+        });
+        sent.ok().and(generation)
     }
 
     fn matches(&self, ruleset: &Ruleset) -> io::Result<bool> {

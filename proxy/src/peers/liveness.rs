@@ -69,6 +69,11 @@ impl Liveness {
         }
     }
 
+    /// Whether the peer has missed enough probes to get no new flows.
+    pub(crate) const fn is_removed(&self) -> bool {
+        self.missed >= MAX_MISSED
+    }
+
     /// Ends a round. During an API server outage a dead node keeps its endpoints, so it must not become absent.
     pub(crate) fn record(&mut self, replies: &Replies, is_api_current: bool) {
         let is_answered = !replies.leases.is_empty();
@@ -89,7 +94,7 @@ impl Liveness {
         } else if self.missed < MAX_MISSED || (self.may_lack_proxy && is_api_current) {
             self.missed = self.missed.saturating_add(1);
         }
-        let is_down = self.missed >= MAX_MISSED;
+        let is_down = self.is_removed();
         self.alive = if is_down { 0 } else { self.alive.saturating_add(1) };
         self.unleased = if is_down || replies.leases.contains(&Lease::New) {
             0
@@ -174,7 +179,9 @@ mod tests {
     fn the_fourth_missed_probe_removes_a_peer_and_it_returns_in_stages() {
         let mut peer = up();
         assert_eq!(run(&mut peer, 3, DEAD, true), [Up]);
+        assert!(!peer.is_removed());
         assert_eq!(run(&mut peer, 1, DEAD, true), [Up, Down]);
+        assert!(peer.is_removed());
         assert_eq!(run(&mut peer, 50, HEALTHY, true), [Down, Answering, Joining, Up]);
     }
 

@@ -16,6 +16,9 @@ use crate::steering::Lease;
 /// Bounds the work per round during a flood.
 const MAX_ANSWERS: usize = 64;
 
+/// A shorter interval applies only after a missed probe. That keeps most of its speed, at a fraction of the CPU time.
+const STEADY_INTERVAL: Duration = Duration::from_millis(40);
+
 /// The peers to probe.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Targets {
@@ -49,6 +52,7 @@ fn run(
     found: &watch::Sender<Peers>,
 ) {
     let mut sessions = BTreeMap::<IpAddr, Session>::new();
+    let steady_rounds = STEADY_INTERVAL.div_duration_f64(interval).max(1.0) as u32;
     while !found.is_closed() {
         let targets = targets.borrow().clone();
         sessions.retain(|node, session| targets.nodes.get(node) == Some(&session.source));
@@ -62,14 +66,22 @@ fn run(
             });
             session.send();
         }
-        #[expect(clippy::disallowed_methods, reason = "this thread has no runtime")]
-        thread::sleep(interval);
+        sleep(interval);
+        sessions.values_mut().for_each(Session::read);
+        let is_steady = sessions.values().all(Session::is_steady);
+        let rounds = if is_steady { steady_rounds } else { 1 };
         let peers: Peers = sessions
             .iter_mut()
-            .filter_map(|(node, session)| Some((*node, session.receive(targets.is_api_current)?)))
+            .filter_map(|(node, session)| Some((*node, session.receive(rounds, targets.is_api_current)?)))
             .collect();
         found.send_if_modified(|known| mem::replace(known, peers) != *known);
+        sleep(interval * (rounds - 1));
     }
+}
+
+fn sleep(duration: Duration) {
+    #[expect(clippy::disallowed_methods, reason = "this thread has no runtime")]
+    thread::sleep(duration);
 }
 
 /// Each peer has its own socket, because probes that wait for ARP would fill a shared send buffer.
@@ -82,9 +94,8 @@ struct Session {
 }
 
 impl Session {
-    /// Ends the round and returns the peer's state.
-    fn receive(&mut self, is_api_current: bool) -> Option<PeerState> {
-        let mut replies = mem::take(&mut self.replies);
+    fn read(&mut self) {
+        let replies = &mut self.replies;
         for _ in 0..MAX_ANSWERS {
             let mut payload = [0];
             match self.socket.as_ref().map(|socket| socket.recv(&mut payload)) {
@@ -96,8 +107,22 @@ impl Session {
                 Some(Err(_)) | None => break,
             }
         }
-        let before = self.liveness.state().map(PeerState::label);
-        self.liveness.record(&replies, is_api_current);
+    }
+
+    /// Whether this round's replies are as expected, so that the next rounds would have the same.
+    fn is_steady(&self) -> bool {
+        !self.replies.leases.is_empty() || self.liveness.is_removed()
+    }
+
+    /// Ends so many rounds with the same replies, and returns the peer's state.
+    fn receive(&mut self, rounds: u32, is_api_current: bool) -> Option<PeerState> {
+        let (replies, before) = (
+            mem::take(&mut self.replies),
+            self.liveness.state().map(PeerState::label),
+        );
+        for _ in 0..rounds {
+            self.liveness.record(&replies, is_api_current);
+        }
         let state = self.liveness.state()?;
         if Some(state.label()) != before {
             info!(event = "peer_changed", peer = %self.peer.ip(), state = state.label(), "Peer changed state");
