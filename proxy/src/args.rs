@@ -35,7 +35,7 @@ pub(crate) struct Args {
         env = "FERROLB_PROBE_INTERVAL_MS",
         value_name = "MILLISECONDS",
         default_value_t = 40,
-        value_parser = value_parser!(u64).range(10..=1000)
+        value_parser = value_parser!(u64).range(5..=1000)
     )]
     probe_interval_ms: u64,
 

@@ -54,6 +54,7 @@ pub(crate) struct Network {
     /// Those with an address of the family.
     pub(crate) interfaces: Vec<Interface>,
     pub(crate) is_tracking_loose: bool,
+    pub(crate) has_ipvs: bool,
     /// An interface of a network plugin that may take packets before netfilter.
     pub(crate) ebpf_interface: Option<String>,
 }

@@ -12,7 +12,6 @@ mod table;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -29,10 +28,15 @@ use crate::probe::{Probe, Results};
 use crate::ruleset::{Forwarding, Key, Role, Set, Value};
 use crate::steering::{Flow, Host, Protocol, Steering};
 
+/// For how many lease renewals the rules for trials outlast the last trial. A pod repeats its SYN-ACK for a minute.
+const TRIAL_RENEWALS: u32 = 8;
+
 pub(crate) struct Kernel {
     family: Family,
-    /// This node's address and how its kernel forwards, once it listens for probes.
-    node: Option<(IpAddr, Forwarding)>,
+    /// This node and how its kernel forwards, once it listens for probes.
+    node: Option<(Host, Forwarding)>,
+    /// The renewals until the rules for trials are removed.
+    trial_renewals: u32,
     steering: Table,
     probes: Table,
     ingress: Table,
@@ -46,6 +50,7 @@ impl Kernel {
         Ok(Self {
             family,
             node: None,
+            trial_renewals: 0,
             steering: table(Role::Steering)?,
             probes: table(Role::Probes)?,
             ingress: table(Role::Ingress)?,
@@ -56,10 +61,22 @@ impl Kernel {
 
     fn listen_with(&mut self, host: &Host, forwarding: Forwarding) -> Result<()> {
         self.probes.scope.forwarding = forwarding;
-        self.probes.apply(plan::probes::ruleset(host))?;
+        self.probes
+            .apply(plan::probes::ruleset(host, self.trial_renewals > 0))?;
         self.steering.scope.forwarding = forwarding;
-        self.node = Some((host.address, forwarding));
+        self.node = Some((host.clone(), forwarding));
         Ok(())
+    }
+
+    fn keep_trials_for(&mut self, renewals: u32) -> Result<()> {
+        self.trial_renewals = renewals;
+        match self.node.as_ref().filter(|_| self.probes.is_applied()) {
+            Some((host, _)) => self
+                .probes
+                .apply(plan::probes::ruleset(host, renewals > 0))
+                .map(drop),
+            None => Ok(()),
+        }
     }
 
     /// Only IPv4 has the Don't Fragment bit, and only a datagram can be too large for a pod.
@@ -124,7 +141,8 @@ impl Backend for Kernel {
     }
 
     fn renew(&mut self) -> Result<()> {
-        self.steering.renew()
+        let trials = self.keep_trials_for(self.trial_renewals.saturating_sub(1));
+        self.steering.renew().and(trials)
     }
 
     fn verify(&mut self) -> bool {
@@ -142,10 +160,12 @@ impl Backend for Kernel {
     }
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError> {
-        let (node, _) = self.node.ok_or(SendError::Other)?;
+        let node = self.node.as_ref().ok_or(SendError::Other)?.0.address;
         if let Some(endpoint) = probe.endpoint {
             let key = Key::Probe(probe.protocol, probe.source.port());
-            let added = self.probes.add(Set::Targets, &key, &Value::Endpoint(endpoint));
+            let added = self
+                .keep_trials_for(TRIAL_RENEWALS)
+                .and_then(|()| self.probes.add(Set::Targets, &key, &Value::Endpoint(endpoint)));
             added.map_err(|_| SendError::Other)?;
         }
         self.sender.send(probe, node)

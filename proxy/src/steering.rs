@@ -34,6 +34,7 @@ pub(crate) struct Host {
     pub(crate) masquerade_mark: u32,
     /// `nf_conntrack_tcp_loose`: conntrack classifies a segment of an unknown connection as new, not invalid.
     pub(crate) is_tracking_loose: bool,
+    pub(crate) has_ipvs: bool,
 }
 
 /// An Ethernet interface.

@@ -53,6 +53,7 @@ pub(super) fn describe(
         probe_port: config.probe_port,
         masquerade_mark: config.masquerade_mark,
         is_tracking_loose: network.is_tracking_loose,
+        has_ipvs: network.has_ipvs,
     })
 }
 

@@ -16,6 +16,9 @@ use crate::steering::Interface;
 /// Created by Cilium, and by Calico in eBPF mode.
 const EBPF_INTERFACES: [&str; 2] = ["cilium_host", "bpfin.cali"];
 
+/// Exists once the module is loaded.
+const IPVS: &str = "/proc/net/ip_vs";
+
 const TCP_LOOSE: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_loose";
 
 pub(super) fn discover(family: Family) -> io::Result<Network> {
@@ -47,6 +50,7 @@ pub(super) fn discover(family: Family) -> io::Result<Network> {
             .filter(|link| !link.addresses.is_empty())
             .collect(),
         is_tracking_loose: !fs::read_to_string(TCP_LOOSE).is_ok_and(|value| value.trim() == "0"),
+        has_ipvs: fs::exists(IPVS).unwrap_or(true),
         ebpf_interface: names
             .find(|name| EBPF_INTERFACES.contains(&name.as_str()))
             .cloned(),

@@ -158,7 +158,9 @@ impl Program {
         // NFTA_LIMIT_RATE, _UNIT
         let attributes = [(1, SAMPLES_PER_SECOND), (2, 1)];
         let attributes = attributes.map(|(kind, value)| DefaultNla::new(kind, value.to_be_bytes().into()));
-        self.then(expression("limit", attributes.into()))
+        // NFTA_LIMIT_BURST
+        let burst = numbers(&[(3, SAMPLES_PER_SECOND as u32)]);
+        self.then(expression("limit", [attributes.into(), burst].concat()))
     }
 
     fn toggle_port(self) -> Self {

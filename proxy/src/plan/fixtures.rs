@@ -32,6 +32,7 @@ pub(crate) fn host(family: Family, node: usize) -> Host {
         masquerade_mark: 0x4000,
         probe_port: 7978,
         is_tracking_loose: true,
+        has_ipvs: true,
     }
 }
 

@@ -38,10 +38,6 @@ pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Cha
             .filter(|(_, state)| state.is_searched())
             .map(|(node, _)| *node)
     };
-    let leaving = host
-        .exits
-        .iter()
-        .map(|index| vec![LeavesBy(*index), goto(Chain::Reply)]);
     let mut chains = vec![
         (Chain::Prerouting, prerouting(host, forwarding)),
         (Chain::Answer, answer(host, forwarding)),
@@ -61,11 +57,12 @@ pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Cha
             forward(searched().find(|node| *node > host.address)),
         ),
         (Chain::Translate, translate(host)),
-        (Chain::Postrouting, leaving.collect()),
-        (Chain::Reply, reply()),
-        (Chain::BeforeIpvs, hide_from_ipvs()),
-        (Chain::AfterIpvs, hide_from_ipvs()),
+        (Chain::Postrouting, postrouting()),
+        (Chain::Reply, reply(host)),
     ];
+    if host.has_ipvs {
+        chains.extend([Chain::BeforeIpvs, Chain::AfterIpvs].map(|chain| (chain, hide_from_ipvs())));
+    }
     if ports.iter().any(|port| port.step == Step::Masquerade) {
         // kube-proxy has done it by now, unless it uses another mark.
         let rule = vec![HasMark(host.masquerade_mark), OriginallyToVip, Masquerade];
@@ -82,13 +79,7 @@ fn prerouting(host: &Host, forwarding: Forwarding) -> Vec<Rule> {
         answer(Lease::New),
         vec![phase(Mirror), UDP, Refresh(Set::Flows), DROP],
         // This includes connections that kube-proxy set up.
-        vec![
-            Tracked,
-            In(Set::Hosted),
-            In(ESTABLISHED_LEASE),
-            goto(Chain::Known),
-        ],
-        vec![Tracked, ACCEPT],
+        vec![Tracked, goto(Chain::Known)],
         vec![In(Set::Frontends), goto(Chain::Steer)],
         // Path MTU discovery needs these on the node that has the flow.
         vec![
@@ -122,9 +113,12 @@ fn answer(host: &Host, forwarding: Forwarding) -> Vec<Rule> {
     }
 }
 
-/// A further packet of a flow on this node. An obstacle can appear in the middle of a UDP session.
+/// A further packet of a flow that this node tracks. An obstacle can appear in the middle of a UDP session.
 fn known() -> Vec<Rule> {
     vec![
+        vec![MidStream, ACCEPT],
+        vec![NotIn(Set::Hosted), ACCEPT],
+        vec![NotIn(ESTABLISHED_LEASE), ACCEPT],
         vec![UDP, Sample, Add(Set::Attempts)],
         vec![Tcp(TcpFlags::Syn), Add(Set::Retries)],
         vec![UDP, NotIn(Set::Mirrored), Add(Set::Mirrored), goto(Chain::Mirror)],
@@ -260,18 +254,26 @@ fn forward(node: Option<IpAddr>) -> Vec<Rule> {
 /// The first packet of a flow that stays on this node.
 fn translate(host: &Host) -> Vec<Rule> {
     vec![
-        vec![In(Set::Hosted), In(NEW_LEASE), Add(Set::Attempts)],
+        vec![In(Set::Hosted), In(NEW_LEASE), Sample, Add(Set::Attempts)],
         vec![In(Set::Masqueraded), In(NEW_LEASE), SetMark(host.masquerade_mark)],
         vec![In(NEW_LEASE), VerdictMap(Set::Pickers)],
     ]
 }
 
-/// A packet that leaves by an Ethernet interface. A firewall's reset belongs to no tracked flow, unlike a pod's.
-fn reply() -> Vec<Rule> {
+/// Selects first replies. A firewall's reset belongs to no tracked flow, unlike a pod's.
+fn postrouting() -> Vec<Rule> {
     vec![
-        vec![Tcp(TcpFlags::SynOrReset), Tracked, FromVip, RemoveAttempt],
-        vec![UDP, FromVip, RemoveAttempt],
+        vec![Tcp(TcpFlags::SynOrReset), Tracked, FromVip, goto(Chain::Reply)],
+        vec![UDP, FromVip, goto(Chain::Reply)],
     ]
+}
+
+/// A reply counts only if it leaves by an Ethernet interface.
+fn reply(host: &Host) -> Vec<Rule> {
+    host.exits
+        .iter()
+        .map(|index| vec![LeavesBy(*index), RemoveAttempt])
+        .collect()
 }
 
 /// A forwarded packet passes the output hook, where kube-proxy's IPVS service would capture it.

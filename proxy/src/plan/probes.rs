@@ -14,63 +14,74 @@ use crate::steering::{Host, Protocol};
 
 const DROP: Statement = Statement::Verdict(Verdict::Drop);
 
-pub(crate) fn ruleset(host: &Host) -> Ruleset {
+/// Every hooked chain costs every packet some time, so those for trials exist only while they are needed.
+pub(crate) fn ruleset(host: &Host, has_trials: bool) -> Ruleset {
     let outbound = || Ttl(Phase::Probe.only());
-    let returned = || Ttl(Phase::Returned.only());
+    let either = || Ttl(Phase::Returned as u8..=Phase::Probe as u8);
+    let goto = |chain| Statement::Verdict(Verdict::Goto(chain));
     let bounce = host
         .nodes
         .iter()
         .map(|node| vec![ProbeFrom(node_id(*node)), Enter(Phase::Returned), Forward(*node)]);
-    let either = || Ttl(Phase::Returned as u8..=Phase::Probe as u8);
-    let hide_from_ipvs = || vec![vec![Untracked, either(), kinds(Syn, Masqueraded), TogglePort]];
-    let chains = [
+    let mut chains = vec![
         // Untracked, like every packet that a node forwards to another.
         (
             Chain::RawOutput,
             vec![vec![outbound(), kinds(Syn, Masqueraded), NoTrack]],
         ),
-        (Chain::BeforeIpvs, hide_from_ipvs()),
-        (Chain::AfterIpvs, hide_from_ipvs()),
         (
             Chain::RawPrerouting,
+            vec![vec![either(), kinds(Syn, Masqueraded), goto(Chain::Probed)]],
+        ),
+        (
+            Chain::Probed,
             vec![
-                vec![
-                    outbound(),
-                    kinds(Syn, Masqueraded),
-                    Statement::Verdict(Verdict::Goto(Chain::Bounce)),
-                ],
+                vec![outbound(), goto(Chain::Bounce)],
                 vec![returned(), kinds(Ack, Ack), Pass(AckReturned), DROP],
-                vec![returned(), kinds(Syn, Masqueraded), Pass(Returned)],
-                vec![returned(), kinds(Syn, Ack), DROP],
+                vec![returned(), Pass(Returned)],
+                vec![kinds(Syn, if has_trials { Ack } else { Masqueraded }), DROP],
             ],
         ),
+        (Chain::Bounce, bounce.chain([vec![DROP]]).collect()),
         // This table outlasts a rollback, after which the steering table would let these through.
         (
             Chain::AfterSteering,
             vec![vec![Ttl(Phase::Mirror.only()), Proto(Protocol::Udp), DROP]],
         ),
-        (Chain::Bounce, bounce.chain([vec![DROP]]).collect()),
-        (
-            Chain::Translate,
-            vec![
-                vec![
-                    returned(),
-                    kinds(Masqueraded, Masqueraded),
-                    SetMark(host.masquerade_mark),
-                ],
-                vec![returned(), kinds(Direct, Masqueraded), DnatToTarget],
-                vec![returned(), kinds(Direct, Masqueraded), DROP],
-            ],
-        ),
-        (Chain::AfterInput, delivered(Phase::Returned as u8)),
-        // Only routed probes. Those that this node returns to a peer pass here too.
-        (Chain::AfterForward, delivered(Phase::Returned as u8 - 1)),
-        (Chain::Postrouting, replied(host)),
     ];
+    if host.has_ipvs {
+        let hide = || vec![vec![either(), Untracked, kinds(Syn, Masqueraded), TogglePort]];
+        chains.extend([(Chain::BeforeIpvs, hide()), (Chain::AfterIpvs, hide())]);
+    }
+    if has_trials {
+        chains.extend([
+            (Chain::Translate, translate(host)),
+            (Chain::AfterInput, delivered(Phase::Returned as u8)),
+            // Only routed probes. Those that this node returns to a peer pass here too.
+            (Chain::AfterForward, delivered(Phase::Returned as u8 - 1)),
+            (Chain::Postrouting, replied(host)),
+        ]);
+    }
     Ruleset {
-        chains: chains.into(),
+        chains: chains.into_iter().collect(),
         ..Ruleset::EMPTY
     }
+}
+
+fn translate(host: &Host) -> Vec<Rule> {
+    vec![
+        vec![
+            returned(),
+            kinds(Masqueraded, Masqueraded),
+            SetMark(host.masquerade_mark),
+        ],
+        vec![returned(), kinds(Direct, Masqueraded), DnatToTarget],
+        vec![returned(), kinds(Direct, Masqueraded), DROP],
+    ]
+}
+
+const fn returned() -> Statement {
+    Ttl(Phase::Returned.only())
 }
 
 /// An application sees neither a datagram nor a finished handshake.

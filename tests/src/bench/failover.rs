@@ -62,7 +62,7 @@ pub struct Args {
     /// Such rounds without the datapath, for comparison; 0 skips them.
     #[arg(long, default_value_t = 2)]
     kube_proxy_rounds: usize,
-    /// Run only the rounds with the datapath, with the rapid profile and 10 ms probes, and measure idle CPU use.
+    /// Run only the rounds with the datapath, with the rapid profile and 5 ms probes, and measure idle CPU use.
     #[arg(long, conflicts_with_all = ["fault", "rounds", "kube_proxy_rounds"])]
     rapid: bool,
 }

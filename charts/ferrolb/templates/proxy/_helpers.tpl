@@ -6,7 +6,7 @@ Charts without datapath.resetGraceMs had a default of 40, which `helm upgrade --
 {{- $interval := .Values.datapath.probeIntervalMs | default 0 | int }}
 {{- $isOldDefault := and (eq $interval 40) (not (hasKey .Values.datapath "resetGraceMs")) }}
 {{- if and (eq (toString .Values.speaker.failoverProfile) "rapid") (or (not $interval) $isOldDefault) }}
-  {{- $interval = 10 }}
+  {{- $interval = 5 }}
 {{- end }}
 {{- $interval | default "" }}
 {{- end }}

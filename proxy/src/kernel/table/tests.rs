@@ -80,7 +80,7 @@ fn nft_can_save_and_restore_the_tables() {
         let host = fixtures::host(family, 0);
         let rulesets = [
             ruleset(family, &[2, 1], &states),
-            plan::probes::ruleset(&host),
+            plan::probes::ruleset(&host, true),
             plan::ingress(),
         ];
         for (table, ruleset) in tables.iter_mut().zip(rulesets) {

@@ -45,7 +45,7 @@ impl Setting {
 
     pub(super) const RAPID: Self = Self {
         speaker_flags: &["--failover-profile=rapid"],
-        proxy_flags: &["--probe-interval-ms=10"],
+        proxy_flags: &["--probe-interval-ms=5"],
         p50: Some(Duration::from_millis(75)),
         p99: Duration::from_millis(150),
         idle_cpu: Some(3.0),

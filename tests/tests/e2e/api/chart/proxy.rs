@@ -40,7 +40,7 @@ fn timers_follow_the_profile_unless_they_are_set() -> Result<()> {
         ("datapath.resetGraceMs=0", [None, Some(0)]),
         ("datapath.resetGraceMs=null", [None, None]),
         ("datapath.probeIntervalMs=100", [Some(100), Some(5000)]),
-        ("speaker.failoverProfile=rapid", [Some(10), Some(5000)]),
+        ("speaker.failoverProfile=rapid", [Some(5), Some(5000)]),
         (
             "speaker.failoverProfile=rapid,datapath.probeIntervalMs=40",
             [Some(40), Some(5000)],
@@ -64,7 +64,7 @@ fn the_rapid_profile_overrides_the_reused_default_interval() -> Result<()> {
         fs::write(path, values.replace("resetGraceMs: 5000", "probeIntervalMs: 40"))?;
         for (values, interval) in [
             ("speaker.failoverProfile=fast", 40),
-            ("speaker.failoverProfile=rapid", 10),
+            ("speaker.failoverProfile=rapid", 5),
             ("speaker.failoverProfile=rapid,datapath.probeIntervalMs=25", 25),
         ] {
             let rendered = helm(&[&["template", directory, "--set", values], &DAEMON_SET[..]].concat())?;
