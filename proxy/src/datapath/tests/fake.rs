@@ -29,7 +29,7 @@ pub(super) struct Machine {
     /// What keeps [`CLIENT`] from the pod, and the highest step that gets around it.
     pub(super) obstacle: Option<(Cause, Step)>,
     pub(super) is_pod_dead: bool,
-    /// The state of a flow that [`CLIENT`] starts anew every few seconds, if its flows get no reply for any reason.
+    /// The state of a flow that [`CLIENT`] starts again every few seconds, if its flows get no reply for any reason.
     pub(super) stalled: Option<FlowState>,
     /// Whether a half-open flow shows as unanswered, as if its reply had left by a tunnel.
     pub(super) reports_unanswered: bool,

@@ -76,7 +76,7 @@ async fn examples_work_with_and_without_the_datapath() -> Result<()> {
         ("example-dns", "dns-udp", "Direct"),
         ("example-dual-stack", "web", "Direct"),
         ("example-external", "nas", "ExternalEndpoint"),
-        ("example-networks", "web-iot", "OtherInterface"),
+        ("example-networks", "web-iot", "Direct"),
     ] {
         wait_reason(&lab, [namespace, service], "Datapath", reason).await?;
     }
