@@ -158,8 +158,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Moves a VIP as soon as the node is a candidate. Only a new request skips the hold-down, so a slow one is
-    /// repeated.
+    /// Moves a VIP as soon as the node is a candidate.
     pub async fn hand_over(&self, vip: IpAddr, node: &Node) -> Result<()> {
         let (name, claims) = (node.name(), Api::<AddressClaim>::all(self.lab.client()));
         let request = async |target: Option<&str>| {
@@ -167,17 +166,14 @@ impl Stage {
             let (claim, params) = (claim_name(vip), PatchParams::default());
             claims.patch(&claim, &params, &Patch::Merge(patch)).await
         };
+        request(Some(&name)).await?;
         eventually(TIMEOUT, &format!("{vip} moves to {name}"), async || {
-            request(Some(&name)).await?;
-            let moved = eventually(Duration::from_secs(5), "the request is served", async || {
-                let owner = self.lab.owner(vip).await?;
-                ensure!(owner.as_ref() == Some(&name), "the owner is {owner:?}");
-                Ok(())
-            })
-            .await;
-            request(None).await?;
-            moved
+            let owner = self.lab.owner(vip).await?;
+            ensure!(owner.as_ref() == Some(&name), "the owner is {owner:?}");
+            Ok(())
         })
-        .await
+        .await?;
+        request(None).await?;
+        Ok(())
     }
 }
