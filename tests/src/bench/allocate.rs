@@ -48,7 +48,7 @@ struct Bulk {
     connections: u8,
 }
 
-/// Measures and prints a table. Only the memory budgets are enforced: the others depend on machine speed.
+/// Measures and prints a table. Only ratios and memory are enforced: times depend on machine speed.
 pub(super) async fn run(args: Args) -> Result<()> {
     let mut table = Table::default();
     println!("Allocator only, without an API server.");
@@ -85,7 +85,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
     }
     println!();
     print!("{table}");
-    super::verdict(&table.excesses(MEMORY_UNIT))
+    super::verdict(&["x", MEMORY_UNIT].map(|unit| table.excesses(unit)).concat())
 }
 
 fn measure_allocator(table: &mut Table, program: &Path) -> Result<()> {
@@ -112,27 +112,21 @@ fn measure_allocator(table: &mut Table, program: &Path) -> Result<()> {
 async fn measure_latency(lab: &Lab, table: &mut Table, rounds: u32) -> Result<()> {
     let latency = latency::measure(lab, rounds).await?;
     let of = |sorted: &[_], percent| anyhow::Ok(percentile(sorted, percent)?.as_secs_f64() * 1e3);
-    let (served, baseline) = (of(&latency.served, 99)?, of(&latency.baseline, 99)?);
-    table.row(
-        "create to EXTERNAL-IP, idle, p50",
-        of(&latency.served, 50)?,
-        "ms",
-        None,
-    );
-    table.row("create to EXTERNAL-IP, idle, p99", served, "ms", Some(20.0));
-    table.row(
-        "baseline create and patch, p50",
-        of(&latency.baseline, 50)?,
-        "ms",
-        None,
-    );
-    table.row("baseline create and patch, p99", baseline, "ms", None);
-    table.row(
-        "create to EXTERNAL-IP vs. baseline, p99",
-        served / baseline,
-        "x",
-        Some(3.0),
-    );
+    // The API server's own p99 exceeds any useful absolute limit, so the budgets are ratios.
+    for (percent, budget) in [(50, 2.0), (99, 3.0)] {
+        let (served, baseline) = (of(&latency.served, percent)?, of(&latency.baseline, percent)?);
+        let mut row = |what, measured, unit, budget| {
+            table.row(format!("{what}, p{percent}"), measured, unit, budget);
+        };
+        row("create to EXTERNAL-IP, idle", served, "ms", None);
+        row("baseline create and patch", baseline, "ms", None);
+        row(
+            "create to EXTERNAL-IP vs. baseline",
+            served / baseline,
+            "x",
+            Some(budget),
+        );
+    }
     Ok(())
 }
 

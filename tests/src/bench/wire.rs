@@ -47,7 +47,7 @@ struct Line {
     vip: Option<IpAddr>,
 }
 
-/// Measures and prints a table.
+/// Measures and prints a table. Only ratios and memory are enforced: times depend on machine speed.
 pub(super) async fn run(args: Args) -> Result<()> {
     let mut table = Table::default();
     println!("Takeover.");
@@ -59,7 +59,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
         replies::measure(&mut table, vips, args.rounds).await?;
     }
     print!("{table}");
-    Ok(())
+    super::verdict(&["x", "MiB"].map(|unit| table.excesses(unit)).concat())
 }
 
 /// The log lines of a node's speaker with this event, newest first.
@@ -77,7 +77,8 @@ fn measure_memory(table: &mut Table, node: &Node, vips: u16) -> Result<()> {
         "MiB",
         match vips {
             1000 => Some(15.0),
-            10_000 => Some(20.0),
+            // Each VIP has a claim, an ownership record and a responder entry.
+            10_000 => Some(43.0),
             _ => None,
         },
     );

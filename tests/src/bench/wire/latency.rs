@@ -20,7 +20,13 @@ use crate::lab::host::Host;
 use crate::lab::node::Node;
 
 /// The maximum ratio of speaker to kernel latency.
-const BUDGET: Option<f64> = Some(2.5);
+const fn max_ratio(placement: Placement) -> f64 {
+    match placement {
+        Placement::SeparateCores | Placement::SameCore => 2.5,
+        // Even the minimal responder exceeds 2.5 here.
+        Placement::Unpinned => 3.5,
+    }
+}
 
 /// Latencies in microseconds.
 struct Times {
@@ -43,6 +49,7 @@ pub(super) fn measure(
     for placement in Placement::ALL {
         let of_node = processors.place(placement, node, client)?;
         let _responder = MinimalResponder::start(&node.netns()?, MINIMAL, of_node)?;
+        let limit = Some(max_ratio(placement));
         let mut row = |what, measured, unit, budget| {
             let what = format!("{} VIPs, {}: {what}", vips.len(), placement.as_str());
             table.row(what, measured, unit, budget);
@@ -52,7 +59,7 @@ pub(super) fn measure(
         row("ARP reply, p50", speaker.p50, "µs", None);
         row("ARP reply, p99", speaker.p99, "µs", None);
         row("kernel ARP reply, p50", kernel.p50, "µs", None);
-        row("ARP reply vs. kernel", speaker.p50 / kernel.p50, "x", BUDGET);
+        row("ARP reply vs. kernel", speaker.p50 / kernel.p50, "x", limit);
         let arrived = speaker.arrived_p50 / kernel.arrived_p50;
         row(
             "ARP reply vs. kernel, at the client's interface",
@@ -71,7 +78,7 @@ pub(super) fn measure(
             "NDP reply vs. kernel, one IPv6 VIP",
             speaker.p50 / kernel.p50,
             "x",
-            BUDGET,
+            limit,
         );
     }
     Ok(())

@@ -40,8 +40,13 @@ async fn rest_benchmark_sees_no_api_writes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn allocating_200_services_meets_the_memory_budget() -> Result<()> {
-    run(&["allocate", "--services=200", "--rounds=10"]).await
+async fn allocation_meets_its_budget() -> Result<()> {
+    run(&["allocate", "--services=1000"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replies_for_10000_vips_meet_their_budget() -> Result<()> {
+    run(&["wire", "--vips=10000"]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
