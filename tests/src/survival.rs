@@ -14,6 +14,7 @@ use serde_json::json;
 use crate::lab::node::Node;
 use crate::lab::product::Controller;
 use crate::lab::{Lab, eventually};
+use crate::timeouts::SETTLING;
 
 mod disturbance;
 mod held;
@@ -40,8 +41,6 @@ pub const GRACE: Duration = Duration::from_secs(5);
 /// How long new connections may fail after a fault: the benchmark's p99 budget of 300 ms twice, and 200 ms until a
 /// client's next attempt shows the recovery.
 pub const RECOVERY: Duration = Duration::from_millis(800);
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A lab with a pod on every node, behind a dual-stack Service of each traffic policy.
 pub struct Stage {
@@ -121,7 +120,7 @@ impl Stage {
             node.start_datapath()?;
         }
         self.wait_datapath().await?;
-        eventually(TIMEOUT, "every proxy steers every Service", async || {
+        eventually(SETTLING, "every proxy steers every Service", async || {
             for node in self.lab.nodes() {
                 let page = node.datapath_metrics().await?;
                 let mut samples = page
@@ -167,7 +166,7 @@ impl Stage {
             claims.patch(&claim, &params, &Patch::Merge(patch)).await
         };
         request(Some(&name)).await?;
-        eventually(TIMEOUT, &format!("{vip} moves to {name}"), async || {
+        eventually(SETTLING, &format!("{vip} moves to {name}"), async || {
             let owner = self.lab.owner(vip).await?;
             ensure!(owner.as_ref() == Some(&name), "the owner is {owner:?}");
             Ok(())

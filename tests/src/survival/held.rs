@@ -66,7 +66,7 @@ impl Held {
     /// Like [`Held::start`], and waits until every session works.
     pub async fn open(host: &Host, vips: &[IpAddr], protocols: &[Protocol]) -> Result<Self> {
         let held = Self::start(host, vips, protocols);
-        let lost = held.lost(super::TIMEOUT).await;
+        let lost = held.lost(crate::timeouts::SETTLING).await;
         ensure!(lost.is_empty(), "sessions did not open: {lost:#?}");
         Ok(held)
     }

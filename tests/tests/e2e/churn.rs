@@ -6,7 +6,7 @@
 
 mod disturbed;
 mod pools;
-mod rest;
+mod steady_state;
 mod users;
 mod watcher;
 
@@ -216,14 +216,14 @@ impl Churn {
             for controller in controllers.iter() {
                 controller.process()?.check_running()?;
             }
-            rest::check(&self.tenant).await
+            steady_state::check(&self.tenant).await
         })
         .await?;
         println!("steady state: {served}");
         if self.workload == Workload::Mixed {
-            rest::is_left_alone(&self.tenant, controllers).await?;
+            steady_state::is_left_alone(&self.tenant, controllers).await?;
         }
-        rest::clear(&self.tenant).await?;
+        steady_state::clear(&self.tenant).await?;
         let services = self.tenant.services();
         // On a busy machine the API server gives up after 34 s, having deleted only some.
         let (options, all) = (DeleteParams::default(), ListParams::default());
@@ -233,7 +233,7 @@ impl Churn {
         .await?;
         let what = "no address is allocated or quarantined";
         eventually(SETTLED + self.quarantine, what, async || {
-            rest::is_empty(&self.tenant).await
+            steady_state::is_empty(&self.tenant).await
         })
         .await?;
         // The Service marks the end. The claim advances the other watch, so the watcher knows that it

@@ -16,7 +16,7 @@
 mod api;
 mod churn;
 mod cluster;
-mod ending;
+mod exit;
 mod lab;
 mod plugin;
 mod shell;

@@ -36,7 +36,10 @@ impl Tier {
                 format!("not (binary(e2e) | {})", others.join(" | "))
             }
             Self::Property => in_module("properties"),
-            Self::Model => format!("binary(*_model) | {}", in_module("model|simulation")),
+            Self::Model => format!(
+                "binary(*_model) | binary(allocator) & test(/^(exhaustive|crashes)::/) | {}",
+                in_module("model|simulation")
+            ),
             Self::Scripted => in_module("scripted"),
             Self::Api => end_to_end("api"),
             Self::Lab => end_to_end("lab"),

@@ -30,7 +30,7 @@ const LEASE: Duration = Duration::from_secs(10);
 
 /// The kind of outage.
 #[derive(Clone, Copy, Debug)]
-enum Away {
+enum Outage {
     /// Every connection breaks, new ones are refused.
     Killed,
     /// Connections are accepted and stay open, but requests get no response.
@@ -45,8 +45,8 @@ async fn allocation_resumes_promptly_after_api_server_outage() -> Result<()> {
         Err(error) => return Err(error).context("FERROLB_OUTAGES"),
     };
     tokio::try_join!(
-        is_away(Away::Killed, &outages, served),
-        is_away(Away::Hung, &outages, served)
+        check_outage(Outage::Killed, &outages, served),
+        check_outage(Outage::Hung, &outages, served)
     )?;
     Ok(())
 }
@@ -59,7 +59,7 @@ fn parse(text: &str) -> Result<Vec<Duration>> {
     Ok(seconds.into_iter().map(Duration::from_secs).collect())
 }
 
-async fn is_away(how: Away, outages: &[Duration], served: Duration) -> Result<()> {
+async fn check_outage(how: Outage, outages: &[Duration], served: Duration) -> Result<()> {
     let (lab, controllers) = start_with(1, &[]).await?;
     let controller = &controllers[0];
     let tenant = Tenant::new(&lab, "away").await?;
@@ -91,17 +91,17 @@ async fn is_away(how: Away, outages: &[Duration], served: Duration) -> Result<()
     controller.process()?.check_running()
 }
 
-fn begin(how: Away, lab: &Lab) -> Result<()> {
+fn begin(how: Outage, lab: &Lab) -> Result<()> {
     match how {
-        Away::Killed => lab.api_server().stop(),
-        Away::Hung => lab.api_server().freeze(),
+        Outage::Killed => lab.api_server().stop(),
+        Outage::Hung => lab.api_server().freeze(),
     }
 }
 
-async fn end(how: Away, lab: &Lab) -> Result<()> {
+async fn end(how: Outage, lab: &Lab) -> Result<()> {
     match how {
-        Away::Killed => lab.api_server().start().await,
-        Away::Hung => lab.api_server().thaw(),
+        Outage::Killed => lab.api_server().start().await,
+        Outage::Hung => lab.api_server().thaw(),
     }
 }
 

@@ -15,7 +15,7 @@ use kube::api::{DeleteParams, PostParams};
 use serde_json::{Value, json};
 
 use super::tenant::Tenant;
-use crate::ending;
+use crate::exit;
 
 const SECRET: &str = "ferrolb-gossip";
 
@@ -24,7 +24,7 @@ const LISTS: usize = 5;
 
 /// Runs the controller, expects this exit code and returns its output.
 fn refusal(arguments: &[&str], environment: &[(&str, &str)], code: i32) -> Result<String> {
-    ending::reported(&Artifacts::from_env()?.controller(), arguments, environment, code)
+    exit::reported(&Artifacts::from_env()?.controller(), arguments, environment, code)
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn bind_error_names_address_and_flag() -> Result<()> {
 
 #[test]
 fn prints_version_and_help() -> Result<()> {
-    ending::names_version(&Artifacts::from_env()?.controller(), "ferrolb-controller")?;
+    exit::names_version(&Artifacts::from_env()?.controller(), "ferrolb-controller")?;
 
     let help = refusal(&["--help"], &[], 0)?;
     let flags = [

@@ -12,7 +12,7 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 
 use super::crds;
-use super::stage;
+use super::fixtures;
 
 mod confinement;
 mod rotation;
@@ -27,12 +27,12 @@ spec: {addresses: ["192.0.2.200-192.0.2.240", "2001:db8::200-2001:db8::2ff"]}
 #[tokio::test(flavor = "multi_thread")]
 async fn the_readme_installs_serves_and_uninstalls() -> Result<()> {
     let lab = Lab::builder().pod_nodes(3).keep_nodes_ready().start().await?;
-    let printed = stage::install(&lab, &[])?;
+    let printed = fixtures::install(&lab, &[])?;
     confinement::check(&lab)?;
     a_second_release_is_refused(&lab)?;
 
     // Another test checks that the notes match the README.
-    stage::type_from_notes(&lab, &printed, "AddressPool")?;
+    fixtures::type_from_notes(&lab, &printed, "AddressPool")?;
     lab.kubectl([
         "wait",
         "addresspool/home",
@@ -41,14 +41,14 @@ async fn the_readme_installs_serves_and_uninstalls() -> Result<()> {
     ])?;
     // Addresses of this network, and of both families.
     lab.apply(POOL)?;
-    stage::run_web(&lab, &["n1", "n2", "n3"])?;
+    fixtures::run_web(&lab, &["n1", "n2", "n3"])?;
     lab.create_load_balancer("web", json!({})).await?;
     let addresses = lab.wait_addresses("web", 2).await?;
-    stage::wait_served(&lab, &addresses).await?;
+    fixtures::wait_served(&lab, &addresses).await?;
     rotation::check_secret(&lab).await?;
     nothing_was_forbidden(&lab).await?;
 
-    let looked = stage::type_from_notes(&lab, &printed, "kubectl get addressclaims")?;
+    let looked = fixtures::type_from_notes(&lab, &printed, "kubectl get addressclaims")?;
     ensure!(
         looked.contains(&addresses[0].to_string()) && looked.contains("default/web"),
         "{looked}"
@@ -58,7 +58,7 @@ async fn the_readme_installs_serves_and_uninstalls() -> Result<()> {
     uninstall_leaves_services_deletable(&lab).await?;
 
     // The claims survive uninstallation, so the Service gets the same addresses.
-    stage::install(
+    fixtures::install(
         &lab,
         &[
             "--set-string=speaker.metricsBind=[::]:7982",
@@ -93,7 +93,7 @@ async fn reports_speakers_blocked_by_pod_security() -> Result<()> {
     let baseline = "pod-security.kubernetes.io/enforce=baseline";
     lab.kubectl(["label", "namespace", chart::NAMESPACE, baseline])?;
     let printed = lab.helm(chart::readme_install()?)?;
-    stage::wait_rolled_out(&lab, "deployment/ferrolb-controller")?;
+    fixtures::wait_rolled_out(&lab, "deployment/ferrolb-controller")?;
     let reason = "--field-selector=reason=NoSpeakerPods";
     let note = eventually(
         SETTLING,
@@ -117,16 +117,16 @@ async fn reports_speakers_blocked_by_pod_security() -> Result<()> {
     ensure!(note.contains(remedy), "the Event names the remedy: {note}");
     every_controller_says(&lab, |page| page.contains(remedy)).await?;
 
-    stage::type_from_notes(&lab, &printed, remedy)?;
-    stage::wait_rolled_out(&lab, "daemonset/ferrolb-speaker")?;
+    fixtures::type_from_notes(&lab, &printed, remedy)?;
+    fixtures::wait_rolled_out(&lab, "daemonset/ferrolb-speaker")?;
     every_controller_says(&lab, |page| !page.contains(remedy)).await
 }
 
 /// Waits until every controller's `/readyz` satisfies the predicate.
 async fn every_controller_says(lab: &Lab, is_right: impl Fn(&str) -> bool) -> Result<()> {
     eventually(SETTLING, "every /readyz has the expected text", async || {
-        for pod in stage::pods(lab, "controller").await? {
-            let page = stage::controller_page(lab, &pod.name_any(), "/readyz")?;
+        for pod in fixtures::pods(lab, "controller").await? {
+            let page = fixtures::controller_page(lab, &pod.name_any(), "/readyz")?;
             ensure!(is_right(&page), "{} says {page}", pod.name_any());
         }
         Ok(())
@@ -156,8 +156,8 @@ fn a_second_release_is_refused(lab: &Lab) -> Result<()> {
 /// Checks that RBAC allowed every API request.
 async fn nothing_was_forbidden(lab: &Lab) -> Result<()> {
     let mut pages = Vec::new();
-    for pod in stage::pods(lab, "controller").await? {
-        pages.push(stage::controller_page(lab, &pod.name_any(), "/metrics")?);
+    for pod in fixtures::pods(lab, "controller").await? {
+        pages.push(fixtures::controller_page(lab, &pod.name_any(), "/metrics")?);
     }
     for node in lab.nodes() {
         pages.push(node.speaker_admin("/metrics").await?.body);
@@ -202,7 +202,7 @@ async fn uninstall_leaves_services_deletable(lab: &Lab) -> Result<()> {
         services.get_opt("web").await?.is_none(),
         "the Service was not deleted immediately"
     );
-    let kept = stage::claims(lab).await?.len();
+    let kept = fixtures::claims(lab).await?.len();
     ensure!(
         kept == 2,
         "both claims stay, for the next installation; there are {kept}"

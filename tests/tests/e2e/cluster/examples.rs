@@ -10,10 +10,10 @@ use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::timeouts::SETTLING;
 use serde_json::json;
 
-use super::stage::install;
+use super::fixtures::install;
 use crate::shell;
 
-mod stage;
+mod fixtures;
 
 /// The files that this test checks.
 const EXAMPLES: [&str; 6] = [
@@ -33,9 +33,9 @@ async fn examples_work_with_and_without_the_datapath() -> Result<()> {
     let manifests = manifests.collect::<Result<Vec<_>>>()?.join("---\n");
 
     let lab = Lab::builder().pod_nodes(2).start().await?;
-    stage::load_images(&lab)?;
-    stage::add_second_network(&lab)?;
-    let _nas = stage::start_nas(&lab)?;
+    fixtures::load_images(&lab)?;
+    fixtures::add_second_network(&lab)?;
+    let _nas = fixtures::start_nas(&lab)?;
     install(&lab, &[])?;
     lab.apply(&manifests)?;
     let kubectl = format!(

@@ -9,7 +9,7 @@ use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::timeouts::SETTLING;
 use serde_json::{Value, json};
 
-use super::stage;
+use super::fixtures;
 use crate::shell;
 
 const POOL: &str = "192.0.2.200-192.0.2.240";
@@ -55,7 +55,7 @@ async fn the_readmes_command_gives_an_empty_cluster_an_external_ip() -> Result<(
     user.wait_datapath("Disabled").await?;
     user.run(&format!("{upgrade} --set datapath.enabled=false"))?;
     user.wait_datapath("").await?;
-    stage::wait_served(&user.lab, &user.lab.wait_addresses("web", 1).await?).await
+    fixtures::wait_served(&user.lab, &user.lab.wait_addresses("web", 1).await?).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,7 +72,7 @@ async fn a_release_installs_from_its_chart_and_from_its_manifest() -> Result<()>
             .load_image(&user.lab.home().path(&format!("user/ferrolb-{name}.tar")))?;
     }
     user.run("kubectl apply -f ferrolb.yaml")?;
-    stage::wait_rolled_out(&user.lab, "daemonset/ferrolb-speaker")?;
+    fixtures::wait_rolled_out(&user.lab, "daemonset/ferrolb-speaker")?;
     user.lab.create_pool("home", &[POOL]).await?;
     user.serve().await?;
     user.run("kubectl delete service web; kubectl delete -f ferrolb.yaml --cascade=foreground")?;
@@ -141,11 +141,11 @@ impl User {
     }
 
     async fn serve(&self) -> Result<()> {
-        stage::run_web(&self.lab, &["n1", "n2"])?;
+        fixtures::run_web(&self.lab, &["n1", "n2"])?;
         self.lab
             .create_load_balancer("web", json!({"ipFamilyPolicy": "SingleStack"}))
             .await?;
-        stage::wait_served(&self.lab, &self.lab.wait_addresses("web", 1).await?).await
+        fixtures::wait_served(&self.lab, &self.lab.wait_addresses("web", 1).await?).await
     }
 
     async fn wait_datapath(&self, reason: &str) -> Result<()> {

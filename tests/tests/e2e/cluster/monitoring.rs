@@ -13,7 +13,7 @@ use ferrolb_tests::timeouts::SETTLING;
 use serde_json::{Value, json};
 
 use self::prometheus::{Prometheus, get, items};
-use super::stage;
+use super::fixtures;
 
 mod prometheus;
 
@@ -24,17 +24,17 @@ const VALUES: &str = "--set=monitoring.podMonitor.enabled=true,monitoring.promet
 async fn dashboard_has_data_and_alerts_tell_faults_from_drains() -> Result<()> {
     let lab = Lab::builder().pod_nodes(3).start().await?;
     prometheus::install_crds(&lab)?;
-    stage::install(&lab, &[VALUES])?;
+    fixtures::install(&lab, &[VALUES])?;
     lab.create_pool("home", &["192.0.2.200-192.0.2.220", "2001:db8::200/120"])
         .await?;
-    stage::run_web(&lab, &["n1", "n2", "n3"])?;
+    fixtures::run_web(&lab, &["n1", "n2", "n3"])?;
     let prometheus = Prometheus::start(&lab)?;
     wait_healthy(&prometheus).await?;
 
     let started = clock::now();
     lab.create_load_balancer("web", json!({})).await?;
     let vips = lab.wait_addresses("web", 2).await?;
-    stage::wait_served(&lab, &vips).await?;
+    fixtures::wait_served(&lab, &vips).await?;
     let owner = lab.wait_owner(vips[0], None).await?;
     lab.kubectl(["annotate", "node", &owner, "ferrolb.io/drain="])?;
     lab.wait_owner(vips[0], Some(&owner)).await?;
@@ -52,7 +52,7 @@ async fn dashboard_has_data_and_alerts_tell_faults_from_drains() -> Result<()> {
     .await?;
     // This may evict the leader, so alerts can be pending until another replica is scraped.
     lab.kubectl(["drain", &owner, "--ignore-daemonsets", "--timeout=2m"])?;
-    stage::wait_rolled_out(&lab, "deployment/ferrolb-controller")?;
+    fixtures::wait_rolled_out(&lab, "deployment/ferrolb-controller")?;
     wait_healthy(&prometheus).await?;
     let fired = prometheus.query(r#"count_over_time(ALERTS{alertstate="firing"}[1h])"#)?;
     ensure!(fired.is_empty(), "{fired:?}");

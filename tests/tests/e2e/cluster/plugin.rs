@@ -4,13 +4,13 @@ use anyhow::Result;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::timeouts::SETTLING;
 
-use super::stage;
+use super::fixtures;
 use crate::plugin::Plugin;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_passes_an_installation_until_gossip_is_blocked() -> Result<()> {
     let lab = Lab::builder().pod_nodes(2).start().await?;
-    stage::install(
+    fixtures::install(
         &lab,
         &[
             "--set",

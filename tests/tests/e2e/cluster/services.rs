@@ -11,17 +11,17 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 
 use self::moves::Moves;
-use super::stage;
+use super::fixtures;
 
 mod columns;
 mod moves;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_is_served_until_it_changes_its_type_or_is_deleted() -> Result<()> {
-    let lab = stage::installed().await?;
+    let lab = fixtures::installed().await?;
     let addresses = policy_local_keeps_the_clients_address_and_follows_the_endpoints(&lab).await?;
 
-    stage::patch_service(&lab, "web", &json!({ "type": "ClusterIP" }))?;
+    fixtures::patch_service(&lab, "web", &json!({ "type": "ClusterIP" }))?;
     nothing_is_left(&lab, &addresses).await?;
     let services: Api<Service> = Api::default_namespaced(lab.client());
     let service = services.get("web").await?;
@@ -30,13 +30,13 @@ async fn a_service_is_served_until_it_changes_its_type_or_is_deleted() -> Result
     ensure!(ours.is_none(), "the annotation {ours:?} has stayed");
 
     let cluster = json!({ "type": "LoadBalancer", "externalTrafficPolicy": "Cluster" });
-    stage::patch_service(&lab, "web", &cluster)?;
+    fixtures::patch_service(&lab, "web", &cluster)?;
     let addresses = lab.wait_addresses("web", 2).await?;
     ensure!(
         addresses[0].is_ipv4() && addresses[1].is_ipv6(),
         "IPv4 comes first: {addresses:?}"
     );
-    stage::wait_served(&lab, &addresses).await?;
+    fixtures::wait_served(&lab, &addresses).await?;
     let behind_the_router = lab.remote_host()?;
     for address in &addresses {
         behind_the_router
@@ -49,16 +49,16 @@ async fn a_service_is_served_until_it_changes_its_type_or_is_deleted() -> Result
 }
 
 async fn policy_local_keeps_the_clients_address_and_follows_the_endpoints(lab: &Lab) -> Result<Vec<IpAddr>> {
-    stage::run_web(lab, &["n3"])?;
+    fixtures::run_web(lab, &["n3"])?;
     // Create the endpoints first. The election takes milliseconds and would otherwise finish before
     // Kubernetes publishes them.
     lab.create_load_balancer("web", json!({ "type": "ClusterIP" }))
         .await?;
-    stage::wait_endpoints(lab, "web", "n3").await?;
+    fixtures::wait_endpoints(lab, "web", "n3").await?;
     let local = json!({
         "type": "LoadBalancer", "externalTrafficPolicy": "Local", "allocateLoadBalancerNodePorts": false,
     });
-    stage::patch_service(lab, "web", &local)?;
+    fixtures::patch_service(lab, "web", &local)?;
     let service = Api::<Service>::default_namespaced(lab.client())
         .get("web")
         .await?;
@@ -70,9 +70,9 @@ async fn policy_local_keeps_the_clients_address_and_follows_the_endpoints(lab: &
     let addresses = lab.wait_addresses("web", 2).await?;
     let mut moves = Moves::from(&addresses);
     for (node, from, reason) in [("n3", None, "Unowned"), ("n1", Some("n3"), "Ineligible")] {
-        stage::run_web(lab, &[node])?;
-        stage::wait_owned_by(lab, &addresses, node).await?;
-        stage::wait_served(lab, &addresses).await?;
+        fixtures::run_web(lab, &[node])?;
+        fixtures::wait_owned_by(lab, &addresses, node).await?;
+        fixtures::wait_served(lab, &addresses).await?;
         for address in &addresses {
             client_is_seen(lab, *address, node).await?;
         }
@@ -101,7 +101,7 @@ async fn client_is_seen(lab: &Lab, address: IpAddr, node: &str) -> Result<()> {
 /// Checks that the claims are deleted and that no node answers ARP or NDP for the addresses.
 async fn nothing_is_left(lab: &Lab, addresses: &[IpAddr]) -> Result<()> {
     eventually(SETTLING, "no claim is left", async || {
-        let left: Vec<_> = stage::claims(lab)
+        let left: Vec<_> = fixtures::claims(lab)
             .await?
             .iter()
             .map(ResourceExt::name_any)

@@ -13,7 +13,7 @@ use ferrolb_tests::timeouts::SETTLING;
 use kube::Api;
 use serde_json::json;
 
-use super::stage;
+use super::fixtures;
 use crate::suite::sized;
 
 mod readiness;
@@ -25,7 +25,7 @@ fn rounds_per_address() -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn updates_lose_no_datagram_and_wait_for_readiness() -> Result<()> {
-    let lab = stage::installed().await?;
+    let lab = fixtures::installed().await?;
     readiness::one_leads_and_both_are_ready(&lab).await?;
     let addresses = serve(&lab).await?;
     deleting_owner_pod_loses_no_datagram(&lab, &addresses).await?;
@@ -39,7 +39,7 @@ async fn deleting_owner_pod_loses_no_datagram(lab: &Lab, addresses: &[IpAddr]) -
     while let Some(round) = rounds.next() {
         let address = &addresses[round % addresses.len()];
         let owner = lab.wait_owner(*address, None).await?;
-        let pod = stage::speaker_pod(lab, &owner).await?;
+        let pod = fixtures::speaker_pod(lab, &owner).await?;
         let probers = probe(lab, addresses).await?;
         lab.kubectl(["-n", chart::NAMESPACE, "delete", "pod", &pod, "--timeout=30s"])?;
         lab.wait_owner(*address, Some(&owner)).await?;
@@ -51,7 +51,7 @@ async fn deleting_owner_pod_loses_no_datagram(lab: &Lab, addresses: &[IpAddr]) -
             last.as_ref().is_some_and(|last| last.reason == "Leave"),
             "{address} moved from {owner}, and the claim says {last:?}"
         );
-        stage::wait_rolled_out(lab, "daemonset/ferrolb-speaker")?;
+        fixtures::wait_rolled_out(lab, "daemonset/ferrolb-speaker")?;
     }
     Ok(())
 }
@@ -74,7 +74,7 @@ async fn helm_upgrade_loses_no_datagram(lab: &Lab, addresses: &[IpAddr]) -> Resu
         let speaker = format!("--set=speaker.resources.requests.cpu={}m", 21 + round);
         let change = [&controller, &speaker, "--wait", "--timeout=2m"];
         lab.helm(upgrade.iter().copied().chain(change))?;
-        stage::wait_rolled_out(lab, "daemonset/ferrolb-speaker")?;
+        fixtures::wait_rolled_out(lab, "daemonset/ferrolb-speaker")?;
         let [one, other] = nothing_is_lost(probers).await?;
         rounds.count([&one, &other])?;
     }
@@ -83,10 +83,10 @@ async fn helm_upgrade_loses_no_datagram(lab: &Lab, addresses: &[IpAddr]) -> Resu
 
 /// Creates a dual-stack Service and waits until it is reachable.
 async fn serve(lab: &Lab) -> Result<Vec<IpAddr>> {
-    stage::run_web(lab, &["n1", "n2", "n3"])?;
+    fixtures::run_web(lab, &["n1", "n2", "n3"])?;
     lab.create_load_balancer("web", json!({})).await?;
     let addresses = lab.wait_addresses("web", 2).await?;
-    stage::wait_served(lab, &addresses).await?;
+    fixtures::wait_served(lab, &addresses).await?;
     Ok(addresses)
 }
 

@@ -10,7 +10,7 @@ use ferrolb_tests::release::Release;
 use serde_json::json;
 
 use super::upgrade::rollout;
-use super::{crds, stage};
+use super::{crds, fixtures};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn oldest_kubernetes_and_oldest_helm_3() -> Result<()> {
@@ -34,7 +34,7 @@ async fn selected_kubernetes_and_newest_helm_4() -> Result<()> {
 
 async fn install_upgrade_and_uninstall(version: &str) -> Result<()> {
     let lab = start(Artifacts::from_env()?.version(version)?).await?;
-    stage::install(&lab, &[rollout::VALUES, "--set=datapath.enabled=true"])?;
+    fixtures::install(&lab, &[rollout::VALUES, "--set=datapath.enabled=true"])?;
     serve(&lab, "web").await?;
     wait_steered(&lab, "web")?;
     // Kubernetes 1.31 rejects the CRDs of 0.1.0, so outdate the current ones instead.
@@ -88,7 +88,7 @@ async fn upgrade(artifacts: Artifacts, release: &Release) -> Result<()> {
 async fn start(artifacts: Artifacts) -> Result<Lab> {
     let lab = Lab::builder().pod_nodes(1).start_with(artifacts).await?;
     println!("{}{}", lab.kubectl(["version"])?, lab.helm(["version"])?);
-    stage::run_web(&lab, &["n1"])?;
+    fixtures::run_web(&lab, &["n1"])?;
     Ok(lab)
 }
 
@@ -96,9 +96,9 @@ async fn serve(lab: &Lab, service: &str) -> Result<Vec<IpAddr>> {
     lab.create_load_balancer(service, json!({"selector": {"app": "web"}}))
         .await?;
     let addresses = lab.wait_addresses(service, 2).await?;
-    stage::wait_served(lab, &addresses).await?;
+    fixtures::wait_served(lab, &addresses).await?;
     // Recording the owner passes the admission policy only if the token names the node.
-    stage::wait_owned_by(lab, &addresses, "n1").await?;
+    fixtures::wait_owned_by(lab, &addresses, "n1").await?;
     Ok(addresses)
 }
 
@@ -109,9 +109,9 @@ fn wait_steered(lab: &Lab, service: &str) -> Result<()> {
 }
 
 async fn uninstall(lab: &Lab) -> Result<()> {
-    let claims = stage::claims(lab).await?.len();
+    let claims = fixtures::claims(lab).await?.len();
     lab.helm(["uninstall", RELEASE, "-n", NAMESPACE, "--wait"])?;
     ensure!(crds::are_current(lab)?, "the CRDs changed");
-    assert_eq!(stage::claims(lab).await?.len(), claims);
+    assert_eq!(fixtures::claims(lab).await?.len(), claims);
     Ok(())
 }

@@ -10,7 +10,7 @@ use ferrolb_tests::lab::network::LanHost;
 use ferrolb_tests::lab::{Lab, eventually};
 use serde_json::json;
 
-use super::stage;
+use super::fixtures;
 
 /// An emulated CPU is about ten times slower.
 const INSTALLATION: Duration = Duration::from_secs(1200);
@@ -24,7 +24,7 @@ async fn the_chart_serves_a_pod_on_cgroup_v2() -> Result<()> {
         .exec("cat", &["/sys/fs/cgroup/cgroup.controllers"])?;
     ensure!(controllers.contains("hugetlb"), "{controllers}");
 
-    stage::deploy_web(&lab, &["n1"])?;
+    fixtures::deploy_web(&lab, &["n1"])?;
     let values = "--set=datapath.enabled=true,controller.replicas=1,controller.leaseDurationSeconds=30,\
                   speaker.failoverProfile=relaxed";
     lab.helm(chart::readme_install()?.into_iter().chain([values.to_owned()]))?;

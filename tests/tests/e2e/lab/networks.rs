@@ -18,7 +18,7 @@ use self::site::{Site, Wiring};
 use self::trial::Trial;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stateful_firewall_and_a_forward_policy_cause_a_step_down() -> Result<()> {
+async fn a_stateful_firewall_a_forward_policy_and_a_pin_cause_a_step_down() -> Result<()> {
     check(Wiring::Hypervisors, table::SAMPLE).await
 }
 

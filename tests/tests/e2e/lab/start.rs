@@ -12,7 +12,7 @@ use ferrolb_tests::logs;
 use ferrolb_tests::timeouts::REACTION;
 use socket2::{Domain, Socket, Type};
 
-use crate::ending;
+use crate::exit;
 
 /// The ports of MetalLB and other memberlist users: gossip over TCP and UDP, and metrics.
 const MEMBERLIST_PORT: u16 = 7946;
@@ -270,7 +270,7 @@ fn invalid_flag_is_rejected_by_name() -> Result<()> {
         ("--log-format=xml", &["--log-format", "xml", "json"]),
     ];
     for (flag, words) in cases {
-        let text = ending::reported(program, &[&needed[..], &[flag]].concat(), &[], 2)?;
+        let text = exit::reported(program, &[&needed[..], &[flag]].concat(), &[], 2)?;
         for word in words {
             ensure!(
                 text.contains(word),
@@ -279,10 +279,10 @@ fn invalid_flag_is_rejected_by_name() -> Result<()> {
         }
     }
     for (given, missing) in [(needed[0], "--gossip-key-file"), (needed[1], "--node-name")] {
-        let text = ending::reported(program, &[given], &[], 2)?;
+        let text = exit::reported(program, &[given], &[], 2)?;
         ensure!(text.contains(missing), "{text}");
     }
-    ending::names_version(program, "ferrolb-speaker")
+    exit::names_version(program, "ferrolb-speaker")
 }
 
 #[tokio::test(flavor = "multi_thread")]

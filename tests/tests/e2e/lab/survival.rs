@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use ferrolb_tests::lab::Lab;
 use ferrolb_tests::survival::{Disturbance, GRACE, Held, Load, Loss, Outcome, Protocol, Scenario, Stage};
+use ferrolb_tests::timeouts::SETTLING;
 use tokio::time::sleep;
 
 /// Light enough for a busy machine.
@@ -20,12 +21,20 @@ const LOAD: Load = Load {
     pause: Duration::from_millis(500),
 };
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_survive_a_move_and_a_power_cut() -> Result<()> {
-    let stage = Stage::start(3).await?;
-    stage.enable_datapath_with(&["--reset-grace-ms=0"]).await?;
+    move_and_cut_power(&[], &[]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_survive_with_the_rapid_profile() -> Result<()> {
+    move_and_cut_power(&["--failover-profile=rapid"], &["--probe-interval-ms=5"]).await
+}
+
+async fn move_and_cut_power(speaker_flags: &[&str], proxy_flags: &[&str]) -> Result<()> {
+    let stage = Stage::start_with(3, speaker_flags).await?;
+    let proxy_flags = [proxy_flags, &["--reset-grace-ms=0"]].concat();
+    stage.enable_datapath_with(&proxy_flags).await?;
     let mut scenario = Scenario::start(&stage, LOAD).await?;
     let (one, other) = (stage.node(0)?, stage.node(1)?);
     scenario.move_vips([other, one, one, other]).await?;
@@ -114,7 +123,7 @@ fn first_reset(outcomes: &[Outcome]) -> Result<Duration> {
 }
 
 async fn check_held(held: &Held, event: &str) -> Result<()> {
-    let lost = held.lost(TIMEOUT).await;
+    let lost = held.lost(SETTLING).await;
     ensure!(lost.is_empty(), "{event} broke sessions: {lost:#?}");
     Ok(())
 }

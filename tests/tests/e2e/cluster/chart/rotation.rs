@@ -16,7 +16,7 @@ use kube::api::PostParams;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::super::stage;
+use super::super::fixtures;
 use super::confinement::{TOKEN, processes};
 
 const NEW: &[u8] = b"\na second secret that is long enough\n";
@@ -31,7 +31,7 @@ pub(super) async fn check_secret(lab: &Lab) -> Result<()> {
     secrets
         .replace("ferrolb-gossip", &PostParams::default(), &secret)
         .await?;
-    for pod in stage::pods(lab, "speaker").await? {
+    for pod in fixtures::pods(lab, "speaker").await? {
         let name = pod.name_any();
         eventually(SETTLING, &format!("{name} has both secrets"), async || {
             let log = lab.kubectl(["logs", "-n", chart::NAMESPACE, &name])?;
@@ -87,7 +87,7 @@ pub(super) async fn check_token(lab: &Lab) -> Result<()> {
         lab.wait_addresses("later", 2).await
     })
     .await?;
-    stage::wait_served(lab, &addresses).await?;
+    fixtures::wait_served(lab, &addresses).await?;
     follow_the_api(lab).await?;
     ensure!(tokens(lab)?.keys().eq(old.keys()), "a process restarted");
     Ok(())
@@ -96,15 +96,15 @@ pub(super) async fn check_token(lab: &Lab) -> Result<()> {
 /// Waits until every process has read all claims from the API server. State transfer from a peer could
 /// otherwise hide a speaker's broken watch.
 async fn follow_the_api(lab: &Lab) -> Result<()> {
-    let count = stage::claims(lab).await?.len();
+    let count = fixtures::claims(lab).await?.len();
     eventually(SETTLING * 2, "every program knows the new claims", async || {
         for node in lab.nodes() {
             let state: Value = serde_json::from_str(&node.speaker_admin("/debug/state").await?.body)?;
             let known = &state["api"]["objects"]["addressclaims"];
             ensure!(*known == count, "{} knows {known} of {count}", node.name());
         }
-        for pod in stage::pods(lab, "controller").await? {
-            let page = stage::controller_page(lab, &pod.name_any(), "/debug/state")?;
+        for pod in fixtures::pods(lab, "controller").await? {
+            let page = fixtures::controller_page(lab, &pod.name_any(), "/debug/state")?;
             let state: Value = serde_json::from_str(&page)?;
             let known = state["claims"].as_array().map(Vec::len);
             ensure!(

@@ -40,6 +40,11 @@ async fn rest_benchmark_sees_no_api_writes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restart_meets_its_budget() -> Result<()> {
+    run(&["restart", "--rounds=5"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn allocation_meets_its_budget() -> Result<()> {
     run(&["allocate", "--services=1000"]).await
 }

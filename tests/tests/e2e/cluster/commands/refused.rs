@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use crate::ending::reported;
+use crate::exit::reported;
 
 #[test]
 fn error_names_the_invalid_argument() -> Result<()> {

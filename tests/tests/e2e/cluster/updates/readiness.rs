@@ -10,17 +10,17 @@ use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DeleteParams, PostParams};
 use kube::{Api, ResourceExt};
 
-use crate::cluster::stage;
+use crate::cluster::fixtures;
 
 pub(super) async fn one_leads_and_both_are_ready(lab: &Lab) -> Result<()> {
-    let pods = stage::pods(lab, "controller").await?;
+    let pods = fixtures::pods(lab, "controller").await?;
     ensure!(pods.len() == 2, "there are {} controllers", pods.len());
     let mut leading = Vec::new();
     for pod in &pods {
-        ensure!(stage::is_ready(pod), "{} is not Ready", pod.name_any());
-        let ready = stage::controller_page(lab, &pod.name_any(), "/readyz")?;
+        ensure!(fixtures::is_ready(pod), "{} is not Ready", pod.name_any());
+        let ready = fixtures::controller_page(lab, &pod.name_any(), "/readyz")?;
         ensure!(ready == "ok\n", "{} says {ready}", pod.name_any());
-        let metrics = stage::controller_page(lab, &pod.name_any(), "/metrics")?;
+        let metrics = fixtures::controller_page(lab, &pod.name_any(), "/metrics")?;
         let value = metrics
             .lines()
             .find_map(|line| line.strip_prefix("ferrolb_controller_leading "));
@@ -38,12 +38,12 @@ pub(super) async fn a_speaker_without_its_lists_holds_an_update_up(lab: &Lab) ->
     bindings
         .delete("ferrolb-speaker", &DeleteParams::default())
         .await?;
-    let old = stage::pods(lab, "speaker").await?;
+    let old = fixtures::pods(lab, "speaker").await?;
     let update = ["rollout", "restart", "daemonset/ferrolb-speaker"];
     lab.kubectl(["-n", chart::NAMESPACE].iter().chain(&update))?;
 
     let fresh = eventually(SETTLING, "a new speaker reports its missing lists", async || {
-        let now = stage::pods(lab, "speaker").await?;
+        let now = fixtures::pods(lab, "speaker").await?;
         let fresh = now
             .iter()
             .find(|pod| old.iter().all(|other| other.name_any() != pod.name_any()));
@@ -64,11 +64,11 @@ pub(super) async fn a_speaker_without_its_lists_holds_an_update_up(lab: &Lab) ->
     .await?;
     // Allow time for several readiness probes, and for the rollout to advance if it is not blocked.
     let watched = eventually(Duration::from_secs(6), "the update goes on", async || {
-        let now = stage::pods(lab, "speaker").await?;
-        let ready = now.iter().filter(|pod| stage::is_ready(pod)).count();
+        let now = fixtures::pods(lab, "speaker").await?;
+        let ready = now.iter().filter(|pod| fixtures::is_ready(pod)).count();
         let is_fresh_ready = now
             .iter()
-            .any(|pod| pod.name_any() == fresh.name_any() && stage::is_ready(pod));
+            .any(|pod| pod.name_any() == fresh.name_any() && fixtures::is_ready(pod));
         ensure!(
             is_fresh_ready || ready < 2,
             "{ready} old speakers are Ready, the new one is not"
@@ -85,5 +85,5 @@ pub(super) async fn a_speaker_without_its_lists_holds_an_update_up(lab: &Lab) ->
     right.metadata.resource_version = None;
     right.metadata.uid = None;
     bindings.create(&PostParams::default(), &right).await?;
-    stage::wait_rolled_out(lab, "daemonset/ferrolb-speaker")
+    fixtures::wait_rolled_out(lab, "daemonset/ferrolb-speaker")
 }

@@ -10,13 +10,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::owners;
-use crate::cluster::stage;
+use crate::cluster::fixtures;
 
 /// Makes `node` the owner of every VIP.
 pub(super) async fn hand_over(lab: &Lab, vips: &[IpAddr], node: &str) -> Result<()> {
     let annotate = |change: &str| lab.kubectl(["annotate", "addressclaims", "--all", change]);
     annotate(&format!("ferrolb.io/move-to={node}"))?;
-    stage::wait_owned_by(lab, vips, node).await?;
+    fixtures::wait_owned_by(lab, vips, node).await?;
     owners::wait_speakers_agree(lab, vips).await?;
     owners::wait_single_owners(lab, vips).await?;
     annotate("ferrolb.io/move-to-")?;
@@ -25,7 +25,7 @@ pub(super) async fn hand_over(lab: &Lab, vips: &[IpAddr], node: &str) -> Result<
 
 /// Kills the speaker on `node` and checks that the others take over its VIPs.
 pub(super) async fn kill_owner(lab: &Lab, vips: &[IpAddr], node: &str) -> Result<()> {
-    stage::wait_owned_by(lab, vips, node).await?;
+    fixtures::wait_owned_by(lab, vips, node).await?;
     let pid = speaker_pid(lab, node)?;
     let oracle = lab.oracle()?;
     // Stop the process first. Otherwise the kubelet restarts it at once, and the restarted speaker

@@ -8,7 +8,7 @@ use ferrolb_tests::timeouts::SETTLING;
 use kube::ResourceExt;
 
 use crate::cluster::crds;
-use crate::cluster::stage;
+use crate::cluster::fixtures;
 
 /// The user's values, passed to both versions of the chart.
 pub(in crate::cluster) const VALUES: &str = r#"--set-json=addressPools=[{"name": "home",
@@ -77,7 +77,7 @@ pub(in crate::cluster) fn upgrade(lab: &Lab, flags: &[&str]) -> Result<()> {
 
 /// Advances the held rollout by one node.
 pub(super) async fn replace_speaker(lab: &Lab, node: &str) -> Result<()> {
-    let pod = stage::speaker_pod(lab, node).await?;
+    let pod = fixtures::speaker_pod(lab, node).await?;
     kubectl(lab, &["label", "pod", &pod, "hold-"])?;
     // The DaemonSet controller may be retrying another node.
     kubectl(
@@ -106,11 +106,11 @@ pub(super) async fn wait_versions(lab: &Lab, component: &str, expected: &[Versio
         SETTLING,
         &format!("the {component} pods are {expected:?}"),
         async || {
-            let mut pods = stage::pods(lab, component).await?;
+            let mut pods = fixtures::pods(lab, component).await?;
             pods.sort_by_key(|pod| pod.spec.as_ref().and_then(|spec| spec.node_name.clone()));
             let mut versions = Vec::new();
             for pod in pods {
-                ensure!(stage::is_ready(&pod), "{} is not Ready", pod.name_any());
+                ensure!(fixtures::is_ready(&pod), "{} is not Ready", pod.name_any());
                 let image = pod.spec.and_then(|spec| spec.containers[0].image.clone());
                 let image = image.context("no image")?;
                 let is_old = Release::all().any(|release| image.ends_with(release.commit));
@@ -124,7 +124,7 @@ pub(super) async fn wait_versions(lab: &Lab, component: &str, expected: &[Versio
 }
 
 pub(in crate::cluster) fn wait_rolled_out(lab: &Lab) -> Result<()> {
-    stage::wait_rolled_out(lab, "deployment/ferrolb-controller")?;
+    fixtures::wait_rolled_out(lab, "deployment/ferrolb-controller")?;
     let daemon_sets = kubectl(lab, &["get", "daemonsets", "--output=name"])?;
     ensure!(
         daemon_sets.contains("ferrolb-speaker"),
@@ -132,7 +132,7 @@ pub(in crate::cluster) fn wait_rolled_out(lab: &Lab) -> Result<()> {
     );
     daemon_sets
         .lines()
-        .try_for_each(|name| stage::wait_rolled_out(lab, name))
+        .try_for_each(|name| fixtures::wait_rolled_out(lab, name))
 }
 
 fn helm(lab: &Lab, arguments: &[&str]) -> Result<String> {

@@ -18,7 +18,7 @@ use kube::api::{WatchEvent, WatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use crate::cluster::stage;
+use crate::cluster::fixtures;
 
 pub(super) struct Workload {
     secret: Secret,
@@ -36,7 +36,7 @@ impl Workload {
             clients: Vec::new(),
         };
         lab.apply(include_str!("workload.yaml"))?;
-        stage::run_web(lab, &["n1", "n2", "n3"])?;
+        fixtures::run_web(lab, &["n1", "n2", "n3"])?;
         let spec = json!({ "selector": { "app": "web" }, "ipFamilyPolicy": "SingleStack" });
         lab.create_load_balancer("reserved", spec).await?;
         workload.add_service(lab, "dual-stack").await?;

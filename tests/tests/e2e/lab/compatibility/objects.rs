@@ -10,6 +10,7 @@ use ferrolb_crds::{AddressClaim, AddressPool};
 use ferrolb_tests::lab::node::NodeKind;
 use ferrolb_tests::lab::{Lab, clock, eventually, product, writes};
 use ferrolb_tests::release::Release;
+use ferrolb_tests::timeouts::RECONCILE;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
@@ -18,8 +19,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{admin, check_kept, each_release, plugin, proxy};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fields that the API server assigns, and that a client cannot restore.
 const SERVER_FIELDS: [(&str, &[&str]); 2] = [
@@ -82,14 +81,14 @@ async fn check_programs(release: &Release) -> Result<()> {
     for claim in objects.iter().filter(|object| object["spec"]["state"] == "Held") {
         wait_announced(&lab, claim).await?;
     }
-    writes::wait_quiet(&lab.client(), Duration::from_secs(1), TIMEOUT).await?;
+    writes::wait_quiet(&lab.client(), Duration::from_secs(1), RECONCILE).await?;
     for object in &objects {
         let current = json!(api(&lab, object)?.get(name(object)).await?);
         check_kept(name(object), &stable_fields(object), &fields("", &current))?;
     }
 
     let node = lab.node("n1")?;
-    eventually(TIMEOUT, "the admin pages match the release", async || {
+    eventually(RECONCILE, "the admin pages match the release", async || {
         admin::check(release, "controller", async |path| {
             controllers[0].admin(path).await
         })
@@ -159,7 +158,7 @@ async fn restore(lab: &Lab, release: &Release) -> Result<Vec<Value>> {
 async fn wait_announced(lab: &Lab, claim: &Value) -> Result<()> {
     let vip = IpAddr::deserialize(&claim["spec"]["address"])?;
     let client = lab.client_host()?;
-    eventually(TIMEOUT, &format!("{vip} is announced"), async || {
+    eventually(RECONCILE, &format!("{vip} is announced"), async || {
         let status = &api(lab, claim)?.get(name(claim)).await?.data["status"];
         ensure!(
             status["epoch"].as_u64() > claim["status"]["epoch"].as_u64(),

@@ -2,20 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use ferrolb_crds::datapath::{LEASE_LABEL, Report};
 use ferrolb_tests::lab::{Lab, eventually, http, product};
 use ferrolb_tests::release::{Release, packets};
+use ferrolb_tests::timeouts::SETTLING;
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::objects::fields;
 use super::{admin, check_kept, each_release};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn stored_reports_deserialize_without_loss() -> Result<()> {
@@ -41,7 +39,7 @@ pub(super) async fn check(lab: &Lab, release: &Release) -> Result<()> {
     }
     let (old, netns) = (released_lease(release)?, lab.node("n1")?.netns()?);
     let leases: Api<Lease> = Api::namespaced(lab.client(), product::NAMESPACE);
-    eventually(TIMEOUT, "the proxy's Lease and pages match", async || {
+    eventually(SETTLING, "the proxy's Lease and pages match", async || {
         let new = leases.get(&old.name_any()).await?;
         let labels = |lease: &Lease| fields("", &json!(lease.labels()));
         check_kept("labels", &labels(&old), &labels(&new))?;

@@ -12,6 +12,7 @@ use ferrolb_crds::datapath::Step;
 use ferrolb_tests::lab::host::Host;
 use ferrolb_tests::lab::{clock, eventually};
 use ferrolb_tests::survival::{Answer, Protocol, Session};
+use ferrolb_tests::timeouts::SETTLING;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -104,7 +105,7 @@ impl Requests {
     }
 
     async fn wait(&self, select: impl Fn(&[Request]) -> Option<Vec<Request>>) -> Result<Sample> {
-        eventually(super::trial::TIMEOUT, "the requests have ended", async || {
+        eventually(SETTLING, "the requests have ended", async || {
             let sample = select(&self.log.lock()).ok_or_else(|| anyhow!("too few requests"))?;
             ensure!(sample.iter().all(|request| request.outcome.is_some()));
             Ok(Sample(sample))

@@ -103,7 +103,7 @@ const DROP_PROBES: Change = Switch(
 );
 
 /// The rows of the default suite.
-pub(super) const SAMPLE: &[Row] = &[PROXMOX, DOCKER];
+pub(super) const SAMPLE: &[Row] = &[PROXMOX, DOCKER, PINNED_TO_MASQUERADE];
 
 pub(super) const BETWEEN_NODES: &[Row] = &[
     PROXMOX,

@@ -9,6 +9,7 @@ use ferrolb_crds::datapath::{ANNOTATION, Step};
 use ferrolb_tests::lab::host::Host;
 use ferrolb_tests::lab::{clock, eventually};
 use ferrolb_tests::survival::{APP, Held, Protocol};
+use ferrolb_tests::timeouts::SETTLING;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -18,8 +19,6 @@ use super::row::{Change, Expected, Onset, Row};
 use super::scan::{DEAD_PORT, scan};
 use super::site::{NODES, Site, Wiring};
 use crate::suite::sized;
-
-pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long an obstacle that appears later may make requests fail.
 const MAX_COST: Duration = Duration::from_secs(15);
@@ -110,7 +109,7 @@ impl<'a> Trial<'a> {
             self.set_up().await?;
         }
         for requests in [&self.steered, &self.twin] {
-            eventually(TIMEOUT, "kube-proxy serves the Service", async || {
+            eventually(SETTLING, "kube-proxy serves the Service", async || {
                 requests
                     .latest(ROUNDS)?
                     .check_step(Step::KubeProxy, self.row.policy)
@@ -157,7 +156,7 @@ impl<'a> Trial<'a> {
         if let Some(persistent) = persistent {
             let lost = persistent
                 .lost(sized(
-                    TIMEOUT,
+                    SETTLING,
                     MAX_COST.saturating_sub(onset.elapsed()).max(WORKS_WITHIN),
                 ))
                 .await;
@@ -165,7 +164,7 @@ impl<'a> Trial<'a> {
         }
         self.check_held(&held, "the first change of step").await;
         let reports = self.reports(self.row.expected);
-        let result = eventually(TIMEOUT / 2, "the step is reported", async || {
+        let result = eventually(SETTLING / 2, "the step is reported", async || {
             reports.check_others().await
         })
         .await;
@@ -234,7 +233,7 @@ impl<'a> Trial<'a> {
     }
 
     async fn check_held(&mut self, held: &Held, during: &str) {
-        let lost = held.lost(TIMEOUT / 2).await;
+        let lost = held.lost(SETTLING / 2).await;
         self.line.held += held.count();
         self.line.kept += held.count() - lost.len();
         self.note(&format!("working sessions broke during {during}"), none(&lost));
@@ -247,7 +246,7 @@ impl<'a> Trial<'a> {
             expected.step.as_str(),
             expected.reason()
         );
-        eventually(TIMEOUT, &what, async || {
+        eventually(SETTLING, &what, async || {
             self.reports(expected).check_condition().await?;
             self.steered
                 .latest(ROUNDS)?

@@ -37,7 +37,7 @@ async fn moves(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requested_moves_are_lossless() -> Result<()> {
-    let lab = four_nodes().start().await?;
+    let lab = four_nodes().speakers(&["--drain-cordoned"]).start().await?;
     let vip = VIPS[0];
     let claim = claim_name(vip);
 
@@ -113,6 +113,11 @@ async fn requested_moves_are_lossless() -> Result<()> {
         lab.wait_owned(vip).await?.node == next,
         "the VIP must not fail back"
     );
+
+    moves(&lab, vip, "Drain", async |from| {
+        lab.kubectl(["cordon", from]).map(drop)
+    })
+    .await?;
     Ok(())
 }
 

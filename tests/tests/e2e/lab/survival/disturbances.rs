@@ -7,10 +7,11 @@ use anyhow::{Result, ensure};
 use ferrolb_crds::datapath::ANNOTATION;
 use ferrolb_tests::survival::Disturbance::{self, Loss, SilentNode, SilentSwitch};
 use ferrolb_tests::survival::{APP, GRACE, Held, Protocol, Stage};
+use ferrolb_tests::timeouts::SETTLING;
 use futures::future::try_join_all;
 use serde_json::json;
 
-use super::{TIMEOUT, stage_with_ready_nodes};
+use super::stage_with_ready_nodes;
 
 /// Each with its length in seconds. `n1` owns the VIPs.
 const TABLE: [(Disturbance<'_>, u64); 8] = [
@@ -59,7 +60,7 @@ async fn check(nodes: u8) -> Result<()> {
         disturbance
             .inflict(stage.lab(), Duration::from_secs(seconds))
             .await?;
-        let lost = steered.lost(TIMEOUT).await;
+        let lost = steered.lost(SETTLING).await;
         // The twin's sessions have had as long to recover, and those that lost their NAT state never will.
         let twin_lost = twin.lost(GRACE).await;
         let kept =

@@ -10,12 +10,13 @@ use ferrolb_tests::lab::network::LanHost;
 use ferrolb_tests::lab::product::NAMESPACE;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::survival::{Held, Loss, Protocol, Scenario, Stage};
+use ferrolb_tests::timeouts::SETTLING;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, ResourceExt};
 use tokio::time::sleep;
 
-use super::{LOAD, TIMEOUT, check, check_held, first_reset, return_one_of_two_nodes, stage_with_ready_nodes};
+use super::{LOAD, check, check_held, first_reset, return_one_of_two_nodes, stage_with_ready_nodes};
 use crate::lab::networks::bridge_lan_interfaces;
 
 /// The node cannot tell whether it or its peer is gone.
@@ -96,7 +97,7 @@ async fn a_deleted_node_takes_its_lease_along() -> Result<()> {
     let nodes = Api::<Node>::all(stage.lab().client());
     let leases = Api::<Lease>::namespaced(stage.lab().client(), NAMESPACE);
     let uid = nodes.get("n2").await?.uid().context("the Node has no UID")?;
-    eventually(TIMEOUT, "the Node owns the Lease", async || {
+    eventually(SETTLING, "the Node owns the Lease", async || {
         let lease = leases.get(&lease_name("n2")).await?;
         let owners = lease.owner_references();
         ensure!(
@@ -110,7 +111,7 @@ async fn a_deleted_node_takes_its_lease_along() -> Result<()> {
     .await?;
     stage.node(1)?.power_off().await?;
     nodes.delete("n2", &Default::default()).await?;
-    eventually(TIMEOUT, "the Lease is gone", async || {
+    eventually(SETTLING, "the Lease is gone", async || {
         ensure!(leases.get_opt(&lease_name("n2")).await?.is_none());
         Ok(())
     })

@@ -1,8 +1,8 @@
 //! Steady-state invariants: every Service has its addresses or a valid failure reason, and no address is
 //! leaked.
 
-mod everything;
-mod plainly;
+mod accessors;
+mod snapshot;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +17,7 @@ use k8s_openapi::api::events::v1::Event;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
-use self::everything::Everything;
+use self::snapshot::Snapshot;
 use super::SETTLED;
 use crate::tenant::{Tenant, is_ours};
 
@@ -47,7 +47,7 @@ pub(super) struct Served {
 
 /// Checks the invariants of all claims, Services and pools.
 pub(super) async fn check(tenant: &Tenant) -> Result<Served> {
-    let all = Everything::read(tenant).await?;
+    let all = Snapshot::read(tenant).await?;
     let mut served = Served::default();
     for (address, claim) in &all.claims {
         all.check_claim(*address, claim)
@@ -111,7 +111,7 @@ async fn our_events(tenant: &Tenant) -> Result<BTreeMap<String, Option<String>>>
 
 /// Removes all reservations.
 pub(super) async fn clear(tenant: &Tenant) -> Result<()> {
-    let all = Everything::read(tenant).await?;
+    let all = Snapshot::read(tenant).await?;
     for (address, claim) in &all.claims {
         if claim.spec.reserved {
             tenant.end_reservation(*address).await?;
@@ -122,7 +122,7 @@ pub(super) async fn clear(tenant: &Tenant) -> Result<()> {
 
 /// Checks that no claim or Service remains and that every address is available.
 pub(super) async fn is_empty(tenant: &Tenant) -> Result<()> {
-    let all = Everything::read(tenant).await?;
+    let all = Snapshot::read(tenant).await?;
     let left: Vec<_> = all.claims.values().map(|claim| &claim.spec).take(3).collect();
     ensure!(
         left.is_empty(),

@@ -15,11 +15,11 @@ use kube::ResourceExt;
 use kube::api::ListParams;
 
 use super::Served;
-use super::plainly::{addresses, admits, asked, holds, is_ours, policy, wanted};
+use super::accessors::{addresses, admits, asked, holds, is_ours, policy, wanted};
 use crate::tenant::{ConditionFields, Tenant, condition};
 
 /// A snapshot of all Services, claims and pools.
-pub(super) struct Everything {
+pub(super) struct Snapshot {
     pub(super) namespace: String,
     pub(super) services: BTreeMap<String, Service>,
     pub(super) claims: BTreeMap<IpAddr, AddressClaim>,
@@ -28,7 +28,7 @@ pub(super) struct Everything {
     pub(super) covered: BTreeMap<IpAddr, String>,
 }
 
-impl Everything {
+impl Snapshot {
     pub(super) async fn read(tenant: &Tenant) -> Result<Self> {
         let (services, claims, pools) = (tenant.services(), tenant.claims(), tenant.pools());
         let params = ListParams::default();
