@@ -1,5 +1,6 @@
 //! Starts, stops and suspends a node's speaker and kube-proxy.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -32,8 +33,22 @@ impl Node {
 
     /// Restarts a stopped speaker with the same arguments.
     pub fn start_speaker(&self) -> Result<()> {
+        self.launch_speaker(self.last_speaker()?)
+    }
+
+    /// Restarts a stopped speaker with a key file that the other speakers do not read.
+    pub fn start_speaker_with_key(&self, file: &Path) -> Result<()> {
+        const FLAG: &str = "--gossip-key-file=";
+        let mut launch = self.last_speaker()?;
+        launch
+            .arguments
+            .retain(|argument| !argument.to_string_lossy().starts_with(FLAG));
+        self.launch_speaker(launch.args([format!("{FLAG}{}", file.display())]))
+    }
+
+    fn last_speaker(&self) -> Result<Launch> {
         let launch = self.state.lock().speaker.clone();
-        self.launch_speaker(launch.with_context(|| format!("{} never had a speaker", self.name()))?)
+        launch.with_context(|| format!("{} never had a speaker", self.name()))
     }
 
     /// Kills the speaker with SIGKILL. The kernel closes its sockets asynchronously, and the next start waits for

@@ -4,15 +4,13 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use ferrolb_tests::lab::node::Node;
 use ferrolb_tests::lab::{VIPS, eventually};
 use ferrolb_tests::logs;
 use ferrolb_tests::timeouts::REACTION;
 use tokio::time::sleep;
 
 use super::ownership::{OWNERS, four_nodes};
-
-/// Datagrams encrypted with a secret that the receiver does not have.
-const DECRYPT_FAILURES: &str = "ferrolb_speaker_gossip_rejected_total{reason=\"UnknownKey\"}";
 
 /// Members that left or were marked down.
 const DEPARTURES: &str = "ferrolb_speaker_member_departures_total";
@@ -21,6 +19,17 @@ const DEPARTURES: &str = "ferrolb_speaker_member_departures_total";
 const COLD_START: Duration = Duration::from_secs(3);
 
 const NEW: &str = "a new secret that is long enough to be one";
+
+/// Datagrams encrypted with a secret that the node does not have. A key ID is one byte, so the reason is
+/// `Unauthentic` for one random secret in 256.
+async fn decrypt_failures(node: &Node) -> Result<u64> {
+    let mut count = 0;
+    for reason in ["UnknownKey", "Unauthentic"] {
+        let name = format!("ferrolb_speaker_gossip_rejected_total{{reason=\"{reason}\"}}");
+        count += node.speaker_metric(&name).await?;
+    }
+    Ok(count)
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secret_rotation_keeps_members_and_ignores_an_invalid_secret() -> Result<()> {
@@ -50,10 +59,10 @@ async fn secret_rotation_keeps_members_and_ignores_an_invalid_secret() -> Result
         }
     }
     for node in OWNERS {
-        for name in [DEPARTURES, DECRYPT_FAILURES] {
-            let count = lab.node(node)?.speaker_metric(name).await?;
-            ensure!(count == 0, "{node}: {name} is {count}");
-        }
+        let departures = lab.node(node)?.speaker_metric(DEPARTURES).await?;
+        ensure!(departures == 0, "{node} counted {departures} departures");
+        let failures = decrypt_failures(lab.node(node)?).await?;
+        ensure!(failures == 0, "{node} could not decrypt {failures} datagrams");
     }
     for (vip, before) in VIPS.into_iter().zip(owners) {
         ensure!(lab.wait_owned(vip).await? == before, "nothing moves");
@@ -67,10 +76,11 @@ async fn secret_rotation_keeps_members_and_ignores_an_invalid_secret() -> Result
         Ok(())
     })
     .await?;
-    fs::write(&file, &old)?;
-    node.start_speaker()?;
+    let outdated = lab.home().path("outdated-key");
+    fs::write(&outdated, &old)?;
+    node.start_speaker_with_key(&outdated)?;
     eventually(REACTION, "its peers refuse it", async || {
-        let refused = lab.node("n2")?.speaker_metric(DECRYPT_FAILURES).await?;
+        let refused = decrypt_failures(lab.node("n2")?).await?;
         ensure!(refused > 0, "n2 has refused nothing");
         Ok(())
     })
