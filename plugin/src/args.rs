@@ -99,13 +99,23 @@ pub(crate) enum Command {
 pub(crate) enum Migrate {
     /// Print AddressPools for MetalLB's configuration, and report each Service's address on standard error
     Metallb(MetalLb),
+    /// Print AddressPools for kube-vip's configuration, with the same report
+    KubeVip(Input),
+    /// Print AddressPools for Cilium's IP pools and L2 announcement policies, with the same report
+    Cilium(Input),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Input {
+    /// Read this file or directory instead of the cluster, or - for standard input; may be repeated
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) filename: Vec<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct MetalLb {
-    /// Read this file or directory instead of the cluster, or - for standard input; may be repeated
-    #[arg(short, long, value_name = "FILE")]
-    pub(crate) filename: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) input: Input,
     /// Also create the pools, and wait until FerroLB announces every address. Stop MetalLB's controller first
     #[arg(long, conflicts_with = "filename")]
     pub(crate) cut_over: bool,

@@ -11,7 +11,7 @@ mod wait;
 
 use anyhow::Result;
 
-use crate::args::{Args, Command, Migrate};
+use crate::args::{Args, Command};
 use crate::client::Client;
 use crate::output::print;
 use crate::snapshot::Snapshot;
@@ -39,7 +39,7 @@ pub(crate) async fn run(args: &Args) -> Result<bool> {
         Command::Undrain { node, wait } => {
             print(&moves::undrain(&connect().await?, node, *wait).await?, format)
         }
-        Command::Migrate(Migrate::Metallb(flags)) => migrate::run(args, flags).await,
+        Command::Migrate(command) => migrate::run(args, command).await,
         Command::Ui { port } => ui::run(connect().await?, *port, namespace).await,
         Command::Move {
             target,

@@ -1,12 +1,28 @@
-//! `migrate metallb`: converts MetalLB's configuration to AddressPools, and predicts each Service's address.
+//! `migrate`: converts another load balancer's configuration to AddressPools, and predicts each Service's address.
+//!
+//! [`source`] collects objects and Helm values, the [`Product`] reads them into a [`config::Config`], [`convert`]
+//! writes that as AddressPools, and the controller's allocator runs on those.
 
+mod cilium;
 mod config;
 mod convert;
 mod cut_over;
+mod fields;
+mod helm;
+mod kube_vip;
+mod label_index;
+mod metallb;
+mod product;
+mod ranges;
+mod requests;
 mod settings;
+mod skipped;
 mod source;
 
-use anyhow::Result;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use anyhow::{Result, anyhow, ensure};
 use ferrolb_core::resources::request::Eligibility;
 use ferrolb_crds::AddressPool;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -15,12 +31,13 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use self::config::Config;
+use self::product::Product;
 use self::source::Source;
-use crate::args::{Args, MetalLb};
+use crate::args::{Args, Migrate};
 use crate::client::Client;
-use crate::finding::{Finding, has_errors};
+use crate::finding::{Finding, Severity, has_errors};
 use crate::forecast::{Change, Effect, Forecast};
+use crate::manifests::placeholder::Placeholder;
 use crate::output::{self, Format, Report, Screen, list};
 use crate::snapshot::{self, Snapshot};
 use crate::{manifests, problems};
@@ -36,21 +53,25 @@ struct Migration {
 }
 
 /// Prints the pools to standard output and the report to standard error.
-pub(super) async fn run(args: &Args, flags: &MetalLb) -> Result<bool> {
+pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
+    let (product, input) = match command {
+        Migrate::Metallb(flags) => (&metallb::PRODUCT, &flags.input),
+        Migrate::KubeVip(input) => (&kube_vip::PRODUCT, input),
+        Migrate::Cilium(input) => (&cilium::PRODUCT, input),
+    };
     let namespace = args.connection.namespace.as_deref();
-    let migration = if flags.filename.is_empty() {
+    let migration = if input.filename.is_empty() {
         let client = Client::connect(&args.connection).await?;
-        let source = Source::of_cluster(&client, namespace).await?;
-        let mut migration = Migration::of(&source)?;
-        if flags.cut_over {
+        let source = Source::of_cluster(product, &client, namespace).await?;
+        let mut migration = Migration::of(product, &source)?;
+        if let Migrate::Metallb(flags) = command
+            && flags.cut_over
+        {
             cut_over::run(&client, source, &mut migration, flags.wait).await?;
         }
         migration
     } else {
-        let (objects, skipped) = manifests::read(&flags.filename)?;
-        let mut source = Source::of_files(objects)?;
-        source.findings.extend(skipped);
-        Migration::of(&source)?
+        Migration::of_files(product, &input.filename, namespace)?
     };
     output::print_data(&match args.output {
         Some(Format::Json) => format!(
@@ -63,13 +84,17 @@ pub(super) async fn run(args: &Args, flags: &MetalLb) -> Result<bool> {
 }
 
 impl Migration {
-    fn of(source: &Source) -> Result<Self> {
-        let (pools, mut findings) = convert::pools(Config::read(&source.objects)?);
-        for object in &source.objects {
-            findings.extend(settings::check(object, &source.snapshot));
-        }
+    fn of_files(product: &Product, paths: &[PathBuf], namespace: Option<&str>) -> Result<Self> {
+        let source = manifests::read(paths).and_then(|files| Source::of_files(product, files, namespace));
+        with_placeholder_fixes(source.and_then(|source| Self::of(product, &source)))
+    }
+
+    fn of(product: &Product, source: &Source) -> Result<Self> {
+        let (pools, mut findings) = convert::pools((product.read)(source)?)?;
         findings.extend(source.findings.iter().cloned());
-        findings.extend(leftover_claims(&source.snapshot));
+        ensure!(!pools.is_empty(), nothing_found(product, source, findings));
+        findings.extend(source.unknown_state());
+        findings.extend(leftover_claims(product, &source.snapshot));
         let mut after = source.snapshot.clone();
         for pool in &pools {
             let mut pool = AddressPool::deserialize(pool)?;
@@ -85,7 +110,7 @@ impl Migration {
         for (name, status) in &forecast.pool_statuses {
             findings.extend(problems::of_pool(name, Some(status)));
         }
-        let services = compare(&after, &forecast, &mut findings);
+        let services = compare(product, &after, &forecast, &mut findings);
         findings.sort_by_key(|finding| finding.severity);
         let kept = services
             .iter()
@@ -104,15 +129,60 @@ impl Migration {
     }
 }
 
+/// Adds the next step to each message that quotes a template expression or a variable.
+fn with_placeholder_fixes(result: Result<Migration>) -> Result<Migration> {
+    let fix = |message: &str| {
+        Some(format!(
+            "{}, or run without -f",
+            Placeholder::find(message)?.fix()
+        ))
+    };
+    let mut migration = result.map_err(|error| match fix(&error.to_string()) {
+        Some(fix) => anyhow!("{error:#}. {fix}"),
+        None => error,
+    })?;
+    for finding in &mut migration.findings {
+        if let Some(fix) = fix(&finding.message) {
+            finding.fix = Some(format!("{fix}."));
+        }
+    }
+    Ok(migration)
+}
+
+/// The error for input without a pool. It repeats the findings, which usually have the cause.
+fn nothing_found(product: &Product, source: &Source, mut findings: Vec<Finding>) -> String {
+    const MAX_CAUSES: usize = 5;
+    findings.sort_by_key(|it| (it.severity, it.reason == "NotCarriedOver"));
+    let mut sentences = vec![format!("found no {} of {}.", product.pool_kinds, product.title)];
+    for finding in findings.iter().take(MAX_CAUSES) {
+        sentences.push(format!("{}: {}", finding.object, finding.message));
+        sentences.extend(finding.fix.clone());
+    }
+    if findings.len() > MAX_CAUSES {
+        sentences.push(format!(
+            "There are {} more findings.",
+            findings.len() - MAX_CAUSES
+        ));
+    }
+    sentences.push(match source.is_cluster {
+        true => "Check the kubectl context, or pass its namespace with -n".to_owned(),
+        false => {
+            "Pass each directory that has pools with -f, or run without -f to read the cluster".to_owned()
+        }
+    });
+    sentences.join(" ").trim_end_matches('.').to_owned()
+}
+
 /// Claims from an earlier trial. The controller treats their addresses as its own, even without a pool.
-fn leftover_claims(snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
+fn leftover_claims(product: &Product, snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
     let claims = snapshot.claims.iter();
     let leftover = claims.filter(|(_, claim)| snapshot.pools.is_empty() && claim.spec.state.is_some());
     leftover.map(|(address, claim)| {
         let message = "FerroLB allocated it earlier, and removes it from the status of any other Service.";
         let fix = format!(
-            "Run `kubectl delete addressclaim {}`, and check that MetalLB's Services have their addresses.",
-            claim.name_any()
+            "Run `kubectl delete addressclaim {}`, and check that {}'s Services have their addresses.",
+            claim.name_any(),
+            product.title
         );
         Finding::error("LeftoverClaim", format!("Address {address}"), message).with_fix(fix)
     })
@@ -123,32 +193,49 @@ const fn loses_address(change: &Change) -> bool {
 }
 
 /// The addresses before and after, for each Service that FerroLB handles or that has an address of its pools.
-fn compare(after: &Snapshot, forecast: &Forecast, findings: &mut Vec<Finding>) -> Vec<Change> {
+fn compare(
+    product: &Product,
+    after: &Snapshot,
+    forecast: &Forecast,
+    findings: &mut Vec<Finding>,
+) -> Vec<Change> {
     let classes = after.installation.classes();
+    let errors = findings.iter().filter(|it| it.severity == Severity::Error);
+    let has_cause: BTreeSet<_> = errors.map(|it| it.object.clone()).collect();
     let mut changes = Vec::new();
     for (key, service) in &after.services {
         let eligibility = classes.project(service).request.eligibility;
         let change = forecast.change(key, snapshot::ingress(service));
-        let is_in_pool = change
-            .before
-            .iter()
-            .any(|address| forecast.layout.pool_of(*address).is_some());
+        let addresses = change.before.iter().copied();
+        let pools: BTreeSet<_> = addresses.filter_map(|it| forecast.layout.pool_of(it)).collect();
         let object = format!("Service {key}");
         match eligibility {
+            Eligibility::Eligible if has_cause.contains(&object) => {}
             Eligibility::Eligible if loses_address(&change) => {
                 let message = format!(
                     "It has {} and would get {}.",
                     list(&change.before),
                     list(&change.after)
                 );
-                let fix = "Make a MetalLB pool that admits the Service contain its address, or correct the Service's request.";
+                let fix = format!(
+                    "Make a {} pool that admits the Service contain its address, or correct the Service's request.",
+                    product.title
+                );
                 findings.push(Finding::error("AddressChanges", object, message).with_fix(fix));
+            }
+            Eligibility::Eligible if pools.len() > 1 && change.cause.is_none() => {
+                let message = format!(
+                    "It keeps its addresses of the pools {}, but a new Service gets both families from one pool.",
+                    list(pools)
+                );
+                findings
+                    .push(Finding::warning("SplitDualStack", object, message).with_fix("Merge the pools."));
             }
             Eligibility::Eligible => findings.extend(change.cause.iter().map(|cause| {
                 Finding::warning("RequestNotMet", &object, cause)
                     .with_fix("Correct the Service's request. Without an address, it would stay pending.")
             })),
-            Eligibility::ForeignClass if is_in_pool => {
+            Eligibility::ForeignClass if !pools.is_empty() => {
                 let class = list(service.spec.iter().flat_map(|spec| &spec.load_balancer_class));
                 let message = format!("FerroLB does not handle its loadBalancerClass {class}.");
                 let fix =

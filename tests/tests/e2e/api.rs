@@ -13,6 +13,7 @@ mod datapath;
 mod finalizer;
 mod input;
 mod malformed;
+mod migration;
 mod outage;
 mod plugin;
 mod pools;

@@ -1,150 +1,117 @@
-//! Builds AddressPools that behave like MetalLB's pools and advertisements.
+//! Writes a [`Config`] as AddressPools that the API server accepts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ferrolb_crds::address_pool::DEFAULT_ADVERTISEMENT;
-use ferrolb_crds::convert::selector::selector;
-use ferrolb_crds::{GROUP, VERSION};
+use anyhow::{Result, bail};
+use ferrolb_crds::{AddressPool, GROUP, VERSION};
+use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
-use super::config::{Advertisement, AdvertisementSpec, Allocation, Config, Pool, Protocol};
+use super::config::{Allocation, Config, Layer2, Pool};
 use crate::finding::Finding;
+use crate::manifests::placeholder::Placeholder;
 use crate::snapshot::target::is_name;
 
 /// The limit for names of pools and `layer2` entries.
 const MAX_NAME: usize = 63;
 
-pub(super) fn pools(config: Config) -> (Vec<Value>, Vec<Finding>) {
-    let Config {
-        pools,
-        advertisements,
-        mut findings,
-    } = config;
-    for advertisement in advertisements.iter().filter(|it| it.protocol == Protocol::Layer2) {
-        let exists = |name: &&String| pools.iter().any(|pool| pool.name == **name);
-        for name in advertisement
-            .spec
-            .ip_address_pools
-            .iter()
-            .filter(|name| !exists(name))
-        {
-            let message = format!("It names the pool {name:?}, which does not exist.");
-            findings.push(Finding::warning(
-                "UnusedAdvertisement",
-                &advertisement.origin,
-                message,
-            ));
-        }
-        if advertisement.spec.ip_address_pools.is_empty()
-            && !pools.iter().any(|pool| advertisement.covers(pool))
-        {
-            findings.push(Finding::warning(
-                "UnusedAdvertisement",
-                &advertisement.origin,
-                "It selects no pool.",
-            ));
-        }
-    }
-    let is_valid = |name: &str| is_name(name) && name.len() <= MAX_NAME;
-    let mut taken: BTreeSet<String> = pools.iter().map(|pool| pool.name.clone()).collect();
+pub(super) fn pools(config: Config) -> Result<(Vec<Value>, Vec<Finding>)> {
+    let Config { pools, mut findings } = config;
+    let crd = serde_json::to_value(AddressPool::crd())?;
+    let schema = crd.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec");
+    let mut names = Names {
+        taken: pools.iter().map(|pool| pool.name.clone()).collect(),
+        ..Names::default()
+    };
     let mut converted = Vec::new();
-    for pool in &pools {
-        let mut name = pool.name.clone();
-        if !is_valid(&name) {
-            name = unique_label(&name, &mut taken);
-            let message = format!(
-                "The pool {:?} is renamed to {name}, because its name is not valid for an AddressPool.",
-                pool.name
-            );
-            let finding = Finding::warning("PoolRenamed", &pool.origin, message);
-            findings.push(finding.with_fix("Update the address-pool annotations that name it."));
+    for pool in pools {
+        let spec = spec(&pool);
+        if let Some(excess) = excess(schema, &spec) {
+            bail!("{}: in the pool {:?}, spec{excess}", pool.origin, pool.name);
         }
-        let spec = spec(pool, layer2(pool, &advertisements, &mut findings));
+        let mut name = pool.name;
+        if !is_name(&name) || name.len() > MAX_NAME {
+            let valid = names.unique_label(&name);
+            let message = format!(
+                "The pool {name:?} is renamed to {valid}, because its name is not valid for an AddressPool."
+            );
+            let finding = Finding::warning("PoolRenamed", pool.origin, message);
+            findings.push(finding.with_fix("Update the address-pool annotations that name it."));
+            name = valid;
+        }
         let api_version = format!("{GROUP}/{VERSION}");
         converted.push(json!({"apiVersion": api_version, "kind": "AddressPool", "metadata": {"name": name}, "spec": spec}));
     }
-    (converted, findings)
+    Ok((converted, findings))
 }
 
-fn spec(pool: &Pool, layer2: Vec<Value>) -> Value {
-    let spec = &pool.spec;
+/// The path of the first value that exceeds a limit of the CRD, with the limit and the fix.
+fn excess(schema: Option<&Value>, value: &Value) -> Option<String> {
+    let schema = schema?;
+    let exceeded = |limit, size: usize| schema.get(limit)?.as_u64().filter(|it| size as u64 > *it);
+    match value {
+        Value::Object(fields) => fields.iter().find_map(|(key, field)| {
+            Some(format!(
+                ".{key}{}",
+                excess(schema.get("properties")?.get(key), field)?
+            ))
+        }),
+        Value::Array(items) => match exceeded("maxItems", items.len()) {
+            Some(limit) => Some(format!(
+                " would have {} entries, and the limit is {limit}. Merge entries, or split the pool",
+                items.len()
+            )),
+            None => (0..).zip(items).find_map(|(index, item): (usize, _)| {
+                Some(format!("[{index}]{}", excess(schema.get("items"), item)?))
+            }),
+        },
+        // The length of a placeholder means nothing.
+        Value::String(text) => exceeded("maxLength", text.len())
+            .filter(|_| Placeholder::find(text).is_none())
+            .map(|limit| format!(" would be {text:?}, and the limit is {limit} characters. Correct it")),
+        Value::Null | Value::Bool(_) | Value::Number(_) => None,
+    }
+}
+
+fn spec(pool: &Pool) -> Value {
     let mut fields = object([
         (
             "addresses",
-            spec.addresses.iter().map(|entry| entry.trim()).collect(),
+            pool.addresses.iter().map(|entry| entry.trim()).collect(),
         ),
-        ("autoAssign", spec.auto_assign.unwrap_or(true).into()),
-        ("avoidBuggyIPs", spec.avoid_buggy_ips.then_some(true).into()),
-        // MetalLB's sharing keys are cluster-wide.
+        ("autoAssign", pool.auto_assign.into()),
+        ("avoidBuggyIPs", pool.avoid_buggy_ips.then_some(true).into()),
+        // All products can share an address across namespaces.
         ("sharing", "CrossNamespace".into()),
-        ("allocation", allocation(&spec.service_allocation)),
+        ("allocation", allocation(&pool.allocation)),
     ]);
+    let mut names = Names::default();
+    let layer2 = pool
+        .layer2
+        .iter()
+        .map(|it| entry(&names.unique_label(&it.name), it));
     // An empty list must stay, because it differs from an absent one.
     if let Some(fields) = fields.as_object_mut() {
-        fields.insert("layer2".to_owned(), layer2.into());
+        fields.insert("layer2".to_owned(), layer2.collect());
     }
     fields
 }
 
 fn allocation(allocation: &Allocation) -> Value {
-    let priority = (allocation.priority > 0).then_some(allocation.priority);
-    let is_unrestricted = allocation.namespaces.is_empty()
-        && allocation.namespace_selectors.is_empty()
-        && allocation.service_selectors.is_empty();
-    // MetalLB ranks a pool that has only a priority among the restricted ones. An empty selector does the same here.
-    let service_selectors = match priority {
-        Some(_) if is_unrestricted => json!([{}]),
-        _ => json!(allocation.service_selectors),
-    };
     object([
-        ("priority", priority.into()),
+        ("priority", allocation.priority.into()),
         ("namespaces", json!(allocation.namespaces)),
         ("namespaceSelectors", json!(allocation.namespace_selectors)),
-        ("serviceSelectors", service_selectors),
+        ("serviceSelectors", json!(allocation.service_selectors)),
     ])
 }
 
-fn layer2(pool: &Pool, advertisements: &[Advertisement], findings: &mut Vec<Finding>) -> Vec<Value> {
-    let covering = |protocol| {
-        advertisements
-            .iter()
-            .filter(move |it| it.protocol == protocol && it.covers(pool))
-    };
-    let mut taken = BTreeSet::new();
-    let mut entries: Vec<_> = covering(Protocol::Layer2)
-        .map(|it| entry(&unique_label(&it.name, &mut taken), &it.spec))
-        .collect();
-    if pool.protocol == Some(Protocol::Layer2) {
-        entries.push(entry(DEFAULT_ADVERTISEMENT, &AdvertisementSpec::default()));
-    }
-    if entries.is_empty() {
-        let name = &pool.name;
-        findings.push(if pool.protocol == Some(Protocol::Bgp) || covering(Protocol::Bgp).next().is_some() {
-            let message = format!("The pool {name:?} is announced only by BGP, so its addresses would become unreachable.");
-            let finding = Finding::error("BgpOnly", &pool.origin, message);
-            finding.with_fix("Switch the pool to layer 2 in MetalLB first, or keep MetalLB for it under its own loadBalancerClass.")
-        } else {
-            let message = format!("The pool {name:?} has no L2Advertisement, so its addresses stay unannounced (layer2: []).");
-            Finding::warning("NotAdvertised", &pool.origin, message)
-        });
-    }
-    entries
-}
-
-fn entry(name: &str, spec: &AdvertisementSpec) -> Value {
-    // MetalLB defaults to all interfaces, and FerroLB to those on the address's subnet.
-    let interfaces = if spec.interfaces.is_empty() {
-        json!(["*"])
-    } else {
-        json!(spec.interfaces)
-    };
-    let preferences = spec.preferred_node_selectors.iter();
-    let preferred = preferences.map(|it| json!({"weight": it.weight, "selector": it.preference}));
+fn entry(name: &str, layer2: &Layer2) -> Value {
     object([
         ("name", name.into()),
-        ("nodeSelectors", json!(spec.node_selectors)),
-        ("preferredNodes", preferred.collect()),
-        ("interfaces", interfaces),
+        ("nodeSelectors", json!(layer2.node_selectors)),
+        ("preferredNodes", json!(layer2.preferred_nodes)),
+        ("interfaces", json!(layer2.interfaces)),
     ])
 }
 
@@ -155,31 +122,35 @@ fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
     Value::Object(present.map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
-/// A DNS label that resembles `name` and is not taken yet.
-fn unique_label(name: &str, taken: &mut BTreeSet<String>) -> String {
-    let cleaned = name
-        .to_lowercase()
-        .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-    let mut suffix = String::new();
-    for number in 2.. {
-        let stem: String = cleaned.chars().take(MAX_NAME - suffix.len()).collect();
-        let stem = Some(stem.trim_matches('-')).filter(|stem| !stem.is_empty());
-        let label = format!("{}{suffix}", stem.unwrap_or("unnamed"));
-        if taken.insert(label.clone()) {
-            return label;
-        }
-        suffix = format!("-{number}");
-    }
-    cleaned
+#[derive(Default)]
+struct Names {
+    taken: BTreeSet<String>,
+    /// How often each stem was tried.
+    attempts: BTreeMap<String, usize>,
 }
 
-impl Advertisement {
-    /// One that has neither names nor selectors covers every IPAddressPool.
-    fn covers(&self, pool: &Pool) -> bool {
-        let (names, selectors) = (&self.spec.ip_address_pools, &self.spec.ip_address_pool_selectors);
-        pool.protocol.is_none()
-            && (names.is_empty() && selectors.is_empty()
-                || names.contains(&pool.name)
-                || selectors.iter().any(|it| selector(it).matches(&pool.labels)))
+impl Names {
+    /// A DNS label that resembles `name` and is not taken yet.
+    fn unique_label(&mut self, name: &str) -> String {
+        let cleaned = name
+            .to_lowercase()
+            .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        let stem = |room: usize| {
+            let stem = cleaned.get(..room).unwrap_or(&cleaned).trim_matches('-');
+            if stem.is_empty() { "unnamed" } else { stem }
+        };
+        let attempts = self.attempts.entry(stem(MAX_NAME).to_owned()).or_default();
+        loop {
+            *attempts += 1;
+            let suffix = if *attempts == 1 {
+                String::new()
+            } else {
+                format!("-{attempts}")
+            };
+            let label = format!("{}{suffix}", stem(MAX_NAME - suffix.len()));
+            if self.taken.insert(label.clone()) {
+                return label;
+            }
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Reports MetalLB's settings outside its pools and advertisements, which an AddressPool cannot express.
+//! Settings that several products have, and that belong in FerroLB's chart values instead of a pool.
 
 use k8s_openapi::api::core::v1::{Container, Node, Taint};
 use kube::ResourceExt;
@@ -7,63 +7,29 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::finding::Finding;
-use crate::manifests::{self, Manifest, items, text};
+use crate::manifests::{items, text};
 use crate::output::list;
 use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
 
-/// MetalLB's default exclusions: virtual interfaces, on which no client asks for an address.
-const VIRTUAL_INTERFACES: [&str; 14] = [
-    "docker",
-    "cbr",
-    "dummy",
-    "virbr",
-    "lxc",
-    "lxcbr",
-    "veth",
-    "lo",
-    "cali",
-    "tunl",
-    "flannel",
-    "kube-ipvs",
-    "cni",
-    "nodelocaldns",
-];
+/// A message and its fix.
+pub(super) type Setting = (String, String);
 
-pub(super) fn check(object: &Manifest, snapshot: &Snapshot) -> Vec<Finding> {
-    let mut found = Vec::new();
-    if object.is("apps", "DaemonSet") {
-        let speaker = daemon_set(&object.value);
-        // The migration stops the speakers with a selector that matches no node.
-        let is_stopped = object.value.get("status").is_some() && !speaker.is_running();
-        if speaker.is_metallb("speaker") && !is_stopped {
-            let pod = object
-                .value
-                .pointer("/spec/template/spec")
-                .unwrap_or(&Value::Null);
-            found.extend(placement(pod));
-            found.extend(tainted_nodes(pod, snapshot));
-            found.extend((speaker.flag("ignore-exclude-lb") == ["true"]).then(ignores_exclude_label));
-        }
-    }
-    if let Some(values) = helm_values(object) {
-        found.extend(values.get("speaker").map_or(Vec::new(), placement));
-        let ignores = values.pointer("/speaker/ignoreExcludeLB") == Some(&Value::Bool(true));
-        found.extend(ignores.then(ignores_exclude_label));
-        let class = text(values, "/loadBalancerClass");
-        found.extend((!class.is_empty()).then(|| {
-            let fix = "Add it to FerroLB's chart value loadBalancerClasses.";
-            (format!("MetalLB serves the class {class}."), fix.to_owned())
-        }));
-    }
-    found.extend(excluded_interfaces(object));
-    let finding =
-        |(message, fix)| Finding::warning("NotCarriedOver", object.describe(), message).with_fix(fix);
-    found.into_iter().map(finding).collect()
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+
+pub(super) fn findings(origin: &str, settings: Vec<Setting>) -> impl Iterator<Item = Finding> {
+    let finding = move |(message, fix)| Finding::warning("NotCarriedOver", origin, message).with_fix(fix);
+    settings.into_iter().map(finding)
 }
 
-/// Reads only what identifies a speaker, because other fields of a file may be invalid.
-fn daemon_set(object: &Value) -> Workload {
+/// The pod spec of a Pod or of a workload's template.
+pub(super) fn pod_spec(object: &Value) -> &Value {
+    let template = object.pointer("/spec/template/spec");
+    template.or(object.get("spec")).unwrap_or(&Value::Null)
+}
+
+/// Reads only what identifies a workload, because other fields of a file may be invalid.
+pub(super) fn workload(object: &Value) -> Workload {
     let string = |value: &Value| Some(value.as_str()?.to_owned());
     let labels = object.pointer("/metadata/labels").and_then(Value::as_object);
     let labels = labels.into_iter().flatten();
@@ -75,7 +41,7 @@ fn daemon_set(object: &Value) -> Workload {
         ),
         ..ObjectMeta::default()
     };
-    let containers = items(object, "/spec/template/spec/containers").iter().map(|it| {
+    let containers = items(pod_spec(object), "/containers").iter().map(|it| {
         let words = items(it, "/command").iter().chain(items(it, "/args"));
         Container {
             image: it.get("image").and_then(string),
@@ -86,35 +52,28 @@ fn daemon_set(object: &Value) -> Workload {
     let pods = ["desiredNumberScheduled", "currentNumberScheduled", "numberReady"]
         .map(|field| i32::deserialize(object.get("status")?.get(field)?).ok());
     Workload::new(
-        "DaemonSet",
+        "Workload",
         metadata,
         containers.collect(),
         pods.map(Option::unwrap_or_default),
     )
 }
 
-/// The values of MetalLB's chart: in a values file, also that of an umbrella chart, or in a Flux HelmRelease.
-pub(super) fn helm_values(object: &Manifest) -> Option<&Value> {
-    let root = match object.kind() {
-        "" => &object.value,
-        "HelmRelease" => object.value.pointer("/spec/values")?,
-        _ => return None,
-    };
-    let is_metallb = root.get("configInline").is_some()
-        || text(&object.value, "/spec/chart/spec/chart").ends_with("metallb");
-    root.get("metallb").or(is_metallb.then_some(root))
+/// `None` if the class is unset, or FerroLB already handles it.
+pub(super) fn class(title: &str, class: &str, snapshot: &Snapshot) -> Option<Setting> {
+    (!class.is_empty() && !snapshot.installation.classes().handles(Some(class))).then(|| {
+        let fix = "Add it to FerroLB's chart value loadBalancerClasses. If another load balancer serves Services without a class, disable handleUnsetClass.";
+        (format!("{title} serves the class {class}."), fix.to_owned())
+    })
 }
 
-/// A message and its fix.
-type Setting = (String, String);
-
-/// `pod` is a pod spec, or the chart's values for one.
-fn placement(pod: &Value) -> Vec<Setting> {
+/// `pods` names the announcing pods, and `spec` is their spec or the chart's values for it.
+pub(super) fn placement(pods: &str, spec: &Value) -> Vec<Setting> {
     let defaults = [Value::Null, json!({}), json!({"kubernetes.io/os": "linux"})];
     let restriction = |field: &str| {
-        let value = pod.get(field).filter(|value| !defaults.contains(value))?;
+        let value = spec.get(field).filter(|value| !defaults.contains(value))?;
         Some((
-            format!("MetalLB's speakers have the {field} {value}, so other nodes never announce."),
+            format!("{pods} have the {field} {value}, so other nodes never announce."),
             format!("Set FerroLB's chart value speaker.{field} to the same."),
         ))
     };
@@ -124,9 +83,35 @@ fn placement(pod: &Value) -> Vec<Setting> {
         .collect()
 }
 
-/// FerroLB's speakers tolerate every taint by default.
-fn tainted_nodes(pod: &Value, snapshot: &Snapshot) -> Option<Setting> {
-    let tolerations = items(pod, "/tolerations");
+/// FerroLB's speakers tolerate every taint by default. Without Nodes, only unusual tolerations are reported.
+pub(super) fn tolerations(pods: &str, tolerations: &[Value], snapshot: &Snapshot) -> Option<Setting> {
+    let avoided = if snapshot.nodes.is_empty() {
+        let keys: Vec<_> = tolerations.iter().map(|it| text(it, "/key")).collect();
+        let is_role = |key: &&str| key.starts_with("node-role.kubernetes.io/");
+        let is_usual = keys.contains(&"") || keys.contains(&CONTROL_PLANE) && keys.iter().all(is_role);
+        (!is_usual).then(|| "every taint".to_owned())
+    } else {
+        let nodes = tainted_nodes(tolerations, snapshot);
+        (!nodes.is_empty()).then(|| format!("the taints of {}", list(nodes)))
+    };
+    Some((
+        format!(
+            "{pods} do not tolerate {}, but FerroLB's speakers would announce on such nodes.",
+            avoided?
+        ),
+        format!(
+            "Set FerroLB's chart value speaker.tolerations to {}.",
+            json!(tolerations)
+        ),
+    ))
+}
+
+/// What the charts and manifests of MetalLB and kube-vip tolerate by default.
+pub(super) fn control_plane_toleration() -> Value {
+    json!({"key": CONTROL_PLANE, "operator": "Exists", "effect": "NoSchedule"})
+}
+
+fn tainted_nodes(tolerations: &[Value], snapshot: &Snapshot) -> Vec<String> {
     let repels = |taint: &Taint| {
         // Kubernetes' own taints mark temporary conditions, which DaemonSets tolerate implicitly.
         !taint.key.starts_with("node.kubernetes.io/")
@@ -139,24 +124,12 @@ fn tainted_nodes(pod: &Value, snapshot: &Snapshot) -> Option<Setting> {
             .flat_map(|spec| spec.taints.iter().flatten())
             .any(repels)
     };
-    let nodes: Vec<_> = snapshot
+    snapshot
         .nodes
         .values()
         .filter(is_avoided)
         .map(ResourceExt::name_any)
-        .collect();
-    (!nodes.is_empty()).then(|| {
-        (
-            format!(
-                "MetalLB's speakers do not tolerate the taints of {}, but FerroLB's would announce there.",
-                list(nodes)
-            ),
-            format!(
-                "Set FerroLB's chart value speaker.tolerations to {}.",
-                json!(tolerations)
-            ),
-        )
-    })
+        .collect()
 }
 
 fn tolerates(toleration: &Value, taint: &Taint) -> bool {
@@ -164,33 +137,4 @@ fn tolerates(toleration: &Value, taint: &Taint) -> bool {
     ["", &taint.key].contains(&field("/key"))
         && ["", &taint.effect].contains(&field("/effect"))
         && (field("/operator") == "Exists" || field("/value") == taint.value.as_deref().unwrap_or_default())
-}
-
-fn ignores_exclude_label() -> Setting {
-    (
-        "MetalLB also announces from nodes with the label exclude-from-external-load-balancers.".to_owned(),
-        "Set FerroLB's chart value speaker.ignoreExcludeLabel to true.".to_owned(),
-    )
-}
-
-fn excluded_interfaces(object: &Manifest) -> Option<Setting> {
-    let files = manifests::yaml::<Value>(text(&object.value, "/data/excludel2.yaml")).ok()?;
-    let patterns = items(files.first()?, "/announcedInterfacesToExclude").iter();
-    let is_default = |pattern: &str| {
-        let name = pattern.trim_matches(['^', '$']).trim_end_matches(".*");
-        VIRTUAL_INTERFACES.contains(&name)
-    };
-    let custom: Vec<_> = patterns
-        .filter_map(Value::as_str)
-        .filter(|it| !is_default(it))
-        .collect();
-    (!custom.is_empty()).then(|| {
-        (
-            format!(
-                "MetalLB does not announce on interfaces that match {}.",
-                custom.join(", ")
-            ),
-            "Exclude them in each pool's layer2 interfaces, as in [\"*\", \"!eth1\"].".to_owned(),
-        )
-    })
 }

@@ -1,110 +1,102 @@
-//! Collects MetalLB's objects and the Services, from a cluster or from files.
+//! Collects a product's objects, its Helm values and the Services, from a cluster or from files.
 
 use std::collections::BTreeSet;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use ferrolb_core::k8s::service::ServiceKey;
-use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
 
-use super::config::GROUP;
+use super::helm::{self, Values};
+use super::product::{Product, Resource, Scope};
+use super::skipped;
 use crate::client::{Client, Selector};
 use crate::finding::Finding;
 use crate::manifests::{Manifest, items, text};
+use crate::output::list;
 use crate::snapshot::target::is_name;
 use crate::snapshot::workload::Workload;
 use crate::snapshot::{self, Snapshot};
 
-/// Version and kind. The versions are the stored ones, which need no conversion webhook.
-const RESOURCES: [[&str; 2]; 7] = [
-    ["v1beta1", "IPAddressPool"],
-    ["v1beta1", "L2Advertisement"],
-    ["v1beta1", "AddressPool"],
-    ["v1beta1", "BGPAdvertisement"],
-    ["v1beta2", "BGPPeer"],
-    ["v1beta1", "BFDProfile"],
-    ["v1beta1", "Community"],
-];
-
 #[derive(Debug, Default)]
 pub(super) struct Source {
+    pub(super) is_cluster: bool,
     pub(super) objects: Vec<Manifest>,
+    /// Of the product's charts. Empty for a cluster, which has the rendered objects.
+    pub(super) values: Vec<Values>,
     pub(super) snapshot: Snapshot,
-    /// MetalLB's controller, if it runs in the cluster.
+    /// The product's controller, if it runs in the cluster.
     pub(super) controller: Option<Workload>,
     pub(super) findings: Vec<Finding>,
 }
 
 impl Source {
-    /// `namespace` is MetalLB's; by default that of its controller.
-    pub(super) async fn of_cluster(client: &Client, namespace: Option<&str>) -> Result<Self> {
-        let (snapshot, workloads) =
+    /// `namespace` is that of the product's configuration; by default the one that its controller reads.
+    pub(super) async fn of_cluster(
+        product: &Product,
+        client: &Client,
+        namespace: Option<&str>,
+    ) -> Result<Self> {
+        let (snapshot, mut controllers) =
             tokio::try_join!(Snapshot::read(client), Workload::list(client, Selector::ALL))?;
-        let mut controllers = workloads.into_iter().filter(|it| it.is_metallb("controller"));
-        let controller = controllers.find(|it| namespace.is_none_or(|namespace| it.namespace == namespace));
-        let namespace = namespace
-            .or(controller.as_ref().map(|it| it.namespace.as_str()))
-            .unwrap_or("metallb-system");
-        anyhow::ensure!(is_name(namespace), "{namespace:?} is not the name of a namespace");
-        let custom = RESOURCES.map(|[version, kind]| {
-            (
-                ApiResource::from_gvk(&GroupVersionKind::gvk(GROUP, version, kind)),
-                "",
-            )
+        controllers.retain(|it| {
+            (product.controlled_namespace)(it).is_some_and(|own| namespace.is_none_or(|asked| asked == own))
         });
-        let built_in = [
-            ApiResource::erase::<ConfigMap>(&()),
-            ApiResource::erase::<DaemonSet>(&()),
-        ];
+        let controlled = controllers.iter().filter_map(product.controlled_namespace);
+        let namespace = namespace.or(only_namespace(product, "controllers", controlled)?);
+        let namespace = namespace.unwrap_or(product.default_namespace);
+        ensure!(is_name(namespace), "{namespace:?} is not the name of a namespace");
         let mut objects = Vec::new();
-        for (resource, namespace) in custom.into_iter().chain(built_in.map(|it| (it, namespace))) {
-            let selector = Selector {
-                namespace,
-                ..Selector::ALL
-            };
-            let listed = client.list_dynamic(&resource, selector).await?;
-            objects.extend(
-                listed
-                    .iter()
-                    .flatten()
-                    .map(|it| Manifest::of_cluster(it, &resource)),
-            );
+        for resource in product.resources {
+            objects.extend(list_resource(client, resource, namespace).await?);
         }
-        let findings = drop_other_namespaces(&mut objects, namespace);
+        let findings = drop_other_namespaces(product, &mut objects, namespace);
         Ok(Self {
+            is_cluster: true,
             objects,
+            values: Vec::new(),
             snapshot,
-            controller,
+            controller: controllers.into_iter().next(),
             findings,
         })
     }
 
-    pub(super) fn of_files(mut objects: Vec<Manifest>) -> Result<Self> {
-        let mut source = Self::default();
-        let pools = objects.iter().filter(|it| it.is(GROUP, "IPAddressPool"));
-        let mut namespaces = pools.map(Manifest::namespace);
-        if let Some(namespace) = namespaces.find(|it| !it.is_empty()).map(str::to_owned) {
-            source.findings = drop_other_namespaces(&mut objects, &namespace);
-        }
-        // A Service can occur twice. The copy from the cluster has the address, so it is added last.
-        objects.sort_by_key(|it| !items(&it.value, "/status/loadBalancer/ingress").is_empty());
-        for object in &objects {
-            if object.is("", "Service") && text(&object.value, "/spec/type") == "LoadBalancer" {
-                source
-                    .snapshot
-                    .add_service(object.parse(&as_stored(object.value.clone()))?);
-            } else if object.is("", "Namespace") {
-                let metadata = object.value.get("metadata").unwrap_or(&Value::Null);
-                source.snapshot.add_namespace(object.parse(metadata)?);
-            } else if object.is("", "Node") {
-                source.snapshot.add_node(object.parse(&object.value)?);
+    /// `namespace` is that of the product's configuration; by default that of its pools.
+    pub(super) fn of_files(
+        product: &Product,
+        (mut objects, mut findings): (Vec<Manifest>, Vec<Finding>),
+        namespace: Option<&str>,
+    ) -> Result<Self> {
+        let namespace = match namespace {
+            Some(namespace) => Some(namespace),
+            None => {
+                let pools = objects
+                    .iter()
+                    .filter(|it| (product.has_pools)(it) && (product.is_namespaced)(it));
+                only_namespace(product, "pools", pools.map(Manifest::namespace))?
             }
+        };
+        if let Some(namespace) = namespace.map(str::to_owned) {
+            findings.extend(drop_other_namespaces(product, &mut objects, &namespace));
         }
-        let Snapshot {
-            services, namespaces, ..
-        } = &mut source.snapshot;
+        findings.extend(skipped::check(product, &objects));
+        Ok(Self {
+            is_cluster: false,
+            values: helm::values(product, &objects, &mut findings)?,
+            snapshot: snapshot_of(&objects)?,
+            objects,
+            controller: None,
+            findings,
+        })
+    }
+
+    /// What files lack for a reliable prediction.
+    pub(super) fn unknown_state(&self) -> Vec<Finding> {
+        if self.is_cluster {
+            return Vec::new();
+        }
+        let mut findings = Vec::new();
+        let services = &self.snapshot.services;
         let unknown = services
             .values()
             .filter(|service| snapshot::ingress(service).is_empty())
@@ -117,47 +109,102 @@ impl Source {
                 ),
             };
             let finding = Finding::warning("AddressesUnknown", "Files", message);
-            source.findings.push(finding.with_fix(
+            findings.push(finding.with_fix(
                 "Run without -f, or add the output of: kubectl get services,namespaces -A -o yaml",
             ));
         }
         let selects_namespaces =
             |it: &Manifest| !items(&it.value, "/spec/serviceAllocation/namespaceSelectors").is_empty();
-        if objects.iter().any(selects_namespaces)
-            && services
-                .keys()
-                .any(|key| !namespaces.contains_key(key.namespace()))
+        let namespaces = self.objects.iter().filter(|it| it.is("", "Namespace"));
+        let namespaces: BTreeSet<_> = namespaces.map(Manifest::name).collect();
+        if self.objects.iter().any(selects_namespaces)
+            && services.keys().any(|key| !namespaces.contains(key.namespace()))
         {
             let message =
                 "A pool selects namespaces, but their labels are unknown, so predictions may be wrong.";
             let finding = Finding::warning("NamespacesUnknown", "Files", message);
-            source
-                .findings
-                .push(finding.with_fix("Add the output of: kubectl get namespaces -o yaml"));
+            findings.push(finding.with_fix("Add the output of: kubectl get namespaces -o yaml"));
         }
-        // The API server adds this label, and selectors often use it.
-        for name in services
-            .keys()
-            .map(ServiceKey::namespace)
-            .collect::<BTreeSet<_>>()
-        {
-            let labels = namespaces.entry(name.to_owned()).or_default();
-            labels.insert("kubernetes.io/metadata.name".to_owned(), name.to_owned());
-        }
-        source.objects = objects;
-        Ok(source)
+        findings
     }
 }
 
-/// Removes and reports the resources that MetalLB does not read. One without a namespace stays.
-fn drop_other_namespaces(objects: &mut Vec<Manifest>, namespace: &str) -> Vec<Finding> {
-    let is_foreign = |it: &mut Manifest| it.group() == GROUP && !["", namespace].contains(&it.namespace());
+/// Lists the first version that the API server has.
+async fn list_resource(client: &Client, resource: &Resource, namespace: &str) -> Result<Vec<Manifest>> {
+    let &Resource(group, kind, versions, scope) = resource;
+    let namespace = match scope {
+        Scope::Cluster => "",
+        Scope::Product => namespace,
+        Scope::System => "kube-system",
+    };
+    let selector = Selector {
+        namespace,
+        ..Selector::ALL
+    };
+    for version in versions {
+        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
+        if let Some(listed) = client.list_dynamic(&resource, selector).await? {
+            return Ok(listed
+                .iter()
+                .map(|it| Manifest::of_cluster(it, &resource))
+                .collect());
+        }
+    }
+    Ok(Vec::new())
+}
+
+fn only_namespace<'a>(
+    product: &Product,
+    subject: &str,
+    namespaces: impl Iterator<Item = &'a str>,
+) -> Result<Option<&'a str>> {
+    let namespaces: BTreeSet<_> = namespaces.filter(|it| !it.is_empty()).collect();
+    ensure!(
+        namespaces.len() < 2,
+        "{title}'s {subject} are in several namespaces: {}. Pass the one to convert with -n",
+        list(namespaces.iter().take(10)),
+        title = product.title,
+    );
+    Ok(namespaces.first().copied())
+}
+
+/// Removes and reports the objects that the product does not read. One without a namespace stays.
+fn drop_other_namespaces(product: &Product, objects: &mut Vec<Manifest>, namespace: &str) -> Vec<Finding> {
+    let is_foreign =
+        |it: &mut Manifest| (product.is_namespaced)(it) && !["", namespace].contains(&it.namespace());
     let report = |object: Manifest| {
-        let other = object.namespace();
-        let message = format!("It is ignored, because it is in {other} and MetalLB reads only {namespace}.");
+        let (title, other) = (product.title, object.namespace());
+        let message = format!("It is ignored, because it is in {other} and {title} reads only {namespace}.");
         Finding::warning("OtherNamespace", object.describe(), message)
+            .with_fix(format!("If {title} reads {other}, pass that namespace with -n."))
     };
     objects.extract_if(.., is_foreign).map(report).collect()
+}
+
+fn snapshot_of(objects: &[Manifest]) -> Result<Snapshot> {
+    let mut snapshot = Snapshot::default();
+    let mut objects: Vec<_> = objects.iter().filter(|it| it.group().is_empty()).collect();
+    // A Service can occur twice. The copy from the cluster has the address, so it is added last.
+    objects.sort_by_cached_key(|it| !items(&it.value, "/status/loadBalancer/ingress").is_empty());
+    for object in objects {
+        match object.kind() {
+            "Service" if text(&object.value, "/spec/type") == "LoadBalancer" => {
+                snapshot.add_service(object.parse(&as_stored(object.value.clone()))?);
+            }
+            "Namespace" => {
+                let metadata = object.value.get("metadata").unwrap_or(&Value::Null);
+                snapshot.add_namespace(object.parse(metadata)?);
+            }
+            "Node" => snapshot.add_node(object.parse(&object.value)?),
+            _ => {}
+        }
+    }
+    // The API server adds this label, and selectors often use it.
+    for name in snapshot.services.keys().map(ServiceKey::namespace) {
+        let labels = snapshot.namespaces.entry(name.to_owned()).or_default();
+        labels.insert("kubernetes.io/metadata.name".to_owned(), name.to_owned());
+    }
+    Ok(snapshot)
 }
 
 /// Adds what the API server would, where allocation depends on it.

@@ -1,0 +1,279 @@
+//! Reads Cilium's CiliumLoadBalancerIPPools, of the API versions v2alpha1 and v2.
+
+mod interfaces;
+mod policies;
+mod selectors;
+
+use anyhow::{Result, anyhow, bail, ensure};
+use ferrolb_core::k8s::selector::Selector;
+use ferrolb_core::net::range::AddressRange;
+use ferrolb_crds::convert::selector::selector;
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::config::{Config, Definitions, Pool, no_bgp};
+use super::fields::{self, Rest};
+use super::product::{Product, Resource, Scope};
+use super::ranges::{self, Division};
+use super::requests;
+use super::source::Source;
+use crate::finding::Finding;
+use crate::manifests::{Manifest, items, text};
+use crate::output::list;
+
+const GROUP: &str = "cilium.io";
+const POOL: &str = "CiliumLoadBalancerIPPool";
+const POLICY: &str = "CiliumL2AnnouncementPolicy";
+const VERSIONS: &[&str] = &["v2", "v2alpha1"];
+
+pub(super) const PRODUCT: Product = Product {
+    title: "Cilium",
+    name: "cilium",
+    pool_kinds: POOL,
+    group: GROUP,
+    kinds: &[POOL, POLICY],
+    resources: &[
+        Resource(GROUP, POOL, VERSIONS, Scope::Cluster),
+        Resource(GROUP, POLICY, VERSIONS, Scope::Cluster),
+        Resource(GROUP, "CiliumBGPAdvertisement", VERSIONS, Scope::Cluster),
+        Resource(GROUP, "CiliumBGPPeeringPolicy", &["v2alpha1"], Scope::Cluster),
+        Resource("", "ConfigMap", &["v1"], Scope::Product),
+    ],
+    charts: &["cilium", "rke2-cilium"],
+    is_values: |values| {
+        ["l2announcements", "defaultLBServiceIPAM"]
+            .iter()
+            .any(|it| values.get(it).is_some())
+    },
+    has_pools: |it| it.is(GROUP, POOL),
+    is_namespaced: is_config_map,
+    controlled_namespace: |it| (it.name == "cilium-operator").then_some(it.namespace.as_str()),
+    default_namespace: "kube-system",
+    read,
+};
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PoolSpec {
+    blocks: Vec<Block>,
+    /// The name of `blocks` before Cilium 1.15.
+    cidrs: Vec<Block>,
+    /// `Yes` or `No`, which YAML reads as booleans if they are not quoted.
+    #[serde(rename = "allowFirstLastIPs")]
+    allow_first_last_ips: Value,
+    disabled: bool,
+    service_selector: LabelSelector,
+    #[serde(flatten)]
+    rest: Rest,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Block {
+    cidr: String,
+    start: String,
+    stop: String,
+}
+
+#[derive(Default)]
+struct Reader {
+    config: Config,
+    /// Cilium's own selector for each pool of `config`.
+    selectors: Vec<Selector>,
+    division: Division,
+    names: Definitions,
+}
+
+fn is_config_map(object: &Manifest) -> bool {
+    object.kind() == "ConfigMap" && object.name() == "cilium-config"
+}
+
+fn read(source: &Source) -> Result<Config> {
+    let mut reader = Reader::default();
+    let mut pools: Vec<_> = source.objects.iter().filter(|it| it.is(GROUP, POOL)).collect();
+    // Of two pools that overlap, Cilium uses the older.
+    pools.sort_by_cached_key(|it| text(&it.value, "/metadata/creationTimestamp"));
+    for object in pools {
+        reader.read_pool(object)?;
+    }
+    let mut config = reader.config;
+    let is_announcing = check_settings(source, &mut config.findings);
+    if is_announcing {
+        policies::apply(source, &mut config, &reader.selectors, &reader.division)?;
+    }
+    let bgp: Vec<_> = source
+        .objects
+        .iter()
+        .filter(|it| advertises_services(it))
+        .collect();
+    config.findings.extend(bgp.iter().map(|it| no_bgp(it.describe())));
+    for pool in config.pools.iter().filter(|it| it.layer2.is_empty()) {
+        config.findings.push(if bgp.is_empty() {
+            pool.not_advertised(POLICY)
+        } else {
+            pool.bgp_only("Cilium")
+        });
+    }
+    config
+        .findings
+        .extend(requests::check(&source.snapshot, is_served));
+    Ok(config)
+}
+
+fn is_served(service: &Service) -> bool {
+    let class = service
+        .spec
+        .as_ref()
+        .and_then(|it| it.load_balancer_class.as_deref());
+    class.is_none_or(|it| it.starts_with("io.cilium/"))
+}
+
+/// BGP that advertises only pod CIDRs stays with Cilium.
+fn advertises_services(object: &Manifest) -> bool {
+    let any = |pointer, test: fn(&Value) -> bool| items(&object.value, pointer).iter().any(test);
+    match (object.group(), object.kind()) {
+        (GROUP, "CiliumBGPAdvertisement") => any("/spec/advertisements", |it| {
+            text(it, "/advertisementType") == "Service"
+        }),
+        (GROUP, "CiliumBGPPeeringPolicy") => {
+            any("/spec/virtualRouters", |it| it.get("serviceSelector").is_some())
+        }
+        _ => false,
+    }
+}
+
+/// Returns false if L2 announcements are known to be off.
+fn check_settings(source: &Source, findings: &mut Vec<Finding>) -> bool {
+    let config_maps = source.objects.iter().filter(|it| is_config_map(it)).map(|it| {
+        let is_off = text(&it.value, "/data/enable-l2-announcements") != "true";
+        (it, is_off, text(&it.value, "/data/default-lb-service-ipam"))
+    });
+    let values = source.values.iter().map(|it| {
+        let is_off = it.tree.pointer("/l2announcements/enabled") == Some(&Value::Bool(false));
+        (&it.origin, is_off, text(&it.tree, "/defaultLBServiceIPAM"))
+    });
+    let mut is_announcing = true;
+    for (object, is_off, ipam) in config_maps.chain(values) {
+        if is_off && source.objects.iter().any(|it| it.is(GROUP, POLICY)) {
+            is_announcing = false;
+            let message = format!("L2 announcements are disabled, so each {POLICY} is ignored.");
+            let finding = Finding::warning("Superseded", object.describe(), message);
+            findings
+                .push(finding.with_fix("To convert them anyway, pass them with -f, without this object."));
+        }
+        if !["", "lbipam"].contains(&ipam) {
+            let message = format!(
+                "Cilium's pools serve only Services with a class, because the default IPAM is {ipam}."
+            );
+            findings.push(Finding::warning("NotCarriedOver", object.describe(), message).with_fix(
+                "Add io.cilium/l2-announcer to FerroLB's chart value loadBalancerClasses, and disable handleUnsetClass.",
+            ));
+        }
+    }
+    is_announcing
+}
+
+impl Reader {
+    fn read_pool(&mut self, object: &Manifest) -> Result<()> {
+        let findings = &mut self.config.findings;
+        let (metadata, spec) = fields::resource::<PoolSpec>(object, findings)?;
+        findings.extend(fields::unknown(object, "spec.", &spec.rest));
+        fields::check_selector(object, "serviceSelector", "/spec/serviceSelector")?;
+        let (origin, name) = (object.describe(), metadata.name);
+        self.names.add(&name, &origin, &format!("the pool {name:?}"))?;
+
+        let (mut addresses, mut overlaps) = (Vec::new(), false);
+        for (entry, range) in entries(object, &spec)? {
+            let parts = self.division.assign(range, self.config.pools.len());
+            if parts == [range] {
+                addresses.push(entry);
+            } else {
+                addresses.extend(parts.iter().map(ToString::to_string));
+                overlaps = true;
+            }
+        }
+        if overlaps {
+            let message = format!(
+                "It overlaps an earlier pool or itself, so Cilium does not allocate from it. Without autoAssign, it keeps: {}.",
+                list(&addresses)
+            );
+            findings
+                .push(Finding::warning("Overlap", &origin, message).with_fix("Make the blocks disjoint."));
+        }
+        let (allocation, selects_names) = selectors::allocation(&spec.service_selector);
+        if selects_names {
+            let message = format!(
+                "FerroLB cannot select Services by {}. They keep their addresses, and the pool gets no autoAssign.",
+                selectors::NAME
+            );
+            let finding = Finding::warning("NotCarriedOver", object.describe_at(selectors::NAME), message);
+            findings.push(finding.with_fix(format!(
+                "Give them the annotation ferrolb.io/address-pool: {name}"
+            )));
+        }
+        if !addresses.is_empty() {
+            self.selectors.push(selector(&spec.service_selector));
+            self.config.pools.push(Pool {
+                origin,
+                name,
+                addresses,
+                auto_assign: !(spec.disabled || overlaps || selects_names),
+                allocation,
+                ..Pool::default()
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Each block as an entry of an AddressPool, with its addresses.
+fn entries(object: &Manifest, spec: &PoolSpec) -> Result<Vec<(String, AddressRange)>> {
+    let allows_ends = match &spec.allow_first_last_ips {
+        // The default changed in Cilium 1.16, which also dropped `cidrs`.
+        Value::Null => spec.cidrs.is_empty(),
+        Value::Bool(allows) => *allows,
+        Value::String(word) if word == "Yes" || word == "No" => word == "Yes",
+        other => bail!(
+            "{}: allowFirstLastIPs is {other}. Use \"Yes\" or \"No\"",
+            object.describe_at("allowFirstLastIPs")
+        ),
+    };
+    let mut entries = Vec::new();
+    for (field, blocks) in [("blocks", &spec.blocks), ("cidrs", &spec.cidrs)] {
+        for (index, Block { cidr, start, stop }) in blocks.iter().enumerate() {
+            let entry = match [cidr, start, stop].map(|it| it.trim()) {
+                [entry, "", ""] | ["", entry, ""] => entry.to_owned(),
+                ["", start, stop] if !start.is_empty() => format!("{start}-{stop}"),
+                _ => bail!(
+                    "{}: {field}[{index}]: use either cidr, or start and stop in one list item",
+                    object.describe_at(stop)
+                ),
+            };
+            let place = || object.describe_at(if cidr.is_empty() { start } else { cidr });
+            let range = entry
+                .parse()
+                .map_err(|error| anyhow!("{}: {field}[{index}]: {error}", place()))?;
+            let usable = if allows_ends || cidr.is_empty() {
+                range
+            } else {
+                ranges::without_ends(range)
+            };
+            entries.push((
+                if usable == range {
+                    entry
+                } else {
+                    usable.to_string()
+                },
+                usable,
+            ));
+        }
+    }
+    ensure!(
+        !entries.is_empty(),
+        "{}: the pool needs at least one entry in blocks",
+        object.describe()
+    );
+    Ok(entries)
+}

@@ -1,0 +1,149 @@
+//! Cilium's Service selectors, in which two keys stand for the Service's namespace and name.
+
+use ferrolb_core::k8s::selector::{Labels, Requirement, Selector};
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use kube::ResourceExt;
+
+use crate::commands::migrate::config::Allocation;
+
+pub(super) const NAME: &str = "io.kubernetes.service.name";
+const NAMESPACE: &str = "io.kubernetes.service.namespace";
+
+/// Also returns whether requirements on the name were left out.
+pub(super) fn allocation(selector: &LabelSelector) -> (Allocation, bool) {
+    let mut labels = selector.match_labels.clone().unwrap_or_default();
+    let mut expressions = selector.match_expressions.clone().unwrap_or_default();
+    let by_name = expressions.extract_if(.., |it| it.key == NAME).count();
+    let selects_names = labels.remove(NAME).is_some() || by_name > 0;
+
+    let mut allocation = Allocation::default();
+    let mut by_namespace: Vec<_> = expressions.extract_if(.., |it| it.key == NAMESPACE).collect();
+    by_namespace.extend(
+        labels
+            .remove(NAMESPACE)
+            .map(|namespace| LabelSelectorRequirement {
+                key: String::new(),
+                operator: "In".to_owned(),
+                values: Some(vec![namespace]),
+            }),
+    );
+    for requirement in &mut by_namespace {
+        requirement.key = "kubernetes.io/metadata.name".to_owned();
+    }
+    match by_namespace.as_slice() {
+        [only] if only.operator == "In" => allocation.namespaces = only.values.clone().unwrap_or_default(),
+        _ => allocation
+            .namespace_selectors
+            .extend(non_empty(Labels::new(), by_namespace)),
+    }
+    allocation
+        .service_selectors
+        .extend(non_empty(labels, expressions));
+    (allocation, selects_names)
+}
+
+fn non_empty(labels: Labels, expressions: Vec<LabelSelectorRequirement>) -> Option<LabelSelector> {
+    let selector = LabelSelector {
+        match_labels: Some(labels).filter(|it| !it.is_empty()),
+        match_expressions: Some(expressions).filter(|it| !it.is_empty()),
+    };
+    (selector != LabelSelector::default()).then_some(selector)
+}
+
+/// The labels that Cilium matches.
+pub(super) fn labels(service: &Service) -> Labels {
+    let mut labels = service.labels().clone();
+    labels.insert(NAME.to_owned(), service.name_any());
+    labels.insert(NAMESPACE.to_owned(), service.namespace().unwrap_or_default());
+    labels
+}
+
+/// Whether `policy` selects the Services that `pool` selects: all, none, or `None` if that depends on their labels.
+pub(super) fn covers(policy: &Selector, pool: &Selector) -> Option<bool> {
+    let mut result = Some(true);
+    for wanted in &policy.requirements {
+        let known = || {
+            pool.requirements
+                .iter()
+                .filter_map(|given| decides(given, wanted))
+        };
+        if known().any(|is_met| !is_met) {
+            return Some(false);
+        }
+        result = result.and(known().next());
+    }
+    result
+}
+
+/// Whether labels that meet `given` always or never meet `wanted`.
+fn decides(given: &Requirement, wanted: &Requirement) -> Option<bool> {
+    use Requirement::{DoesNotExist, Exists, In, NotIn};
+    match (given, wanted) {
+        _ if given == wanted => Some(true),
+        (In(key, given), In(other, listed) | NotIn(other, listed)) if key == other => {
+            let is_listed = given
+                .is_subset(listed)
+                .then_some(true)
+                .or(given.is_disjoint(listed).then_some(false))?;
+            Some(is_listed == matches!(wanted, In(..)))
+        }
+        (NotIn(key, excluded), In(other, listed)) if key == other && listed.is_subset(excluded) => {
+            Some(false)
+        }
+        (In(key, _), Exists(other)) | (DoesNotExist(key), NotIn(other, _)) if key == other => Some(true),
+        (In(key, _) | Exists(key), DoesNotExist(other))
+        | (DoesNotExist(key), In(other, _) | Exists(other))
+            if key == other =>
+        {
+            Some(false)
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn a_verdict_holds_for_all_labels() {
+        use Requirement::{DoesNotExist, Exists, In, NotIn};
+        let mut requirements = Vec::new();
+        for key in ["k", "l"].map(str::to_owned) {
+            requirements.extend([Exists(key.clone()), DoesNotExist(key.clone())]);
+            for values in [&["a"][..], &["b"], &["a", "b"]] {
+                let values: BTreeSet<_> = values.iter().map(|it| (*it).to_owned()).collect();
+                requirements.extend([In(key.clone(), values.clone()), NotIn(key.clone(), values)]);
+            }
+        }
+        let label = |key: &str, value: &str| (!value.is_empty()).then(|| (key.to_owned(), value.to_owned()));
+        let values = ["", "a", "b", "c"];
+        let all = values
+            .map(|k| values.map(|l| label("k", k).into_iter().chain(label("l", l)).collect::<Labels>()));
+        let selectors: Vec<_> = requirements
+            .into_iter()
+            .map(|it| Selector {
+                requirements: vec![it],
+            })
+            .collect();
+        let mut verdicts = 0;
+        for (policy, pool) in selectors
+            .iter()
+            .flat_map(|a| selectors.iter().map(move |b| (a, b)))
+        {
+            let Some(verdict) = covers(policy, pool) else {
+                continue;
+            };
+            verdicts += 1;
+            let mut selected = all.as_flattened().iter().filter(|it| pool.matches(it));
+            assert!(
+                selected.all(|it| policy.matches(it) == verdict),
+                "{policy:?} {pool:?}"
+            );
+        }
+        assert!(verdicts > selectors.len() * 4, "{verdicts}");
+    }
+}

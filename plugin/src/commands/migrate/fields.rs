@@ -1,0 +1,114 @@
+//! Deserializes the custom resources of other products, and reports the fields that have no effect.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail, ensure};
+use ferrolb_core::k8s::selector::Labels;
+use ferrolb_crds::convert::selector::selector;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::finding::Finding;
+use crate::manifests::Manifest;
+use crate::manifests::placeholder::Placeholder;
+
+/// Fields that no struct names, so that they can be reported.
+pub(super) type Rest = BTreeMap<String, Value>;
+
+#[derive(Deserialize)]
+struct Object<T> {
+    metadata: Metadata,
+    spec: Option<T>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Metadata {
+    pub(super) name: String,
+    #[serde(default)]
+    pub(super) labels: Labels,
+}
+
+/// Also reports placeholders, and fields that are beside the spec instead of in it.
+pub(super) fn resource<T: DeserializeOwned + Default>(
+    object: &Manifest,
+    findings: &mut Vec<Finding>,
+) -> Result<(Metadata, T)> {
+    let Object { metadata, spec } = parse(object, &object.value)?;
+    let fields = object.value.as_object().into_iter().flatten();
+    let misplaced = fields
+        .filter(|(field, _)| !["apiVersion", "kind", "metadata", "spec", "status"].contains(&field.as_str()));
+    findings.extend(unknown(object, "", misplaced));
+    let parts = ["/spec", "/metadata/name", "/metadata/labels"].into_iter();
+    findings.extend(
+        parts
+            .filter_map(|it| object.value.pointer(it))
+            .find_map(|it| placeholder(object, it)),
+    );
+    Ok((metadata, spec.unwrap_or_default()))
+}
+
+pub(super) fn unknown<'a>(
+    object: &Manifest,
+    prefix: &str,
+    fields: impl IntoIterator<Item = (&'a String, &'a Value)>,
+) -> impl Iterator<Item = Finding> {
+    let present = fields.into_iter().filter(|(_, value)| !is_empty(value));
+    present.map(move |(field, value)| {
+        let message = format!("The field {prefix}{field}: {value} is unknown.");
+        Finding::warning("NotCarriedOver", object.describe_at(field), message)
+            .with_fix("Check its spelling and indentation, or remove it.")
+    })
+}
+
+pub(super) fn is_empty(value: &Value) -> bool {
+    value.is_null() || value.as_array().is_some_and(Vec::is_empty)
+}
+
+/// A warning if a part of a file has a placeholder. The fix is added to all such messages later.
+pub(super) fn placeholder(object: &Manifest, part: &Value) -> Option<Finding> {
+    object.file()?;
+    let message = format!("It has {}, which is used literally.", Placeholder::within(part)?);
+    Some(Finding::warning("Placeholder", object.describe(), message))
+}
+
+/// `field` names the selector in errors, and `pointer` locates it.
+pub(super) fn check_selector(object: &Manifest, field: &str, pointer: &str) -> Result<()> {
+    let Some(raw) = object.value.pointer(pointer).filter(|it| !it.is_null()) else {
+        return Ok(());
+    };
+    // Without its unknown fields, a mistyped selector would match everything.
+    let mut keys = raw.as_object().into_iter().flat_map(|fields| fields.keys());
+    if let Some(key) = keys.find(|key| *key != "matchLabels" && *key != "matchExpressions") {
+        bail!(
+            "{}: {field}: unknown field {key:?}. Use matchLabels or matchExpressions",
+            object.describe_at(key)
+        );
+    }
+    ensure!(
+        selector(&parse(object, raw)?).is_valid(),
+        "{}: {field}: use In or NotIn with values, or Exists or DoesNotExist without",
+        object.describe_at(field.split('[').next().unwrap_or(field))
+    );
+    Ok(())
+}
+
+/// Deserializes with null fields as absent, like Kubernetes.
+pub(super) fn parse<T: DeserializeOwned>(object: &Manifest, value: &Value) -> Result<T> {
+    object.parse(&without_nulls(value))
+}
+
+fn without_nulls(value: &Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let present = fields.iter().filter(|(_, field)| !field.is_null());
+            Value::Object(
+                present
+                    .map(|(key, field)| (key.clone(), without_nulls(field)))
+                    .collect(),
+            )
+        }
+        Value::Array(items) => items.iter().map(without_nulls).collect(),
+        other => other.clone(),
+    }
+}

@@ -1,0 +1,168 @@
+//! Finds the values of a product's Helm charts in files, and merges them as the deployment tool would.
+
+mod inputs;
+mod releases;
+mod tree;
+
+use std::collections::BTreeSet;
+use std::ptr;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use self::inputs::{Inputs, data};
+use self::releases::{Layer, Release};
+use super::product::Product;
+use crate::finding::Finding;
+use crate::manifests::Manifest;
+
+/// The values of one release of a chart.
+#[derive(Debug)]
+pub(super) struct Values {
+    pub(super) origin: Manifest,
+    pub(super) tree: Value,
+}
+
+/// Merges the layers of releases.
+struct Merger<'a> {
+    inputs: &'a Inputs<'a>,
+    /// The values files, ConfigMaps and Secrets that releases referred to.
+    used: BTreeSet<*const Manifest>,
+}
+
+/// Also reports the values that a release refers to but the input lacks.
+pub(super) fn values(
+    product: &Product,
+    objects: &[Manifest],
+    findings: &mut Vec<Finding>,
+) -> Result<Vec<Values>> {
+    let inputs = Inputs::of(objects);
+    let mut merger = Merger {
+        inputs: &inputs,
+        used: BTreeSet::new(),
+    };
+    let mut found = Vec::new();
+    for release in objects.iter().flat_map(|object| releases::of(object, &inputs)) {
+        found.extend(merger.select(product, &release, findings)?);
+    }
+    for object in objects {
+        if !merger.used.contains(&ptr::from_ref(object))
+            && let Some(release) = releases::unreferenced(object)
+        {
+            found.extend(merger.select(product, &release, findings)?);
+        }
+    }
+    Ok(found)
+}
+
+impl Merger<'_> {
+    /// The release's values for the product's charts, which may be subcharts.
+    fn select(
+        &mut self,
+        product: &Product,
+        release: &Release<'_>,
+        findings: &mut Vec<Finding>,
+    ) -> Result<Vec<Values>> {
+        let (mut tree, mut unread, mut errors) = (Value::Null, Vec::new(), Vec::new());
+        for layer in &release.layers {
+            match self.merge(&mut tree, release.origin, layer) {
+                Ok(missing) => unread.extend(missing),
+                Err(error) => errors.push(error),
+            }
+        }
+        let subcharts = product.charts.iter().filter_map(|chart| tree.get(chart));
+        let is_enabled = |it: &&Value| it.is_object() && it.get("enabled") != Some(&Value::Bool(false));
+        let mut trees: Vec<_> = subcharts.filter(is_enabled).cloned().collect();
+        let chart = release.chart.map(chart_name);
+        let is_named = chart.unwrap_or(&release.name).contains(product.name);
+        if trees.is_empty() && (is_named || chart.is_none() && (product.is_values)(&tree)) {
+            if let Some(chart) = chart.filter(|it| !product.charts.contains(it)) {
+                unread.push(format!("The objects that the chart {chart} renders"));
+            }
+            trees.push(tree);
+        }
+        if trees.is_empty() {
+            return Ok(Vec::new());
+        }
+        errors.into_iter().try_for_each(Err)?;
+        findings.extend(unread.into_iter().map(|subject| {
+            Finding::warning(
+                "NotRead",
+                release.origin.describe(),
+                format!("{subject} are not in the input."),
+            )
+            .with_fix("Add them with another -f, pipe the rendered manifests into -f -, or run without -f.")
+        }));
+        let values = |tree| Values {
+            origin: release.origin.clone(),
+            tree,
+        };
+        Ok(trees.into_iter().map(values).collect())
+    }
+
+    /// Returns a description of the layer if the input lacks it.
+    fn merge(&mut self, tree: &mut Value, origin: &Manifest, layer: &Layer<'_>) -> Result<Option<String>> {
+        match layer {
+            Layer::Inline(field, Value::String(text)) => merge_text(tree, origin, field, text)?,
+            Layer::Inline(_, values) => tree::merge(tree, values),
+            Layer::Set(path, value) => {
+                tree::set(tree, path, value.clone()).with_context(|| origin.describe())?
+            }
+            Layer::File(path) => {
+                let documents = self.inputs.file(path);
+                for document in documents {
+                    self.used.insert(ptr::from_ref(*document));
+                    tree::merge(tree, &document.value);
+                }
+                return Ok(documents
+                    .is_empty()
+                    .then(|| format!("The values of the file {}", path.display())));
+            }
+            Layer::Key(it) => {
+                let object = self.inputs.object(it.kind, it.name, origin.namespace());
+                let Some((object, text)) = object.and_then(|object| Some((object, data(object, it.key)?)))
+                else {
+                    return Ok(Some(format!(
+                        "The plain-text values of {} in the {} {}",
+                        it.key, it.kind, it.name
+                    )));
+                };
+                self.used.insert(ptr::from_ref(object));
+                match it.target {
+                    "" => merge_text(tree, object, it.key, &text)?,
+                    path => {
+                        tree::set(tree, path, tree::typed(text.trim())).with_context(|| origin.describe())?
+                    }
+                }
+            }
+            Layer::Unread(field) => return Ok(Some(format!("The changes that its {field} make"))),
+        }
+        Ok(None)
+    }
+}
+
+fn merge_text(tree: &mut Value, object: &Manifest, field: &str, text: &str) -> Result<()> {
+    for document in object.parse_text(field, text)? {
+        ensure!(
+            document.is_object(),
+            "{}: the text of {field} is not a YAML mapping of values",
+            object.describe()
+        );
+        tree::merge(tree, &document);
+    }
+    Ok(())
+}
+
+/// The name in a reference such as `repo/name`, `oci://host/name:1.0` or `https://host/name-1.0.tgz`.
+fn chart_name(reference: &str) -> &str {
+    let last = reference
+        .trim_end_matches('/')
+        .rsplit('/')
+        .next()
+        .unwrap_or_default();
+    let name = last.split([':', '@', '.']).next().unwrap_or_default();
+    let is_major = |text: &str| text.trim_start_matches('v').parse::<u32>().is_ok();
+    name.rsplit_once('-')
+        .filter(|(_, end)| is_major(end))
+        .map_or(name, |(name, _)| name)
+}

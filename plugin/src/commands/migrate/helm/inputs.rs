@@ -1,0 +1,92 @@
+//! Resolves a release's references to other files and objects. Only the input is searched, never the disk.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Component, Path, PathBuf};
+
+use k8s_openapi::ByteString;
+use serde::Deserialize;
+
+use crate::manifests::Manifest;
+
+#[derive(Default)]
+pub(super) struct Inputs<'a> {
+    /// By kind and name.
+    objects: BTreeMap<(&'a str, &'a str), Vec<&'a Manifest>>,
+    /// Documents without a kind, by file name and normalized path.
+    files: BTreeMap<OsString, BTreeMap<PathBuf, Vec<&'a Manifest>>>,
+}
+
+impl<'a> Inputs<'a> {
+    pub(super) fn of(objects: &'a [Manifest]) -> Self {
+        let mut inputs = Self::default();
+        for object in objects {
+            match (object.kind(), object.file()) {
+                ("", Some(path)) => {
+                    let paths = inputs
+                        .files
+                        .entry(path.file_name().unwrap_or_default().to_owned());
+                    paths
+                        .or_default()
+                        .entry(normalized(path))
+                        .or_default()
+                        .push(object);
+                }
+                (kind @ ("ConfigMap" | "Secret" | "OCIRepository" | "HelmChart" | "HelmChartConfig"), _) => {
+                    inputs
+                        .objects
+                        .entry((kind, object.name()))
+                        .or_default()
+                        .push(object);
+                }
+                _ => {}
+            }
+        }
+        inputs
+    }
+
+    /// Files often omit the namespace, which then matches any.
+    pub(super) fn object(&self, kind: &str, name: &str, namespace: &str) -> Option<&'a Manifest> {
+        let named = self.objects.get(&(kind, name))?.iter().copied();
+        let fitting = named.filter(|it| namespace.is_empty() || ["", namespace].contains(&it.namespace()));
+        fitting.min_by_key(|it| it.namespace() != namespace)
+    }
+
+    /// The documents of the file with this path, or of the only one whose path differs just in its first directories.
+    pub(super) fn file(&self, path: &Path) -> &[&'a Manifest] {
+        let path = normalized(path);
+        let Some(paths) = path.file_name().and_then(|name| self.files.get(name)) else {
+            return &[];
+        };
+        let mut similar = paths
+            .iter()
+            .filter(|(it, _)| it.ends_with(&path) || path.ends_with(it));
+        let only = || Some(similar.next()?.1).filter(|_| similar.next().is_none());
+        paths.get(&path).or_else(only).map_or(&[], Vec::as_slice)
+    }
+}
+
+/// The text under a key of a ConfigMap or Secret.
+pub(super) fn data(object: &Manifest, key: &str) -> Option<String> {
+    let field = |name| object.value.get(name)?.get(key);
+    if let Some(text) = field(if object.kind() == "Secret" {
+        "stringData"
+    } else {
+        "data"
+    }) {
+        return Some(text.as_str()?.to_owned()).filter(|it| !it.starts_with("ENC["));
+    }
+    String::from_utf8(ByteString::deserialize(field("data")?).ok()?.0).ok()
+}
+
+fn normalized(path: &Path) -> PathBuf {
+    let mut result = PathBuf::new();
+    for component in path.components() {
+        match component {
+            Component::Normal(name) => result.push(name),
+            Component::ParentDir => _ = result.pop(),
+            Component::Prefix(_) | Component::RootDir | Component::CurDir => {}
+        }
+    }
+    result
+}

@@ -1,0 +1,255 @@
+//! Reads kube-vip's configuration: the ranges of its cloud provider, and the settings of the pods that announce.
+//!
+//! kube-vip announces any address that a Service names, whereas FerroLB needs it in a pool that admits the Service.
+//! The other addresses therefore get a pool of their own.
+
+mod agents;
+mod provider;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use anyhow::Result;
+use ferrolb_core::k8s::service::ServiceKey;
+use ferrolb_core::net::address_set::AddressSet;
+use ferrolb_core::net::range::{AddressRange, is_buggy};
+use k8s_openapi::api::core::v1::Service;
+use kube::ResourceExt;
+
+use self::agents::Agents;
+use self::provider::Ranges;
+use super::config::{Allocation, Config, Layer2, Pool};
+use super::product::{Product, Resource, Scope};
+use super::ranges::{self, Division};
+use super::requests;
+use super::source::Source;
+use crate::finding::Finding;
+use crate::output::list;
+
+/// The CRD's limit for `addresses`.
+const MAX_ENTRIES: usize = 256;
+
+pub(super) const PRODUCT: Product = Product {
+    title: "kube-vip",
+    name: "kube-vip",
+    pool_kinds: "ConfigMap with cidr- or range- keys, and no Service with an address",
+    group: "kube-vip.io",
+    kinds: &[],
+    resources: &[
+        Resource("", "ConfigMap", &["v1"], Scope::Product),
+        Resource("apps", "DaemonSet", &["v1"], Scope::Cluster),
+        Resource("apps", "Deployment", &["v1"], Scope::Cluster),
+        Resource("", "Pod", &["v1"], Scope::System),
+    ],
+    charts: &["kube-vip", "kube-vip-cloud-provider"],
+    is_values: |values| values.pointer("/cm/data").is_some() || agents::is_values(values),
+    has_pools: provider::is_config_map,
+    is_namespaced: provider::is_config_map,
+    controlled_namespace: provider::namespace,
+    default_namespace: "kube-system",
+    read,
+};
+
+/// Annotations of features that FerroLB lacks.
+const UNSUPPORTED: [(&str, &str); 5] = [
+    (
+        "kube-vip.io/egress",
+        "FerroLB does not use the address as the source of the pods' connections",
+    ),
+    (
+        "kube-vip.io/forwardUPNP",
+        "FerroLB does not open ports on the router",
+    ),
+    ("kube-vip.io/ddns", "FerroLB does not update DNS"),
+    (
+        "kube-vip.io/serviceVLAN",
+        "FerroLB does not create VLAN interfaces",
+    ),
+    (
+        "kube-vip.io/ignore",
+        "FerroLB ignores only Services of another loadBalancerClass",
+    ),
+];
+
+/// The addresses that Services have outside the provider's ranges, or on other interfaces.
+#[derive(Default)]
+struct Statics {
+    all: AddressSet,
+    by_interfaces: BTreeMap<Vec<String>, AddressSet>,
+}
+
+fn read(source: &Source) -> Result<Config> {
+    let mut findings = Vec::new();
+    let agents = Agents::read(source, &mut findings);
+    let mut ranges = provider::read(source, &agents, &mut findings)?;
+    let division = divide(&mut ranges, &agents, &mut findings);
+    let mut statics = Statics::default();
+    for (key, service) in source
+        .snapshot
+        .services
+        .iter()
+        .filter(|(_, it)| agents.serves(it))
+    {
+        findings.extend(unsupported(key, service, &agents));
+        let pool_of = |address| ranges.get(division.pool_of(address).filter(|_| !is_buggy(address))?);
+        statics.add(key, service, &agents, pool_of);
+    }
+    findings.extend(requests::check(&source.snapshot, |it| agents.serves(it)));
+    let mut pools: Vec<_> = ranges
+        .into_iter()
+        .filter_map(|it| pool(it, &statics.all))
+        .collect();
+    for pool in statics.pools() {
+        let message = format!(
+            "The pool {:?} is added for addresses that are in no range for their Service's namespace and interface: {}.",
+            pool.name,
+            list(&pool.addresses)
+        );
+        let finding = Finding::warning("StaticAddresses", &pool.origin, message);
+        findings
+            .push(finding.with_fix("From now on, add an address to a pool before a Service requests it."));
+        pools.push(pool);
+    }
+    Ok(Config { pools, findings })
+}
+
+/// Leaves each address in one entry of `all`, and that of the control plane in none.
+fn divide(all: &mut [Ranges], agents: &Agents, findings: &mut Vec<Finding>) -> Division {
+    // The smaller of two nested ranges would otherwise be left empty.
+    all.sort_by_cached_key(|it| {
+        it.ranges
+            .iter()
+            .fold(0_u128, |sum, it| sum.saturating_add(it.last() - it.first()))
+    });
+    let mut division = Division::default();
+    for (position, entry) in all.iter_mut().enumerate() {
+        let usable: Vec<_> = entry
+            .ranges
+            .iter()
+            .flat_map(|it| ranges::without(*it, &agents.control_plane))
+            .collect();
+        entry.ranges = usable
+            .iter()
+            .flat_map(|it| division.assign(*it, position))
+            .collect();
+        if entry.ranges != usable {
+            let message = format!(
+                "Its addresses overlap those of another key, so the pool {:?} gets only: {}.",
+                entry.name,
+                list(&entry.ranges)
+            );
+            findings.push(
+                Finding::warning("Overlap", &entry.origin, message).with_fix("Make the ranges disjoint."),
+            );
+        }
+    }
+    division
+}
+
+fn pool(entry: Ranges, statics: &AddressSet) -> Option<Pool> {
+    let parts = entry.ranges.iter().flat_map(|it| ranges::without(*it, statics));
+    let addresses: Vec<_> = parts.map(|it| it.to_string()).collect();
+    (!addresses.is_empty()).then(|| Pool {
+        origin: entry.origin,
+        name: entry.name,
+        addresses,
+        auto_assign: true,
+        // The provider never allocates these.
+        avoid_buggy_ips: true,
+        allocation: Allocation {
+            namespaces: entry.namespaces.into_iter().collect(),
+            ..Allocation::default()
+        },
+        layer2: vec![Layer2::on_all_nodes(entry.interfaces)],
+    })
+}
+
+fn unsupported(key: &ServiceKey, service: &Service, agents: &Agents) -> Vec<Finding> {
+    let error = |message: String, fix| {
+        Finding::error("NotCarriedOver", format!("Service {key}"), message).with_fix(fix)
+    };
+    let mut findings = Vec::new();
+    for (annotation, cause) in UNSUPPORTED {
+        if service
+            .annotations()
+            .get(annotation)
+            .is_some_and(|it| !["", "false"].contains(&it.as_str()))
+        {
+            let message = format!("Its annotation {annotation} has no equivalent: {cause}.");
+            findings.push(error(
+                message,
+                "Arrange that in another way, and remove the annotation.",
+            ));
+        }
+    }
+    if let Some(address) = requests::addresses(service)
+        .into_iter()
+        .find(|it| agents.control_plane.contains(*it))
+    {
+        let message =
+            format!("It shares {address} with the control plane, for which kube-vip keeps announcing it.");
+        findings.push(error(message, "Give the Service another address first."));
+    }
+    findings
+}
+
+impl Statics {
+    /// Takes a Service's addresses, unless one pool can serve them as kube-vip does.
+    fn add<'a>(
+        &mut self,
+        key: &ServiceKey,
+        service: &Service,
+        agents: &Agents,
+        pool_of: impl Fn(IpAddr) -> Option<&'a Ranges>,
+    ) {
+        let mut addresses = requests::addresses(service);
+        // An address that is neither requested nor in a range comes from another load balancer, or from DHCP.
+        let requested = requests::requested(service);
+        addresses.retain(|it| {
+            (requested.contains(it) || pool_of(*it).is_some()) && !agents.control_plane.contains(*it)
+        });
+        let annotation = service
+            .annotations()
+            .get("kube-vip.io/serviceInterface")
+            .filter(|it| !it.is_empty());
+        let interfaces = annotation.map_or_else(|| agents.interfaces.clone(), |it| agents::interface(it));
+        let fits = |pool: &&Ranges| {
+            (pool.namespaces.is_empty() || pool.namespaces.contains(key.namespace()))
+                && (interfaces.is_empty() || interfaces == pool.interfaces)
+        };
+        let pools = addresses.iter().map(|it| Some(&pool_of(*it).filter(fits)?.name));
+        if pools
+            .collect::<Option<BTreeSet<_>>>()
+            .is_some_and(|it| it.len() < 2)
+        {
+            return;
+        }
+        addresses.retain(|it| !self.all.contains(*it));
+        for address in addresses.into_iter().map(AddressRange::single) {
+            self.all.insert(address);
+            self.by_interfaces
+                .entry(interfaces.clone())
+                .or_default()
+                .insert(address);
+        }
+    }
+
+    fn pools(&self) -> Vec<Pool> {
+        let mut pools = Vec::new();
+        for (interfaces, addresses) in &self.by_interfaces {
+            for entries in ranges::all(addresses).chunks(MAX_ENTRIES) {
+                pools.push(Pool {
+                    origin: "Services".to_owned(),
+                    name: match pools.len() {
+                        0 => "static".to_owned(),
+                        count => format!("static-{}", count + 1),
+                    },
+                    addresses: entries.iter().map(ToString::to_string).collect(),
+                    layer2: vec![Layer2::on_all_nodes(interfaces.clone())],
+                    ..Pool::default()
+                });
+            }
+        }
+        pools
+    }
+}

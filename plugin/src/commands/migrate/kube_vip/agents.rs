@@ -1,0 +1,257 @@
+//! The settings of the kube-vip pods that announce addresses: in a DaemonSet, a static Pod or the chart's values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ferrolb_core::net::address_set::AddressSet;
+use k8s_openapi::api::core::v1::Service;
+use serde_json::{Value, json};
+
+use crate::commands::migrate::config::no_bgp;
+use crate::commands::migrate::helm::Values;
+use crate::commands::migrate::source::Source;
+use crate::commands::migrate::{fields, settings};
+use crate::finding::Finding;
+use crate::manifests::{Manifest, items, text};
+use crate::snapshot::Snapshot;
+
+pub(super) const DEFAULT_CLASS: &str = "kube-vip.io/kube-vip-class";
+const PODS: &str = "kube-vip's pods";
+
+pub(super) type Environment = BTreeMap<String, String>;
+
+/// The combined settings of all installations.
+#[derive(Default)]
+pub(super) struct Agents {
+    /// Empty for FerroLB's default.
+    pub(super) interfaces: Vec<String>,
+    pub(super) control_plane: AddressSet,
+    /// `None` stands for Services without a class.
+    classes: BTreeSet<Option<String>>,
+}
+
+struct Agent<'a> {
+    origin: &'a Manifest,
+    environment: Environment,
+    /// The pod spec, or the chart's values for it.
+    spec: &'a Value,
+    tolerations: Vec<Value>,
+}
+
+impl Agents {
+    pub(super) fn read(source: &Source, findings: &mut Vec<Finding>) -> Self {
+        let objects = source.objects.iter().filter_map(Agent::of_object);
+        let (mut agents, mut seen) = (Self::default(), BTreeSet::new());
+        for agent in objects.chain(source.values.iter().filter_map(Agent::of_values)) {
+            // Each node has a copy of a static pod.
+            if seen.insert(agent.environment.clone()) || agent.origin.kind() != "Pod" {
+                agents.add(&agent, &source.snapshot, findings);
+            }
+        }
+        agents.interfaces.sort();
+        agents.interfaces.dedup();
+        if agents.classes.is_empty() {
+            agents.classes.extend([None, Some(DEFAULT_CLASS.to_owned())]);
+            let message = "No kube-vip with svc_enable was found, so its interface and nodes are unknown. Any node announces, on the address's subnet.";
+            let finding = Finding::warning("SettingsUnknown", "kube-vip", message);
+            findings.push(finding.with_fix(
+                "Add its DaemonSet, static Pod or Helm values with -f, or set layer2 in the pools.",
+            ));
+        }
+        agents
+    }
+
+    pub(super) fn serves(&self, service: &Service) -> bool {
+        let class = service
+            .spec
+            .as_ref()
+            .and_then(|it| it.load_balancer_class.clone());
+        self.classes.contains(&class)
+    }
+
+    fn add(&mut self, agent: &Agent<'_>, snapshot: &Snapshot, findings: &mut Vec<Finding>) {
+        let origin = agent.origin.describe();
+        let is_indirect = items(agent.spec, "/containers")
+            .iter()
+            .any(|it| it.get("envFrom").is_some());
+        if is_indirect || agent.get("config_file").is_some() {
+            let finding = Finding::warning(
+                "NotRead",
+                &origin,
+                "The settings in envFrom and config_file are not read.",
+            );
+            findings.push(
+                finding.with_fix(
+                    "Check the pools' interfaces, and that no pool has the control plane's address.",
+                ),
+            );
+        }
+        if agent.is_on("cp_enable") {
+            let address = agent
+                .get("address")
+                .or(agent.get("vip_address"))
+                .unwrap_or("<unknown>");
+            address
+                .split(',')
+                .filter_map(|it| it.parse().ok())
+                .for_each(|it| self.control_plane.insert(it));
+            let message = format!(
+                "It announces the control plane's address {address}, which FerroLB cannot take over."
+            );
+            let finding = Finding::warning("ControlPlaneAddress", &origin, message);
+            findings.push(finding.with_fix("Keep kube-vip running for it, with svc_enable set to false."));
+        }
+        if !agent.is_on("svc_enable") {
+            return;
+        }
+        let name = agent
+            .get("vip_servicesinterface")
+            .or(agent.get("vip_interface"))
+            .unwrap_or_default();
+        findings.extend(fields::placeholder(agent.origin, &name.into()));
+        self.interfaces.extend(interface(name));
+        let class = agent.get("lb_class_name").unwrap_or(DEFAULT_CLASS);
+        self.classes.insert(Some(class.to_owned()));
+        self.classes
+            .extend((!agent.is_on("lb_class_only")).then_some(None));
+        findings.extend(agent.mode());
+        findings.extend(settings::findings(&origin, agent.settings(class, snapshot)));
+    }
+}
+
+impl<'a> Agent<'a> {
+    fn of_object(origin: &'a Manifest) -> Option<Self> {
+        // The pods of a workload repeat its settings.
+        let is_static = || {
+            items(&origin.value, "/metadata/ownerReferences")
+                .iter()
+                .all(|it| text(it, "/kind") == "Node")
+        };
+        if !(["DaemonSet", "Deployment"].contains(&origin.kind()) || origin.kind() == "Pod" && is_static()) {
+            return None;
+        }
+        let spec = settings::pod_spec(&origin.value);
+        let mut containers = items(spec, "/containers").iter();
+        let container = containers.find(|it| image_name(it).starts_with("kube-vip") && !is_provider(it))?;
+        Some(Self {
+            origin,
+            environment: environment(container.get("env")),
+            spec,
+            tolerations: items(spec, "/tolerations").to_vec(),
+        })
+    }
+
+    fn of_values(values: &'a Values) -> Option<Self> {
+        let tree = &values.tree;
+        if !is_values(tree) {
+            return None;
+        }
+        // The chart's defaults.
+        let defaults =
+            json!({"vip_arp": true, "svc_enable": true, "address": tree.pointer("/config/address")});
+        let mut variables = environment(Some(&defaults));
+        variables.extend(environment(tree.get("env")));
+        let tolerations = tree.get("tolerations").and_then(Value::as_array).cloned();
+        Some(Self {
+            origin: &values.origin,
+            environment: variables,
+            spec: tree,
+            tolerations: tolerations.unwrap_or_else(|| vec![settings::control_plane_toleration()]),
+        })
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.environment
+            .get(name)
+            .map(String::as_str)
+            .filter(|it| !it.is_empty())
+    }
+
+    fn is_on(&self, name: &str) -> bool {
+        self.get(name).is_some_and(is_true)
+    }
+
+    fn mode(&self) -> Option<Finding> {
+        let mode = ["bgp_enable", "vip_routingtable", "vip_wireguard"]
+            .into_iter()
+            .find(|it| self.is_on(it))?;
+        let origin = self.origin.describe();
+        if mode == "bgp_enable" && self.is_on("vip_arp") {
+            return Some(no_bgp(origin));
+        }
+        let reason = if mode == "bgp_enable" {
+            "BgpOnly"
+        } else {
+            "NotCarriedOver"
+        };
+        let message =
+            format!("It announces by {mode} instead of ARP, so the addresses may become unreachable.");
+        Some(Finding::error(reason, origin, message).with_fix("Switch kube-vip to vip_arp first."))
+    }
+
+    fn settings(&self, class: &str, snapshot: &Snapshot) -> Vec<settings::Setting> {
+        let mut found = Vec::new();
+        if self.origin.kind() == "Pod" {
+            found.push((
+                "Only the nodes that have this static pod announce.".to_owned(),
+                "To keep that, select them with FerroLB's chart value speaker.nodeSelector.".to_owned(),
+            ));
+        } else {
+            found.extend(settings::placement(PODS, self.spec));
+            found.extend(settings::tolerations(PODS, &self.tolerations, snapshot));
+        }
+        found.extend(settings::class("kube-vip", class, snapshot).filter(|_| self.is_on("lb_class_only")));
+        found
+    }
+}
+
+/// Whether the values are those of the chart `kube-vip`, and not of the cloud provider's.
+pub(super) fn is_values(values: &Value) -> bool {
+    let mut names = values
+        .get("env")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flat_map(|it| it.keys());
+    names.any(|it| {
+        ["vip_", "svc_", "cp_", "bgp_", "lb_class"]
+            .iter()
+            .any(|prefix| it.starts_with(prefix))
+    })
+}
+
+pub(super) fn is_provider(container: &Value) -> bool {
+    image_name(container).starts_with("kube-vip-cloud-provider")
+}
+
+fn image_name(container: &Value) -> &str {
+    text(container, "/image").rsplit('/').next().unwrap_or_default()
+}
+
+/// A container's list of variables, or a chart's mapping of them.
+pub(super) fn environment(variables: Option<&Value>) -> Environment {
+    let entry = |name: &str, value: &Value| match value {
+        Value::Null => None,
+        Value::String(text) => Some((name.to_owned(), text.trim().to_owned())),
+        other => Some((name.to_owned(), other.to_string())),
+    };
+    match variables {
+        Some(Value::Object(fields)) => fields
+            .iter()
+            .filter_map(|(name, value)| entry(name, value))
+            .collect(),
+        Some(Value::Array(list)) => list
+            .iter()
+            .filter_map(|it| entry(text(it, "/name"), it.get("value")?))
+            .collect(),
+        _ => Environment::new(),
+    }
+}
+
+/// As Go's `strconv.ParseBool`.
+pub(super) fn is_true(text: &str) -> bool {
+    ["1", "t", "T", "true", "True", "TRUE"].contains(&text)
+}
+
+/// `auto` selects by subnet, as FerroLB does by default.
+pub(super) fn interface(name: &str) -> Vec<String> {
+    Vec::from_iter((!["", "auto"].contains(&name)).then(|| name.to_owned()))
+}

@@ -1,0 +1,247 @@
+//! The ConfigMap of kube-vip's cloud provider.
+//!
+//! A Service gets its address from the first of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, anyhow, bail};
+use ferrolb_core::net::address::Family;
+use ferrolb_core::net::address_set::AddressSet;
+use ferrolb_core::net::range::AddressRange;
+use serde_json::Value;
+
+use super::agents::{self, Agents, DEFAULT_CLASS, Environment, environment, is_true};
+use crate::commands::migrate::source::Source;
+use crate::commands::migrate::{fields, ranges, settings};
+use crate::finding::Finding;
+use crate::manifests::{Manifest, items};
+use crate::snapshot::workload::Workload;
+
+const GLOBAL: &str = "global";
+
+/// The addresses of one key, or of several with the same addresses and interface.
+pub(super) struct Ranges {
+    pub(super) origin: String,
+    pub(super) name: String,
+    /// Empty for all.
+    pub(super) namespaces: BTreeSet<String>,
+    pub(super) ranges: Vec<AddressRange>,
+    pub(super) interfaces: Vec<String>,
+}
+
+struct Data<'a> {
+    object: &'a Manifest,
+    entries: Environment,
+}
+
+pub(super) fn namespace(workload: &Workload) -> Option<&str> {
+    workload
+        .has_image(&["kube-vip-cloud-provider"])
+        .then(|| match workload.variable("KUBEVIP_NAMESPACE") {
+            None => super::PRODUCT.default_namespace,
+            // From the downward API.
+            Some("") => &workload.namespace,
+            Some(namespace) => namespace,
+        })
+}
+
+pub(super) fn is_config_map(object: &Manifest) -> bool {
+    let is_pool = |(key, value): (&String, &Value)| {
+        let first = value
+            .as_str()
+            .and_then(|it| it.split(',').next())
+            .unwrap_or_default();
+        pool_scope(key).is_some() && (object.name().contains("vip") || first.parse::<AddressRange>().is_ok())
+    };
+    let data = object.value.get("data").and_then(Value::as_object);
+    object.kind() == "ConfigMap" && data.into_iter().flatten().any(is_pool)
+}
+
+/// The namespace or `global`, if the key lists addresses.
+fn pool_scope(key: &str) -> Option<&str> {
+    key.strip_prefix("cidr-").or(key.strip_prefix("range-"))
+}
+
+pub(super) fn read(source: &Source, agents: &Agents, findings: &mut Vec<Finding>) -> Result<Vec<Ranges>> {
+    let Some(data) = select(source, findings)? else {
+        return Ok(Vec::new());
+    };
+    let mut merged = BTreeMap::new();
+    for (key, value) in &data.entries {
+        let origin = format!("{}: {key}", data.object.describe());
+        let Some(scope) = pool_scope(key) else {
+            findings.extend(data.check_option(origin, key, value));
+            continue;
+        };
+        if let Some(winner) = data.key_for(scope).filter(|it| it != key) {
+            let message = format!("It is ignored, because the cloud provider prefers {winner}.");
+            let finding = Finding::warning("Superseded", origin, message);
+            findings.push(finding.with_fix("Remove it, or use the same notation in both keys."));
+            continue;
+        }
+        let ranges = data.ranges(key, value)?;
+        if ranges.iter().any(|it| it.last() == 0) {
+            let finding = Finding::error("Dhcp", origin, "It selects DHCP, which FerroLB does not support.");
+            findings.push(finding.with_fix("Replace it with addresses outside the DHCP server's range."));
+            continue;
+        }
+        let interface = [scope, GLOBAL]
+            .iter()
+            .find_map(|it| data.entries.get(&format!("interface-{it}")));
+        let interfaces = interface.map_or_else(|| agents.interfaces.clone(), |it| agents::interface(it));
+        let (_, scopes) = merged
+            .entry((ranges, interfaces))
+            .or_insert_with(|| (origin, BTreeSet::new()));
+        scopes.insert(scope.to_owned());
+    }
+    let entries = merged
+        .into_iter()
+        .map(|((ranges, interfaces), (origin, mut namespaces))| {
+            if namespaces.contains(GLOBAL) {
+                namespaces.clear();
+            }
+            let name = namespaces
+                .first()
+                .map_or_else(|| GLOBAL.to_owned(), |it| format!("namespace-{it}"));
+            Ranges {
+                origin,
+                name,
+                namespaces,
+                ranges,
+                interfaces,
+            }
+        });
+    Ok(entries.collect())
+}
+
+/// The data that the provider reads, from a ConfigMap or its chart's values.
+fn select<'a>(source: &'a Source, findings: &mut Vec<Finding>) -> Result<Option<Data<'a>>> {
+    let name = config_map_name(source, findings);
+    let mut candidates = Vec::new();
+    for object in source.objects.iter().filter(|it| is_config_map(it)) {
+        match name.as_deref().filter(|it| *it != object.name()) {
+            None => candidates.push((object, object.value.get("data"))),
+            Some(name) => {
+                let message =
+                    format!("It is ignored, because the cloud provider reads the ConfigMap {name}.");
+                let finding = Finding::warning("Superseded", object.describe(), message);
+                findings
+                    .push(finding.with_fix("Delete it, or name it in the provider's KUBEVIP_CONFIG_MAP."));
+            }
+        }
+    }
+    let values = source
+        .values
+        .iter()
+        .map(|it| (&it.origin, it.tree.pointer("/cm/data")));
+    candidates.extend(values.filter(|(_, data)| !environment(*data).is_empty()));
+    if let [(first, _), (second, _), ..] = candidates.as_slice() {
+        bail!(
+            "{}: kube-vip's ranges are already defined in {}. Remove one",
+            second.describe(),
+            first.describe()
+        );
+    }
+    Ok(candidates.pop().map(|(object, data)| {
+        findings.extend(data.and_then(|it| fields::placeholder(object, it)));
+        let entries = environment(data);
+        Data { object, entries }
+    }))
+}
+
+/// `None` if the input lacks the provider. Also reports the provider's class.
+fn config_map_name(source: &Source, findings: &mut Vec<Finding>) -> Option<String> {
+    let workloads = source.objects.iter().filter_map(|object| {
+        let containers = items(&object.value, "/spec/template/spec/containers");
+        let container = containers.iter().find(|it| agents::is_provider(it))?;
+        Some((object, container.get("env"), Some("kubevip")))
+    });
+    let values = source.values.iter().map(|it| {
+        let name = it.tree.get("configMapName").and_then(Value::as_str);
+        (
+            &it.origin,
+            it.tree.get("extraEnv"),
+            name.filter(|it| !it.is_empty()),
+        )
+    });
+    let mut name = None;
+    for (object, variables, default) in workloads.chain(values) {
+        let variables = environment(variables);
+        let get = |name| variables.get(name).map(String::as_str);
+        if get("KUBEVIP_ENABLE_LOADBALANCERCLASS").is_some_and(is_true) {
+            let class = get("KUBEVIP_CUSTOM_LOADBALANCERCLASS_NAME").unwrap_or(DEFAULT_CLASS);
+            let setting = settings::class("kube-vip", class, &source.snapshot);
+            findings.extend(settings::findings(&object.describe(), Vec::from_iter(setting)));
+        }
+        name = get("KUBEVIP_CONFIG_MAP").or(default).map(str::to_owned).or(name);
+    }
+    name
+}
+
+impl Data<'_> {
+    /// The key from which a namespace gets addresses.
+    fn key_for(&self, scope: &str) -> Option<String> {
+        let keys = [
+            ("cidr", scope),
+            ("cidr", GLOBAL),
+            ("range", scope),
+            ("range", GLOBAL),
+        ];
+        let mut keys = keys
+            .into_iter()
+            .map(|(notation, scope)| format!("{notation}-{scope}"));
+        keys.find(|key| self.entries.contains_key(key))
+    }
+
+    /// Sorted and merged, as the provider uses them.
+    fn ranges(&self, key: &str, value: &str) -> Result<Vec<AddressRange>> {
+        let skips_ends = self
+            .entries
+            .get("skip-end-ips-in-cidr")
+            .is_some_and(|it| it == "true");
+        let mut set = AddressSet::default();
+        for entry in value.split(',') {
+            let range: AddressRange = entry
+                .parse()
+                .map_err(|error| anyhow!("{}: {key}: {error}", self.object.describe_at(key)))?;
+            let is_trimmed = skips_ends && entry.contains('/') && range.family() == Family::V4;
+            set.insert(if is_trimmed {
+                ranges::without_ends(range)
+            } else {
+                range
+            });
+        }
+        Ok(ranges::all(&set))
+    }
+
+    fn check_option(&self, origin: String, key: &str, value: &str) -> Option<Finding> {
+        let (message, fix) = if let Some(scope) = key.strip_prefix("interface-") {
+            if scope == GLOBAL
+                || self
+                    .key_for(scope)
+                    .is_some_and(|it| pool_scope(&it) == Some(scope))
+            {
+                return None;
+            }
+            (
+                "FerroLB chooses interfaces by pool, and the namespace has none.",
+                "Give it a range of its own.",
+            )
+        } else if key.starts_with("allow-share-") {
+            is_true(value).then_some((
+                "FerroLB shares an address only between Services that have the same sharing key.",
+                "Give new Services that should share one the annotation ferrolb.io/sharing-key.",
+            ))?
+        } else if key == "search-order" {
+            (value == "desc").then_some((
+                "FerroLB allocates the lowest free address first.",
+                "If the lower addresses are for something else, remove them from the pools.",
+            ))?
+        } else if key == "skip-end-ips-in-cidr" {
+            return None;
+        } else {
+            ("The key is unknown.", "Check its spelling, or remove it.")
+        };
+        Some(Finding::warning("NotCarriedOver", origin, message).with_fix(fix))
+    }
+}

@@ -1,0 +1,281 @@
+//! Reads MetalLB's pools, in each of its [`formats`].
+
+mod advertisements;
+mod formats;
+mod settings;
+
+use anyhow::{Result, anyhow, bail, ensure};
+use ferrolb_core::net::range::AddressRange;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde_json::Value;
+
+use self::advertisements::{Advertisements, Announced};
+use self::formats::{ConfigFile, LegacyPool, PoolSpec, Protocol, ServiceAllocation};
+use super::config::{Allocation, Config, Definitions, Pool, no_bgp};
+use super::fields::{self, Rest};
+use super::product::{Product, Resource, Scope};
+use super::skipped::is_near;
+use super::source::Source;
+use crate::finding::Finding;
+use crate::manifests::{Manifest, items, text};
+
+const GROUP: &str = "metallb.io";
+
+pub(super) const PRODUCT: Product = Product {
+    title: "MetalLB",
+    name: "metallb",
+    pool_kinds: "IPAddressPool, AddressPool or ConfigMap",
+    group: GROUP,
+    kinds: &["IPAddressPool", "L2Advertisement"],
+    // The versions are the stored ones, which need no conversion webhook.
+    resources: &[
+        Resource(GROUP, "IPAddressPool", &["v1beta1"], Scope::Cluster),
+        Resource(GROUP, "L2Advertisement", &["v1beta1"], Scope::Cluster),
+        Resource(GROUP, "AddressPool", &["v1beta1"], Scope::Cluster),
+        Resource(GROUP, "BGPAdvertisement", &["v1beta1"], Scope::Cluster),
+        Resource(GROUP, "BGPPeer", &["v1beta2"], Scope::Cluster),
+        Resource(GROUP, "BFDProfile", &["v1beta1"], Scope::Cluster),
+        Resource(GROUP, "Community", &["v1beta1"], Scope::Cluster),
+        Resource("", "ConfigMap", &["v1"], Scope::Product),
+        Resource("apps", "DaemonSet", &["v1"], Scope::Product),
+        Resource("apps", "Deployment", &["v1"], Scope::Product),
+    ],
+    charts: &["metallb"],
+    is_values: |values| {
+        ["configInline", "speaker", "loadBalancerClass"]
+            .iter()
+            .any(|it| values.get(it).is_some())
+    },
+    has_pools: |it| it.is(GROUP, "IPAddressPool") || it.is(GROUP, "AddressPool") || is_config_map(it),
+    is_namespaced: |it| it.group() == GROUP || is_config_map(it),
+    controlled_namespace: |it| it.is_metallb("controller").then_some(it.namespace.as_str()),
+    default_namespace: "metallb-system",
+    read,
+};
+
+#[derive(Default)]
+struct Reader {
+    config: Config,
+    /// For each pool of `config`.
+    announced: Vec<Announced>,
+    names: Definitions,
+    advertisements: Advertisements,
+}
+
+fn is_config_map(object: &Manifest) -> bool {
+    object.kind() == "ConfigMap" && text(&object.value, "/data/config").contains("address-pools")
+}
+
+fn read(source: &Source) -> Result<Config> {
+    let mut reader = Reader::default();
+    let resources = source.objects.iter().filter(|object| object.group() == GROUP);
+    let (legacy, resources): (Vec<_>, Vec<_>) = resources.partition(|it| it.kind() == "AddressPool");
+    for object in resources {
+        reader.read_resource(object)?;
+    }
+    let is_current = !reader.config.pools.is_empty();
+    for object in legacy {
+        reader.read_address_pool(object, is_current)?;
+    }
+    let objects = source.objects.iter().filter_map(|object| match object.kind() {
+        "ConfigMap" => Some((object, "config", object.value.pointer("/data/config")?)),
+        "" => Some((object, "the file", &object.value)),
+        _ => None,
+    });
+    let values = source.values.iter();
+    let values = values.filter_map(|it| Some((&it.origin, "configInline", it.tree.get("configInline")?)));
+    for (object, field, content) in objects.chain(values) {
+        match config_file(object, field, content)? {
+            Some(_) if is_current => reader.config.findings.push(superseded(
+                object,
+                "It is ignored, because a MetalLB that has IPAddressPools does not read it.",
+            )),
+            Some(file) => reader.read_config_file(object, &file)?,
+            None => {}
+        }
+    }
+    let mut config = reader.config;
+    reader.advertisements.apply(&mut config, &reader.announced)?;
+    config.findings.extend(settings::check(source));
+    Ok(config)
+}
+
+impl Reader {
+    fn read_resource(&mut self, object: &Manifest) -> Result<()> {
+        let findings = &mut self.config.findings;
+        match object.kind() {
+            "IPAddressPool" => return self.read_pool(object),
+            "L2Advertisement" => self.advertisements.read(object, Protocol::Layer2, findings)?,
+            "BGPAdvertisement" => {
+                findings.push(no_bgp(object.describe()));
+                self.advertisements.read(object, Protocol::Bgp, findings)?;
+            }
+            "BGPPeer" | "BFDProfile" | "Community" => findings.push(no_bgp(object.describe())),
+            // These only report state, or have settings.
+            "ServiceL2Status" | "ServiceBGPStatus" | "ConfigurationState" | "MetalLB" => {}
+            // A misspelling has its own error.
+            kind if PRODUCT.kinds.iter().any(|it| is_near(it, kind)) => {}
+            kind => findings.push(
+                Finding::warning(
+                    "NotCarriedOver",
+                    object.describe(),
+                    format!("The kind {kind} is unknown."),
+                )
+                .with_fix(
+                    "Check its spelling. Pools are IPAddressPools, and are announced by L2Advertisements.",
+                ),
+            ),
+        }
+        Ok(())
+    }
+
+    fn read_pool(&mut self, object: &Manifest) -> Result<()> {
+        let findings = &mut self.config.findings;
+        let (metadata, spec) = fields::resource::<PoolSpec>(object, findings)?;
+        findings.extend(fields::unknown(object, "spec.", &spec.rest));
+        let rest = spec.service_allocation.iter().flat_map(|it| &it.rest);
+        findings.extend(fields::unknown(object, "spec.serviceAllocation.", rest));
+        check_selectors(object, "/spec/serviceAllocation", "namespaceSelectors")?;
+        check_selectors(object, "/spec/serviceAllocation", "serviceSelectors")?;
+        let pool = Pool {
+            origin: object.describe(),
+            name: metadata.name,
+            addresses: spec.addresses,
+            auto_assign: spec.auto_assign.unwrap_or(true),
+            avoid_buggy_ips: spec.avoid_buggy_ips,
+            allocation: spec.service_allocation.map(allocation).unwrap_or_default(),
+            layer2: Vec::new(),
+        };
+        self.add(object, pool, Announced::ByAdvertisements(metadata.labels))
+    }
+
+    /// Beside IPAddressPools it may be a leftover, so it only lets Services keep their addresses.
+    fn read_address_pool(&mut self, object: &Manifest, is_current: bool) -> Result<()> {
+        let findings = &mut self.config.findings;
+        let (metadata, spec) = fields::resource::<Option<LegacyPool>>(object, findings)?;
+        let mut spec = spec.ok_or_else(|| anyhow!("{}: spec is missing", object.describe()))?;
+        if is_current && self.names.contains(&metadata.name) {
+            findings.push(superseded(
+                object,
+                "It is ignored, because another pool has its name.",
+            ));
+            return Ok(());
+        }
+        if is_current {
+            let message = "MetalLB 0.13 reads both kinds of pool, but current versions do not read AddressPools. It is converted without autoAssign.";
+            let finding = Finding::warning("StalePool", object.describe(), message);
+            findings.push(
+                finding.with_fix("Delete it if it is a leftover. Otherwise, make it an IPAddressPool."),
+            );
+            spec.auto_assign = Some(false);
+        }
+        self.add_legacy(object, metadata.name, spec)
+    }
+
+    fn read_config_file(&mut self, object: &Manifest, file: &Value) -> Result<()> {
+        let ConfigFile { address_pools, rest } = fields::parse(object, file)?;
+        self.report_legacy_fields(object, rest);
+        self.config.findings.extend(
+            file.get("address-pools")
+                .and_then(|it| fields::placeholder(object, it)),
+        );
+        for (index, pool) in address_pools.into_iter().enumerate() {
+            let name = pool.name.clone().filter(|name| !name.is_empty());
+            let name =
+                name.ok_or_else(|| anyhow!("{}: address-pools[{index}] needs a name", object.describe()))?;
+            self.add_legacy(object, name, pool)?;
+        }
+        Ok(())
+    }
+
+    fn add_legacy(&mut self, object: &Manifest, name: String, legacy: LegacyPool) -> Result<()> {
+        self.report_legacy_fields(object, legacy.rest);
+        let pool = Pool {
+            origin: object.describe(),
+            name,
+            addresses: legacy.addresses,
+            auto_assign: legacy.auto_assign.unwrap_or(true),
+            avoid_buggy_ips: legacy.avoid_buggy_ips,
+            ..Pool::default()
+        };
+        self.add(object, pool, Announced::ByProtocol(legacy.protocol))
+    }
+
+    fn add(&mut self, object: &Manifest, pool: Pool, announced: Announced) -> Result<()> {
+        let Pool {
+            origin,
+            name,
+            addresses,
+            ..
+        } = &pool;
+        self.names.add(name, origin, &format!("the pool {name:?}"))?;
+        ensure!(
+            !addresses.is_empty(),
+            "{origin}: the pool {name:?} needs at least one entry in addresses"
+        );
+        for (index, entry) in addresses.iter().enumerate() {
+            if let Err(error) = entry.parse::<AddressRange>() {
+                bail!("{}: addresses[{index}]: {error}", object.describe_at(entry));
+            }
+        }
+        self.config.pools.push(pool);
+        self.announced.push(announced);
+        Ok(())
+    }
+
+    fn report_legacy_fields(&mut self, object: &Manifest, mut rest: Rest) {
+        // Their values are not shown, because peers have passwords.
+        for field in [
+            "peers",
+            "bgp-communities",
+            "bfd-profiles",
+            "bgp-advertisements",
+            "bgpAdvertisements",
+        ] {
+            if rest.remove(field).is_some_and(|it| !fields::is_empty(&it)) {
+                self.config
+                    .findings
+                    .push(no_bgp(format!("{}: {field}", object.describe_at(field))));
+            }
+        }
+        self.config.findings.extend(fields::unknown(object, "", &rest));
+    }
+}
+
+fn allocation(source: ServiceAllocation) -> Allocation {
+    let mut service_selectors = source.service_selectors;
+    // MetalLB ranks a pool with any serviceAllocation among the restricted ones. An empty selector does the same here.
+    if source.namespaces.is_empty() && source.namespace_selectors.is_empty() && service_selectors.is_empty() {
+        service_selectors.push(LabelSelector::default());
+    }
+    Allocation {
+        priority: (source.priority > 0).then_some(source.priority),
+        namespaces: source.namespaces,
+        namespace_selectors: source.namespace_selectors,
+        service_selectors,
+    }
+}
+
+fn superseded(object: &Manifest, message: &str) -> Finding {
+    Finding::warning("Superseded", object.describe(), message)
+        .with_fix("Delete it, or move the pools that are still needed to IPAddressPools.")
+}
+
+fn check_selectors(object: &Manifest, parent: &str, field: &str) -> Result<()> {
+    let pointer = format!("{parent}/{field}");
+    (0..items(&object.value, &pointer).len()).try_for_each(|index| {
+        fields::check_selector(
+            object,
+            &format!("{field}[{index}]"),
+            &format!("{pointer}/{index}"),
+        )
+    })
+}
+
+/// The configuration file, if `content` is one or is the text of one.
+fn config_file(object: &Manifest, field: &str, content: &Value) -> Result<Option<Value>> {
+    if !text(content, "").contains("address-pools") {
+        return Ok(content.get("address-pools").map(|_| content.clone()));
+    }
+    Ok(object.parse_text(field, text(content, ""))?.into_iter().next())
+}

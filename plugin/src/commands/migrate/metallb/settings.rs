@@ -1,0 +1,146 @@
+//! Reports MetalLB's settings outside its pools and advertisements, which an AddressPool cannot express.
+
+use serde_json::{Value, json};
+
+use super::GROUP;
+use crate::commands::migrate::settings::{self, Setting};
+use crate::commands::migrate::source::Source;
+use crate::finding::Finding;
+use crate::manifests::{self, Manifest, items, text};
+use crate::snapshot::Snapshot;
+
+const SPEAKERS: &str = "MetalLB's speakers";
+
+/// MetalLB's default exclusions: virtual interfaces, on which no client asks for an address.
+const VIRTUAL_INTERFACES: [&str; 14] = [
+    "docker",
+    "cbr",
+    "dummy",
+    "virbr",
+    "lxc",
+    "lxcbr",
+    "veth",
+    "lo",
+    "cali",
+    "tunl",
+    "flannel",
+    "kube-ipvs",
+    "cni",
+    "nodelocaldns",
+];
+
+pub(super) fn check(source: &Source) -> Vec<Finding> {
+    let snapshot = &source.snapshot;
+    let objects = source.objects.iter().map(|object| {
+        let found = match (object.group(), object.kind()) {
+            ("apps", "DaemonSet" | "Deployment") => of_workload(&object.value, snapshot),
+            (GROUP, "MetalLB") => of_operator(&object.value, snapshot),
+            (_, "ConfigMap") => Vec::from_iter(excluded_interfaces(object)),
+            _ => Vec::new(),
+        };
+        (object, found)
+    });
+    let values = source.values.iter();
+    let values = values.map(|values| (&values.origin, of_values(&values.tree, snapshot)));
+    let mut findings = Vec::new();
+    for (object, found) in objects.chain(values).filter(|(_, found)| !found.is_empty()) {
+        findings.extend(settings::findings(&object.describe(), found));
+    }
+    findings
+}
+
+fn of_workload(object: &Value, snapshot: &Snapshot) -> Vec<Setting> {
+    let (workload, mut found) = (settings::workload(object), Vec::new());
+    if workload.is_metallb("controller") {
+        let classes = workload.flag("lb-class");
+        found.extend(
+            classes
+                .last()
+                .and_then(|class| settings::class("MetalLB", class, snapshot)),
+        );
+    }
+    // The migration stops the speakers with a selector that matches no node.
+    let is_stopped = object.get("status").is_some() && !workload.is_running();
+    if workload.is_metallb("speaker") && !is_stopped {
+        let pod = settings::pod_spec(object);
+        found.extend(settings::placement(SPEAKERS, pod));
+        found.extend(settings::tolerations(
+            SPEAKERS,
+            items(pod, "/tolerations"),
+            snapshot,
+        ));
+        found.extend((workload.flag("ignore-exclude-lb") == ["true"]).then(ignores_exclude_label));
+    }
+    found
+}
+
+fn of_values(values: &Value, snapshot: &Snapshot) -> Vec<Setting> {
+    let speaker = values.get("speaker").unwrap_or(&Value::Null);
+    let is = |field, expected| speaker.get(field).and_then(Value::as_bool) == Some(expected);
+    let mut found = settings::placement(SPEAKERS, speaker);
+    let mut tolerations = items(speaker, "/tolerations").to_vec();
+    tolerations.extend((!is("tolerateMaster", false)).then(settings::control_plane_toleration));
+    found.extend(settings::tolerations(SPEAKERS, &tolerations, snapshot));
+    found.extend(is("ignoreExcludeLB", true).then(ignores_exclude_label));
+    found.extend(is("enabled", false).then(|| {
+        let message = "MetalLB's speakers are disabled, so it only allocates addresses.";
+        (
+            message.to_owned(),
+            "To keep that, set layer2: [] in each pool.".to_owned(),
+        )
+    }));
+    found.extend(settings::class(
+        "MetalLB",
+        text(values, "/loadBalancerClass"),
+        snapshot,
+    ));
+    found
+}
+
+/// The operator's resource has the chart's settings under other names.
+fn of_operator(object: &Value, snapshot: &Snapshot) -> Vec<Setting> {
+    let field = |name| object.pointer(&format!("/spec/{name}"));
+    let values = json!({
+        "loadBalancerClass": field("loadBalancerClass"),
+        "speaker": {
+            "nodeSelector": field("nodeSelector"),
+            "tolerations": field("speakerTolerations"),
+            "affinity": field("speakerConfig/affinity"),
+        },
+    });
+    let mut found = of_values(&values, snapshot);
+    found.push((
+        "MetalLB's operator would restart the workloads that the migration stops.".to_owned(),
+        "Scale the operator to 0 before the cut-over.".to_owned(),
+    ));
+    found
+}
+
+fn ignores_exclude_label() -> Setting {
+    (
+        "MetalLB also announces from nodes with the label exclude-from-external-load-balancers.".to_owned(),
+        "Set FerroLB's chart value speaker.ignoreExcludeLabel to true.".to_owned(),
+    )
+}
+
+fn excluded_interfaces(object: &Manifest) -> Option<Setting> {
+    let files = manifests::yaml::<Value>(text(&object.value, "/data/excludel2.yaml")).ok()?;
+    let patterns = items(files.first()?, "/announcedInterfacesToExclude").iter();
+    let is_default = |pattern: &str| {
+        let name = pattern.trim_matches(['^', '$']).trim_end_matches(".*");
+        VIRTUAL_INTERFACES.contains(&name)
+    };
+    let custom: Vec<_> = patterns
+        .filter_map(Value::as_str)
+        .filter(|it| !is_default(it))
+        .collect();
+    (!custom.is_empty()).then(|| {
+        (
+            format!(
+                "MetalLB does not announce on interfaces that match {}.",
+                custom.join(", ")
+            ),
+            "Exclude them in each pool's layer2 interfaces, as in [\"*\", \"!eth1\"].".to_owned(),
+        )
+    })
+}

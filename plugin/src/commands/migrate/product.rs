@@ -1,0 +1,53 @@
+//! What the pipeline needs to know about a load balancer.
+
+use anyhow::Result;
+use serde_json::Value;
+
+use super::config::Config;
+use super::source::Source;
+use super::{cilium, kube_vip, metallb};
+use crate::manifests::Manifest;
+use crate::snapshot::workload::Workload;
+
+pub(super) const ALL: [&Product; 3] = [&metallb::PRODUCT, &kube_vip::PRODUCT, &cilium::PRODUCT];
+
+pub(super) struct Product {
+    /// Its name in messages.
+    pub(super) title: &'static str,
+    /// Its subcommand, and a part of the names of its charts.
+    pub(super) name: &'static str,
+    /// Where it keeps pools, for messages.
+    pub(super) pool_kinds: &'static str,
+    /// The API group of its custom resources, and the kinds that are converted.
+    pub(super) group: &'static str,
+    pub(super) kinds: &'static [&'static str],
+    /// What to list in a cluster.
+    pub(super) resources: &'static [Resource],
+    pub(super) charts: &'static [&'static str],
+    /// Recognizes the values of its charts where the chart is unknown.
+    pub(super) is_values: fn(&Value) -> bool,
+    pub(super) has_pools: fn(&Manifest) -> bool,
+    /// Whether the object counts only in the product's own namespace.
+    pub(super) is_namespaced: fn(&Manifest) -> bool,
+    /// If the workload is its controller, the namespace of the configuration.
+    pub(super) controlled_namespace: fn(&Workload) -> Option<&str>,
+    pub(super) default_namespace: &'static str,
+    pub(super) read: fn(&Source) -> Result<Config>,
+}
+
+/// API group, kind, versions in order of preference, and where to list it.
+pub(super) struct Resource(
+    pub(super) &'static str,
+    pub(super) &'static str,
+    pub(super) &'static [&'static str],
+    pub(super) Scope,
+);
+
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    Cluster,
+    /// The namespace of the product's configuration.
+    Product,
+    /// The namespace of static pods.
+    System,
+}

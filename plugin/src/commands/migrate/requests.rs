@@ -1,0 +1,163 @@
+//! Finds Services whose kube-vip or Cilium annotations need an edit, and gives the command for it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ferrolb_core::k8s::service::ServiceKey;
+use ferrolb_crds::annotation::{INITIAL_IPS, LOAD_BALANCER_IPS, SHARING_KEY};
+use k8s_openapi::api::core::v1::Service;
+use kube::ResourceExt;
+
+use crate::finding::Finding;
+use crate::output::list;
+use crate::snapshot::{self, Snapshot};
+
+const CILIUM_SHARING_KEYS: [&str; 2] = ["lbipam.cilium.io/sharing-key", "io.cilium/lb-ipam-sharing-key"];
+
+/// The addresses that the other product reads from the annotation, or else from `spec.loadBalancerIP`.
+pub(super) fn requested(service: &Service) -> Vec<IpAddr> {
+    let annotation = INITIAL_IPS.find(service.annotations()).map(|(_, value)| value);
+    let entries = annotation.unwrap_or_else(|| field(service)).split(',');
+    entries.filter_map(|it| it.trim().parse().ok()).collect()
+}
+
+/// The addresses that a Service has, or else those that it requests.
+pub(super) fn addresses(service: &Service) -> Vec<IpAddr> {
+    let mut addresses = snapshot::ingress(service);
+    if addresses.is_empty() {
+        addresses = requested(service);
+        addresses.retain(|it| !it.is_unspecified());
+    }
+    addresses
+}
+
+/// `is_served` tells the product's Services from those of other load balancers.
+pub(super) fn check(snapshot: &Snapshot, is_served: impl Fn(&Service) -> bool) -> Vec<Finding> {
+    let services: Vec<_> = snapshot.services.iter().filter(|(_, it)| is_served(it)).collect();
+    let mut users: BTreeMap<IpAddr, Vec<&Service>> = BTreeMap::new();
+    for (_, service) in &services {
+        for address in addresses(service) {
+            users.entry(address).or_default().push(service);
+        }
+    }
+    users.retain(|_, users| users.len() > 1);
+    let sharing_keys: BTreeMap<_, _> = users
+        .iter()
+        .map(|(it, users)| (*it, sharing_key(*it, users)))
+        .collect();
+    let mut findings = Vec::new();
+    for (key, service) in services {
+        findings.extend(request(key, service));
+        findings.extend(sharing(key, service, &sharing_keys));
+    }
+    findings
+}
+
+fn field(service: &Service) -> &str {
+    let spec = service.spec.as_ref();
+    spec.and_then(|it| it.load_balancer_ip.as_deref())
+        .unwrap_or_default()
+}
+
+fn request(key: &ServiceKey, service: &Service) -> Option<Finding> {
+    let (object, requested, current) = (format!("Service {key}"), requested(service), addresses(service));
+    let remove_field = kubectl("patch", key, r#"-p '{"spec":{"loadBalancerIP":null}}'"#);
+    let is_field_stale = field(service).parse().is_ok_and(|it| !current.contains(&it));
+    let ipv4 = current.iter().filter(|it| it.is_ipv4()).count();
+    if requested.iter().any(IpAddr::is_unspecified) {
+        let message = "It gets its address by DHCP, which FerroLB does not support.";
+        let chosen = if current.is_empty() {
+            "ADDRESS".to_owned()
+        } else {
+            list(&current).replace(' ', "")
+        };
+        let patch = format!(
+            r#"-p '{{"metadata":{{"annotations":{{"kube-vip.io/loadbalancerIPs":"{chosen}"}}}},"spec":{{"loadBalancerIP":null}}}}'"#
+        );
+        let fix = format!(
+            "Exclude {chosen} from the DHCP server's range, then run: {}",
+            kubectl("patch", key, &patch)
+        );
+        Some(Finding::error("Dhcp", object, message).with_fix(fix))
+    } else if ipv4 > 1 || current.len() - ipv4 > 1 {
+        let message = format!(
+            "It uses {}, but FerroLB gives a Service one address of each family.",
+            list(current)
+        );
+        Some(
+            Finding::error("SeveralAddresses", object, message)
+                .with_fix("Create one Service for each address."),
+        )
+    } else if is_field_stale
+        && requested == current
+        && LOAD_BALANCER_IPS.find(service.annotations()).is_none()
+    {
+        let message = format!(
+            "It uses {}, but FerroLB would follow its spec.loadBalancerIP {}.",
+            list(current),
+            field(service)
+        );
+        Some(Finding::error("ConflictingRequest", object, message).with_fix(remove_field))
+    } else {
+        None
+    }
+}
+
+/// The key that one of the Services has already, or else the address.
+fn sharing_key(address: IpAddr, users: &[&Service]) -> String {
+    let ours = users
+        .iter()
+        .find_map(|it| Some(SHARING_KEY.find(it.annotations())?.1));
+    let existing = ours.or_else(|| users.iter().copied().find_map(cilium_sharing_key));
+    existing.map_or_else(|| address.to_string(), str::to_owned)
+}
+
+fn cilium_sharing_key(service: &Service) -> Option<&str> {
+    let value = CILIUM_SHARING_KEYS
+        .iter()
+        .find_map(|it| service.annotations().get(*it));
+    value.map(|it| it.trim()).filter(|it| !it.is_empty())
+}
+
+fn sharing(key: &ServiceKey, service: &Service, sharing_keys: &BTreeMap<IpAddr, String>) -> Option<Finding> {
+    if SHARING_KEY.find(service.annotations()).is_some() {
+        return None;
+    }
+    let object = format!("Service {key}");
+    let shared = addresses(service)
+        .into_iter()
+        .find_map(|it| sharing_keys.get_key_value(&it));
+    let (finding, value) = match shared {
+        Some((address, value)) => {
+            let message = format!("It shares {address}, which FerroLB allows only with its own sharing key.");
+            (
+                Finding::error("SharingKeyMissing", object, message),
+                value.as_str(),
+            )
+        }
+        None => {
+            let message = "FerroLB does not read Cilium's sharing key.";
+            (
+                Finding::warning("SharingKeyMissing", object, message),
+                cilium_sharing_key(service)?,
+            )
+        }
+    };
+    let annotation = shell_word(&format!("{}={value}", SHARING_KEY.key()));
+    Some(finding.with_fix(kubectl("annotate", key, &annotation)))
+}
+
+fn kubectl(verb: &str, service: &ServiceKey, arguments: &str) -> String {
+    let (namespace, name) = (shell_word(service.namespace()), shell_word(service.name()));
+    format!("kubectl -n {namespace} {verb} service {name} {arguments}")
+}
+
+fn shell_word(text: &str) -> String {
+    if text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-_./:=".contains(c))
+    {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}

@@ -1,0 +1,92 @@
+//! Reports objects in files that look like configuration but are not converted.
+
+use serde_json::Value;
+
+use super::product::{self, Product};
+use crate::finding::Finding;
+use crate::manifests::{Manifest, text};
+
+pub(super) fn check(product: &Product, objects: &[Manifest]) -> Vec<Finding> {
+    let others = product::ALL
+        .into_iter()
+        .filter(|other| other.name != product.name);
+    let mut findings: Vec<_> = others.filter_map(|other| other_product(other, objects)).collect();
+    for object in objects {
+        findings.extend(wrong_type(product, object).or_else(|| embedded(product, object)));
+    }
+    findings
+}
+
+fn other_product(other: &Product, objects: &[Manifest]) -> Option<Finding> {
+    let object = objects.iter().find(|it| (other.has_pools)(it))?;
+    let message = format!(
+        "It is {}'s configuration, and is not converted by this command.",
+        other.title
+    );
+    let finding = Finding::warning("OtherProduct", object.describe(), message);
+    Some(finding.with_fix(format!("Run `kubectl ferrolb migrate {}`.", other.name)))
+}
+
+/// An object whose kind or API group is nearly that of a pool or an advertisement.
+fn wrong_type(product: &Product, object: &Manifest) -> Option<Finding> {
+    let (group, kind) = (object.group(), object.kind());
+    let intended = product.kinds.iter().find(|it| is_near(it, kind))?;
+    let is_related = group.is_empty() || group.contains(product.name);
+    (is_related && !object.is(product.group, intended)).then(|| {
+        let api_version = text(&object.value, "/apiVersion");
+        let message = format!("The kind {kind} with the apiVersion {api_version:?} does not exist.");
+        Finding::error("UnknownKind", object.describe(), message).with_fix(format!(
+            "Use the kind {intended} of the API group {}.",
+            product.group
+        ))
+    })
+}
+
+/// Whether the words differ only in case and in two adjacent letters.
+pub(super) fn is_near(word: &str, other: &str) -> bool {
+    let is_same = |(a, b): &(u8, u8)| a.eq_ignore_ascii_case(b);
+    let prefix = word.bytes().zip(other.bytes()).take_while(is_same).count();
+    let suffix = word
+        .bytes()
+        .rev()
+        .zip(other.bytes().rev())
+        .take_while(is_same)
+        .count();
+    word.len().abs_diff(other.len()) < 2 && prefix + suffix + 2 >= word.len().max(other.len())
+}
+
+/// An object inside another, as in a chart's `extraObjects`, a patch or Talos's `inlineManifests`.
+fn embedded(product: &Product, object: &Manifest) -> Option<Finding> {
+    if object.group() == product.group || object.is_kustomization() {
+        return None;
+    }
+    let mut fields = object
+        .value
+        .as_object()?
+        .iter()
+        .filter(|(key, _)| *key != "metadata");
+    let kind = fields.find_map(|(key, field)| find_kind(product.kinds, key, field))?;
+    let message = format!("It contains or patches an object of the kind {kind}, which is not read there.");
+    let finding = Finding::warning("NotRead", object.describe_at(kind), message);
+    Some(finding.with_fix("Pipe the rendered manifests into -f -, or run without -f."))
+}
+
+fn find_kind(kinds: &[&'static str], key: &str, value: &Value) -> Option<&'static str> {
+    let kind = |name: &str| kinds.iter().copied().find(|it| *it == name);
+    match value {
+        Value::String(text) => text
+            .lines()
+            .find_map(|line| kind(line.trim().strip_prefix("kind: ")?)),
+        Value::Array(items) => items.iter().find_map(|item| find_kind(kinds, key, item)),
+        Value::Object(fields) => {
+            let is_object = key == "target" || fields.contains_key("metadata");
+            let own = fields.get("kind").filter(|_| is_object).and_then(Value::as_str);
+            own.and_then(kind).or_else(|| {
+                fields
+                    .iter()
+                    .find_map(|(key, field)| find_kind(kinds, key, field))
+            })
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => None,
+    }
+}

@@ -1,0 +1,255 @@
+//! Tests of Cilium's pools, policies and annotations.
+
+use super::*;
+
+const RESOURCES: &str = include_str!("../../../../../tests/samples/cilium/resources.yaml");
+
+fn resource(kind: &str, name: &str, spec: &str) -> String {
+    format!(
+        "---\napiVersion: cilium.io/v2alpha1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n"
+    )
+}
+
+fn pool(name: &str, spec: &str) -> String {
+    resource("CiliumLoadBalancerIPPool", name, spec)
+}
+
+fn policy(name: &str, spec: &str) -> String {
+    resource(
+        "CiliumL2AnnouncementPolicy",
+        name,
+        &format!("loadBalancerIPs: true, {spec}"),
+    )
+}
+
+fn migrate(file: &str) -> Migration {
+    convert(&CILIUM, file).unwrap()
+}
+
+#[test]
+fn converts_pools_and_policies_and_keeps_every_address() {
+    let migration = migrate(RESOURCES);
+    assert_keeps_all(&migration, 2);
+    assert_eq!(migration.findings, []);
+    let lan = [
+        "198.51.100.1-198.51.100.14",
+        "198.51.100.100-198.51.100.110",
+        "198.51.100.200",
+    ];
+    assert_eq!(
+        by_pool(&migration, "addresses"),
+        json!({"lan": lan, "shop": ["203.0.113.16/28"]})
+    );
+    let shop = json!({"namespaces": ["shop"], "serviceSelectors": [{"matchLabels": {"tier": "edge"}}]});
+    assert_eq!(by_pool(&migration, "allocation")["shop"], shop);
+    let all = json!({"name": "all", "interfaces": ["*"]});
+    let edge = json!({"name": "edge", "interfaces": ["eno*", "enp*"], "nodeSelectors": [{"matchLabels": {"zone": "dmz"}}]});
+    assert_eq!(
+        by_pool(&migration, "layer2"),
+        json!({"lan": [all], "shop": [all, edge]})
+    );
+}
+
+#[test]
+fn reserves_the_ends_of_a_cidr_as_each_version_does() {
+    for (spec, expected) in [
+        ("blocks: [{cidr: 10.0.0.0/30}]", "10.0.0.0/30"),
+        (
+            "blocks: [{cidr: 10.0.0.0/30}], allowFirstLastIPs: No",
+            "10.0.0.1-10.0.0.2",
+        ),
+        (
+            "blocks: [{cidr: 10.0.0.0/31}], allowFirstLastIPs: No",
+            "10.0.0.0/31",
+        ),
+        ("cidrs: [{cidr: '2001:db8::/126'}]", "2001:db8::1-2001:db8::2"),
+        (
+            "cidrs: [{cidr: 10.0.0.0/30}], allowFirstLastIPs: 'Yes'",
+            "10.0.0.0/30",
+        ),
+    ] {
+        assert_eq!(
+            by_pool(&migrate(&pool("p", spec)), "addresses"),
+            json!({"p": [expected]}),
+            "{spec}"
+        );
+    }
+}
+
+#[test]
+fn pools_that_must_not_allocate_still_let_services_keep_their_addresses() {
+    let older = pool(
+        "z, creationTimestamp: '2020-01-01T00:00:00Z'",
+        "blocks: [{cidr: 10.0.0.0/30}]",
+    );
+    for spec in [
+        "blocks: [{cidr: 10.0.0.4/30}], disabled: true",
+        "blocks: [{cidr: 10.0.0.4/30}], serviceSelector: {matchLabels: {io.kubernetes.service.name: s}}",
+        "blocks: [{cidr: 10.0.0.0/29}]",
+    ] {
+        let newer = pool("p, creationTimestamp: '2021-01-01T00:00:00Z'", spec);
+        let migration =
+            migrate(&[newer, older.clone(), load_balancer("s", &["10.0.0.5"], json!({}))].concat());
+        assert_keeps_all(&migration, 1);
+        assert_eq!(
+            by_pool(&migration, "autoAssign"),
+            json!({"p": false, "z": true}),
+            "{spec}"
+        );
+    }
+}
+
+#[test]
+fn excluded_namespaces_become_a_namespace_selector() {
+    let expression = json!({"key": "io.kubernetes.service.namespace", "operator": "NotIn", "values": ["a"]});
+    let migration = migrate(&pool(
+        "p",
+        &format!("blocks: [{{cidr: 10.0.0.0/30}}], serviceSelector: {{matchExpressions: [{expression}]}}"),
+    ));
+    let expression = json!({"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["a"]});
+    assert_eq!(
+        by_pool(&migration, "allocation")["p"],
+        json!({"namespaceSelectors": [{"matchExpressions": [expression]}]})
+    );
+}
+
+#[test]
+fn current_services_decide_which_pools_a_policy_announces() {
+    let labeled = |vlan| json!({"metadata": {"labels": {"vlan": vlan}}});
+    let file = [
+        pool("a", "blocks: [{cidr: 10.0.1.0/28}]"),
+        pool("b", "blocks: [{cidr: 10.0.2.0/28}]"),
+        policy("a", "serviceSelector: {matchLabels: {vlan: a}}"),
+        load_balancer("a", &["10.0.1.1"], labeled("a")),
+        load_balancer("b", &["10.0.2.1"], labeled("b")),
+    ]
+    .concat();
+    let migration = migrate(&file);
+    assert_eq!(
+        by_pool(&migration, "layer2"),
+        json!({"a": [{"name": "a", "interfaces": ["*"]}], "b": []})
+    );
+    assert_eq!(reasons(&migration.findings), ["NotCarriedOver", "NotAdvertised"]);
+    assert!(migration.is_success());
+    assert!(!migrate(&(file + &load_balancer("hidden", &["10.0.1.2"], json!({})))).is_success());
+}
+
+#[test]
+fn names_what_it_cannot_convert() {
+    let bgp = resource(
+        "CiliumBGPAdvertisement",
+        "b",
+        "advertisements: [{advertisementType: Service}]",
+    );
+    let settings =
+        |data| format!("---\nkind: ConfigMap\nmetadata: {{name: cilium-config}}\ndata: {{{data}}}\n");
+    let dual_stack = load_balancer(
+        "s",
+        &["198.51.100.1", "2001:db8::1"],
+        json!({"spec": {"ipFamilyPolicy": "RequireDualStack"}}),
+    );
+    let sharing = annotated("lbipam.cilium.io/sharing-key", "it's");
+    for (more, is_success, text) in [
+        (policy("p", "externalIPs: true"), true, "but not externalIPs"),
+        (policy("p", "interfaces: ['^eth[0-9]+']"), true, "becomes eth*"),
+        (
+            policy("p", "interfaces: ['^eth[^0]']"),
+            false,
+            "\"^eth[^0]\" cannot be written",
+        ),
+        (
+            policy("p", "interface: [eth0]"),
+            true,
+            "spec.interface: [\"eth0\"] is unknown",
+        ),
+        (
+            policy("p", "").replace("true", "false"),
+            true,
+            "does not set loadBalancerIPs",
+        ),
+        (
+            policy("p", "").replace("Policy", "policy"),
+            false,
+            "(UnknownKind)",
+        ),
+        (bgp.clone(), true, "CiliumBGPAdvertisement b (NotCarriedOver)"),
+        (bgp + &settings(""), false, "\"lan\" is announced only by BGP"),
+        (
+            "---\nl2announcements: {enabled: false}".to_owned(),
+            true,
+            "L2 announcements are disabled",
+        ),
+        (
+            settings("enable-l2-announcements: 'true', default-lb-service-ipam: none"),
+            true,
+            "disable handleUnsetClass",
+        ),
+        (
+            pool("v6", "blocks: [{cidr: '2001:db8::/120'}]") + &dual_stack,
+            true,
+            "(SplitDualStack)",
+        ),
+        (
+            load_balancer("s", &["198.51.100.1", "198.51.100.2"], json!({})),
+            false,
+            "(SeveralAddresses)",
+        ),
+        (
+            load_balancer("s", &["198.51.100.1"], sharing.clone()),
+            true,
+            r"annotate service s 'ferrolb.io/sharing-key=it'\''s'",
+        ),
+        (
+            load_balancer("s", &["198.51.100.200"], sharing),
+            false,
+            r"annotate service dns 'ferrolb.io/sharing-key=it'\''s'",
+        ),
+        (
+            load_balancer(
+                "s",
+                &["198.51.100.1"],
+                json!({"spec": {"loadBalancerClass": "io.cilium/l2-announcer"}}),
+            ),
+            false,
+            "(OtherClass)",
+        ),
+    ] {
+        let migration = migrate(&format!("{RESOURCES}{more}"));
+        assert_reports(&migration, &[text]);
+        assert_eq!(migration.is_success(), is_success, "{}", plain(&migration));
+    }
+}
+
+#[test]
+fn broken_pools_get_an_error_with_the_line() {
+    for (file, expected) in [
+        (
+            RESOURCES.replace("0/28", "0/33"),
+            "f:7: CiliumLoadBalancerIPPool lan: blocks[0]: the prefix",
+        ),
+        (
+            pool("p", "blocks: [{start: 10.0.0.1}, {stop: 10.0.0.9}]"),
+            "f:5: CiliumLoadBalancerIPPool p: blocks[1]: use either cidr",
+        ),
+        (
+            pool("p", "blocks: [{start: 10.0.0.1, end: 10.0.0.9}]"),
+            "unknown field `end`",
+        ),
+        (
+            pool("p", "blocks: [{cidr: 10.0.0.0/30}], allowFirstLastIPs: never"),
+            "Use \"Yes\" or \"No\"",
+        ),
+        (
+            pool("p", "blocks: [{cidr: 10.0.0.0/30}], serviceSelector: {tier: a}"),
+            "serviceSelector: unknown field \"tier\"",
+        ),
+        (pool("p", ""), "needs at least one entry in blocks"),
+        (
+            pool("p", "blocks: [{cidr: 10.0.0.0/30}]").repeat(2),
+            "already defined in f:2",
+        ),
+    ] {
+        let error = convert(&CILIUM, &file).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}

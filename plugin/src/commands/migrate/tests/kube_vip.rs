@@ -1,0 +1,247 @@
+//! Tests of kube-vip's ranges, settings and annotations.
+
+use super::*;
+
+const RESOURCES: &str = include_str!("../../../../../tests/samples/kube-vip/resources.yaml");
+const IPS: &str = "kube-vip.io/loadbalancerIPs";
+
+fn config_map(data: &str) -> String {
+    format!("---\napiVersion: v1\nkind: ConfigMap\nmetadata: {{name: kubevip}}\ndata: {{{data}}}\n")
+}
+
+fn migrate(file: &str) -> Migration {
+    convert(&KUBE_VIP, file).unwrap()
+}
+
+#[test]
+fn every_service_keeps_its_address_and_interface() {
+    let migration = migrate(RESOURCES);
+    assert_keeps_all(&migration, 4);
+    let addresses = json!({
+        "global": ["192.0.2.11-192.0.2.19", "192.0.2.25-192.0.2.29"],
+        "namespace-shop": ["192.0.2.20-192.0.2.23", "2001:db8::20-2001:db8::24"],
+        "static": ["192.0.2.24", "192.0.2.53"],
+    });
+    assert_eq!(by_pool(&migration, "addresses"), addresses);
+    let on = |interface| json!([{"name": "default", "interfaces": [interface]}]);
+    assert_eq!(
+        by_pool(&migration, "layer2"),
+        json!({"global": on("eth0"), "namespace-shop": on("eth1"), "static": on("eth0")})
+    );
+    assert_eq!(
+        by_pool(&migration, "autoAssign"),
+        json!({"global": true, "namespace-shop": true, "static": false})
+    );
+    assert_eq!(
+        by_pool(&migration, "allocation")["namespace-shop"],
+        json!({"namespaces": ["shop"]})
+    );
+    assert_eq!(
+        reasons(&migration.findings),
+        [
+            "ControlPlaneAddress",
+            "NotCarriedOver",
+            "Overlap",
+            "StaticAddresses"
+        ]
+    );
+}
+
+#[test]
+fn follows_the_providers_rules_for_keys() {
+    for (data, expected) in [
+        (
+            "cidr-global: '10.0.0.4/30, 10.0.0.1/30'",
+            json!({"global": ["10.0.0.0-10.0.0.7"]}),
+        ),
+        (
+            "cidr-global: '10.0.0.0/29,10.0.1.0/31', skip-end-ips-in-cidr: 'true'",
+            json!({"global": ["10.0.0.1-10.0.0.6", "10.0.1.0-10.0.1.1"]}),
+        ),
+        (
+            "cidr-global: 10.0.0.0/30, range-a: 10.0.1.1-10.0.1.2",
+            json!({"global": ["10.0.0.0-10.0.0.3"]}),
+        ),
+        (
+            "cidr-a: 10.0.0.0/30, range-a: 10.0.1.1-10.0.1.2",
+            json!({"namespace-a": ["10.0.0.0-10.0.0.3"]}),
+        ),
+        (
+            "cidr-a: 10.0.0.0/30, cidr-global: 10.0.0.0/30",
+            json!({"global": ["10.0.0.0-10.0.0.3"]}),
+        ),
+    ] {
+        assert_eq!(
+            by_pool(&migrate(&config_map(data)), "addresses"),
+            expected,
+            "{data}"
+        );
+    }
+    let shared = migrate(&config_map("cidr-a: 10.0.0.0/30, cidr-b: 10.0.0.0/30"));
+    assert_eq!(
+        by_pool(&shared, "allocation"),
+        json!({"namespace-a": {"namespaces": ["a", "b"]}})
+    );
+}
+
+#[test]
+fn requested_addresses_need_no_cloud_provider() {
+    let mut vlan = annotated(IPS, "10.0.9.1,2001:db8::1");
+    vlan["metadata"]["annotations"]["kube-vip.io/serviceInterface"] = "eth0.9".into();
+    vlan["spec"] = json!({"ipFamilyPolicy": "RequireDualStack"});
+    let services = load_balancer("a", &["10.0.0.255"], annotated(IPS, "10.0.0.255"))
+        + &load_balancer("b", &["10.0.9.1", "2001:db8::1"], vlan);
+    for config in [String::new(), config_map("cidr-global: 10.0.0.0/16")] {
+        let migration = migrate(&(config + &services));
+        assert_keeps_all(&migration, 2);
+        assert_eq!(
+            by_pool(&migration, "layer2")["static-2"][0]["interfaces"],
+            json!(["eth0.9"])
+        );
+    }
+    let from_git = migrate(&load_balancer("a", &[], annotated(IPS, "10.0.0.7")));
+    assert_eq!(list(&from_git.services[0].after), "10.0.0.7");
+}
+
+#[test]
+fn reads_the_values_of_both_charts_and_static_pods() {
+    let values = "kube-vip: {config: {address: 10.0.0.1}, env: {cp_enable: true, vip_interface: eth0, vip_servicesinterface: eth1}}\n\
+                  kube-vip-cloud-provider: {cm: {data: {range-global: 10.0.0.1-10.0.0.9}}}";
+    let pod = "kind: Pod\nspec: {containers: [{image: kube-vip/kube-vip, env: [{name: svc_enable, value: 'true'}, \
+               {name: vip_interface, value: eth1}]}]}\n";
+    for file in [
+        values.to_owned(),
+        pod.to_owned() + &config_map("range-global: 10.0.0.2-10.0.0.9"),
+    ] {
+        let migration = migrate(&file);
+        assert_eq!(
+            by_pool(&migration, "addresses"),
+            json!({"global": ["10.0.0.2-10.0.0.9"]})
+        );
+        assert_eq!(
+            by_pool(&migration, "layer2")["global"][0]["interfaces"],
+            json!(["eth1"])
+        );
+    }
+}
+
+#[test]
+fn names_what_it_cannot_convert() {
+    let with_key = |entry| {
+        RESOURCES.replace(
+            "interface-shop: eth1",
+            &format!("interface-shop: eth1\n  {entry}"),
+        )
+    };
+    let with_service = |address, change| RESOURCES.to_owned() + &load_balancer("s", &[address], change);
+    let mut stale = annotated(IPS, "192.0.2.12");
+    stale["spec"] = json!({"loadBalancerIP": "192.0.2.13"});
+    for (file, is_success, text) in [
+        (with_key("search-order: desc"), true, "lowest free address"),
+        (
+            with_key("allow-share-global: 'true'"),
+            true,
+            "ferrolb.io/sharing-key",
+        ),
+        (
+            with_key("interface-other: eth2"),
+            true,
+            "interface-other (NotCarriedOver)",
+        ),
+        (with_key("rang-a: x"), true, "rang-a (NotCarriedOver)"),
+        (
+            with_key("cidr-shop: 10.0.0.0/30"),
+            true,
+            "range-shop (Superseded)",
+        ),
+        (with_key("cidr-a: 0.0.0.0/32"), false, "cidr-a (Dhcp)"),
+        (RESOURCES.replace("vip_arp", "bgp_enable"), false, "(BgpOnly)"),
+        (
+            RESOURCES.replace("vip_arp", "vip_routingtable"),
+            false,
+            "announces by vip_routingtable",
+        ),
+        (
+            RESOURCES.replace("value: eth0", "value: '${NIC}'"),
+            true,
+            "flux envsubst",
+        ),
+        (
+            RESOURCES.replace("cp_enable", "lb_class_only"),
+            false,
+            "serves the class kube-vip.io/kube-vip-class",
+        ),
+        (
+            with_service("192.0.2.12", annotated("kube-vip.io/egress", "true")),
+            false,
+            "kube-vip.io/egress has no equivalent",
+        ),
+        (
+            with_service("192.0.2.10", annotated(IPS, "192.0.2.10")),
+            false,
+            "with the control plane",
+        ),
+        (
+            with_service("10.0.0.7", annotated(IPS, "0.0.0.0")),
+            false,
+            r#""kube-vip.io/loadbalancerIPs":"10.0.0.7""#,
+        ),
+        (
+            with_service("192.0.2.12", stale),
+            false,
+            r#"kubectl -n default patch service s -p '{"spec":{"loadBalancerIP":null}}'"#,
+        ),
+        (
+            with_service("10.0.0.7", json!({})),
+            false,
+            "default/s (AddressChanges)",
+        ),
+    ] {
+        let migration = migrate(&file);
+        assert_reports(&migration, &[text]);
+        assert_eq!(migration.is_success(), is_success, "{}", plain(&migration));
+    }
+}
+
+#[test]
+fn services_that_share_an_address_keep_it_after_the_suggested_commands() {
+    let file = |key: Value| {
+        let service = |(name, port)| {
+            let annotations = snapshot::fixture::merged(json!({IPS: "10.0.0.7"}), key.clone());
+            load_balancer(
+                name,
+                &["10.0.0.7"],
+                json!({"metadata": {"annotations": annotations}, "spec": {"ports": [{"port": port}]}}),
+            )
+        };
+        [("a", 53), ("b", 80)].map(service).concat()
+    };
+    let before = migrate(&file(json!({})));
+    assert_eq!(reasons(&before.findings)[..2], ["SharingKeyMissing"; 2]);
+    assert_reports(
+        &before,
+        &["kubectl -n default annotate service b ferrolb.io/sharing-key=10.0.0.7"],
+    );
+    assert_keeps_all(&migrate(&file(json!({"ferrolb.io/sharing-key": "10.0.0.7"}))), 2);
+}
+
+#[test]
+fn broken_or_ambiguous_ranges_get_an_error() {
+    for (file, expected) in [
+        (
+            RESOURCES.replace(".29", ".290"),
+            "f:5: ConfigMap kubevip: range-global: \"192.0.2.10-192.0.2.290\" is neither",
+        ),
+        (
+            format!("{RESOURCES}---\ncm: {{data: {{cidr-global: 10.0.0.0/30}}}}"),
+            "already defined in f:1: ConfigMap kubevip",
+        ),
+        (
+            "kind: ConfigMap\ndata: {range-size: '7'}".to_owned(),
+            "found no ConfigMap with cidr- or range- keys",
+        ),
+    ] {
+        let error = convert(&KUBE_VIP, &file).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
