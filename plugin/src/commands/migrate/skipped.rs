@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::product::{self, Product};
 use crate::finding::Finding;
+use crate::manifests::placeholder::Placeholder;
 use crate::manifests::{Manifest, text};
 
 pub(super) fn check(product: &Product, objects: &[Manifest]) -> Vec<Finding> {
@@ -12,7 +13,11 @@ pub(super) fn check(product: &Product, objects: &[Manifest]) -> Vec<Finding> {
         .filter(|other| other.name != product.name);
     let mut findings: Vec<_> = others.filter_map(|other| other_product(other, objects)).collect();
     for object in objects {
-        findings.extend(wrong_type(product, object).or_else(|| embedded(product, object)));
+        findings.extend(
+            wrong_type(product, object)
+                .or_else(|| embedded(product, object))
+                .or_else(|| encrypted(object)),
+        );
     }
     findings
 }
@@ -53,6 +58,14 @@ pub(super) fn is_near(word: &str, other: &str) -> bool {
         .take_while(is_same)
         .count();
     word.len().abs_diff(other.len()) < 2 && prefix + suffix + 2 >= word.len().max(other.len())
+}
+
+/// SOPS can hide an object's kind, or a ConfigMap's text. Secrets have no pools.
+fn encrypted(object: &Manifest) -> Option<Finding> {
+    (object.value.get("sops").is_some_and(Value::is_object) && object.kind() != "Secret").then(|| {
+        Finding::warning("NotRead", object.describe(), "Its encrypted values are not read.")
+            .with_fix(format!("{}.", Placeholder::Encrypted.fix()))
+    })
 }
 
 /// An object inside another, as in a chart's `extraObjects`, a patch or Talos's `inlineManifests`.

@@ -434,6 +434,7 @@ fn reports_objects_that_it_cannot_read_where_they_are() {
         (pool.replace("/v1beta1", ""), "with the apiVersion \"metallb.io\" does not exist"),
         (resource("L2Advertisment", "l", "{}"), "Use the kind L2Advertisement"),
         (resource("Pool", "p", "{}"), "The kind Pool is unknown"),
+("kind: ConfigMap\ndata: {config: 'ENC[a]'}\nsops: {}".to_owned(), "sops decrypt"),
     ] {
         assert_reports(&migrate(&format!("{RESOURCES}---\n{more}")).unwrap(), &[text]);
     }
