@@ -177,7 +177,7 @@ fn nothing_found(product: &Product, source: &Source, mut findings: Vec<Finding>)
 fn leftover_claims(product: &Product, snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
     let claims = snapshot.claims.iter();
     let leftover = claims.filter(|(_, claim)| snapshot.pools.is_empty() && claim.spec.state.is_some());
-    leftover.map(|(address, claim)| {
+    leftover.map(move |(address, claim)| {
         let message = "FerroLB allocated it earlier, and removes it from the status of any other Service.";
         let fix = format!(
             "Run `kubectl delete addressclaim {}`, and check that {}'s Services have their addresses.",

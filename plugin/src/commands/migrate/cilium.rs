@@ -252,7 +252,7 @@ fn entries(object: &Manifest, spec: &PoolSpec) -> Result<Vec<(String, AddressRan
                 ),
             };
             let place = || object.describe_at(if cidr.is_empty() { start } else { cidr });
-            let range = entry
+            let range: AddressRange = entry
                 .parse()
                 .map_err(|error| anyhow!("{}: {field}[{index}]: {error}", place()))?;
             let usable = if allows_ends || cidr.is_empty() {

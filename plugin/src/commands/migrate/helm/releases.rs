@@ -254,7 +254,7 @@ const fn key<'a>(kind: &'a str, name: &'a str, key: &'a str) -> Layer<'a> {
 
 fn files<'a>(directory: &Path, names: &'a [Value]) -> impl Iterator<Item = Layer<'a>> {
     let names = names.iter().filter_map(Value::as_str);
-    names.map(|name| Layer::File(directory.join(name)))
+    names.map(move |name| Layer::File(directory.join(name)))
 }
 
 /// Entries with a `name`, and a `value` or a list of `values`.
