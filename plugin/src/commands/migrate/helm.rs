@@ -106,7 +106,7 @@ impl Merger<'_> {
             Layer::Inline(field, Value::String(text)) => merge_text(tree, origin, field, text)?,
             Layer::Inline(_, values) => tree::merge(tree, values),
             Layer::Set(path, value) => {
-                tree::set(tree, path, value.clone()).with_context(|| origin.describe())?
+                tree::set(tree, path, value.clone()).with_context(|| origin.describe())?;
             }
             Layer::File(path) => {
                 let documents = self.inputs.file(path);
@@ -131,7 +131,7 @@ impl Merger<'_> {
                 match it.target {
                     "" => merge_text(tree, object, it.key, &text)?,
                     path => {
-                        tree::set(tree, path, tree::typed(text.trim())).with_context(|| origin.describe())?
+                        tree::set(tree, path, tree::typed(text.trim())).with_context(|| origin.describe())?;
                     }
                 }
             }
