@@ -74,8 +74,11 @@ impl Forecast {
             let refusal = refusal.cloned();
             (key.clone(), Decision { addresses, refusal })
         });
+        let decisions = decisions.collect();
+        // It has a layout of its own, which is large with many pools.
+        drop(allocator);
         Self {
-            decisions: decisions.collect(),
+            decisions,
             layout: layout(snapshot),
             pool_statuses,
         }

@@ -62,8 +62,8 @@ pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
     let namespace = args.connection.namespace.as_deref();
     let migration = if input.filename.is_empty() {
         let client = Client::connect(&args.connection).await?;
-        let source = Source::of_cluster(product, &client, namespace).await?;
-        let mut migration = Migration::of(product, &source)?;
+        let mut source = Source::of_cluster(product, &client, namespace).await?;
+        let mut migration = Migration::of(product, &mut source)?;
         if let Migrate::Metallb(flags) = command
             && flags.cut_over
         {
@@ -86,14 +86,17 @@ pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
 impl Migration {
     fn of_files(product: &Product, paths: &[PathBuf], namespace: Option<&str>) -> Result<Self> {
         let source = manifests::read(paths).and_then(|files| Source::of_files(product, files, namespace));
-        with_placeholder_fixes(source.and_then(|source| Self::of(product, &source)))
+        with_placeholder_fixes(source.and_then(|mut source| Self::of(product, &mut source)))
     }
 
-    fn of(product: &Product, source: &Source) -> Result<Self> {
-        let (pools, mut findings) = convert::pools((product.read)(source)?)?;
+    /// Frees the source's objects once they are read, because they need more memory than the pools.
+    fn of(product: &Product, source: &mut Source) -> Result<Self> {
+        let (config, unknown_state) = ((product.read)(source)?, source.unknown_state());
+        source.objects = Vec::new();
+        let (pools, mut findings) = convert::pools(config)?;
         findings.extend(source.findings.iter().cloned());
         ensure!(!pools.is_empty(), nothing_found(product, source, findings));
-        findings.extend(source.unknown_state());
+        findings.extend(unknown_state);
         findings.extend(leftover_claims(product, &source.snapshot));
         let mut after = source.snapshot.clone();
         for pool in &pools {

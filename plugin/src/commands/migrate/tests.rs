@@ -26,7 +26,10 @@ fn convert_all(product: &Product, files: &[(&str, &str)]) -> Result<Migration> {
             objects.extend(read);
             findings.extend(skipped);
         }
-        Migration::of(product, &Source::of_files(product, (objects, findings), None)?)
+        Migration::of(
+            product,
+            &mut Source::of_files(product, (objects, findings), None)?,
+        )
     };
     with_placeholder_fixes(run())
 }

@@ -227,7 +227,7 @@ fn refuses_claims_from_an_earlier_trial() {
     )
     .unwrap();
     source.snapshot.add(&snapshot::fixture::claim());
-    let migration = Migration::of(&METALLB, &source).unwrap();
+    let migration = Migration::of(&METALLB, &mut source).unwrap();
     assert!(!migration.is_success());
     assert_eq!(migration.findings[0].reason, "LeftoverClaim");
 }
