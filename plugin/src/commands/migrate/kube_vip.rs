@@ -95,6 +95,12 @@ fn read(source: &Source) -> Result<Config> {
         statics.add(key, service, &agents, pool_of);
     }
     findings.extend(requests::check(&source.snapshot, |it| agents.serves(it)));
+    if ranges.is_empty() && !statics.all.is_empty() {
+        let message =
+            "No range of its cloud provider was found, so a new Service gets no address automatically.";
+        let fix = "If the provider has a ConfigMap, add it with -f, or pass its namespace with -n.";
+        findings.push(Finding::warning("NoRanges", "kube-vip", message).with_fix(fix));
+    }
     let mut pools: Vec<_> = ranges
         .into_iter()
         .filter_map(|it| pool(it, &statics.all))

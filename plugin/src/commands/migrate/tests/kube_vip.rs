@@ -137,6 +137,11 @@ fn names_what_it_cannot_convert() {
     let mut stale = annotated(IPS, "192.0.2.12");
     stale["spec"] = json!({"loadBalancerIP": "192.0.2.13"});
     for (file, is_success, text) in [
+        (
+            RESOURCES.replace("kind: ConfigMap", "kind: Configmap"),
+            true,
+            "(NoRanges)",
+        ),
         (with_key("search-order: desc"), true, "lowest free address"),
         (
             with_key("allow-share-global: 'true'"),
