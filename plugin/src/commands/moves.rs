@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail, ensure};
 use ferrolb_core::net::address::claim_name;
+use ferrolb_core::ownership::Timing;
 use ferrolb_crds::AddressClaim;
 use ferrolb_crds::annotation::{DRAIN, MOVE_TO};
 use kube::api::{Patch, PatchParams};
@@ -53,13 +54,19 @@ pub(super) async fn drain(client: &Client, node: &str, wait: Wait) -> Result<Mov
             .collect()
     };
     wait::for_claims(client, &mut after, wait, |now| pending(now).is_empty()).await?;
-    let mut moves = Moves::between(&before, &after, format!("Node {node} is marked as drained."));
+    let evicted: Vec<_> = held(&after)
+        .filter(|it| before.owner(*it) == Some(node))
+        .collect();
+    let summary = format!("Node {node} is marked as drained.");
+    let mut moves = Moves::between(&before, &after, &evicted, summary);
     for address in &kept {
         let message = format!("It stays on {node}, because no other node could serve it.");
         let finding = Finding::error("LastResort", format!("Address {address}"), message);
         moves.findings.push(finding.with_fix(explain(*address)));
     }
-    moves.add_timeouts(&pending(&after), wait);
+    moves
+        .findings
+        .extend(pending(&after).iter().map(|it| timeout(*it, wait)));
     Ok(moves)
 }
 
@@ -80,11 +87,8 @@ pub(super) async fn undrain(client: &Client, node: &str, wait: Wait) -> Result<M
         elsewhere(now, &pinned, node).is_empty()
     })
     .await?;
-    let mut moves = Moves::between(
-        &before,
-        &after,
-        format!("Node {node} is no longer marked as drained."),
-    );
+    let summary = format!("Node {node} is no longer marked as drained.");
+    let mut moves = Moves::between(&before, &after, &pinned, summary);
     if is_cordoned {
         let message = "It stays drained, because it is cordoned and speaker.drainCordoned is set.";
         let finding = Finding::error("NodeDrained", format!("Node {node}"), message);
@@ -92,7 +96,10 @@ pub(super) async fn undrain(client: &Client, node: &str, wait: Wait) -> Result<M
             .findings
             .push(finding.with_fix(format!("kubectl uncordon {node}")));
     }
-    moves.add_timeouts(&elsewhere(&after, &pinned, node), wait);
+    let pending = elsewhere(&after, &pinned, node);
+    moves
+        .findings
+        .extend(pending.iter().map(|it| late_arrival(&before, *it, node, wait)));
     Ok(moves)
 }
 
@@ -120,11 +127,7 @@ pub(super) async fn move_to(
     for address in &addresses {
         // A failed move must not take effect later, nor lose an earlier pin.
         let value = match moved.is_err() || pending.contains(address) {
-            true => before
-                .claims
-                .get(address)
-                .and_then(|it| it.annotations().get(MOVE_TO))
-                .map(String::as_str),
+            true => pinned_to(&before, *address),
             false => pin.then_some(node),
         };
         annotate::<AddressClaim>(client, &claim_name(*address), MOVE_TO, value).await?;
@@ -132,8 +135,11 @@ pub(super) async fn move_to(
     moved?;
     let arrived = addresses.iter().filter(|address| !pending.contains(address));
     let verb = if pin { "Pinned to" } else { "Announced by" };
-    let mut moves = Moves::between(&before, &after, format!("{verb} {node}: {}", list(arrived)));
-    moves.add_timeouts(&pending, wait);
+    let summary = format!("{verb} {node}: {}", list(arrived));
+    let mut moves = Moves::between(&before, &after, &addresses, summary);
+    moves
+        .findings
+        .extend(pending.iter().map(|it| late_arrival(&before, *it, node, wait)));
     Ok(moves)
 }
 
@@ -165,6 +171,10 @@ fn held(snapshot: &Snapshot) -> impl Iterator<Item = IpAddr> {
         .iter()
         .filter(|(_, claim)| !claim.spec.holders.is_empty());
     claims.map(|(address, _)| *address)
+}
+
+fn pinned_to(snapshot: &Snapshot, address: IpAddr) -> Option<&str> {
+    Some(snapshot.claims.get(&address)?.annotations().get(MOVE_TO)?)
 }
 
 fn elsewhere(snapshot: &Snapshot, addresses: &[IpAddr], node: &str) -> Vec<IpAddr> {
@@ -215,30 +225,48 @@ fn explain(address: IpAddr) -> String {
     format!("See each node's reason with: kubectl ferrolb explain {address}")
 }
 
+fn timeout(address: IpAddr, wait: Wait) -> Finding {
+    let message = format!("The handover did not finish within {:?}.", wait.timeout);
+    Finding::error("Timeout", format!("Address {address}"), message).with_fix(explain(address))
+}
+
+/// Only a new request takes effect at once. An address that was already pinned returns after a hold-down.
+fn late_arrival(before: &Snapshot, address: IpAddr, node: &str, wait: Wait) -> Finding {
+    let is_returning = pinned_to(before, address) == Some(node);
+    let Some(owner) = before.owner(address).filter(|_| is_returning) else {
+        return timeout(address, wait);
+    };
+    let Timing {
+        hold_down, restless, ..
+    } = Timing::default();
+    let message = format!(
+        "It did not return from {owner} within {:?}. A pinned address returns by itself after a hold-down of \
+         {hold_down:?}, or of up to {restless:?} if it moved recently.",
+        wait.timeout
+    );
+    let fix = format!("Run this again with --timeout {restless:?}. {}", explain(address));
+    Finding::error("Timeout", format!("Address {address}"), message).with_fix(fix)
+}
+
 impl Moves {
-    fn between(before: &Snapshot, after: &Snapshot, summary: String) -> Self {
-        let moved = after
-            .claims
+    /// Lists those of the command's `addresses` that changed owners. Others may have changed meanwhile.
+    fn between(before: &Snapshot, after: &Snapshot, addresses: &[IpAddr], summary: String) -> Self {
+        let moved = addresses
             .iter()
-            .filter(|(it, _)| before.owner(**it) != after.owner(**it));
-        let moves = moved.map(|(address, claim)| Move {
-            address: *address,
-            services: snapshot::holders(claim).map(|key| key.to_string()).collect(),
-            from: before.owner(*address).map(str::to_owned),
-            to: after.owner(*address).map(str::to_owned),
+            .filter(|it| before.owner(**it) != after.owner(**it));
+        let moves = moved.filter_map(|address| {
+            let holders = snapshot::holders(after.claims.get(address)?);
+            Some(Move {
+                address: *address,
+                services: holders.map(|key| key.to_string()).collect(),
+                from: before.owner(*address).map(str::to_owned),
+                to: after.owner(*address).map(str::to_owned),
+            })
         });
         Self {
             summary,
             moves: moves.collect(),
             findings: Vec::new(),
-        }
-    }
-
-    fn add_timeouts(&mut self, addresses: &[IpAddr], wait: Wait) {
-        for address in addresses {
-            let message = format!("The handover did not finish within {:?}.", wait.timeout);
-            let finding = Finding::error("Timeout", format!("Address {address}"), message);
-            self.findings.push(finding.with_fix(explain(*address)));
         }
     }
 }
@@ -266,10 +294,12 @@ impl Report for Moves {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use serde_json::Value;
 
     use super::*;
-    use crate::snapshot::fixture::{VIP, healthy, local_claim, merged, node, slice, with};
+    use crate::snapshot::fixture::{VIP, claim, healthy, local_claim, merged, node, slice, with};
 
     #[test]
     fn a_drained_node_keeps_only_what_no_other_can_serve() {
@@ -279,6 +309,31 @@ mod tests {
         assert_eq!(kept(&[]), 0);
         assert_eq!(kept(&[local_claim()]), 1);
         assert_eq!(kept(&[local_claim(), slice("n2")]), 0);
+    }
+
+    #[test]
+    fn lists_only_the_addresses_of_the_command() {
+        let on_n3 = merged(claim(), json!({"status": {"owner": {"node": "n3"}}}));
+        let other = json!({"metadata": {"name": "192.0.2.201"}, "spec": {"address": "192.0.2.201"}});
+        let after = with(&[merged(on_n3.clone(), other), on_n3]);
+        let moves = Moves::between(&healthy(), &after, &[VIP.parse().unwrap()], String::new());
+        let expected = json!([{"address": VIP, "services": ["default/web"], "from": "n1", "to": "n3"}]);
+        assert_eq!(json!(moves.moves), expected);
+    }
+
+    #[test]
+    fn a_timeout_names_the_hold_down_of_an_earlier_pin() {
+        let wait = Wait {
+            timeout: Duration::from_secs(60),
+        };
+        let before = with(&[merged(
+            claim(),
+            json!({"metadata": {"annotations": {MOVE_TO: "n2"}}}),
+        )]);
+        let late = |node| late_arrival(&before, VIP.parse().unwrap(), node, wait);
+        assert!(late("n2").message.contains("hold-down of 10s, or of up to 180s"));
+        assert!(late("n2").fix.unwrap().contains("--timeout 180s"));
+        assert_eq!(late("n3").message, "The handover did not finish within 60s.");
     }
 
     #[test]
