@@ -1,4 +1,10 @@
 //! Creates the pools so that FerroLB adopts every address, while MetalLB's speakers still answer.
+//!
+//! Only the node that announces an address has the conntrack entries of its connections, so the address must stay
+//! there. The pools therefore start without `layer2`, and get it once each claim is pinned to MetalLB's node.
+
+mod announcers;
+mod pins;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,8 +13,9 @@ use anyhow::{Context, Result};
 use ferrolb_crds::AddressPool;
 use ferrolb_crds::convert::pool::advertisements;
 use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams};
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use self::pins::Pins;
 use super::Migration;
 use super::source::Source;
 use crate::args::Wait;
@@ -57,54 +64,102 @@ pub(super) async fn run(
         migration.conclusion = "Nothing was changed, because of the errors above.".to_owned();
         return Ok(());
     }
-    for pool in &migration.pools {
-        apply(client, pool, true).await.context("nothing was changed")?;
-    }
-    // Until all pools exist, one with autoAssign would renumber the Services of the others.
-    for pool in migration
+    let is_staged = |pool: &Value| {
+        let existing = snapshot.pools.get(name(pool));
+        existing.is_none_or(|it| advertisements(&it.spec).is_empty())
+    };
+    let staged: Vec<Value> = migration
         .pools
         .iter()
-        .filter(|pool| !snapshot.pools.contains_key(name(pool)))
-    {
-        let mut passive = pool.clone();
-        if let Some(auto_assign) = passive.pointer_mut("/spec/autoAssign") {
-            *auto_assign = false.into();
-        }
-        apply(client, &passive, false).await.context(INTERRUPTED)?;
-    }
+        .filter(|it| is_staged(it))
+        .map(passive)
+        .collect();
     for pool in &migration.pools {
-        snapshot.add_pool(parse(&apply(client, pool, false).await.context(INTERRUPTED)?));
+        let planned = apply(client, pool, true).await.context("nothing was changed")?;
+        snapshot.add_pool(parse(&planned));
     }
+    switch(client, snapshot, &staged, migration, wait)
+        .await
+        .context(INTERRUPTED)
+}
 
-    let expected = advertised(&snapshot, migration);
-    let missing = |now: &Snapshot| -> Vec<IpAddr> {
+/// Applies the `staged` pools, and then the final ones, which the snapshot already has.
+async fn switch(
+    client: &Client,
+    mut snapshot: Snapshot,
+    staged: &[Value],
+    migration: &mut Migration,
+    wait: Wait,
+) -> Result<()> {
+    let staged_names: BTreeSet<_> = staged.iter().map(name).collect();
+    let expected = advertised(&snapshot, migration, |_| true);
+    let adopted = advertised(&snapshot, migration, |pool| staged_names.contains(pool));
+    let unclaimed = |now: &Snapshot| -> Vec<IpAddr> {
+        let is_vacant = |it: &IpAddr| {
+            now.claims
+                .get(it)
+                .is_none_or(|claim| claim.spec.holders.is_empty())
+        };
+        adopted.iter().copied().filter(is_vacant).collect()
+    };
+    let unowned = |now: &Snapshot| -> Vec<IpAddr> {
         expected
             .iter()
             .copied()
             .filter(|it| now.owner(*it).is_none())
             .collect()
     };
-    wait::for_claims(client, &mut snapshot, wait, |now| missing(now).is_empty())
-        .await
-        .context(INTERRUPTED)?;
-    let missing = missing(&snapshot);
-    for address in &missing {
-        let message = format!("No FerroLB speaker announced it within {:?}.", wait.timeout);
-        let finding = Finding::error("Timeout", format!("Address {address}"), message);
-        migration
-            .findings
-            .push(finding.with_fix(format!("See the cause with: kubectl ferrolb explain {address}")));
+
+    for pool in staged {
+        apply(client, pool, false).await?;
     }
-    migration.conclusion = match missing.is_empty() {
-        true => format!(
+    wait::for_claims(client, &mut snapshot, wait, |now| unclaimed(now).is_empty()).await?;
+    let late = unclaimed(&snapshot);
+    if !late.is_empty() {
+        time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
+        return Ok(());
+    }
+
+    let addresses = unowned(&snapshot);
+    let pins = Pins::set(client, &mut snapshot, addresses).await?;
+    for pool in &migration.pools {
+        apply(client, pool, false).await?;
+    }
+    let is_done = |now: &Snapshot| unowned(now).is_empty() && pins.have_settled(now);
+    wait::for_claims(client, &mut snapshot, wait, is_done).await?;
+    migration.findings.extend(pins.warnings(&snapshot));
+    pins::remove(client, &snapshot).await?;
+
+    let late = unowned(&snapshot);
+    if late.is_empty() {
+        migration.conclusion = format!(
             "Addresses that FerroLB now announces: {}. Stop MetalLB's speakers.",
             expected.len()
-        ),
-        false => {
-            "The pools exist. Keep MetalLB's speakers running, fix the errors and run this again.".to_owned()
-        }
-    };
+        );
+    } else {
+        time_out(migration, &late, "No FerroLB speaker announced it", wait);
+    }
     Ok(())
+}
+
+fn time_out(migration: &mut Migration, addresses: &[IpAddr], what: &str, wait: Wait) {
+    migration.findings.extend(addresses.iter().map(|address| {
+        let message = format!("{what} within {:?}.", wait.timeout);
+        Finding::error("Timeout", format!("Address {address}"), message)
+            .with_fix(format!("See the cause with: kubectl ferrolb explain {address}"))
+    }));
+    migration.conclusion =
+        "The pools exist. Keep MetalLB's speakers running, fix the errors and run this again.".to_owned();
+}
+
+/// The pool without announcements. Until all pools exist, `autoAssign` would renumber the Services of the others.
+fn passive(pool: &Value) -> Value {
+    let mut pool = pool.clone();
+    if let Some(Value::Object(spec)) = pool.get_mut("spec") {
+        spec.insert("autoAssign".to_owned(), json!(false));
+        spec.insert("layer2".to_owned(), json!([]));
+    }
+    pool
 }
 
 const INTERRUPTED: &str = "the cut-over is incomplete; keep MetalLB's speakers running and run this again";
@@ -125,12 +180,17 @@ fn name(pool: &Value) -> &str {
     manifests::text(pool, "/metadata/name")
 }
 
-/// The Services' current addresses, except those of pools without a `layer2` entry.
-fn advertised(snapshot: &Snapshot, migration: &Migration) -> BTreeSet<IpAddr> {
+/// The Services' current addresses in the selected pools, except in those without a `layer2` entry.
+fn advertised(
+    snapshot: &Snapshot,
+    migration: &Migration,
+    selects: impl Fn(&str) -> bool,
+) -> BTreeSet<IpAddr> {
     let layout = forecast::layout(snapshot);
     let is_advertised = |address: &IpAddr| {
         let pool = layout
             .pool_of(*address)
+            .filter(|name| selects(name.as_str()))
             .and_then(|name| snapshot.pools.get(name.as_str()));
         pool.is_some_and(|pool| !advertisements(&pool.spec).is_empty())
     };

@@ -13,11 +13,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use ferrolb_core::net::interface::MacAddress;
 use ferrolb_core::wire::arp::{self, ArpPacket, Operation};
+use ferrolb_crds::annotation::MOVE_TO;
 use ferrolb_tests::chart;
 use ferrolb_tests::lab::frames::FramePort;
 use ferrolb_tests::lab::objects::ingress;
 use ferrolb_tests::lab::prober::ProberOptions;
 use ferrolb_tests::lab::{Lab, eventually};
+use ferrolb_tests::survival::{Held, Protocol};
 use ferrolb_tests::timeouts::RECONCILE;
 use futures::{TryStreamExt, stream};
 use k8s_openapi::api::core::v1::Service;
@@ -33,6 +35,8 @@ use crate::tenant::Tenant;
 const WEB: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 207);
 const SHARED: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 254);
 const SILENT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 9);
+/// The Services in the pool `lan` that have connections.
+const CONNECTED: [&str; 4] = ["s4", "s5", "s6", "s7"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
@@ -63,6 +67,7 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         prober.wait_for_answers(50, RECONCILE).await
     };
     is_served().await?;
+    let connections = connect(&lab, &CONNECTED.map(|name| addresses[name].into())).await?;
 
     let kept = format!("keep their address: {count}; that do not: 0");
     let report = [
@@ -110,13 +115,41 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         "--replicas=0",
     ])?;
     let done = format!("now announces: {}. Stop MetalLB's speakers", announced.len());
-    eventually(RECONCILE, "the cut-over succeeds", async || {
+    let cut_over = eventually(RECONCILE, "the cut-over succeeds", async || {
         plugin.expect("migrate metallb --cut-over", 0, &[&done])
     })
     .await?;
     is_served().await?;
     drop(speakers);
     is_served().await?;
+    let lost = connections.lost(RECONCILE).await;
+    ensure!(lost.is_empty(), "{lost:#?}\n{}", cut_over.stderr);
+    drop(connections);
+    cut_over.expect(
+        0,
+        &["192.0.2.207 of default/web (NodeChanged)", "(NodeNotSelected)"],
+    )?;
+    plugin.expect("migrate metallb --cut-over", 0, &[&done])?;
+    for address in &announced {
+        let claim = tenant.claim(&address.to_string()).await?.context("no claim")?;
+        ensure!(
+            !claim.annotations().contains_key(MOVE_TO),
+            "{address} is still pinned"
+        );
+        if *address != WEB {
+            let status = claim.status.context("no status")?;
+            assert_eq!(
+                status.owner.context("no owner")?.node,
+                metallb_node(*address),
+                "{address}"
+            );
+            assert_eq!(
+                status.last_move.and_then(|it| it.from),
+                None,
+                "{address} had another owner first"
+            );
+        }
+    }
     assert_eq!(
         client.neighbor(WEB.into())?,
         Some(lab.node("n2")?.lan().mac()),
@@ -182,6 +215,24 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
     Ok(())
 }
 
+/// An uneven spread, which FerroLB would not choose. The pool of [`WEB`] does not select its node.
+fn metallb_node(address: Ipv4Addr) -> &'static str {
+    match address == WEB || address.octets()[3].is_multiple_of(4) {
+        true => "n1",
+        false => "n2",
+    }
+}
+
+/// Opens TCP connections that are in constant use.
+async fn connect(lab: &Lab, vips: &[IpAddr]) -> Result<Held> {
+    for node in lab.nodes() {
+        node.wait_forwards(vips).await?;
+    }
+    let client = lab.client_host()?;
+    client.exec("ip", &["route", "add", "198.18.0.0/24", "dev", "eth0"])?;
+    Held::open(&client, vips, &[Protocol::Tcp]).await
+}
+
 fn sample() -> Result<String> {
     Ok(std::fs::read_to_string(
         chart::source().join("tests/samples/metallb/resources.yaml"),
@@ -195,6 +246,7 @@ async fn install_metallb(lab: &Lab, count: usize) -> Result<BTreeMap<String, Ipv
         crd("IPAddressPool", "v1beta1"),
         crd("L2Advertisement", "v1beta1"),
         crd("BGPPeer", "v1beta2"),
+        crd("ServiceL2Status", "v1beta1"),
     ];
     let labels = json!({"app": "metallb"});
     let pod = json!({"containers": [{"name": "controller", "image": "metallb/controller"}], "nodeSelector": {"no": "node"}});
@@ -244,13 +296,12 @@ async fn install_metallb(lab: &Lab, count: usize) -> Result<BTreeMap<String, Ipv
     ];
     // In descending order, so that a new allocation would differ.
     for (number, last) in (services.len()..count).zip((1..250).rev()) {
-        let marks = annotated("metallb.io/ip-allocated-from-pool", "lan", 80);
-        services.push((
-            &home,
-            format!("s{number}"),
-            Ipv4Addr::new(198, 18, 0, last),
-            marks,
-        ));
+        let name = format!("s{number}");
+        let mut fields = annotated("metallb.io/ip-allocated-from-pool", "lan", 80);
+        if CONNECTED.contains(&name.as_str()) {
+            fields["spec"] = json!({"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
+        }
+        services.push((&home, name, Ipv4Addr::new(198, 18, 0, last), fields));
     }
     stream::iter(services.iter().map(anyhow::Ok))
         .try_for_each_concurrent(8, async |(tenant, name, address, fields)| {
@@ -263,14 +314,32 @@ async fn install_metallb(lab: &Lab, count: usize) -> Result<BTreeMap<String, Ipv
             Ok(())
         })
         .await?;
+    let announced = services.iter().filter(|(_, _, address, _)| *address != SILENT);
+    let statuses: Vec<_> = announced
+        .map(|(tenant, name, address, _)| l2_status(tenant, name, *address))
+        .collect();
+    let statuses = json!({"apiVersion": "v1", "kind": "List", "items": statuses}).to_string();
+    eventually(RECONCILE, "ServiceL2Status is served", async || {
+        lab.apply(&statuses)
+    })
+    .await?;
     Ok(services
         .into_iter()
         .map(|(_, name, address, _)| (name, address))
         .collect())
 }
 
+fn l2_status(tenant: &Tenant, name: &str, address: Ipv4Addr) -> Value {
+    json!({
+        "apiVersion": "metallb.io/v1beta1", "kind": "ServiceL2Status",
+        "metadata": {"name": format!("l2-{name}"), "namespace": "metallb-system"},
+        "status": {"node": metallb_node(address), "serviceName": name, "serviceNamespace": tenant.namespace},
+    })
+}
+
 fn crd(kind: &str, version: &str) -> Value {
-    let plural = format!("{}s", kind.to_lowercase());
+    let suffix = if kind.ends_with('s') { "es" } else { "s" };
+    let plural = format!("{}{suffix}", kind.to_lowercase());
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
@@ -289,18 +358,16 @@ struct Speakers {
 }
 
 impl Speakers {
-    /// Spreads the addresses over the nodes. The first is on `n1`, so that FerroLB moves [`WEB`].
     fn start(lab: &Lab, addresses: &[Ipv4Addr]) -> Result<Self> {
         let (stop, mut threads) = (Arc::new(AtomicBool::new(false)), Vec::new());
         for address in addresses {
             lab.oracle()?.leave_alone((*address).into());
         }
-        for (index, node) in lab.nodes().iter().enumerate() {
+        for node in lab.nodes() {
             let own: Vec<_> = addresses
                 .iter()
                 .copied()
-                .skip(index)
-                .step_by(lab.nodes().len())
+                .filter(|it| metallb_node(*it) == node.name())
                 .collect();
             let bytes = u64::from_str_radix(&node.lan().mac().replace(':', ""), 16)?.to_be_bytes();
             let mac = MacAddress(bytes[2..].try_into()?);

@@ -1,0 +1,148 @@
+//! Finds the node on which MetalLB announces each address.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::Result;
+use ferrolb_core::k8s::service::ServiceKey;
+use k8s_openapi::api::core::v1::Event;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use tokio::time::{Instant, sleep};
+
+use crate::client::{Client, Selector};
+use crate::snapshot::{self, Snapshot};
+
+/// Events expire, but MetalLB repeats them when a Service changes, as it does when FerroLB adopts its address.
+const EVENT_WAIT: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// MetalLB's statement that a node announces a Service.
+struct Announcement {
+    service: ServiceKey,
+    node: String,
+    at: Option<Time>,
+}
+
+/// The node of each of the addresses for which MetalLB reports one. Old versions report it only in Events.
+pub(super) async fn read(
+    client: &Client,
+    snapshot: &Snapshot,
+    addresses: &[IpAddr],
+) -> Result<BTreeMap<IpAddr, String>> {
+    let kind = GroupVersionKind::gvk("metallb.io", "v1beta1", "ServiceL2Status");
+    let statuses = client
+        .list_dynamic(&ApiResource::from_gvk(&kind), Selector::ALL)
+        .await?;
+    let reported: Vec<_> = statuses.iter().flatten().filter_map(|it| of_status(it)).collect();
+    if !reported.is_empty() {
+        return Ok(latest(reported, snapshot, addresses));
+    }
+    let selector = Selector {
+        fields: "reason=nodeAssigned,involvedObject.kind=Service",
+        ..Selector::ALL
+    };
+    let deadline = Instant::now() + EVENT_WAIT;
+    loop {
+        let events = client.list::<Event>(selector).await?;
+        let reported = events.into_iter().flatten().filter_map(of_event).collect();
+        let nodes = latest(reported, snapshot, addresses);
+        if nodes.len() == addresses.len() || Instant::now() >= deadline {
+            return Ok(nodes);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+fn of_status(object: &DynamicObject) -> Option<Announcement> {
+    let field = |name: &str| object.data.get("status")?.get(name)?.as_str();
+    Some(Announcement {
+        service: ServiceKey::new(field("serviceNamespace")?, field("serviceName")?),
+        node: field("node")?.to_owned(),
+        at: object.metadata.creation_timestamp.clone(),
+    })
+}
+
+/// Parses `announcing from node "n1" with protocol "layer2"`. The oldest versions omit the protocol.
+fn of_event(event: Event) -> Option<Announcement> {
+    let message = event.message?;
+    let (node, rest) = message.strip_prefix("announcing from node \"")?.split_once('"')?;
+    let service = ServiceKey::new(event.involved_object.namespace?, event.involved_object.name?);
+    matches!(rest, "" | " with protocol \"layer2\"").then(|| Announcement {
+        service,
+        node: node.to_owned(),
+        at: event.last_timestamp,
+    })
+}
+
+/// The newest announcement counts, because those of earlier nodes may remain.
+fn latest(
+    mut reported: Vec<Announcement>,
+    snapshot: &Snapshot,
+    addresses: &[IpAddr],
+) -> BTreeMap<IpAddr, String> {
+    reported.sort_by(|a, b| a.at.cmp(&b.at));
+    let mut nodes = BTreeMap::new();
+    for Announcement { service, node, .. } in reported {
+        let ingress = snapshot.services.get(&service).map(snapshot::ingress);
+        nodes.extend(
+            ingress
+                .into_iter()
+                .flatten()
+                .map(|address| (address, node.clone())),
+        );
+    }
+    addresses.iter().filter_map(|it| nodes.remove_entry(it)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::snapshot::fixture::{VIP, healthy};
+
+    fn node(reported: impl IntoIterator<Item = Option<Announcement>>) -> Option<String> {
+        let vip = VIP.parse().unwrap();
+        latest(reported.into_iter().flatten().collect(), &healthy(), &[vip]).remove(&vip)
+    }
+
+    #[test]
+    fn takes_the_newest_status_of_the_service() {
+        let status = |service: &str, node: &str, year: u32| {
+            let object = json!({
+                "metadata": {"creationTimestamp": format!("{year}-01-01T00:00:00Z")},
+                "status": {"serviceNamespace": "default", "serviceName": service, "node": node},
+            });
+            of_status(&from_value(object).unwrap())
+        };
+        let reported = [
+            status("web", "n2", 2025),
+            status("web", "n1", 2024),
+            status("db", "n3", 2026),
+        ];
+        assert_eq!(node(reported).unwrap(), "n2");
+        assert_eq!(node([status("db", "n3", 2026)]), None);
+    }
+
+    #[test]
+    fn takes_the_newest_layer2_event() {
+        let event = |text: &str, year: u32| {
+            let object = json!({
+                "metadata": {},
+                "involvedObject": {"namespace": "default", "name": "web"},
+                "message": format!("announcing from node {text}"),
+                "lastTimestamp": format!("{year}-01-01T00:00:00Z"),
+            });
+            of_event(from_value(object).unwrap())
+        };
+        let reported = [
+            event(r#""n2" with protocol "layer2""#, 2025),
+            event(r#""n1" with protocol "layer2""#, 2024),
+            event(r#""n3" with protocol "bgp""#, 2026),
+        ];
+        assert_eq!(node(reported).unwrap(), "n2");
+        assert_eq!(node([event(r#""n1""#, 2020)]).unwrap(), "n1");
+    }
+}

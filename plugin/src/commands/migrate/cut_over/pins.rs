@@ -1,0 +1,258 @@
+//! Pins addresses to MetalLB's nodes until they have their first owner.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use anyhow::{Context, Result};
+use ferrolb_core::net::address::claim_name;
+use ferrolb_crds::AddressClaim;
+use ferrolb_crds::annotation::MOVE_TO;
+use futures::{StreamExt, TryStreamExt, stream};
+use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+use super::announcers;
+use crate::client::{Client, is_forbidden};
+use crate::finding::Finding;
+use crate::output::list;
+use crate::placement::Placement;
+use crate::snapshot::{self, Snapshot};
+
+/// Tells these pins from the user's, so that a second run can remove those of an interrupted one.
+const FIELD_MANAGER: &str = "kubectl-ferrolb-cut-over";
+const CONCURRENT_PATCHES: usize = 8;
+
+pub(super) struct Pins {
+    /// The addresses that had no owner.
+    addresses: Vec<IpAddr>,
+    /// MetalLB's node for those that have one. An error is a missing permission.
+    nodes: Result<BTreeMap<IpAddr, String>>,
+}
+
+impl Pins {
+    /// Also adds the EndpointSlices to the snapshot.
+    pub(super) async fn set(
+        client: &Client,
+        snapshot: &mut Snapshot,
+        addresses: Vec<IpAddr>,
+    ) -> Result<Self> {
+        match pin(client, snapshot, &addresses).await {
+            Err(error) if !is_forbidden(&error) => Err(error),
+            nodes => Ok(Self { addresses, nodes }),
+        }
+    }
+
+    /// Whether no address is on its way to its node. If that node was slow to take it, idle connections survive
+    /// the detour.
+    pub(super) fn have_settled(&self, now: &Snapshot) -> bool {
+        let placement = Placement::of(now);
+        self.nodes.iter().flatten().all(|(address, node)| {
+            now.owner(*address) == Some(node)
+                || !placement.preference(*address, node).is_requested
+                || placement.obstacle(*address, node).is_some()
+        })
+    }
+
+    /// Names the addresses whose connections could not be kept.
+    pub(super) fn warnings(&self, now: &Snapshot) -> Vec<Finding> {
+        let nodes = match &self.nodes {
+            Ok(nodes) => nodes,
+            Err(error) => return Vec::from_iter(unpinned(now, self.addresses.iter(), &format!("{error:#}"))),
+        };
+        let placement = Placement::of(now);
+        let changed = nodes.iter().filter_map(|(address, node)| {
+            let change = change(now, &placement, *address, node)?;
+            let message = format!("MetalLB announced it on {node}. {change}");
+            let finding = Finding::warning(
+                "NodeChanged",
+                format!("Address {}", describe(now, *address)),
+                message,
+            );
+            Some(finding.with_fix(format!(
+                "See each node's reason with: kubectl ferrolb explain {address}"
+            )))
+        });
+        let unknown = self.addresses.iter().filter(|it| !nodes.contains_key(it));
+        let cause = "MetalLB names no node in a ServiceL2Status or a nodeAssigned Event";
+        changed.chain(unpinned(now, unknown, cause)).collect()
+    }
+}
+
+async fn pin(
+    client: &Client,
+    snapshot: &mut Snapshot,
+    addresses: &[IpAddr],
+) -> Result<BTreeMap<IpAddr, String>> {
+    if addresses.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    snapshot.read_endpoints(client).await?;
+    let nodes = announcers::read(client, snapshot, addresses).await?;
+    let may_pin = |claim: &AddressClaim| is_pinned_here(claim) || !claim.annotations().contains_key(MOVE_TO);
+    let pins = nodes
+        .iter()
+        .filter(|(address, _)| snapshot.claims.get(address).is_some_and(may_pin));
+    annotate(
+        client,
+        pins.map(|(address, node)| (*address, Some(node.as_str()))),
+    )
+    .await?;
+    Ok(nodes)
+}
+
+/// Removes the pins of this run and of earlier ones. An address without an owner needs its pin for the next run.
+pub(super) async fn remove(client: &Client, now: &Snapshot) -> Result<()> {
+    let claims = now.claims.iter();
+    let done = claims.filter(|(address, claim)| is_pinned_here(claim) && now.owner(**address).is_some());
+    annotate(client, done.map(|(address, _)| (*address, None))).await
+}
+
+fn is_pinned_here(claim: &AddressClaim) -> bool {
+    let key = format!("f:{MOVE_TO}");
+    let entries = claim.managed_fields().iter();
+    let mut own = entries.filter(|entry| entry.manager.as_deref() == Some(FIELD_MANAGER));
+    own.any(|entry| {
+        let annotations = entry
+            .fields_v1
+            .as_ref()
+            .and_then(|it| it.0.pointer("/f:metadata/f:annotations"));
+        annotations.is_some_and(|it| it.get(&key).is_some())
+    })
+}
+
+async fn annotate(client: &Client, pins: impl Iterator<Item = (IpAddr, Option<&str>)>) -> Result<()> {
+    let (claims, params) = (client.api::<AddressClaim>(), PatchParams::apply(FIELD_MANAGER));
+    let patches = stream::iter(pins).map(async |(address, node)| {
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {MOVE_TO: node}}}));
+        let patched = client
+            .find(claims.patch(&claim_name(address), &params, &patch))
+            .await;
+        patched
+            .map(drop)
+            .with_context(|| format!("cannot annotate the AddressClaim of {address}"))
+    });
+    patches.buffer_unordered(CONCURRENT_PATCHES).try_collect().await
+}
+
+/// How an owned address has left MetalLB's node, or will.
+fn change(now: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str) -> Option<String> {
+    let owner = now.owner(address)?;
+    if owner != node {
+        let cause = match placement.obstacle(address, node) {
+            Some(obstacle) => format!("{} ({})", obstacle.meaning(), obstacle.code()),
+            None => format!("The speaker on {node} did not take it"),
+        };
+        return Some(format!(
+            "It moved to {owner}, which breaks its connections. {cause}."
+        ));
+    }
+    if let Some(first) = snapshot::last_move(now.claims.get(&address)?).and_then(|it| it.from) {
+        return Some(format!(
+            "It went to {first} first, which breaks the connections that were active meanwhile."
+        ));
+    }
+    let weight = |node: &str| placement.preference(address, node).weight;
+    let own = weight(node);
+    let preferred = now
+        .nodes
+        .keys()
+        .find(|it| weight(it) > own && placement.obstacle(address, it).is_none())?;
+    Some(format!(
+        "The pool's preferredNodes rank {preferred} higher, so it will move, which breaks its connections."
+    ))
+}
+
+/// One warning for the owned addresses that were not pinned.
+fn unpinned<'a>(now: &Snapshot, addresses: impl Iterator<Item = &'a IpAddr>, cause: &str) -> Option<Finding> {
+    let owned = addresses.filter(|it| now.owner(**it).is_some());
+    let names: Vec<_> = owned.map(|it| describe(now, *it)).collect();
+    let message = format!(
+        "These addresses may have changed nodes, which breaks their connections: {}. Cause: {cause}.",
+        list(&names)
+    );
+    (!names.is_empty()).then(|| Finding::warning("NodeNotKept", "Cluster", message))
+}
+
+fn describe(now: &Snapshot, address: IpAddr) -> String {
+    let holders = now.claims.get(&address).into_iter().flat_map(snapshot::holders);
+    format!("{address} of {}", list(holders))
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::anyhow;
+    use serde_json::{Value, from_value};
+
+    use super::*;
+    use crate::snapshot::fixture::{VIP, claim, healthy, local_claim, merged, pool, with};
+
+    fn pins(node: Option<&str>) -> Pins {
+        let vip = VIP.parse().unwrap();
+        Pins {
+            addresses: vec![vip],
+            nodes: Ok(node.iter().map(|node| (vip, (*node).to_owned())).collect()),
+        }
+    }
+
+    fn warning(pins: &Pins, objects: &[Value]) -> String {
+        let warnings = pins.warnings(&with(objects));
+        list(warnings.iter().map(|it| format!("{}: {}", it.object, it.message)))
+    }
+
+    #[test]
+    fn names_each_address_that_leaves_its_node() {
+        assert_eq!(pins(Some("n1")).warnings(&healthy()), []);
+        let last_move = json!({"from": "n3", "reason": "Requested", "at": "2026-01-01T00:00:00.000000Z"});
+        let detour = merged(claim(), json!({"status": {"lastMove": last_move}}));
+        let preferred = json!([{"weight": 1, "selector": {"matchLabels": {"name": "n3"}}}]);
+        let preferring = pool(json!({"layer2": [{"preferredNodes": preferred}]}));
+        for (node, object, expected) in [
+            (Some("n2"), local_claim(), "no ready endpoint (NoLocalEndpoint)"),
+            (Some("n2"), claim(), "on n2. It moved to n1"),
+            (Some("n1"), detour, "It went to n3 first"),
+            (Some("n1"), preferring, "rank n3 higher"),
+            (None, claim(), "MetalLB names no node"),
+        ] {
+            let found = warning(&pins(node), &[object]);
+            assert!(
+                found.contains(expected) && found.contains("192.0.2.200 of default/web"),
+                "{found}"
+            );
+        }
+        let forbidden = Pins {
+            nodes: Err(anyhow!("missing permission")),
+            ..pins(None)
+        };
+        assert!(warning(&forbidden, &[]).contains("default/web. Cause: missing permission"));
+    }
+
+    #[test]
+    fn waits_only_for_a_node_that_can_take_the_address() {
+        let pinned = |claim| {
+            with(&[merged(
+                claim,
+                json!({"metadata": {"annotations": {MOVE_TO: "n2"}}}),
+            )])
+        };
+        assert!(!pins(Some("n2")).have_settled(&pinned(claim())));
+        assert!(pins(Some("n2")).have_settled(&pinned(local_claim())));
+        assert!(
+            pins(Some("n3")).have_settled(&pinned(claim())),
+            "the user's pin wins"
+        );
+    }
+
+    #[test]
+    fn recognizes_only_its_own_pins() {
+        let is_own = |manager: &str, key: &str| {
+            let entry = json!({"manager": manager, "fieldsV1": {"f:metadata": {"f:annotations": {key: {}}}}});
+            is_pinned_here(
+                &from_value(merged(claim(), json!({"metadata": {"managedFields": [entry]}}))).unwrap(),
+            )
+        };
+        assert!(is_own(FIELD_MANAGER, "f:ferrolb.io/move-to"));
+        assert!(!is_own("kubectl-ferrolb", "f:ferrolb.io/move-to"));
+        assert!(!is_own(FIELD_MANAGER, "."), "the user has overwritten it");
+    }
+}
