@@ -1,10 +1,13 @@
 //! The command line.
 
+mod connection;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
+pub(crate) use self::connection::Connection;
 use crate::output::Format;
 
 /// Inspect and operate FerroLB.
@@ -18,27 +21,11 @@ use crate::output::Format;
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
-    #[command(flatten)]
-    pub(crate) connection: Connection,
     /// Output format
     #[arg(short, long, global = true, value_name = "FORMAT")]
     pub(crate) output: Option<Format>,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Connection {
-    /// Path to the kubeconfig file
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) kubeconfig: Option<PathBuf>,
-    /// Name of the kubeconfig context
-    #[arg(long, global = true)]
-    pub(crate) context: Option<String>,
-    /// Namespace of the Service, or of MetalLB
-    #[arg(short, long, global = true)]
-    pub(crate) namespace: Option<String>,
-    /// Time limit for each API request
-    #[arg(long, global = true, value_name = "DURATION", default_value = "30s", value_parser = duration)]
-    pub(crate) request_timeout: Duration,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
 }
 
 #[derive(Debug, Subcommand)]

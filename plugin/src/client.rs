@@ -1,18 +1,26 @@
 //! The connection to the API server: time limits, and errors that name the cause.
 
+mod credentials;
+mod exec;
+mod kubeconfig;
 mod list;
+mod proxy;
+mod settings;
 #[cfg(test)]
 mod tests;
+mod transport;
 
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
-use kube::config::{KubeConfigOptions, Kubeconfig};
-use kube::{Api, Config, Resource};
+use anyhow::{Result, anyhow};
+use kube::{Api, Resource};
 
+use self::kubeconfig::given;
 use self::list::Watches;
 pub(crate) use self::list::{Parsed, Selector, Unreadable, parse};
+use self::proxy::Proxy;
+use self::settings::Settings;
 use crate::args::Connection;
 
 pub(crate) const FIELD_MANAGER: &str = "kubectl-ferrolb";
@@ -34,31 +42,17 @@ struct Refusal {
 }
 
 impl Client {
-    /// Reads the kubeconfig. Sends no request.
+    /// Reads the kubeconfig and loads the credentials. Sends no request.
     pub(crate) async fn connect(flags: &Connection) -> Result<Self> {
-        let options = KubeConfigOptions {
-            context: flags.context.clone(),
-            ..KubeConfigOptions::default()
-        };
-        let config = match (&flags.kubeconfig, &flags.context) {
-            (Some(path), _) => {
-                let file = Kubeconfig::read_from(path).context("cannot use --kubeconfig")?;
-                Config::from_custom_kubeconfig(file, &options)
-                    .await
-                    .map_err(anyhow::Error::from)
-            }
-            (None, Some(_)) => Config::from_kubeconfig(&options)
-                .await
-                .map_err(anyhow::Error::from),
-            (None, None) => Config::infer().await.map_err(anyhow::Error::from),
-        };
-        let mut config = config.context("cannot use the kubeconfig")?;
-        if let Some(namespace) = &flags.namespace {
-            config.default_namespace.clone_from(namespace);
-        }
+        let settings = Settings::read(flags)?;
+        let proxy_url = given(&settings.cluster.proxy_url);
+        let proxy = Proxy::choose(&settings.server, proxy_url, |name| std::env::var(name).ok())?;
         Ok(Self {
-            server: config.cluster_url.to_string(),
-            kube: kube::Client::try_from(config).context("cannot use the kubeconfig")?,
+            server: match &proxy {
+                Some(proxy) => format!("{} (through the proxy {proxy})", settings.server),
+                None => settings.server.to_string(),
+            },
+            kube: transport::client(settings, proxy)?,
             timeout: flags.request_timeout,
             watches: None,
         })

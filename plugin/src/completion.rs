@@ -4,11 +4,11 @@
 //! candidate per line, then a directive.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::{Arg, CommandFactory};
+use clap::{Arg, CommandFactory, FromArgMatches};
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use kube::ResourceExt;
 use kube::api::ApiResource;
@@ -89,7 +89,9 @@ fn candidates(before: &[String], current: &str) -> Candidates {
         );
     };
     match arg.get_id().as_str() {
-        "filename" | "kubeconfig" => Candidates::Files,
+        "filename" | "kubeconfig" | "certificate_authority" | "client_certificate" | "client_key" => {
+            Candidates::Files
+        }
         "target" => Candidates::Services,
         "node" => Candidates::Nodes,
         "namespace" => Candidates::Namespaces,
@@ -116,24 +118,22 @@ async fn resolve(candidates: Candidates, before: &[String]) -> Result<Vec<String
         Candidates::Nodes => (ApiResource::erase::<Node>(&()), Selector::ALL),
         Candidates::Namespaces => (ApiResource::erase::<Namespace>(&()), Selector::ALL),
     };
-    let words: Vec<&str> = before.iter().flat_map(|word| word.splitn(2, '=')).collect();
-    let flag = |names: &[&str]| {
-        let value = words.iter().skip_while(|word| !names.contains(word)).nth(1);
-        value.map(|value| (*value).to_owned())
-    };
-    let connection = Connection {
-        kubeconfig: flag(&["--kubeconfig"]).map(PathBuf::from),
-        context: flag(&["--context"]),
-        namespace: flag(&["-n", "--namespace"]),
-        request_timeout: Duration::from_secs(5),
-    };
-    let client = Client::connect(&connection).await?;
+    let client = Client::connect(&connection(before)?).await?;
     let objects = client.list_dynamic(&resource, selector).await?;
     let names = objects.iter().flatten().map(|object| match object.namespace() {
         Some(namespace) if namespace != client.namespace() => format!("{namespace}/{}", object.name_any()),
         _ => object.name_any(),
     });
     Ok(names.collect())
+}
+
+/// The connection flags of an incomplete command line.
+fn connection(words: &[String]) -> Result<Connection> {
+    let parser = Args::command().no_binary_name(true).ignore_errors(true);
+    Ok(Connection {
+        request_timeout: Duration::from_secs(5),
+        ..Connection::from_arg_matches(&parser.try_get_matches_from(words)?)?
+    })
 }
 
 #[cfg(test)]
@@ -143,6 +143,19 @@ mod tests {
     fn after(line: &str, current: &str) -> Candidates {
         let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
         candidates(&words, current)
+    }
+
+    #[test]
+    fn connects_with_the_flags_typed_so_far() {
+        for line in ["--context a move --as=b", "explain --as b --context=a -n"] {
+            let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
+            let flags = connection(&words).unwrap();
+            assert_eq!(
+                (flags.context, flags.as_user),
+                (Some("a".into()), Some("b".into())),
+                "{line}"
+            );
+        }
     }
 
     #[test]

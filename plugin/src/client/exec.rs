@@ -1,0 +1,87 @@
+//! Runs an exec credential plugin.
+
+use std::io::{IsTerminal, stdin};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::config::{ExecAuthCluster, ExecInteractiveMode};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::kubeconfig::{Cluster, Exec, given};
+
+/// The cluster's extension that configures the plugin.
+const EXTENSION: &str = "client.authentication.k8s.io/exec";
+
+#[derive(Deserialize)]
+struct ExecCredential {
+    status: Status,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Status {
+    pub(super) token: Option<String>,
+    pub(super) client_certificate_data: Option<String>,
+    pub(super) client_key_data: Option<String>,
+    pub(super) expiration_timestamp: Option<Time>,
+}
+
+/// Errors omit the plugin's arguments, environment and output, which may all be secret.
+pub(super) fn run(plugin: &Exec, cluster: &Cluster) -> Result<Status> {
+    let program = plugin
+        .command
+        .as_ref()
+        .context("the user's exec has no command")?;
+    let name = format!("the credential plugin {}", program.display());
+    // Piped input belongs to `-f -`.
+    let is_interactive = plugin.interactive_mode != Some(ExecInteractiveMode::Never) && stdin().is_terminal();
+    ensure!(
+        is_interactive || plugin.interactive_mode != Some(ExecInteractiveMode::Always),
+        "{name} has interactiveMode Always, but standard input is not a terminal"
+    );
+    let spec = match plugin.provide_cluster_info {
+        Some(true) => json!({"interactive": is_interactive, "cluster": describe(cluster)?}),
+        Some(false) | None => json!({"interactive": is_interactive}),
+    };
+    let request = json!({"apiVersion": plugin.api_version, "kind": "ExecCredential", "spec": spec});
+    let variables = plugin.env.iter().flatten();
+    let output = Command::new(program)
+        .args(plugin.args.iter().flatten())
+        .envs(variables.filter_map(|it| Some((given(&it.name)?, it.value.as_deref().unwrap_or_default()))))
+        .env("KUBERNETES_EXEC_INFO", request.to_string())
+        .stdin(if is_interactive {
+            Stdio::inherit()
+        } else {
+            Stdio::null()
+        })
+        .stderr(Stdio::inherit())
+        .output();
+    let output = output.with_context(|| match given(&plugin.install_hint) {
+        Some(hint) => format!(
+            "cannot start {name} ({})",
+            hint.split_whitespace().collect::<Vec<_>>().join(" ")
+        ),
+        None => format!("cannot start {name}"),
+    })?;
+    ensure!(output.status.success(), "{name} failed with {}", output.status);
+    let credential = serde_saphyr::from_slice::<ExecCredential>(&output.stdout).ok();
+    let status = credential.map(|it| it.status);
+    status
+        .filter(|it| given(&it.token).or(given(&it.client_certificate_data)).is_some())
+        .with_context(|| format!("{name} did not print an ExecCredential with a token or a certificate"))
+}
+
+fn describe(cluster: &Cluster) -> Result<ExecAuthCluster> {
+    let mut extensions = cluster.extensions.iter().flatten();
+    let extension = extensions.find(|it| given(&it.name) == Some(EXTENSION));
+    Ok(ExecAuthCluster {
+        server: cluster.server.clone(),
+        insecure_skip_tls_verify: cluster.insecure_skip_tls_verify,
+        certificate_authority_data: cluster.authority_pem()?,
+        proxy_url: cluster.proxy_url.clone(),
+        tls_server_name: cluster.tls_server_name.clone(),
+        config: extension.and_then(|it| it.extension.clone()),
+    })
+}

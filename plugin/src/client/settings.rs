@@ -1,0 +1,153 @@
+//! Selects the cluster and the user from the kubeconfig, and applies the flags to them.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, ensure};
+use http::Uri;
+use secrecy::{ExposeSecret, SecretString};
+
+use super::kubeconfig::{Cluster, Kubeconfig, User, given};
+use crate::args::Connection;
+use crate::output::list;
+
+pub(super) struct Settings {
+    pub(super) server: Uri,
+    pub(super) cluster: Cluster,
+    pub(super) user: User,
+    pub(super) namespace: String,
+}
+
+impl Settings {
+    pub(super) fn read(flags: &Connection) -> Result<Self> {
+        let explicit = flags
+            .kubeconfig
+            .as_deref()
+            .filter(|it| !it.as_os_str().is_empty());
+        let mut file = Kubeconfig::read(explicit)?;
+        let name = given(&flags.context).or(given(&file.current_context));
+        // As in kubectl, --server replaces a current context that does not exist.
+        let (required, optional) = match given(&flags.server) {
+            Some(_) => (given(&flags.context), name),
+            None => (name, None),
+        };
+        let context = take(&mut file.contexts, "context", required, optional)?;
+        let mut cluster = take(
+            &mut file.clusters,
+            "cluster",
+            given(&flags.cluster),
+            given(&context.cluster),
+        )?;
+        let mut user = take(&mut file.users, "user", given(&flags.user), given(&context.user))?;
+        let mut namespace = given(&flags.namespace)
+            .or(given(&context.namespace))
+            .map(str::to_owned);
+        if given(&flags.server).or(given(&cluster.server)).is_none() {
+            let pod = kube::Config::incluster().ok().with_context(|| match name {
+                Some(name) => {
+                    format!("the kubeconfig has no server for context {name:?}. See kubectl config view")
+                }
+                None => {
+                    "no kubeconfig has a current context. Set KUBECONFIG, or pass --kubeconfig or --context"
+                        .to_owned()
+                }
+            })?;
+            cluster.server = Some(pod.cluster_url.to_string());
+            cluster.certificate_authority = pod.root_cert_file;
+            user.token_file = pod.auth_info.token_file.map(Into::into);
+            namespace.get_or_insert(pod.default_namespace);
+        }
+        override_cluster(&mut cluster, flags);
+        override_user(&mut user, flags)?;
+        let server = server_url(given(&cluster.server).unwrap_or_default())?;
+        if server.scheme_str() == Some("http") {
+            // As in kubectl, credentials are never sent in the clear.
+            user = User {
+                as_user: user.as_user,
+                as_uid: user.as_uid,
+                as_groups: user.as_groups,
+                as_user_extra: user.as_user_extra,
+                ..User::default()
+            };
+        }
+        Ok(Self {
+            server,
+            cluster,
+            user,
+            namespace: namespace.unwrap_or_else(|| "default".to_owned()),
+        })
+    }
+}
+
+/// The entry named `required`, or else the one named `optional` if it exists, or else an empty one.
+fn take<T: Default>(
+    entries: &mut BTreeMap<String, T>,
+    kind: &str,
+    required: Option<&str>,
+    optional: Option<&str>,
+) -> Result<T> {
+    let Some(name) = required else {
+        return Ok(optional.and_then(|name| entries.remove(name)).unwrap_or_default());
+    };
+    let entry = entries.remove(name);
+    entry.with_context(|| {
+        format!(
+            "the kubeconfig has no {kind} {name:?}. It has: {}",
+            list(entries.keys())
+        )
+    })
+}
+
+fn override_cluster(cluster: &mut Cluster, flags: &Connection) {
+    if let Some(server) = given(&flags.server) {
+        cluster.server = Some(server.to_owned());
+        cluster.tls_server_name = None;
+    }
+    if let Some(name) = given(&flags.tls_server_name) {
+        cluster.tls_server_name = Some(name.to_owned());
+    }
+    if flags.certificate_authority.is_some() || flags.insecure_skip_tls_verify == Some(true) {
+        cluster
+            .certificate_authority
+            .clone_from(&flags.certificate_authority);
+        cluster.certificate_authority_data = None;
+        cluster.insecure_skip_tls_verify = flags.insecure_skip_tls_verify;
+    }
+}
+
+fn override_user(user: &mut User, flags: &Connection) -> Result<()> {
+    let expose = |secret: &Option<SecretString>| secret.as_ref().map(|it| it.expose_secret().to_owned());
+    let token = expose(&flags.token);
+    if given(&token).is_some() {
+        (user.token, user.token_file) = (token, None);
+    }
+    if let Some(path) = &flags.client_certificate {
+        (user.client_certificate, user.client_certificate_data) = (Some(path.clone()), None);
+    }
+    if let Some(path) = &flags.client_key {
+        (user.client_key, user.client_key_data) = (Some(path.clone()), None);
+    }
+    for (field, flag) in [
+        (&mut user.username, &flags.username),
+        (&mut user.password, &expose(&flags.password)),
+        (&mut user.as_user, &flags.as_user),
+        (&mut user.as_uid, &flags.as_uid),
+    ] {
+        *field = given(flag).or(given(field)).map(str::to_owned);
+    }
+    if !flags.as_group.is_empty() {
+        user.as_groups = Some(flags.as_group.clone());
+    }
+    ensure!(
+        user.as_user.is_some() || user.as_uid.is_none() && user.as_groups.iter().all(Vec::is_empty),
+        "impersonating a group or a UID needs a user. Add --as"
+    );
+    Ok(())
+}
+
+/// As in kubectl, a server without a scheme uses plain HTTP.
+fn server_url(text: &str) -> Result<Uri> {
+    let scheme = if text.contains("://") { "" } else { "http://" };
+    let url = format!("{scheme}{text}").parse::<Uri>().ok();
+    url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")))
+        .with_context(|| format!("the server {text:?} is not a URL such as https://192.0.2.1:6443"))
+}
