@@ -225,11 +225,14 @@ fn metallb_node(address: Ipv4Addr) -> &'static str {
 
 /// Opens TCP connections that are in constant use.
 async fn connect(lab: &Lab, vips: &[IpAddr]) -> Result<Held> {
-    for node in lab.nodes() {
-        node.wait_forwards(vips).await?;
-    }
     let client = lab.client_host()?;
     client.exec("ip", &["route", "add", "198.18.0.0/24", "dev", "eth0"])?;
+    for vip in vips {
+        eventually(RECONCILE, "kube-proxy forwards", async || {
+            client.http_get(*vip, 80).await
+        })
+        .await?;
+    }
     Held::open(&client, vips, &[Protocol::Tcp]).await
 }
 
