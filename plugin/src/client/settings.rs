@@ -25,12 +25,7 @@ impl Settings {
             .filter(|it| !it.as_os_str().is_empty());
         let mut file = Kubeconfig::read(explicit)?;
         let name = given(&flags.context).or(given(&file.current_context));
-        // As in kubectl, --server replaces a current context that does not exist.
-        let (required, optional) = match given(&flags.server) {
-            Some(_) => (given(&flags.context), name),
-            None => (name, None),
-        };
-        let context = take(&mut file.contexts, "context", required, optional)?;
+        let context = take(&mut file.contexts, "context", name, None)?;
         let mut cluster = take(
             &mut file.clusters,
             "cluster",
