@@ -90,6 +90,25 @@ fn preferred_move_is_damped_but_eventually_happens() {
 }
 
 #[test]
+fn first_owner_is_the_requested_node_unless_it_lags_by_a_second() {
+    for (seed, lag, is_first) in [(0, 800, true), (1, 800, true), (2, 1_500, false)] {
+        let (mut sim, vip, wanted) = (Sim::new(3, seed), mk_vip(0), mk_node(1));
+        sim.start_all();
+        sim.run_for(millis(5_000));
+        sim.set_lag(&mk_node(0), millis(0));
+        sim.set_lag(&wanted, millis(lag));
+        sim.change("a new VIP is pinned", |world| {
+            world.allocate(vip, "all", TrafficPolicy::Cluster);
+            world.request(vip, Some(wanted.clone()));
+        });
+        sim.run_for(millis(3_000));
+        assert_eq!(sim.failure, None, "seed {seed}");
+        let (_, first, _) = &sim.oracle.moves[0];
+        assert_eq!(*first == wanted, is_first, "seed {seed}: {first}");
+    }
+}
+
+#[test]
 fn four_moves_block_optional_moves_until_one_ages_out() {
     let memory = Timing::default().restless;
     for seed in 0..10 {

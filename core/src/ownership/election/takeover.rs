@@ -134,12 +134,18 @@ impl Takeovers {
             let former_owner = self
                 .reclaim
                 .and_then(|reclaim| reclaim.former_owner(now, vip, vips));
+            let is_new = vips.highest_epoch(vip) == Epoch::NONE;
             if self.unranked.contains(&vip)
                 && !awaits_input(now, vip, vips, candidates, timers.timing())
                 && let Some(orphan) = vips.orphan_mut(vip)
             {
                 self.unranked.remove(&vip);
-                assign_turn(now, orphan, ranker.rank(vip, &load), delay);
+                let rank = ranker.rank(vip, &load);
+                let delay = match is_new && awaits_requested_node(vip, rank.as_ref(), candidates) {
+                    true => delay.max(timers.timing().sync),
+                    false => delay,
+                };
+                assign_turn(now, orphan, rank, delay);
                 if let Some((reclaim, former_owner)) = self.reclaim.zip(former_owner) {
                     reclaim.reorder(orphan, former_owner, candidates.peers());
                 }
@@ -175,6 +181,15 @@ pub(crate) fn mark_orphan(
     };
     vips.set_role(vip, Role::Orphan(Box::new(orphan)));
     awaits_record
+}
+
+/// Whether a VIP that never had an owner should go to the node that the user requested. That node gets more time,
+/// because it may have the connections that another load balancer accepted.
+fn awaits_requested_node(vip: IpAddr, rank: Option<&Rank>, candidates: Candidates<'_>) -> bool {
+    let claim = candidates.cluster_state().claims.get(&vip);
+    claim
+        .zip(rank)
+        .is_some_and(|(claim, rank)| claim.status_epoch == 0 && claim.move_to.as_ref() == Some(&rank.first))
 }
 
 fn assign_turn(now: Time, orphan: &mut Orphan, rank: Option<Rank>, delay: Duration) {
