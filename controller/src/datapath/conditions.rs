@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ferrolb_core::net::address::{Family, claim_name};
-use ferrolb_crds::annotation::ADDRESS_ASSIGNED;
+use ferrolb_crds::annotation::{ADDRESS_ASSIGNED, SERVICE_ANNOUNCED};
 use ferrolb_crds::convert::claim::NamedClaim;
 use ferrolb_crds::datapath::{CONDITION, RENEW_INTERVAL, lease_name};
 use ferrolb_runtime::index::{Change, Index, ObjectKey};
@@ -33,7 +33,7 @@ pub(super) enum Event {
 pub(super) struct Status {
     uid: Option<String>,
     version: Option<String>,
-    /// Empty if FerroLB does not handle the Service.
+    /// Empty if FerroLB does not handle the Service, or reports it as unannounced. It then has no path.
     vips: Vec<IpAddr>,
     written: Option<Box<Condition>>,
 }
@@ -58,7 +58,8 @@ pub(super) fn status(service: Service) -> Status {
         .status
         .as_ref()
         .and_then(|status| status.load_balancer.as_ref());
-    let balancer = balancer.filter(|_| condition(&service, ADDRESS_ASSIGNED).is_some());
+    let has = |type_| condition(&service, type_).is_some();
+    let balancer = balancer.filter(|_| has(ADDRESS_ASSIGNED) && !has(SERVICE_ANNOUNCED));
     let ingress = balancer
         .into_iter()
         .flat_map(|balancer| balancer.ingress.iter().flatten());
@@ -347,6 +348,29 @@ mod tests {
         assert_eq!(settle(&mut conditions, "u2"), ["SourceFilter"]);
         conditions.absorb(Event::Service(Change::Delete(web())), Duration::ZERO);
         assert!(conditions.histories.is_empty());
+    }
+
+    #[test]
+    fn keeps_the_condition_during_a_failover_but_not_while_unannounced() {
+        let mut conditions = conditions("eth0", []);
+        let direct = entry(&conditions, Duration::ZERO);
+        conditions.claims.apply(ObjectKey::cluster("10.0.0.1"), None);
+        for (types, expected) in [
+            (&[CONDITION, ADDRESS_ASSIGNED][..], Value::Null),
+            (&[CONDITION, ADDRESS_ASSIGNED, SERVICE_ANNOUNCED], json!("delete")),
+        ] {
+            let mut written = vec![direct.clone(); types.len()];
+            for (condition, type_) in written.iter_mut().zip(types) {
+                condition["type"] = json!(type_);
+            }
+            let stored = json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}, "conditions": written});
+            let service = serde_json::from_value(json!({"status": stored})).unwrap();
+            conditions.absorb(
+                Event::Service(Change::Apply(web(), status(service))),
+                Duration::ZERO,
+            );
+            assert_eq!(entry(&conditions, Duration::ZERO)["$patch"], expected);
+        }
     }
 
     #[test]
