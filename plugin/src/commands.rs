@@ -23,7 +23,7 @@ pub(crate) async fn run(args: &Args) -> Result<bool> {
     let (namespace, format) = (args.connection.namespace.as_deref(), args.output);
     match &args.command {
         Command::Status => {
-            let snapshot = Snapshot::read(&connect().await?).await?;
+            let snapshot = Snapshot::read_all(&connect().await?).await?;
             print(&status::Status::of(&snapshot, namespace), format)
         }
         Command::Explain { target } => {

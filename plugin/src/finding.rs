@@ -1,5 +1,7 @@
 //! A problem, with the object that has it and the fix.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde::Serialize;
 
@@ -59,6 +61,22 @@ impl Finding {
             ..self
         }
     }
+}
+
+/// Removes duplicates and puts errors first. Within a severity, the causes of many other findings come first, and
+/// findings that lose no traffic last.
+pub(crate) fn sort(findings: &mut Vec<Finding>) {
+    let mut seen = BTreeSet::new();
+    findings.retain(|finding| seen.insert(finding.clone()));
+    findings.sort_by_key(|finding| {
+        let rank = match (finding.severity, finding.reason.as_str()) {
+            (Severity::Error, "CrdsMissing" | "NotInstalled" | "NodeUnreachable") => 0,
+            (_, "CrdOutdated" | "UnknownAnnotation" | "InvalidAnnotation" | "AnnotationIgnored") => 2,
+            (_, "NotInstalled" | "CheckSkipped") => 3,
+            _ => 1,
+        };
+        (finding.severity, rank)
+    });
 }
 
 pub(crate) fn has_errors(findings: &[Finding]) -> bool {

@@ -54,6 +54,11 @@ impl Screen {
         self.line(&format!("  {:<11} {value}", format!("{label}:")));
     }
 
+    /// Adds a field with a list. Items beyond `limit` are only counted.
+    pub(crate) fn list_field(&mut self, label: &str, items: &[String], limit: usize) {
+        self.field(label, &short_list(items, self.limit(limit)));
+    }
+
     /// Adds a table, unless it is empty. Rows beyond `limit` are only counted.
     pub(crate) fn table(&mut self, header: &[&str], rows: &[Vec<String>], limit: usize) {
         if rows.is_empty() {
@@ -193,6 +198,15 @@ pub(crate) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
         "<none>".to_owned()
     } else {
         items.join(", ")
+    }
+}
+
+/// Like [`list`], but items beyond `limit` are only counted.
+pub(crate) fn short_list<T: Display>(items: &[T], limit: usize) -> String {
+    let shown = list(items.iter().take(limit));
+    match items.len().saturating_sub(limit) {
+        0 => shown,
+        rest => format!("{shown} and {rest} more"),
     }
 }
 

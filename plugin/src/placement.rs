@@ -45,7 +45,8 @@ impl<'a> Placement<'a> {
                 .nodes
                 .insert(name.as_str().into(), node::node_info(object, rules));
         }
-        let slices: Vec<_> = snapshot.slices.iter().map(endpoints::Slice::info).collect();
+        let slices = snapshot.slices.iter().flatten().flat_map(|(_, slices)| slices);
+        let slices: Vec<_> = slices.map(endpoints::Slice::info).collect();
         cluster.local_endpoints = endpoints::nodes_of(&snapshot.services.keys().collect(), slices.iter());
         Self { snapshot, cluster }
     }
@@ -88,7 +89,7 @@ impl<'a> Placement<'a> {
     }
 
     fn is_live(&self, node: &str) -> bool {
-        self.snapshot.installation.has_ready_speaker(node) != Some(false)
+        self.snapshot.has_ready_speaker(node) != Some(false)
     }
 }
 

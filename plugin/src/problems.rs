@@ -1,33 +1,56 @@
 //! The problems that show in objects themselves, for `status`, `explain` and `doctor`.
 
+mod claims;
+pub(crate) mod datapath;
 mod endpoints;
+pub(crate) mod external_ips;
+pub(crate) mod filters;
+mod installation;
+pub(crate) mod nodes;
 
 use std::cell::LazyCell;
-use std::net::IpAddr;
+use std::collections::BTreeSet;
 
 use ferrolb_core::k8s::service::ServiceKey;
-use ferrolb_core::net::address::Family;
-use ferrolb_core::resources::request;
+use ferrolb_core::resources::request::{self, Eligibility, ServiceRequest};
+use ferrolb_crds::AddressPoolStatus;
 use ferrolb_crds::annotation::{self, ADDRESS_ASSIGNED, SERVICE_ANNOUNCED, Warning};
-use ferrolb_crds::convert::claim::{ANNOUNCED, CONFLICT};
-use ferrolb_crds::convert::pool::advertisements;
-use ferrolb_crds::{AddressClaim, AddressPoolStatus};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Service, ServicePort};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::{Resource, ResourceExt};
 
-pub(crate) use self::endpoints::of_endpoints;
-use crate::finding::{Finding, Severity};
+pub(crate) use self::claims::{of_claim, of_subnet};
+pub(crate) use self::installation::{absence, of_installation};
+use crate::finding::{self, Finding, Severity};
 use crate::forecast::{Decision, Forecast};
-use crate::snapshot::installation::Installation;
-use crate::snapshot::{self, Snapshot, claim_condition, service_condition};
+use crate::output::list;
+use crate::snapshot::{self, Snapshot, service_condition};
 
-/// All problems, errors first. A namespace limits those of Services and their addresses.
+/// All problems, in the order of [`finding::sort`]. A namespace limits those of Services and their addresses.
 pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> {
-    if snapshot.lacks_crds {
-        let finding = Finding::error("CrdsMissing", "Cluster", "FerroLB's CRDs are not installed.");
-        return vec![finding.with_fix("Install FerroLB, or check the kubectl context.")];
+    if let Some(finding) = absence(snapshot) {
+        return vec![finding];
     }
     let mut findings = of_installation(&snapshot.installation);
+    findings.extend(nodes::check(snapshot));
+    let is_shown = |key: &ServiceKey| namespace.is_none_or(|namespace| key.namespace() == namespace);
+    // One address outside the subnet per pool is enough.
+    let mut pools = BTreeSet::new();
+    for (address, claim) in &snapshot.claims {
+        if namespace.is_none() || snapshot::holders(claim).any(|key| is_shown(&key)) {
+            findings.extend(of_claim(snapshot, *address, claim));
+            findings.extend(of_subnet(*address, claim).filter(|it| pools.insert(it.object.clone())));
+            findings.extend(of_keys(claim));
+        }
+    }
+    let services = || snapshot.services.iter().filter(|(key, _)| is_shown(key));
+    let ours = || services().filter(|(_, service)| service_condition(service, ADDRESS_ASSIGNED).is_some());
+    findings.extend(
+        external_ips::check(snapshot, ours())
+            .into_iter()
+            .map(|(_, _, it)| it),
+    );
+    findings.extend(ours().flat_map(|(key, service)| of_traffic(snapshot, key, service, Severity::Warning)));
     for (name, pool) in &snapshot.pools {
         findings.extend(of_pool(name, pool.status.as_ref()));
     }
@@ -38,71 +61,95 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
         findings
             .push(Finding::error("Unreadable", object, &it.error).with_fix("Correct or delete the object."));
     }
-    let is_shown = |key: &ServiceKey| namespace.is_none_or(|namespace| key.namespace() == namespace);
-    let forecast = LazyCell::new(|| Forecast::of(snapshot));
-    let classes = snapshot.installation.classes();
-    for (key, service) in snapshot.services.iter().filter(|(key, _)| is_shown(key)) {
-        // Until a pool exists, a Service with an address belongs to another load balancer.
-        if !snapshot.pools.is_empty() || snapshot::ingress(service).is_empty() {
-            findings.extend(of_service(key, service, || forecast.decision(key)));
-            findings.extend(of_annotations(key, service, &classes.project(service)));
-        }
-    }
-    for (address, claim) in &snapshot.claims {
-        if namespace.is_none() || snapshot::holders(claim).any(|key| is_shown(&key)) {
-            findings.extend(of_claim(snapshot, *address, claim));
-            findings.extend(of_keys(claim));
-        }
-    }
-    findings.sort_by_key(|finding| finding.severity);
+    findings.extend(of_requests(snapshot, services()));
+    findings.extend(datapath::check(services()));
+    findings.extend_from_slice(&snapshot.skipped);
+    finding::sort(&mut findings);
     findings
 }
 
-pub(crate) fn of_installation(installation: &Installation) -> Vec<Finding> {
-    if let Some(skipped) = &installation.skipped {
-        return vec![skipped.clone()];
-    }
+fn of_requests<'a>(
+    snapshot: &Snapshot,
+    services: impl Iterator<Item = (&'a ServiceKey, &'a Service)>,
+) -> Vec<Finding> {
+    let forecast = LazyCell::new(|| Forecast::of(snapshot));
+    let classes = snapshot.installation.classes();
     let mut findings = Vec::new();
-    for component in ["controller", "speaker"] {
-        if installation.workload(component).is_none() {
-            let message =
-                format!("No workload has the labels of the chart's {component}, so it was not checked.");
-            findings.push(Finding::warning("NotInstalled", "Cluster", message));
-        }
-    }
-    for workload in &installation.workloads {
-        let (ready, desired, namespace) = (workload.ready, workload.desired, &workload.namespace);
-        let mut message = format!("{ready} of {desired} pods are ready.");
-        let pods = installation
-            .pods
-            .iter()
-            .filter(|pod| pod.component == workload.component);
-        let mut fix = format!(
-            "kubectl -n {namespace} describe {} {}",
-            workload.kind.to_lowercase(),
-            workload.name
-        );
-        if let Some(pod) = pods
-            .filter(|pod| !pod.is_ready)
-            .max_by_key(|pod| !pod.waiting.is_empty())
-        {
-            if !pod.waiting.is_empty() {
-                message += &format!(" {} is in {}.", pod.name, pod.waiting);
-            }
-            fix = format!("kubectl -n {namespace} describe pod {}", pod.name);
-        }
-        let fix = match message.contains("ImagePull") || message.contains("ErrImage") {
-            true => "Push the images to a registry that the nodes can reach, or load them onto the nodes."
-                .to_owned(),
-            false => format!("See the cause with: {fix}"),
-        };
-        if ready == 0 {
-            findings.push(Finding::error("PodsNotReady", workload.to_string(), message).with_fix(fix));
-        } else if ready < desired {
-            findings.push(Finding::warning("PodsNotReady", workload.to_string(), message).with_fix(fix));
+    for (key, service) in services {
+        let is_pending = snapshot::ingress(service).is_empty();
+        // Until a pool exists, a Service with an address belongs to another load balancer.
+        if !snapshot.pools.is_empty() || is_pending {
+            let projected = classes.project(service);
+            findings.extend(of_service(key, service, || forecast.decision(key)));
+            findings.extend(of_annotations(key, service, &projected));
+            // The load balancer of its class may only be slow.
+            let foreign = of_class(snapshot, key, service, &projected.request).filter(|_| is_pending);
+            findings.extend(foreign.map(|it| Finding {
+                severity: Severity::Warning,
+                ..it
+            }));
         }
     }
     findings
+}
+
+/// What loses a Service's traffic between its address and its pods. `idle` is the severity of missing endpoints.
+pub(crate) fn of_traffic(
+    snapshot: &Snapshot,
+    key: &ServiceKey,
+    service: &Service,
+    idle: Severity,
+) -> Vec<Finding> {
+    let is_assigned = service_condition(service, ADDRESS_ASSIGNED).is_some_and(|it| it.status == "True");
+    let mut addresses = snapshot::ingress(service).into_iter();
+    let unclaimed = addresses.find(|address| is_assigned && !snapshot.claims.contains_key(address));
+    let unclaimed = unclaimed.map(|address| {
+        let message = format!("Its address {address} has no AddressClaim, so no node announces it.");
+        Finding::warning("NoOwner", format!("Service {key}"), message)
+            .with_fix("If this lasts, check the controller's pods and logs.")
+    });
+    let found = unclaimed
+        .into_iter()
+        .chain(endpoints::check(snapshot, key, service, idle));
+    found.chain(filters::check(snapshot, key, service)).collect()
+}
+
+/// Reports a Service that the controller ignores because of its class.
+pub(crate) fn of_class(
+    snapshot: &Snapshot,
+    key: &ServiceKey,
+    service: &Service,
+    request: &ServiceRequest,
+) -> Option<Finding> {
+    // If the settings are unknown, the controller's condition shows that it handles the class.
+    if request.eligibility != Eligibility::ForeignClass
+        || service_condition(service, ADDRESS_ASSIGNED).is_some()
+    {
+        return None;
+    }
+    let message = format!(
+        "Its loadBalancerClass is {}, and FerroLB handles {}.",
+        list(&service.spec.as_ref()?.load_balancer_class),
+        list(&snapshot.installation.classes().handled)
+    );
+    let fix = "Recreate the Service with that class, or change the chart's loadBalancerClasses or handleUnsetClass.";
+    Some(Finding::error("OtherClass", format!("Service {key}"), message).with_fix(fix))
+}
+
+pub(crate) fn is_local(service: &Service) -> bool {
+    let policy = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.external_traffic_policy.as_deref());
+    policy == Some("Local")
+}
+
+pub(crate) fn target_port(port: &ServicePort) -> String {
+    match &port.target_port {
+        Some(IntOrString::Int(number)) => number.to_string(),
+        Some(IntOrString::String(name)) => name.clone(),
+        None => port.port.to_string(),
+    }
 }
 
 pub(crate) fn of_pool(name: &str, status: Option<&AddressPoolStatus>) -> Vec<Finding> {
@@ -156,10 +203,10 @@ pub(crate) fn of_annotations(
     service: &Service,
     projected: &request::Service,
 ) -> Vec<Finding> {
-    ignored(
-        &format!("Service {key}"),
-        annotation::check_service(service, projected),
-    )
+    let mut warnings = annotation::check_service(service, projected);
+    // `external_ips` has the same finding with more context.
+    warnings.retain(|warning| warning.reason != external_ips::IGNORED);
+    ignored(&format!("Service {key}"), warnings)
 }
 
 fn of_keys<K: Resource<DynamicType = ()>>(object: &K) -> Vec<Finding> {
@@ -172,67 +219,16 @@ fn ignored(object: &str, warnings: Vec<Warning>) -> Vec<Finding> {
     warnings.into_iter().map(finding).collect()
 }
 
-pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Vec<Finding> {
-    let is_held = !claim.spec.holders.is_empty();
-    let object = match is_held {
-        true => format!(
-            "Address {address} of {}",
-            crate::output::list(snapshot::holders(claim))
-        ),
-        false => format!("Address {address}"),
-    };
-    let severity = if is_held {
-        Severity::Error
-    } else {
-        Severity::Warning
-    };
-    if let Some(conflict) = claim_condition(claim, CONFLICT).filter(|it| it.status == "True") {
-        return vec![Finding::of_condition(severity, &object, conflict)];
-    }
-    let has_owner = claim.status.as_ref().is_some_and(|status| status.owner.is_some());
-    match claim_condition(claim, ANNOUNCED) {
-        Some(condition) if condition.status == "False" => {
-            let pool = claim.spec.pool.as_ref().and_then(|name| snapshot.pools.get(name));
-            let is_intended = pool.is_some_and(|pool| advertisements(&pool.spec).is_empty());
-            let severity = if is_intended { Severity::Warning } else { severity };
-            vec![Finding::of_condition(severity, &object, condition)]
-        }
-        None if is_held && !has_owner => {
-            vec![Finding::warning(
-                "NoOwner",
-                object,
-                "No node announces the address yet.",
-            )]
-        }
-        Some(_) | None => Vec::new(),
-    }
-}
-
-/// An owner reports the subnet of its interface that contains the address, if there is one.
-pub(crate) fn of_subnet(address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
-    let owner = claim
-        .status
-        .as_ref()
-        .filter(|status| status.subnet.is_none())?
-        .owner
-        .as_ref()?;
-    let message = format!(
-        "{address} is in no {} subnet of the interface on which {} announces it, so hosts send its traffic to their router.",
-        Family::of(address).as_str(),
-        owner.node
-    );
-    let object = format!("AddressPool {}", claim.spec.pool.as_ref()?);
-    let fix = "Use addresses of the nodes' subnet, unless the router has an on-link route for this range.";
-    Some(Finding::warning("OutsideSubnet", object, message).with_fix(fix))
-}
-
 #[cfg(test)]
 mod tests {
+    use ferrolb_crds::convert::claim::{ANNOUNCED, CONFLICT};
     use serde_json::json;
 
     use super::*;
     use crate::finding::reasons;
-    use crate::snapshot::fixture::{VIP, claim, condition, healthy, merged, node, pool, service, with};
+    use crate::snapshot::fixture::{
+        VIP, claim, condition, healthy, merged, node, pool, service, stopped, unreachable, with,
+    };
 
     #[test]
     fn reports_conditions_with_errors_first() {
@@ -253,12 +249,80 @@ mod tests {
         ]);
         assert_eq!(
             reasons(&all(&snapshot, None)),
-            ["Unreadable", "PoolExhausted", "ForeignHost", "NodeAddress"]
+            [
+                "ForeignHost",
+                "Unreadable",
+                "PoolExhausted",
+                "NoEndpoints",
+                "NodeAddress"
+            ]
         );
         assert_eq!(
             reasons(&all(&snapshot, Some("other"))),
             ["Unreadable", "NodeAddress"]
         );
+    }
+
+    #[test]
+    fn reports_lost_traffic_before_other_findings_of_the_same_severity() {
+        let conditions = [
+            condition(ADDRESS_ASSIGNED, "True", "Assigned"),
+            condition(ferrolb_crds::datapath::CONDITION, "False", "ProxyUnreachable"),
+        ];
+        let change = json!({
+            "metadata": {"annotations": {"ferrolb.io/adress-pool": "home"}},
+            "spec": {"externalIPs": ["192.0.2.205"], "loadBalancerSourceRanges": ["10.0.0.0/8"]},
+            "status": {"conditions": conditions},
+        });
+        let mut snapshot = unreachable(
+            "n1",
+            &[merged(service("web", Some(VIP)), change), service("new", None)],
+        );
+        snapshot.installation.workloads.clear();
+        let expected = [
+            "NodeUnreachable",
+            "ExternalIPIgnored",
+            "EndpointsUnreachable",
+            "NotReconciled",
+            "SourceNotAdmitted",
+            "ProxyUnreachable",
+            "UnknownAnnotation",
+            "NotInstalled",
+            "NotInstalled",
+        ];
+        assert_eq!(reasons(&all(&snapshot, None)), expected);
+    }
+
+    #[test]
+    fn reports_no_stale_condition_once_ferrolb_is_removed() {
+        let stale = json!({"status": {"conditions": [condition(ANNOUNCED, "False", "NoLocalEndpoint")]}});
+        let findings = all(&stopped(&[merged(claim(), stale)]), None);
+        assert_eq!(reasons(&findings), ["NotInstalled"]);
+        assert_eq!(findings[0].severity, Severity::Error);
+        assert!(findings[0].fix.as_ref().unwrap().contains("helm install"));
+    }
+
+    #[test]
+    fn reports_an_address_that_may_have_no_working_owner() {
+        let (mut without_claim, mut without_node, mut without_speaker) = (healthy(), healthy(), healthy());
+        without_claim.claims.clear();
+        without_node.nodes.remove("n1");
+        without_speaker.installation.pods.remove(0);
+        for (snapshot, reason) in [
+            (without_claim, "NoOwner"),
+            (without_node, "OwnerNotReady"),
+            (without_speaker, "OwnerNotReady"),
+            (
+                with(&[merged(node("n1"), json!({"status": {"conditions": []}}))]),
+                "OwnerNotReady",
+            ),
+            (
+                with(&[merged(claim(), json!({"status": {"subnet": null}}))]),
+                "OutsideSubnet",
+            ),
+        ] {
+            assert_eq!(reasons(&all(&snapshot, None)), [reason]);
+        }
     }
 
     #[test]
@@ -268,11 +332,13 @@ mod tests {
             json!({"spec": {"loadBalancerClass": "example.com/lb"}}),
         );
         let mut snapshot = with(&[service("new", None), foreign]);
-        assert_eq!(reasons(&all(&snapshot, None)), ["NotReconciled"]);
+        assert_eq!(reasons(&all(&snapshot, None)), ["NotReconciled", "OtherClass"]);
         snapshot.pools.clear();
-        assert_eq!(reasons(&all(&snapshot, None)), ["NoPool"]);
+        assert_eq!(reasons(&all(&snapshot, None)), ["NoPool", "OtherClass"]);
         let served = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.77"}]}}});
-        snapshot.add(&merged(service("new", None), served));
+        for name in ["new", "foreign"] {
+            snapshot.add(&merged(service(name, None), served.clone()));
+        }
         assert_eq!(all(&snapshot, None), []);
     }
 
@@ -299,19 +365,5 @@ mod tests {
             let snapshot = with(&[merged(object, json!({"metadata": {"annotations": {key: "x"}}}))]);
             assert_eq!(reasons(&all(&snapshot, None)), ["UnknownAnnotation"], "{key}");
         }
-    }
-
-    #[test]
-    fn names_the_pod_that_cannot_start() {
-        let mut installation = healthy().installation;
-        installation.workloads[1].ready = 0;
-        installation.pods[2].is_ready = false;
-        installation.pods[2].waiting = "ErrImageNeverPull".to_owned();
-        let findings = of_installation(&installation);
-        assert_eq!(
-            findings[0].message,
-            "0 of 1 pods are ready. speaker-n3 is in ErrImageNeverPull."
-        );
-        assert!(findings[0].fix.as_ref().unwrap().contains("registry"));
     }
 }

@@ -2,28 +2,33 @@
 
 #[cfg(test)]
 pub(crate) mod fixture;
+pub(crate) mod health;
 pub(crate) mod installation;
 pub(crate) mod target;
 pub(crate) mod workload;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use anyhow::{Result, bail, ensure};
 use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::reason::MoveReason;
-use ferrolb_crds::address_claim::ClaimMove;
+use ferrolb_crds::address_claim::{ClaimMove, ClaimOwner};
 use ferrolb_crds::convert::claim;
 use ferrolb_crds::convert::endpoints::Slice;
 use ferrolb_crds::{AddressClaim, AddressPool};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use kube::ResourceExt;
 
+use self::health::Health;
 use self::installation::Installation;
 use crate::client::{Client, Parsed, Selector, Unreadable, is_forbidden};
+use crate::finding::Finding;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshot {
@@ -35,9 +40,16 @@ pub(crate) struct Snapshot {
     pub(crate) unreadable: Vec<Unreadable>,
     pub(crate) nodes: BTreeMap<String, Node>,
     pub(crate) namespaces: BTreeMap<String, Labels>,
-    /// Empty until [`Self::read_endpoints`].
-    pub(crate) slices: Vec<Slice>,
+    /// The namespaces that are being deleted.
+    pub(crate) terminating: BTreeSet<String>,
+    /// By Service. `None` until they are read.
+    pub(crate) slices: Option<BTreeMap<ServiceKey, Vec<Slice>>>,
     pub(crate) installation: Installation,
+    /// By namespace. Only [`Self::read_all`] sets this and the following fields.
+    pub(crate) policies: BTreeMap<String, Vec<NetworkPolicy>>,
+    pub(crate) health: Health,
+    /// The optional lists that failed.
+    pub(crate) skipped: Vec<Finding>,
 }
 
 impl Snapshot {
@@ -81,12 +93,55 @@ impl Snapshot {
         Ok(snapshot)
     }
 
+    /// Like [`Self::read`], with all other objects that the search for problems uses, as far as the user may list them.
+    pub(crate) async fn read_all(client: &Client) -> Result<Self> {
+        let (snapshot, slices, policies, leases) = tokio::join!(
+            Self::read(client),
+            client.list::<EndpointSlice>(Selector::ALL),
+            client.list::<NetworkPolicy>(Selector::ALL),
+            client.list::<Lease>(Selector::ALL),
+        );
+        let mut snapshot = snapshot?;
+        if let Some(slices) = snapshot.optional("Endpoints", slices) {
+            snapshot.add_slices(slices);
+        }
+        for policy in snapshot
+            .optional("NetworkPolicies", policies)
+            .into_iter()
+            .flatten()
+        {
+            snapshot.add_policy(policy);
+        }
+        if let Some(leases) = snapshot.optional("Leases", leases) {
+            snapshot.health = Health::of(&snapshot, &leases);
+        }
+        Ok(snapshot)
+    }
+
+    fn optional<K>(&mut self, check: &str, listed: Result<Vec<Parsed<K>>>) -> Option<Vec<K>> {
+        let listed = listed.inspect_err(|error| self.skipped.push(Finding::skipped(check, error)));
+        Some(listed.ok()?.into_iter().flatten().collect())
+    }
+
     /// Adds the EndpointSlices of all Services.
     pub(crate) async fn read_endpoints(&mut self, client: &Client) -> Result<()> {
-        for slice in client.list::<EndpointSlice>(Selector::ALL).await? {
-            self.slices.push(slice?.into());
-        }
+        let slices = client.list::<EndpointSlice>(Selector::ALL).await?;
+        self.add_slices(slices.into_iter().collect::<Result<_, _>>()?);
         Ok(())
+    }
+
+    fn add_slices(&mut self, slices: Vec<EndpointSlice>) {
+        let known = self.slices.get_or_insert_default();
+        for slice in slices.into_iter().map(Slice::from) {
+            if let Some(service) = slice.service.clone() {
+                known.entry(service).or_default().push(slice);
+            }
+        }
+    }
+
+    fn add_policy(&mut self, policy: NetworkPolicy) {
+        let namespace = policy.namespace().unwrap_or_default();
+        self.policies.entry(namespace).or_default().push(policy);
     }
 
     pub(crate) fn add_service(&mut self, service: Service) {
@@ -99,10 +154,11 @@ impl Snapshot {
     }
 
     pub(crate) fn add_namespace(&mut self, metadata: ObjectMeta) {
-        self.namespaces.insert(
-            metadata.name.unwrap_or_default(),
-            metadata.labels.unwrap_or_default(),
-        );
+        let name = metadata.name.unwrap_or_default();
+        if metadata.deletion_timestamp.is_some() {
+            self.terminating.insert(name.clone());
+        }
+        self.namespaces.insert(name, metadata.labels.unwrap_or_default());
     }
 
     pub(crate) fn add_pool(&mut self, pool: Parsed<AddressPool>) {
@@ -129,9 +185,36 @@ impl Snapshot {
 
     /// The node that a claim's status names.
     pub(crate) fn owner(&self, address: IpAddr) -> Option<&str> {
-        let owner = self.claims.get(&address)?.status.as_ref()?.owner.as_ref()?;
-        Some(&owner.node)
+        Some(&self.announcement(address)?.node)
     }
+
+    /// The owner in a claim's status, unless that is left over from speakers that are gone.
+    pub(crate) fn announcement(&self, address: IpAddr) -> Option<&ClaimOwner> {
+        let status = self.claims.get(&address)?.status.as_ref()?;
+        status.owner.as_ref().filter(|_| !self.health.is_stopped)
+    }
+
+    /// The subnet of the owner's interface that contains the address.
+    pub(crate) fn subnet(&self, address: IpAddr) -> Option<&str> {
+        self.claims.get(&address)?.status.as_ref()?.subnet.as_deref()
+    }
+
+    /// Whether a node has a ready speaker. `None` if that is unknown.
+    pub(crate) fn has_ready_speaker(&self, node: &str) -> Option<bool> {
+        match self.health.is_stopped {
+            true => Some(false),
+            false => self.installation.has_ready_speaker(node),
+        }
+    }
+}
+
+pub(crate) fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
+    let entries = node
+        .status
+        .iter()
+        .flat_map(|status| status.addresses.iter().flatten());
+    let internal = entries.filter(|entry| entry.type_ == "InternalIP");
+    internal.filter_map(|entry| entry.address.parse().ok())
 }
 
 /// The addresses in a Service's status, IPv4 first.

@@ -1,20 +1,20 @@
 //! `doctor`: the problems of `status`, and the setup mistakes that no object reports.
 
 mod crds;
-mod datapath;
 mod neighbors;
 mod pools;
+mod secret;
 mod speakers;
 
 use anyhow::Result;
-use ferrolb_crds::annotation::ADDRESS_ASSIGNED;
+use k8s_openapi::api::core::v1::Service;
 use serde::Serialize;
 
-use crate::client::Client;
-use crate::finding::{Finding, Severity, has_errors};
+use crate::client::{Client, Selector};
+use crate::finding::{self, Finding, has_errors};
 use crate::output::{Report, Screen};
 use crate::problems;
-use crate::snapshot::{Snapshot, service_condition};
+use crate::snapshot::Snapshot;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Diagnosis {
@@ -22,47 +22,48 @@ pub(super) struct Diagnosis {
 }
 
 pub(super) async fn run(client: &Client) -> Result<Diagnosis> {
-    let mut snapshot = Snapshot::read(client).await?;
-    let endpoints = snapshot
-        .read_endpoints(client)
-        .await
-        .map(|()| without_endpoints(&snapshot));
-    let (crds, balancers, ipvs, security, logs) = tokio::join!(
+    let snapshot = Snapshot::read_all(client).await?;
+    let (crds, balancers, kube_proxy, security, secret, logs, others) = tokio::join!(
         crds::check(client),
         neighbors::check_load_balancers(client, &snapshot),
         neighbors::check_kube_proxy(client),
         speakers::check_pod_security(client, &snapshot),
+        secret::check(client, &snapshot),
         speakers::check_logs(client, &snapshot),
+        check_other_services(client, &snapshot),
     );
     let mut findings = Vec::new();
     for (check, result) in [
         ("CRDs", crds),
         ("Other load balancers", balancers),
-        ("kube-proxy", ipvs),
+        ("kube-proxy", kube_proxy),
         ("Pod security", security),
-        ("Speaker logs", logs),
-        ("Endpoints", endpoints),
+        ("Gossip Secret", secret),
+        ("Speaker logs", Ok(logs)),
+        ("Services of other types", others),
     ] {
         findings.extend(result.unwrap_or_else(|error| vec![Finding::skipped(check, &error)]));
     }
+    secret::explain_mismatch(client, &snapshot, &mut findings).await;
     findings.extend(pools::check(&snapshot));
-    findings.extend(datapath::check(&snapshot));
     // These come last, because they are often symptoms of the above.
     findings.extend(problems::all(&snapshot, None));
-    findings.sort_by_key(|finding| finding.severity);
+    finding::sort(&mut findings);
     Ok(Diagnosis { findings })
 }
 
-/// Only warnings, because an application may be scaled to zero on purpose.
-fn without_endpoints(snapshot: &Snapshot) -> Vec<Finding> {
-    let services = snapshot.services.iter();
-    let ours = services.filter(|(_, service)| service_condition(service, ADDRESS_ASSIGNED).is_some());
-    ours.filter_map(|(key, service)| problems::of_endpoints(snapshot, key, service))
-        .map(|finding| Finding {
-            severity: Severity::Warning,
-            ..finding
-        })
-        .collect()
+/// A Service of any type can list a pool's address in `spec.externalIPs`.
+async fn check_other_services(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
+    let selector = Selector {
+        fields: "spec.type!=LoadBalancer",
+        ..Selector::ALL
+    };
+    let mut others = Snapshot::default();
+    for service in client.list::<Service>(selector).await?.into_iter().flatten() {
+        others.add_service(service);
+    }
+    let found = problems::external_ips::check(snapshot, &others.services);
+    Ok(found.into_iter().map(|(_, _, finding)| finding).collect())
 }
 
 impl Report for Diagnosis {

@@ -1,5 +1,7 @@
 //! `explain`: why a Service has its address, which node announces it, and how traffic reaches its pods.
 
+mod ports;
+
 use std::net::IpAddr;
 
 use anyhow::{Context, Result};
@@ -8,20 +10,27 @@ use ferrolb_core::net::address::Family;
 use ferrolb_core::reason::Withheld;
 use ferrolb_core::resources::request::{AddressRequest, Eligibility, ServiceRequest};
 use ferrolb_crds::address_claim::{ClaimMove, ClaimOwner};
+use ferrolb_crds::annotation::ADDRESS_ASSIGNED;
 use ferrolb_crds::convert::claim::ANNOUNCED;
 use ferrolb_crds::datapath;
-use k8s_openapi::api::core::v1::{Service, ServicePort};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Serialize;
 
 use crate::client::Client;
-use crate::finding::{Finding, has_errors};
+use crate::finding::{self, Finding, Severity, has_errors};
 use crate::forecast::{self, Forecast};
 use crate::output::{Report, Screen, list};
 use crate::placement::{Obstacle, Placement};
 use crate::problems;
 use crate::snapshot::target::Target;
 use crate::snapshot::{self, Snapshot, claim_condition, service_condition};
+
+/// The Service condition that records the last change of address.
+const RENUMBERED: &str = "ferrolb.io/Renumbered";
+
+/// Ranges of ports, unless `-o wide` is given.
+const PORTS: usize = 10;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Explanation {
@@ -35,11 +44,25 @@ pub(super) struct Explanation {
 struct ServiceReport {
     service: String,
     addresses: Vec<IpAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    renumbered: Option<Renumbering>,
     request: String,
     ports: Vec<String>,
+    #[serde(skip)]
+    port_ranges: Vec<String>,
     path: String,
     /// The nodes with a serving endpoint.
     endpoint_nodes: Vec<String>,
+    /// Those of them that cannot be reached at their InternalIP.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unreachable_nodes: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Renumbering {
+    at: Time,
+    reason: String,
+    message: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -62,9 +85,8 @@ struct NodeReport {
 }
 
 pub(super) async fn run(client: &Client, target: &Target) -> Result<Explanation> {
-    let mut snapshot = Snapshot::read(client).await?;
+    let mut snapshot = Snapshot::read_all(client).await?;
     snapshot.require_crds()?;
-    snapshot.read_endpoints(client).await?;
     if let Target::Service(key) = target
         && !snapshot.services.contains_key(key)
     {
@@ -101,11 +123,23 @@ impl Explanation {
                 .collect(),
             Target::Address(address) => vec![*address],
         };
-        for address in addresses {
-            explanation.add_address(snapshot, &placement, address);
+        for address in &addresses {
+            explanation.add_address(snapshot, &placement, *address);
         }
-        explanation.findings.sort_by_key(|finding| finding.severity);
-        explanation.findings.dedup();
+        let ours = snapshot
+            .services
+            .iter()
+            .filter(|(_, it)| service_condition(it, ADDRESS_ASSIGNED).is_some());
+        for (key, address, finding) in problems::external_ips::check(snapshot, ours) {
+            if addresses.contains(&address) || matches!(target, Target::Service(wanted) if wanted == key) {
+                explanation.findings.push(finding);
+            }
+        }
+        explanation.findings.extend_from_slice(&snapshot.skipped);
+        finding::sort(&mut explanation.findings);
+        if let Some(finding) = problems::absence(snapshot) {
+            explanation.findings = vec![finding];
+        }
         explanation
     }
 
@@ -116,10 +150,13 @@ impl Explanation {
         key: &ServiceKey,
         service: &Service,
     ) {
-        let object = format!("Service {key}");
         let projected = snapshot.installation.classes().project(service);
         let request = &projected.request;
-        let spec = service.spec.clone().unwrap_or_default();
+        let ports = service
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.ports.as_deref())
+            .unwrap_or_default();
         let families = Family::ALL.into_iter();
         let hosts = families.filter_map(|family| placement.cluster_state().hosts_in(family, key));
         let mut endpoint_nodes: Vec<_> = hosts
@@ -130,18 +167,33 @@ impl Explanation {
 
         let reported = problems::of_service(key, service, || Forecast::of(snapshot).decision(key));
         self.findings
-            .extend(reported.or_else(|| unhandled(snapshot, &object, service, request)));
+            .extend(reported.or_else(|| unhandled(snapshot, key, service, request)));
         self.findings
             .extend(problems::of_annotations(key, service, &projected));
         self.findings
-            .extend(problems::of_endpoints(snapshot, key, service));
+            .extend(problems::of_traffic(snapshot, key, service, Severity::Error));
+        self.findings.extend(problems::datapath::check([(key, service)]));
+        let mut unreachable_nodes = Vec::new();
+        for node in &endpoint_nodes {
+            if let Some(finding) = problems::nodes::unreachable(snapshot, node) {
+                self.findings.push(finding);
+                unreachable_nodes.push(node.clone());
+            }
+        }
         self.services.push(ServiceReport {
             service: key.to_string(),
             addresses: snapshot::ingress(service),
+            renumbered: service_condition(service, RENUMBERED).map(|it| Renumbering {
+                at: it.last_transition_time.clone(),
+                reason: it.reason.clone(),
+                message: it.message.clone(),
+            }),
             request: describe_request(request),
-            ports: spec.ports.iter().flatten().map(describe_port).collect(),
-            path: describe_path(service),
+            ports: ports.iter().map(|port| ports::describe(port, port)).collect(),
+            port_ranges: ports::ranges(ports),
+            path: describe_path(snapshot, service),
             endpoint_nodes,
+            unreachable_nodes,
         });
     }
 
@@ -194,12 +246,14 @@ impl Explanation {
             .map(|node| NodeReport::of(snapshot, placement, address, node))
             .collect();
         nodes.sort_by_key(|node| node.role != "Owner");
-        let status = claim.and_then(|claim| claim.status.clone()).unwrap_or_default();
+        let owner = snapshot.announcement(address);
+        self.findings
+            .extend(owner.and_then(|owner| problems::nodes::unreachable(snapshot, &owner.node)));
         self.addresses.push(AddressReport {
             address,
             pool,
             state,
-            owner: status.owner,
+            owner: owner.cloned(),
             last_move: claim.and_then(snapshot::last_move),
             nodes,
         });
@@ -215,7 +269,16 @@ impl NodeReport {
             .claims
             .get(&address)
             .and_then(|claim| claim_condition(claim, ANNOUNCED));
+        let is_unreachable = snapshot.health.is_unreachable(node, Family::of(address));
         let (role, mut detail) = match (snapshot.owner(address) == Some(node), obstacle, unannounced) {
+            (is_owner, _, _) if is_unreachable => (
+                if is_owner {
+                    "Owner"
+                } else {
+                    problems::nodes::UNREACHABLE
+                },
+                "The node cannot be reached at its InternalIP".to_owned(),
+            ),
             (true, None, _) => ("Owner", "Answers ARP and NDP".to_owned()),
             (true, Some(obstacle), _) => ("Owner", obstacle.meaning().to_owned()),
             (false, Some(obstacle), _) => (obstacle.code(), obstacle.meaning().to_owned()),
@@ -243,11 +306,11 @@ impl NodeReport {
 /// Why the controller ignores a Service, if it does.
 fn unhandled(
     snapshot: &Snapshot,
-    object: &str,
+    key: &ServiceKey,
     service: &Service,
     request: &ServiceRequest,
 ) -> Option<Finding> {
-    let spec = service.spec.as_ref()?;
+    let (object, spec) = (format!("Service {key}"), service.spec.as_ref()?);
     match request.eligibility {
         Eligibility::NotLoadBalancer => {
             let message = format!("Its type is {}.", spec.type_.as_deref().unwrap_or("ClusterIP"));
@@ -255,24 +318,13 @@ fn unhandled(
                 Finding::error("NotLoadBalancer", object, message).with_fix("Set spec.type to LoadBalancer."),
             )
         }
-        // If the settings are unknown, the controller's condition shows that it handles the class.
-        Eligibility::ForeignClass
-            if service_condition(service, ferrolb_crds::annotation::ADDRESS_ASSIGNED).is_none() =>
-        {
-            let handled = list(&snapshot.installation.classes().handled);
-            let message = format!(
-                "Its loadBalancerClass is {}, and FerroLB handles {handled}.",
-                list(&spec.load_balancer_class)
-            );
-            let fix = "Recreate the Service with that class, or change the chart's loadBalancerClasses or handleUnsetClass.";
-            Some(Finding::error("OtherClass", object, message).with_fix(fix))
-        }
+        Eligibility::ForeignClass => problems::of_class(snapshot, key, service, request),
         Eligibility::Deleting => Some(Finding::warning(
             "Deleting",
             object,
             "The Service is being deleted.",
         )),
-        Eligibility::ForeignClass | Eligibility::Eligible => None,
+        Eligibility::Eligible => None,
     }
 }
 
@@ -293,27 +345,14 @@ fn describe_request(request: &ServiceRequest) -> String {
     text
 }
 
-fn describe_port(port: &ServicePort) -> String {
-    let target = match &port.target_port {
-        Some(IntOrString::Int(number)) => number.to_string(),
-        Some(IntOrString::String(name)) => name.clone(),
-        None => port.port.to_string(),
-    };
-    format!(
-        "{}/{} to {target}",
-        port.port,
-        port.protocol.as_deref().unwrap_or("TCP")
-    )
-}
-
-fn describe_path(service: &Service) -> String {
-    let policy = service
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.external_traffic_policy.as_deref());
-    let endpoints = match policy {
-        Some("Local") => "its own endpoints (externalTrafficPolicy: Local)",
-        _ => "endpoints on any node",
+fn describe_path(snapshot: &Snapshot, service: &Service) -> String {
+    let is_announced = |address: &IpAddr| snapshot.owner(*address).is_some();
+    if !snapshot::ingress(service).iter().any(is_announced) {
+        return "None, because FerroLB announces no address of the Service".to_owned();
+    }
+    let endpoints = match problems::is_local(service) {
+        true => "its own endpoints (externalTrafficPolicy: Local)",
+        false => "endpoints on any node",
     };
     match service_condition(service, datapath::CONDITION) {
         Some(condition) if condition.reason == datapath::MASQUERADED => format!(
@@ -343,9 +382,23 @@ impl Report for Explanation {
             screen.heading(&format!("Service {}", service.service));
             screen.field("Request", &service.request);
             screen.field("Addresses", &list(&service.addresses));
-            screen.field("Ports", &list(&service.ports));
+            if let Some(it) = &service.renumbered {
+                screen.field(
+                    "Renumbered",
+                    &format!("{:.0} {}. {}", it.at.0, it.reason, it.message),
+                );
+            }
+            screen.list_field("Ports", &service.port_ranges, PORTS);
             screen.field("Path", &service.path);
-            screen.field("Pods on", &list(&service.endpoint_nodes));
+            let nodes =
+                service
+                    .endpoint_nodes
+                    .iter()
+                    .map(|node| match service.unreachable_nodes.contains(node) {
+                        true => format!("{node} (unreachable)"),
+                        false => node.clone(),
+                    });
+            screen.field("Pods on", &list(nodes));
         }
         for address in &self.addresses {
             screen.heading(&format!("Address {}", address.address));
@@ -382,8 +435,9 @@ mod tests {
 
     use super::*;
     use crate::finding::reasons;
+    use crate::output::plain;
     use crate::snapshot::fixture::{
-        VIP, claim, condition, healthy, local_claim, merged, node, pool, service, with,
+        VIP, claim, condition, healthy, local_claim, merged, node, pool, service, stopped, unreachable, with,
     };
 
     fn explain(snapshot: &Snapshot, target: &str) -> Explanation {
@@ -464,6 +518,73 @@ mod tests {
             let path = explain(&snapshot, "web").services.remove(0).path;
             assert!(path.ends_with(text), "{path}");
         }
+    }
+
+    #[test]
+    fn shows_no_path_and_no_candidate_once_ferrolb_is_removed() {
+        let explanation = explain(&stopped(&[]), "web");
+        assert_eq!(reasons(&explanation.findings), ["NotInstalled"]);
+        assert!(explanation.services[0].path.starts_with("None"));
+        assert!(
+            explanation.addresses[0]
+                .nodes
+                .iter()
+                .all(|it| it.role == "SpeakerDown")
+        );
+    }
+
+    #[test]
+    fn marks_an_unreachable_node() {
+        let explanation = explain(&unreachable("n3", &[]), "web");
+        assert_eq!(explanation.addresses[0].nodes[2].role, "NodeUnreachable");
+        assert_eq!(explanation.findings, []);
+        let explanation = explain(&unreachable("n1", &[]), "web");
+        assert_eq!(
+            reasons(&explanation.findings),
+            ["NodeUnreachable", "EndpointsUnreachable"]
+        );
+        assert!(plain(&explanation).contains("n1 (unreachable)"));
+    }
+
+    #[test]
+    fn reports_an_external_ip_to_both_services() {
+        let external = json!({"spec": {"externalIPs": [VIP]}});
+        let snapshot = with(&[merged(service("gateway", Some("192.0.2.201")), external)]);
+        for target in ["gateway", "web", VIP] {
+            let findings = explain(&snapshot, target).findings;
+            assert!(
+                reasons(&findings).contains(&"ExternalIPInUse"),
+                "{target}: {findings:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn says_when_and_why_a_service_was_renumbered() {
+        assert!(!plain(&explain(&healthy(), "web")).contains("Renumbered"));
+        let conditions = [
+            condition(ADDRESS_ASSIGNED, "True", "Assigned"),
+            condition(RENUMBERED, "True", "AddressNotInPool"),
+        ];
+        let web = merged(
+            service("web", Some(VIP)),
+            json!({"status": {"conditions": conditions}}),
+        );
+        let explanation = explain(&with(&[web]), "web");
+        let line = "Renumbered: 2026-01-01T00:00:00Z AddressNotInPool. as reported";
+        assert!(
+            plain(&explanation).contains(line) && explanation.findings.is_empty(),
+            "{explanation:?}"
+        );
+    }
+
+    #[test]
+    fn shortens_many_ports_only_in_text() {
+        let ports: Vec<_> = (1..=500).map(|number| json!({"port": 2 * number})).collect();
+        let web = merged(service("web", Some(VIP)), json!({"spec": {"ports": ports}}));
+        let explanation = explain(&with(&[web]), "web");
+        assert!(plain(&explanation).contains("20/TCP to 20 and 490 more\n"));
+        assert_eq!(explanation.services[0].ports.len(), 500);
     }
 
     #[test]

@@ -69,6 +69,7 @@ impl Status {
             let state = [
                 (info.ready, "Ready"),
                 (!info.ready, "NotReady"),
+                (snapshot.health.lost_addresses.contains_key(name), "Unreachable"),
                 (info.is_drained, "Drained"),
                 (info.labels.contains_key(EXCLUDE_LABEL), "Excluded"),
                 (info.network_unavailable, "NetworkUnavailable"),
@@ -84,7 +85,7 @@ impl Status {
                     .filter(|(applies, _)| *applies)
                     .map(|(_, word)| *word)
                     .collect(),
-                speaker_ready: snapshot.installation.has_ready_speaker(name),
+                speaker_ready: snapshot.has_ready_speaker(name),
                 addresses: owned.count(),
             }
         });
@@ -92,13 +93,13 @@ impl Status {
             snapshot::holders(claim).any(|key| namespace.is_none_or(|namespace| key.namespace() == namespace))
         });
         let addresses = held.map(|(address, claim)| {
-            let status = claim.status.clone().unwrap_or_default();
+            let owner = snapshot.announcement(*address);
             Address {
                 address: *address,
                 services: snapshot::holders(claim).map(|key| key.to_string()).collect(),
                 pool: claim.spec.pool.clone(),
-                node: status.owner.as_ref().map(|owner| owner.node.clone()),
-                interfaces: status.owner.map(|owner| owner.interfaces).unwrap_or_default(),
+                node: owner.map(|owner| owner.node.clone()),
+                interfaces: owner.map(|owner| owner.interfaces.clone()).unwrap_or_default(),
                 last_move: snapshot::last_move(claim),
             }
         });
@@ -192,7 +193,7 @@ impl Address {
 mod tests {
     use super::*;
     use crate::output::plain;
-    use crate::snapshot::fixture::{claim, healthy, service, with};
+    use crate::snapshot::fixture::{claim, healthy, service, stopped, unreachable, with};
 
     #[test]
     fn shows_pools_nodes_and_owners() {
@@ -212,6 +213,19 @@ ADDRESS       SERVICES      NODE   INTERFACE   LAST-MOVE
 ";
         assert_eq!(plain(&status), expected);
         assert!(status.is_success());
+    }
+
+    #[test]
+    fn shows_neither_an_unreachable_node_nor_a_stale_owner_as_healthy() {
+        assert_eq!(
+            Status::of(&unreachable("n3", &[]), None).nodes[2].state,
+            ["Ready", "Unreachable"]
+        );
+        let status = Status::of(&stopped(&[]), None);
+        assert_eq!(
+            (&status.addresses[0].node, status.nodes[0].speaker_ready),
+            (&None, Some(false))
+        );
     }
 
     #[test]

@@ -113,7 +113,7 @@ impl Server {
         if let Some(error) = probe.err().filter(|error| !is_forbidden(error)) {
             return Err(error);
         }
-        let snapshot = Snapshot::read(&self.client).await?;
+        let snapshot = Snapshot::read_all(&self.client).await?;
         output::render(
             &Status::of(&snapshot, self.namespace.as_deref()),
             Some(Format::Json),

@@ -1,20 +1,48 @@
 //! Finds why a Service's traffic reaches no pod.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use ferrolb_core::k8s::service::ServiceKey;
+use ferrolb_core::net::address::Family;
 use ferrolb_crds::convert::endpoints::Slice;
+use ferrolb_crds::datapath;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use crate::finding::Finding;
-use crate::snapshot::Snapshot;
+use crate::finding::{Finding, Severity};
+use crate::output::list;
+use crate::snapshot::{self, Snapshot, service_condition};
 
-/// The snapshot must have its endpoints.
-pub(crate) fn of_endpoints(snapshot: &Snapshot, key: &ServiceKey, service: &Service) -> Option<Finding> {
-    let slices = snapshot.slices.iter();
-    let slices: Vec<_> = slices.filter(|it| it.service.as_ref() == Some(key)).collect();
-    if slices.iter().any(|slice| has_endpoint(slice)) {
-        return unresolved_port(key, service, &slices);
-    }
+/// `idle` is the severity of missing endpoints, since an application may be scaled to zero on purpose.
+pub(super) fn check(
+    snapshot: &Snapshot,
+    key: &ServiceKey,
+    service: &Service,
+    idle: Severity,
+) -> Option<Finding> {
+    let slices = snapshot.slices.as_ref()?.get(key).into_iter().flatten();
+    let slices: Vec<_> = slices.collect();
+    let missing = match slices.iter().any(|slice| has_endpoint(slice)) {
+        true => unresolved_port(key, service, &slices),
+        false => Some(no_endpoints(key, service)),
+    };
+    let addresses = snapshot::ingress(service);
+    let families = || addresses.iter().map(|address| Family::of(*address));
+    missing
+        .map(|finding| Finding {
+            severity: idle,
+            ..finding
+        })
+        .or_else(|| families().find_map(|family| on_unreachable_nodes(snapshot, key, &slices, family)))
+        .or_else(|| {
+            addresses
+                .iter()
+                .find_map(|address| missing_family(key, &slices, *address))
+        })
+}
+
+fn no_endpoints(key: &ServiceKey, service: &Service) -> Finding {
     let selector = service
         .spec
         .iter()
@@ -29,7 +57,51 @@ pub(crate) fn of_endpoints(snapshot: &Snapshot, key: &ServiceKey, service: &Serv
         ),
     };
     let message = "The Service has no ready endpoint, so connections are refused.";
-    Some(Finding::error("NoEndpoints", format!("Service {key}"), message).with_fix(fix))
+    Finding::error("NoEndpoints", format!("Service {key}"), message).with_fix(fix)
+}
+
+fn missing_family(key: &ServiceKey, slices: &[&Slice], address: IpAddr) -> Option<Finding> {
+    let family = Family::of(address);
+    if slices
+        .iter()
+        .any(|slice| slice.family == Some(family) && has_endpoint(slice))
+    {
+        return None;
+    }
+    let family = family.as_str();
+    let message =
+        format!("The Service has no ready {family} endpoint, so connections to {address} are refused.");
+    let fix = format!("Give the pods {family} addresses, or remove {family} from spec.ipFamilies.");
+    Some(Finding::warning("NoEndpoints", format!("Service {key}"), message).with_fix(fix))
+}
+
+/// The datapath avoids an unreachable node. kube-proxy does not, as long as the Node is Ready.
+fn on_unreachable_nodes(
+    snapshot: &Snapshot,
+    key: &ServiceKey,
+    slices: &[&Slice],
+    family: Family,
+) -> Option<Finding> {
+    let slices = slices.iter().filter(|slice| slice.family == Some(family));
+    let nodes = slices
+        .flat_map(|slice| &slice.endpoints)
+        .map(|it| it.node.as_deref());
+    let (lost, others): (BTreeSet<_>, BTreeSet<_>) =
+        nodes.partition(|node| node.is_some_and(|node| snapshot.health.is_unreachable(node, family)));
+    let service = snapshot.services.get(key).filter(|_| !lost.is_empty())?;
+    let is_steered = service_condition(service, datapath::CONDITION).is_some_and(|it| it.status == "True");
+    let (lost, family) = (list(lost.into_iter().flatten()), family.as_str());
+    let message = match (others.is_empty(), is_steered || super::is_local(service)) {
+        (true, _) => {
+            format!("All its {family} endpoints are on unreachable nodes ({lost}), so connections time out.")
+        }
+        (false, false) => format!(
+            "kube-proxy sends some {family} connections to endpoints on unreachable nodes ({lost}), where they time out."
+        ),
+        (false, true) => return None,
+    };
+    let fix = "Restore the nodes' addresses, or move the pods to other nodes.";
+    Some(Finding::error("EndpointsUnreachable", format!("Service {key}"), message).with_fix(fix))
 }
 
 /// Whether the slice has an IP endpoint on a node, or a ready one outside the cluster.
@@ -75,7 +147,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::snapshot::fixture::{VIP, merged, service, with};
+    use crate::snapshot::fixture::{VIP, condition, merged, service, slice, unreachable, with};
 
     fn fix(port: &Value) -> Option<String> {
         let snapshot = with(&[merged(
@@ -83,7 +155,33 @@ mod tests {
             json!({"spec": {"ports": [port]}}),
         )]);
         let (key, service) = snapshot.services.first_key_value().unwrap();
-        of_endpoints(&snapshot, key, service)?.fix
+        check(&snapshot, key, service, Severity::Error)?.fix
+    }
+
+    fn message(snapshot: &Snapshot) -> String {
+        let (key, service) = snapshot.services.first_key_value().unwrap();
+        let found = check(snapshot, key, service, Severity::Error);
+        found.map(|it| it.message).unwrap_or_default()
+    }
+
+    #[test]
+    fn an_unreachable_node_loses_traffic_unless_the_datapath_has_other_pods() {
+        let direct = json!({"status": {"conditions": [condition(datapath::CONDITION, "True", "Direct")]}});
+        let steered = || merged(service("web", Some(VIP)), direct.clone());
+        assert_eq!(message(&unreachable("n3", &[])), "");
+        assert_eq!(message(&unreachable("n1", &[steered(), slice("n2")])), "");
+        assert!(message(&unreachable("n1", &[steered()])).starts_with("All its IPv4 endpoints"));
+        assert!(message(&unreachable("n1", &[slice("n2")])).starts_with("kube-proxy sends some"));
+    }
+
+    #[test]
+    fn names_an_address_whose_family_has_no_endpoint() {
+        let ingress =
+            json!({"status": {"loadBalancer": {"ingress": [{"ip": VIP}, {"ip": "2001:db8::200"}]}}});
+        let mut snapshot = with(&[merged(service("web", Some(VIP)), ingress)]);
+        assert!(message(&snapshot).contains("no ready IPv6 endpoint, so connections to 2001:db8::200"));
+        snapshot.slices = None;
+        assert_eq!(message(&snapshot), "", "unknown endpoints are not missing ones");
     }
 
     #[test]

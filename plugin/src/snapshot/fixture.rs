@@ -1,10 +1,10 @@
 //! Builds snapshots for unit tests.
 
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 
 use super::Snapshot;
-use super::installation::Pod;
+use super::health::Health;
+use super::installation::{Installation, Pod};
 use super::workload::Workload;
 use crate::client::parse;
 
@@ -18,7 +18,8 @@ impl Snapshot {
             "Node" => self.add_node(parse(&dynamic).unwrap()),
             "AddressPool" => self.add_pool(parse(&dynamic)),
             "AddressClaim" => self.add_claim(parse(&dynamic)),
-            _ => self.slices.push(parse::<EndpointSlice>(&dynamic).unwrap().into()),
+            "NetworkPolicy" => self.add_policy(parse(&dynamic).unwrap()),
+            _ => self.add_slices(vec![parse(&dynamic).unwrap()]),
         }
     }
 }
@@ -56,6 +57,22 @@ pub(crate) fn with(objects: &[Value]) -> Snapshot {
     snapshot
 }
 
+/// [`with`], after the node has lost its IPv4 address.
+pub(crate) fn unreachable(node: &str, objects: &[Value]) -> Snapshot {
+    let mut snapshot = with(objects);
+    let lost = vec!["192.0.2.13".parse().unwrap()];
+    snapshot.health.lost_addresses.insert(node.to_owned(), lost);
+    snapshot
+}
+
+/// [`with`], after FerroLB's namespace was deleted.
+pub(crate) fn stopped(objects: &[Value]) -> Snapshot {
+    let mut snapshot = with(objects);
+    snapshot.installation = Installation::default();
+    snapshot.health = Health::of(&snapshot, &[]);
+    snapshot
+}
+
 /// Merges `change` into `base` recursively.
 pub(crate) fn merged(base: Value, change: Value) -> Value {
     match (base, change) {
@@ -76,6 +93,11 @@ pub(crate) fn node(name: &str) -> Value {
         "metadata": {"name": name, "labels": {"name": name}},
         "status": {"conditions": [{"type": "Ready", "status": "True"}]},
     })
+}
+
+pub(crate) fn node_at(name: &str, address: &str) -> Value {
+    let addresses = json!([{"type": "InternalIP", "address": address}]);
+    merged(node(name), json!({"status": {"addresses": addresses}}))
 }
 
 pub(crate) fn pool(spec: Value) -> Value {

@@ -22,6 +22,8 @@ pub(crate) struct Workload {
     pub(crate) desired: i32,
     pub(crate) existing: i32,
     pub(crate) ready: i32,
+    /// The Secret that a DaemonSet mounts as the volume `gossip`.
+    pub(crate) gossip_secret: Option<String>,
     containers: Vec<Container>,
 }
 
@@ -51,7 +53,11 @@ impl Workload {
             status.number_ready,
         ];
         let pod = spec.template.spec.unwrap_or_default();
-        Self::new("DaemonSet", object.metadata, pod.containers, pods)
+        let gossip = pod.volumes.into_iter().flatten().find(|it| it.name == "gossip");
+        Self {
+            gossip_secret: gossip.and_then(|volume| volume.secret?.secret_name),
+            ..Self::new("DaemonSet", object.metadata, pod.containers, pods)
+        }
     }
 
     /// `pods` are the numbers of desired, existing and ready pods.
@@ -76,6 +82,7 @@ impl Workload {
             desired,
             existing,
             ready,
+            gossip_secret: None,
             containers,
         }
     }

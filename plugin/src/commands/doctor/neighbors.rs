@@ -1,4 +1,4 @@
-//! Finds other programs that assign addresses or answer for them.
+//! Finds other programs that assign addresses or answer for them, and a kube-proxy that does not forward.
 
 use std::sync::Arc;
 
@@ -94,7 +94,22 @@ pub(super) async fn check_kube_proxy(client: &Client) -> Result<Vec<Finding>> {
     let daemon_sets = client.api::<DaemonSet>().constrain("kube-system");
     let daemon_set = client.find(daemon_sets.get("kube-proxy")).await?;
     let workload = daemon_set.map(Workload::of_daemon_set);
-    Ok(Vec::from_iter(ipvs(config.as_ref(), workload.as_ref())))
+    let unready = workload.as_ref().and_then(unready_kube_proxy);
+    Ok(ipvs(config.as_ref(), workload.as_ref())
+        .into_iter()
+        .chain(unready)
+        .collect())
+}
+
+/// Only a warning, because its rules outlast it. A DaemonSet that selects no node has been replaced, as by Cilium.
+fn unready_kube_proxy(workload: &Workload) -> Option<Finding> {
+    let (ready, desired) = (workload.ready, workload.desired);
+    let message = format!(
+        "{ready} of {desired} pods are ready. A node without kube-proxy may announce an address and not forward its traffic."
+    );
+    let fix = "Repair those pods. To move addresses off such nodes, set the chart's speaker.proxyHealthURL.";
+    (ready < desired)
+        .then(|| Finding::warning("KubeProxyNotReady", workload.to_string(), message).with_fix(fix))
 }
 
 fn ipvs(config_map: Option<&ConfigMap>, workload: Option<&Workload>) -> Option<Finding> {
@@ -163,6 +178,15 @@ mod tests {
         let found = &load_balancers(&snapshot, &metallb, &[])[0];
         assert_eq!(found.severity, Severity::Warning);
         assert!(format!("{found:?}").contains("migrate metallb"), "{found:?}");
+    }
+
+    #[test]
+    fn kube_proxy_must_be_ready_wherever_it_is_wanted() {
+        let mut kube_proxy = workload("kube-proxy", &json!({}));
+        for (ready, desired, is_reported) in [(3, 3, false), (2, 3, true), (0, 0, false)] {
+            (kube_proxy.ready, kube_proxy.desired) = (ready, desired);
+            assert_eq!(unready_kube_proxy(&kube_proxy).is_some(), is_reported);
+        }
     }
 
     #[test]

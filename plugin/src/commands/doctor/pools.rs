@@ -1,14 +1,12 @@
-//! Finds pools over addresses that something else uses, or outside the nodes' subnets.
-
-use std::collections::BTreeMap;
+//! Finds pools over addresses that something else uses.
 
 use ferrolb_core::net::range::AddressRange;
 use ferrolb_core::resources::request::Eligibility;
 use ferrolb_crds::annotation::ADDRESS_ASSIGNED;
 
 use crate::finding::Finding;
+use crate::forecast;
 use crate::snapshot::{self, Snapshot, service_condition};
-use crate::{forecast, problems};
 
 pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
     if snapshot.pools.is_empty() && !snapshot.lacks_crds {
@@ -20,18 +18,7 @@ pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
         let fix = "Create one with unused addresses of your LAN. Coming from MetalLB, run `kubectl ferrolb migrate metallb` instead.";
         return vec![finding.with_fix(fix)];
     }
-    // One example per pool and reason is enough.
-    let mut findings = BTreeMap::new();
-    let outside = snapshot
-        .claims
-        .iter()
-        .filter_map(|(address, claim)| problems::of_subnet(*address, claim));
-    for finding in used_addresses(snapshot).into_iter().chain(outside) {
-        findings
-            .entry((finding.object.clone(), finding.reason.clone()))
-            .or_insert(finding);
-    }
-    findings.into_values().collect()
+    used_addresses(snapshot)
 }
 
 fn used_addresses(snapshot: &Snapshot) -> Vec<Finding> {
@@ -82,7 +69,7 @@ mod tests {
 
     use super::*;
     use crate::finding::reasons;
-    use crate::snapshot::fixture::{claim, healthy, merged, node, pool, service, with};
+    use crate::snapshot::fixture::{healthy, merged, node, pool, service, with};
 
     #[test]
     fn finds_each_mistake() {
@@ -100,10 +87,6 @@ mod tests {
             (
                 pool(json!({"addresses": ["10.96.0.0/24"]})),
                 "PoolOverUsedAddresses",
-            ),
-            (
-                merged(claim(), json!({"status": {"subnet": null}})),
-                "OutsideSubnet",
             ),
         ] {
             assert_eq!(reasons(&check(&with(&[object]))), [reason]);

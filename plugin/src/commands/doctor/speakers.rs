@@ -2,23 +2,43 @@
 //!
 //! Speakers report gossip faults only in their logs, which are matched by the stable `event` field.
 
-use anyhow::Result;
+use std::future::ready;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{self as core, Event};
 use kube::api::LogParams;
 use serde_json::Value;
+use tokio::time::timeout;
 
 use crate::client::{Client, Selector};
 use crate::finding::Finding;
 use crate::output::list;
-use crate::snapshot::Snapshot;
+use crate::problems::nodes::UNREACHABLE;
 use crate::snapshot::installation::Pod;
+use crate::snapshot::{Snapshot, internal_ips};
 
 /// Lasting faults are logged once a minute.
 const RECENT_SECONDS: i64 = 90;
 const MAX_LINES: i64 = 5000;
 
+/// The API server waits 30 s for a kubelet that it cannot reach.
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+const CONCURRENT_PODS: usize = 32;
+
+pub(super) const KEY_MISMATCH: &str = "GossipKeyMismatch";
 const OPEN_PORT: &str = "Open the gossip port, by default UDP 7979, between all nodes.";
+
+enum Log {
+    Read {
+        recent: String,
+        history: String,
+    },
+    /// The kubelet does not answer the API server.
+    Silent,
+    Failed(anyhow::Error),
+}
 
 pub(super) async fn check_pod_security(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
     let Some(speakers) = snapshot.installation.workload("speaker") else {
@@ -59,67 +79,96 @@ pub(super) async fn check_pod_security(client: &Client, snapshot: &Snapshot) -> 
     Ok(Vec::from_iter(finding.map(|finding| finding.with_fix(fix))))
 }
 
-pub(super) async fn check_logs(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
-    let pods: Vec<&Pod> = snapshot
-        .installation
-        .speakers()
-        .filter(|pod| pod.is_ready)
-        .collect();
-    let nodes: Vec<&str> = pods.iter().map(|pod| pod.node.as_str()).collect();
-    let check = async |pod: &Pod| -> Result<Vec<Finding>> {
-        let api = client.api::<core::Pod>().constrain(&pod.namespace);
-        let log = async |since_seconds| {
-            let params = LogParams {
-                container: Some("speaker".to_owned()),
-                tail_lines: Some(MAX_LINES),
-                since_seconds,
-                ..LogParams::default()
-            };
-            client.find(api.logs(&pod.name, &params)).await
-        };
-        let recent = log(Some(RECENT_SECONDS)).await?.unwrap_or_default();
-        let history = log(None).await?.unwrap_or_default();
-        Ok(diagnose(&pod.node, &nodes, &recent, &history))
-    };
-    let results: Vec<_> = stream::iter(pods.iter().copied())
-        .map(check)
-        .buffered(8)
+pub(super) async fn check_logs(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
+    let pods = snapshot.installation.speakers();
+    let pods = pods.filter(|pod| pod.is_ready && !snapshot.health.lost_addresses.contains_key(&pod.node));
+    let logs: Vec<_> = stream::iter(pods)
+        .map(async |pod| (pod, read_log(client, pod).await))
+        .buffer_unordered(CONCURRENT_PODS)
         .collect()
         .await;
-    let mut findings = Vec::new();
-    for (pod, result) in pods.iter().zip(results) {
-        findings.extend(
-            result.unwrap_or_else(|error| vec![Finding::skipped(&format!("Log of {}", pod.name), &error)]),
-        );
+    of_logs(snapshot, logs)
+}
+
+async fn read_log(client: &Client, pod: &Pod) -> Log {
+    let api = client.api::<core::Pod>().constrain(&pod.namespace);
+    let read = async |since_seconds| {
+        let params = LogParams {
+            container: Some("speaker".to_owned()),
+            tail_lines: Some(MAX_LINES),
+            since_seconds,
+            ..LogParams::default()
+        };
+        let response = timeout(LOG_TIMEOUT, api.logs(&pod.name, &params)).await.ok()?;
+        Some(client.find(ready(response)).await.map(Option::unwrap_or_default))
+    };
+    match tokio::join!(read(Some(RECENT_SECONDS)), read(None)) {
+        (Some(Ok(recent)), Some(Ok(history))) => Log::Read { recent, history },
+        (None, None) => Log::Silent,
+        // The API server passes on the error of Go's dialer.
+        (Some(Err(error)), _) | (_, Some(Err(error))) if error.to_string().contains("dial") => Log::Silent,
+        (Some(Err(error)), _) | (_, Some(Err(error))) => Log::Failed(error),
+        _ => Log::Failed(anyhow!("the log did not arrive within {LOG_TIMEOUT:?}")),
     }
-    Ok(findings)
+}
+
+fn of_logs(snapshot: &Snapshot, mut logs: Vec<(&Pod, Log)>) -> Vec<Finding> {
+    logs.sort_by_key(|(pod, _)| &pod.node);
+    let answering = logs.iter().filter(|(_, log)| !matches!(log, Log::Silent));
+    let nodes: Vec<&str> = answering.map(|(pod, _)| pod.node.as_str()).collect();
+    let is_missed = |node: &str| {
+        logs.iter().any(|(pod, log)| {
+            let Log::Read { recent, history } = log else {
+                return false;
+            };
+            blocked_gossip(&pod.node, &[node], recent, history).is_some()
+        })
+    };
+    let mut findings = Vec::new();
+    for (pod, log) in &logs {
+        match log {
+            Log::Read { recent, history } => findings.extend(diagnose(&pod.node, &nodes, recent, history)),
+            Log::Silent => findings.push(silent(snapshot, &pod.node, is_missed(&pod.node))),
+            Log::Failed(error) => findings.push(Finding::skipped(&format!("Log of {}", pod.name), error)),
+        }
+    }
+    findings
+}
+
+/// If the other speakers still receive the node's gossip, only the way to its kubelet may be closed.
+fn silent(snapshot: &Snapshot, node: &str, is_missed: bool) -> Finding {
+    let addresses = list(snapshot.nodes.get(node).into_iter().flat_map(internal_ips));
+    let object = format!("Node {node}");
+    let fix = "Check that the node is up and still has that address, and that no firewall blocks it.";
+    let finding = match is_missed {
+        true => {
+            let message = format!(
+                "It cannot be reached at its InternalIP {addresses}: its kubelet does not answer, and other speakers miss its gossip. Connections to its pods may time out."
+            );
+            Finding::error(UNREACHABLE, object, message)
+        }
+        false => {
+            let message = format!(
+                "Its kubelet at {addresses} did not answer within {LOG_TIMEOUT:?}, so its speaker's log was not checked."
+            );
+            Finding::warning(UNREACHABLE, object, message)
+        }
+    };
+    finding.with_fix(fix)
 }
 
 /// `nodes` are those with a ready speaker.
 fn diagnose(node: &str, nodes: &[&str], recent: &str, history: &str) -> Vec<Finding> {
     let object = format!("Node {node}");
-    let last = |log: &str, event: &str, key: &str| {
-        let line = log.lines().rev().find(|line| is_event(line, event))?;
-        Some(field(line, key).unwrap_or_default())
-    };
     let mut findings = Vec::new();
-    let missing = missing_peers(node, nodes, history);
     if let Some(peer) = last(recent, "gossip_decrypt_failed", "peer") {
         let finding = Finding::error(
-            "GossipKeyMismatch",
+            KEY_MISMATCH,
             &object,
             format!("Its speaker cannot decrypt gossip from {peer}."),
         );
         findings.push(finding.with_fix("Give all speakers the same gossip key, or finish its rotation."));
-    } else if !missing.is_empty() {
-        let message = format!(
-            "Its speaker receives no gossip from the ready speakers on {}.",
-            list(missing)
-        );
-        findings.push(Finding::error("GossipBlocked", &object, message).with_fix(OPEN_PORT));
-    } else if let Some(peer) = last(recent, "gossip_udp_blocked", "member") {
-        let message =
-            format!("Its speaker receives no UDP gossip from {peer}, and falls back to Ethernet frames.");
+    } else if let Some(message) = blocked_gossip(node, nodes, recent, history) {
         findings.push(Finding::error("GossipBlocked", &object, message).with_fix(OPEN_PORT));
     }
     // These are logged once, so they may have been fixed since.
@@ -135,6 +184,27 @@ fn diagnose(node: &str, nodes: &[&str], recent: &str, history: &str) -> Vec<Find
         );
     }
     findings
+}
+
+/// Describes the gossip from `nodes` that does not reach a speaker.
+fn blocked_gossip(node: &str, nodes: &[&str], recent: &str, history: &str) -> Option<String> {
+    let missing = missing_peers(node, nodes, history);
+    if !missing.is_empty() {
+        return Some(format!(
+            "Its speaker receives no gossip from the ready speakers on {}.",
+            list(missing)
+        ));
+    }
+    let peer = last(recent, "gossip_udp_blocked", "member").filter(|peer| nodes.contains(&peer.as_str()))?;
+    Some(format!(
+        "Its speaker receives no UDP gossip from {peer}, and falls back to Ethernet frames."
+    ))
+}
+
+/// A field of the last line with this event.
+fn last(log: &str, event: &str, key: &str) -> Option<String> {
+    let line = log.lines().rev().find(|line| is_event(line, event))?;
+    Some(field(line, key).unwrap_or_default())
 }
 
 /// The peers that last went down, or that never came up since the speaker started.
@@ -173,13 +243,35 @@ fn field(line: &str, key: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::reasons;
+    use crate::finding::{Severity, reasons};
+    use crate::snapshot::fixture::{node_at, with};
 
     const START: &str = r#"{"event":"starting"}"#;
     const UP: &str = r#"{"event":"member_up","member":"n2"}"#;
     const DOWN: &str =
         r#"2026-01-01T00:00:00Z  INFO ferrolb_speaker: Member down event="member_down" member=n2"#;
     const UDP: &str = r#"{"event":"gossip_udp_blocked","member":"n2"}"#;
+
+    #[test]
+    fn blames_a_silent_node_instead_of_the_peers_that_miss_it() {
+        let snapshot = with(&[node_at("n2", "192.0.2.12")]);
+        let pods = &snapshot.installation.pods;
+        for (recent, history, severity) in [
+            ("", UP, Severity::Warning),
+            ("", DOWN, Severity::Error),
+            (UDP, UP, Severity::Error),
+        ] {
+            let (recent, history) = (recent.to_owned(), history.to_owned());
+            let logs = vec![(&pods[1], Log::Silent), (&pods[0], Log::Read { recent, history })];
+            let findings = of_logs(&snapshot, logs);
+            assert_eq!(reasons(&findings), [UNREACHABLE]);
+            assert_eq!(
+                (findings[0].object.as_str(), findings[0].severity),
+                ("Node n2", severity)
+            );
+            assert!(findings[0].message.contains("192.0.2.12"));
+        }
+    }
 
     #[test]
     fn reads_faults_from_json_and_text_logs() {

@@ -8,15 +8,16 @@ use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 
 use crate::finding::Finding;
-use crate::snapshot::{Snapshot, service_condition};
+use crate::output::short_list;
+use crate::snapshot::service_condition;
 
 /// One obstacle can affect every Service.
 const MAX_NAMES: usize = 5;
 
 /// Only warnings, because the Services are still served.
-pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
+pub(crate) fn check<'a>(services: impl IntoIterator<Item = (&'a ServiceKey, &'a Service)>) -> Vec<Finding> {
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (key, service) in &snapshot.services {
+    for (key, service) in services {
         if let Some(condition) = service_condition(service, CONDITION)
             && is_unwanted(&condition.reason, service)
         {
@@ -40,13 +41,8 @@ fn is_unwanted(reason: &str, service: &Service) -> bool {
 }
 
 fn name(keys: &[&ServiceKey]) -> String {
-    let names: Vec<_> = keys.iter().take(MAX_NAMES).map(ToString::to_string).collect();
-    let names = names.join(", ");
-    match keys.len() {
-        1 => format!("Service {names}"),
-        count if count <= MAX_NAMES => format!("Services {names}"),
-        count => format!("Services {names} and {} more", count - MAX_NAMES),
-    }
+    let kind = if keys.len() == 1 { "Service" } else { "Services" };
+    format!("{kind} {}", short_list(keys, MAX_NAMES))
 }
 
 #[cfg(test)]
@@ -67,9 +63,9 @@ mod tests {
 
     #[test]
     fn warns_only_about_steps_that_the_user_did_not_choose() {
-        assert_eq!(check(&healthy()), []);
+        assert_eq!(check(&healthy().services), []);
         for reason in ["Direct", "Disabled", "NoEndpoints", "Pinned", "TopologyHints"] {
-            assert_eq!(check(&with(&[reported("web", reason, "")])), []);
+            assert_eq!(check(&with(&[reported("web", reason, "")]).services), []);
         }
         for reason in [
             "Masqueraded",
@@ -77,13 +73,13 @@ mod tests {
             "RulesRejected",
             "ProxyNotRunning",
         ] {
-            let findings = check(&with(&[reported("web", reason, "")]));
+            let findings = check(&with(&[reported("web", reason, "")]).services);
             assert_eq!(reasons(&findings), [reason]);
             assert!(!has_errors(&findings));
         }
         let pin = json!({"metadata": {"annotations": {"ferrolb.io/datapath": "masquerade"}}});
         assert_eq!(
-            check(&with(&[merged(reported("web", "Masqueraded", ""), pin)])),
+            check(&with(&[merged(reported("web", "Masqueraded", ""), pin)]).services),
             []
         );
     }
@@ -95,7 +91,7 @@ mod tests {
             .zip('a'..)
             .map(|(message, name)| reported(&name.to_string(), "NodeRoute", message))
             .collect();
-        let findings = check(&with(&services)).into_iter();
+        let findings = check(&with(&services).services).into_iter();
         let found: Vec<_> = findings
             .map(|it| format!("{}: {}", it.object, it.message))
             .collect();

@@ -1,0 +1,151 @@
+//! Finds entries of `spec.externalIPs` that FerroLB does not announce for their Service.
+//!
+//! kube-proxy forwards such an address on every node, but attracts no traffic to it.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ferrolb_core::k8s::service::ServiceKey;
+use ferrolb_core::resources::pool::layout::Layout;
+use ferrolb_crds::address_claim::ClaimHolder;
+use ferrolb_crds::annotation::LOAD_BALANCER_IPS;
+use ferrolb_crds::convert::node::own_addresses;
+use k8s_openapi::api::core::v1::Service;
+
+use crate::finding::Finding;
+use crate::forecast;
+use crate::snapshot::{self, Snapshot};
+
+pub(super) const IGNORED: &str = "ExternalIPIgnored";
+
+/// Returns each finding with its Service and its address.
+pub(crate) fn check<'a>(
+    snapshot: &Snapshot,
+    services: impl IntoIterator<Item = (&'a ServiceKey, &'a Service)>,
+) -> Vec<(&'a ServiceKey, IpAddr, Finding)> {
+    let layout = LazyCell::new(|| forecast::layout(snapshot));
+    let of_nodes = LazyCell::new(|| {
+        snapshot
+            .nodes
+            .values()
+            .flat_map(own_addresses)
+            .collect::<BTreeSet<_>>()
+    });
+    let mut findings = Vec::new();
+    for (key, service) in services {
+        let entries = service
+            .spec
+            .iter()
+            .flat_map(|spec| spec.external_ips.iter().flatten());
+        for address in entries.filter_map(|entry| entry.parse::<IpAddr>().ok()) {
+            if !snapshot::ingress(service).contains(&address) && !of_nodes.contains(&address) {
+                let finding = in_use(snapshot, key, service, address)
+                    .or_else(|| unannounced(&layout, key, service, address));
+                findings.extend(finding.map(|finding| (key, address, finding)));
+            }
+        }
+    }
+    findings
+}
+
+fn in_use(snapshot: &Snapshot, key: &ServiceKey, service: &Service, address: IpAddr) -> Option<Finding> {
+    let name = |holder: &ClaimHolder| ServiceKey::new(&holder.namespace, &holder.name);
+    let holders = snapshot.claims.get(&address)?.spec.holders.iter();
+    let others: Vec<_> = holders.map(name).filter(|holder| holder != key).collect();
+    let own = ports(service);
+    let shared = others.iter().find_map(|holder| {
+        let theirs = ports(snapshot.services.get(holder)?);
+        Some((holder, *own.intersection(&theirs).next()?))
+    });
+    let object = format!("Service {key}");
+    let start = format!("spec.externalIPs has {address}, which is allocated to Service");
+    Some(match shared {
+        Some((holder, (port, protocol))) => {
+            let message = format!(
+                "{start} {holder}. Both use port {port}/{protocol}, so one gets the other's connections."
+            );
+            Finding::error("ExternalIPInUse", object, message).with_fix(format!(
+                "Remove the entry, or give Service {holder} another address."
+            ))
+        }
+        None => {
+            let message = format!(
+                "{start} {}. It is announced only as long as that Service has it.",
+                others.first()?
+            );
+            Finding::warning("ExternalIPInUse", object, message).with_fix(
+                "Remove the entry, or let both Services request the address with the same sharing key.",
+            )
+        }
+    })
+}
+
+/// Outside the pools, the network may route the address to a node by other means.
+fn unannounced(layout: &Layout, key: &ServiceKey, service: &Service, address: IpAddr) -> Option<Finding> {
+    let is_balancer = service.spec.as_ref()?.type_.as_deref() == Some("LoadBalancer");
+    let request = format!("the annotation {}: {address}", LOAD_BALANCER_IPS.key());
+    let object = format!("Service {key}");
+    let start = format!("spec.externalIPs has {address}, which FerroLB does not announce");
+    match layout.pool_of(address) {
+        // It is the Service's request, and the Service's condition tells why that is pending.
+        Some(_) if is_balancer && snapshot::ingress(service).is_empty() => None,
+        Some(pool) => {
+            let message = format!("{start}: it is in the pool {pool}, but not allocated to this Service.");
+            let fix = match is_balancer {
+                true => format!("Request it with {request}, or remove the entry."),
+                false => format!("Set spec.type to LoadBalancer and add {request}, or remove the entry."),
+            };
+            Some(Finding::error(IGNORED, object, message).with_fix(fix))
+        }
+        None if is_balancer => {
+            let message = format!("{start}, because it is in no pool.");
+            let fix = format!(
+                "Add it to a pool and request it with {request}, unless your network routes it to a node."
+            );
+            Some(Finding::warning(IGNORED, object, message).with_fix(fix))
+        }
+        None => None,
+    }
+}
+
+fn ports(service: &Service) -> BTreeSet<(i32, &str)> {
+    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    ports
+        .map(|it| (it.port, it.protocol.as_deref().unwrap_or("TCP")))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::snapshot::fixture::{VIP, merged, node_at, service, with};
+
+    #[test]
+    fn reports_entries_that_are_unannounced_or_of_another_service() {
+        let (own, balancer) = (Some("192.0.2.201"), "LoadBalancer");
+        for (type_, ingress, entry, port, expected) in [
+            (balancer, own, "192.0.2.201", 80, ""),
+            (balancer, own, "192.0.2.11", 80, ""),
+            (balancer, None, "192.0.2.205", 80, ""),
+            (balancer, own, "192.0.2.205", 80, "Error ExternalIPIgnored"),
+            (balancer, own, "203.0.113.5", 80, "Warning ExternalIPIgnored"),
+            (balancer, own, VIP, 80, "Error ExternalIPInUse"),
+            (balancer, own, VIP, 443, "Warning ExternalIPInUse"),
+            ("ClusterIP", None, "192.0.2.205", 80, "Error ExternalIPIgnored"),
+            ("ClusterIP", None, "203.0.113.5", 80, ""),
+            ("ClusterIP", None, VIP, 80, "Error ExternalIPInUse"),
+        ] {
+            let spec = json!({"type": type_, "externalIPs": [entry], "ports": [{"port": port}]});
+            let gateway = merged(service("gateway", ingress), json!({"spec": spec}));
+            let snapshot = with(&[gateway, node_at("n1", "192.0.2.11")]);
+            let found: Vec<_> = check(&snapshot, &snapshot.services)
+                .iter()
+                .map(|(_, _, it)| format!("{:?} {}", it.severity, it.reason))
+                .collect();
+            assert_eq!(found.concat(), expected, "{spec}");
+        }
+    }
+}

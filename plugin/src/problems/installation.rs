@@ -1,0 +1,108 @@
+//! Finds the parts of FerroLB that do not run.
+
+use crate::finding::Finding;
+use crate::snapshot::Snapshot;
+use crate::snapshot::health::DEFAULT_NAMESPACE;
+use crate::snapshot::installation::Installation;
+
+/// If FerroLB cannot work at all, why. What its objects still report is then stale.
+pub(crate) fn absence(snapshot: &Snapshot) -> Option<Finding> {
+    if snapshot.lacks_crds {
+        let finding = Finding::error("CrdsMissing", "Cluster", "FerroLB's CRDs are not installed.");
+        return Some(finding.with_fix(format!(
+            "Check the kubectl context, or install FerroLB: {}",
+            install()
+        )));
+    }
+    snapshot.health.is_stopped.then(|| {
+        let (message, fix) = match snapshot.installation.workload("controller") {
+            Some(controller) => (
+                "FerroLB's speaker DaemonSet is gone, so no node announces any address.",
+                format!(
+                    "Restore it: helm upgrade ferrolb CHART -n {} --reuse-values",
+                    controller.namespace
+                ),
+            ),
+            None => (
+                "FerroLB is not running, so no node announces any address.",
+                format!(
+                    "Install it again, and the Services keep their addresses: {}",
+                    install()
+                ),
+            ),
+        };
+        Finding::error("NotInstalled", "Cluster", message).with_fix(fix)
+    })
+}
+
+fn install() -> String {
+    format!("helm install ferrolb CHART -n {DEFAULT_NAMESPACE} --create-namespace")
+}
+
+pub(crate) fn of_installation(installation: &Installation) -> Vec<Finding> {
+    if let Some(skipped) = &installation.skipped {
+        return vec![skipped.clone()];
+    }
+    let mut findings = Vec::new();
+    for component in ["controller", "speaker"] {
+        if installation.workload(component).is_none() {
+            let message =
+                format!("No workload has the labels of the chart's {component}, so it was not checked.");
+            let fix = format!("Unless it runs without the chart, install it: {}", install());
+            findings.push(Finding::warning("NotInstalled", "Cluster", message).with_fix(fix));
+        }
+    }
+    for workload in &installation.workloads {
+        let (ready, desired, namespace) = (workload.ready, workload.desired, &workload.namespace);
+        let mut message = format!("{ready} of {desired} pods are ready.");
+        let pods = installation
+            .pods
+            .iter()
+            .filter(|pod| pod.component == workload.component);
+        let mut fix = format!(
+            "kubectl -n {namespace} describe {} {}",
+            workload.kind.to_lowercase(),
+            workload.name
+        );
+        if let Some(pod) = pods
+            .filter(|pod| !pod.is_ready)
+            .max_by_key(|pod| !pod.waiting.is_empty())
+        {
+            if !pod.waiting.is_empty() {
+                message += &format!(" {} is in {}.", pod.name, pod.waiting);
+            }
+            fix = format!("kubectl -n {namespace} describe pod {}", pod.name);
+        }
+        let fix = match message.contains("ImagePull") || message.contains("ErrImage") {
+            true => "Push the images to a registry that the nodes can reach, or load them onto the nodes."
+                .to_owned(),
+            false => format!("See the cause with: {fix}"),
+        };
+        if ready == 0 {
+            findings.push(Finding::error("PodsNotReady", workload.to_string(), message).with_fix(fix));
+        } else if ready < desired {
+            findings.push(Finding::warning("PodsNotReady", workload.to_string(), message).with_fix(fix));
+        }
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshot::fixture::healthy;
+
+    #[test]
+    fn names_the_pod_that_cannot_start() {
+        let mut installation = healthy().installation;
+        installation.workloads[1].ready = 0;
+        installation.pods[2].is_ready = false;
+        installation.pods[2].waiting = "ErrImageNeverPull".to_owned();
+        let findings = of_installation(&installation);
+        assert_eq!(
+            findings[0].message,
+            "0 of 1 pods are ready. speaker-n3 is in ErrImageNeverPull."
+        );
+        assert!(findings[0].fix.as_ref().unwrap().contains("registry"));
+    }
+}

@@ -1,0 +1,197 @@
+//! What the Leases show about FerroLB's programs and the nodes.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ferrolb_core::net::address::Family;
+use ferrolb_core::net::subnet;
+use ferrolb_crds::datapath::{Details, Fallback, FamilyReport, RENEW_INTERVAL, Report, lease_name};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+
+use super::{Snapshot, internal_ips};
+
+/// The namespace of the installation instructions.
+pub(crate) const DEFAULT_NAMESPACE: &str = "ferrolb-system";
+const CONTROLLER_LEASE: &str = "ferrolb-controller";
+
+/// The controller applies the same limit to the proxies' Leases.
+const STALE_AFTER: Duration = RENEW_INTERVAL.saturating_mul(3);
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Health {
+    /// Addresses are allocated, but no speaker is left to announce them. The claims' status is then stale.
+    pub(crate) is_stopped: bool,
+    /// By node, the InternalIPs on the LAN that its proxy finds on none of its interfaces.
+    pub(crate) lost_addresses: BTreeMap<String, Vec<IpAddr>>,
+}
+
+impl Health {
+    /// `leases` are those of all namespaces.
+    pub(crate) fn of(snapshot: &Snapshot, leases: &[Lease]) -> Self {
+        // Kubernetes' own components renew Leases every few seconds, so this machine's clock is not needed.
+        let now = leases.iter().filter_map(written_at).max();
+        let is_fresh = |lease: &&Lease| {
+            let age = now.zip(written_at(lease)).map(|(now, at)| now.duration_since(at));
+            age.is_some_and(|age| age.unsigned_abs() < STALE_AFTER)
+        };
+        let proxies = leases.iter().filter(is_fresh);
+        let proxies: Vec<_> = proxies
+            .filter_map(|lease| Some((lease, Report::from_lease(lease)?)))
+            .collect();
+        let controllers = leases.iter().filter(|it| it.name_any() == CONTROLLER_LEASE);
+        // The programs can also run without the chart, and the controller without a Lease.
+        let may_run = match controllers.max_by_key(|lease| written_at(lease)) {
+            Some(lease) => is_held(lease) && (is_fresh(&lease) || !proxies.is_empty()),
+            None => {
+                !proxies.is_empty()
+                    || snapshot.namespaces.contains_key(DEFAULT_NAMESPACE)
+                        && !snapshot.terminating.contains(DEFAULT_NAMESPACE)
+            }
+        };
+        let installation = &snapshot.installation;
+        Self {
+            is_stopped: snapshot.claims.values().any(|it| !it.spec.holders.is_empty())
+                && installation.skipped.is_none()
+                && installation.workload("speaker").is_none()
+                && (installation.workload("controller").is_some() || !may_run),
+            lost_addresses: lost_addresses(snapshot, &proxies),
+        }
+    }
+
+    pub(crate) fn is_unreachable(&self, node: &str, family: Family) -> bool {
+        let mut lost = self.lost_addresses.get(node).into_iter().flatten();
+        lost.any(|address| Family::of(*address) == family)
+    }
+}
+
+/// Prefers the API server's clock to the writer's.
+fn written_at(lease: &Lease) -> Option<Timestamp> {
+    let writes = lease.managed_fields().iter();
+    let last = writes.filter_map(|write| Some(write.time.as_ref()?.0)).max();
+    last.or_else(|| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0))
+}
+
+fn is_held(lease: &Lease) -> bool {
+    let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_ref());
+    holder.is_some_and(|holder| !holder.is_empty())
+}
+
+/// A proxy gives the same report for an InternalIP on a tunnel, which is reachable. Those are in no LAN's subnet.
+fn lost_addresses(snapshot: &Snapshot, proxies: &[(&Lease, Report)]) -> BTreeMap<String, Vec<IpAddr>> {
+    let claims = snapshot.claims.iter();
+    let mut lans: Vec<_> = claims
+        .filter_map(|(address, claim)| subnet::parse(claim.status.as_ref()?.subnet.as_ref()?, *address))
+        .collect();
+    for details in proxies.iter().filter_map(|(lease, _)| Details::from_lease(lease)) {
+        for family in Family::ALL {
+            lans.extend(&details.family(family).addresses);
+        }
+    }
+    let reports = proxies.iter().map(|(lease, report)| (lease.name_any(), report));
+    let reports: BTreeMap<_, _> = reports.collect();
+    let lost = snapshot.nodes.iter().filter_map(|(name, node)| {
+        let report = reports.get(&lease_name(name))?;
+        let families = Family::ALL.into_iter();
+        let lost: Vec<_> = families
+            .filter(|family| *report.family(*family) == FamilyReport::Unavailable(Fallback::NoNodeAddress))
+            .filter_map(|family| internal_ips(node).find(|address| Family::of(*address) == family))
+            .filter(|address| lans.iter().any(|lan| lan.contains(address)))
+            .collect();
+        (!lost.is_empty()).then(|| (name.clone(), lost))
+    });
+    lost.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+    use serde_json::json;
+
+    use super::*;
+    use crate::snapshot::fixture::{healthy, node_at, with};
+
+    fn at(second: i64) -> MicroTime {
+        MicroTime(Timestamp::from_second(second).unwrap())
+    }
+
+    fn lease(name: &str, holder: &str, second: i64) -> Lease {
+        let spec = json!({"holderIdentity": holder, "renewTime": at(second)});
+        serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap()
+    }
+
+    /// The Lease of a proxy that finds no address of either family.
+    fn without_address(node: &str, second: i64) -> Lease {
+        let off = || FamilyReport::Unavailable(Fallback::NoNodeAddress);
+        Report::new(off(), off()).into_lease(node, at(second))
+    }
+
+    #[test]
+    fn an_internal_ip_is_lost_only_if_it_is_on_the_lan_and_the_report_is_fresh() {
+        for (address, second, is_lost) in [
+            ("192.0.2.13", 990, true),
+            ("192.0.2.13", 900, false),
+            ("100.64.0.13", 990, false),
+        ] {
+            let leases = [lease("n1", "n1", 1000), without_address("n3", second)];
+            let health = Health::of(&with(&[node_at("n3", address)]), &leases);
+            assert_eq!(
+                health.is_unreachable("n3", Family::V4),
+                is_lost,
+                "{address} {second}"
+            );
+            assert!(!health.is_unreachable("n3", Family::V6));
+        }
+    }
+
+    #[test]
+    fn a_wrong_clock_on_a_node_makes_no_lease_stale() {
+        let mut leases = [lease("n1", "n1", 90_000), without_address("n3", 0)];
+        for lease in &mut leases {
+            let writes = json!([{"time": "2026-01-01T00:00:00Z"}]);
+            lease.metadata.managed_fields = serde_json::from_value(writes).unwrap();
+        }
+        let health = Health::of(&with(&[node_at("n3", "192.0.2.13")]), &leases);
+        assert!(health.is_unreachable("n3", Family::V4));
+    }
+
+    #[test]
+    fn tells_a_removed_installation_from_one_without_the_chart() {
+        assert!(!Health::of(&healthy(), &[]).is_stopped);
+        let mut snapshot = healthy();
+        snapshot.installation.workloads.pop();
+        assert!(Health::of(&snapshot, &[]).is_stopped, "no DaemonSet");
+
+        snapshot.installation.workloads.clear();
+        assert!(Health::of(&snapshot, &[]).is_stopped, "no namespace");
+        snapshot
+            .namespaces
+            .insert(DEFAULT_NAMESPACE.to_owned(), [].into());
+        for (leases, is_stopped) in [
+            (vec![], false),
+            (vec![lease(CONTROLLER_LEASE, "a", 990)], false),
+            (vec![lease(CONTROLLER_LEASE, "", 990)], true),
+            (vec![lease(CONTROLLER_LEASE, "a", 900)], true),
+            (
+                vec![lease(CONTROLLER_LEASE, "a", 900), without_address("n1", 990)],
+                false,
+            ),
+        ] {
+            let leases = [leases, vec![lease("n1", "n1", 1000)]].concat();
+            assert_eq!(
+                Health::of(&snapshot, &leases).is_stopped,
+                is_stopped,
+                "{leases:?}"
+            );
+        }
+        snapshot.terminating.insert(DEFAULT_NAMESPACE.to_owned());
+        assert!(
+            Health::of(&snapshot, &[]).is_stopped,
+            "a namespace that is being deleted"
+        );
+        snapshot.claims.clear();
+        assert!(!Health::of(&snapshot, &[]).is_stopped, "nothing is allocated yet");
+    }
+}
