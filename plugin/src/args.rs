@@ -51,7 +51,11 @@ pub(crate) enum Command {
         target: String,
     },
     /// Check the cluster for known setup mistakes
-    Doctor,
+    Doctor {
+        /// Also connect from this machine to the Services' TCP ports; -n limits that to a namespace
+        #[arg(long)]
+        connect: bool,
+    },
     /// Show the Services that applying AddressPools would affect, without changing anything
     Diff {
         /// File or directory with AddressPools, or - for standard input; may be repeated

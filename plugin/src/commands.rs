@@ -33,7 +33,9 @@ pub(crate) async fn run(args: &Args) -> Result<bool> {
                 format,
             )
         }
-        Command::Doctor => print(&doctor::run(&connect().await?).await?, format),
+        Command::Doctor { connect: dials } => {
+            print(&doctor::run(&connect().await?, *dials, namespace).await?, format)
+        }
         Command::Diff { filename } => print(&diff::run(&connect().await?, filename).await?, format),
         Command::Drain { node, wait } => print(&moves::drain(&connect().await?, node, *wait).await?, format),
         Command::Undrain { node, wait } => {

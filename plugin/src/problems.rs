@@ -10,6 +10,7 @@ pub(crate) mod nodes;
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::resources::request::{self, Eligibility, ServiceRequest};
@@ -50,7 +51,15 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
             .into_iter()
             .map(|(_, _, it)| it),
     );
-    findings.extend(ours().flat_map(|(key, service)| of_traffic(snapshot, key, service, Severity::Warning)));
+    findings.extend(ours().flat_map(|(key, service)| {
+        of_traffic(
+            snapshot,
+            key,
+            service,
+            &snapshot::ingress(service),
+            Severity::Warning,
+        )
+    }));
     for (name, pool) in &snapshot.pools {
         findings.extend(of_pool(name, pool.status.as_ref()));
     }
@@ -93,16 +102,18 @@ fn of_requests<'a>(
     findings
 }
 
-/// What loses a Service's traffic between its address and its pods. `idle` is the severity of missing endpoints.
+/// What loses a Service's traffic between these addresses and its pods. `idle` is the severity of missing endpoints.
 pub(crate) fn of_traffic(
     snapshot: &Snapshot,
     key: &ServiceKey,
     service: &Service,
+    addresses: &[IpAddr],
     idle: Severity,
 ) -> Vec<Finding> {
     let is_assigned = service_condition(service, ADDRESS_ASSIGNED).is_some_and(|it| it.status == "True");
-    let mut addresses = snapshot::ingress(service).into_iter();
-    let unclaimed = addresses.find(|address| is_assigned && !snapshot.claims.contains_key(address));
+    let unclaimed = addresses
+        .iter()
+        .find(|address| is_assigned && !snapshot.claims.contains_key(address));
     let unclaimed = unclaimed.map(|address| {
         let message = format!("Its address {address} has no AddressClaim, so no node announces it.");
         Finding::warning("NoOwner", format!("Service {key}"), message)
@@ -110,7 +121,7 @@ pub(crate) fn of_traffic(
     });
     let found = unclaimed
         .into_iter()
-        .chain(endpoints::check(snapshot, key, service, idle));
+        .chain(endpoints::check(snapshot, key, service, addresses, idle));
     found.chain(filters::check(snapshot, key, service)).collect()
 }
 

@@ -1,5 +1,6 @@
 //! `doctor`: the problems of `status`, and the setup mistakes that no object reports.
 
+mod connect;
 mod crds;
 mod neighbors;
 mod pools;
@@ -19,18 +20,37 @@ use crate::snapshot::Snapshot;
 #[derive(Debug, Serialize)]
 pub(super) struct Diagnosis {
     findings: Vec<Finding>,
+    /// Only with `--connect`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    connections: Option<Vec<connect::Connection>>,
 }
 
-pub(super) async fn run(client: &Client) -> Result<Diagnosis> {
+/// `namespace` limits the connections.
+pub(super) async fn run(client: &Client, connects: bool, namespace: Option<&str>) -> Result<Diagnosis> {
     let snapshot = Snapshot::read_all(client).await?;
+    let mut findings = check(client, &snapshot).await;
+    let mut connections = None;
+    if connects {
+        let (tried, failures) = connect::run(&snapshot, namespace).await;
+        findings.extend(failures);
+        connections = Some(tried);
+    }
+    finding::sort(&mut findings);
+    Ok(Diagnosis {
+        findings,
+        connections,
+    })
+}
+
+async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
     let (crds, balancers, kube_proxy, security, secret, logs, others) = tokio::join!(
         crds::check(client),
-        neighbors::check_load_balancers(client, &snapshot),
+        neighbors::check_load_balancers(client, snapshot),
         neighbors::check_kube_proxy(client),
-        speakers::check_pod_security(client, &snapshot),
-        secret::check(client, &snapshot),
-        speakers::check_logs(client, &snapshot),
-        check_other_services(client, &snapshot),
+        speakers::check_pod_security(client, snapshot),
+        secret::check(client, snapshot),
+        speakers::check_logs(client, snapshot),
+        check_other_services(client, snapshot),
     );
     let mut findings = Vec::new();
     for (check, result) in [
@@ -44,12 +64,11 @@ pub(super) async fn run(client: &Client) -> Result<Diagnosis> {
     ] {
         findings.extend(result.unwrap_or_else(|error| vec![Finding::skipped(check, &error)]));
     }
-    secret::explain_mismatch(client, &snapshot, &mut findings).await;
-    findings.extend(pools::check(&snapshot));
+    secret::explain_mismatch(client, snapshot, &mut findings).await;
+    findings.extend(pools::check(snapshot));
     // These come last, because they are often symptoms of the above.
-    findings.extend(problems::all(&snapshot, None));
-    finding::sort(&mut findings);
-    Ok(Diagnosis { findings })
+    findings.extend(problems::all(snapshot, None));
+    findings
 }
 
 /// A Service of any type can list a pool's address in `spec.externalIPs`.
@@ -72,6 +91,13 @@ impl Report for Diagnosis {
             screen.line("No problems found.");
         }
         screen.findings(&self.findings, 30);
+        match &self.connections {
+            Some(connections) => connect::render(connections, screen),
+            None if self.findings.is_empty() => {
+                screen.line("To test the network from this machine too, add --connect.")
+            }
+            None => {}
+        }
     }
 
     fn is_success(&self) -> bool {

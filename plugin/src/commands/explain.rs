@@ -157,6 +157,7 @@ impl Explanation {
             .as_ref()
             .and_then(|spec| spec.ports.as_deref())
             .unwrap_or_default();
+        let addresses = snapshot::ingress(service);
         let families = Family::ALL.into_iter();
         let hosts = families.filter_map(|family| placement.cluster_state().hosts_in(family, key));
         let mut endpoint_nodes: Vec<_> = hosts
@@ -170,8 +171,13 @@ impl Explanation {
             .extend(reported.or_else(|| unhandled(snapshot, key, service, request)));
         self.findings
             .extend(problems::of_annotations(key, service, &projected));
-        self.findings
-            .extend(problems::of_traffic(snapshot, key, service, Severity::Error));
+        self.findings.extend(problems::of_traffic(
+            snapshot,
+            key,
+            service,
+            &addresses,
+            Severity::Error,
+        ));
         self.findings.extend(problems::datapath::check([(key, service)]));
         let mut unreachable_nodes = Vec::new();
         for node in &endpoint_nodes {
@@ -182,7 +188,7 @@ impl Explanation {
         }
         self.services.push(ServiceReport {
             service: key.to_string(),
-            addresses: snapshot::ingress(service),
+            addresses,
             renumbered: service_condition(service, RENUMBERED).map(|it| Renumbering {
                 at: it.last_transition_time.clone(),
                 reason: it.reason.clone(),

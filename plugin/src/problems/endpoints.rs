@@ -12,13 +12,14 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::finding::{Finding, Severity};
 use crate::output::list;
-use crate::snapshot::{self, Snapshot, service_condition};
+use crate::snapshot::{Snapshot, service_condition};
 
 /// `idle` is the severity of missing endpoints, since an application may be scaled to zero on purpose.
 pub(super) fn check(
     snapshot: &Snapshot,
     key: &ServiceKey,
     service: &Service,
+    addresses: &[IpAddr],
     idle: Severity,
 ) -> Option<Finding> {
     let slices = snapshot.slices.as_ref()?.get(key).into_iter().flatten();
@@ -27,7 +28,6 @@ pub(super) fn check(
         true => unresolved_port(key, service, &slices),
         false => Some(no_endpoints(key, service)),
     };
-    let addresses = snapshot::ingress(service);
     let families = || addresses.iter().map(|address| Family::of(*address));
     missing
         .map(|finding| Finding {
@@ -148,6 +148,7 @@ mod tests {
 
     use super::*;
     use crate::snapshot::fixture::{VIP, condition, merged, service, slice, unreachable, with};
+    use crate::snapshot::ingress;
 
     fn fix(port: &Value) -> Option<String> {
         let snapshot = with(&[merged(
@@ -155,12 +156,12 @@ mod tests {
             json!({"spec": {"ports": [port]}}),
         )]);
         let (key, service) = snapshot.services.first_key_value().unwrap();
-        check(&snapshot, key, service, Severity::Error)?.fix
+        check(&snapshot, key, service, &ingress(service), Severity::Error)?.fix
     }
 
     fn message(snapshot: &Snapshot) -> String {
         let (key, service) = snapshot.services.first_key_value().unwrap();
-        let found = check(snapshot, key, service, Severity::Error);
+        let found = check(snapshot, key, service, &ingress(service), Severity::Error);
         found.map(|it| it.message).unwrap_or_default()
     }
 

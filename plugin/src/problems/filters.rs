@@ -15,6 +15,7 @@ use crate::finding::Finding;
 use crate::output::list;
 use crate::snapshot::{self, Snapshot};
 
+pub(crate) const SOURCE_NOT_ADMITTED: &str = "SourceNotAdmitted";
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 
 pub(super) fn check(
@@ -62,7 +63,7 @@ fn of_source_ranges(
     let message =
         format!("spec.loadBalancerSourceRanges does not admit {name}, so those connections time out.");
     let fix = "Add the clients' subnet to spec.loadBalancerSourceRanges, unless that is intended.";
-    Some(Finding::warning("SourceNotAdmitted", format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::warning(SOURCE_NOT_ADMITTED, format!("Service {key}"), message).with_fix(fix))
 }
 
 pub(crate) fn of_client(key: &ServiceKey, service: &Service, client: IpAddr) -> Option<Finding> {

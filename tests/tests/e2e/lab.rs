@@ -4,6 +4,7 @@ mod cleanup;
 mod compatibility;
 mod crash;
 mod docs;
+mod doctor;
 mod join;
 mod migration;
 mod networks;

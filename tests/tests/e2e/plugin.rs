@@ -6,11 +6,13 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_tests::lab::Lab;
+use ferrolb_tests::lab::netns::Netns;
 use serde_json::Value;
 
 pub(crate) struct Plugin {
     tools: PathBuf,
     kubeconfig: PathBuf,
+    netns: Option<Netns>,
 }
 
 /// The result of one command.
@@ -26,6 +28,16 @@ impl Plugin {
         Self {
             tools: lab.artifacts().tools(),
             kubeconfig: lab.kubeconfig(),
+            netns: None,
+        }
+    }
+
+    /// Runs in one of the lab's namespaces, which must have a route to the management network.
+    pub(crate) fn inside(lab: &Lab, netns: &Netns) -> Self {
+        Self {
+            kubeconfig: lab.home().pki("admin.kubeconfig"),
+            netns: Some(netns.clone()),
+            ..Self::of(lab)
         }
     }
 
@@ -41,16 +53,19 @@ impl Plugin {
         words: impl IntoIterator<Item = &'a str>,
         input: &str,
     ) -> Result<Ran> {
-        let mut child = Command::new(self.tools.join(name))
+        let mut command = Command::new(self.tools.join(name));
+        command
             .args(words)
             .env_clear()
             .env("PATH", format!("{}:/usr/bin:/bin", self.tools.display()))
             .env("KUBECONFIG", &self.kubeconfig)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .with_context(|| format!("cannot start {name}"))?;
+            .stderr(Stdio::piped());
+        let mut child = match &self.netns {
+            Some(netns) => netns.spawn(&mut command)?,
+            None => command.spawn().with_context(|| format!("cannot start {name}"))?,
+        };
         child.stdin.take().context("piped")?.write_all(input.as_bytes())?;
         let done = child.wait_with_output()?;
         Ok(Ran {

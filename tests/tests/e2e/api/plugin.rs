@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use ferrolb_tests::chart;
 use ferrolb_tests::lab::Lab;
+use ferrolb_tests::lab::product::{LEASE, NAMESPACE};
 use serde_json::{Value, json};
 
 use super::tenant::{Tenant, asking};
@@ -45,7 +46,9 @@ async fn diagnoses_broken_setups_and_predicts_pool_changes() -> Result<()> {
 
     explains_refusals(&plugin, &tenant).await?;
     predicts_changes(&lab, &plugin, &tenant).await?;
+    finds_lost_traffic(&lab, &plugin)?;
     finds_mistakes(&lab, &plugin)?;
+    names_a_missing_gossip_secret(&lab, &plugin)?;
     works_through_kubectl(&plugin)?;
     names_connection_problems(&lab, &plugin)
 }
@@ -98,6 +101,65 @@ async fn predicts_changes(lab: &Lab, plugin: &Plugin, tenant: &Tenant) -> Result
     lab.apply(&both)?;
     tenant.wait_for_ingress("web", &["192.0.2.64"]).await?;
     tenant.wait_for_ingress("db", &["192.0.2.201"]).await?;
+    Ok(())
+}
+
+fn finds_lost_traffic(lab: &Lab, plugin: &Plugin) -> Result<()> {
+    let metadata = json!({"name": "stray", "namespace": "shop"});
+    let spec = json!({"externalIPs": ["192.0.2.70"], "ports": [{"port": 80}]});
+    lab.apply(
+        &json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}).to_string(),
+    )?;
+    plugin.expect(
+        "doctor",
+        1,
+        &["Service shop/stray (ExternalIPIgnored)", "pool more"],
+    )?;
+    lab.kubectl(["-n", "shop", "delete", "service", "stray"])?;
+
+    // The Lease that a controller leaves behind when it is uninstalled.
+    let metadata = json!({"name": LEASE, "namespace": NAMESPACE});
+    let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": {"holderIdentity": ""}});
+    lab.apply(&lease.to_string())?;
+    for command in ["doctor", "status", "explain shop/web"] {
+        let ran = plugin.expect(command, 1, &["helm install"])?;
+        ensure!(ran.stdout.starts_with("error Cluster (NotInstalled)"), "{ran:?}");
+    }
+    lab.kubectl(["-n", NAMESPACE, "delete", "lease", LEASE])?;
+    Ok(())
+}
+
+fn names_a_missing_gossip_secret(lab: &Lab, plugin: &Plugin) -> Result<()> {
+    let volumes = json!([{"name": "gossip", "secret": {"secretName": "mine"}}]);
+    let patch = json!({"spec": {"template": {"spec": {"volumes": volumes}}}}).to_string();
+    lab.kubectl([
+        "-n",
+        "shop",
+        "patch",
+        "daemonset",
+        "ferrolb-speaker",
+        "-p",
+        &patch,
+    ])?;
+    plugin.expect(
+        "doctor",
+        1,
+        &[
+            "Secret shop/mine (GossipSecretMissing)",
+            "create secret generic mine",
+        ],
+    )?;
+    lab.kubectl([
+        "-n",
+        "shop",
+        "create",
+        "secret",
+        "generic",
+        "mine",
+        "--from-literal=key=unused",
+    ])?;
+    let ran = plugin.expect("doctor", 1, &[])?;
+    ensure!(!ran.stdout.contains("Secret"), "{ran:?}");
     Ok(())
 }
 
@@ -180,6 +242,25 @@ fn names_connection_problems(lab: &Lab, plugin: &Plugin) -> Result<()> {
             "kube-proxy (CheckSkipped): missing permission",
             "PoolOverUsedAddresses",
         ],
+    )?;
+    lab.kubectl([
+        "create",
+        "clusterrole",
+        "pods",
+        "--verb=list",
+        "--resource=deployments,daemonsets,pods",
+    ])?;
+    lab.kubectl([
+        "create",
+        "clusterrolebinding",
+        "pods",
+        "--clusterrole=pods",
+        "--user=guest",
+    ])?;
+    plugin.expect(
+        &as_guest("doctor"),
+        1,
+        &["Gossip Secret (CheckSkipped): missing permission"],
     )?;
 
     plugin.expect("status --context nowhere", 2, &["nowhere"])?;

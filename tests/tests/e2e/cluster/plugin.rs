@@ -1,7 +1,8 @@
 //! `kubectl ferrolb doctor` on the chart's pods and their logs.
 
-use anyhow::Result;
-use ferrolb_tests::lab::{Lab, eventually};
+use anyhow::{Result, ensure};
+use ferrolb_tests::lab::product::NAMESPACE;
+use ferrolb_tests::lab::{Lab, clock, eventually};
 use ferrolb_tests::timeouts::SETTLING;
 
 use super::stage;
@@ -34,12 +35,34 @@ async fn doctor_passes_an_installation_until_gossip_is_blocked() -> Result<()> {
     expect(
         "status",
         0,
-        &["No problems found", "n1 Ready Ready", "n2 Ready Ready"],
+        &[
+            "Service default/db (NoEndpoints)",
+            "n1 Ready Ready",
+            "n2 Ready Ready",
+        ],
     )
     .await?;
     expect("explain web", 1, &["FerroLB handles example.com/lb"]).await?;
 
+    names_a_node_that_the_api_server_cannot_reach(&lab, &plugin)?;
+
     lab.close_gossip_port()?;
     expect("doctor", 1, &["Node n1 (GossipBlocked)", "UDP 7979"]).await?;
+
+    lab.kubectl(["-n", NAMESPACE, "delete", "deployment,daemonset", "--all"])?;
+    expect("doctor", 1, &["error Cluster (NotInstalled)", "helm install"]).await?;
+    Ok(())
+}
+
+fn names_a_node_that_the_api_server_cannot_reach(lab: &Lab, plugin: &Plugin) -> Result<()> {
+    let node = lab.node("n2")?;
+    let rules =
+        "table inet kubelet { chain input { type filter hook input priority 0; tcp dport 10250 drop; }; }";
+    node.exec("nft", &[rules])?;
+    let began = clock::now();
+    let ran = plugin.expect("doctor", 0, &["Node n2 (NodeUnreachable)"])?;
+    println!("kubectl ferrolb doctor took {:?}", began.elapsed());
+    ensure!(!ran.stdout.contains("API server"), "{ran:?}");
+    node.exec("nft", &["delete table inet kubelet"])?;
     Ok(())
 }

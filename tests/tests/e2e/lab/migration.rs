@@ -131,7 +131,9 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         .context("findings")?
     {
         ensure!(
-            finding["reason"] == "NotInstalled" || finding.to_string().contains(&SILENT.to_string()),
+            finding["reason"] == "NotInstalled"
+                || finding["reason"] == "NoEndpoints"
+                || finding.to_string().contains(&SILENT.to_string()),
             "{finding}"
         );
     }

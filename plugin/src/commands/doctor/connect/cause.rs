@@ -1,0 +1,370 @@
+//! Combines the outcome of connections with the cluster's objects into a likely cause.
+
+use std::net::IpAddr;
+
+use ferrolb_core::net::subnet;
+use ferrolb_crds::address_claim::ClaimOwner;
+use ferrolb_crds::convert::node::own_addresses;
+use ferrolb_crds::datapath;
+use k8s_openapi::api::core::v1::Service;
+
+use super::dial::Outcome;
+use super::{Connection, TIMEOUT};
+use crate::finding::{Finding, Severity};
+use crate::output::{list, short_list};
+use crate::problems;
+use crate::snapshot::{Snapshot, service_condition};
+
+const MAX_PORTS: usize = 5;
+
+/// The failed connections to one address of one Service, with the same outcome.
+struct Failure<'a> {
+    snapshot: &'a Snapshot,
+    all: &'a [Connection],
+    first: &'a Connection,
+    service: &'a Service,
+    ports: Vec<u16>,
+}
+
+/// A likely cause and its fix.
+type Cause = (String, String);
+
+pub(super) fn findings(snapshot: &Snapshot, all: &[Connection]) -> Vec<Finding> {
+    let mut failed: Vec<_> = all.iter().filter(|it| it.result != Outcome::Connected).collect();
+    let group = |it: &Connection| (it.service.clone(), it.address, it.result);
+    failed.sort_by_key(|it| group(it));
+    let failures = failed
+        .chunk_by(|one, next| group(one) == group(next))
+        .filter_map(|same| {
+            let first = *same.first()?;
+            Some(Failure {
+                snapshot,
+                all,
+                first,
+                service: snapshot.services.get(&first.service)?,
+                ports: same.iter().map(|it| it.port).collect(),
+            })
+        });
+    failures
+        .map(|it| it.finding())
+        .chain(on_node(snapshot, all))
+        .collect()
+}
+
+/// kube-proxy translates a node's own connections before they reach the LAN.
+fn on_node(snapshot: &Snapshot, all: &[Connection]) -> Option<Finding> {
+    let (name, _) = snapshot.nodes.iter().find(|(_, node)| {
+        let own = own_addresses(node);
+        all.iter()
+            .filter_map(|it| it.source)
+            .any(|source| own.contains(&source))
+    })?;
+    let message = format!(
+        "This machine is the node {name}, so its connections test neither ARP nor the path from the LAN."
+    );
+    Some(
+        Finding::warning("CheckSkipped", "Connections", message)
+            .with_fix("Run this on another host of the LAN."),
+    )
+}
+
+impl Failure<'_> {
+    fn finding(&self) -> Finding {
+        let Connection {
+            service,
+            address,
+            result,
+            error,
+            ..
+        } = self.first;
+        let (reason, outcome) = match result {
+            Outcome::NoRoute => ("NoRoute", "found no route".to_owned()),
+            Outcome::HostUnreachable => ("HostUnreachable", "found the host unreachable".to_owned()),
+            Outcome::Timeout => ("ConnectionTimeout", format!("got no answer within {TIMEOUT:?}")),
+            Outcome::Refused => ("ConnectionRefused", "was refused".to_owned()),
+            Outcome::LocalError | Outcome::Connected => {
+                ("ConnectionFailed", format!("failed: {}", list(error)))
+            }
+        };
+        let (cause, fix) = self.cause();
+        let message = format!(
+            "Connecting to {address} port {} {outcome}. {cause}",
+            short_list(&self.ports, MAX_PORTS)
+        );
+        // As on a machine without IPv6.
+        let has_other_way = *result == Outcome::NoRoute
+            && self
+                .all
+                .iter()
+                .any(|it| it.service == *service && it.result == Outcome::Connected);
+        Finding {
+            severity: if has_other_way {
+                Severity::Warning
+            } else {
+                Severity::Error
+            },
+            ..Finding::error(reason, format!("Service {service}"), message).with_fix(fix)
+        }
+    }
+
+    fn cause(&self) -> Cause {
+        let (address, outcome) = (self.first.address, self.first.result);
+        let Some(source) = self.first.source.filter(|_| outcome != Outcome::LocalError) else {
+            return match outcome {
+                Outcome::NoRoute => cause(
+                    "This machine is on no network that leads there.",
+                    &format!("Connect it to the nodes' LAN, or add a route to {address}."),
+                ),
+                _ => cause(
+                    "The likely cause is a firewall or VPN client on this machine, or a firewall that rejects it.",
+                    "Allow the connection, or try from another host.",
+                ),
+            };
+        };
+        if let Some(known) = self.known(source) {
+            let fix = known
+                .fix
+                .unwrap_or_else(|| format!("See: kubectl ferrolb explain {}", self.first.service));
+            return (
+                format!("The likely cause is {}: {}", known.reason, known.message),
+                fix,
+            );
+        }
+        let Some(owner) = self.snapshot.announcement(address) else {
+            return cause(
+                "No node announces the address.",
+                &format!("See: kubectl ferrolb explain {address}"),
+            );
+        };
+        if outcome == Outcome::Refused {
+            return self.refused();
+        }
+        if self.has_answer(|other| other == address) {
+            return self.filtered(
+                owner,
+                "Another port of the address answers, so ARP and routing work.",
+            );
+        }
+        let lan = self
+            .snapshot
+            .subnet(address)
+            .and_then(|lan| subnet::parse(lan, address));
+        if let Some(lan) = lan.filter(|lan| !lan.contains(&source))
+            && !self.has_answer(|other| lan.contains(&other))
+        {
+            return cause(
+                &format!(
+                    "This machine connects from {source}, outside {lan}, and no tried address there answers. The likely cause is a router's firewall, or a VPN that takes or lacks the route."
+                ),
+                &format!(
+                    "Allow and route traffic from {source} to {lan}, or try from a host in that subnet."
+                ),
+            );
+        }
+        match outcome {
+            Outcome::HostUnreachable => unresolved(owner),
+            // Only Linux reports a failed ARP request within the time limit.
+            _ if cfg!(target_os = "linux") => self.filtered(owner, "ARP did not fail."),
+            _ => {
+                let (cause, fix) = self.filtered(owner, "This system does not report whether ARP failed.");
+                (
+                    cause,
+                    format!(
+                        "If `arp -a` lacks {address}, check the switch, the hypervisor and Wi-Fi isolation. {fix}"
+                    ),
+                )
+            }
+        }
+    }
+
+    /// The cluster's first problem that can have this outcome.
+    fn known(&self, source: IpAddr) -> Option<Finding> {
+        let (snapshot, key, address) = (self.snapshot, &self.first.service, self.first.address);
+        let claim = snapshot.claims.get(&address)?;
+        let owner = snapshot.owner(address);
+        let mut found = Vec::from_iter(problems::absence(snapshot));
+        found.extend(problems::of_claim(snapshot, address, claim));
+        found.extend(owner.and_then(|node| problems::nodes::unreachable(snapshot, node)));
+        if !self.has_answer(|other| other == address) {
+            found.extend(problems::of_subnet(address, claim));
+        }
+        let outcome = self.first.result;
+        if outcome == Outcome::Timeout {
+            found.extend(problems::filters::of_client(key, self.service, source));
+        }
+        let traffic = problems::of_traffic(snapshot, key, self.service, &[address], Severity::Error);
+        found.extend(traffic.into_iter().filter(|it| match it.reason.as_str() {
+            // It is about the LAN's hosts, and this machine has been checked.
+            problems::filters::SOURCE_NOT_ADMITTED => false,
+            // The owner reports that it cannot reach the pod's node. The others take effect after ARP.
+            "EndpointsUnreachable" => true,
+            _ => outcome != Outcome::HostUnreachable,
+        }));
+        found.into_iter().next()
+    }
+
+    /// Whether a packet came back from one of these addresses.
+    fn has_answer(&self, is_among: impl Fn(IpAddr) -> bool) -> bool {
+        let mut answered = self.all.iter().filter(|it| it.result >= Outcome::Refused);
+        answered.any(|it| is_among(it.address))
+    }
+
+    fn refused(&self) -> Cause {
+        let ports = self
+            .service
+            .spec
+            .iter()
+            .flat_map(|spec| spec.ports.iter().flatten());
+        let ports = ports.filter(|it| it.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"));
+        let refused = ports.filter(|it| self.ports.iter().any(|port| i32::from(*port) == it.port));
+        let targets: Vec<_> = refused.map(problems::target_port).collect();
+        cause(
+            &format!(
+                "ARP and routing work. The likely cause is that the pods do not listen on port {}, or that a firewall rejects the connection.",
+                short_list(&targets, MAX_PORTS)
+            ),
+            "Correct targetPort, and make the application listen on all addresses instead of localhost.",
+        )
+    }
+
+    fn filtered(&self, owner: &ClaimOwner, evidence: &str) -> Cause {
+        let (node, key) = (&owner.node, &self.first.service);
+        let is_steered =
+            service_condition(self.service, datapath::CONDITION).is_some_and(|it| it.status == "True");
+        let fix = match is_steered {
+            true => format!(
+                "Allow the port. To rule out the datapath: kubectl -n {} annotate service {} {}=kube-proxy",
+                key.namespace(),
+                key.name(),
+                datapath::ANNOTATION
+            ),
+            false => format!("Allow the port, and check kube-proxy and the pod network on {node}."),
+        };
+        (
+            format!(
+                "{evidence} The likely cause is a firewall on the way to {node} or on it, or a pod that {node} cannot reach."
+            ),
+            fix,
+        )
+    }
+}
+
+fn unresolved(owner: &ClaimOwner) -> Cause {
+    let (node, interfaces) = (&owner.node, list(&owner.interfaces));
+    let start = format!(
+        "{node} announces it on {interfaces}, but no ARP or NDP reply arrives, or a firewall rejects the connection."
+    );
+    let fix = if owner.interfaces.iter().any(|name| name.starts_with("wl")) {
+        format!(
+            "Wi-Fi adapters can filter those requests. Use a cable, or run on {node}: ip link set {interfaces} promisc on"
+        )
+    } else if cfg!(target_os = "macos") {
+        "Allow your terminal under Privacy & Security, Local Network. Then check the VLAN, the hypervisor's IP filter and Wi-Fi client isolation.".to_owned()
+    } else {
+        format!(
+            "Check that {interfaces} is on this VLAN, and look for a hypervisor's IP filter, ARP inspection, Wi-Fi client isolation or a firewall on {node}."
+        )
+    };
+    (start, fix)
+}
+
+fn cause(cause: &str, fix: &str) -> Cause {
+    (cause.to_owned(), fix.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use ferrolb_core::k8s::service::ServiceKey;
+    use serde_json::json;
+
+    use super::Outcome::{Connected, HostUnreachable, LocalError, NoRoute, Refused, Timeout};
+    use super::*;
+    use crate::finding::reasons;
+    use crate::snapshot::fixture::{
+        VIP, claim, healthy, merged, node_at, service, stopped, unreachable, with,
+    };
+
+    const LAN: &str = "192.0.2.100";
+    const REMOTE: &str = "198.51.100.100";
+
+    /// Connections to the ports 80 and up of `default/web`.
+    fn connections(source: &str, outcomes: &[Outcome]) -> Vec<Connection> {
+        let connection = |(result, port): (&Outcome, u16)| Connection {
+            service: ServiceKey::new("default", "web"),
+            address: VIP.parse().unwrap(),
+            port,
+            source: source.parse().ok(),
+            result: *result,
+            error: None,
+        };
+        outcomes.iter().zip(80..).map(connection).collect()
+    }
+
+    fn check(snapshot: &Snapshot, source: &str, outcomes: &[Outcome], expected: &str) {
+        let found = findings(snapshot, &connections(source, outcomes));
+        let text = format!("{found:?}");
+        assert!(
+            found.len() == 1 && text.contains(expected),
+            "no {expected:?} in {text}"
+        );
+    }
+
+    #[test]
+    fn infers_the_cause_from_how_far_connections_got() {
+        assert_eq!(findings(&healthy(), &connections(LAN, &[Connected])), []);
+        for (source, outcomes, expected) in [
+            ("", &[NoRoute][..], "add a route"),
+            (LAN, &[LocalError], "on this machine"),
+            (
+                LAN,
+                &[HostUnreachable; 2],
+                "port 80, 81 found the host unreachable. n1 announces it on eth0",
+            ),
+            (LAN, &[Timeout], "firewall on the way to n1"),
+            (LAN, &[HostUnreachable, Connected], "Another port"),
+            (LAN, &[Refused], "do not listen on port 8080"),
+            (REMOTE, &[Timeout], "outside 192.0.2.0/24"),
+            (REMOTE, &[Timeout, Connected], "Another port"),
+        ] {
+            check(&healthy(), source, outcomes, expected);
+        }
+    }
+
+    #[test]
+    fn prefers_a_cause_that_the_cluster_reports() {
+        let ranges = json!({"spec": {"loadBalancerSourceRanges": ["192.0.2.0/28"]}});
+        let restricted = with(&[merged(service("web", Some(VIP)), ranges)]);
+        let wireless = with(&[merged(
+            claim(),
+            json!({"status": {"owner": {"interfaces": ["wlan0"]}}}),
+        )]);
+        let mut idle = healthy();
+        idle.slices = Some([].into());
+        check(
+            &restricted,
+            LAN,
+            &[Timeout],
+            "does not admit this machine's address, 192.0.2.100",
+        );
+        check(&restricted, "192.0.2.5", &[Timeout], "firewall on the way");
+        check(&idle, LAN, &[Refused], "NoEndpoints");
+        check(&idle, LAN, &[HostUnreachable], "no ARP or NDP reply");
+        check(&wireless, LAN, &[HostUnreachable], "promisc");
+        check(&stopped(&[]), LAN, &[HostUnreachable], "helm install");
+        check(&unreachable("n1", &[]), LAN, &[Timeout], "NodeUnreachable");
+    }
+
+    #[test]
+    fn warns_that_success_on_a_node_proves_little() {
+        let found = findings(&with(&[node_at("n2", LAN)]), &connections(LAN, &[Connected]));
+        assert_eq!(reasons(&found), ["CheckSkipped"]);
+    }
+
+    #[test]
+    fn a_missing_route_to_one_of_two_addresses_is_only_a_warning() {
+        let mut both = connections(LAN, &[NoRoute, Connected]);
+        (both[0].address, both[0].source) = ("2001:db8::200".parse().unwrap(), None);
+        assert_eq!(findings(&healthy(), &both)[0].severity, Severity::Warning);
+        assert_eq!(findings(&healthy(), &both[..1])[0].severity, Severity::Error);
+    }
+}

@@ -1,0 +1,130 @@
+//! Opens one TCP connection, and tells how far it got. Needs no privileges.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::net::TcpStream;
+
+/// `EHOSTDOWN`, which macOS returns after unanswered ARP requests. It has no [`ErrorKind`].
+const HOST_DOWN: i32 = if cfg!(windows) {
+    10064
+} else if cfg!(target_os = "linux") {
+    112
+} else {
+    64
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) enum Outcome {
+    /// This machine could not open the connection, as when its own firewall forbids it.
+    LocalError,
+    NoRoute,
+    /// ARP or NDP got no reply, or a router or firewall sent an ICMP error.
+    HostUnreachable,
+    Timeout,
+    Refused,
+    Connected,
+}
+
+pub(super) struct Attempt {
+    pub(super) source: Option<IpAddr>,
+    pub(super) outcome: Outcome,
+    pub(super) error: Option<String>,
+}
+
+pub(super) async fn dial(target: SocketAddr, limit: Duration) -> Attempt {
+    let source = source(target).ok();
+    let (outcome, error) = match tokio::time::timeout(limit, TcpStream::connect(target)).await {
+        Ok(Ok(_)) => (Outcome::Connected, None),
+        Ok(Err(error)) => (classify(&error, source.is_some()), Some(error.to_string())),
+        Err(_) => (Outcome::Timeout, None),
+    };
+    Attempt {
+        source,
+        outcome,
+        error,
+    }
+}
+
+/// Connecting a UDP socket looks up the route, and sends nothing.
+fn source(target: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr = match target {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(target)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Systems differ in their error for a missing route, so the route lookup decides.
+fn classify(error: &io::Error, has_route: bool) -> Outcome {
+    match error.kind() {
+        ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Outcome::Refused,
+        ErrorKind::TimedOut => Outcome::Timeout,
+        ErrorKind::PermissionDenied if !has_route => Outcome::LocalError,
+        _ if !has_route => Outcome::NoRoute,
+        ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable => Outcome::HostUnreachable,
+        _ if error.raw_os_error() == Some(HOST_DOWN) => Outcome::HostUnreachable,
+        _ => Outcome::LocalError,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::net::TcpListener;
+
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(30);
+
+    #[tokio::test]
+    async fn connects_without_sending_data() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let attempt = dial(listener.local_addr().unwrap(), LIMIT).await;
+        assert_eq!(
+            (attempt.outcome, attempt.source),
+            (Outcome::Connected, Some(Ipv4Addr::LOCALHOST.into()))
+        );
+        assert_eq!(listener.accept().unwrap().0.read(&mut [0]).unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_port_without_a_listener_refuses() {
+        let reserved = TcpSocket::new_v4().unwrap();
+        reserved.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        assert_eq!(
+            dial(reserved.local_addr().unwrap(), LIMIT).await.outcome,
+            Outcome::Refused
+        );
+    }
+
+    #[test]
+    fn tells_a_missing_route_from_a_missing_host() {
+        for (error, has_route, expected) in [
+            (ErrorKind::NetworkUnreachable.into(), false, Outcome::NoRoute),
+            (ErrorKind::HostUnreachable.into(), false, Outcome::NoRoute),
+            (ErrorKind::AddrNotAvailable.into(), false, Outcome::NoRoute),
+            (ErrorKind::HostUnreachable.into(), true, Outcome::HostUnreachable),
+            (
+                ErrorKind::NetworkUnreachable.into(),
+                true,
+                Outcome::HostUnreachable,
+            ),
+            (
+                io::Error::from_raw_os_error(HOST_DOWN),
+                true,
+                Outcome::HostUnreachable,
+            ),
+            (ErrorKind::PermissionDenied.into(), false, Outcome::LocalError),
+            (ErrorKind::PermissionDenied.into(), true, Outcome::LocalError),
+        ] {
+            assert_eq!(classify(&error, has_route), expected, "{error}");
+        }
+    }
+}
