@@ -94,7 +94,7 @@ impl Report for Diagnosis {
         match &self.connections {
             Some(connections) => connect::render(connections, screen),
             None if self.findings.is_empty() => {
-                screen.line("To test the network from this machine too, add --connect.")
+                screen.line("To test the network from this machine too, add --connect.");
             }
             None => {}
         }
