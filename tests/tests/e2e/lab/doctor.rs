@@ -75,10 +75,11 @@ async fn tells_how_far_connections_get_and_names_a_node_that_lost_its_address() 
         &["(HostUnreachable)", "n1 announces it on eth0"],
     )?;
 
-    let old = n2.lan().ipv4();
+    let (old, new) = (n2.lan().ipv4(), "192.0.2.23");
+    lab.oracle()?.leave_alone(new.parse()?);
     n2.netns()?.ip(&[
         &format!("addr del {old}/24 dev eth0"),
-        "addr add 192.0.2.23/24 dev eth0",
+        &format!("addr add {new}/24 dev eth0"),
     ])?;
     let lost = format!("error Node n2 (NodeUnreachable): It cannot be reached at its InternalIP {old}:");
     eventually(RECONCILE, "doctor names the node", async || {

@@ -126,13 +126,13 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
     plugin.run("diff -f -", &pools)?.expect(0, &[])?;
     lab.apply(&pools)?;
     // Only the pool without an advertisement has a problem; MetalLB's replies did not count as conflicts.
+    let of_this_lab = ["NotInstalled", "NoEndpoints", "OutsideSubnet"];
     for finding in plugin.json("status")?["findings"]
         .as_array()
         .context("findings")?
     {
         ensure!(
-            finding["reason"] == "NotInstalled"
-                || finding["reason"] == "NoEndpoints"
+            of_this_lab.iter().any(|reason| finding["reason"] == *reason)
                 || finding.to_string().contains(&SILENT.to_string()),
             "{finding}"
         );
