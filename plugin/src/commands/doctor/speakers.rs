@@ -24,7 +24,7 @@ const RECENT_SECONDS: i64 = 90;
 const MAX_LINES: i64 = 5000;
 
 /// The API server waits 30 s for a kubelet that it cannot reach.
-const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+const LOG_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONCURRENT_PODS: usize = 32;
 
 pub(super) const KEY_MISMATCH: &str = "GossipKeyMismatch";
