@@ -34,7 +34,7 @@ use crate::args::Args;
 use crate::datapath::{DatapathReporter, Leftovers};
 use crate::events::{self, EventQueue};
 use crate::executor::Executor;
-use crate::gossip_secret;
+use crate::gossip_secret::Keeper;
 use crate::metrics::Metrics;
 use crate::project::{Classes, partial_claim, unreadable_pool};
 use crate::reconciler::{INBOX, Input, Observer, Reconciler, StateRequest, UnannouncedReporter};
@@ -122,6 +122,17 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             events: &events,
         },
     );
+    let keeper = Keeper {
+        client: client.clone(),
+        namespace: args.client.namespace.clone(),
+        name: args.gossip_secret.clone(),
+        watch_metrics: watch_metrics.clone(),
+        metrics: metrics.clone(),
+        events: events.clone(),
+    };
+    let keeper_task = spawn_stoppable(&mut supervisor, "gossip secret", |stop| {
+        keep_gossip_secret(keeper, stop)
+    });
     let reconciler = Reconciler {
         options: Options {
             service_finalizer: args.service_finalizer,
@@ -136,7 +147,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let announce_timeout = Duration::from_secs(args.announce_timeout);
     let reporter = UnannouncedReporter::new(client.clone(), observer.clone(), announce_timeout);
     let reconciler_task = spawn_stoppable(&mut supervisor, "reconciler", |stop| {
-        reconciler.run_with(Some(reporter), stop)
+        forever(reconciler.run_with(Some(reporter), stop))
     });
 
     supervisor.spawn("datapath conditions", forever(datapath.run()));
@@ -153,7 +164,6 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         "watch of the speakers' DaemonSet",
         forever(speakers.run_with(observer, args.expect_daemonset)),
     );
-    supervisor.spawn("gossip secret", make_gossip_secret(client, args));
     let pages = Pages {
         readiness: Some(readiness),
         registry: Arc::new(registry),
@@ -167,7 +177,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         lease_task.stop().await;
     };
     // The kubelet would kill a hung process anyway. The Lease then expires.
-    let _ = timeout(SHUTDOWN_TIMEOUT, stop).await;
+    let _ = timeout(SHUTDOWN_TIMEOUT, async { tokio::join!(keeper_task.stop(), stop) }).await;
     info!(event = "stopped", "Stopped");
     Ok(())
 }
@@ -317,23 +327,24 @@ fn leadership(
         let elector = elector.with_duration(Duration::from_secs(args.lease_duration));
         (
             leadership,
-            spawn_stoppable(supervisor, "lease", |stop| elector.run(stop)),
+            spawn_stoppable(supervisor, "lease", |stop| forever(elector.run(stop))),
         )
     } else {
-        let idle = |stop: Shutdown| async move { stop.requested().await };
+        let idle = |stop: Shutdown| forever(async move { stop.requested().await });
         (lease::always(), spawn_stoppable(supervisor, "lease", idle))
     }
 }
 
-async fn make_gossip_secret(client: Client, args: Args) -> anyhow::Result<()> {
-    if !args.gossip_secret.is_empty() {
-        gossip_secret::ensure(client, &args.client.namespace, &args.gossip_secret).await?;
+async fn keep_gossip_secret(keeper: Keeper, stop: Shutdown) -> anyhow::Result<()> {
+    // A Secret that the user supplies is neither read nor written.
+    match keeper.name.is_empty() {
+        true => stop.requested().await,
+        false => keeper.run(stop).await?,
     }
-    // The supervisor treats any exit as a failure.
-    std::future::pending().await
+    Ok(())
 }
 
-/// Adapts a task that exits only when its channels close.
+/// Adapts a task that exits only when it is stopped or its channels close.
 async fn forever(task: impl Future<Output = ()>) -> anyhow::Result<()> {
     task.await;
     Ok(())
@@ -346,15 +357,15 @@ fn spawn_stoppable<F>(
     task: impl FnOnce(Shutdown) -> F,
 ) -> StopHandle
 where
-    F: Future<Output = ()> + Send + 'static,
+    F: Future<Output = anyhow::Result<()>> + Send + 'static,
 {
     let (trigger, stop) = shutdown::channel();
     let (done, ended) = oneshot::channel();
     let task = task(stop);
     supervisor.spawn(name, async move {
-        task.await;
+        let result = task.await;
         let _ = done.send(());
-        Ok(())
+        result
     });
     StopHandle { trigger, ended }
 }

@@ -77,7 +77,7 @@ pub struct Args {
     )]
     pub service_finalizer: bool,
 
-    /// Secret to create with a random gossip key if it does not exist; empty to create none
+    /// Secret to create with a random gossip key if it does not exist, and to restore if it is deleted; empty for none
     #[arg(
         long,
         env = "FERROLB_GOSSIP_SECRET",

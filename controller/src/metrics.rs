@@ -23,6 +23,7 @@ pub struct Metrics {
     unannounced: Family<ReasonLabels, Gauge>,
     addresses: Gauge,
     pool_addresses: Family<PoolLabels, Gauge>,
+    gossip_secret_deletions: Counter,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -65,6 +66,7 @@ impl Metrics {
             unannounced: Family::default(),
             addresses: Gauge::default(),
             pool_addresses: Family::default(),
+            gossip_secret_deletions: Counter::default(),
         };
         registry.register(
             "leading",
@@ -116,7 +118,16 @@ impl Metrics {
             "Allocated addresses that no node announces, by reason",
             metrics.unannounced.clone(),
         );
+        registry.register(
+            "gossip_secret_deletions",
+            "Deletions of the gossip Secret that this replica has seen",
+            metrics.gossip_secret_deletions.clone(),
+        );
         metrics
+    }
+
+    pub(crate) fn gossip_secret_deleted(&self) {
+        self.gossip_secret_deletions.inc();
     }
 
     /// Takes one reason per unannounced address.

@@ -13,12 +13,13 @@ use ferrolb_runtime::watch::{Watch, WatchMetrics, follow};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
-use kube::api::Api;
+use kube::api::{Api, ListParams};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
 use crate::events::{EventQueue, Report};
+use crate::executor::CALL_TIMEOUT;
 use crate::reconciler::Observer;
 
 /// Selects the chart's speaker DaemonSet.
@@ -173,6 +174,16 @@ impl Monitor {
             return None;
         }
         Some(&missing.pods)
+    }
+}
+
+/// Whether a speaker pod is ready. False if the DaemonSets cannot be listed.
+pub(crate) async fn any_ready(client: Client, namespace: &str) -> bool {
+    let daemon_sets: Api<DaemonSet> = Api::namespaced(client, namespace);
+    let params = ListParams::default().labels(LABELS);
+    match timeout(CALL_TIMEOUT, daemon_sets.list(&params)).await {
+        Ok(Ok(list)) => list.into_iter().any(|object| pods(object).ready > 0),
+        Ok(Err(_)) | Err(_) => false,
     }
 }
 

@@ -48,7 +48,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: ferrolb-
 subjects:
 - {kind: ServiceAccount, name: ferrolb-controller, namespace: {{ .Release.Namespace | quote }}}
 ---
-# Permissions in the controller's own namespace: leader election, creating (but not reading) the gossip
+# Permissions in the controller's own namespace: leader election, creating and restoring the gossip
 # Secret, and monitoring the speaker DaemonSet.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -75,6 +75,10 @@ rules:
 - apiGroups: [""]
   resources: [secrets]
   verbs: [create]
+- apiGroups: [""]
+  resources: [secrets]
+  resourceNames: [ferrolb-gossip]
+  verbs: [list, watch]
 {{- end }}
 - apiGroups: [apps]
   resources: [daemonsets]

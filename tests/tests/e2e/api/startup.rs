@@ -231,7 +231,7 @@ async fn pages(controller: &Controller) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn gossip_secret_is_created_once_and_never_overwritten() -> Result<()> {
+async fn gossip_secret_is_created_restored_and_never_overwritten() -> Result<()> {
     let (lab, mut controllers) = super::shared::start_with(1, &[]).await?;
     let secrets: Api<Secret> = Api::namespaced(lab.client(), NAMESPACE);
     let made = eventually(RECONCILE, "the Secret is created", async || {
@@ -247,6 +247,9 @@ async fn gossip_secret_is_created_once_and_never_overwritten() -> Result<()> {
         eventually(RECONCILE, "the controller is leader again", async || {
             let state = controllers[0].state().await?;
             ensure!(state["leading"] == true, "{state}");
+            let metrics = controllers[0].admin("/metrics").await?.body;
+            let listed = "ferrolb_controller_watch_lists_total{kind=\"secrets\"} 1";
+            ensure!(metrics.contains(listed), "the Secret was not read: {metrics}");
             Ok(())
         })
         .await
@@ -257,6 +260,19 @@ async fn gossip_secret_is_created_once_and_never_overwritten() -> Result<()> {
         after.metadata.resource_version, made.metadata.resource_version,
         "the object was modified"
     );
+
+    secrets.delete(SECRET, &DeleteParams::default()).await?;
+    let restored = eventually(RECONCILE, "the Secret is restored", async || {
+        Ok(secrets.get(SECRET).await?)
+    })
+    .await?;
+    ensure!(restored.data == made.data, "the key changed");
+    let home = Tenant {
+        client: lab.client(),
+        namespace: NAMESPACE.to_owned(),
+    };
+    home.has_events("Secret", SECRET, &[["Warning", "GossipSecretRestored"]])
+        .await?;
 
     secrets.delete(SECRET, &DeleteParams::default()).await?;
     let own = json!({ "metadata": { "name": SECRET }, "stringData": { "key": "a person's own" } });

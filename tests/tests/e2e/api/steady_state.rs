@@ -162,10 +162,7 @@ impl Observed {
         let changed: Vec<_> = now.versions.iter().filter(different).collect();
         ensure!(changed.is_empty(), "these were written: {changed:?}");
         assert_eq!(now.versions.len(), self.versions.len(), "objects were deleted");
-        let mut new = between(&self.writes, &now.writes);
-        // The controller cannot read the gossip Secret, so at startup it tries to create it and gets
-        // AlreadyExists.
-        new.remove("POST secrets");
+        let new = between(&self.writes, &now.writes);
         ensure!(new.is_empty(), "the API server has counted writes: {new:?}");
         Ok(())
     }

@@ -82,8 +82,6 @@ pub(super) async fn is_left_alone(tenant: &Tenant, controllers: &mut [Controller
     .await?;
     throughout(AFTER_START, "nothing is written after a restart", async || {
         let mut new = between(&before.0, &count(&tenant.client).await?);
-        // The controller cannot read the gossip Secret, so it tries to create it and gets AlreadyExists.
-        new.remove("POST secrets");
         for repair in REPAIRS {
             new.remove(repair);
         }

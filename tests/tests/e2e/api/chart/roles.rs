@@ -39,11 +39,13 @@ const CONTROLLER: [&str; 19] = [
 ];
 
 /// The controller's additional permissions in its own namespace.
-const CONTROLLER_AT_HOME: [&str; 6] = [
+const CONTROLLER_AT_HOME: [&str; 8] = [
     "create leases.coordination.k8s.io",
     "get leases.coordination.k8s.io called ferrolb-controller",
     "update leases.coordination.k8s.io called ferrolb-controller",
     "create secrets",
+    "list secrets called ferrolb-gossip",
+    "watch secrets called ferrolb-gossip",
     "list daemonsets.apps",
     "watch daemonsets.apps",
 ];
@@ -80,7 +82,7 @@ fn chart_grants_only_required_permissions() {
 
     let own_secret = render(&["--set", "gossip.existingSecret=mine"]).unwrap();
     let mut without = words(&CONTROLLER_AT_HOME);
-    without.remove("create secrets");
+    without.retain(|permission| !permission.contains("secrets"));
     assert_eq!(granted(&own_secret, "Role", "ferrolb-controller"), without);
 }
 
