@@ -12,7 +12,7 @@ use ferrolb_core::allocator::Options;
 use ferrolb_crds::AddressPool;
 use ferrolb_crds::annotation::{check_keys, check_service};
 use ferrolb_crds::convert::claim::{self, NamedClaim};
-use ferrolb_crds::convert::{node, pool};
+use ferrolb_crds::convert::{node, pool, service};
 use ferrolb_runtime::admin::{self, Pages, StateSource};
 use ferrolb_runtime::lease::{self, Elector, Leadership};
 use ferrolb_runtime::readiness::Readiness;
@@ -37,7 +37,7 @@ use crate::executor::Executor;
 use crate::gossip_secret::Keeper;
 use crate::metrics::Metrics;
 use crate::project::{Classes, partial_claim, unreadable_pool};
-use crate::reconciler::{INBOX, Input, Observer, Reconciler, StateRequest, UnannouncedReporter};
+use crate::reconciler::{HintedInput, INBOX, Input, Observer, Reconciler, StateRequest, UnannouncedReporter};
 use crate::speakers::Speakers;
 
 /// The Lease's name.
@@ -188,7 +188,7 @@ struct WatchContext<'a> {
     metrics: &'a WatchMetrics,
     observer: &'a Observer,
     leftovers: &'a Leftovers,
-    inputs: mpsc::Sender<Input>,
+    inputs: mpsc::Sender<HintedInput>,
     leadership: &'a Leadership,
     events: &'a EventQueue,
 }
@@ -223,7 +223,7 @@ fn watch_objects(
     .fields("spec.type=LoadBalancer");
     let classes = classes.clone();
     let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(Input::Service);
+    let wrap = reporter.clone().pruning(HintedInput::Service);
     let (observer, pruner) = (context.observer.clone(), context.observer.clone());
     let wrap = move |change| wrap(pruner.prune_services(change));
     let leftovers = context.leftovers.clone();
@@ -232,7 +232,8 @@ fn watch_objects(
         observer.service(&object);
         let known = classes.know(&object);
         reporter.set(&object, check_service(&object, &known.service));
-        known
+        let hints = service::hints(&object, &known.service);
+        (known, (!hints.is_empty()).then_some(hints))
     };
     supervisor.spawn(
         "watch of Services",
@@ -247,7 +248,12 @@ fn watch_objects(
     let project = |object: Namespace| object.metadata.labels.unwrap_or_default();
     supervisor.spawn(
         "watch of Namespaces",
-        forever(follow(namespaces, project, Input::Namespace, inputs.clone())),
+        forever(follow(
+            namespaces,
+            project,
+            |it| Input::Namespace(it).into(),
+            inputs.clone(),
+        )),
     );
 
     let nodes = Watch::new(
@@ -256,7 +262,7 @@ fn watch_objects(
         metrics,
     );
     let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(Input::Node);
+    let wrap = reporter.clone().pruning(|it| HintedInput::from(Input::Node(it)));
     let project = move |object: Node| {
         reporter.set(&object, check_keys(&object));
         node::own_addresses(&object)
@@ -273,7 +279,7 @@ fn watch_objects(
     )
     .when_unknown(NOT_INSTALLED);
     let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(Input::Pool);
+    let wrap = reporter.clone().pruning(|it| HintedInput::from(Input::Pool(it)));
     let project = move |object: AddressPool| {
         reporter.set(&object, check_keys(&object));
         pool::pool(&object)
@@ -296,20 +302,20 @@ fn watch_objects(
     )
     .when_unknown(NOT_INSTALLED);
     let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(Input::Claim);
+    let wrap = reporter.clone().pruning(HintedInput::Claim);
     let (observer, pruner) = (context.observer.clone(), context.observer.clone());
     let wrap = move |change| wrap(pruner.prune_claims(change));
     let project = move |object: NamedClaim| {
         observer.claim(&object.0);
         reporter.set(&object.0, check_keys(&object.0));
-        claim::claim(&object.0)
+        (claim::claim(&object.0), claim::restored_at(&object.0))
     };
     supervisor.spawn(
         "watch of AddressClaims",
         forever(follow_partly(
             claims,
             project,
-            |unreadable| Some(partial_claim(unreadable)),
+            |unreadable| Some((partial_claim(unreadable), None)),
             wrap,
             inputs.clone(),
         )),

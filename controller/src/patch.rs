@@ -2,12 +2,15 @@
 //! fields.
 
 use ferrolb_core::allocator::{FinalizerEdit, PoolPatch, ServicePatch};
+use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::object::ResourceVersion;
 use ferrolb_core::resources::claim::ClaimSpec;
 use ferrolb_crds::annotation::{
-    ADDRESS_ASSIGNED, ALLOCATED_FROM_POOL, POOL_LABEL, SERVICE_ANNOUNCED, pool_label,
+    ADDRESS_ASSIGNED, ADDRESS_RECORD, ALLOCATED_FROM_POOL, POOL_LABEL, SERVICE_ANNOUNCED, SERVICE_RENUMBERED,
+    pool_label,
 };
 use ferrolb_crds::convert::condition::api_condition;
+use ferrolb_crds::convert::service::address_record;
 pub use ferrolb_crds::convert::service::{FIELD_MANAGER, FINALIZER, IP_MODE};
 use ferrolb_crds::convert::{claim, pool};
 use ferrolb_crds::datapath;
@@ -15,6 +18,11 @@ use serde_json::{Map, Value, json};
 
 /// The strategic-merge patch of `services/status`: ingress replaced, foreign conditions kept.
 pub fn service(patch: &ServicePatch) -> Value {
+    service_with(patch, None)
+}
+
+/// Like [`service`], and sets the condition that records a renumbering.
+pub(crate) fn service_with(patch: &ServicePatch, renumbering: Option<&Condition>) -> Value {
     let ServicePatch {
         key: _,
         // The resource version already identifies the object.
@@ -22,7 +30,7 @@ pub fn service(patch: &ServicePatch) -> Value {
         resource_version,
         ingress,
         condition,
-        allocated_from,
+        allocated_from: _,
         finalizer,
     } = patch;
     let mut status = Map::new();
@@ -42,17 +50,27 @@ pub fn service(patch: &ServicePatch) -> Value {
     let conditions = condition.as_ref().map_or_else(
         || {
             json!(
-                [ADDRESS_ASSIGNED, SERVICE_ANNOUNCED, datapath::CONDITION]
-                    .map(|type_| json!({"$patch": "delete", "type": type_}))
+                [
+                    ADDRESS_ASSIGNED,
+                    SERVICE_ANNOUNCED,
+                    datapath::CONDITION,
+                    SERVICE_RENUMBERED
+                ]
+                .map(|type_| json!({"$patch": "delete", "type": type_}))
             )
         },
-        |condition| json!([api_condition(ADDRESS_ASSIGNED, condition)]),
+        |condition| {
+            let renumbered = renumbering.map(|it| api_condition(SERVICE_RENUMBERED, it));
+            let all = [api_condition(ADDRESS_ASSIGNED, condition)]
+                .into_iter()
+                .chain(renumbered);
+            all.map(|condition| json!(condition)).collect()
+        },
     );
     status.insert("conditions".to_owned(), conditions);
-    let annotations = json!({ALLOCATED_FROM_POOL: allocated_from.as_ref().map(ToString::to_string)});
     let mut metadata = Map::from_iter([
         ("resourceVersion".to_owned(), resource_version.as_str().into()),
-        ("annotations".to_owned(), annotations),
+        ("annotations".to_owned(), annotations(patch)),
     ]);
     // Both directives preserve other finalizers.
     let finalizers = match finalizer {
@@ -62,6 +80,18 @@ pub fn service(patch: &ServicePatch) -> Value {
     };
     metadata.extend(finalizers.map(|directive| (directive.to_owned(), json!([FINALIZER]))));
     json!({"metadata": metadata, "status": status})
+}
+
+/// The address record outlasts the addresses, so that a pending Service can get them back.
+fn annotations(patch: &ServicePatch) -> Value {
+    let pool = patch.allocated_from.as_ref().map(ToString::to_string);
+    match (&patch.condition, patch.ingress.as_deref()) {
+        (None, _) => json!({ALLOCATED_FROM_POOL: pool, ADDRESS_RECORD: null}),
+        (Some(_), None | Some([])) => json!({ALLOCATED_FROM_POOL: pool}),
+        (Some(_), Some(addresses)) => {
+            json!({ALLOCATED_FROM_POOL: pool, ADDRESS_RECORD: address_record(&patch.key, addresses)})
+        }
+    }
 }
 
 /// The merge patch of a claim: all fields that the controller owns, with null for absent values.
@@ -99,7 +129,6 @@ pub fn pool(patch: &PoolPatch) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use ferrolb_core::k8s::condition::Condition;
     use ferrolb_core::k8s::service::ServiceKey;
     use ferrolb_core::time::Timestamp;
 
@@ -143,7 +172,10 @@ mod tests {
     #[test]
     fn one_patch_sets_ingress_condition_and_annotation() {
         let expected = json!({
-            "metadata": {"resourceVersion": "41", "annotations": {"ferrolb.io/allocated-from-pool": "home"}},
+            "metadata": {"resourceVersion": "41", "annotations": {
+                "ferrolb.io/allocated-from-pool": "home",
+                "status.ferrolb.io/addresses": "default/web=192.0.2.7,2001:db8::7",
+            }},
             "status": {
                 "loadBalancer": {"ingress": [
                     {"ip": "192.0.2.7", "ipMode": "VIP"},
@@ -167,17 +199,30 @@ mod tests {
             ..mk_patch()
         };
         let expected = json!({
-            "metadata": {"resourceVersion": "41", "annotations": {"ferrolb.io/allocated-from-pool": null}},
+            "metadata": {"resourceVersion": "41", "annotations": {
+                "ferrolb.io/allocated-from-pool": null,
+                "status.ferrolb.io/addresses": null,
+            }},
             "status": {
                 "loadBalancer": {"ingress": null},
                 "conditions": [
                     {"$patch": "delete", "type": "ferrolb.io/AddressAssigned"},
                     {"$patch": "delete", "type": "ferrolb.io/Announced"},
                     {"$patch": "delete", "type": "ferrolb.io/Datapath"},
+                    {"$patch": "delete", "type": "ferrolb.io/Renumbered"},
                 ],
             },
         });
         assert_eq!(service(&patch), expected);
+    }
+
+    #[test]
+    fn a_pending_service_keeps_its_address_record() {
+        let patch = ServicePatch {
+            ingress: Some(vec![]),
+            ..mk_patch()
+        };
+        assert_eq!(annotations(&patch).get(ADDRESS_RECORD), None);
     }
 
     #[test]

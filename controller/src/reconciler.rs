@@ -7,6 +7,7 @@
 
 mod cache;
 mod classes;
+mod hints;
 mod reporting;
 mod state;
 mod unannounced;
@@ -16,6 +17,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ferrolb_core::allocator::{Allocator, Call, CallId, Event, Options, Outcome};
+use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::time::{Now, Time, Timestamp};
 use ferrolb_runtime::clock;
 use ferrolb_runtime::index::Change;
@@ -31,6 +33,8 @@ use tracing::{info, warn};
 use self::cache::Cache;
 pub use self::cache::Input;
 use self::classes::IgnoredClasses;
+pub(crate) use self::hints::HintedInput;
+use self::hints::Hints;
 use self::reporting::report;
 pub(crate) use self::unannounced::{Observer, UnannouncedReporter};
 use crate::events::EventQueue;
@@ -59,11 +63,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 pub type StateRequest = oneshot::Sender<Value>;
 
 /// The reconciler's configuration and channels.
-pub struct Reconciler {
+pub struct Reconciler<I = Input> {
     /// Allocator options that apply to all Services.
     pub options: Options,
     /// Changes from the watches.
-    pub inbox: mpsc::Receiver<Input>,
+    pub inbox: mpsc::Receiver<I>,
     /// State requests from the admin server.
     pub questions: mpsc::Receiver<StateRequest>,
     /// Whether this replica may write.
@@ -80,6 +84,7 @@ pub struct Reconciler {
 struct Worker {
     options: Options,
     cache: Cache,
+    hints: Hints,
     leader: Option<Leader>,
     executor: Executor,
     events: EventQueue,
@@ -103,9 +108,14 @@ impl Reconciler {
     pub async fn run(self, stop: Shutdown) {
         self.run_with(None, stop).await;
     }
+}
 
-    /// Like [`Self::run`], and reports unannounced addresses while this replica is the leader.
-    pub(crate) async fn run_with(self, mut reporter: Option<UnannouncedReporter>, stop: Shutdown) {
+impl<I> Reconciler<I> {
+    /// Like [`Reconciler::run`], and reports unannounced addresses while this replica is the leader.
+    pub(crate) async fn run_with(self, mut reporter: Option<UnannouncedReporter>, stop: Shutdown)
+    where
+        I: Into<HintedInput>,
+    {
         let Self {
             options,
             mut inbox,
@@ -118,6 +128,7 @@ impl Reconciler {
         let mut worker = Worker {
             options,
             cache: Cache::default(),
+            hints: Hints::default(),
             leader: None,
             executor,
             events,
@@ -148,7 +159,7 @@ impl Reconciler {
                     if count == 0 {
                         return;
                     }
-                    batch.drain(..).for_each(|input| worker.absorb(input));
+                    batch.drain(..).for_each(|input| worker.absorb(input.into()));
                 }
                 event = UnannouncedReporter::finished(reporter.as_mut()) => {
                     if let Some(event) = event {
@@ -174,14 +185,15 @@ impl Worker {
             let mut leader = Leader::new(term, self.options);
             let now = now();
             for event in self.cache.replay() {
-                leader.allocator.apply(event, now);
+                self.hints.apply(&mut leader.allocator, event, now);
             }
             leader
         });
         self.sync();
     }
 
-    fn absorb(&mut self, input: Input) {
+    fn absorb(&mut self, input: HintedInput) {
+        let input = self.hints.absorb(input);
         let is_list_of_claims = matches!(input, Input::Claim(Change::Reset { .. }));
         let events = self.cache.absorb(input);
         for event in &events {
@@ -206,7 +218,7 @@ impl Worker {
         if let Some(leader) = &mut self.leader {
             let now = now();
             for event in events {
-                leader.allocator.apply(event, now);
+                self.hints.apply(&mut leader.allocator, event, now);
             }
             if is_list_of_claims {
                 leader.remove_missing_claims(&self.cache, now);
@@ -250,7 +262,8 @@ impl Worker {
             let Some((id, call)) = leader.allocator.poll_call(now) else {
                 break;
             };
-            leader.start(id, call, &self.executor, &self.metrics);
+            let renumbering = leader.allocator.renumbering(&call, now);
+            leader.start(id, (call, renumbering), &self.executor, &self.metrics);
         }
         if let Some(at) = leader.allocator.poll_timeout()
             && leader.calls.len() < MAX_IN_FLIGHT
@@ -340,14 +353,20 @@ impl Leader {
         }
     }
 
-    fn start(&mut self, id: CallId, call: Call, executor: &Executor, metrics: &Metrics) {
+    fn start(
+        &mut self,
+        id: CallId,
+        (call, renumbering): (Call, Option<Condition>),
+        executor: &Executor,
+        metrics: &Metrics,
+    ) {
         let name = call_name(&call);
         let executor = executor.clone();
         let metrics = metrics.clone();
         self.in_flight.insert(id, name);
         self.calls.spawn(async move {
             let began = clock::boottime();
-            let outcome = executor.call(call).await;
+            let outcome = executor.call_with(call, renumbering).await;
             let took = clock::boottime().saturating_sub(began);
             metrics.called(name, &outcome, took.as_secs_f64());
             (id, outcome)

@@ -23,6 +23,9 @@
 //! after each of these:        drain poll_kubernetes_event(); call poll_call() again at poll_timeout()
 //! ```
 //!
+//! A driver that supports restores and `spec.externalIPs` passes Services to [`Allocator::apply_hinted_service`]
+//! and restored claims to [`Allocator::apply_restored_claim`] instead.
+//!
 //! The driver limits concurrency by not polling. When it loses the Lease, it drops the allocator
 //! and all in-flight calls, and creates a new allocator once it is the leader again.
 
@@ -38,9 +41,13 @@ mod registry;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use crate::k8s::condition::Condition;
 use crate::k8s::service::ServiceKey;
 use crate::reason::{Refusal, Refused};
-use crate::time::{Now, Time};
+use crate::resources::claim::Claim;
+use crate::resources::hints::ServiceHints;
+use crate::resources::request::Service;
+use crate::time::{Now, Time, Timestamp};
 use ipam::Ipam;
 use queue::throttle::Throttle;
 use queue::{Task, WorkQueue};
@@ -133,6 +140,23 @@ impl Allocator {
         }
     }
 
+    /// Like [`Event::ServiceApplied`], with the hints of that version.
+    ///
+    /// With each patch that publishes addresses, the driver must also write them to the address record.
+    pub fn apply_hinted_service(&mut self, service: Service, hints: ServiceHints) {
+        let (key, version) = (service.key.clone(), service.resource_version.clone());
+        self.apply_service(service);
+        self.ipam.apply_hints(&key, &version, hints);
+    }
+
+    /// Like [`Event::ClaimApplied`], for a claim that was recreated from a backup at `created`. It waits for its
+    /// Services and its pool, which may be restored later.
+    pub fn apply_restored_claim(&mut self, claim: Claim, created: Timestamp, now: Now) {
+        let (address, uid) = (claim.spec.address, claim.uid.clone());
+        self.apply_watched_claim(claim);
+        self.ipam.await_restore(address, uid, created, now);
+    }
+
     /// The next call to make, or `None` until the next event, outcome or [`Self::poll_timeout`].
     pub fn poll_call(&mut self, now: Now) -> Option<(CallId, Call)> {
         if !self.ipam.is_synced() {
@@ -144,7 +168,7 @@ impl Allocator {
         }
         let limit = self.work_limit();
         loop {
-            self.decide_all();
+            self.decide_all(now.wall);
             let task = self.queue.pop()?;
             self.reconciles += 1;
             debug_assert!(
@@ -155,6 +179,16 @@ impl Allocator {
                 return Some((self.start_call(task, call.clone()), call));
             }
         }
+    }
+
+    /// If the call that [`Self::poll_call`] just returned takes an address from a Service and leaves it others, the
+    /// condition that records when and why.
+    pub fn renumbering(&self, call: &Call, now: Now) -> Option<Condition> {
+        let Call::PatchService(patch) = call else {
+            return None;
+        };
+        let condition = self.ipam.renumbering(&patch.key, patch.ingress.as_deref()?)?;
+        Some(condition.begin(None, now.wall))
     }
 
     /// Handles the result of a call. Every call must get exactly one outcome.

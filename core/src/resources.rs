@@ -3,6 +3,7 @@
 //! [`crate::allocator`] makes the allocation decisions.
 
 pub mod claim;
+pub mod hints;
 pub mod pool;
 pub mod request;
 pub mod sharing;

@@ -18,6 +18,14 @@ pub const DEFAULT_LOAD_BALANCER_CLASS: &str = "ferrolb.io/layer2";
 /// Written on a Service: the pool that its addresses were allocated from.
 pub const ALLOCATED_FROM_POOL: &str = "ferrolb.io/allocated-from-pool";
 
+/// Written on a Service: its address record, `NAMESPACE/NAME=ADDRESS[,ADDRESS]`, which survives a backup.
+///
+/// The prefix differs because older releases warn about unknown `ferrolb.io/` keys.
+pub const ADDRESS_RECORD: &str = "status.ferrolb.io/addresses";
+
+/// The type of the Service condition that records the latest change of its addresses.
+pub const SERVICE_RENUMBERED: &str = "ferrolb.io/Renumbered";
+
 /// The type of the Service condition that reports the result of allocation.
 pub const ADDRESS_ASSIGNED: &str = "ferrolb.io/AddressAssigned";
 

@@ -10,7 +10,7 @@ use ferrolb_core::resources::pool::Pool;
 use ferrolb_core::resources::pool::layout::Layout;
 use ferrolb_core::time::Now;
 use ferrolb_crds::AddressPoolStatus;
-use ferrolb_crds::convert::{claim, node, pool};
+use ferrolb_crds::convert::{claim, node, pool, service};
 use serde::Serialize;
 
 use crate::output::list;
@@ -60,6 +60,13 @@ impl Forecast {
         for event in events(snapshot) {
             allocator.apply(event, now);
         }
+        let classes = snapshot.installation.classes();
+        for object in snapshot.services.values() {
+            let projected = classes.project(object);
+            let hints = service::hints(object, &projected);
+            allocator.apply_hinted_service(projected, hints);
+        }
+        allocator.apply(Event::Synced, now);
         let pools = snapshot.pools.iter();
         let mut pool_statuses: BTreeMap<_, _> = pools
             .filter_map(|(name, pool)| Some((name.clone(), pool.status.clone()?)))
@@ -152,9 +159,8 @@ fn pools(snapshot: &Snapshot) -> Vec<Pool> {
         .collect()
 }
 
-/// The initial lists of a controller.
+/// The initial lists of a controller, apart from the Services.
 fn events(snapshot: &Snapshot) -> Vec<Event> {
-    let classes = snapshot.installation.classes();
     let mut events: Vec<Event> = pools(snapshot).into_iter().map(Event::PoolApplied).collect();
     for (name, labels) in &snapshot.namespaces {
         events.push(Event::NamespaceApplied(name.clone(), labels.clone()));
@@ -166,8 +172,5 @@ fn events(snapshot: &Snapshot) -> Vec<Event> {
     let claims = snapshot.claims.values().filter_map(claim::claim);
     let claims = claims.chain(unreadable.filter_map(|it| claim::partial(&it.metadata, &it.raw)));
     events.extend(claims.map(Event::ClaimApplied));
-    let services = snapshot.services.values().map(|service| classes.project(service));
-    events.extend(services.map(Event::ServiceApplied));
-    events.push(Event::Synced);
     events
 }

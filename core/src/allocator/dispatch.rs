@@ -7,11 +7,11 @@ use super::call::{Call, CallId, Outcome, Stored};
 use super::queue::Task;
 use super::reconcile::Context;
 use super::reconcile::claim::progress::Effect;
-use crate::time::Now;
+use crate::time::{Now, Timestamp};
 
 impl Allocator {
     /// Runs all queued decisions, so that the reconcilers see a consistent allocation.
-    pub(super) fn decide_all(&mut self) {
+    pub(super) fn decide_all(&mut self, now: Timestamp) {
         let is_startup = !self.ipam.has_layout();
         if self.ipam.update_layout() {
             for (address, _) in self.ipam.table().iter() {
@@ -22,7 +22,7 @@ impl Allocator {
             }
             self.pools.requeue_all(&mut self.queue);
         }
-        while self.ipam.step() {
+        while self.ipam.step(now) {
             self.route_changes();
         }
         self.route_changes();
@@ -33,6 +33,7 @@ impl Allocator {
         let recheck = match task {
             Task::Claim(address) => self.ipam.update_conflict(*address, now.time),
             Task::PoolGrace(name) => self.ipam.expire_pool(name, now.time),
+            Task::PoolWait(key) => self.ipam.expire_pool_wait(key, now),
             Task::Service(_) | Task::Departed(_) | Task::Sweep | Task::Pool(_) => None,
         };
         if let Some(time) = recheck {
@@ -45,7 +46,7 @@ impl Allocator {
             Task::Claim(address) => self.claims.reconcile(cx, *address, &mut self.services),
             Task::Pool(name) => self.pools.reconcile(cx, name),
             Task::Sweep => self.sweep.reconcile(cx),
-            Task::PoolGrace(_) => None,
+            Task::PoolGrace(_) | Task::PoolWait(_) => None,
         }
     }
 
@@ -57,7 +58,7 @@ impl Allocator {
             Task::Service(key) => self.services.start(key, id),
             Task::Departed(key) => self.services.start_departed(key, id),
             Task::Claim(address) => self.ipam.pin(*address, true),
-            Task::Pool(_) | Task::Sweep | Task::PoolGrace(_) => {}
+            Task::Pool(_) | Task::Sweep | Task::PoolGrace(_) | Task::PoolWait(_) => {}
         }
         self.in_flight.insert(id, (task, call));
         id
@@ -85,7 +86,7 @@ impl Allocator {
                     self.services.track_if_departed(&key, &self.ipam, &mut self.queue);
                 }
             }
-            (Task::Service(_) | Task::Pool(_) | Task::PoolGrace(_), _) => {}
+            (Task::Service(_) | Task::Pool(_) | Task::PoolGrace(_) | Task::PoolWait(_), _) => {}
         }
     }
 

@@ -164,6 +164,7 @@ impl Allocator {
                     self.services.desired_changed(&key);
                     self.queue.push(Task::Service(key));
                 }
+                Change::AwaitsPool(key) => self.queue.push(Task::PoolWait(key)),
                 Change::Holders(address) => self.claims.desired_changed(address),
                 Change::Freed(address) => self.claims.remove(address),
             }

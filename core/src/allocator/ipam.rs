@@ -9,8 +9,10 @@ pub(super) mod decide;
 mod decision_queue;
 mod pending;
 mod pools;
+mod renumbering;
 mod requeue;
 mod requirements;
+mod restore;
 pub(super) mod service;
 pub(super) mod table;
 
@@ -19,12 +21,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::registry::Registry;
+use crate::k8s::object::ResourceVersion;
 use crate::k8s::selector::Labels;
 use crate::k8s::service::ServiceKey;
+use crate::resources::hints::ServiceHints;
 use crate::resources::pool::layout::Layout;
 use crate::resources::pool::{Pool, PoolName};
 use crate::resources::request::Service;
-use crate::time::Time;
+use crate::time::{Time, Timestamp};
 use crate::util::small::SmallSet;
 use conflicts::ConflictedAddresses;
 use decide::requested::{Stage, outstanding};
@@ -33,6 +37,7 @@ use decide::{Inputs, decide};
 use decision_queue::DecisionQueue;
 use pending::PendingServices;
 use pools::Pools;
+use restore::RestoredClaims;
 use service::{Decision, ServiceEntry, StatusAddresses};
 use table::AddressTable;
 use table::address::AddressState;
@@ -52,6 +57,7 @@ pub(crate) struct Ipam {
     pools: Pools,
     table: AddressTable,
     conflicted: ConflictedAddresses,
+    restored: RestoredClaims,
     undecided: DecisionQueue,
     pending: PendingServices,
     /// Pools and namespaces whose quota usage changed, so that refusal messages may be out of date.
@@ -67,6 +73,8 @@ pub(crate) enum Change {
     Service(ServiceKey),
     /// The Service has a different decision.
     Decision(ServiceKey),
+    /// The Service's decision expires, because it waits for a pool to be restored.
+    AwaitsPool(ServiceKey),
     /// A Service that is associated with the address changed.
     Address(IpAddr),
     /// The address has different holders or sharing terms.
@@ -123,10 +131,13 @@ impl Ipam {
         self.is_synced = true;
         self.is_layout_stale = true;
         let mut missing = BTreeMap::new();
+        // A restored claim waits for its pool without putting the address into a status.
+        let is_waiting =
+            |address| self.restored.contains(address) && !self.table.in_status().contains(address);
         let allocated = self
             .table
             .iter()
-            .filter(|(_, state)| !state.is_idle_reservation());
+            .filter(|(address, state)| !state.is_idle_reservation() && !is_waiting(*address));
         for pool in allocated.filter_map(|(_, state)| state.recorded_pool()) {
             if !self.pools.contains(pool) {
                 missing.insert(pool.clone(), self.pools.begin_grace(pool, now));
@@ -187,7 +198,10 @@ impl Ipam {
                 self.requeue(&key);
             }
         } else {
-            self.services.insert(key.clone(), ServiceEntry::new(service));
+            if let Some(replaced) = self.services.insert(key.clone(), ServiceEntry::new(service)) {
+                self.table
+                    .list_external(&key, &replaced.hints().external_ips, &[]);
+            }
             self.requeue(&key);
         }
         if before != after {
@@ -196,6 +210,20 @@ impl Ipam {
                 self.drop_displaced(*address);
             }
         }
+    }
+
+    /// Stores the hints of a Service, unless a newer version of it is known.
+    pub(super) fn apply_hints(&mut self, key: &ServiceKey, version: &ResourceVersion, hints: ServiceHints) {
+        let Some(entry) = self.services.get_mut(key) else {
+            return;
+        };
+        if *entry.hints() == hints || entry.service.resource_version != *version {
+            return;
+        }
+        self.table
+            .list_external(key, &entry.hints().external_ips, &hints.external_ips);
+        entry.set_hints(hints);
+        self.requeue(key);
     }
 
     /// Removes a Service. Its addresses stay in use as long as their claims exist.
@@ -209,8 +237,10 @@ impl Ipam {
             &StatusAddresses::default(),
         );
         self.undecided.remove(key);
+        self.restored.stop_awaiting(key, &self.table);
         self.pending.remove(key);
         self.table.withhold(key, SmallSet::default());
+        self.table.list_external(key, &entry.hints().external_ips, &[]);
         let addresses: SmallSet<IpAddr> = self.table.addresses_of(key).collect();
         for address in addresses {
             self.drop_holder(address, key);
@@ -245,7 +275,7 @@ impl Ipam {
     }
 
     /// Propagates table changes and makes at most one decision. Returns false when no work is left.
-    pub(super) fn step(&mut self) -> bool {
+    pub(super) fn step(&mut self, now: Timestamp) -> bool {
         self.changes.shrink_to(RETAINED_CHANGES);
         let dirty = self.table.take_dirty();
         for pool in &dirty.pools {
@@ -263,7 +293,7 @@ impl Ipam {
         match self.undecided.pop() {
             Some(key) => {
                 self.decision_count += 1;
-                self.decide_service(key);
+                self.decide_service(key, now);
             }
             None if self.changed_quotas.is_empty() => return false,
             // Refusals are refreshed last, so that they describe the final state.
@@ -277,7 +307,7 @@ impl Ipam {
     }
 
     /// Makes the decision for a Service and commits it to the table.
-    fn decide_service(&mut self, key: ServiceKey) {
+    fn decide_service(&mut self, key: ServiceKey, now: Timestamp) {
         let Some(entry) = self.services.get(&key) else {
             return;
         };
@@ -287,8 +317,10 @@ impl Ipam {
             namespace_labels: self.namespaces.get(key.namespace()).unwrap_or(&no_labels),
             neighbors: Neighbors(&self.services),
             conflicted: &self.conflicted,
+            restored: self.restored.awaiting(&key, &self.table),
+            now,
         };
-        let (decision, needs) = decide(&mut self.table, inputs, &entry.service);
+        let (decision, needs) = decide(&mut self.table, inputs, entry);
         // The Service may not have taken the address that it was requeued for.
         for need in self.pending.insert(&key, entry.service.created, needs) {
             self.requeue_next(&need);
@@ -305,7 +337,10 @@ impl Ipam {
             &self.pools,
             &self.namespaces,
         );
-        self.table.withhold(&key, requested.unwrap_or_default());
+        self.table.withhold(&key, entry.withheld(requested));
+        if decision.awaits_pool_until.is_some() {
+            self.changes.push(Change::AwaitsPool(key.clone()));
+        }
         self.changes.push(match entry.decision == decision {
             true => Change::Service(key),
             false => Change::Decision(key),
@@ -316,6 +351,9 @@ impl Ipam {
 
     /// Makes a Service a holder of exactly the addresses in its decision.
     fn commit(&mut self, key: &ServiceKey, decision: &Decision) {
+        if !decision.addresses.is_empty() {
+            self.restored.stop_awaiting(key, &self.table);
+        }
         let addresses: SmallSet<IpAddr> = self.table.addresses_of(key).collect();
         for address in addresses {
             if !decision.addresses.contains_key(&address) {

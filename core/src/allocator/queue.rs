@@ -34,6 +34,8 @@ pub(crate) enum Task {
     Pool(PoolName),
     /// The end of a deleted pool's grace period.
     PoolGrace(PoolName),
+    /// The end of a restored Service's wait for its pool.
+    PoolWait(ServiceKey),
 }
 
 /// Pending work. The hash tables only serve lookups, so the order is deterministic.
@@ -54,7 +56,7 @@ impl Task {
             Self::Service(_) => 0,
             Self::Claim(_) => 1,
             Self::Departed(_) => 2,
-            Self::Pool(_) | Self::PoolGrace(_) | Self::Sweep => 3,
+            Self::Pool(_) | Self::PoolGrace(_) | Self::PoolWait(_) | Self::Sweep => 3,
         }
     }
 }

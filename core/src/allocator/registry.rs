@@ -14,8 +14,8 @@ pub(crate) struct Registry<K, V> {
 }
 
 impl<K: Clone + Hash + Ord, V> Registry<K, V> {
-    pub(super) fn insert(&mut self, key: K, object: V) {
-        self.by_key.insert(key, Box::new(object));
+    pub(super) fn insert(&mut self, key: K, object: V) -> Option<Box<V>> {
+        self.by_key.insert(key, Box::new(object))
     }
 
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {

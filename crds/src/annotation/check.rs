@@ -1,12 +1,12 @@
-//! Finds user-written annotations that have no effect.
+//! Finds user-written annotations and address requests that have no effect.
 
 use ferrolb_core::resources::request::{Eligibility, Service};
 use ferrolb_core::util::quote::quote;
 use k8s_openapi::api::core::v1 as api;
 use kube::{Resource, ResourceExt};
 
-use super::spelling;
-use crate::convert::service::requested_addresses;
+use super::{LOAD_BALANCER_IPS, spelling};
+use crate::convert::service::{external_ips, requested_addresses};
 use crate::datapath::{self, Step};
 
 /// An annotation that has no effect.
@@ -34,8 +34,31 @@ pub fn check_service(object: &api::Service, service: &Service) -> Vec<Warning> {
         reason: "AnnotationIgnored",
         message,
     }));
+    warnings.extend(check_external_ips(object, service));
     warnings.extend(check_datapath(object));
     warnings
+}
+
+/// Reports the external IPs that allocation did not grant. A Service without an address has its condition instead.
+fn check_external_ips(object: &api::Service, service: &Service) -> Option<Warning> {
+    let status = &service.status;
+    let assigned = || status.ingress.iter().filter_map(|entry| entry.address);
+    let mut ignored = external_ips(object).filter(|address| assigned().all(|other| other != *address));
+    let first = ignored
+        .next()
+        .filter(|_| status.condition.is_some() && assigned().next().is_some())?;
+    let subject = match ignored.count() {
+        0 => first.to_string(),
+        more => format!("{first} and {more} more"),
+    };
+    Some(Warning {
+        reason: "ExternalIPIgnored",
+        message: format!(
+            "spec.externalIPs: FerroLB does not announce {subject} for this Service. The field is a request only \
+             if the address is in a pool and the Service has no address yet. To change the address, use {}",
+            LOAD_BALANCER_IPS.key()
+        ),
+    })
 }
 
 fn check_datapath(object: &api::Service) -> Option<Warning> {
@@ -66,6 +89,48 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::annotation::ADDRESS_ASSIGNED;
+    use crate::convert::service::Classes;
+
+    #[test]
+    fn warns_about_external_ips_that_were_not_granted() {
+        let classes = Classes {
+            handled: [].into(),
+            handle_unset: true,
+        };
+        let condition = json!({
+            "type": ADDRESS_ASSIGNED, "status": "True", "reason": "Assigned", "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z",
+        });
+        for (external, ingress, expected) in [
+            (json!(["192.0.2.1"]), json!([]), None),
+            (json!(["192.0.2.1"]), json!([{"ip": "192.0.2.1"}]), None),
+            (
+                json!(["192.0.2.1", "192.0.2.2"]),
+                json!([{"ip": "192.0.2.1"}]),
+                Some("announce 192.0.2.2 for"),
+            ),
+            (
+                json!(["192.0.2.2", "2001:db8::1"]),
+                json!([{"ip": "192.0.2.1"}]),
+                Some("192.0.2.2 and 1 more"),
+            ),
+        ] {
+            let object = serde_json::from_value(json!({
+                "spec": {"type": "LoadBalancer", "externalIPs": external},
+                "status": {"loadBalancer": {"ingress": ingress}, "conditions": [condition]},
+            }))
+            .unwrap();
+            let warning = check_service(&object, &classes.project(&object)).pop();
+            assert_eq!(warning.is_some(), expected.is_some(), "{external}: {warning:?}");
+            assert!(
+                warning
+                    .zip(expected)
+                    .is_none_or(|(it, text)| it.message.contains(text)),
+                "{external}"
+            );
+        }
+    }
 
     #[test]
     fn datapath_takes_a_boolean_or_a_step_that_the_policy_allows() {

@@ -146,6 +146,7 @@ mod tests {
     fn valid_and_unrelated_keys_cause_no_warning() {
         let unrelated = [
             ALLOCATED_FROM_POOL,
+            crate::annotation::ADDRESS_RECORD,
             "metallb.io/ip-allocated-from-pool",
             "metallb.universe.tf/ip-allocated-from-pool",
             "kube-vip.io/vipHost",

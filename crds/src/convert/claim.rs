@@ -4,6 +4,7 @@ mod info;
 mod named;
 mod partial;
 mod parts;
+mod restored;
 mod stored;
 
 use std::net::IpAddr;
@@ -16,6 +17,7 @@ use crate::address_claim::AddressClaim;
 pub use info::{claim_info, status_epoch};
 pub use named::NamedClaim;
 pub use partial::partial;
+pub use restored::restored_at;
 pub use stored::{ANNOUNCED, CONFLICT, api_spec, claim, conflict, new_claim};
 
 /// Renamed to [`claim_info`].

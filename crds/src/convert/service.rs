@@ -1,6 +1,7 @@
 //! Reduces a Service to the fields that allocation needs.
 
 mod addresses;
+mod hints;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,6 +18,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectM
 use serde_json::Value;
 
 pub use self::addresses::requested_addresses;
+pub(crate) use self::hints::external_ips;
+pub use self::hints::{address_record, hints};
 use super::condition;
 use super::time::timestamp;
 use crate::annotation::{ADDRESS_ASSIGNED, ADDRESS_POOL, ALLOCATED_FROM_POOL, AnnotationKeys, SHARING_KEY};

@@ -25,6 +25,7 @@ impl Ipam {
 
     /// Stores or removes a claim. Requeues and returns the affected Services.
     pub(crate) fn set_claim(&mut self, address: IpAddr, claim: Option<&Arc<Claim>>) -> SmallSet<ServiceKey> {
+        self.restored.observe(address, claim.map(|claim| &claim.uid));
         let related = |state: &AddressState| {
             let mut keys = state.services();
             let beneficiaries = state.reservation().into_iter().flat_map(ClaimSpec::beneficiaries);

@@ -3,9 +3,11 @@
 //! 1. Addresses reserved for it.
 //! 2. Its current addresses, while they satisfy its request and are in a pool.
 //! 3. The requested addresses.
-//! 4. Addresses from the requested pool.
-//! 5. Addresses from restricted pools that admit it, by priority, then name.
-//! 6. Addresses from open pools, by priority, then name.
+//! 4. Its recorded addresses, if they are available.
+//! 5. The addresses in `spec.externalIPs` that are in a pool.
+//! 6. Addresses from the requested pool.
+//! 7. Addresses from restricted pools that admit it, by priority, then name.
+//! 8. Addresses from open pools, by priority, then name.
 //!
 //! Within a pool, it gets its own quarantined address; else the first compatible address with its sharing
 //! key; else the first free address, in listed order, that no pending Service requests.
@@ -14,6 +16,7 @@
 //! only on the current state and does not change it, so it is idempotent.
 
 mod candidate;
+mod hinted;
 mod messages;
 pub(crate) mod misplaced;
 mod pool_search;
@@ -29,7 +32,7 @@ use super::conflicts::ConflictedAddresses;
 use super::pending::{Join, Need};
 use super::pools::Pools;
 use super::requirements::{FamilyNeed, Requirements, cluster_families};
-use super::service::Decision;
+use super::service::{Decision, ServiceEntry};
 use super::table::AddressTable;
 use super::table::address::Bucket;
 use crate::k8s::selector::Labels;
@@ -39,6 +42,7 @@ use crate::resources::pool::PoolName;
 use crate::resources::pool::allocation::Applicant;
 use crate::resources::request::{Eligibility, Service};
 use crate::resources::sharing::SharingSpec;
+use crate::time::Timestamp;
 use crate::util::small::SmallMap;
 use candidate::{Candidate, Finder};
 use pool_search::PoolOrder;
@@ -51,6 +55,9 @@ pub(crate) struct Inputs<'a> {
     pub(crate) namespace_labels: &'a Labels,
     pub(crate) neighbors: Neighbors<'a>,
     pub(crate) conflicted: &'a ConflictedAddresses,
+    /// An address whose restored claim waits for the Service.
+    pub(crate) restored: Option<IpAddr>,
+    pub(crate) now: Timestamp,
 }
 
 /// The working state of one decision.
@@ -63,20 +70,31 @@ struct Decider<'a> {
     terms: Arc<SharingSpec>,
     applicant: Applicant<'a>,
     candidates: Vec<Candidate>,
+    former: &'a [IpAddr],
+    external_ips: &'a [IpAddr],
+    restored: Option<IpAddr>,
+    now: Timestamp,
     wanted: u32,
+    awaits_pool_until: Option<Timestamp>,
+    /// What would let a pending Service have its recorded addresses, whose pool it may not search otherwise.
+    record_needs: Vec<Need>,
 }
 
 /// Returns the decision for a Service, and what it should wait for if it is not fully satisfied.
 pub(crate) fn decide(
     table: &mut AddressTable,
     inputs: Inputs<'_>,
-    service: &Service,
+    entry: &ServiceEntry,
 ) -> (Decision, Vec<Need>) {
+    let service = &entry.service;
+    let (former, external_ips) = (entry.former_addresses(), entry.hints().external_ips.as_slice());
     let Inputs {
         pools,
         namespace_labels,
         neighbors,
         conflicted,
+        restored,
+        now,
     } = inputs;
     match service.request.eligibility {
         Eligibility::Eligible => {}
@@ -101,7 +119,8 @@ pub(crate) fn decide(
         pools,
         neighbors,
         conflicted,
-        asked: asked.unwrap_or_default(),
+        asked: asked.unwrap_or(external_ips),
+        former,
         service,
         terms: &terms,
         applicant,
@@ -116,15 +135,22 @@ pub(crate) fn decide(
         terms: Arc::clone(&terms),
         applicant,
         candidates,
+        former,
+        external_ips,
+        restored,
+        now,
         wanted: 0,
+        awaits_pool_until: None,
+        record_needs: Vec::new(),
     };
     let granted = wants.and_then(|wants| decider.grant_with_reservations(wants, &service.key));
-    let (addresses, refusal, needs) = granted.unwrap_or_else(|(refusal, needs)| {
+    let (addresses, refusal, needs) = granted.unwrap_or_else(|(refusal, mut needs)| {
+        needs.append(&mut decider.record_needs);
         let families = cluster_families(&service.request);
         let kept = decider.held(|candidate| families.contains(&Family::of(candidate.address)));
         (kept, Some(refusal), needs)
     });
-    let wanted = decider.wanted;
+    let (wanted, awaits_pool_until) = (decider.wanted, decider.awaits_pool_until);
     let is_over = |pool: &&PoolName| table.is_over_quota(pool, &service.key, wanted);
     let over_quota = needs
         .iter()
@@ -138,6 +164,7 @@ pub(crate) fn decide(
         terms,
         wanted,
         over_quota,
+        awaits_pool_until,
     };
     (decision, needs)
 }
@@ -159,6 +186,11 @@ impl<'a> Decider<'a> {
                 Some(both) => (both, Vec::new()),
                 None => self.complete(held, wants),
             });
+        }
+        if held.is_empty()
+            && let Some(granted) = self.grant_hinted(wants)?
+        {
+            return Ok(granted);
         }
         let order = self.order(wants)?;
         match self.take_from(&order, wants) {
@@ -352,6 +384,9 @@ impl<'a> Decider<'a> {
                 let mut others = in_status.by(*address).filter(|other| **other != self.service.key);
                 if let Some(other) = in_status.by_foreign(*address).or(others.next()) {
                     return Err((messages::in_status_of(other).of_requested(*address), needs()));
+                }
+                if let Some(other) = self.table.external_of_other(*address, &self.service.key) {
+                    return Err((messages::external_ip_of(other).of_requested(*address), needs()));
                 }
             }
             let share = self.table.layout().share(pool);

@@ -14,6 +14,8 @@ pub(crate) enum Priority {
     Holding,
     /// It has an address in its status.
     InStatus,
+    /// It has no address, and its former one is free.
+    Returning,
     /// It has no address, and a valid request for a specific one.
     Requesting,
     /// Any other Service.

@@ -13,7 +13,7 @@ use super::table::address::AddressState;
 use crate::net::address::Family;
 use crate::resources::pool::allocation::{Allocation, Applicant};
 use crate::resources::pool::{DEFAULT_QUARANTINE, Pool, PoolName};
-use crate::time::Time;
+use crate::time::{Time, Timestamp};
 
 /// How long a deleted pool keeps its claims: longer than `kubectl replace --force` takes.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
@@ -91,6 +91,11 @@ impl Pools {
     /// Starts the grace period of a missing pool, and returns its end.
     pub(super) fn begin_grace(&mut self, name: &PoolName, now: Time) -> Time {
         *self.deleted.entry(name.clone()).or_insert(now + GRACE)
+    }
+
+    /// When the oldest pool was created.
+    pub(super) fn first_created(&self) -> Option<Timestamp> {
+        self.stored().map(|pool| pool.created).min()
     }
 
     /// Forgets a deleted pool if its grace period is over. Returns whether it was.

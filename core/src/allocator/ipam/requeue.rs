@@ -3,6 +3,8 @@
 //! Only as many pending Services are requeued as can be served, oldest first. If one does not take
 //! the address, the next is requeued.
 
+use std::net::IpAddr;
+
 use super::Ipam;
 use super::decide::requested::{Stage, outstanding};
 use super::decision_queue::Priority;
@@ -29,6 +31,8 @@ impl Ipam {
             &self.namespaces,
         );
         let named = |address| self.table.get(address).is_some_and(|state| state.names(key));
+        let is_unclaimed =
+            |address: &IpAddr| self.table.get(*address).is_none() && self.table.pool_of(*address).is_some();
         let priority = if self.table.addresses_of(key).any(named) {
             Priority::Holding
         } else if entry
@@ -39,13 +43,15 @@ impl Ipam {
             .any(|entry| entry.address.is_some())
         {
             Priority::InStatus
-        } else if requested.is_some() {
+        } else if entry.former_addresses().iter().any(is_unclaimed) {
+            Priority::Returning
+        } else if requested.is_some() || entry.hints().external_ips.iter().any(is_unclaimed) {
             Priority::Requesting
         } else {
             Priority::Pending
         };
         // Services that have an address are decided first, and may need another one.
-        self.table.withhold(key, requested.unwrap_or_default());
+        self.table.withhold(key, entry.withheld(requested));
         self.undecided.push(key, priority, entry.service.created);
         // A Service that is already queued must not use up another pending Service's turn.
         self.pending.suspend(key);

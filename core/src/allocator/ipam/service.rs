@@ -1,13 +1,16 @@
 //! A Service and its allocation decision.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::reason::Refusal;
 use crate::resources::claim::{Claim, ClaimSpec};
+use crate::resources::hints::ServiceHints;
 use crate::resources::pool::PoolName;
 use crate::resources::request::{Eligibility, Service};
 use crate::resources::sharing::SharingSpec;
+use crate::time::Timestamp;
 use crate::util::small::{SmallMap, SmallSet};
 
 /// The last known version of a Service, and the addresses that it should have.
@@ -17,6 +20,8 @@ pub(crate) struct ServiceEntry {
     pub(crate) decision: Decision,
     /// False until the first decision after startup.
     pub(super) is_decided: bool,
+    /// Boxed, because most Services have none.
+    hints: Option<Box<ServiceHints>>,
 }
 
 /// Which addresses a Service should have.
@@ -33,6 +38,8 @@ pub(crate) struct Decision {
     pub(crate) wanted: u32,
     /// The awaited pools that the refusal reports as over quota rather than exhausted.
     pub(crate) over_quota: SmallSet<PoolName>,
+    /// Until when a restored Service waits for the pool of its recorded addresses.
+    pub(crate) awaits_pool_until: Option<Timestamp>,
 }
 
 /// The addresses in a Service's status.
@@ -49,7 +56,38 @@ impl ServiceEntry {
             service,
             decision: Decision::default(),
             is_decided: false,
+            hints: None,
         }
+    }
+
+    pub(crate) fn hints(&self) -> &ServiceHints {
+        self.hints.as_deref().unwrap_or(ServiceHints::NONE)
+    }
+
+    pub(super) fn set_hints(&mut self, hints: ServiceHints) {
+        self.hints = (!hints.is_empty()).then(|| Box::new(hints));
+    }
+
+    /// The recorded addresses of a Service that has none in its status. A record never moves a Service.
+    pub(super) fn former_addresses(&self) -> &[IpAddr] {
+        let recorded = self.hints().recorded.as_slice();
+        let mut ingress = self.service.status.ingress.iter();
+        match recorded.is_empty() || ingress.any(|entry| entry.address.is_some()) {
+            true => &[],
+            false => recorded,
+        }
+    }
+
+    /// The addresses to withhold from automatic allocation: an outstanding request, and `spec.externalIPs`.
+    pub(super) fn withheld(&self, requested: Option<SmallSet<IpAddr>>) -> SmallSet<IpAddr> {
+        let requested = requested.unwrap_or_default();
+        let external = &self.hints().external_ips;
+        if external.is_empty() {
+            return requested;
+        }
+        // A `SmallSet` takes quadratic time to collect a long list, unless that is sorted.
+        let sorted: BTreeSet<IpAddr> = external.iter().copied().chain(requested).collect();
+        sorted.into_iter().collect()
     }
 
     pub(crate) fn has_in_status(&self, address: IpAddr) -> bool {

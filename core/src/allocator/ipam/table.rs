@@ -6,6 +6,7 @@
 pub(crate) mod address;
 mod availability;
 mod by_service;
+mod external;
 mod inventory;
 mod reindex;
 mod requested;
@@ -37,6 +38,8 @@ pub(crate) struct AddressTable {
     states: Registry<IpAddr, AddressState>,
     in_status: StatusIndex,
     requested: Requested,
+    /// The Services that have each address in `spec.externalIPs`.
+    external: BTreeMap<IpAddr, SmallSet<ServiceKey>>,
     by_service: ByService,
     reservations: ByService,
     inventories: BTreeMap<PoolName, Inventory>,

@@ -237,6 +237,14 @@ impl ServiceReconciler {
 
 impl ReleaseGate for ServiceReconciler {
     fn may_begin_release(&mut self, cx: &mut Context<'_>, key: &ServiceKey, address: IpAddr) -> bool {
+        if let Some(until) = cx
+            .ipam
+            .awaited_until(key, address)
+            .filter(|until| *until > cx.now.time)
+        {
+            cx.queue.schedule(Task::Claim(address), until);
+            return false;
+        }
         match cx.ipam.services().get(key).zip(self.progress.get_mut(key)) {
             Some((entry, progress)) if entry.service.request.eligibility != Eligibility::ForeignClass => {
                 if !progress.has_released(entry, address) {

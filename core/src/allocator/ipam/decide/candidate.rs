@@ -35,6 +35,8 @@ pub(super) enum Relation {
     Granted,
     /// The address is in its status, and in that of any other holder.
     InStatus,
+    /// The Service's address record has the address, which is free, quarantined for it, or can be shared.
+    Recorded,
     /// The address is quarantined, and the Service held it last or may skip the quarantine.
     Quarantined,
     /// The address is reserved for the Service, and is idle or can be shared.
@@ -46,7 +48,7 @@ impl Relation {
     pub(super) const fn is_held(self) -> bool {
         match self {
             Self::HeldInStatus | Self::Held | Self::Granted | Self::InStatus => true,
-            Self::Quarantined | Self::Reserved => false,
+            Self::Recorded | Self::Quarantined | Self::Reserved => false,
         }
     }
 }
@@ -58,8 +60,10 @@ pub(super) struct Finder<'a> {
     pub(super) pools: &'a Pools,
     pub(super) neighbors: Neighbors<'a>,
     pub(super) conflicted: &'a ConflictedAddresses,
-    /// The requested addresses.
+    /// The requested addresses, or else `spec.externalIPs`.
     pub(super) asked: &'a [IpAddr],
+    /// The recorded addresses of a Service that has none.
+    pub(super) former: &'a [IpAddr],
     pub(super) service: &'a Service,
     pub(super) terms: &'a SharingSpec,
     pub(super) applicant: Applicant<'a>,
@@ -76,7 +80,7 @@ impl Finder<'_> {
             .filter_map(|entry| entry.address)
             .collect();
         let mut known: SmallSet<IpAddr> = self.table.addresses_of(&self.service.key).collect();
-        known.extend(in_status.iter().copied());
+        known.extend(in_status.iter().chain(self.former).copied());
         known.extend(self.table.reserved_for(&self.service.key));
         known.extend(self.asked.iter().copied().filter(|it| self.skips_quarantine(*it)));
         let mut candidates: Vec<Candidate> = known
@@ -112,21 +116,25 @@ impl Finder<'_> {
             return None;
         }
         let (relation, pool) = match table.get(address) {
-            None => (Relation::InStatus, table.layout().pool_of(address)?),
+            None if is_in_status => (Relation::InStatus, table.layout().pool_of(address)?),
+            None if table.in_status().contains(address) => return None,
+            None => (Relation::Recorded, table.layout().pool_of(address)?),
             Some(state) => {
                 let relation = self.relation(address, state, is_in_status)?;
                 (relation, pools.holding_pool(table, address, state)?)
             }
         };
-        if matches!(relation, Relation::InStatus | Relation::Quarantined)
-            && table.in_status().by_foreign(address).is_some()
+        if matches!(
+            relation,
+            Relation::InStatus | Relation::Recorded | Relation::Quarantined
+        ) && table.in_status().by_foreign(address).is_some()
         {
             // Another load balancer serves the address, and we cannot revoke it.
             return None;
         }
         let share = table.layout().share(pool);
         let is_allowed = match relation {
-            Relation::Quarantined | Relation::Reserved => {
+            Relation::Recorded | Relation::Quarantined | Relation::Reserved => {
                 pools.admits(pool, self.applicant) && share.is_some_and(|share| share.can_allocate(address))
             }
             Relation::HeldInStatus | Relation::Held | Relation::Granted | Relation::InStatus => {
@@ -147,7 +155,8 @@ impl Finder<'_> {
             || reservation.is_some_and(|spec| spec.is_reserved_for(&self.service.key))
     }
 
-    /// Whether the Service requests a quarantined address that its namespace held last, as after a rename.
+    /// Whether the Service requests or has recorded a quarantined address that its namespace held last, as after a
+    /// rename.
     ///
     /// A Releasing claim does not qualify: it is still needed to clean up the last holder.
     fn skips_quarantine(self, address: IpAddr) -> bool {
@@ -157,14 +166,18 @@ impl Finder<'_> {
             .get(address)
             .filter(|state| !state.is_in_use_elsewhere());
         let last = state.and_then(|state| state.quarantined()?.last_holder.as_ref());
+        let is_asked =
+            || self.asked.contains(&address) && self.table.external_of_other(address, key).is_none();
         last.is_some_and(|last| last.namespace() == key.namespace())
-            && self.asked.contains(&address)
+            && (self.former.contains(&address) || is_asked())
             && self.table.in_status().by(address).all(|other| other == key)
     }
 
     /// The Service's relation to an address in use, if it is compatible with the holders.
     fn relation(self, address: IpAddr, state: &AddressState, is_in_status: bool) -> Option<Relation> {
         let key = &self.service.key;
+        let is_recorded = self.former.contains(&address);
+        let is_reserved = || state.reservation().is_some_and(|spec| spec.is_reserved_for(key));
         // Sharing set up by another load balancer is adopted if all Services have the address in their
         // status. Once a claim exists, a status proves nothing, because the Service's owner can forge it.
         let mut sharing = Sharing::CrossNamespace;
@@ -182,14 +195,20 @@ impl Finder<'_> {
         } else if is_in_status && (state.is_quarantined_for(key) || self.is_adopted(address, state)) {
             Relation::InStatus
         } else if state.is_quarantined_for(key) || self.skips_quarantine(address) {
-            Relation::Quarantined
-        } else if !state.holders.is_empty()
-            && state.reservation().is_some_and(|spec| spec.is_reserved_for(key))
-        {
-            // Other beneficiaries of the reservation hold it.
+            if is_recorded {
+                Relation::Recorded
+            } else {
+                Relation::Quarantined
+            }
+        } else if !state.holders.is_empty() && (is_recorded || is_reserved()) {
+            // Former sharers or other beneficiaries of the reservation hold it.
             let pool = self.table.pool_of(address)?;
             sharing = self.table.layout().share(pool)?.sharing;
-            Relation::Reserved
+            if is_recorded {
+                Relation::Recorded
+            } else {
+                Relation::Reserved
+            }
         } else {
             return None;
         };

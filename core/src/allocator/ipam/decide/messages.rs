@@ -18,6 +18,7 @@ use crate::resources::pool::PoolName;
 use crate::resources::pool::allocation::{AdmissionError, Applicant};
 use crate::resources::pool::layout::PoolAddresses;
 use crate::resources::sharing::SharingConflict;
+use crate::time::Timestamp;
 use crate::util::quote::quote;
 
 /// How many items a message lists before it only counts the rest.
@@ -65,6 +66,25 @@ pub(super) fn pool_not_found(asked: &PoolName, pools: &Pools) -> Refusal {
         Refused::PoolNotFound,
         format!("Requested pool {asked} does not exist. Create it{alternative}."),
     )
+}
+
+/// A restored Service waits for the pool of its former address.
+pub(super) fn awaited_pool(address: IpAddr, pool: &PoolName, until: Timestamp) -> Refusal {
+    let until = jiff::Timestamp::from_second(until.0).unwrap_or(jiff::Timestamp::MAX);
+    Refusal::new(
+        Refused::PoolNotFound,
+        format!(
+            "The Service had {address} from pool {}, which does not exist, and waits for it until {until:.0}. \
+             Restore the pool. To get another address now, remove the annotation status.ferrolb.io/addresses \
+             and any AddressClaim of the old one.",
+            quote(pool.as_str())
+        ),
+    )
+}
+
+pub(super) fn from_external_ips(refusal: Refusal) -> Refusal {
+    let Refusal { reason, message } = refusal;
+    Refusal::new(reason, format!("{message} The request is in spec.externalIPs."))
 }
 
 /// The pool does not admit the Service. `subject` names what was requested or reserved.
@@ -198,6 +218,13 @@ pub(super) fn in_status_of(other: &ServiceKey) -> Obstacle {
     Obstacle::in_use(
         format!("is in the status of Service {other}"),
         "Release it there, or use another address",
+    )
+}
+
+pub(super) fn external_ip_of(other: &ServiceKey) -> Obstacle {
+    Obstacle::in_use(
+        format!("is in spec.externalIPs of Service {other}"),
+        "Remove it there, or use another address",
     )
 }
 
@@ -351,7 +378,7 @@ impl Obstacle {
     }
 }
 
-fn no_pool() -> Refusal {
+pub(super) fn no_pool() -> Refusal {
     Refusal::new(Refused::NoPool, "No AddressPool exists. Create one.")
 }
 

@@ -28,6 +28,8 @@ pub(super) struct ServiceProgress {
     /// A patch hit a version conflict, and the watch has not delivered the newer version.
     pub(super) awaits_newer: bool,
     pub(super) has_removed_finalizer: bool,
+    /// One of our patches wrote the address record.
+    pub(super) has_recorded: bool,
     pub(super) backoff: Backoff,
     pub(super) reverts: RevertTracker,
     /// The condition that Events last reported, while the stored one may differ: the watch can deliver
@@ -74,6 +76,7 @@ impl ServiceProgress {
         self.backoff.on_accepted(is_written && is_as_patched, now);
         self.must_write &= !is_written && response.status.condition.is_some();
         self.has_removed_finalizer |= patch.finalizer == FinalizerEdit::Remove;
+        self.has_recorded |= patch.ingress.as_ref().is_some_and(|ingress| !ingress.is_empty());
     }
 
     /// Whether the Service has our condition or annotation, or a patch may still add them.

@@ -51,7 +51,19 @@ impl ServiceView<'_> {
                 let is_foreign = self.entry.service.request.eligibility == Eligibility::ForeignClass;
                 (must_write && !is_foreign).then(DesiredStatus::cleaned_up)
             })
-            .filter(|wanted| must_write || !wanted.diff(&self.entry.service.status).is_empty())
+            .filter(|wanted| {
+                must_write
+                    || !wanted.diff(&self.entry.service.status).is_empty()
+                    || self.must_record(wanted, progress)
+            })
+    }
+
+    /// Whether to patch only to write the address record. That happens at most once per leader, so that a GitOps
+    /// tool which enforces an exported record causes no write loop.
+    fn must_record(&self, wanted: &DesiredStatus, progress: &ServiceProgress) -> bool {
+        self.entry.hints().is_record_outdated
+            && !progress.has_recorded
+            && wanted.ingress.as_ref().is_some_and(|ingress| !ingress.is_empty())
     }
 
     /// Whether stored claims confirm every granted address, and no delayed write can undo that.
@@ -132,12 +144,12 @@ impl ServiceView<'_> {
             }
             // An ingress that we did not write stays until there is an address to replace it.
             let leave_alone = !is_ours && !service.status.ingress.is_empty();
+            let keeps_pool =
+                decision.awaits_pool_until.is_some() || finalizer::must_stay(self.ipam, self.claims, service);
             return Some(DesiredStatus {
                 ingress: (!leave_alone).then(Vec::new),
                 condition: Some(refusal),
-                allocated_from: finalizer::must_stay(self.ipam, self.claims, service)
-                    .then(|| service.status.allocated_from.clone())
-                    .flatten(),
+                allocated_from: service.status.allocated_from.clone().filter(|_| keeps_pool),
             });
         }
         let assigned = || Condition::new(true, ASSIGNED, describe(&decision.addresses));

@@ -1,0 +1,126 @@
+//! Gives the objects of a backup time to arrive in any order.
+//!
+//! A restored claim waits for its Services and its pool, and a restored Service waits for its pool. The deadlines
+//! follow from creation times, so a new leader computes the same ones.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::Ipam;
+use super::table::AddressTable;
+use crate::k8s::object::Uid;
+use crate::k8s::service::ServiceKey;
+use crate::resources::request::Eligibility;
+use crate::time::{Now, Time, Timestamp};
+use crate::util::small::SmallSet;
+
+/// How long a restored object waits for the others.
+const WINDOW_SECONDS: u32 = 15 * 60;
+
+/// The claims that were recreated from a backup.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RestoredClaims {
+    by_address: BTreeMap<IpAddr, Restored>,
+}
+
+#[derive(Clone, Debug)]
+struct Restored {
+    uid: Uid,
+    until: Time,
+    /// The holders that have neither got an address nor been deleted since the restore.
+    awaited: SmallSet<ServiceKey>,
+}
+
+impl RestoredClaims {
+    /// Forgets a claim that was deleted or replaced.
+    pub(super) fn observe(&mut self, address: IpAddr, uid: Option<&Uid>) {
+        if self
+            .by_address
+            .get(&address)
+            .is_some_and(|it| Some(&it.uid) != uid)
+        {
+            self.by_address.remove(&address);
+        }
+    }
+
+    /// The first address whose claim waits for a Service.
+    pub(super) fn awaiting(&self, key: &ServiceKey, table: &AddressTable) -> Option<IpAddr> {
+        if self.by_address.is_empty() {
+            return None;
+        }
+        let awaits = |address: &IpAddr| {
+            self.by_address
+                .get(address)
+                .is_some_and(|it| it.awaited.contains(key))
+                && table.get(*address).is_some_and(|state| state.names(key))
+        };
+        table.addresses_of(key).find(awaits)
+    }
+
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
+        self.by_address.contains_key(&address)
+    }
+
+    /// Handles a Service that got an address or was deleted.
+    pub(super) fn stop_awaiting(&mut self, key: &ServiceKey, table: &AddressTable) {
+        if self.by_address.is_empty() {
+            return;
+        }
+        for address in table.addresses_of(key) {
+            if let Some(restored) = self.by_address.get_mut(&address) {
+                restored.awaited.remove(key);
+            }
+        }
+    }
+}
+
+impl Ipam {
+    /// Marks a stored claim as restored, unless its wait is over.
+    pub(crate) fn await_restore(&mut self, address: IpAddr, uid: Uid, created: Timestamp, now: Now) {
+        let claim = self
+            .claim(address)
+            .filter(|claim| claim.uid == uid && !self.restored.contains(address));
+        let Some((claim, until)) = claim.zip(next_check(deadline(created), now)) else {
+            return;
+        };
+        let holders = claim.spec.holders.iter().map(|holder| holder.service.clone());
+        let awaited: SmallSet<ServiceKey> = holders.collect();
+        for key in &awaited {
+            self.requeue(key);
+        }
+        self.restored
+            .by_address
+            .insert(address, Restored { uid, until, awaited });
+    }
+
+    /// Until when a restored claim keeps a holder because the Service or the pool is missing. The time may have passed.
+    pub(crate) fn awaited_until(&self, key: &ServiceKey, address: IpAddr) -> Option<Time> {
+        let restored = self.restored.by_address.get(&address)?;
+        let is_incomplete = self.services.get(key).is_none_or(|entry| {
+            entry.service.request.eligibility == Eligibility::Eligible
+                && self.table.pool_of(address).is_none()
+        });
+        (is_incomplete && restored.awaited.contains(key)).then_some(restored.until)
+    }
+
+    /// Requeues a Service whose wait for a pool is over. Otherwise returns when to call again.
+    pub(crate) fn expire_pool_wait(&mut self, key: &ServiceKey, now: Now) -> Option<Time> {
+        let next = next_check(self.services.get(key)?.decision.awaits_pool_until?, now);
+        if next.is_none() {
+            self.requeue(key);
+        }
+        next
+    }
+}
+
+/// The end of a wait.
+pub(super) fn deadline(start: Timestamp) -> Timestamp {
+    Timestamp(start.0.saturating_add(WINDOW_SECONDS.into()))
+}
+
+/// A deadline in monotonic time, or `None` if it has passed. At most one window ahead, even if a clock is wrong.
+fn next_check(deadline: Timestamp, now: Now) -> Option<Time> {
+    let left = deadline.seconds_since(now.wall).min(WINDOW_SECONDS.into());
+    (left > 0).then(|| now.time + Duration::from_secs(left))
+}

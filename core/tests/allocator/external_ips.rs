@@ -1,0 +1,134 @@
+//! `spec.externalIPs` requests an address, and keeps other Services from it.
+
+use ferrolb_core::net::address::Family;
+use ferrolb_core::resources::request::{Eligibility, FamilyPolicy};
+
+use crate::hinted::{Cluster, SOON};
+use crate::objects::{
+    from_pool, key, mk_dual_service, mk_pool, mk_service, mk_sharer, quarantining, requesting,
+};
+
+fn cluster() -> Cluster {
+    Cluster::with([mk_pool("pool", &["10.0.0.0/29"])])
+}
+
+#[test]
+fn the_first_external_ip_in_a_pool_is_a_request() {
+    let mut cluster = cluster();
+    cluster.create(mk_service("gateway"), &["203.0.113.1", "10.0.0.5", "10.0.0.3"]);
+    assert_eq!(cluster.addresses("gateway"), "10.0.0.5");
+    cluster.create(mk_service("outside"), &["203.0.113.2"]);
+    assert_eq!(cluster.addresses("outside"), "10.0.0.0");
+    cluster.assert_steady();
+}
+
+#[test]
+fn an_address_in_use_is_awaited_and_not_taken_away() {
+    let mut cluster = cluster();
+    cluster.create(mk_service("first"), &[]);
+    cluster.create(mk_service("gateway"), &["10.0.0.0"]);
+    assert_eq!(
+        [cluster.addresses("first"), cluster.addresses("gateway")],
+        ["10.0.0.0", ""]
+    );
+    let message = cluster.says("gateway");
+    assert!(
+        message.starts_with("AddressInUse") && message.ends_with("spec.externalIPs."),
+        "{message}"
+    );
+    cluster.assert_steady();
+    cluster.api.delete_service(&key("first"));
+    cluster.run(SOON);
+    assert_eq!(cluster.addresses("gateway"), "10.0.0.0");
+}
+
+#[test]
+fn never_moves_a_service_and_is_not_given_to_another() {
+    let mut cluster = cluster();
+    cluster.create(mk_service("gateway"), &[]);
+    cluster.set_external_ips("gateway", &["10.0.0.1"]);
+    cluster.create(mk_service("automatic"), &[]);
+    cluster.create(requesting(mk_service("other"), "10.0.0.1"), &[]);
+    let addresses = ["gateway", "automatic", "other"].map(|name| cluster.addresses(name));
+    assert_eq!(addresses, ["10.0.0.0", "10.0.0.2", ""]);
+    let message = cluster.says("other");
+    assert!(
+        message.contains("is in spec.externalIPs of Service default/gateway"),
+        "{message}"
+    );
+    cluster.assert_steady();
+    cluster.set_external_ips("gateway", &[]);
+    assert_eq!(cluster.addresses("other"), "10.0.0.1");
+}
+
+#[test]
+fn a_service_of_another_class_blocks_its_external_ips_until_it_is_deleted() {
+    let mut cluster = Cluster::with([mk_pool("pool", &["10.0.0.0/31"])]);
+    let mut foreign = mk_service("foreign");
+    foreign.request.eligibility = Eligibility::ForeignClass;
+    cluster.create(foreign, &["10.0.0.0", "10.0.0.1"]);
+    cluster.create(mk_service("automatic"), &[]);
+    cluster.create(requesting(mk_service("other"), "10.0.0.0"), &[]);
+    let addresses = |cluster: &Cluster| ["automatic", "other"].map(|name| cluster.addresses(name));
+    assert_eq!(addresses(&cluster), ["", ""]);
+    cluster.api.delete_service(&key("foreign"));
+    cluster.run(SOON);
+    assert_eq!(addresses(&cluster), ["10.0.0.1", "10.0.0.0"]);
+}
+
+#[test]
+fn a_rename_does_not_skip_the_quarantine_of_a_listed_address() {
+    let mut cluster = Cluster::with([quarantining(mk_pool("pool", &["10.0.0.0/29"]), 60)]);
+    cluster.create(mk_service("old"), &[]);
+    cluster.create(mk_service("gateway"), &[]);
+    cluster.set_external_ips("gateway", &["10.0.0.0"]);
+    cluster.api.delete_service(&key("old"));
+    cluster.create(requesting(mk_service("new"), "10.0.0.0"), &[]);
+    assert_eq!(cluster.addresses("new"), "");
+}
+
+#[test]
+fn wins_over_older_services_when_the_pool_comes_last() {
+    let mut cluster = Cluster::with([]);
+    cluster.create(mk_service("older"), &[]);
+    cluster.create(mk_service("gateway"), &["10.0.0.0"]);
+    cluster.api.put_pool(mk_pool("pool", &["10.0.0.0/29"]));
+    cluster.run(SOON);
+    assert_eq!(
+        [cluster.addresses("gateway"), cluster.addresses("older")],
+        ["10.0.0.0", "10.0.0.1"]
+    );
+}
+
+#[test]
+fn a_requested_address_or_pool_takes_precedence() {
+    let mut cluster = cluster();
+    cluster.api.put_pool(mk_pool("second", &["10.0.1.0/29"]));
+    cluster.create(requesting(mk_service("a"), "10.0.0.2"), &["10.0.0.5"]);
+    cluster.create(from_pool(mk_service("b"), "second"), &["10.0.0.6"]);
+    assert_eq!(
+        [cluster.addresses("a"), cluster.addresses("b")],
+        ["10.0.0.2", "10.0.1.0"]
+    );
+}
+
+#[test]
+fn services_with_a_sharing_key_share_it() {
+    let mut cluster = cluster();
+    cluster.create(mk_sharer("a", "k", 80), &["10.0.0.5"]);
+    cluster.create(mk_sharer("b", "k", 81), &["10.0.0.5"]);
+    assert_eq!([cluster.addresses("a"), cluster.addresses("b")], ["10.0.0.5"; 2]);
+}
+
+#[test]
+fn its_pool_supplies_the_other_family() {
+    let mut cluster = cluster();
+    let service = mk_dual_service("gateway", FamilyPolicy::RequireDualStack, Family::V4);
+    cluster.create(service, &["10.0.0.5"]);
+    assert!(cluster.says("gateway").starts_with("NoDualStackPool"));
+    cluster
+        .api
+        .put_pool(mk_pool("pool", &["10.0.0.0/29", "fd01::/126"]));
+    cluster.run(SOON);
+    assert_eq!(cluster.addresses("gateway"), "10.0.0.5 fd01::");
+}
