@@ -12,7 +12,7 @@ use ferrolb_core::allocator::Options;
 use ferrolb_crds::AddressPool;
 use ferrolb_crds::annotation::{check_keys, check_service};
 use ferrolb_crds::convert::claim::{self, NamedClaim};
-use ferrolb_crds::convert::{node, pool};
+use ferrolb_crds::convert::{node, pool, service};
 use ferrolb_runtime::admin::{self, Pages, StateSource};
 use ferrolb_runtime::lease::{self, Elector, Leadership};
 use ferrolb_runtime::readiness::Readiness;
@@ -34,10 +34,10 @@ use crate::args::Args;
 use crate::datapath::{DatapathReporter, Leftovers};
 use crate::events::{self, EventQueue};
 use crate::executor::Executor;
-use crate::gossip_secret;
+use crate::gossip_secret::Keeper;
 use crate::metrics::Metrics;
 use crate::project::{Classes, partial_claim, unreadable_pool};
-use crate::reconciler::{INBOX, Input, Observer, Reconciler, StateRequest, UnannouncedReporter};
+use crate::reconciler::{HintedInput, INBOX, Input, Observer, Reconciler, StateRequest, UnannouncedReporter};
 use crate::speakers::Speakers;
 
 /// The Lease's name.
@@ -122,6 +122,17 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             events: &events,
         },
     );
+    let keeper = Keeper {
+        client: client.clone(),
+        namespace: args.client.namespace.clone(),
+        name: args.gossip_secret.clone(),
+        watch_metrics: watch_metrics.clone(),
+        metrics: metrics.clone(),
+        events: events.clone(),
+    };
+    let keeper_task = spawn_stoppable(&mut supervisor, "gossip secret", |stop| {
+        keep_gossip_secret(keeper, stop)
+    });
     let reconciler = Reconciler {
         options: Options {
             service_finalizer: args.service_finalizer,
@@ -136,7 +147,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let announce_timeout = Duration::from_secs(args.announce_timeout);
     let reporter = UnannouncedReporter::new(client.clone(), observer.clone(), announce_timeout);
     let reconciler_task = spawn_stoppable(&mut supervisor, "reconciler", |stop| {
-        reconciler.run_with(Some(reporter), stop)
+        forever(reconciler.run_with(Some(reporter), stop))
     });
 
     supervisor.spawn("datapath conditions", forever(datapath.run()));
@@ -153,7 +164,6 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         "watch of the speakers' DaemonSet",
         forever(speakers.run_with(observer, args.expect_daemonset)),
     );
-    supervisor.spawn("gossip secret", make_gossip_secret(client, args));
     let pages = Pages {
         readiness: Some(readiness),
         registry: Arc::new(registry),
@@ -167,7 +177,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         lease_task.stop().await;
     };
     // The kubelet would kill a hung process anyway. The Lease then expires.
-    let _ = timeout(SHUTDOWN_TIMEOUT, stop).await;
+    let _ = timeout(SHUTDOWN_TIMEOUT, async { tokio::join!(keeper_task.stop(), stop) }).await;
     info!(event = "stopped", "Stopped");
     Ok(())
 }
@@ -178,7 +188,7 @@ struct WatchContext<'a> {
     metrics: &'a WatchMetrics,
     observer: &'a Observer,
     leftovers: &'a Leftovers,
-    inputs: mpsc::Sender<Input>,
+    inputs: mpsc::Sender<HintedInput>,
     leadership: &'a Leadership,
     events: &'a EventQueue,
 }
@@ -213,7 +223,7 @@ fn watch_objects(
     .fields("spec.type=LoadBalancer");
     let classes = classes.clone();
     let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(Input::Service);
+    let wrap = reporter.clone().pruning(HintedInput::Service);
     let (observer, pruner) = (context.observer.clone(), context.observer.clone());
     let wrap = move |change| wrap(pruner.prune_services(change));
     let leftovers = context.leftovers.clone();
@@ -222,7 +232,8 @@ fn watch_objects(
         observer.service(&object);
         let known = classes.know(&object);
         reporter.set(&object, check_service(&object, &known.service));
-        known
+        let hints = service::hints(&object, &known.service);
+        (known, (!hints.is_empty()).then_some(hints))
     };
     supervisor.spawn(
         "watch of Services",
@@ -237,7 +248,12 @@ fn watch_objects(
     let project = |object: Namespace| object.metadata.labels.unwrap_or_default();
     supervisor.spawn(
         "watch of Namespaces",
-        forever(follow(namespaces, project, Input::Namespace, inputs.clone())),
+        forever(follow(
+            namespaces,
+            project,
+            |it| Input::Namespace(it).into(),
+            inputs.clone(),
+        )),
     );
 
     let nodes = Watch::new(
@@ -246,7 +262,7 @@ fn watch_objects(
         metrics,
     );
     let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(Input::Node);
+    let wrap = reporter.clone().pruning(|it| HintedInput::from(Input::Node(it)));
     let project = move |object: Node| {
         reporter.set(&object, check_keys(&object));
         node::own_addresses(&object)
@@ -263,7 +279,7 @@ fn watch_objects(
     )
     .when_unknown(NOT_INSTALLED);
     let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(Input::Pool);
+    let wrap = reporter.clone().pruning(|it| HintedInput::from(Input::Pool(it)));
     let project = move |object: AddressPool| {
         reporter.set(&object, check_keys(&object));
         pool::pool(&object)
@@ -286,20 +302,20 @@ fn watch_objects(
     )
     .when_unknown(NOT_INSTALLED);
     let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(Input::Claim);
+    let wrap = reporter.clone().pruning(HintedInput::Claim);
     let (observer, pruner) = (context.observer.clone(), context.observer.clone());
     let wrap = move |change| wrap(pruner.prune_claims(change));
     let project = move |object: NamedClaim| {
         observer.claim(&object.0);
         reporter.set(&object.0, check_keys(&object.0));
-        claim::claim(&object.0)
+        (claim::claim(&object.0), claim::restored_at(&object.0))
     };
     supervisor.spawn(
         "watch of AddressClaims",
         forever(follow_partly(
             claims,
             project,
-            |unreadable| Some(partial_claim(unreadable)),
+            |unreadable| Some((partial_claim(unreadable), None)),
             wrap,
             inputs.clone(),
         )),
@@ -317,23 +333,24 @@ fn leadership(
         let elector = elector.with_duration(Duration::from_secs(args.lease_duration));
         (
             leadership,
-            spawn_stoppable(supervisor, "lease", |stop| elector.run(stop)),
+            spawn_stoppable(supervisor, "lease", |stop| forever(elector.run(stop))),
         )
     } else {
-        let idle = |stop: Shutdown| async move { stop.requested().await };
+        let idle = |stop: Shutdown| forever(async move { stop.requested().await });
         (lease::always(), spawn_stoppable(supervisor, "lease", idle))
     }
 }
 
-async fn make_gossip_secret(client: Client, args: Args) -> anyhow::Result<()> {
-    if !args.gossip_secret.is_empty() {
-        gossip_secret::ensure(client, &args.client.namespace, &args.gossip_secret).await?;
+async fn keep_gossip_secret(keeper: Keeper, stop: Shutdown) -> anyhow::Result<()> {
+    // A Secret that the user supplies is neither read nor written.
+    match keeper.name.is_empty() {
+        true => stop.requested().await,
+        false => keeper.run(stop).await?,
     }
-    // The supervisor treats any exit as a failure.
-    std::future::pending().await
+    Ok(())
 }
 
-/// Adapts a task that exits only when its channels close.
+/// Adapts a task that exits only when it is stopped or its channels close.
 async fn forever(task: impl Future<Output = ()>) -> anyhow::Result<()> {
     task.await;
     Ok(())
@@ -346,15 +363,15 @@ fn spawn_stoppable<F>(
     task: impl FnOnce(Shutdown) -> F,
 ) -> StopHandle
 where
-    F: Future<Output = ()> + Send + 'static,
+    F: Future<Output = anyhow::Result<()>> + Send + 'static,
 {
     let (trigger, stop) = shutdown::channel();
     let (done, ended) = oneshot::channel();
     let task = task(stop);
     supervisor.spawn(name, async move {
-        task.await;
+        let result = task.await;
         let _ = done.send(());
-        Ok(())
+        result
     });
     StopHandle { trigger, ended }
 }
