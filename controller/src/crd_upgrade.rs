@@ -9,7 +9,7 @@ use kube::core::Request;
 /// If this variable is `true`, the binary ignores its flags and only calls [`run`].
 pub const VARIABLE: &str = "FERROLB_UPGRADE_CRDS";
 
-const DEFINITIONS: [(&str, &str); 2] = [
+const DEFINITIONS: [(&str, &str); 3] = [
     (
         "addressclaims.ferrolb.io",
         include_str!("../../charts/ferrolb/crds/addressclaims.yaml"),
@@ -18,9 +18,13 @@ const DEFINITIONS: [(&str, &str); 2] = [
         "addresspools.ferrolb.io",
         include_str!("../../charts/ferrolb/crds/addresspools.yaml"),
     ),
+    (
+        "nodestates.ferrolb.io",
+        include_str!("../../charts/ferrolb/crds/nodestates.yaml"),
+    ),
 ];
 
-/// Applies both definitions.
+/// Applies all definitions.
 ///
 /// # Errors
 /// If there are no credentials, or the API server rejects a definition.

@@ -11,9 +11,11 @@ pub mod convert;
 pub mod datapath;
 pub mod entry;
 pub mod manifest;
+pub mod node_state;
 
 pub use address_claim::{AddressClaim, AddressClaimSpec, AddressClaimStatus};
 pub use address_pool::{AddressPool, AddressPoolSpec, AddressPoolStatus};
+pub use node_state::NodeState;
 
 /// The API group of the custom resources.
 pub const GROUP: &str = "ferrolb.io";

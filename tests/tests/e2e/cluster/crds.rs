@@ -13,7 +13,7 @@ pub(super) fn are_current(lab: &Lab) -> Result<bool> {
         let values = serde_json::Deserializer::from_str(&text).into_iter();
         Ok(values.collect::<Result<_, _>>()?)
     };
-    Ok(schemas(&["get"])? == schemas(&["create", "--dry-run=client"])?)
+    Ok(schemas(&["get", "--ignore-not-found"])? == schemas(&["create", "--dry-run=client"])?)
 }
 
 /// Upgrades a release whose CRDs are outdated to the working tree's chart.
@@ -37,5 +37,6 @@ pub(super) fn downgrade(lab: &Lab) -> Result<()> {
         let path = chart::source().join("tests/released/0.1.0").join(file);
         lab.kubectl(["replace".as_ref(), "-f".as_ref(), path.as_os_str()])?;
     }
+    lab.kubectl(["delete", "crd", "nodestates.ferrolb.io"])?;
     Ok(())
 }

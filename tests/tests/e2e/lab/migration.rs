@@ -147,6 +147,7 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         "crd",
         "addresspools.ferrolb.io",
         "addressclaims.ferrolb.io",
+        "nodestates.ferrolb.io",
     ])?;
     is_served().await?;
     let traffic = prober.stop()?;

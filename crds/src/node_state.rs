@@ -1,0 +1,211 @@
+//! The `NodeState` resource: what a node's speaker knows about its node.
+//!
+//! It only reports: no component acts on it. It holds no timestamps or counters, so equal states give equal objects.
+//! Reasons and paths are strings, so that a reader accepts those of a later release.
+
+#![allow(
+    clippy::duplicated_attributes,
+    reason = "printer columns share their type and priority"
+)]
+
+mod fault;
+mod forwarding;
+mod network;
+
+use kube::CustomResource;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use self::fault::{Fault, FaultReason};
+pub use self::forwarding::Forwarding;
+pub use self::network::{Network, NetworkInterface};
+
+/// The most names in each list of [`Gossip`].
+pub const MAX_PEERS: usize = 128;
+
+/// The contents of a [`NodeState`].
+#[derive(CustomResource, JsonSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[kube(
+    group = "ferrolb.io",
+    version = "v1alpha1",
+    kind = "NodeState",
+    plural = "nodestates",
+    no_spec,
+    derive = "PartialEq",
+    attr = "non_exhaustive",
+    doc = "The interfaces, peers, settings, forwarding path and faults of the Node with the same name. Its speaker \
+           writes it on change. It is current while the pod in speaker.pod is Ready.",
+    printcolumn(name = "Interfaces", type_ = "string", json_path = ".summary.interfaces"),
+    printcolumn(name = "Peers", type_ = "string", json_path = ".summary.peers"),
+    printcolumn(name = "Path", type_ = "string", json_path = ".summary.path"),
+    printcolumn(name = "Faults", type_ = "string", json_path = ".summary.faults"),
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
+    printcolumn(
+        name = "Subnets",
+        type_ = "string",
+        json_path = ".summary.subnets",
+        priority = 1
+    ),
+    printcolumn(
+        name = "Profile",
+        type_ = "string",
+        json_path = ".settings.failoverProfile",
+        priority = 1
+    ),
+    printcolumn(
+        name = "Version",
+        type_ = "string",
+        json_path = ".speaker.version",
+        priority = 1
+    ),
+    printcolumn(name = "Pod", type_ = "string", json_path = ".speaker.pod", priority = 1)
+)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// The speaker that wrote this object.
+    pub speaker: Speaker,
+
+    /// The speaker's settings, from its flags, environment and defaults.
+    pub settings: Settings,
+
+    /// The links on which the node can announce addresses.
+    pub network: Network,
+
+    /// The other speakers, as this one sees them.
+    pub gossip: Gossip,
+
+    /// The datapath's path for each IP family. Absent without the datapath, and until ferrolb-proxy has reported.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forwarding: Vec<Forwarding>,
+
+    /// The current faults, one per reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<Fault>,
+
+    /// The columns of kubectl get, for display only.
+    pub summary: Summary,
+}
+
+/// A speaker process.
+#[derive(JsonSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Speaker {
+    /// Name of its pod. The object is stale unless that pod exists and is Ready. Absent outside a pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<String>,
+    /// Its version and commit.
+    pub version: String,
+}
+
+/// A speaker's settings. Each is named after its flag.
+#[derive(JsonSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Settings {
+    /// How quickly peers detect a failure: rapid, fast, balanced or relaxed.
+    pub failover_profile: String,
+    /// Whether a cordoned Node counts as drained.
+    pub drain_cordoned: bool,
+    /// Whether a Node that is labeled as excluded from load balancers may own addresses.
+    pub ignore_exclude_label: bool,
+    /// Whether pings are answered.
+    pub answer_ping: bool,
+    /// Maximum gratuitous ARP and unsolicited NA packets per second per interface.
+    pub burst_rate: i64,
+    /// Maximum seconds between announcements of each address.
+    pub refresh_interval: i64,
+    /// The health endpoints of the node's service proxies, without credentials and queries.
+    #[serde(rename = "proxyHealthURLs", default, skip_serializing_if = "Vec::is_empty")]
+    pub proxy_health_urls: Vec<String>,
+    /// Whether one of these endpoints is that of ferrolb-proxy.
+    pub datapath: bool,
+}
+
+/// A speaker's view of its peers.
+#[derive(JsonSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Gossip {
+    /// The IP address and UDP port at which the other speakers reach this one.
+    pub address: String,
+    /// The Nodes whose speakers this one hears.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub heard: Vec<String>,
+    /// The Nodes that this speaker does not hear, including those that run no speaker.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
+    /// Whether a list was cut off after 128 names.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}
+
+/// Short forms of the other fields.
+#[derive(JsonSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Summary {
+    /// Names of the interfaces.
+    pub interfaces: String,
+    /// Their subnets, except link-local ones.
+    pub subnets: String,
+    /// The number of peers heard, out of the other Nodes.
+    pub peers: String,
+    /// The forwarding path, or one for each IP family if they differ.
+    pub path: String,
+    /// Reasons of the faults.
+    pub faults: String,
+}
+
+impl NodeReport {
+    /// Fills in the summary, and then limits the lists of peers.
+    #[must_use]
+    pub fn summarized(mut self) -> Self {
+        let Gossip { heard, missing, .. } = &self.gossip;
+        let interfaces = self.network.interfaces.iter();
+        self.summary = Summary {
+            interfaces: abbreviate(interfaces.map(|interface| interface.name.as_str())),
+            subnets: abbreviate(self.network.lan_subnets()),
+            peers: format!("{}/{}", heard.len(), heard.len() + missing.len()),
+            path: forwarding::summary(self.settings.datapath, &self.forwarding),
+            faults: abbreviate(self.faults.iter().map(|fault| fault.reason.as_str())),
+        };
+        self.gossip.truncated = heard.len().max(missing.len()) > MAX_PEERS;
+        self.gossip.heard.truncate(MAX_PEERS);
+        self.gossip.missing.truncate(MAX_PEERS);
+        self
+    }
+}
+
+/// A list that fits a column.
+fn abbreviate<'a>(mut items: impl Iterator<Item = &'a str>) -> String {
+    let shown = items.by_ref().take(3).collect::<Vec<_>>().join(",");
+    match items.count() {
+        0 if shown.is_empty() => "<none>".to_owned(),
+        0 => shown,
+        more => format!("{shown},+{more}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_counts_the_peers_that_the_lists_omit() {
+        let names = |count| (0..count).map(|number| format!("n{number}")).collect();
+        for (heard, missing, peers, truncated) in [(97, 2, "97/99", false), (400, 200, "400/600", true)] {
+            let mut report = NodeReport::default();
+            (report.gossip.heard, report.gossip.missing) = (names(heard), names(missing));
+            let NodeReport { gossip, summary, .. } = report.summarized();
+            assert_eq!((summary.peers.as_str(), gossip.truncated), (peers, truncated));
+            assert_eq!(gossip.heard.len(), heard.min(MAX_PEERS));
+            assert_eq!(gossip.missing.len(), missing.min(MAX_PEERS));
+        }
+    }
+
+    #[test]
+    fn columns_show_three_items() {
+        for (count, expected) in [(0, "<none>"), (1, "a"), (3, "a,b,c"), (5, "a,b,c,+2")] {
+            let items = ["a", "b", "c", "d", "e"].into_iter().take(count);
+            assert_eq!(abbreviate(items), expected);
+        }
+    }
+}
