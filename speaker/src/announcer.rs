@@ -28,6 +28,7 @@ use tokio::task::JoinSet;
 
 use crate::mailbox::Mailbox;
 use crate::netlink::InterfacesWatch;
+use crate::observations::Observations;
 use crate::socket::SocketPool;
 use crate::watchdog::Watchdog;
 
@@ -53,13 +54,15 @@ pub struct Settings {
     pub seed: u64,
 }
 
-/// The channels that the announcer watches.
+/// The channels that the announcer shares with other components.
 #[derive(Debug)]
 pub(crate) struct Watches {
     pub(crate) plan: watch::Receiver<Arc<Plan>>,
     pub(crate) interfaces: InterfacesWatch,
     /// The addresses of all pools, for detecting overlap with a DHCP range.
     pub(crate) pooled: watch::Receiver<Arc<AddressSet>>,
+    /// Receives the pool addresses that a DHCP server leased.
+    pub(crate) observations: Mailbox<Observations>,
 }
 
 /// Reconciles sockets and responders with the plan and the usable interfaces.
@@ -80,6 +83,7 @@ struct Shared {
     table: AnsweringTable,
     unserved: Arc<watch::Sender<Unserved>>,
     observed_hosts: Mailbox<ObservedHosts>,
+    observations: Mailbox<Observations>,
     handovers: RecentHandovers,
     metrics: FrameMetrics,
 }
@@ -108,6 +112,7 @@ impl Announcer {
             plan,
             interfaces,
             pooled,
+            observations,
         } = watches;
         Self {
             shared: Shared {
@@ -120,6 +125,7 @@ impl Announcer {
                 table: AnsweringTable::default(),
                 unserved: Arc::default(),
                 observed_hosts: Mailbox::new(),
+                observations,
                 handovers: RecentHandovers::default(),
                 metrics: FrameMetrics::default(),
             },

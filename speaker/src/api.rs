@@ -1,19 +1,26 @@
-//! The API thread: turns watches into cluster state, and reports into claim status.
+//! The API thread: turns watches into cluster state, reports into claim status, and observations into
+//! the NodeState.
 //!
 //! ```text
 //!  claims, pools, nodes (, endpoints) --> ApiIndex --> ApiState (mailbox) --> protocol thread
 //!                                           |
 //!  protocol thread --> Reports (mailbox) --> Writer --> patches of addressclaims/status
+//!                  \-> Observations (mailbox) --> Publisher --> this node's NodeState
 //! ```
 //!
 //! During an API server outage it only marks the state as outdated. Announcements are unaffected.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use ferrolb_core::membership::Detection;
 use ferrolb_crds::convert::endpoints;
 use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_crds::{AddressClaim, AddressPool};
 use ferrolb_runtime::client;
+use ferrolb_runtime::error::ApiError;
 use ferrolb_runtime::readiness::{Guard, Readiness};
 use ferrolb_runtime::watch::{Watch, WatchMetrics, follow};
 use futures::future::BoxFuture;
@@ -25,19 +32,21 @@ use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 mod index;
 mod kernel;
 pub mod metrics;
+mod node_state;
 pub(crate) mod status;
 mod writer;
 
 use crate::args::Args;
 use crate::source::{Source, SourcePorts};
 use index::{ApiEvent, ApiIndex, claim_view, pool_view};
-use kernel::KernelAnswers;
+use kernel::KernelView;
 use metrics::WriteMetrics;
+use node_state::{Cluster, Publisher};
 use writer::Writer;
 
 pub use crate::source::{ApiState, Ask};
@@ -57,6 +66,9 @@ const KERNEL_INTERVAL: Duration = Duration::from_secs(10);
 /// Time allowed for the final status writes at shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Bounds a slowly streamed response. The client's own timeout covers an unresponsive server.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// The advice shown when the CRDs are missing.
 const CRDS_HINT: &str = "install FerroLB's CustomResourceDefinitions (kubectl apply -f charts/ferrolb/crds)";
 
@@ -64,6 +76,7 @@ const CRDS_HINT: &str = "install FerroLB's CustomResourceDefinitions (kubectl ap
 pub(crate) struct ApiSource {
     client: Client,
     node_rules: NodeRules,
+    node_state: Publisher,
 }
 
 /// The event loop of the API thread.
@@ -78,8 +91,10 @@ struct ApiLoop {
     /// The sender is kept for the EndpointSlice watch, which starts on demand.
     changes: (mpsc::Sender<ApiEvent>, mpsc::Receiver<ApiEvent>),
     slices: Option<(JoinHandle<()>, Guard)>,
-    kernel: KernelAnswers,
+    kernel: KernelView,
     check_kernel_at: Instant,
+    node_state: Publisher,
+    diagnose_at: Instant,
     /// When the next snapshot is due; `None` if nothing changed.
     publish_at: Option<Instant>,
     /// The earliest time for the next snapshot.
@@ -96,10 +111,11 @@ struct ListGuards {
 
 impl ApiSource {
     /// Reads the credentials, without sending a request.
-    pub(crate) async fn new(args: &Args) -> anyhow::Result<Self> {
+    pub(crate) async fn new(args: &Args, detection: Detection) -> anyhow::Result<Self> {
         Ok(Self {
             client: client::connect(&args.client).await?,
             node_rules: args.node_rules(),
+            node_state: Publisher::new(args, detection),
         })
     }
 }
@@ -126,8 +142,10 @@ impl Source for ApiSource {
             index: ApiIndex::default(),
             changes: mpsc::channel(CHANGES),
             slices: None,
-            kernel: KernelAnswers::default(),
-            check_kernel_at: Instant::now() + KERNEL_INTERVAL,
+            kernel: KernelView::default(),
+            check_kernel_at: Instant::now(),
+            node_state: self.node_state,
+            diagnose_at: Instant::now() + node_state::INTERVAL,
             publish_at: None,
             publish_after: Instant::now(),
         };
@@ -140,6 +158,7 @@ impl ApiLoop {
     /// time out. The watches end when their channel is dropped.
     async fn run(mut self, guards: ListGuards) {
         self.start_watches(guards);
+        self.node_state.start(&self.client, &self.watch_metrics);
         let mut finish_at = None;
         loop {
             if finish_at.is_some() && self.writer.is_idle() {
@@ -157,10 +176,7 @@ impl ApiLoop {
                     let _gone = ask.send(self.state());
                 }
                 () = until(self.publish_at) => self.publish(),
-                () = sleep_until(self.check_kernel_at) => {
-                    self.kernel.check(&self.index.vips());
-                    self.check_kernel_at = Instant::now() + KERNEL_INTERVAL;
-                }
+                () = sleep_until(self.diagnose_at), if finish_at.is_none() => self.diagnose(),
                 () = self.writer.advance() => {}
             }
         }
@@ -181,10 +197,13 @@ impl ApiLoop {
             .when_unknown(CRDS_HINT);
         tokio::spawn(follow(pools, |pool| pool_view(&pool), ApiEvent::Pools, sink()));
         let nodes = Watch::<Node>::new(Api::all(self.client.clone()), nodes, &self.watch_metrics);
-        let rules = self.node_rules;
+        let (rules, record_uid) = (self.node_rules, self.node_state.uid_recorder());
         tokio::spawn(follow(
             nodes,
-            move |node| node_info(&node, rules),
+            move |node| {
+                record_uid(&node);
+                node_info(&node, rules)
+            },
             ApiEvent::Nodes,
             sink(),
         ));
@@ -243,6 +262,36 @@ impl ApiLoop {
         self.publish_after = began + PUBLISH_INTERVAL.max(began.elapsed() * PUBLISH_SHARE);
     }
 
+    /// Checks the kernel if that is due, and updates the NodeState.
+    fn diagnose(&mut self) {
+        let now = Instant::now();
+        self.diagnose_at = now + node_state::INTERVAL;
+        if !self.index.is_complete() {
+            return;
+        }
+        if now >= self.check_kernel_at {
+            self.check_kernel_at = now + KERNEL_INTERVAL;
+            self.check_kernel();
+        }
+        let pooled = Arc::clone(&self.ports.pooled.borrow());
+        let cluster = Cluster {
+            nodes: self.index.nodes(),
+            patterns: self.index.interface_patterns(),
+            pooled: &pooled,
+            kernel: &self.kernel,
+        };
+        let observations = self.ports.observations.try_take().unwrap_or_default();
+        self.node_state.update(observations, &cluster);
+    }
+
+    fn check_kernel(&mut self) -> BTreeMap<IpAddr, String> {
+        let nodes = self.index.nodes();
+        let node_ip = nodes
+            .get(self.node_state.node())
+            .and_then(|node| node.internal_ip);
+        self.kernel.check(&self.index.vips(), node_ip)
+    }
+
     fn state(&mut self) -> Value {
         let counts: serde_json::Map<_, _> = self
             .index
@@ -253,8 +302,15 @@ impl ApiLoop {
         json!({
             "objects": counts,
             "writesPending": !self.writer.is_idle(),
-            "answeredByKernel": self.kernel.check(&self.index.vips()),
+            "answeredByKernel": self.check_kernel(),
         })
+    }
+}
+
+async fn with_timeout<T>(call: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
+    match timeout(REQUEST_TIMEOUT, call).await {
+        Ok(answer) => answer.map_err(|error| ApiError::of(&error)),
+        Err(_) => Err(ApiError::timed_out()),
     }
 }
 

@@ -67,7 +67,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 pub fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     let CommandLine { args, detection } = command_line;
     logging::init(&args.log)?;
-    let prepared = prepare(args, ApiSource::new)?;
+    let prepared = prepare(args, async |args: &Args| ApiSource::new(args, detection).await)?;
     // Must precede the first thread, which would keep its privileges.
     let dropped = privileges::drop_all()?;
     tracing::info!(

@@ -13,6 +13,7 @@ pub mod gossip;
 mod key_file;
 pub mod mailbox;
 pub mod netlink;
+mod observations;
 pub mod privileges;
 pub mod protocol;
 pub mod proxy_health;

@@ -46,11 +46,16 @@ impl<T> Mailbox<T> {
         self.shared.filled.notify_one();
     }
 
+    /// Takes the pending value, if any.
+    pub(crate) fn try_take(&self) -> Option<T> {
+        self.shared.slot.lock().take()
+    }
+
     /// Waits for a value and takes it. Cancel safe.
     pub async fn take(&self) -> T {
         loop {
             let filled = self.shared.filled.notified();
-            if let Some(value) = self.shared.slot.lock().take() {
+            if let Some(value) = self.try_take() {
                 return value;
             }
             filled.await;

@@ -3,7 +3,7 @@
 //! A dump fills a cache, and link and address events update it, so pod churn costs no dump. Lost events and changes to
 //! default routes start over with a new subscription and dump. `reduce` decides which links are usable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,6 +81,14 @@ impl Interfaces {
     /// Looks up a usable interface.
     pub fn get(&self, index: IfIndex) -> Option<&Interface> {
         self.usable.iter().find(|interface| interface.index == index)
+    }
+
+    /// `usable` and `away` if the `failed` interfaces count as down.
+    pub(crate) fn without(&self, failed: &BTreeSet<IfIndex>) -> (Vec<Interface>, Vec<IpNet>) {
+        let usable = self.usable.iter().cloned();
+        let (failed, working): (Vec<_>, Vec<_>) = usable.partition(|link| failed.contains(&link.index));
+        let subnets = failed.into_iter().flat_map(|link| link.addresses);
+        (working, self.away.iter().copied().chain(subnets).collect())
     }
 }
 

@@ -39,6 +39,7 @@ use crate::frames::Frames;
 use crate::gossip::Gossip;
 use crate::mailbox::Mailbox;
 use crate::netlink::InterfacesWatch;
+use crate::observations::Observations;
 use crate::source::{ApiState, Ask, Reports};
 use crate::timer::Timer;
 use crate::watchdog::Watchdog;
@@ -71,6 +72,7 @@ pub(crate) struct Ports {
     pub(crate) handovers: RecentHandovers,
     pub(crate) is_proxy_unhealthy: watch::Receiver<bool>,
     pub(crate) reports: Mailbox<Reports>,
+    pub(crate) observations: Mailbox<Observations>,
     pub(crate) state_requests: mpsc::Receiver<Ask>,
     pub(crate) guards: ProtocolGuards,
     pub(crate) metrics: ProtocolMetrics,

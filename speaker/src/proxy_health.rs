@@ -38,6 +38,20 @@ pub struct ProxyHealthUrl(Vec<Uri>);
 pub struct ProxyHealthUrlError;
 
 impl ProxyHealthUrl {
+    /// Whether one of the endpoints is that of `ferrolb-proxy`.
+    pub(crate) fn checks_datapath(&self) -> bool {
+        self.0.iter().any(|url| url.path() == DATAPATH_CHECK)
+    }
+
+    /// The URLs without their user information and queries.
+    pub(crate) fn without_secrets(&self) -> Vec<String> {
+        let show = |url: &Uri| {
+            let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(80));
+            format!("http://{host}:{port}{}", url.path())
+        };
+        self.0.iter().map(show).collect()
+    }
+
     /// Polls forever and publishes changes in health. One unhealthy proxy makes the node unhealthy.
     pub(crate) async fn follow(self, is_unhealthy: watch::Sender<bool>) -> Infallible {
         let Self(urls) = self;

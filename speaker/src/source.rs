@@ -23,6 +23,7 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::mailbox::Mailbox;
+use crate::observations::Observations;
 
 /// A source of cluster state.
 pub(crate) trait Source {
@@ -45,6 +46,7 @@ pub(crate) struct SourcePorts {
     pub(crate) pooled: watch::Sender<Arc<AddressSet>>,
     /// A source that stores no status can leave these unread.
     pub(crate) reports: Mailbox<Reports>,
+    pub(crate) observations: Mailbox<Observations>,
     pub(crate) state_requests: mpsc::Receiver<Ask>,
     /// Requested after the protocol thread's last report.
     pub(crate) finish: Shutdown,

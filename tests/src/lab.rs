@@ -52,6 +52,7 @@ pub mod netns;
 pub mod network;
 pub mod node;
 pub mod node_init;
+mod node_states;
 pub mod objects;
 mod owners;
 mod pod_node;

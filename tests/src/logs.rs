@@ -24,6 +24,7 @@ const EVENTS: &[&str] = &[
     "netlink_decode_failed",
     "netlink_dump",
     "netlink_overrun",
+    "node_state_write_failed",
     "owner_changed",
     "peer_changed",
     "rules_applied",

@@ -208,6 +208,25 @@ impl ApiIndex {
             .collect()
     }
 
+    /// Whether claims, pools and Nodes are listed.
+    pub(super) fn is_complete(&self) -> bool {
+        self.lists().are_complete
+    }
+
+    /// The Nodes by name.
+    pub(super) fn nodes(&self) -> BTreeMap<&str, &NodeInfo> {
+        self.nodes
+            .iter()
+            .map(|(key, node)| (key.name.as_str(), node))
+            .collect()
+    }
+
+    /// The distinct `interfaces` of all advertisements.
+    pub(super) fn interface_patterns(&self) -> BTreeSet<&[String]> {
+        let advertisements = self.pools.iter().flat_map(|(_, pool)| &pool.advertisements);
+        advertisements.map(|it| it.interfaces.as_slice()).collect()
+    }
+
     fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.nodes.iter().flat_map(|(_, node)| &node.addresses).copied()
     }

@@ -12,9 +12,14 @@ use ferrolb_core::placement::interfaces::is_excluded;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
-/// The result of the last check: each affected VIP with a link that has it.
+/// The result of the last check.
 #[derive(Debug, Default)]
-pub(super) struct KernelAnswers(BTreeMap<IpAddr, String>);
+pub(super) struct KernelView {
+    /// The links that have VIPs for which the kernel answers.
+    pub(super) answering_links: BTreeSet<String>,
+    /// The Node's InternalIP and the links that have it; `None` if unknown.
+    pub(super) node_ip: Option<(IpAddr, Vec<String>)>,
+}
 
 /// The links of this node.
 #[derive(Debug, Default)]
@@ -25,12 +30,17 @@ struct Links {
     lans: BTreeMap<String, u8>,
 }
 
-impl KernelAnswers {
+impl KernelView {
     /// Returns each affected VIP with a link that has it. Warns if the previous check found none.
-    pub(super) fn check(&mut self, vips: &BTreeSet<IpAddr>) -> &BTreeMap<IpAddr, String> {
-        let found = Links::read().answer_for(vips);
+    pub(super) fn check(
+        &mut self,
+        vips: &BTreeSet<IpAddr>,
+        node_ip: Option<IpAddr>,
+    ) -> BTreeMap<IpAddr, String> {
+        let links = Links::read();
+        let found = links.answer_for(vips);
         if let Some((vip, link)) = found.first_key_value()
-            && self.0.is_empty()
+            && self.answering_links.is_empty()
         {
             tracing::warn!(
                 event = "kernel_answers_vip",
@@ -41,8 +51,10 @@ impl KernelAnswers {
                  assigned them to the link, or else remove them from it"
             );
         }
-        self.0 = found;
-        &self.0
+        self.answering_links = found.values().cloned().collect();
+        let node_ip = node_ip.filter(|_| !links.addresses.is_empty());
+        self.node_ip = node_ip.map(|address| (address, links.having(address)));
+        found
     }
 }
 
@@ -73,6 +85,11 @@ impl Links {
             links.addresses.extend(address.map(|address| (address, name)));
         }
         links
+    }
+
+    fn having(&self, address: IpAddr) -> Vec<String> {
+        let entries = self.addresses.iter().filter(|(assigned, _)| *assigned == address);
+        entries.map(|(_, link)| link.clone()).collect()
     }
 
     fn answer_for(&self, vips: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, String> {

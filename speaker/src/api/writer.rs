@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ferrolb_core::net::address::claim_name;
 use ferrolb_crds::AddressClaim;
@@ -16,19 +15,16 @@ use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::Value;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::metrics::WriteMetrics;
 use super::status::Observed;
-use super::until;
+use super::{until, with_timeout};
 use crate::source::{Desired, Reports};
 
 /// Maximum patches in flight. The API server handles a few thousand per second in total; 16 write one node's share
 /// of 10,000 moves within 2 s.
 const CONCURRENCY: usize = 16;
-
-/// Bounds a slowly streamed response. The client's own timeout covers an unresponsive server.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The claim status writer.
 #[derive(Debug)]
@@ -210,13 +206,6 @@ async fn send(
         Err(trouble) => Err(trouble),
     };
     (vip, result)
-}
-
-async fn with_timeout<T>(call: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
-    match timeout(TIMEOUT, call).await {
-        Ok(answer) => answer.map_err(|error| ApiError::of(&error)),
-        Err(_) => Err(ApiError::timed_out()),
-    }
 }
 
 #[cfg(test)]

@@ -73,13 +73,14 @@ pub(super) fn connect(args: &Args, detection: Detection, parts: Parts, source: i
     let readiness = Readiness::new();
     let mut registry = Registry::default();
     let own = registry.sub_registry_with_prefix("ferrolb_speaker");
-    let (cluster, reports) = (Mailbox::new(), Mailbox::new());
+    let (cluster, reports, observations) = (Mailbox::new(), Mailbox::new(), Mailbox::new());
     let (pooled, pooled_watch) = watch::channel(Arc::default());
     let (ask_api, api_asks) = mpsc::channel(STATE_REQUESTS);
     let ports = SourcePorts {
         cluster: cluster.clone(),
         pooled,
         reports: reports.clone(),
+        observations: observations.clone(),
         state_requests: api_asks,
         finish,
     };
@@ -98,6 +99,7 @@ pub(super) fn connect(args: &Args, detection: Detection, parts: Parts, source: i
         plan: plan_watch,
         interfaces: interfaces_watch.clone(),
         pooled: pooled_watch,
+        observations: observations.clone(),
     };
     let announcer = Announcer::new(settings, watchdog.clone(), watches, sockets);
     registry.register_collector(Box::new(announcer.metrics()));
@@ -124,6 +126,7 @@ pub(super) fn connect(args: &Args, detection: Detection, parts: Parts, source: i
         handovers: announcer.handovers(),
         is_proxy_unhealthy,
         reports,
+        observations,
         state_requests: protocol_asks,
         guards: ProtocolGuards::new(&readiness),
         metrics: protocol_metrics,

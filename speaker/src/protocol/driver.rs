@@ -15,9 +15,11 @@ use serde_json::Value;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
+mod observer;
 mod telemetry;
 mod unreadable;
 
+use self::observer::Observer;
 use self::telemetry::Telemetry;
 use super::inputs::Inputs;
 use super::report::{Context, Reporter};
@@ -25,6 +27,7 @@ use super::{Ports, Transport, state};
 use crate::announcer::{ObservedHosts, Seen};
 use crate::gossip::Sent;
 use crate::netlink::neighbors::Neighbors;
+use crate::observations::Sample;
 use crate::source::{ApiState, Ask};
 use crate::watchdog::StallDetector;
 
@@ -61,6 +64,7 @@ pub(super) struct Driver<'a> {
     speaker: Speaker,
     stalls: StallDetector,
     telemetry: Telemetry,
+    observer: Observer,
     neighbors: Neighbors,
     advertised: SocketAddr,
     /// When the next report is due; `None` if nothing changed.
@@ -98,6 +102,7 @@ impl<'a> Driver<'a> {
             speaker: Speaker::with_detection(config, ports.detection, now()),
             stalls: StallDetector::new(ports.watchdog.clone()),
             telemetry: Telemetry::new(ports.metrics.clone()),
+            observer: Observer::default(),
             transport,
             ports,
             inputs,
@@ -252,7 +257,10 @@ impl<'a> Driver<'a> {
                     self.ports.handovers.record(now(), &peer, &macs, vips);
                 }
                 Output::Superseded(known) => self.end = self.end.or(Some(End::Superseded(known))),
-                Output::Event(event) => self.telemetry.event(event, now()),
+                Output::Event(event) => {
+                    self.observer.event(&event);
+                    self.telemetry.event(event, now());
+                }
             }
         }
     }
@@ -268,6 +276,7 @@ impl<'a> Driver<'a> {
         self.ports.metrics.received.inc();
         if let Err(rejected) = self.speaker.handle_datagram(now(), from, datagram) {
             let sender = self.speaker.membership().sender_of(datagram);
+            self.observer.rejected(rejected, sender, from);
             self.telemetry.rejected(rejected, sender, from, now());
         }
     }
@@ -287,7 +296,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Updates claim status reports, metrics and readiness.
+    /// Updates claim status reports, observations, metrics and readiness.
     fn publish(&mut self) {
         let now = now();
         if self.revision != Some(self.speaker.ownership().revision()) {
@@ -300,11 +309,29 @@ impl<'a> Driver<'a> {
         if self.report_at.is_some_and(|at| at <= now) {
             self.report(now);
         }
+        if self.observer.is_due(now) {
+            let sample = self.sample(now);
+            self.observer.send(sample, &self.ports.observations, now);
+        }
         let (membership, ownership) = (self.speaker.membership(), self.speaker.ownership());
         self.telemetry
             .membership(membership, self.ports.addresses.bound.port(), now);
         self.telemetry.state_source(ownership);
         self.ports.guards.update(membership, ownership, now);
+    }
+
+    /// `None` until the first netlink dump is complete.
+    fn sample(&self, now: Time) -> Option<Sample> {
+        let membership = self.speaker.membership();
+        let interfaces = self.ports.interfaces.borrow().clone()?;
+        Some(Sample {
+            advertised: self.advertised,
+            members: membership.members().map(|member| member.name.clone()).collect(),
+            without_udp: membership.heard_in_frames(now).cloned().collect(),
+            interfaces,
+            unserved: self.ports.unserved.borrow().clone(),
+            is_proxy_unhealthy: *self.ports.is_proxy_unhealthy.borrow(),
+        })
     }
 
     fn report_soon(&mut self) {

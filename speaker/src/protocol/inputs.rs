@@ -6,10 +6,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ferrolb_core::net::interface::Interface;
 use ferrolb_core::ownership::NamedOwner;
 use ferrolb_core::placement::cluster_state::ClusterState;
-use ipnet::IpNet;
 
 use crate::announcer::Unserved;
 use crate::netlink::Interfaces;
@@ -34,7 +32,7 @@ impl Inputs {
             facts: mut cluster,
             named_owners,
         } = api;
-        (cluster.interfaces, cluster.away) = self.links();
+        (cluster.interfaces, cluster.away) = self.interfaces.without(&self.unserved);
         cluster.is_proxy_unhealthy = self.is_proxy_unhealthy;
         self.cluster = Arc::new(cluster);
         self.named_owners = named_owners;
@@ -54,7 +52,7 @@ impl Inputs {
         self.interfaces = interfaces;
         self.unserved = unserved;
         self.has_interfaces = true;
-        let (interfaces, away) = self.links();
+        let (interfaces, away) = self.interfaces.without(&self.unserved);
         if self.cluster.interfaces != interfaces || self.cluster.away != away {
             let cluster = Arc::make_mut(&mut self.cluster);
             (cluster.interfaces, cluster.away) = (interfaces, away);
@@ -76,17 +74,6 @@ impl Inputs {
 
     pub(super) const fn named_owners(&self) -> &BTreeMap<IpAddr, NamedOwner> {
         &self.named_owners
-    }
-
-    /// The working interfaces, and the subnets of the others.
-    fn links(&self) -> (Vec<Interface>, Vec<IpNet>) {
-        let Interfaces { usable, away, .. } = &*self.interfaces;
-        let (unserved, served): (Vec<_>, Vec<_>) = usable
-            .iter()
-            .cloned()
-            .partition(|interface| self.unserved.contains(&interface.index));
-        let subnets = unserved.into_iter().flat_map(|interface| interface.addresses);
-        (served, away.iter().copied().chain(subnets).collect())
     }
 }
 

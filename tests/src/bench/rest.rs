@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use ferrolb_crds::node_state::NodeReport;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -62,6 +63,10 @@ pub(super) async fn run(args: Args) -> Result<()> {
         let vips = lab.wait_addresses(&service, 1).await?;
         lab.wait_owner(*vips.first().context("the Service has no address")?, None)
             .await?;
+    }
+    for node in lab.nodes() {
+        let hears_all = |state: &NodeReport| state.gossip.heard.len() + 1 == lab.nodes().len();
+        lab.wait_node_state(&node.name(), hears_all).await?;
     }
     delivery::in_threads(&lab)?;
     sleep(WARM_UP).await;

@@ -7,6 +7,7 @@ mod docs;
 mod join;
 mod migration;
 mod networks;
+mod node_state;
 mod oracle;
 mod ownership;
 mod plugin;

@@ -43,3 +43,35 @@ metadata:
 spec:
   policyName: ferrolb-speaker
   validationActions: [Deny]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: ferrolb-node-state
+  labels:
+    {{- include "ferrolb.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - apiGroups: [ferrolb.io]
+      apiVersions: ["*"]
+      operations: [CREATE, UPDATE]
+      resources: [nodestates]
+  matchConditions:
+  - name: is-speaker
+    expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:ferrolb-speaker'
+  validations:
+  - expression: >-
+      object.metadata.name == request.userInfo.?extra[?'authentication.kubernetes.io/node-name'][?0].orValue('')
+    message: a speaker may write only the NodeState of its own node
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: ferrolb-node-state
+  labels:
+    {{- include "ferrolb.labels" . | nindent 4 }}
+spec:
+  policyName: ferrolb-node-state
+  validationActions: [Deny]

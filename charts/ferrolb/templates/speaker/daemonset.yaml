@@ -65,6 +65,8 @@ spec:
         env:
         - name: FERROLB_NODE_NAME
           valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+        - name: FERROLB_POD_NAME
+          valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - name: FERROLB_NODE_IP
           valueFrom: {fieldRef: {fieldPath: status.hostIP}}
         {{- include "ferrolb.env" $pod | nindent 8 }}

@@ -1,5 +1,5 @@
-# Speakers read the election's inputs and record each VIP's owner. They have no access to Secrets or
-# Services: write access to a Service's status would let a node put any address there.
+# Speakers read the election's inputs, and record each VIP's owner and their node's state. They have no access to
+# Secrets or Services: write access to a Service's status would let a node put any address there.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -16,6 +16,9 @@ rules:
 - apiGroups: [ferrolb.io]
   resources: [addresspools]
   verbs: [list, watch]
+- apiGroups: [ferrolb.io]
+  resources: [nodestates]
+  verbs: [get, create, update]
 - apiGroups: [""]
   resources: [nodes]
   verbs: [list, watch]
@@ -32,3 +35,27 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: ferrolb-speaker}
 subjects:
 - {kind: ServiceAccount, name: ferrolb-speaker, namespace: {{ .Release.Namespace | quote }}}
+{{- if (.Values.datapath).enabled }}
+---
+# Each speaker copies the forwarding path from the Lease of its node's proxy to the NodeState.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: ferrolb-speaker
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "ferrolb.labels" . | nindent 4 }}
+rules:
+- {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: ferrolb-speaker
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "ferrolb.labels" . | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ferrolb-speaker}
+subjects:
+- {kind: ServiceAccount, name: ferrolb-speaker, namespace: {{ .Release.Namespace | quote }}}
+{{- end }}

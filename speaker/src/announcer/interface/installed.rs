@@ -23,7 +23,9 @@ use crate::announcer::answering::TableHandle;
 use crate::announcer::conflicts::ConflictReporter;
 use crate::announcer::metrics::FrameMetrics;
 use crate::announcer::{RecentHandovers, Shared};
+use crate::mailbox::Mailbox;
 use crate::netlink::Interfaces;
+use crate::observations::Observations;
 use crate::socket::groups::SolicitedNodeGroups;
 use crate::watchdog::Watchdog;
 
@@ -49,6 +51,7 @@ pub(super) struct Installed<'a> {
     /// The origin of the responder's clock.
     origin: Instant,
     reports: ConflictReporter,
+    observations: Mailbox<Observations>,
     handovers: RecentHandovers,
     metrics: FrameMetrics,
     /// The last known interface state and carrier-up count.
@@ -93,6 +96,7 @@ impl<'a> Installed<'a> {
             responder,
             origin,
             reports: ConflictReporter::new(observed_hosts.clone()),
+            observations: shared.observations.clone(),
             handovers: shared.handovers.clone(),
             metrics: metrics.clone(),
             interface,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ferrolb_core::net::interface::{IfIndex, MacAddress};
+use ferrolb_core::net::interface::{IfIndex, Interface, MacAddress};
 
 use super::*;
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use ferrolb_crds::{AddressClaim, AddressClaimSpec, AddressPool};
+use ferrolb_crds::node_state::NodeReport;
+use ferrolb_crds::{AddressClaim, AddressClaimSpec, AddressPool, NodeState};
 use ferrolb_tests::chart;
 use ferrolb_tests::lab::artifacts::Artifacts;
 use ferrolb_tests::lab::{Lab, eventually};
@@ -221,6 +222,32 @@ async fn node_agents_can_write_only_for_their_own_node() {
         .expect("a takeover");
 
     proxy::writes_only_its_own_lease(&lab, client_with(&lab, "ferrolb-proxy", &binding).await).await;
+    writes_only_its_own_node_state(&lab, client_with(&lab, "ferrolb-speaker", &binding).await).await;
+}
+
+/// Takes a client with the token of the speaker on n1.
+async fn writes_only_its_own_node_state(lab: &Lab, client: Client) {
+    let (speaker, admin) = (Api::<NodeState>::all(client), Api::<NodeState>::all(lab.client()));
+    let (params, state) = (PostParams::default(), |node| {
+        NodeState::new(node, NodeReport::default())
+    });
+    let other = admin.create(&params, &state("n2")).await.unwrap();
+    let replaced = eventually(REACTION, "the policy is in force", async || {
+        let replaced = speaker.replace("n2", &params, &other).await;
+        replaced
+            .err()
+            .ok_or_else(|| anyhow::anyhow!("the speaker replaced the NodeState n2"))
+    });
+    let replaced = replaced.await.unwrap();
+    let created = speaker.create(&params, &state("n3")).await.unwrap_err();
+    for refused in [replaced, created] {
+        assert!(
+            refused.to_string().contains("NodeState of its own node"),
+            "{refused}"
+        );
+    }
+    let own = speaker.create(&params, &state("n1")).await.unwrap();
+    speaker.replace("n1", &params, &own).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -47,6 +47,9 @@ async fn the_readme_installs_serves_and_uninstalls() -> Result<()> {
     stage::wait_served(&lab, &addresses).await?;
     rotation::check_secret(&lab).await?;
     nothing_was_forbidden(&lab).await?;
+    let pod = stage::speaker_pod(&lab, "n1").await?;
+    lab.wait_node_state("n1", |state| state.speaker.pod.as_ref() == Some(&pod))
+        .await?;
 
     let looked = stage::type_from_notes(&lab, &printed, "kubectl get addressclaims")?;
     ensure!(

@@ -130,6 +130,8 @@ impl Installed<'_> {
                 }
             }
             Handled::Leased { lease, is_vip } => {
+                self.observations
+                    .merge(|unread| unread.add_leased(lease.address.into()));
                 self.reports
                     .report_lease(self.now(), &self.interface, lease, is_vip);
             }

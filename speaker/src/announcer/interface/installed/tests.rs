@@ -17,6 +17,7 @@ fn mk_shared() -> Shared {
         plan: watch::channel(Arc::default()).1,
         interfaces: watch::channel(None).1,
         pooled: watch::channel(Arc::default()).1,
+        observations: Mailbox::new(),
     };
     let watchdog = Watchdog::new(Detection::default());
     let sockets = SocketPool::open(1, false).unwrap();

@@ -48,8 +48,8 @@ const CONTROLLER_AT_HOME: [&str; 6] = [
     "watch daemonsets.apps",
 ];
 
-/// The speaker's permissions, all cluster-wide.
-const SPEAKER: [&str; 10] = [
+/// The speaker's permissions without the datapath, all cluster-wide.
+const SPEAKER: [&str; 13] = [
     // Read live after a conflict.
     "get addressclaims.ferrolb.io",
     "list addressclaims.ferrolb.io",
@@ -57,6 +57,9 @@ const SPEAKER: [&str; 10] = [
     "patch addressclaims/status.ferrolb.io",
     "list addresspools.ferrolb.io",
     "watch addresspools.ferrolb.io",
+    "get nodestates.ferrolb.io",
+    "create nodestates.ferrolb.io",
+    "update nodestates.ferrolb.io",
     "list nodes",
     "watch nodes",
     "list endpointslices.discovery.k8s.io",
@@ -107,6 +110,7 @@ fn proxy_reads_its_inputs_and_writes_only_leases() {
         "patch leases.coordination.k8s.io",
     ];
     assert_eq!(granted(&rendered, "Role", "ferrolb-proxy"), words(&leases));
+    assert_eq!(granted(&rendered, "Role", "ferrolb-speaker"), words(&leases[..2]));
     let openshift = render(&["--set=datapath.enabled=true,openshift=true"]).unwrap();
     leases.push("delete leases.coordination.k8s.io");
     assert_eq!(granted(&openshift, "Role", "ferrolb-proxy"), words(&leases));

@@ -1,6 +1,7 @@
 //! Third-party programs that compete for a VIP: a DHCP server and a VRRP router.
 
 use anyhow::{Context, Result, ensure};
+use ferrolb_crds::node_state::FaultReason;
 use ferrolb_tests::lab::frames::FramePort;
 use ferrolb_tests::lab::host::Host;
 use ferrolb_tests::lab::network::LanHost;
@@ -127,7 +128,9 @@ async fn is_declined(lab: &Lab) -> Result<()> {
         }
         Ok(())
     })
-    .await
+    .await?;
+    lab.wait_fault("n1", FaultReason::DhcpConflict, &[VIP4, "192.0.2.201"])
+        .await
 }
 
 /// Starts a VRRP router configured with the VIP.

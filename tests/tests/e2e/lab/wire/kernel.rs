@@ -2,6 +2,7 @@
 //! node.
 
 use anyhow::{Context, Result, ensure};
+use ferrolb_crds::node_state::FaultReason;
 use ferrolb_tests::lab::eventually;
 use ferrolb_tests::logs;
 use ferrolb_tests::timeouts::REACTION;
@@ -81,6 +82,7 @@ async fn kernel_replies_for_a_vip_are_reported_with_the_fix() -> Result<()> {
         logs::mentions(line, "message", "strictARP") && line["first"] == VIP4,
         "{line}"
     );
+    lab.wait_fault("n1", FaultReason::KernelAnswers, &["lo"]).await?;
 
     // What strictARP does.
     node.netns()?.sysctl(&[("net/ipv4/conf/all/arp_ignore", "1")])?;

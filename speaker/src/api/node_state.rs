@@ -1,0 +1,165 @@
+//! Publishes this node's `NodeState`.
+//!
+//! ```text
+//!  Observations (mailbox) --+
+//!  ApiIndex, KernelAnswers -+--> Collector, once a second --> Desired (watch) --> writer task
+//!  the proxy's Lease -------+
+//! ```
+//!
+//! All requests run in tasks of their own, and none of them affects readiness.
+
+mod collector;
+mod faults;
+mod peers;
+mod proxy;
+mod writer;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ferrolb_core::membership::Detection;
+use ferrolb_core::time::Time;
+use ferrolb_crds::node_state::NodeReport;
+use ferrolb_runtime::clock;
+use ferrolb_runtime::watch::WatchMetrics;
+use k8s_openapi::api::core::v1::Node;
+use kube::{Api, Client};
+use tokio::sync::watch;
+
+pub(super) use self::collector::Cluster;
+use self::collector::Collector;
+use self::proxy::ProxyReport;
+use self::writer::{Desired, Writer};
+use crate::args::Args;
+use crate::observations::Observations;
+
+/// How often to call [`Publisher::update`].
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest wait after a failed request, also while the CRD or a permission is missing.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// Has no flag, so that the chart can also set it for older images.
+const POD_NAME_VARIABLE: &str = "FERROLB_POD_NAME";
+
+/// Connects the collector to the API server.
+pub(super) struct Publisher {
+    node: String,
+    /// The namespace of the proxy's Lease; `None` without the datapath.
+    proxy_namespace: Option<String>,
+    collector: Collector,
+    node_uid: watch::Sender<Option<String>>,
+    proxy: watch::Sender<ProxyReport>,
+    desired: watch::Sender<Option<Desired>>,
+}
+
+impl Publisher {
+    pub(super) fn new(args: &Args, detection: Detection) -> Self {
+        let mut constants = constants(args, detection);
+        constants.speaker.pod = std::env::var(POD_NAME_VARIABLE).ok();
+        let seeds = args.static_seeds().iter().map(SocketAddr::ip).collect();
+        Self {
+            node: args.node_name.to_string(),
+            proxy_namespace: constants.settings.datapath.then(|| args.client.namespace.clone()),
+            collector: Collector::new(args.node_name.clone(), seeds, constants),
+            node_uid: watch::Sender::default(),
+            proxy: watch::Sender::default(),
+            desired: watch::Sender::default(),
+        }
+    }
+
+    pub(super) fn node(&self) -> &str {
+        &self.node
+    }
+
+    /// Spawns the tasks on the current runtime.
+    pub(super) fn start(&self, client: &Client, metrics: &WatchMetrics) {
+        let writer = Writer::new(Api::all(client.clone()), self.node.clone());
+        tokio::spawn(writer.run(self.desired.subscribe()));
+        if let Some(namespace) = &self.proxy_namespace {
+            let leases = Api::namespaced(client.clone(), namespace);
+            tokio::spawn(proxy::follow(
+                leases,
+                self.node.clone(),
+                metrics.clone(),
+                self.proxy.clone(),
+            ));
+        }
+    }
+
+    /// A function to call with every watched Node. It records this Node's UID, which the index does not keep.
+    pub(super) fn uid_recorder(&self) -> impl Fn(&Node) + use<> {
+        let (name, uid) = (self.node.clone(), self.node_uid.clone());
+        move |node: &Node| {
+            if node.metadata.name.as_ref() == Some(&name) {
+                uid.send_replace(node.metadata.uid.clone());
+            }
+        }
+    }
+
+    /// Computes the state, and wakes the writer if it changed.
+    pub(super) fn update(&mut self, observations: Observations, cluster: &Cluster<'_>) {
+        let now = Time::from_origin(clock::boottime());
+        let proxy = self.proxy.borrow();
+        let forwarding = |is_unhealthy| proxy.forwarding(is_unhealthy, clock::timestamp());
+        let report = self.collector.update(now, observations, cluster, forwarding);
+        let desired = report
+            .zip(self.node_uid.borrow().clone())
+            .map(|(report, node_uid)| Desired { node_uid, report });
+        self.desired.send_if_modified(|known| {
+            let has_changed = *known != desired;
+            *known = desired;
+            has_changed
+        });
+    }
+}
+
+/// The fields that follow from the command line.
+fn constants(args: &Args, detection: Detection) -> NodeReport {
+    let mut report = NodeReport::default();
+    ferrolb_runtime::VERSION.clone_into(&mut report.speaker.version);
+    let settings = &mut report.settings;
+    settings.failover_profile = match detection {
+        Detection::RAPID => "rapid".to_owned(),
+        _ => detection.profile().to_string(),
+    };
+    settings.drain_cordoned = args.drain_cordoned;
+    settings.ignore_exclude_label = args.ignore_exclude_label;
+    settings.answer_ping = args.answer_ping;
+    settings.burst_rate = args.burst_rate.get().into();
+    settings.refresh_interval = args.refresh_interval.try_into().unwrap_or(i64::MAX);
+    if let Some(urls) = &args.proxy_health_url {
+        settings.proxy_health_urls = urls.without_secrets();
+        settings.datapath = urls.checks_datapath();
+    }
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::command_line::CommandLine;
+
+    #[test]
+    fn settings_are_the_effective_ones_without_secrets() {
+        let words = [
+            "speaker",
+            "--node-name=n1",
+            "--gossip-key-file=key",
+            "--failover-profile=rapid",
+            "--drain-cordoned",
+            "--burst-rate=7",
+            "--refresh-interval=20",
+            "--proxy-health-url=http://me:secret@[::1]/healthz?token=secret http://127.0.0.1:7983/readyz",
+        ];
+        let CommandLine { args, detection } = CommandLine::parse(words).unwrap();
+        let expected = json!({
+            "failoverProfile": "rapid", "drainCordoned": true, "ignoreExcludeLabel": false, "answerPing": false,
+            "burstRate": 7, "refreshInterval": 20, "datapath": true,
+            "proxyHealthURLs": ["http://[::1]:80/healthz", "http://127.0.0.1:7983/readyz"],
+        });
+        assert_eq!(json!(constants(&args, detection).settings), expected);
+    }
+}

@@ -1,0 +1,188 @@
+//! Derives the contents of the `NodeState` from observations and cluster state, without I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::net::address_set::AddressSet;
+use ferrolb_core::net::interface::Links;
+use ferrolb_core::placement::cluster_state::NodeInfo;
+use ferrolb_core::time::Time;
+use ferrolb_crds::node_state::{FaultReason, Forwarding, Network, NodeReport};
+
+use super::faults::Faults;
+use super::peers::{Peers, Presence};
+use crate::api::kernel::KernelView;
+use crate::observations::{Observations, Rejection, Sample};
+
+/// Once it knows its peers, a restarted speaker takes this long to find its faults again. Reporting earlier would remove
+/// and restore them.
+const WARM_UP: Duration = Duration::from_secs(2);
+
+/// The inputs from the API thread.
+pub(in crate::api) struct Cluster<'a> {
+    pub(in crate::api) nodes: BTreeMap<&'a str, &'a NodeInfo>,
+    /// The `interfaces` of every advertisement.
+    pub(in crate::api) patterns: BTreeSet<&'a [String]>,
+    pub(in crate::api) pooled: &'a AddressSet,
+    pub(in crate::api) kernel: &'a KernelView,
+}
+
+/// The history that keeps the report stable.
+pub(super) struct Collector {
+    node: NodeName,
+    /// The addresses of `--seed`, which may belong to no Node.
+    seeds: BTreeSet<IpAddr>,
+    /// The fields that never change.
+    constants: NodeReport,
+    sample: Option<Sample>,
+    peers: Peers,
+    faults: Faults,
+    /// When to start reporting; `None` until every peer has been heard or missed.
+    warm_at: Option<Time>,
+}
+
+impl Collector {
+    pub(super) fn new(node: NodeName, seeds: BTreeSet<IpAddr>, constants: NodeReport) -> Self {
+        Self {
+            node,
+            seeds,
+            constants,
+            sample: None,
+            peers: Peers::default(),
+            faults: Faults::default(),
+            warm_at: None,
+        }
+    }
+
+    /// Returns `None` while the state is incomplete or the Node does not exist. `forwarding` takes whether the
+    /// proxy's health check fails.
+    pub(super) fn update(
+        &mut self,
+        now: Time,
+        mut observations: Observations,
+        cluster: &Cluster<'_>,
+        forwarding: impl FnOnce(bool) -> Vec<Forwarding>,
+    ) -> Option<NodeReport> {
+        self.sample = observations.sample.take().or(self.sample.take());
+        let sample = self.sample.clone()?;
+        let own = *cluster.nodes.get(self.node.as_str())?;
+        let others = cluster
+            .nodes
+            .keys()
+            .copied()
+            .filter(|name| *name != self.node.as_str());
+        self.peers
+            .update(now, others, &observations.departures, &sample.members);
+        self.record_events(now, &observations, &sample, cluster);
+        self.record_states(now, &sample, own, cluster.kernel);
+
+        if self.peers.with(Presence::Unknown).next().is_none() {
+            self.warm_at.get_or_insert(now + WARM_UP);
+        }
+        if now < self.warm_at? {
+            return None;
+        }
+        let names = |presence| self.peers.with(presence).map(ToString::to_string).collect();
+        let mut report = self.constants.clone();
+        report.network = network(&sample, own, cluster);
+        report.gossip.address = sample.advertised.to_string();
+        report.gossip.heard = names(Presence::Heard);
+        report.gossip.missing = names(Presence::Missing);
+        if report.settings.datapath {
+            report.forwarding = forwarding(sample.is_proxy_unhealthy);
+        }
+        report.faults = self.faults.current(now);
+        Some(report.summarized())
+    }
+
+    /// Records the faults that show as single events.
+    fn record_events(&mut self, now: Time, events: &Observations, sample: &Sample, cluster: &Cluster<'_>) {
+        let mut raise = |reason, subject| self.faults.raise(now, reason, Some(subject));
+        for (sender, rejection) in &events.rejected {
+            // Anything can send to the gossip port, including the pods of a working peer.
+            let node = cluster
+                .nodes
+                .iter()
+                .find(|(_, node)| node.addresses.contains(sender));
+            let peer = match node {
+                Some((name, _)) if *name == self.node.as_str() || sample.members.contains(*name) => continue,
+                Some((name, _)) => (*name).to_owned(),
+                None if self.seeds.contains(sender) => sender.to_string(),
+                None => continue,
+            };
+            match rejection {
+                Rejection::Key => raise(FaultReason::GossipKeyMismatch, peer),
+                Rejection::Version => raise(FaultReason::GossipUnreadable, peer),
+            }
+        }
+        for member in &events.unreadable {
+            raise(FaultReason::GossipUnreadable, member.to_string());
+        }
+        for address in &events.leased {
+            raise(FaultReason::DhcpConflict, address.to_string());
+        }
+        self.faults.clear(FaultReason::GossipKeyMismatch, |peer| {
+            sample.members.contains(peer)
+        });
+        self.faults.clear(FaultReason::DhcpConflict, |address| {
+            !address
+                .parse()
+                .is_ok_and(|address| cluster.pooled.contains(address))
+        });
+    }
+
+    /// Records the faults that are visible for as long as they last.
+    fn record_states(&mut self, now: Time, sample: &Sample, own: &NodeInfo, kernel: &KernelView) {
+        let mut raise = |reason, subject| self.faults.raise(now, reason, subject);
+        if let Some(address) = own
+            .internal_ip
+            .filter(|address| is_missing(*address, sample, kernel))
+        {
+            raise(FaultReason::NodeAddressMissing, Some(address.to_string()));
+        }
+        for link in sample
+            .unserved
+            .iter()
+            .filter_map(|index| sample.interfaces.get(*index))
+        {
+            raise(FaultReason::InterfaceFailed, Some(link.name.clone()));
+        }
+        if sample.is_proxy_unhealthy {
+            raise(FaultReason::ProxyUnhealthy, None);
+        }
+        for peer in &sample.without_udp {
+            raise(FaultReason::GossipBlocked, Some(peer.to_string()));
+        }
+        for peer in self.peers.unstable() {
+            raise(FaultReason::GossipUnstable, Some(peer.to_string()));
+        }
+        for link in &kernel.answering_links {
+            raise(FaultReason::KernelAnswers, Some(link.clone()));
+        }
+    }
+}
+
+/// The links as the election sees them: an interface without sockets is down.
+fn network(sample: &Sample, own: &NodeInfo, cluster: &Cluster<'_>) -> Network {
+    let (usable, away) = sample.interfaces.without(&sample.unserved);
+    let links = Links {
+        usable: &usable,
+        away: &away,
+    };
+    Network::new(links, own, &cluster.patterns)
+}
+
+/// Whether no link has an address. The sample is more recent than the kernel check, but lacks tunnels and links that
+/// are down.
+fn is_missing(address: IpAddr, sample: &Sample, kernel: &KernelView) -> bool {
+    let usable = &sample.interfaces.usable;
+    let mut addresses = usable.iter().flat_map(|link| &link.addresses);
+    let is_usable = |name: &String| usable.iter().any(|link| link.name == *name);
+    let checked = kernel.node_ip.as_ref().filter(|(checked, _)| *checked == address);
+    !addresses.any(|it| it.addr() == address) && checked.is_some_and(|(_, links)| links.iter().all(is_usable))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,111 @@
+//! Decides which peers to report as missing.
+//!
+//! Every node reports every peer, so following each departure would cost two writes per node for every restarted or
+//! flapping speaker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::membership::Departure;
+use ferrolb_core::time::Time;
+
+/// A peer is missing after this long without being a member.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// The same for a peer that is likely to return: it announced its exit, or it is unstable.
+const LONG_GRACE: Duration = Duration::from_secs(60);
+
+/// A peer is unstable after this many timeouts, until it has had none for [`STABLE_AFTER`].
+const UNSTABLE_TIMEOUTS: u32 = 3;
+const STABLE_AFTER: Duration = Duration::from_secs(300);
+
+/// The other Nodes.
+#[derive(Debug, Default)]
+pub(super) struct Peers(BTreeMap<NodeName, Peer>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    /// Not heard yet, and known for less than [`GRACE`].
+    Unknown,
+    Heard,
+    Missing,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Peer {
+    presence: Presence,
+    /// When it was last a member, or else when its Node appeared.
+    seen_at: Time,
+    has_left: bool,
+    timeouts: u32,
+    timed_out_at: Time,
+}
+
+impl Peers {
+    /// The departures precede the list of members.
+    pub(super) fn update<'a>(
+        &mut self,
+        now: Time,
+        nodes: impl Iterator<Item = &'a str>,
+        departures: &BTreeMap<NodeName, Departure>,
+        members: &BTreeSet<NodeName>,
+    ) {
+        let peers = nodes.map(|name| {
+            let known = self.0.remove_entry(name);
+            let (name, mut peer) = known.unwrap_or_else(|| (name.into(), Peer::new(now)));
+            peer.update(now, departures.get(&name).copied(), members.contains(&name));
+            (name, peer)
+        });
+        self.0 = peers.collect();
+    }
+
+    pub(super) fn with(&self, presence: Presence) -> impl Iterator<Item = &NodeName> {
+        let peers = self.0.iter().filter(move |(_, peer)| peer.presence == presence);
+        peers.map(|(name, _)| name)
+    }
+
+    pub(super) fn unstable(&self) -> impl Iterator<Item = &NodeName> {
+        let peers = self.0.iter().filter(|(_, peer)| peer.is_unstable());
+        peers.map(|(name, _)| name)
+    }
+}
+
+impl Peer {
+    const fn new(now: Time) -> Self {
+        Self {
+            presence: Presence::Unknown,
+            seen_at: now,
+            has_left: false,
+            timeouts: 0,
+            timed_out_at: now,
+        }
+    }
+
+    fn update(&mut self, now: Time, departure: Option<Departure>, is_member: bool) {
+        if now >= self.timed_out_at + STABLE_AFTER {
+            self.timeouts = 0;
+        }
+        match departure {
+            Some(Departure::Left) => self.has_left = true,
+            Some(Departure::Silent) => {
+                (self.timeouts, self.timed_out_at) = (self.timeouts.saturating_add(1), now);
+            }
+            None => {}
+        }
+        let grace = if self.has_left || self.is_unstable() {
+            LONG_GRACE
+        } else {
+            GRACE
+        };
+        if is_member {
+            (self.presence, self.seen_at, self.has_left) = (Presence::Heard, now, false);
+        } else if now >= self.seen_at + grace {
+            self.presence = Presence::Missing;
+        }
+    }
+
+    const fn is_unstable(&self) -> bool {
+        self.timeouts >= UNSTABLE_TIMEOUTS
+    }
+}

@@ -1,0 +1,117 @@
+//! Makes the stored `NodeState` equal to the desired one, with one request at a time.
+
+use std::time::Duration;
+
+use ferrolb_crds::node_state::{NodeReport, NodeState};
+use ferrolb_runtime::backoff::Backoff;
+use ferrolb_runtime::error::{ApiError, Reason};
+use ferrolb_runtime::latest;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::api::PostParams;
+use kube::{Api, ResourceExt};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::MAX_BACKOFF;
+use crate::api::{CRDS_HINT, with_timeout};
+
+/// How often to read an unchanged object, to repair edits and deletions. A watch would reconnect as often.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A token bucket for changes that nothing else dampens, such as a flapping link.
+const WRITE_BURST: u32 = 10;
+const WRITE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The object to store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Desired {
+    pub(super) node_uid: String,
+    pub(super) report: NodeReport,
+}
+
+pub(super) struct Writer {
+    api: Api<NodeState>,
+    node: String,
+    /// The last write and the resource version that it produced. An older CRD or a webhook may have changed the
+    /// object, and writing it again would not help.
+    written: Option<(Desired, Option<String>)>,
+    bucket_full_at: Instant,
+}
+
+impl Writer {
+    pub(super) fn new(api: Api<NodeState>, node: String) -> Self {
+        Self {
+            api,
+            node,
+            written: None,
+            bucket_full_at: Instant::now(),
+        }
+    }
+
+    /// Runs until dropped. Sends no request while the desired state is `None`.
+    pub(super) async fn run(mut self, mut desired: watch::Receiver<Option<Desired>>) {
+        let mut backoff = Backoff::with_cap(MAX_BACKOFF);
+        let mut logged = Vec::new();
+        loop {
+            let debt = self.bucket_full_at.saturating_duration_since(Instant::now());
+            sleep(debt.saturating_sub(WRITE_INTERVAL * (WRITE_BURST - 1))).await;
+            let current = desired.borrow_and_update().clone();
+            if let Some(current) = current {
+                if let Err(error) = self.sync(current).await {
+                    if !logged.contains(&error.reason) {
+                        logged.push(error.reason);
+                        warn(&error);
+                    }
+                    sleep(error.wait.unwrap_or_default() + backoff.next_wait()).await;
+                    continue;
+                }
+                backoff.reset();
+                if !std::mem::take(&mut logged).is_empty() {
+                    tracing::info!(event = "node_state_write_restored", "NodeState writes restored");
+                }
+            }
+            let _due = timeout(RESYNC_INTERVAL, latest::changed(&mut desired)).await;
+        }
+    }
+
+    async fn sync(&mut self, desired: Desired) -> Result<(), ApiError> {
+        let stored = with_timeout(self.api.get_opt(&self.node)).await?;
+        let mut object = NodeState::new(&self.node, desired.report.clone());
+        if let Some(stored) = &stored {
+            object.metadata.clone_from(&stored.metadata);
+        }
+        object.metadata.owner_references = Some(vec![OwnerReference {
+            api_version: "v1".to_owned(),
+            kind: "Node".to_owned(),
+            name: self.node.clone(),
+            uid: desired.node_uid.clone(),
+            ..OwnerReference::default()
+        }]);
+        let is_written = |stored: &NodeState| {
+            let written = self.written.as_ref();
+            written.is_some_and(|(last, version)| *last == desired && *version == stored.resource_version())
+        };
+        let params = PostParams::default();
+        let result = match stored {
+            Some(stored) if stored == object || is_written(&stored) => return Ok(()),
+            Some(_) => with_timeout(self.api.replace(&self.node, &params, &object)).await?,
+            None => with_timeout(self.api.create(&params, &object)).await?,
+        };
+        self.written = Some((desired, result.resource_version()));
+        self.bucket_full_at = self.bucket_full_at.max(Instant::now()) + WRITE_INTERVAL;
+        Ok(())
+    }
+}
+
+fn warn(error: &ApiError) {
+    tracing::warn!(
+        event = "node_state_write_failed",
+        reason = error.reason.as_str(),
+        error = error.sentence,
+        fix = (error.reason == Reason::NotFound).then_some(CRDS_HINT),
+        "Failed to write this node's NodeState, retrying; announcements are unaffected"
+    );
+}
+
+#[cfg(test)]
+mod scripted;

@@ -1,0 +1,128 @@
+//! The writer against a scripted API server.
+
+use ferrolb_runtime::testing::{Answer, Recorded, Script};
+use serde_json::{Value, json};
+
+use super::*;
+
+const READ: &str = "GET /apis/ferrolb.io/v1alpha1/nodestates/n1";
+const CREATE: &str = "POST /apis/ferrolb.io/v1alpha1/nodestates";
+const REPLACE: &str = "PUT /apis/ferrolb.io/v1alpha1/nodestates/n1";
+const NOT_FOUND: Answer = Answer::Refusal(404, "NotFound");
+
+fn mk_desired(pod: &str) -> Desired {
+    let mut report = NodeReport::default();
+    report.speaker.pod = Some(pod.to_owned());
+    Desired {
+        node_uid: "uid-1".to_owned(),
+        report,
+    }
+}
+
+fn mk_stored(pod: &str, version: &str) -> Value {
+    let mut object = json!(NodeState::new("n1", mk_desired(pod).report));
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "uid-1"});
+    object["metadata"] = json!({
+        "name": "n1", "resourceVersion": version, "labels": {"team": "a"}, "ownerReferences": [owner],
+    });
+    object
+}
+
+fn stored(pod: &str, version: &str) -> Answer {
+    Answer::Object(mk_stored(pod, version))
+}
+
+/// Starts a writer for the pod `a`.
+fn start(script: &Script) -> watch::Sender<Option<Desired>> {
+    let (sender, receiver) = watch::channel(Some(mk_desired("a")));
+    tokio::spawn(Writer::new(Api::all(script.client()), "n1".to_owned()).run(receiver));
+    sender
+}
+
+/// Fails if the writer departs from the script within an hour.
+async fn run_for_an_hour(script: &Script) -> Vec<Recorded> {
+    let _desired = start(script);
+    sleep(Duration::from_secs(3600)).await;
+    script.played().await.unwrap()
+}
+
+/// Changes the desired state ten times a second until the script ends, and returns how long that took.
+async fn time_under_churn(script: &Script) -> Duration {
+    let (desired, began) = (start(script), Instant::now());
+    tokio::spawn(async move {
+        for change in 0..2000 {
+            sleep(Duration::from_millis(100)).await;
+            desired.send_replace(Some(mk_desired(&change.to_string())));
+        }
+    });
+    script.played().await.unwrap();
+    began.elapsed()
+}
+
+#[tokio::test(start_paused = true)]
+async fn does_not_write_an_equal_node_state() {
+    run_for_an_hour(
+        &Script::new()
+            .then(READ, stored("a", "1"))
+            .whenever(READ, stored("a", "1")),
+    )
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn creates_the_node_state_again_after_its_deletion() {
+    let script = Script::new()
+        .then(READ, stored("a", "1"))
+        .then(READ, NOT_FOUND)
+        .then(CREATE, stored("a", "2"))
+        .whenever(READ, stored("a", "2"));
+    let requests = run_for_an_hour(&script).await;
+    let expected =
+        json!({"name": "n1", "ownerReferences": mk_stored("a", "")["metadata"]["ownerReferences"]});
+    assert_eq!(requests[2].body["metadata"], expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaces_the_state_of_another_pod_or_node_and_keeps_its_labels() {
+    let mut of_old_node = mk_stored("a", "1");
+    of_old_node["metadata"]["ownerReferences"][0]["uid"] = json!("uid-0");
+    for before in [mk_stored("old", "1"), of_old_node] {
+        let script = Script::new()
+            .then(READ, Answer::Object(before))
+            .then(REPLACE, stored("a", "2"))
+            .whenever(READ, stored("a", "2"));
+        assert_eq!(run_for_an_hour(&script).await[1].body, mk_stored("a", "1"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn does_not_repeat_a_write_that_the_api_server_altered() {
+    let script = Script::new()
+        .then(READ, NOT_FOUND)
+        .then(CREATE, stored("pruned", "1"))
+        .whenever(READ, stored("pruned", "1"));
+    run_for_an_hour(&script).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn backs_off_without_the_crd_or_permission_however_often_the_state_changes() {
+    for (read, write) in [
+        (NOT_FOUND, NOT_FOUND),
+        (NOT_FOUND, Answer::Refusal(403, "Forbidden")),
+    ] {
+        let script = Script::new().whenever(READ, read);
+        let script = (0..11).fold(script, |script, _| script.then(CREATE, write.clone()));
+        let elapsed = time_under_churn(&script.then(CREATE, stored("a", "1"))).await;
+        assert!(elapsed > MAX_BACKOFF * 2, "12 attempts within {elapsed:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn limits_the_rate_of_node_state_writes() {
+    let script = Script::new().whenever(READ, stored("old", "1"));
+    let script = (0..WRITE_BURST + 3).fold(script, |script, _| script.then(REPLACE, stored("a", "2")));
+    assert_eq!(
+        time_under_churn(&script).await.as_secs(),
+        3 * WRITE_INTERVAL.as_secs()
+    );
+}

@@ -1,0 +1,76 @@
+//! What the protocol thread tells the source about this node, for diagnosis only.
+//!
+//! Every collection is bounded, so a source may leave the observations unread.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::membership::Departure;
+
+use crate::announcer::Unserved;
+use crate::netlink::Interfaces;
+
+/// Any host on the LAN can cause entries with an address as their key.
+const MAX_ADDRESSES: usize = 256;
+
+/// The latest sample, and the events since the source last read them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Observations {
+    pub(crate) sample: Option<Sample>,
+    /// Each peer's last departure before the sample.
+    pub(crate) departures: BTreeMap<NodeName, Departure>,
+    /// Members whose gossip failed to decode.
+    pub(crate) unreadable: BTreeSet<NodeName>,
+    /// The unauthenticated senders of rejected datagrams.
+    pub(crate) rejected: BTreeMap<IpAddr, Rejection>,
+    /// Pool addresses that a DHCP server leased.
+    pub(crate) leased: BTreeSet<IpAddr>,
+}
+
+/// The state of the protocol thread at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Sample {
+    pub(crate) advertised: SocketAddr,
+    pub(crate) members: BTreeSet<NodeName>,
+    /// Members that are heard only in Ethernet frames.
+    pub(crate) without_udp: BTreeSet<NodeName>,
+    pub(crate) interfaces: Arc<Interfaces>,
+    pub(crate) unserved: Unserved,
+    pub(crate) is_proxy_unhealthy: bool,
+}
+
+/// Why a datagram could not be opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    Key,
+    Version,
+}
+
+impl Observations {
+    pub(crate) fn add_rejected(&mut self, sender: IpAddr, rejection: Rejection) {
+        if self.rejected.len() < MAX_ADDRESSES {
+            self.rejected.insert(sender.to_canonical(), rejection);
+        }
+    }
+
+    pub(crate) fn add_leased(&mut self, address: IpAddr) {
+        if self.leased.len() < MAX_ADDRESSES {
+            self.leased.insert(address);
+        }
+    }
+
+    /// Adds later observations.
+    pub(crate) fn extend(&mut self, later: Self) {
+        self.sample = later.sample.or(self.sample.take());
+        self.departures.extend(later.departures);
+        self.unreadable.extend(later.unreadable);
+        for (sender, rejection) in later.rejected {
+            self.add_rejected(sender, rejection);
+        }
+        for address in later.leased {
+            self.add_leased(address);
+        }
+    }
+}
