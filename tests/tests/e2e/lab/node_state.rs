@@ -1,5 +1,6 @@
 //! Each speaker publishes its node's state, and writes it only on change.
 
+use std::fs;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -35,21 +36,14 @@ async fn node_states_follow_changes_and_nothing_else() -> Result<()> {
     starts_without_the_crd(&lab).await?;
     describes_the_node(&lab).await?;
     ignores_churn_and_restarts(&lab).await?;
+    names_the_peer_with_another_key(&lab).await?;
 
-    // A new DHCP lease, which the Node object does not follow.
+    // The node's DHCP lease ends, and the Node object keeps the address.
     let n2 = lab.node("n2")?;
-    let old = n2.lan().ipv4().to_string();
-    n2.netns()?.ip(&[
-        &format!("addr del {old}/24 dev eth0"),
-        "addr add 192.0.2.99/24 dev eth0",
-    ])?;
-    lab.wait_fault("n2", FaultReason::NodeAddressMissing, &[&old])
-        .await?;
-
-    n2.kill_speaker()?;
-    lab.wait_node_state("n1", |state| state.gossip.missing == ["n2"])
-        .await?;
-    Ok(())
+    let address = n2.lan().ipv4().to_string();
+    n2.netns()?.ip(&[&format!("addr del {address}/24 dev eth0")])?;
+    lab.wait_fault("n2", FaultReason::NodeAddressMissing, &[&address])
+        .await
 }
 
 async fn starts_without_the_crd(lab: &Lab) -> Result<()> {
@@ -123,4 +117,24 @@ async fn ignores_churn_and_restarts(lab: &Lab) -> Result<()> {
         Ok(())
     })
     .await
+}
+
+/// The speakers share one key file, so n1 is frozen while that holds the new key, and then finds it invalid.
+async fn names_the_peer_with_another_key(lab: &Lab) -> Result<()> {
+    let (n1, n2, file) = (lab.node("n1")?, lab.node("n2")?, lab.home().path("gossip-key"));
+    n2.kill_speaker()?;
+    n1.freeze_speaker()?;
+    fs::write(&file, "another key that is long enough to be one")?;
+    n2.start_speaker()?;
+    eventually(REACTION, "n2 has read the key", async || {
+        n2.speaker_admin("/livez").await
+    })
+    .await?;
+    fs::write(&file, "invalid")?;
+    n1.thaw_speaker()?;
+    lab.wait_fault("n1", FaultReason::GossipKeyMismatch, &["n2"])
+        .await?;
+    lab.wait_node_state("n1", |state| state.gossip.missing == ["n2"])
+        .await
+        .map(drop)
 }
