@@ -8,6 +8,7 @@ mod doctor;
 mod join;
 mod migration;
 mod networks;
+mod node_state;
 mod oracle;
 mod ownership;
 mod plugin;
