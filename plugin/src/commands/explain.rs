@@ -10,7 +10,7 @@ use ferrolb_core::net::address::Family;
 use ferrolb_core::reason::Withheld;
 use ferrolb_core::resources::request::{AddressRequest, Eligibility, ServiceRequest};
 use ferrolb_crds::address_claim::{ClaimMove, ClaimOwner};
-use ferrolb_crds::annotation::ADDRESS_ASSIGNED;
+use ferrolb_crds::annotation::{ADDRESS_ASSIGNED, SERVICE_RENUMBERED};
 use ferrolb_crds::convert::claim::ANNOUNCED;
 use ferrolb_crds::datapath;
 use k8s_openapi::api::core::v1::Service;
@@ -25,9 +25,6 @@ use crate::placement::{Obstacle, Placement};
 use crate::problems;
 use crate::snapshot::target::Target;
 use crate::snapshot::{self, Snapshot, claim_condition, service_condition};
-
-/// The Service condition that records the last change of address.
-const RENUMBERED: &str = "ferrolb.io/Renumbered";
 
 /// Ranges of ports, unless `-o wide` is given.
 const PORTS: usize = 10;
@@ -189,7 +186,7 @@ impl Explanation {
         self.services.push(ServiceReport {
             service: key.to_string(),
             addresses,
-            renumbered: service_condition(service, RENUMBERED).map(|it| Renumbering {
+            renumbered: service_condition(service, SERVICE_RENUMBERED).map(|it| Renumbering {
                 at: it.last_transition_time.clone(),
                 reason: it.reason.clone(),
                 message: it.message.clone(),
@@ -570,7 +567,7 @@ mod tests {
         assert!(!plain(&explain(&healthy(), "web")).contains("Renumbered"));
         let conditions = [
             condition(ADDRESS_ASSIGNED, "True", "Assigned"),
-            condition(RENUMBERED, "True", "AddressNotInPool"),
+            condition(SERVICE_RENUMBERED, "True", "AddressNotInPool"),
         ];
         let web = merged(
             service("web", Some(VIP)),

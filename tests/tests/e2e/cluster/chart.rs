@@ -47,7 +47,7 @@ async fn the_readme_installs_serves_and_uninstalls() -> Result<()> {
     fixtures::wait_served(&lab, &addresses).await?;
     rotation::check_secret(&lab).await?;
     nothing_was_forbidden(&lab).await?;
-    let pod = stage::speaker_pod(&lab, "n1").await?;
+    let pod = fixtures::speaker_pod(&lab, "n1").await?;
     lab.wait_node_state("n1", |state| state.speaker.pod.as_ref() == Some(&pod))
         .await?;
 
