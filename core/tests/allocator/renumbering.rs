@@ -20,7 +20,8 @@ fn assert_cause(reason: &str, message: &str, change: impl FnOnce(&mut Cluster)) 
     let mut cluster = cluster();
     let before = cluster.now.wall;
     change(&mut cluster);
-    cluster.run(MINUTE);
+    // Covers a deleted pool's grace period and the default quarantine.
+    cluster.run(2 * MINUTE);
     let condition = &cluster.renumbered[&key("web")];
     assert_eq!(condition.reason, reason, "{condition:?}");
     assert_eq!(condition.message, format!("Changed from 10.0.0.0 to {message}."));
