@@ -187,8 +187,11 @@ impl Args {
         )
     }
 
-    /// Reaps children until a daemon exits. Restarts a killed kubelet, as a service manager would.
+    /// Reaps children until a daemon exits. Restarts a killed kubelet, as a service manager would, and once a
+    /// crashed one: in 1.34, a data race in `GetCapacity` occasionally makes the Go runtime abort at startup.
     fn supervise(&self, others: &[(&str, Child)], mut kubelet: Child) -> Result<()> {
+        const GO_FATAL_ERROR: i32 = 2;
+        let mut has_crashed = false;
         loop {
             let status = wait().context("cannot wait for the node's processes")?;
             let (WaitStatus::Exited(pid, _) | WaitStatus::Signaled(pid, ..)) = status else {
@@ -197,6 +200,11 @@ impl Args {
             let has_ended =
                 |child: &Child| i32::try_from(child.id()).is_ok_and(|id| Pid::from_raw(id) == pid);
             if has_ended(&kubelet) && matches!(status, WaitStatus::Signaled(..)) {
+                kubelet = self.start_kubelet()?;
+                continue;
+            }
+            if has_ended(&kubelet) && status == WaitStatus::Exited(pid, GO_FATAL_ERROR) && !has_crashed {
+                has_crashed = true;
                 kubelet = self.start_kubelet()?;
                 continue;
             }
