@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use ferrolb_crds::{AddressClaim, AddressPool};
+use ferrolb_crds::{AddressClaim, AddressPool, NodeState};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray,
 };
@@ -13,12 +13,25 @@ use crate::client::Client;
 use crate::finding::Finding;
 use crate::output::list;
 
+const FIX: &str =
+    "Run helm upgrade, or: helm show crds CHART | kubectl apply --server-side --force-conflicts -f -";
+
 pub(super) async fn check(client: &Client) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for ours in [AddressClaim::crd(), AddressPool::crd()] {
         let installed = client.find(client.api().get(&ours.name_any())).await?;
         findings.extend(installed.and_then(|installed| compare(&ours, &installed)));
     }
+    let ours = NodeState::crd();
+    findings.extend(match client.find(client.api().get(&ours.name_any())).await? {
+        Some(installed) => compare(&ours, &installed),
+        None => {
+            let object = format!("CustomResourceDefinition {}", ours.name_any());
+            let message =
+                "It is not installed, so speakers cannot report their state. Traffic is not affected.";
+            Some(Finding::warning("CrdsMissing", object, message).with_fix(FIX))
+        }
+    });
     Ok(findings)
 }
 
@@ -27,10 +40,8 @@ fn compare(ours: &CustomResourceDefinition, installed: &CustomResourceDefinition
     let (ours, theirs) = (features(ours), features(installed));
     let missing: Vec<_> = ours.difference(&theirs).take(5).collect();
     let message = format!("It is older than this plugin, and lacks: {}.", list(&missing));
-    let fix =
-        "Run helm upgrade, or: helm show crds CHART | kubectl apply --server-side --force-conflicts -f -";
     let object = format!("CustomResourceDefinition {}", installed.name_any());
-    (!missing.is_empty()).then(|| Finding::error("CrdOutdated", object, message).with_fix(fix))
+    (!missing.is_empty()).then(|| Finding::error("CrdOutdated", object, message).with_fix(FIX))
 }
 
 /// The fields, defaults and printer columns of the API version that this plugin uses.

@@ -2,11 +2,11 @@
 //!
 //! Speakers report gossip faults only in their logs, which are matched by the stable `event` field.
 
-use std::future::ready;
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use futures::{StreamExt, stream};
+use futures::{AsyncReadExt, StreamExt, stream};
 use k8s_openapi::api::core::v1::{self as core, Event};
 use kube::api::LogParams;
 use serde_json::Value;
@@ -23,7 +23,7 @@ use crate::snapshot::{Snapshot, internal_ips};
 const RECENT_SECONDS: i64 = 90;
 const MAX_LINES: i64 = 5000;
 
-/// The API server waits 30 s for a kubelet that it cannot reach.
+/// Until the response begins. The API server waits 30 s for a kubelet that it cannot reach.
 const LOG_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONCURRENT_PODS: usize = 32;
 
@@ -99,8 +99,15 @@ async fn read_log(client: &Client, pod: &Pod) -> Log {
             since_seconds,
             ..LogParams::default()
         };
-        let response = timeout(LOG_TIMEOUT, api.logs(&pod.name, &params)).await.ok()?;
-        Some(client.find(ready(response)).await.map(Option::unwrap_or_default))
+        let response = timeout(LOG_TIMEOUT, api.log_stream(&pod.name, &params))
+            .await
+            .ok()?;
+        let body = async {
+            let mut text = String::new();
+            let read = pin!(response?).read_to_string(&mut text).await;
+            read.map(|_| text).map_err(kube::Error::ReadEvents)
+        };
+        Some(client.find(body).await.map(Option::unwrap_or_default))
     };
     match tokio::join!(read(Some(RECENT_SECONDS)), read(None)) {
         (Some(Ok(recent)), Some(Ok(history))) => Log::Read { recent, history },

@@ -66,7 +66,8 @@ pub(super) async fn run(
     }
     let is_staged = |pool: &Value| {
         let existing = snapshot.pools.get(name(pool));
-        existing.is_none_or(|it| advertisements(&it.spec).is_empty())
+        let stays_silent = pool.pointer("/spec/layer2") == Some(&json!([]));
+        existing.is_none_or(|it| advertisements(&it.spec).is_empty() && !stays_silent)
     };
     let staged: Vec<Value> = migration
         .pools
@@ -74,6 +75,9 @@ pub(super) async fn run(
         .filter(|it| is_staged(it))
         .map(passive)
         .collect();
+    for pool in &staged {
+        apply(client, pool, true).await.context("nothing was changed")?;
+    }
     for pool in &migration.pools {
         let planned = apply(client, pool, true).await.context("nothing was changed")?;
         snapshot.add_pool(parse(&planned));
