@@ -3,7 +3,7 @@
 use ferrolb_core::net::address::Family;
 use ferrolb_core::resources::request::{Eligibility, FamilyPolicy};
 
-use crate::hinted::{Cluster, SOON};
+use crate::hinted::{Cluster, MINUTE, SOON};
 use crate::objects::{
     from_pool, key, mk_dual_service, mk_pool, mk_service, mk_sharer, quarantining, requesting,
 };
@@ -131,4 +131,22 @@ fn its_pool_supplies_the_other_family() {
         .put_pool(mk_pool("pool", &["10.0.0.0/29", "fd01::/126"]));
     cluster.run(SOON);
     assert_eq!(cluster.addresses("gateway"), "10.0.0.5 fd01::");
+}
+
+#[test]
+fn a_renumbered_service_does_not_wait_for_its_external_ip() {
+    let mut cluster = cluster();
+    let names = ["one", "two"];
+    for name in names {
+        cluster.create(mk_service(name), &[]);
+        cluster.set_external_ips(name, &["10.0.0.7"]);
+    }
+    let shrunk = mk_pool("pool", &["10.0.0.4/30"]).spec;
+    cluster.api.edit_pool("pool", |pool| pool.spec = shrunk);
+    cluster.run(2 * MINUTE);
+    assert_eq!(
+        names.map(|name| cluster.addresses(name)),
+        ["10.0.0.7", "10.0.0.4"]
+    );
+    cluster.assert_steady();
 }

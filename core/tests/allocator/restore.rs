@@ -280,3 +280,39 @@ fn a_record_that_git_enforces_moves_nothing_and_causes_no_write_loop() {
     assert_eq!(cluster.addresses("web"), "10.0.0.0");
     assert_eq!(cluster.renumbered, BTreeMap::new());
 }
+
+#[test]
+fn a_new_address_is_not_taken_from_a_record_that_is_decided_later() {
+    let mut from = Cluster::with(pools());
+    from.create(mk_service("alpha"), &[]);
+    let both = mk_dual_service("both", FamilyPolicy::RequireDualStack, Family::V4);
+    from.create(both, &[]);
+    let mut cluster = Cluster::with([]);
+    for key in from.api.services.keys() {
+        cluster.restore_service(&from, key);
+    }
+    cluster.edit("alpha", |service| {
+        service.request = mk_dual_service("alpha", FamilyPolicy::PreferDualStack, Family::V4).request;
+    });
+    let [pool, ..] = pools();
+    cluster.api.put_pool(pool);
+    cluster.run(SOON);
+    assert_eq!(cluster.api.ingress_ips(&key("alpha")).len(), 2);
+    assert_eq!(cluster.addresses("both"), from.addresses("both"));
+}
+
+#[test]
+fn a_service_still_waits_for_its_pool_when_its_restored_claim_expires() {
+    let from = original();
+    let mut cluster = Cluster::with([mk_pool("elsewhere", &["10.9.0.0/29"])]);
+    for claim in from.api.claims.values() {
+        cluster.restore_claim(claim.spec.clone());
+    }
+    cluster.run(10 * MINUTE);
+    cluster.restore_service(&from, &key("zeta"));
+    cluster.run(10 * MINUTE);
+    let [pool, ..] = pools();
+    cluster.api.put_pool(pool);
+    cluster.run(SOON);
+    assert_eq!(cluster.addresses("zeta"), from.addresses("zeta"));
+}
