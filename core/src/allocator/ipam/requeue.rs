@@ -51,7 +51,10 @@ impl Ipam {
             Priority::Pending
         };
         // Services that have an address are decided first, and may need another one.
-        self.table.withhold(key, entry.withheld(requested));
+        // A Service that is decided earlier must not take a recorded address.
+        let recorded = entry.former_addresses().iter().copied();
+        let wanted = requested.into_iter().flatten().chain(recorded).collect();
+        self.table.withhold(key, entry.withheld(Some(wanted)));
         self.undecided.push(key, priority, entry.service.created);
         // A Service that is already queued must not use up another pending Service's turn.
         self.pending.suspend(key);

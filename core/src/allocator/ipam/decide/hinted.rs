@@ -32,8 +32,11 @@ impl Decider<'_> {
         if let Some(recorded) = self.recorded(wants) {
             return Ok(Some(self.complete(recorded, wants)));
         }
-        self.grant_external(wants)
-            .map_err(|(refusal, needs)| (messages::from_external_ips(refusal), needs))
+        match self.grant_external(wants) {
+            // A Service that is being renumbered takes any address rather than none.
+            Err(_) if self.service.status.says_assigned() => Ok(None),
+            result => result.map_err(|(refusal, needs)| (messages::from_external_ips(refusal), needs)),
+        }
     }
 
     /// Keeps a restored Service from taking an address from a pool that was restored before its own.
@@ -59,10 +62,9 @@ impl Decider<'_> {
         }
         let (key, address) = (&self.service.key, *self.former.first()?);
         // With the finalizer, the annotation stays until the address is released.
-        let is_releasing = self
-            .table
-            .get(address)
-            .is_some_and(|it| it.names(key) || it.is_releasing_from(key));
+        let is_releasing = self.table.get(address).is_some_and(|it| {
+            it.names(key) || self.service.status.has_finalizer && it.is_releasing_from(key)
+        });
         let pool = self.service.status.allocated_from.as_ref();
         Some(address).filter(|_| !is_releasing).zip(pool)
     }
