@@ -21,7 +21,12 @@ async fn diagnoses_broken_setups_and_predicts_pool_changes() -> Result<()> {
     plugin.expect(
         "doctor",
         1,
-        &["CrdOutdated", "column Not-Announced", "helm upgrade"],
+        &[
+            "CrdOutdated",
+            "column Not-Announced",
+            "helm upgrade",
+            "speakers cannot report their state",
+        ],
     )?;
     lab.install_crds().await?;
     plugin.expect("doctor", 0, &["NoPool"])?;
