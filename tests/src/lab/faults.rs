@@ -94,6 +94,18 @@ impl Lab {
         Ok(())
     }
 
+    /// Takes every node's port down in one command, as a restarting switch does.
+    pub fn cut_all_links(&self) -> Result<()> {
+        let mut commands = Vec::new();
+        for node in self.nodes() {
+            self.oracle()?
+                .tell(&node.name(), NodeEvent::Isolated(Cause::Cable));
+            commands.push(format!("link set {} down", node.name()));
+        }
+        self.bridge()?
+            .ip(&Vec::from_iter(commands.iter().map(String::as_str)))
+    }
+
     /// Replaces the bridge's drop rules.
     fn set_drop_rules(&self, rules: &[String]) -> Result<()> {
         let rules = rules.join("\n");

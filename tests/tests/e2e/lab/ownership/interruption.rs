@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use ferrolb_tests::lab::node::Node;
 use ferrolb_tests::lab::{eventually, throughout};
 use ferrolb_tests::survival::{Load, Scenario, Stage};
 use ferrolb_tests::timeouts::REACTION;
@@ -83,11 +82,8 @@ async fn interrupt(stage: &Stage, interruption: Interruption) -> Result<()> {
             lab.heal_lan()
         }
         Interruption::Carrier(seconds) => {
-            // Ports go down one after another, so the frames must stop first.
-            lab.disrupt_lan(100)?;
-            lab.nodes().iter().try_for_each(Node::cut_link)?;
+            lab.cut_all_links()?;
             sleep(Duration::from_secs(seconds)).await;
-            lab.heal_lan()?;
             for node in lab.nodes() {
                 node.restore_link()?;
                 sleep(STAGGER).await;
