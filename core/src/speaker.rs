@@ -260,7 +260,7 @@ impl Speaker {
                 let Some(effect) = self.ownership.poll_effect() else {
                     return Step::Idle;
                 };
-                self.route_effect(effect);
+                self.route_effect(clock, effect);
                 Step::CheckPlan
             }
             Step::Idle => Step::Idle,
@@ -311,10 +311,13 @@ impl Speaker {
         }
     }
 
-    fn route_effect(&mut self, effect: Effect) {
+    fn route_effect(&mut self, clock: &impl Fn() -> Time, effect: Effect) {
         match effect {
             Effect::Send { to, message } => {
                 self.report_handover(&to, &message);
+                if matches!(message, Message::Offers(_)) {
+                    self.membership.expect_reply(&to, clock());
+                }
                 if !self.membership.send(&to, &message.encode()) {
                     self.report(Event::MessageNotSent(to));
                 }

@@ -113,8 +113,6 @@ impl<'a> Artifacts<'a> {
             let guest = guests::ensure(self.workspace, arch)?;
             link(&guest, &self.directory.join(format!("guest-{arch}")))?;
             if arch != Arch::HOST {
-                let toolchain = format!("crossbuild-essential-{arch}");
-                packages::ensure_these(&mut self.apt, &[(&arch.cross_linker(), &toolchain)])?;
                 drop(lock);
                 let built = binaries::build_for(self.workspace, Profile::Lab, arch, &binaries::SHIPPED)?;
                 link(&built, &self.directory.join(arch.to_string()))?;

@@ -8,6 +8,7 @@ use anyhow::Result;
 
 use crate::arch::Arch;
 use crate::process;
+use crate::toolchain::{self, Toolchain};
 use crate::workspace::Workspace;
 
 /// The binaries that we ship, which are also the names of their packages and images.
@@ -23,11 +24,8 @@ pub(crate) const ALLOCATIONS: &str = "allocations";
 const RUSTFLAGS: &str =
     r#"-C target-feature=+crt-static --cfg poly1305_backend="soft" --cfg chacha20_backend="sse2""#;
 
-/// Saves about 10 % of the file. Unwind tables are unused because a panic aborts.
-const NO_UNWIND_TABLES: &str = "-C force-unwind-tables=no";
-
-/// Saves another 10 %, but a static binary crashes at startup if its glibc is older than 2.36.
-const PACKED_RELOCATIONS: &str = "-C link-arg=-Wl,-z,pack-relative-relocs";
+/// Each saves about 10 % of the file. Unwind tables are unused because a panic aborts.
+const RELEASE_FLAGS: &str = "-C force-unwind-tables=no -C link-arg=-zpack-relative-relocs";
 
 /// The directory of the binaries for each architecture.
 pub(crate) type Builds = BTreeMap<Arch, PathBuf>;
@@ -62,7 +60,9 @@ impl Selection {
                 .collect());
         }
         // Report a missing tool before the first long build.
-        chosen.iter().try_for_each(|arch| arch.prepare(workspace))?;
+        for arch in &chosen {
+            Toolchain::ensure(workspace, *arch)?;
+        }
         chosen
             .into_iter()
             .map(|arch| Ok((arch, build_for(workspace, Profile::Release, arch, packages)?)))
@@ -87,57 +87,56 @@ impl Profile {
         }
     }
 
-    /// The directory that Cargo writes the binaries to.
+    /// The directory that Cargo writes this machine's binaries to.
     pub(crate) fn directory(self, workspace: &Workspace) -> PathBuf {
-        workspace.target().join(Arch::HOST.target()).join(self.name())
+        let target = match self {
+            Self::Lab => lab_target(),
+            Self::Release => toolchain::target(Arch::HOST),
+        };
+        workspace.target().join(target).join(self.name())
     }
 
-    /// Sets the target and compiler flags of a command that runs Cargo.
-    pub(crate) fn configure(self, command: &mut Command) {
-        self.configure_for(Arch::HOST, command);
-    }
-
-    fn configure_for(self, arch: Arch, command: &mut Command) {
-        arch.configure(command);
+    fn set_flags(self, command: &mut Command) {
         match self {
             // A fixed commit name keeps `git commit` from causing a rebuild.
             Self::Lab => command
                 .env("RUSTFLAGS", RUSTFLAGS)
                 .env("FERROLB_COMMIT", "lab-build"),
-            Self::Release => command.env("RUSTFLAGS", release_flags(arch)),
+            Self::Release => command.env("RUSTFLAGS", format!("{RUSTFLAGS} {RELEASE_FLAGS}")),
         };
     }
 
-    /// `cargo build` for the selected packages and targets.
-    pub(crate) fn cargo_build(self, workspace: &Workspace, selection: &[&str]) -> Command {
-        let mut command = workspace.cargo(&["build", "--profile", self.name()]);
-        self.configure(command.args(selection));
-        command
+    /// `cargo build` with the toolchain of the shipped binaries.
+    fn cross_build(self, workspace: &Workspace, arch: Arch) -> Result<Command> {
+        let mut build = workspace.cargo(&["build", "--locked", "--profile", self.name()]);
+        Toolchain::ensure(workspace, arch)?.configure(&mut build)?;
+        self.set_flags(&mut build);
+        Ok(build)
     }
 }
 
-fn release_flags(arch: Arch) -> String {
-    let glibc = process::output(Command::new("getconf").arg("GNU_LIBC_VERSION")).unwrap_or_default();
-    // On arm64 it also needs a recent linker, and a cross toolchain has its own glibc.
-    if [arch, Arch::HOST] == [Arch::Amd64; 2] && applies_packed_relocations(&glibc) {
-        format!("{RUSTFLAGS} {NO_UNWIND_TABLES} {PACKED_RELOCATIONS}")
-    } else {
-        format!("{RUSTFLAGS} {NO_UNWIND_TABLES}")
-    }
+/// The lab uses the host's own toolchain, so that the demo and the tests download no other.
+fn lab_target() -> String {
+    format!("{}-unknown-linux-gnu", Arch::HOST.cpu())
 }
 
-fn applies_packed_relocations(glibc: &str) -> bool {
-    glibc
-        .trim()
-        .strip_prefix("glibc 2.")
-        .and_then(|minor| minor.parse().ok())
-        >= Some(36_u32)
+/// Sets the lab's target and compiler flags in a command that runs Cargo. Naming the target keeps `crt-static` away
+/// from build scripts and proc macros.
+pub(crate) fn configure_lab(command: &mut Command) {
+    Profile::Lab.set_flags(command.args(["--target", &lab_target()]));
+}
+
+/// `cargo build` for the selected packages and targets of the lab.
+pub(crate) fn lab_build(workspace: &Workspace, selection: &[&str]) -> Command {
+    let mut command = workspace.cargo(&["build", "--profile", Profile::Lab.name()]);
+    configure_lab(command.args(selection));
+    command
 }
 
 /// Builds binaries in the lab profile and returns their directory.
 pub(crate) fn build_lab(workspace: &Workspace, names: &[&str]) -> Result<PathBuf> {
     // Selecting the whole workspace gives the dependencies the same features for every binary.
-    let mut build = Profile::Lab.cargo_build(workspace, &["--workspace"]);
+    let mut build = lab_build(workspace, &["--workspace"]);
     build.args(names.iter().flat_map(|name| ["--bin", name]));
     process::step(&format!("building {}", names.join(", ")), || {
         process::run(&mut build)
@@ -157,40 +156,21 @@ pub(crate) fn build_for(
     arch: Arch,
     packages: &[&str],
 ) -> Result<PathBuf> {
-    arch.prepare(workspace)?;
-    let mut build = workspace.cargo(&["build", "--locked", "--profile", profile.name()]);
+    let mut build = profile.cross_build(workspace, arch)?;
     build.args(packages.iter().flat_map(|name| ["--package", name]));
-    profile.configure_for(arch, &mut build);
     let title = format!("building {} for {arch} (several minutes)", packages.join(", "));
     process::step(&title, || process::run(&mut build))?;
-    let directory = workspace.target().join(arch.target()).join(profile.name());
-    if arch == Arch::HOST {
-        // A static binary can link with a C library that cannot start it.
-        for name in packages {
-            process::output(Command::new(directory.join(name)).arg("--version"))?;
-        }
-    }
-    Ok(directory)
+    Ok(workspace
+        .target()
+        .join(toolchain::target(arch))
+        .join(profile.name()))
 }
 
 /// Builds the allocator benchmark and returns its path.
 pub(crate) fn build_allocations(workspace: &Workspace) -> Result<PathBuf> {
-    let selection = ["--package", "ferrolb-core", "--example", ALLOCATIONS];
-    process::step("building the allocator benchmark", || {
-        process::run(&mut Profile::Release.cargo_build(workspace, &selection))
-    })?;
+    let mut build = Profile::Release.cross_build(workspace, Arch::HOST)?;
+    build.args(["--package", "ferrolb-core", "--example", ALLOCATIONS]);
+    process::step("building the allocator benchmark", || process::run(&mut build))?;
     let examples = Profile::Release.directory(workspace).join("examples");
     Ok(examples.join(ALLOCATIONS))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn packs_relocations_only_from_glibc_2_36() {
-        let versions = ["", "glibc 2.4\n", "glibc 2.35\n", "glibc 2.36\n"];
-        assert_eq!(
-            versions.map(super::applies_packed_relocations),
-            [false, false, false, true]
-        );
-    }
 }

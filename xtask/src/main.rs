@@ -32,6 +32,7 @@ mod process;
 mod registry;
 mod release;
 mod test;
+mod toolchain;
 mod tools;
 mod workspace;
 

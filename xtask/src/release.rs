@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::arch::Arch;
-use crate::binaries::{PLUGIN, Profile, SHIPPED};
+use crate::binaries::{self, PLUGIN, Profile, SHIPPED};
 use crate::workspace::Workspace;
 use crate::{image, process};
 
@@ -76,7 +76,7 @@ impl Release {
         let images = self.images();
         let programs = images.iter().copied().chain(self.has("plugin").then_some(PLUGIN));
         create_once(&directory.join("images"), |draft| {
-            let mut build = Profile::Lab.cargo_build(&release, &LAB_PROFILE);
+            let mut build = binaries::lab_build(&release, &LAB_PROFILE);
             build.arg("--locked").env("FERROLB_COMMIT", self.commit);
             build.args(programs.clone().flat_map(|name| ["--package", name]));
             process::step(&format!("building release {} (once)", self.name), || {

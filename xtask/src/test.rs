@@ -100,7 +100,7 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
         artifacts.add_guests()?;
     }
     process::step("building the tests", || {
-        process::run(&mut Profile::Lab.cargo_build(workspace, &TARGETS))
+        process::run(&mut binaries::lab_build(workspace, &TARGETS))
     })?;
     if full {
         artifacts.add_allocations()?;
@@ -120,7 +120,7 @@ impl Args {
         command
             .args(TARGETS)
             .args(["--cargo-profile", Profile::Lab.name()]);
-        Profile::Lab.configure(&mut command);
+        binaries::configure_lab(&mut command);
         if full {
             command.arg("--profile=full").env("FERROLB_FULL", "1");
         } else {

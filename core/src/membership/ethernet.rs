@@ -6,6 +6,7 @@
 //! - A member that gets a hello or probe over Ethernet duplicates its traffic to the sender there, for 8 s or until
 //!   the sender confirms that UDP works.
 //! - A member that hears a peer only over Ethernet keeps renewing that request.
+//! - A member that repeats an unanswered offer probes its target, which it may not be monitoring.
 //! - A member that is alone or misses peers periodically broadcasts for them.
 //!
 //! The rest of the protocol treats both transports alike.
@@ -31,6 +32,8 @@ const UDP_RECENT: Duration = Duration::from_millis(100);
 const FEEDBACK_INTERVAL: Duration = Duration::from_millis(500);
 /// UDP counts as blocked after this long with only frames. Peers send several packets in that time.
 const UDP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Requests within this time of the first are parts of one batch, not retransmissions.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(10);
 /// A silent peer's state expires after this time.
 const PEER_TTL: Duration = Duration::from_secs(10);
 /// The interval between discovery broadcasts of the whole group, and how long a new member tries only UDP.
@@ -88,6 +91,8 @@ struct Heard {
     wanted_until: Option<Time>,
     /// Since when only frames have arrived; `None` if the last datagram came over UDP.
     alone_since: Option<Time>,
+    /// When the first request since the peer's latest datagram was sent.
+    awaited_since: Option<Time>,
     /// When the peer was last told to start, and to stop, sending frames.
     asked: Option<Time>,
     spared: Option<Time>,
@@ -146,6 +151,7 @@ impl EthernetFallback {
         now: Time,
     ) -> Option<Need> {
         let heard = self.heard.entry(of).or_default();
+        heard.awaited_since = None;
         let neighbor = match from {
             Peer::Socket(_) => {
                 (heard.socket_at, heard.alone_since) = (Some(now), None);
@@ -168,6 +174,12 @@ impl EthernetFallback {
         }
         *told = Some(now);
         Some(need)
+    }
+
+    /// Records a request to a peer. Returns whether the peer is silent: since an earlier request, or for long.
+    pub(super) fn note_request(&mut self, to: SenderId, now: Time) -> bool {
+        let heard = self.heard.get_mut(&to);
+        heard.is_none_or(|heard| *heard.awaited_since.get_or_insert(now) + REPLY_TIMEOUT <= now)
     }
 
     /// The peers that are heard only over Ethernet.

@@ -24,6 +24,14 @@ impl Membership {
         }
     }
 
+    /// Notes that a member must reply to the next message at once. If it has not replied to an earlier one, UDP from
+    /// it may be blocked, and a probe by broadcast makes it send frames.
+    pub(crate) fn expect_reply(&mut self, from: &NodeName, now: Time) {
+        if self.roster.get(from).is_some() && self.ethernet.note_request(SenderId::of(from), now) {
+            self.broadcast(&Packet::Ask(self.last_seen(from)));
+        }
+    }
+
     /// Handles a probe for this member or, indirectly, for another.
     pub(super) fn handle_ask(&mut self, from: &NodeName, asked: LastSeen, now: Time) {
         if asked.of == self.own {

@@ -9,6 +9,7 @@ mod core_src {
 }
 mod failover;
 mod group;
+mod handovers;
 mod histories;
 mod interruptions;
 

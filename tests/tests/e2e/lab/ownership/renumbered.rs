@@ -10,15 +10,15 @@ const NEW_ADDRESS: &str = "192.0.2.23";
 #[tokio::test(flavor = "multi_thread")]
 async fn traffic_avoids_a_node_that_loses_its_internal_ip() -> Result<()> {
     let lab = Lab::builder()
-        .process_nodes(2)
+        .process_nodes(3)
         .keep_nodes_ready()
-        .web(&["n1", "n2"])
+        .web(&["n1", "n2", "n3"])
         .speakers(&["--failover-profile=relaxed"])
         .start()
         .await?;
     lab.nodes().iter().try_for_each(Node::start_datapath)?;
     for node in lab.nodes() {
-        node.wait_datapath(1).await?;
+        node.wait_datapath(2).await?;
     }
     let [vip, _] = VIPS;
     let before = lab.wait_served(vip).await?;
@@ -38,7 +38,7 @@ async fn traffic_avoids_a_node_that_loses_its_internal_ip() -> Result<()> {
     let after = lab.wait_served(vip).await?;
     ensure!(after.node != before.node, "{after:?}");
     let client = lab.client_host()?;
-    eventually(REACTION, "the other node serves all connections", async || {
+    eventually(REACTION, "the other nodes serve all connections", async || {
         for _ in 0..12 {
             let served = client.http_get(vip, 80).await?;
             ensure!(served.node != before.node, "{served:?}");
