@@ -42,6 +42,11 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
+    /// Whether `--arch` leaves out an architecture, named as in Kubernetes.
+    pub(crate) fn excludes(&self, architecture: &str) -> bool {
+        !self.arch.is_empty() && !self.arch.iter().any(|arch| arch.to_string() == architecture)
+    }
+
     pub(crate) fn build(
         &self,
         workspace: &Workspace,

@@ -88,10 +88,20 @@ pub(crate) fn pack_multi_platform(
     registry: &str,
     directory: &Path,
 ) -> Result<String> {
+    pack_tagged(builds, registry, TAG, directory)
+}
+
+/// The same with another tag than the version.
+pub(crate) fn pack_tagged(
+    builds: &binaries::Builds,
+    registry: &str,
+    tag: &str,
+    directory: &Path,
+) -> Result<String> {
     fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let mut digests = String::new();
     for name in binaries::SHIPPED {
-        let reference = format!("{registry}/{name}:{TAG}");
+        let reference = format!("{registry}/{name}:{tag}");
         let images: Vec<_> = builds
             .iter()
             .map(|(arch, binaries)| image(name, *arch, binaries))

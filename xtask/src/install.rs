@@ -1,27 +1,37 @@
 //! `cargo xtask install`: from a clone to the cluster of the current kubectl context.
 
 mod cluster;
+mod containerd;
+mod delivery;
+mod nodes;
 mod pool;
+mod ssh;
 
 use anyhow::{Context, Result, ensure};
 
-use self::cluster::Cluster;
+use self::cluster::{Cluster, Node};
+use self::delivery::Delivery;
 use crate::binaries::{self, SHIPPED};
 use crate::chart::{self, NAMESPACE, Values};
+use crate::process;
 use crate::registry::{self, Registry};
 use crate::workspace::Workspace;
-use crate::{image, process};
 
-/// Build for the nodes, push to a registry, and install or upgrade FerroLB in the current kubectl context.
+/// Build for the nodes, deliver the images, and install or upgrade FerroLB in the current kubectl context.
 ///
-/// Needs kubectl, Helm and skopeo. The cluster is not changed until the images are pushed. Running it again upgrades
-/// FerroLB and keeps the chart values that were set before, except image.repository and image.tag, which it sets itself.
+/// The images reach the nodes by --ssh or --registry; a kind or k3d context needs neither. Needs kubectl and Helm, and
+/// skopeo for --registry. The cluster is not changed until the images are delivered. Run it again to upgrade, or after
+/// adding a node. It keeps the chart values that were set before, except image.repository and image.tag, which it sets.
 #[derive(clap::Args)]
+#[command(mut_arg("path", |registry| registry.required(false)))]
 pub(crate) struct Args {
+    /// Load the images into each node's containerd over ssh, as root or with sudo [default USER: as in ~/.ssh/config].
+    #[arg(long, value_name = "USER", value_parser = ssh::parse_user, conflicts_with_all = ["Registry", "pull_from"])]
+    ssh: Option<Option<String>>,
     #[command(flatten)]
-    registry: Registry,
+    registry: Option<Registry>,
     /// The same registry as the nodes know it, if the name differs.
-    #[arg(long, value_name = "HOST/PATH", value_parser = registry::parse)]
+    #[arg(long, value_name = "HOST/PATH", value_parser = registry::parse, requires = "path")]
     pull_from: Option<String>,
     /// Create the pool `home` with these unused addresses of the nodes' LAN: FIRST-LAST or a CIDR; may be repeated.
     #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = pool::parse_range)]
@@ -34,11 +44,11 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
-    let (cluster, tag) = prepare(workspace, args).context("the cluster was not changed")?;
+    let (cluster, delivery, tag) = prepare(workspace, args).context("the cluster was not changed")?;
     let mut helm = args
         .values
         .helm("upgrade", &workspace.root().join(chart::DIRECTORY))?;
-    let repository = args.pull_from.as_ref().unwrap_or(&args.registry.path);
+    let repository = delivery.repository();
     helm.args(["--install", "--reset-then-reuse-values", "--wait"])
         .arg(format!(
             "--set-string=image.repository={repository},image.tag={tag}"
@@ -56,8 +66,8 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     });
     let notes = notes.with_context(|| {
         format!(
-            "FerroLB did not become ready; see `kubectl -n {NAMESPACE} describe pods`. ImagePullBackOff means that the \
-             nodes cannot pull from {repository}: they may need --pull-from, imagePullSecrets, or permission to use plain HTTP"
+            "FerroLB did not become ready; see `kubectl -n {NAMESPACE} describe pods`. {}",
+            delivery.advice()
         )
     })?;
     pool::create(&cluster, &args.pool)?;
@@ -84,15 +94,15 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Everything that leaves the cluster alone, the quick checks first. Returns the tag of the pushed images.
-fn prepare(workspace: &Workspace, args: &Args) -> Result<(Cluster, String)> {
+/// Everything that leaves the cluster alone, the quick checks first. Returns the tag of the delivered images.
+fn prepare<'a>(workspace: &Workspace, args: &'a Args) -> Result<(Cluster, Delivery<'a>, String)> {
     let chart = workspace.root().join(chart::DIRECTORY);
     let help = process::output(args.values.helm("upgrade", &chart)?.arg("--help"))?;
     ensure!(
         help.contains("--reset-then-reuse-values"),
         "this helm is too old. Install Helm 3.14 or newer"
     );
-    args.registry.check()?;
+    args.registry.iter().try_for_each(Registry::check)?;
     let cluster = Cluster::current()?;
     process::note(&format!(
         "context {}, Kubernetes {}",
@@ -105,16 +115,28 @@ fn prepare(workspace: &Workspace, args: &Args) -> Result<(Cluster, String)> {
     )
     .context("the chart rejects the values or the Kubernetes version; see above")?;
     pool::check(&cluster, &args.pool)?;
-
-    let builds = args
-        .binaries
-        .build(workspace, &SHIPPED, || cluster.architectures())?;
-    let directory = workspace.target().join("install");
-    let digest = image::pack_multi_platform(&builds, &args.registry.path, &directory)?;
-    // With a fixed tag, nodes would keep running the images of an earlier commit.
-    let tag = format!("{}-{digest:.12}", image::TAG);
-    for name in SHIPPED {
-        args.registry.push(&directory, name, &tag)?;
+    let mut nodes = cluster.nodes()?;
+    match pool::check_services(&cluster, &nodes, &args.pool) {
+        // Scripts that use --registry may rely on the replacement.
+        Err(error) if args.registry.is_some() => eprintln!("WARNING: {error:#}"),
+        checked => checked?,
     }
-    Ok((cluster, tag))
+    for node in nodes.extract_if(.., |node| args.binaries.excludes(&node.architecture)) {
+        process::note(&format!(
+            "{}: gets no images, because --arch omits its architecture",
+            node.name
+        ));
+    }
+    let delivery = Delivery::check(args, &cluster, &nodes)?;
+
+    let builds = args.binaries.build(workspace, &SHIPPED, || {
+        ensure!(
+            !nodes.is_empty(),
+            "context {} has no Linux nodes. Choose architectures with --arch",
+            cluster.context
+        );
+        nodes.iter().map(Node::arch).collect()
+    })?;
+    let tag = delivery.deliver(&cluster, &builds, &workspace.target().join("install"))?;
+    Ok((cluster, delivery, tag))
 }

@@ -1,9 +1,10 @@
 //! The user's cluster, through kubectl.
 
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::process::Command;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow};
 use clap::ValueEnum;
 use serde_json::Value;
 
@@ -15,6 +16,48 @@ pub(super) struct Cluster {
     /// Read once, because the user may switch contexts during the build.
     pub(super) context: String,
     pub(super) version: String,
+}
+
+/// What a Node's status says about its machine.
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) architecture: String,
+    /// Its IP addresses, the internal ones first.
+    pub(super) addresses: Vec<String>,
+    pub(super) boot_id: String,
+    /// As in `containerd://2.1.4`.
+    pub(super) runtime: String,
+    pub(super) system: String,
+}
+
+impl Node {
+    fn parse(node: &Value) -> Self {
+        let info = |field: &str| text(node, &format!("/status/nodeInfo/{field}")).to_owned();
+        let of_type =
+            |kind| entries(node, "/status/addresses").filter(move |entry| text(entry, "/type") == kind);
+        let addresses = of_type("InternalIP").chain(of_type("ExternalIP"));
+        let addresses = addresses.filter_map(|entry| text(entry, "/address").parse::<IpAddr>().ok());
+        Self {
+            name: text(node, "/metadata/name").to_owned(),
+            architecture: info("architecture"),
+            addresses: addresses.map(|address| address.to_string()).collect(),
+            boot_id: info("bootID"),
+            runtime: info("containerRuntimeVersion"),
+            system: info("osImage"),
+        }
+    }
+
+    pub(super) fn arch(&self) -> Result<Arch> {
+        let Self {
+            name, architecture, ..
+        } = self;
+        Arch::from_str(architecture, false).map_err(|_| {
+            anyhow!(
+                "node {name} has the architecture {architecture:?}, and FerroLB needs amd64 or arm64. Pass --arch, and keep \
+                 the pods off that node with speaker.nodeSelector and controller.nodeSelector"
+            )
+        })
+    }
 }
 
 impl Cluster {
@@ -61,34 +104,17 @@ impl Cluster {
         process::output(self.command().args(arguments).stdin(reader)).map(drop)
     }
 
-    pub(super) fn architectures(&self) -> Result<Vec<Arch>> {
-        let columns = "-o=custom-columns=:.metadata.name,:.status.nodeInfo.architecture";
-        let nodes = self.kubectl(&[
-            "get",
-            "nodes",
-            "--selector=kubernetes.io/os=linux",
-            "--no-headers",
-            columns,
-        ])?;
-        ensure!(
-            !nodes.trim().is_empty(),
-            "context {} has no Linux nodes. Choose architectures with --arch",
-            self.context
-        );
-        let parse = |(node, arch): (&str, &str)| {
-            Arch::from_str(arch.trim(), false).map_err(|_| {
-                anyhow!(
-                    "node {node} has the architecture {:?}, and FerroLB needs amd64 or arm64. Pass --arch, and keep the pods \
-                     off that node with speaker.nodeSelector and controller.nodeSelector",
-                    arch.trim()
-                )
-            })
-        };
-        nodes
-            .lines()
-            .filter_map(|line| line.split_once(' '))
-            .map(parse)
-            .collect()
+    /// The nodes that run Linux.
+    pub(super) fn nodes(&self) -> Result<Vec<Node>> {
+        let nodes = self.kubectl(&["get", "nodes", "--selector=kubernetes.io/os=linux", "-o=json"])?;
+        Ok(entries(&nodes.parse()?, "/items").map(Node::parse).collect())
+    }
+
+    /// The image tag of the speakers; empty before the first installation.
+    pub(super) fn running_tag(&self) -> Result<String> {
+        let path = "-o=jsonpath={.spec.template.spec.containers[0].image}";
+        let image = self.kubectl(&["get", "daemonset", "ferrolb-speaker", "--ignore-not-found", path])?;
+        Ok(image.rsplit(':').next().unwrap_or_default().to_owned())
     }
 
     /// Skips those with the strategy OnDelete, which have no rollout.
@@ -108,4 +134,21 @@ impl Cluster {
         kubectl.args(["--context", &self.context, "--namespace", NAMESPACE]);
         kubectl
     }
+}
+
+/// The elements of an array in an object; none if it is missing.
+pub(super) fn entries<'a>(object: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    object
+        .pointer(pointer)
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+}
+
+/// A string in an object; empty if it is missing.
+pub(super) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+    object
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Node, entries, text};
 
 const NAME: &str = "home";
 const RESOURCE: &str = "addresspools.ferrolb.io";
@@ -130,19 +130,47 @@ pub(super) fn check(cluster: &Cluster, ranges: &[String]) -> Result<()> {
     })
 }
 
-fn entries<'a>(object: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    object
-        .pointer(pointer)
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
+/// Fails if the first pool would take Services from another load balancer and change their addresses.
+pub(super) fn check_services(cluster: &Cluster, nodes: &[Node], ranges: &[String]) -> Result<()> {
+    if ranges.is_empty() || !list(cluster)?.is_empty() {
+        return Ok(());
+    }
+    let services = cluster.kubectl(&["get", "services", "--all-namespaces", "-o=json"])?;
+    let renumbered = renumbered(&services.parse()?, nodes, ranges);
+    let Some(first) = renumbered.first() else {
+        return Ok(());
+    };
+    bail!(
+        "--pool {}: another load balancer has given {first}, and the pool would replace {} such addresses. Omit --pool, \
+         and then migrate (docs/migration.md) or create an AddressPool",
+        ranges.join(","),
+        renumbered.len()
+    )
+}
+
+/// The external IPs of Services without a class that are outside the ranges. k3s's ServiceLB publishes the nodes' own
+/// addresses, and the chart warns about it.
+fn renumbered(services: &Value, nodes: &[Node], ranges: &[String]) -> Vec<String> {
+    let own = nodes.iter().flat_map(|node| &node.addresses);
+    let kept = Vec::from_iter(ranges.iter().chain(own).filter_map(|range| span(range)));
+    let mut found = Vec::new();
+    for service in
+        entries(services, "/items").filter(|service| text(service, "/spec/loadBalancerClass").is_empty())
+    {
+        let ingress = entries(service, "/status/loadBalancer/ingress");
+        let addresses = ingress.filter_map(|entry| text(entry, "/ip").parse::<IpAddr>().ok());
+        let namespace = text(service, "/metadata/namespace");
+        found.extend(
+            addresses
+                .filter(|address| !kept.iter().any(|range| range.contains(address)))
+                .map(|address| format!("Service {namespace}/{} the address {address}", name(service))),
+        );
+    }
+    found
 }
 
 fn name(object: &Value) -> &str {
-    object
-        .pointer("/metadata/name")
-        .and_then(Value::as_str)
-        .unwrap_or_default()
+    text(object, "/metadata/name")
 }
 
 pub(super) fn create(cluster: &Cluster, ranges: &[String]) -> Result<()> {

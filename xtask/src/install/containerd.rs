@@ -1,0 +1,77 @@
+//! Finds a node's containerd and imports images into it.
+
+use anyhow::{Context, Result};
+
+use super::ssh::{self, Login};
+use crate::image::REPOSITORY;
+
+/// Prints the name and the `ctr` command of the first containerd that answers. Docker's may run beside that of a
+/// distribution, so the plain one comes last. sudo's PATH may lack the directories that distributions install to.
+const FIND: &str = r#"
+PATH=$PATH:/usr/local/bin:/opt/bin:/snap/bin:/snap/k8s/current/bin:/run/current-system/sw/bin
+try() {
+    [ -S "$2" ] && program=$(command -v "$3") || return 0
+    ctr="$program $4 --address $2 --namespace k8s.io"
+    $ctr images list --quiet </dev/null >/dev/null 2>&1 || return 0
+    echo "ferrolb-result: $1 $ctr"
+    exit
+}
+try RKE2 /run/k3s/containerd/containerd.sock /var/lib/rancher/rke2/bin/ctr
+try k3s /run/k3s/containerd/containerd.sock k3s ctr
+try k0s /run/k0s/containerd.sock k0s ctr
+try MicroK8s /var/snap/microk8s/common/run/containerd.sock microk8s ctr
+try containerd /run/containerd/containerd.sock ctr
+"#;
+
+/// The kubelet's garbage collection skips images with this label. Nothing could pull them again.
+const PINNED: &str = "io.cri-containerd.pinned";
+
+/// The containerd of one node.
+pub(super) struct Containerd {
+    /// The distribution that it belongs to.
+    pub(super) name: String,
+    pub(super) login: Login,
+    ctr: Vec<String>,
+}
+
+impl Containerd {
+    pub(super) fn find(login: Login) -> Result<Self> {
+        let printed = login.run_as_root(&["sh"], FIND.as_bytes())?;
+        let mut words = ssh::result(&printed).unwrap_or_default().split_whitespace();
+        let name = words.next().context(
+            "unknown container runtime: no `ctr` reaches a containerd at the socket of k3s, RKE2, k0s or MicroK8s, or at \
+             /run/containerd/containerd.sock. Start it and install `ctr`, or use --registry",
+        )?;
+        Ok(Self {
+            name: name.to_owned(),
+            login,
+            ctr: words.map(str::to_owned).collect(),
+        })
+    }
+
+    /// The runtime unpacks the image on first use, with the snapshotter that it is configured for.
+    pub(super) fn import(&self, archive: &[u8]) -> Result<()> {
+        self.images(&["import", "--no-unpack", "-"], archive).map(drop)
+    }
+
+    /// Protects FerroLB's images with these tags from garbage collection, and no others of FerroLB.
+    pub(super) fn pin(&self, tags: &[&str]) -> Result<()> {
+        let ctr = shlex::try_join(self.ctr.iter().map(String::as_str))?;
+        let mut script = "set -e\n".to_owned();
+        for image in self.images(&["list", "--quiet"], b"")?.lines() {
+            let own = image.strip_prefix(&format!("{REPOSITORY}/ferrolb-"));
+            if let Some((_, tag)) = own.and_then(|own| own.split_once(':')) {
+                let value = if tags.contains(&tag) { "pinned" } else { "" };
+                let image = shlex::try_quote(image)?;
+                script += &format!("{ctr} images label {image} {PINNED}={value} </dev/null\n");
+            }
+        }
+        self.login.run_as_root(&["sh"], script.as_bytes()).map(drop)
+    }
+
+    fn images(&self, arguments: &[&str], input: &[u8]) -> Result<String> {
+        let ctr = self.ctr.iter().map(String::as_str).chain(["images"]);
+        let words = Vec::from_iter(ctr.chain(arguments.iter().copied()));
+        self.login.run_as_root(&words, input)
+    }
+}
