@@ -7,14 +7,13 @@ use std::process::Command;
 /// The exit code for an unknown name.
 const GETENT_NOT_FOUND: i32 = 2;
 
-/// Static glibc crashes when it loads one of the host's NSS modules, such as `myhostname` (rust-lang/rust#100711).
-/// The host's `getent` can load them. A host without it, such as a minimal image, is unlikely to have any.
+/// A static binary cannot use the host's NSS modules, such as `mdns` and `myhostname`: musl ignores them, and glibc
+/// crashes (rust-lang/rust#100711). The host's `getent` can. A host without it is unlikely to have any.
 pub(super) fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
-    if cfg!(all(
-        target_os = "linux",
-        target_env = "gnu",
-        target_feature = "crt-static"
-    )) && let Ok(output) = Command::new("getent").args(["ahosts", "--", name]).output()
+    // No `--` before the name, because a `getent` without options would look it up.
+    if cfg!(all(target_os = "linux", target_feature = "crt-static"))
+        && !name.starts_with('-')
+        && let Ok(output) = Command::new("getent").args(["ahosts", name]).output()
     {
         if output.status.code() == Some(GETENT_NOT_FOUND) {
             return Err(io::Error::other(format!("cannot resolve the name {name}")));

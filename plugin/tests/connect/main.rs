@@ -382,11 +382,11 @@ fn uses_http_proxy_only_if_a_direct_connection_fails() {
         .sends(proxy, &["CONNECT 127.2:"]);
 }
 
-#[cfg(all(target_os = "linux", target_env = "gnu", target_feature = "crt-static"))]
+#[cfg(all(target_os = "linux", target_feature = "crt-static"))]
 #[test]
 fn static_binary_resolves_names_with_getent() {
     let setup = Setup::new();
-    // `getent ahosts -- NAME` runs the script `ahosts`.
+    // `getent ahosts NAME` runs the script `ahosts`.
     std::os::unix::fs::symlink("/bin/sh", setup.home.join("getent")).unwrap();
     setup.config("server: 'http://localhost:PORT'", "");
     setup
