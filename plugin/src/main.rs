@@ -18,13 +18,24 @@ mod problems;
 mod snapshot;
 
 use std::process::ExitCode;
+use std::{panic, thread};
 
 use clap::Parser;
 
 use crate::args::Args;
 
+/// As on Linux and macOS. The main thread has only 1 MiB on Windows, and the YAML parser is recursive.
+const STACK_SIZE: usize = 8 << 20;
+
+fn main() -> ExitCode {
+    match thread::Builder::new().stack_size(STACK_SIZE).spawn(run) {
+        Ok(thread) => thread.join().unwrap_or_else(|cause| panic::resume_unwind(cause)),
+        Err(_) => run(),
+    }
+}
+
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
+async fn run() -> ExitCode {
     if let Some(words) = completion::requested(std::env::args_os()) {
         completion::print(&words).await;
         return ExitCode::SUCCESS;
