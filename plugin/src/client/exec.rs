@@ -1,6 +1,8 @@
 //! Runs an exec credential plugin.
 
+use std::env;
 use std::io::{IsTerminal, stdin};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -47,7 +49,8 @@ pub(super) fn run(plugin: &Exec, cluster: &Cluster) -> Result<Status> {
     };
     let request = json!({"apiVersion": plugin.api_version, "kind": "ExecCredential", "spec": spec});
     let variables = plugin.env.iter().flatten();
-    let output = Command::new(program)
+    let found = cfg!(windows).then(|| with_windows_extension(program)).flatten();
+    let output = Command::new(found.as_ref().unwrap_or(program))
         .args(plugin.args.iter().flatten())
         .envs(variables.filter_map(|it| Some((given(&it.name)?, it.value.as_deref().unwrap_or_default()))))
         .env("KUBERNETES_EXEC_INFO", request.to_string())
@@ -71,6 +74,22 @@ pub(super) fn run(plugin: &Exec, cluster: &Cluster) -> Result<Status> {
     status
         .filter(|it| given(&it.token).or(given(&it.client_certificate_data)).is_some())
         .with_context(|| format!("{name} did not print an ExecCredential with a token or a certificate"))
+}
+
+/// Finds `gcloud.cmd` for `gcloud`, as kubectl does. [`Command`] tries only `.exe`.
+fn with_windows_extension(program: &Path) -> Option<PathBuf> {
+    let files: Vec<_> = if program.components().count() > 1 {
+        vec![program.to_owned()]
+    } else {
+        let path = env::var_os("PATH")?;
+        // Like kubectl, never runs a program just because it is in the current directory.
+        let directories = env::split_paths(&path).filter(|it| it.is_absolute());
+        directories.map(|it| it.join(program)).collect()
+    };
+    files
+        .iter()
+        .flat_map(|file| ["com", "exe", "bat", "cmd"].map(|it| file.with_added_extension(it)))
+        .find(|it| it.is_file())
 }
 
 fn describe(cluster: &Cluster) -> Result<ExecAuthCluster> {

@@ -117,7 +117,7 @@ impl Kubeconfig {
         let paths: Vec<PathBuf> = match (explicit, list) {
             (Some(path), _) => vec![path.to_owned()],
             (None, Some(list)) => env::split_paths(&list).collect(),
-            (None, None) => Vec::from_iter(env::home_dir().map(|home| home.join(".kube").join("config"))),
+            (None, None) => Vec::from_iter(default_path()),
         };
         let mut merged = Self::default();
         for path in paths {
@@ -170,6 +170,19 @@ impl Kubeconfig {
             self.users.entry(name.unwrap_or_default()).or_insert(user);
         }
     }
+}
+
+/// `~/.kube/config`. On Windows, kubectl takes the first of three home directories that has the file.
+fn default_path() -> Option<PathBuf> {
+    let variable = |name: &str| env::var_os(name).filter(|it| cfg!(windows) && !it.is_empty());
+    let on_drive = variable("HOMEDRIVE").zip(variable("HOMEPATH"));
+    let preferred = [
+        variable("HOME").map(PathBuf::from),
+        on_drive.map(|(drive, path)| Path::new(&drive).join(path)),
+    ];
+    let config = |home: PathBuf| home.join(".kube").join("config");
+    let found = preferred.into_iter().flatten().map(config).find(|it| it.exists());
+    found.or_else(|| env::home_dir().map(config))
 }
 
 /// An error gives only the position, because the parser's message may quote a secret.

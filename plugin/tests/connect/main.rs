@@ -17,6 +17,12 @@ const SECRET: &str = "hunter2";
 const CLUSTER: &str = "server: 'https://127.0.0.1:PORT', certificate-authority: ca.crt";
 /// Only the mock, as a proxy, can reach this name.
 const BEHIND_PROXY: &str = "server: 'https://api.test:6443', certificate-authority: ca.crt";
+/// A program that prints a file, and its arguments before the file's name.
+const CAT: (&str, &[&str]) = if cfg!(windows) {
+    ("cmd", &["/c", "type"])
+} else {
+    ("/bin/cat", &[])
+};
 
 /// A home directory whose `.kube` has the certificates, and a mock.
 struct Setup {
@@ -59,14 +65,19 @@ impl Setup {
         self.write(".kube/config", &text)
     }
 
-    /// Runs `status`, and returns standard error if it fails. A word such as `A=b` sets a variable.
+    /// Runs `status`, and returns standard error if it fails. A word such as `A=b` or `A=~/b` sets a variable.
     fn run(&self, line: &str) -> Result<(), String> {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kubectl-ferrolb"));
         command.arg("status").current_dir(&self.home).env_clear();
         command.env("HOME", &self.home).env("USERPROFILE", &self.home);
+        // Windows cannot open sockets without it.
+        command.envs(std::env::var_os("SystemRoot").map(|it| ("SystemRoot", it)));
         for word in self.with_port(line).split_whitespace() {
             match word.split_once('=').filter(|_| !word.starts_with('-')) {
-                Some((name, value)) => command.env(name, value),
+                Some((name, value)) => match value.strip_prefix("~/") {
+                    Some(path) => command.env(name, self.home.join(path)),
+                    None => command.env(name, value),
+                },
                 None => command.arg(word),
             };
         }
@@ -290,6 +301,31 @@ fn runs_a_credential_plugin_once() {
         .fails("", "(Install it)");
 }
 
+#[cfg(windows)]
+#[test]
+fn finds_a_batch_file_without_its_extension() {
+    let setup = Setup::new();
+    setup
+        .write(".kube/login.cmd", "@type credential\r\n")
+        .write("credential", r#"{"status": {"token": "t"}}"#);
+    setup
+        .config(CLUSTER, "exec: {command: ./login}")
+        .sends("", &["Bearer t"]);
+    setup
+        .config(CLUSTER, "exec: {command: login}")
+        .sends("PATH=~/.kube", &["Bearer t"]);
+    setup.fails("PATH=.kube", "cannot start the credential plugin login");
+}
+
+#[cfg(windows)]
+#[test]
+fn uses_the_first_home_directory_that_has_a_kubeconfig() {
+    let setup = Setup::new();
+    setup.config(CLUSTER, "token: t");
+    setup.sends("HOME=~/absent", &["Bearer t"]);
+    setup.sends("USERPROFILE=~/absent", &["Bearer t"]);
+}
+
 #[test]
 fn sends_credentials_over_http_only_if_the_kubeconfig_says_so() {
     let setup = Setup::new();
@@ -302,7 +338,6 @@ fn sends_credentials_over_http_only_if_the_kubeconfig_says_so() {
         .sends("", &["!authorization"]);
 }
 
-#[cfg(unix)]
 #[test]
 fn gets_a_token_from_the_gcp_auth_provider() {
     let setup = Setup::new();
@@ -313,22 +348,24 @@ fn gets_a_token_from_the_gcp_auth_provider() {
         )
     };
     gcp("access-token: stored, expiry: '2120-01-01T00:00:00Z'").sends("", &["Bearer stored"]);
-    let expired = "access-token: stored, expiry: '2020-01-01T00:00:00Z', cmd-path: /bin/cat, \
+    let expired = "access-token: stored, expiry: '2020-01-01T00:00:00Z', \
                    token-key: '{.credential.token}', expiry-key: '{.credential.expiry}'";
     setup.write(
         "printed",
         r#"{"credential": {"token": "fresh", "expiry": "2120-01-01T00:00:00Z"}}"#,
     );
-    gcp(&format!("{expired}, cmd-args: printed")).sends("", &["Bearer fresh"]);
-    gcp(&format!("{expired}, cmd-args: {SECRET}")).fails("", "the gcp auth-provider gave no token");
+    let (cat, args) = (CAT.0, CAT.1.join(" "));
+    let prints = |file: &str| gcp(&format!("{expired}, cmd-path: {cat}, cmd-args: {args} {file}"));
+    prints("printed").sends("", &["Bearer fresh"]);
+    prints(SECRET).fails("", "the gcp auth-provider gave no token");
     setup.sends("--token given", &["Bearer given"]);
 }
 
-#[cfg(unix)]
 #[test]
 fn accepts_unusual_combinations_of_credentials() {
     let setup = Setup::new();
-    let exec = "exec: {command: /bin/cat, args: [credential], interactiveMode: Always}";
+    let (cat, args) = (CAT.0, [CAT.1, &["credential"]].concat());
+    let exec = format!("exec: {{command: {cat}, args: {args:?}, interactiveMode: Always}}");
     let both = format!("client-certificate: v1.crt, client-key: v1.key, {exec}");
     // The credential plugin fails until its file exists.
     setup
