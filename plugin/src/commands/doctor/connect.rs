@@ -63,12 +63,15 @@ pub(super) async fn run(snapshot: &Snapshot, namespace: Option<&str>) -> (Vec<Co
             it.port,
         )
     });
-    let table = fs::read_to_string(neighbors::TABLE).unwrap_or_default();
-    let foreign = neighbors::check(snapshot, &connections, &table);
+    let table = fs::read_to_string(neighbors::TABLE).ok();
+    let foreign = neighbors::check(snapshot, &connections, table.as_deref().unwrap_or_default());
     let ours = connections.iter().filter(|it| !foreign.contains_key(&it.address));
     let ours: Vec<_> = ours.cloned().collect();
     let mut findings: Vec<_> = foreign.into_values().collect();
     findings.extend(cause::findings(snapshot, &ours));
+    if table.is_none() && connections.iter().any(|it| it.address.is_ipv4()) {
+        findings.push(neighbors::skipped());
+    }
     if omitted > 0 {
         let message = format!("Only {MAX_CONNECTIONS} ports were tried, and {omitted} were not.");
         let finding = Finding::warning("CheckSkipped", "Connections", message);

@@ -49,6 +49,14 @@ pub(super) fn check(
     entries.collect()
 }
 
+/// The warning for a machine without [`TABLE`].
+pub(super) fn skipped() -> Finding {
+    let message = format!("The check for another host that uses an address needs Linux's {TABLE}.");
+    Finding::warning("CheckSkipped", "ARP table", message).with_fix(
+        "If a connection fails or reaches the wrong host, compare `arp -a` with status.owner.macAddress in: kubectl get addressclaim ADDRESS -o yaml",
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use ferrolb_core::k8s::service::ServiceKey;
