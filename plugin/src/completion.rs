@@ -146,6 +146,15 @@ mod tests {
     }
 
     #[test]
+    fn recognizes_its_name_with_a_directory_or_an_extension() {
+        let words = |program: &str| requested([program, "st"].into_iter().map(OsString::from));
+        for program in ["bin/kubectl_complete-ferrolb", "kubectl_complete-ferrolb.exe"] {
+            assert_eq!(words(program), Some(vec!["st".to_owned()]), "{program}");
+        }
+        assert_eq!(words("kubectl-ferrolb.exe"), None);
+    }
+
+    #[test]
     fn connects_with_the_flags_typed_so_far() {
         for line in ["--context a move --as=b", "explain --as b --context=a -n"] {
             let words: Vec<_> = line.split(' ').map(str::to_owned).collect();

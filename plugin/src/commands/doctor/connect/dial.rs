@@ -98,6 +98,9 @@ mod tests {
     async fn a_port_without_a_listener_refuses() {
         let reserved = TcpSocket::new_v4().unwrap();
         reserved.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        // macOS drops a SYN for a port that is bound but not connected.
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let reserved = reserved.connect(listener.local_addr().unwrap()).await.unwrap();
         assert_eq!(
             dial(reserved.local_addr().unwrap(), LIMIT).await.outcome,
             Outcome::Refused
