@@ -1,11 +1,14 @@
 //! `cargo xtask dist`: writes the files of a release.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use self::platform::{Os, Platform};
+use self::plugin::Executables;
 use crate::arch::Arch;
 use crate::binaries::{self, PLUGIN, SHIPPED};
 use crate::chart::{self, Values};
@@ -14,12 +17,17 @@ use crate::process;
 use crate::registry::Registry;
 use crate::workspace::Workspace;
 
+mod krew;
+mod platform;
+mod plugin;
+
 const MANIFEST: &str = "ferrolb.yaml";
 
 /// The manifest is rendered for the oldest supported version.
 const KUBERNETES: &str = "--kube-version=1.31.0";
 
-/// Write a release: multi-platform images, the chart, a single manifest, the kubectl plugin and checksums.
+/// Write a release: multi-platform images, the chart, a single manifest, the kubectl plugin with its krew
+/// manifest, and checksums.
 ///
 /// The chart and the manifest pull from --registry. Chart values apply to the manifest only. Needs Helm.
 #[derive(clap::Args)]
@@ -32,6 +40,14 @@ pub(crate) struct Args {
     /// Where to write the files.
     #[arg(long, value_name = "DIRECTORY", default_value = "target/dist")]
     output: PathBuf,
+    /// Also pack the macOS and Windows plugins in DIRECTORY, named like kubectl-ferrolb-darwin-arm64 and
+    /// kubectl-ferrolb-windows-amd64.exe.
+    #[arg(long, value_name = "DIRECTORY")]
+    plugins: Option<PathBuf>,
+    /// Where krew downloads the plugin's archives [default: this version's release in github.com/OWNER/ferrolb if
+    /// the registry is ghcr.io/OWNER, otherwise in github.com/ferrolb/ferrolb].
+    #[arg(long, value_name = "URL", value_parser = krew::parse_download_url)]
+    download_url: Option<String>,
     #[command(flatten)]
     values: Values,
     #[command(flatten)]
@@ -41,6 +57,12 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let Args { registry, output, .. } = args;
+    let mut plugins = match &args.plugins {
+        Some(directory) => {
+            plugin::read_prebuilt(directory).with_context(|| format!("--plugins {}", directory.display()))?
+        }
+        None => Executables::new(),
+    };
     if args.push {
         registry.check()?;
     }
@@ -74,11 +96,14 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     files.extend(SHIPPED.map(|name| format!("{name}.tar")));
     // A separate build keeps the features of the plugin's dependencies out of the images.
     for (arch, directory) in build(&[PLUGIN])? {
-        let file = format!("{PLUGIN}-linux-{arch}");
-        fs::copy(directory.join(PLUGIN), output.join(&file))
-            .with_context(|| format!("cannot write {file}"))?;
+        let platform = Platform { os: Os::Linux, arch };
+        let (source, file) = (directory.join(PLUGIN), platform.bare_binary());
+        let executable = fs::read(&source).with_context(|| format!("cannot read {}", source.display()))?;
+        plugins.insert(platform, executable);
+        fs::copy(source, output.join(&file)).with_context(|| format!("cannot write {file}"))?;
         files.push(file);
     }
+    files.extend(write_plugin_archives(workspace, args, &plugins)?);
     write_checksums(output, &files)?;
     if args.push {
         SHIPPED
@@ -110,6 +135,30 @@ fn stamp_chart(workspace: &Workspace, registry: &str) -> Result<PathBuf> {
     let annotation = format!("annotations:\n  ferrolb.io/published-to: {registry}\n");
     fs::write(&metadata, fs::read_to_string(&metadata)? + &annotation)?;
     Ok(copy)
+}
+
+/// Writes an archive per platform and the krew manifest, and returns their file names.
+fn write_plugin_archives(workspace: &Workspace, args: &Args, plugins: &Executables) -> Result<Vec<String>> {
+    let license = fs::read(workspace.root().join(plugin::LICENSE)).context("cannot read the license")?;
+    let mut files = Vec::new();
+    let mut write = |file: String, bytes: &[u8]| -> Result<()> {
+        fs::write(args.output.join(&file), bytes).with_context(|| format!("cannot write {file}"))?;
+        files.push(file);
+        Ok(())
+    };
+    let mut digests = BTreeMap::new();
+    for (&platform, executable) in plugins {
+        let archive = plugin::archive(platform, executable, &license)?;
+        write(platform.archive(), &archive)?;
+        digests.insert(platform, image::digest(&archive));
+    }
+    let download_url = args
+        .download_url
+        .clone()
+        .unwrap_or_else(|| krew::default_download_url(&args.registry.path));
+    let manifest = krew::manifest(&download_url, &digests);
+    write(krew::MANIFEST.to_owned(), manifest.as_bytes())?;
+    Ok(files)
 }
 
 fn write_checksums(directory: &Path, files: &[String]) -> Result<()> {
