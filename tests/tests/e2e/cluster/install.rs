@@ -7,10 +7,12 @@ use ferrolb_tests::chart;
 use ferrolb_tests::lab::registry::Registry;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::timeouts::SETTLING;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::fixtures;
 use crate::shell;
+
+mod dist;
 
 const POOL: &str = "192.0.2.200-192.0.2.240";
 
@@ -56,40 +58,6 @@ async fn the_readmes_command_gives_an_empty_cluster_an_external_ip() -> Result<(
     user.run(&format!("{upgrade} --set datapath.enabled=false"))?;
     user.wait_datapath("").await?;
     fixtures::wait_served(&user.lab, &user.lab.wait_addresses("web", 1).await?).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_release_installs_from_its_chart_and_from_its_manifest() -> Result<()> {
-    let user = User::start(1).await?;
-    let dist = "cargo xtask dist --output . --registry $REGISTRY";
-    let pools = "--set 'addressPools[0].name=a,addressPools[0].addresses[0]=192.0.2.200'";
-    user.is_refused(&format!("{dist} {pools}"), "addressPools: ")?;
-    user.run(&format!("{dist}/unpushed --arch $ARCH"))?;
-    user.run("./kubectl-ferrolb-linux-$ARCH --help | grep explain")?;
-    for name in ["controller", "speaker"] {
-        user.lab
-            .node("n1")?
-            .load_image(&user.lab.home().path(&format!("user/ferrolb-{name}.tar")))?;
-    }
-    user.run("kubectl apply -f ferrolb.yaml")?;
-    fixtures::wait_rolled_out(&user.lab, "daemonset/ferrolb-speaker")?;
-    user.lab.create_pool("home", &[POOL]).await?;
-    user.serve().await?;
-    user.run("kubectl delete service web; kubectl delete -f ferrolb.yaml --cascade=foreground")?;
-
-    // The node must pick its own platform, because the other one's programs are empty files.
-    let empty = "for arch in amd64 arm64; do mkdir -p $arch; for name in $ARCH/*; do \
-                 [ $arch = $ARCH ] || touch $arch/${name#*/}; done; done";
-    user.run(&format!("{empty}; {dist} --push && sha256sum --check SHA256SUMS"))?;
-    let image = format!("docker://$REGISTRY/ferrolb-speaker:{}", env!("CARGO_PKG_VERSION"));
-    let index: Value = user
-        .run(&format!("skopeo inspect --raw --tls-verify=false {image}"))?
-        .parse()?;
-    let platforms = [0, 1].map(|n| &index["manifests"][n]["platform"]["architecture"]);
-    assert_eq!(platforms, ["amd64", "arm64"]);
-    user.run("helm install ferrolb ./ferrolb-*.tgz -n ferrolb-system --create-namespace --wait")?;
-    user.lab.create_pool("home", &[POOL]).await?;
-    user.serve().await
 }
 
 /// A shell outside the checkout, in which `cargo xtask` packs the binaries under test instead of building them.
