@@ -1,4 +1,4 @@
-# Calls only xtask, so every failure can be reproduced locally.
+# Each job is one cargo command, so every failure can be reproduced locally.
 name: ci
 on:
   push:
@@ -36,8 +36,21 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
-      - run: sudo apt-get update && sudo apt-get install --yes gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+      - uses: mamba-org/setup-micromamba@v2
       - run: cargo xtask image --arch arm64
+
+  # The release workflow also runs the tests, on both architectures.
+  plugin:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, windows-2025]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - run: cargo check --locked --package kubectl-ferrolb --all-targets
 
   test:
     runs-on: ubuntu-24.04
