@@ -6,8 +6,11 @@
 #![allow(clippy::print_stdout, reason = "command-line output")]
 
 use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_core::net::address::claim_name;
@@ -15,13 +18,15 @@ use ferrolb_crds::AddressClaim;
 use k8s_openapi::api::core::v1::Service;
 use kube::Api;
 
+use self::picture::{Failover, Share};
 use self::progress::{show, step};
 use crate::chart;
 use crate::lab::host::Host;
 use crate::lab::network::LanHost;
 use crate::lab::{Lab, clock, eventually};
-use crate::survival::{Event, Failure, Flow, Load, Outcome, Traffic, outcomes};
+use crate::survival::{Event, Failure, Flow, FlowLog, Load, Outcome, Traffic, outcomes};
 
+mod picture;
 mod progress;
 
 const POOL: &str = include_str!("demo/pool.yaml");
@@ -42,7 +47,7 @@ const LOAD: Load = Load {
 };
 
 /// Start a local cluster, install FerroLB, serve a page and measure a failover.
-#[derive(clap::Args, Clone, Copy, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 pub struct Args {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=9))]
@@ -50,6 +55,9 @@ pub struct Args {
     /// Leave the cluster running.
     #[arg(long)]
     keep: bool,
+    /// Also draw the measured failover as an SVG timeline in this file.
+    #[arg(long, value_name = "FILE.svg")]
+    picture: Option<PathBuf>,
 }
 
 /// An address of the Service, and its owner before the failover.
@@ -60,6 +68,9 @@ struct Vip {
 
 /// Runs the demo.
 pub async fn run(args: Args) -> Result<()> {
+    if let Some(path) = &args.picture {
+        check_writable(path)?;
+    }
     let began = clock::now();
     let title = format!(
         "starting a {}-node Kubernetes cluster (kubelet, containerd, kube-proxy) and a client",
@@ -74,7 +85,7 @@ pub async fn run(args: Args) -> Result<()> {
     install(&lab).await?;
     let vips = serve(&lab).await?;
     fetch(&lab.client_host()?, &vips).await?;
-    power_off_owner(&lab, &vips).await?;
+    power_off_owner(&lab, &vips, args.picture.as_deref()).await?;
     fetch(&lab.client_host()?, &vips).await?;
 
     if args.keep {
@@ -90,6 +101,22 @@ pub async fn run(args: Args) -> Result<()> {
     }
     println!("\nDemo finished in {:.0} s.", began.elapsed().as_secs_f64());
     Ok(())
+}
+
+/// Neither changes an existing file nor leaves a new one, in case the demo fails.
+fn check_writable(path: &Path) -> Result<()> {
+    let result = match File::create_new(path) {
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            File::options().write(true).open(path).map(drop)
+        }
+        Err(error) => Err(error),
+    };
+    result.with_context(|| cannot_write(path))
+}
+
+fn cannot_write(path: &Path) -> String {
+    format!("cannot write --picture {}", path.display())
 }
 
 /// Installs the chart with the README's own command, and the datapath.
@@ -193,7 +220,8 @@ async fn fetch(client: &Host, vips: &[Vip]) -> Result<()> {
 }
 
 /// Powers off the first address's owner and prints what happened to the client's connections.
-async fn power_off_owner(lab: &Lab, vips: &[Vip]) -> Result<()> {
+/// The picture shows that address.
+async fn power_off_owner(lab: &Lab, vips: &[Vip], picture_path: Option<&Path>) -> Result<()> {
     let victim = &vips.first().context("the Service has no address")?.owner;
     let client = lab.client_host()?;
     let flow = |vip: &Vip| Flow {
@@ -222,15 +250,62 @@ async fn power_off_owner(lab: &Lab, vips: &[Vip]) -> Result<()> {
         traffic.settle().await
     })
     .await?;
-    for (vip, outcome) in vips.iter().zip(outcomes(&[event], &traffic.stop().await?)) {
+    let logs = traffic.stop().await?;
+    let outcomes = outcomes(&[event], &logs);
+    for (vip, outcome) in vips.iter().zip(&outcomes) {
         let owner = lab.wait_owner(vip.address, Some(victim)).await?;
-        print_outcome(vip, &owner, &outcome);
+        print_outcome(vip, &owner, outcome);
+    }
+    if let Some(path) = picture_path {
+        let (log, outcome) = logs
+            .first()
+            .zip(outcomes.first())
+            .context("no traffic was recorded")?;
+        let failover = measure(lab, victim, log, outcome).await?;
+        fs::write(path, picture::draw(&failover)).with_context(|| cannot_write(path))?;
     }
     show(
         "kubectl get addressclaims",
         &lab.kubectl(["get", "addressclaims"])?,
     );
     Ok(())
+}
+
+/// Collects the picture's data from the client's log and the LAN's packet capture.
+async fn measure(lab: &Lab, victim: &str, log: &FlowLog, outcome: &Outcome) -> Result<Failover> {
+    let (address, cut) = (log.flow.vip, outcome.event.at);
+    let new_owner = lab.wait_owner(address, Some(victim)).await?;
+    // Captured frames carry wall-clock times.
+    let since = clock::wall_clock() - cut.elapsed();
+    let takeover = lab.oracle()?.time_to_advertise(address, &new_owner, since)?;
+    let offset = |at: Instant| {
+        let (after, before) = (
+            at.saturating_duration_since(cut),
+            cut.saturating_duration_since(at),
+        );
+        (after.as_secs_f64() - before.as_secs_f64()) * 1000.0
+    };
+    Ok(Failover {
+        address,
+        old_owner: victim.to_owned(),
+        new_owner,
+        takeover,
+        outage: outcome.outage,
+        attempts: log
+            .ended_attempts()
+            .map(|(started, succeeded)| (offset(started), succeeded))
+            .collect(),
+        failed: outcome.failed.len(),
+        survived: Share {
+            count: outcome.kept,
+            total: outcome.kept + outcome.broken.len(),
+        },
+        reset: Share {
+            count: outcome.resets.len(),
+            total: outcome.resets.len() + outcome.hung,
+        },
+        last_reset: outcome.resets.iter().max().copied().unwrap_or_default(),
+    })
 }
 
 fn print_outcome(vip: &Vip, owner: &str, outcome: &Outcome) {

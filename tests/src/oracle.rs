@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
@@ -33,6 +33,7 @@ mod rules;
 mod stalls;
 
 use capture::Capture;
+use frame::Meaning;
 use history::History;
 use logs::Logs;
 use rules::Case;
@@ -147,6 +148,22 @@ impl Oracle {
     /// Exempts an address that another program manages, or that is announced on another network.
     pub fn leave_alone(&self, address: IpAddr) {
         self.foreign.lock().insert(address);
+    }
+
+    /// The time from `since` to the next captured advertisement of a VIP on a bridge port.
+    pub(crate) fn time_to_advertise(&self, vip: IpAddr, port: &str, since: SystemTime) -> Result<Duration> {
+        let since = since.duration_since(UNIX_EPOCH)?;
+        let seen = self.capture.seen()?;
+        let is_claim = |meaning: &Meaning| matches!(meaning, Meaning::Claim(address, _) if *address == vip);
+        let mut frames = seen
+            .frames
+            .iter()
+            .filter(|frame| frame.port == port && frame.at >= since);
+        let first = frames.find(|frame| frame.meanings().iter().any(is_claim));
+        Ok(first
+            .with_context(|| format!("{port} did not advertise {vip}"))?
+            .at
+            - since)
     }
 
     /// Checks everything captured so far. The capture continues.

@@ -1,6 +1,8 @@
 //! `cargo xtask demo`: builds the artifacts and runs the demo.
 
-use anyhow::Result;
+use std::path::{self, PathBuf};
+
+use anyhow::{Context, Result};
 
 use crate::artifacts::Kubernetes;
 use crate::lab;
@@ -15,6 +17,9 @@ pub(crate) struct Args {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=9))]
     nodes: u8,
+    /// Also draw the measured failover as an SVG timeline in this file.
+    #[arg(long, value_name = "FILE.svg")]
+    picture: Option<PathBuf>,
     #[command(flatten)]
     kubernetes: Kubernetes,
 }
@@ -24,6 +29,12 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let mut arguments = vec!["demo".into(), "--nodes".into(), args.nodes.to_string().into()];
     if args.keep {
         arguments.push("--keep".into());
+    }
+    if let Some(picture) = &args.picture {
+        // The lab runs in the workspace root, which may not be the user's directory.
+        let picture = path::absolute(picture)
+            .with_context(|| format!("cannot resolve --picture {}", picture.display()))?;
+        arguments.extend(["--picture".into(), picture.into_os_string()]);
     }
     lab::start(workspace, &args.kubernetes, &arguments)
 }

@@ -72,6 +72,12 @@ impl FlowLog {
         }
     }
 
+    /// The start of each attempt that has ended, and whether it succeeded.
+    pub(crate) fn ended_attempts(&self) -> impl Iterator<Item = (Instant, bool)> {
+        let attempts = self.attempts.iter();
+        attempts.filter_map(|attempt| Some((attempt.started, attempt.outcome.as_ref()?.is_ok())))
+    }
+
     pub(super) fn open(&self) -> impl Iterator<Item = &Connection> {
         let connections = self.connections.iter();
         connections.filter(|connection| connection.ended.is_none())

@@ -1,6 +1,7 @@
 //! The demo installs FerroLB, fetches a page over IPv4 and IPv6, and holds connections through a power cut.
 
 use std::collections::BTreeSet;
+use std::{env, fs, process};
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_tests::chart;
@@ -14,15 +15,35 @@ const ADDRESSES: [&str; 2] = ["192.0.2.200", "2001:db8::200"];
 #[tokio::test(flavor = "multi_thread")]
 async fn demo_reports_failover_and_cleans_up() -> Result<()> {
     let terminal = Terminal::open()?;
-    let demo = terminal.start(&["demo"])?;
+    let path = env::temp_dir().join(format!("ferrolb-demo-{}.svg", process::id()));
+    let demo = terminal.start(&["demo", "--picture", &path.to_string_lossy()])?;
     let lab = demo.lab().await?;
     let printed = demo.end().await?.success()?.output;
+    let picture = fs::read_to_string(&path).context("the demo wrote no picture")?;
+    fs::remove_file(&path)?;
     terminal.check_gone(&lab)?;
 
     everything_is_installed(&printed)?;
     a_page_is_fetched(&printed)?;
     connections_survive_the_owner(&printed)?;
+    picture_matches_the_output(&picture, &printed)?;
     ensure!(printed.contains("\nDemo finished in "), "{printed}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn demo_rejects_unwritable_picture_before_starting() -> Result<()> {
+    let terminal = Terminal::open()?;
+    let directory = env!("CARGO_MANIFEST_DIR");
+    for path in [directory.to_owned(), format!("{directory}/missing/demo.svg")] {
+        let done = terminal.run(&["demo", "--picture", &path]).await?;
+        let error = format!("cannot write --picture {path}: ");
+        ensure!(
+            done.status.code() == Some(1) && done.complaints.contains(&error),
+            "{done:?}"
+        );
+        ensure!(done.output.is_empty(), "a step started: {done:?}");
+    }
     Ok(())
 }
 
@@ -108,6 +129,53 @@ fn connections_survive_the_owner(printed: &str) -> Result<()> {
         ensure!(failed < opened, "{printed}");
     }
     Ok(())
+}
+
+fn picture_matches_the_output(picture: &str, printed: &str) -> Result<()> {
+    let [address, _] = ADDRESSES;
+    let (_, result) = printed
+        .split_once(&format!("\n{address}: moved "))
+        .with_context(|| format!("{address} did not move: {printed}"))?;
+    let nodes = result.lines().next().unwrap_or_default();
+    let (kept, held) = ratio(result, "connections to pods on other nodes survived")?;
+    let (reset, lost) = ratio(result, "connections to the lost pod were reset")?;
+    let (failed, _) = ratio(result, "new connections failed")?;
+    let outage = between(result, "all within ", " ms")?;
+    for expected in [
+        format!("Failover of {address} "),
+        format!("moved {nodes} in "),
+        format!("New connections that failed: {failed}."),
+        match failed {
+            0 => "no new connection failed".to_owned(),
+            _ => format!("new connections failed for {outage} ms"),
+        },
+        format!(">{kept} of {held} connections to pods on other nodes"),
+        format!(" {reset} of {lost} connections to the pod on "),
+        format!("reset within {} ms", between(result, "reset within ", " ms")?),
+    ] {
+        ensure!(
+            picture.contains(&expected),
+            "the picture lacks {expected:?}: {picture}\n{printed}"
+        );
+    }
+    let marks = between(picture, r#"<g id="attempts">"#, "</g>")?;
+    // The picture starts before the period that the printed count covers.
+    let crosses = u32::try_from(marks.matches("<path").count())?;
+    ensure!(
+        crosses >= failed && marks.contains("<circle"),
+        "expected at least {failed} crosses among dots: {picture}"
+    );
+    Ok(())
+}
+
+/// The text between the first `before` and the next `after`.
+fn between<'a>(text: &'a str, before: &str, after: &str) -> Result<&'a str> {
+    let found = text
+        .split_once(before)
+        .and_then(|(_, rest)| rest.split_once(after));
+    Ok(found
+        .with_context(|| format!("no {before:?} before {after:?}: {text}"))?
+        .0)
 }
 
 /// Reads the first line of the form `N of M what`.
