@@ -2,6 +2,8 @@
 
 #![allow(clippy::print_stdout, reason = "command-line output")]
 
+use std::mem::ManuallyDrop;
+
 use anyhow::{Result, bail};
 use clap::Subcommand;
 
@@ -10,6 +12,7 @@ use crate::lab::home::LabId;
 use crate::lab::kube_proxy::ProxyMode;
 use crate::lab::network::MAX_NODES;
 use crate::lab::node::NodeKind;
+use crate::lab::ssh::SUDO_PASSWORD;
 use crate::lab::teardown::tear_down;
 use crate::lab::{Lab, clock};
 
@@ -42,6 +45,9 @@ pub struct UpArgs {
     /// Start an image registry instead of preloading FerroLB's images, to try `cargo xtask install`.
     #[arg(long)]
     pub registry: bool,
+    /// Start sshd on the nodes instead of preloading FerroLB's images, to try `cargo xtask install --ssh`.
+    #[arg(long)]
+    pub ssh: bool,
     /// Stay in the foreground and remove the cluster on Ctrl-C.
     #[arg(long)]
     pub foreground: bool,
@@ -59,18 +65,29 @@ pub async fn run(command: Command) -> Result<()> {
 async fn up(args: UpArgs) -> Result<()> {
     let started = clock::now();
     let mut builder = Lab::builder().nodes(args.nodes, args.kind).proxy(args.proxy);
-    if args.registry {
+    let is_empty = args.registry || args.ssh;
+    if is_empty {
         builder = builder.without_product_images();
     }
     let lab = builder.start().await?;
     println!("ready after {:.1} s", started.elapsed().as_secs_f64());
+    // The lab's teardown ends their processes.
     if args.registry {
-        // The lab's teardown ends its processes.
-        let registry = std::mem::ManuallyDrop::new(lab.start_registry().await?);
+        let registry = ManuallyDrop::new(lab.start_registry().await?);
+        println!("registry {}", registry.address);
+    }
+    if args.ssh {
+        let ssh = ManuallyDrop::new(lab.start_ssh().await?);
         println!(
-            "registry {}, unused addresses 192.0.2.200-192.0.2.240",
-            registry.address
+            "ssh users: root, admin (sudo), careful (sudo with the password {SUDO_PASSWORD:?}), guest (no sudo)"
         );
+        println!(
+            "  export PATH={}:$PATH    # ssh from the LAN",
+            ssh.directory.display()
+        );
+    }
+    if is_empty {
+        println!("unused addresses 192.0.2.200-192.0.2.240");
         println!(
             "  export PATH={}:$PATH    # kubectl and helm",
             lab.artifacts().tools().display()

@@ -65,6 +65,7 @@ pub mod replay;
 mod setup;
 mod shared;
 mod speaker_state;
+pub mod ssh;
 pub mod teardown;
 mod workload;
 pub mod writes;

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 
 pub(crate) use self::kubernetes::Kubernetes;
 use self::packages::{Apt, NEIGHBORS};
-use self::unpacked::{ARPING, CONTAINERD, PROMETHEUS, REGISTRY};
+use self::unpacked::{ARPING, CONTAINERD, PROMETHEUS, REGISTRY, SSH_SERVER};
 use crate::arch::Arch;
 use crate::binaries::{self, Profile};
 use crate::release::Release;
@@ -103,6 +103,17 @@ impl<'a> Artifacts<'a> {
         packages::ensure_these(&mut self.apt, &[("skopeo", "skopeo")])?;
         let registry = REGISTRY.ensure(self.workspace, &mut self.apt)?;
         link(&registry, &self.directory.join(REGISTRY.name))
+    }
+
+    /// Adds ssh, and sshd and sudo for the nodes.
+    pub(crate) fn add_ssh(&mut self) -> Result<()> {
+        let _lock = self.workspace.lock_cache()?;
+        packages::ensure_these(
+            &mut self.apt,
+            &[("/usr/bin/ssh", "openssh-client"), ("script", "bsdutils")],
+        )?;
+        let server = SSH_SERVER.ensure(self.workspace, &mut self.apt)?;
+        link(&server, &self.directory.join(SSH_SERVER.name))
     }
 
     /// Adds QEMU, a kernel for each architecture, and a quick build of FerroLB for the foreign one.

@@ -33,6 +33,9 @@ enum Verb {
         /// Start an image registry instead of preloading FerroLB's images, to try `cargo xtask install`.
         #[arg(long)]
         registry: bool,
+        /// Start sshd on the nodes instead of preloading FerroLB's images, to try `cargo xtask install --ssh`.
+        #[arg(long)]
+        ssh: bool,
         #[command(flatten)]
         kubernetes: Kubernetes,
     },
@@ -54,18 +57,25 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
             kind,
             proxy,
             registry,
+            ssh,
             kubernetes,
         } => {
             arguments.push("up".into());
             for (flag, value) in [("nodes", &nodes.to_string()), ("kind", kind), ("proxy", proxy)] {
                 arguments.push(format!("--{flag}={value}").into());
             }
-            if !registry {
+            if !registry && !ssh {
                 return lab::start(workspace, kubernetes, &arguments);
             }
-            arguments.push("--registry".into());
             let mut artifacts = Artifacts::prepare(workspace, kubernetes, Profile::Lab)?;
-            artifacts.add_registry()?;
+            if *registry {
+                arguments.push("--registry".into());
+                artifacts.add_registry()?;
+            }
+            if *ssh {
+                arguments.push("--ssh".into());
+                artifacts.add_ssh()?;
+            }
             lab::run(workspace, Some(&artifacts), &arguments)
         }
         // `down` and `status` need only `ferrolb-lab`, not the other artifacts.

@@ -86,6 +86,7 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
     let mut artifacts = Artifacts::prepare(workspace, &args.kubernetes, profile)?;
     artifacts.add_neighbors()?;
     artifacts.add_registry()?;
+    artifacts.add_ssh()?;
     artifacts.add_prometheus()?;
     if full {
         // First, because they fail in a shallow clone.

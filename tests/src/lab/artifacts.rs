@@ -130,6 +130,11 @@ impl Artifacts {
         self.directory.join("docker-registry/usr/bin/docker-registry")
     }
 
+    /// The root of the packages `openssh-server` and `sudo`.
+    pub fn ssh_server(&self) -> PathBuf {
+        self.directory.join("ssh-server")
+    }
+
     /// The directory of `prometheus` and `promtool`.
     pub fn prometheus(&self) -> PathBuf {
         self.directory.join("prometheus/usr/bin")

@@ -36,6 +36,20 @@ pub(super) const PROMETHEUS: Unpacked = Unpacked {
     fetch: &[&["download", "^(prometheus|promtool)$"]],
 };
 
+/// Installing them would start a system service and change who may become root. Includes any missing libraries.
+pub(super) const SSH_SERVER: Unpacked = Unpacked {
+    name: "ssh-server",
+    fetch: &[&[
+        "install",
+        "--download-only",
+        "--reinstall",
+        "--no-install-recommends",
+        "--yes",
+        "openssh-server",
+        "sudo",
+    ]],
+};
+
 /// Two conflicting packages: iputils provides `usr/bin/arping`, and Thomas Habets' version `usr/sbin/arping`, along
 /// with any missing libraries.
 pub(super) const ARPING: Unpacked = Unpacked {

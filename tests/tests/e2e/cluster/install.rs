@@ -1,10 +1,11 @@
-//! `cargo xtask install` and `dist`, with a real registry and nodes that have no FerroLB image.
+//! `cargo xtask install` and `dist`, with nodes that have no FerroLB image.
 
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use ferrolb_tests::chart;
 use ferrolb_tests::lab::registry::Registry;
+use ferrolb_tests::lab::ssh::Ssh;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::timeouts::SETTLING;
 use serde_json::json;
@@ -13,61 +14,33 @@ use super::fixtures;
 use crate::shell;
 
 mod dist;
+mod registry;
+mod ssh;
 
 const POOL: &str = "192.0.2.200-192.0.2.240";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_readmes_command_gives_an_empty_cluster_an_external_ip() -> Result<()> {
-    let user = User::start(2).await?;
-    let readme = chart::readme()?;
-    let install = readme
-        .lines()
-        .find(|line| line.starts_with("cargo xtask install "))
-        .context("no install command")?;
-    let install = install
-        .replace("registry.example.org", &user.registry.address)
-        .replace("192.168.1.", "192.0.2.");
-
-    for (command, message) in [
-        (format!("PATH=/nonexistent; {install}"), "helm is not in the PATH"),
-        (install.replace(POOL, "192.0.2.200-240"), "Write a range in full"),
-        (install.replace(POOL, "192.0.2.0/24"), "192.0.2.11 of node n1"),
-        // Nothing listens in a new network namespace.
-        (
-            format!("wrapper='unshare --net'; {install}"),
-            "cannot reach the container registry",
-        ),
-        (format!("{install} --set logFormat=xml"), "logFormat"),
-    ] {
-        user.is_refused(&command, message)?;
-    }
-    let objects = user.run("kubectl get namespaces,crds,clusterroles -o name")?;
-    ensure!(!objects.contains("ferrolb"), "{objects}");
-
-    let printed = user.run(&install)?;
-    ensure!(printed.contains("kubectl expose"), "{printed}");
-    user.serve().await?;
-    user.wait_datapath("Direct").await?;
-    user.is_refused(&install.replace(".240", ".210"), "the pool home exists")?;
-
-    // Another run keeps the pool and the values.
-    let upgrade = "cargo xtask install --registry ${REGISTRY/127.0.0.1/localhost} --pull-from $REGISTRY";
-    user.run(upgrade)?;
-    user.run("kubectl annotate service web ferrolb.io/datapath=false")?;
-    user.wait_datapath("Disabled").await?;
-    user.run(&format!("{upgrade} --set datapath.enabled=false"))?;
-    user.wait_datapath("").await?;
-    fixtures::wait_served(&user.lab, &user.lab.wait_addresses("web", 1).await?).await
-}
-
 /// A shell outside the checkout, in which `cargo xtask` packs the binaries under test instead of building them.
 struct User {
-    registry: Registry,
+    registry: Option<Registry>,
+    ssh: Option<Ssh>,
     lab: Lab,
 }
 
 impl User {
+    /// A cluster with a registry.
     async fn start(nodes: u8) -> Result<Self> {
+        let mut user = Self::start_cluster(nodes).await?;
+        user.registry = Some(user.lab.start_registry().await?);
+        Ok(user)
+    }
+
+    async fn start_with_ssh(nodes: u8) -> Result<Self> {
+        let mut user = Self::start_cluster(nodes).await?;
+        user.ssh = Some(user.lab.start_ssh().await?);
+        Ok(user)
+    }
+
+    async fn start_cluster(nodes: u8) -> Result<Self> {
         let lab = Lab::builder()
             .pod_nodes(nodes)
             .keep_nodes_ready()
@@ -75,7 +48,8 @@ impl User {
             .start()
             .await?;
         let user = Self {
-            registry: lab.start_registry().await?,
+            registry: None,
+            ssh: None,
             lab,
         };
         let artifacts = user.lab.artifacts();
@@ -92,12 +66,22 @@ impl User {
         let (home, tools) = (self.lab.home().path("user"), self.lab.artifacts().tools());
         let built = Path::new(env!("CARGO_BIN_EXE_ferrolb-lab")).with_file_name("");
         let (kubeconfig, xtask) = (self.lab.kubeconfig(), chart::source().join("xtask"));
+        let registry = self
+            .registry
+            .iter()
+            .map(|registry| format!("REGISTRY={}/ferrolb", registry.address));
+        let ssh = self
+            .ssh
+            .iter()
+            .map(|ssh| format!("SSH={:?}; PATH=$SSH:$PATH", ssh.directory));
+        let (registry, ssh) = (String::from_iter(registry), String::from_iter(ssh));
         let setup = format!(
             r#"mkdir -p {home:?}; cd {home:?}
             export HOME=$PWD CARGO_TARGET_DIR=$PWD PATH={tools:?}:$PATH KUBECONFIG={kubeconfig:?} CARGO_MANIFEST_DIR={xtask:?}
-            BUILT={built:?} REGISTRY={}/ferrolb ARCH=$(dpkg --print-architecture)
-            cargo() {{ shift; $wrapper "$BUILT/xtask" "$@" --binaries .; }}"#,
-            self.registry.address
+            {registry}
+            {ssh}
+            BUILT={built:?} ARCH=$(dpkg --print-architecture)
+            cargo() {{ shift; $wrapper "$BUILT/xtask" "$@" --binaries .; }}"#
         );
         shell::run(&[&setup, command], "")
     }
@@ -105,6 +89,12 @@ impl User {
     fn is_refused(&self, command: &str, message: &str) -> Result<()> {
         let printed = self.run(&format!("! ({command}) 2>&1"))?;
         ensure!(printed.contains(message), "{command} printed {printed}");
+        Ok(())
+    }
+
+    fn is_not_installed(&self) -> Result<()> {
+        let objects = self.run("kubectl get namespaces,crds,clusterroles -o name")?;
+        ensure!(!objects.contains("ferrolb"), "{objects}");
         Ok(())
     }
 
