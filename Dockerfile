@@ -1,15 +1,15 @@
 # Builds one image: docker build --target controller|speaker|proxy -t REGISTRY/ferrolb-NAME:TAG .
 # It cross-compiles, so --platform linux/amd64,linux/arm64 needs no emulation.
+FROM --platform=$BUILDPLATFORM mambaorg/micromamba:2 AS micromamba
+
 FROM --platform=$BUILDPLATFORM rust:1.95.0-bookworm AS build
-ARG BUILDARCH
 ARG TARGETARCH
-RUN if [ "$TARGETARCH" != "$BUILDARCH" ]; then \
-      apt-get update && apt-get install --yes "crossbuild-essential-$TARGETARCH"; \
-    fi
+# xtask installs zig with it.
+COPY --from=micromamba /bin/micromamba /usr/local/bin/
 WORKDIR /src
 COPY . .
 ENV CARGO_TARGET_DIR=/target
-RUN cargo xtask image --arch "$TARGETARCH" && mv /target/*-linux-gnu/release /out
+RUN cargo xtask image --arch "$TARGETARCH" && mv /target/*-linux-musl/release /out
 
 FROM scratch AS controller
 COPY --from=build /out/ferrolb-controller /

@@ -8,6 +8,11 @@ use ferrolb_controller::{app, crd_upgrade};
 use ferrolb_runtime::{error, logging};
 use tracing::error;
 
+/// musl's own allocator is too slow; see `docs/performance.md`.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
+
 fn main() -> ExitCode {
     let only_upgrades_crds = std::env::var(crd_upgrade::VARIABLE).is_ok_and(|value| value == "true");
     let args = if only_upgrades_crds {

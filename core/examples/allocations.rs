@@ -33,6 +33,11 @@ use ferrolb_core::time::{Now, Time, Timestamp};
 use crate::api::Api;
 use crate::objects::{mk_pool, mk_service};
 
+/// As in the controller.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
+
 const NOW: Now = Now {
     time: Time::ZERO,
     wall: Timestamp(1_800_000_000),

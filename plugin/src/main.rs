@@ -27,6 +27,11 @@ use crate::args::Args;
 /// As on Linux and macOS. The main thread has only 1 MiB on Windows, and the YAML parser is recursive.
 const STACK_SIZE: usize = 8 << 20;
 
+/// musl's own allocator is too slow; see `docs/performance.md`.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
+
 fn main() -> ExitCode {
     match thread::Builder::new().stack_size(STACK_SIZE).spawn(run) {
         Ok(thread) => thread.join().unwrap_or_else(|cause| panic::resume_unwind(cause)),

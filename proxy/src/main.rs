@@ -30,6 +30,11 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 
+/// musl's own allocator is too slow; see `docs/performance.md`.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let Err(error) = app::run(args::Args::parse()).await else {

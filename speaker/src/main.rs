@@ -5,6 +5,11 @@ use std::process::ExitCode;
 use ferrolb_speaker::app;
 use ferrolb_speaker::command_line::CommandLine;
 
+/// musl's own allocator is too slow; see `docs/performance.md`.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
+
 fn main() -> ExitCode {
     let command_line = CommandLine::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
     match app::run_with(command_line) {

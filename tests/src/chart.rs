@@ -1,4 +1,4 @@
-//! Locates the Helm chart and extracts the installation commands from the README and the chart's notes.
+//! Locates the Helm chart and extracts the installation commands from the manual and the chart's notes.
 
 use std::env;
 use std::ffi::OsStr;
@@ -11,10 +11,10 @@ use anyhow::{Context, Result};
 use crate::lab::artifacts::Artifacts;
 use crate::lab::netns::output;
 
-/// The release name that the README uses.
+/// The release name that the manual uses.
 pub const RELEASE: &str = "ferrolb";
 
-/// The namespace that the README uses.
+/// The namespace that the manual uses.
 pub const NAMESPACE: &str = "ferrolb-system";
 
 /// The repository root.
@@ -29,21 +29,23 @@ pub fn directory() -> PathBuf {
     source().join("charts/ferrolb")
 }
 
-/// The arguments of the README's `helm install` command, so that tests run what is documented.
-pub fn readme_install() -> Result<Vec<String>> {
-    let text = readme()?;
-    let line = text.lines().find(|line| line.starts_with("helm install "));
-    let line = line.context("README.md has no line that begins with `helm install`")?;
+/// The arguments of the manual's `helm install` command, so that tests run what is documented.
+pub fn documented_install() -> Result<Vec<String>> {
+    let text = installation_page()?;
+    let line = text
+        .lines()
+        .find(|line| line.starts_with("helm install ferrolb charts/"));
+    let line = line.context("installation.md does not install charts/ferrolb")?;
     Ok(line.split_whitespace().skip(1).map(str::to_owned).collect())
 }
 
-/// The README's example pool.
-pub fn readme_pool() -> Result<String> {
-    let text = readme()?;
+/// The manual's example pool.
+pub fn documented_pool() -> Result<String> {
+    let text = installation_page()?;
     let begin = "kubectl apply -f - <<< '";
     let pool = text.split(begin).nth(1).and_then(|rest| rest.split('\'').next());
     Ok(pool
-        .with_context(|| format!("README.md has no {begin}"))?
+        .with_context(|| format!("installation.md has no {begin}"))?
         .to_owned())
 }
 
@@ -60,7 +62,16 @@ pub fn notes_commands(printed: &str) -> Result<Vec<String>> {
 
 /// The README.
 pub fn readme() -> Result<String> {
-    let path = source().join("README.md");
+    read("README.md")
+}
+
+/// The manual's installation page.
+pub fn installation_page() -> Result<String> {
+    read("docs/installation.md")
+}
+
+fn read(file: &str) -> Result<String> {
+    let path = source().join(file);
     fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
 }
 

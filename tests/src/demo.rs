@@ -1,7 +1,7 @@
 //! `cargo xtask demo`: installs FerroLB on a local cluster, serves a page, and holds TCP connections through a
 //! power cut.
 //!
-//! It uses the README's chart and commands, real kubelets, and the same clients as the tests.
+//! It uses the manual's chart and commands, real kubelets, and the same clients as the tests.
 
 #![allow(clippy::print_stdout, reason = "command-line output")]
 
@@ -119,9 +119,9 @@ fn cannot_write(path: &Path) -> String {
     format!("cannot write --picture {}", path.display())
 }
 
-/// Installs the chart with the README's own command, and the datapath.
+/// Installs the chart with the manual's own command, and the datapath.
 async fn install(lab: &Lab) -> Result<()> {
-    let mut command = chart::readme_install()?;
+    let mut command = chart::documented_install()?;
     command.extend(["--set", "datapath.enabled=true"].map(str::to_owned));
     println!("\n$ helm {}", command.join(" "));
     let waiting = ["--wait", "--timeout=2m"].map(str::to_owned);

@@ -27,6 +27,9 @@ const RUSTFLAGS: &str =
 /// Each saves about 10 % of the file. Unwind tables are unused because a panic aborts.
 const RELEASE_FLAGS: &str = "-C force-unwind-tables=no -C link-arg=-zpack-relative-relocs";
 
+/// A fixed commit name keeps `git commit` from causing a rebuild.
+const LAB_COMMIT: (&str, &str) = ("FERROLB_COMMIT", "lab-build");
+
 /// The directory of the binaries for each architecture.
 pub(crate) type Builds = BTreeMap<Arch, PathBuf>;
 
@@ -101,21 +104,17 @@ impl Profile {
         workspace.target().join(target).join(self.name())
     }
 
-    fn set_flags(self, command: &mut Command) {
-        match self {
-            // A fixed commit name keeps `git commit` from causing a rebuild.
-            Self::Lab => command
-                .env("RUSTFLAGS", RUSTFLAGS)
-                .env("FERROLB_COMMIT", "lab-build"),
-            Self::Release => command.env("RUSTFLAGS", format!("{RUSTFLAGS} {RELEASE_FLAGS}")),
-        };
-    }
-
     /// `cargo build` with the toolchain of the shipped binaries.
     fn cross_build(self, workspace: &Workspace, arch: Arch) -> Result<Command> {
         let mut build = workspace.cargo(&["build", "--locked", "--profile", self.name()]);
-        Toolchain::ensure(workspace, arch)?.configure(&mut build)?;
-        self.set_flags(&mut build);
+        let rustflags = match self {
+            Self::Lab => {
+                build.envs([LAB_COMMIT]);
+                RUSTFLAGS.to_owned()
+            }
+            Self::Release => format!("{RUSTFLAGS} {RELEASE_FLAGS}"),
+        };
+        Toolchain::ensure(workspace, arch)?.configure(&mut build, &rustflags)?;
         Ok(build)
     }
 }
@@ -128,7 +127,9 @@ fn lab_target() -> String {
 /// Sets the lab's target and compiler flags in a command that runs Cargo. Naming the target keeps `crt-static` away
 /// from build scripts and proc macros.
 pub(crate) fn configure_lab(command: &mut Command) {
-    Profile::Lab.set_flags(command.args(["--target", &lab_target()]));
+    command
+        .args(["--target", &lab_target()])
+        .envs([("RUSTFLAGS", RUSTFLAGS), LAB_COMMIT]);
 }
 
 /// `cargo build` for the selected packages and targets of the lab.

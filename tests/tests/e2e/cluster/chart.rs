@@ -1,4 +1,4 @@
-//! Installation, privileges and uninstallation of the chart on real nodes, following the README.
+//! Installation, privileges and uninstallation of the chart on real nodes, following the manual.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -25,13 +25,13 @@ spec: {addresses: ["192.0.2.200-192.0.2.240", "2001:db8::200-2001:db8::2ff"]}
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_readme_installs_serves_and_uninstalls() -> Result<()> {
+async fn the_chart_installs_serves_and_uninstalls() -> Result<()> {
     let lab = Lab::builder().pod_nodes(3).keep_nodes_ready().start().await?;
     let printed = fixtures::install(&lab, &[])?;
     confinement::check(&lab)?;
     a_second_release_is_refused(&lab)?;
 
-    // Another test checks that the notes match the README.
+    // Another test checks that the notes match the manual.
     fixtures::type_from_notes(&lab, &printed, "AddressPool")?;
     lab.kubectl([
         "wait",
@@ -95,7 +95,7 @@ async fn reports_speakers_blocked_by_pod_security() -> Result<()> {
     lab.kubectl(["create", "namespace", chart::NAMESPACE])?;
     let baseline = "pod-security.kubernetes.io/enforce=baseline";
     lab.kubectl(["label", "namespace", chart::NAMESPACE, baseline])?;
-    let printed = lab.helm(chart::readme_install()?)?;
+    let printed = lab.helm(chart::documented_install()?)?;
     fixtures::wait_rolled_out(&lab, "deployment/ferrolb-controller")?;
     let reason = "--field-selector=reason=NoSpeakerPods";
     let note = eventually(

@@ -1,4 +1,4 @@
-//! Fixtures for the cluster tier: the README's installation and a test application.
+//! Fixtures for the cluster tier: the manual's installation and a test application.
 
 use std::net::IpAddr;
 
@@ -19,10 +19,10 @@ use crate::shell;
 const POOL: &str = r#"addressPools=[{"name": "home", "quarantine": "1s",
     "addresses": ["192.0.2.200-192.0.2.240", "2001:db8::200-2001:db8::2ff"]}]"#;
 
-/// Runs the README's `helm install` with further flags, and waits until every pod is Ready; returns
+/// Runs the manual's `helm install` with further flags, and waits until every pod is Ready; returns
 /// what helm prints.
 pub(super) fn install(lab: &Lab, flags: &[&str]) -> Result<String> {
-    let command = chart::readme_install()?;
+    let command = chart::documented_install()?;
     let waiting = ["--wait", "--timeout=2m"].iter().chain(flags);
     lab.helm(command.into_iter().chain(waiting.map(|flag| (*flag).to_owned())))
 }
@@ -38,7 +38,7 @@ pub(super) fn type_from_notes(lab: &Lab, printed: &str, text: &str) -> Result<St
     shell::run(&[&kubeconfig, &aliases, command], "")
 }
 
-/// Three real nodes with the README's installation and a pool from the chart's values.
+/// Three real nodes with the manual's installation and a pool from the chart's values.
 pub(super) async fn installed() -> Result<Lab> {
     let lab = Lab::builder().pod_nodes(3).keep_nodes_ready().start().await?;
     install(&lab, &["--set-json", POOL])?;

@@ -27,7 +27,11 @@ async fn the_chart_serves_a_pod_on_cgroup_v2() -> Result<()> {
     fixtures::deploy_web(&lab, &["n1"])?;
     let values = "--set=datapath.enabled=true,controller.replicas=1,controller.leaseDurationSeconds=30,\
                   speaker.failoverProfile=relaxed";
-    lab.helm(chart::readme_install()?.into_iter().chain([values.to_owned()]))?;
+    lab.helm(
+        chart::documented_install()?
+            .into_iter()
+            .chain([values.to_owned()]),
+    )?;
     lab.create_pool("home", &["192.0.2.200/32"]).await?;
     lab.create_load_balancer("web", json!({"ipFamilyPolicy": "SingleStack"}))
         .await?;

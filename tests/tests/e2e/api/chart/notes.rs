@@ -22,24 +22,24 @@ fn notes(flags: &[&str]) -> String {
 }
 
 #[test]
-fn notes_match_readme_and_use_release_namespace() {
+fn notes_match_manual_and_use_release_namespace() {
     let printed = notes(&[]);
     let commands = chart::notes_commands(&printed).unwrap();
     let [pool, look, label] = &commands[..] else {
         panic!("other commands than expected: {commands:?}");
     };
-    let readme = chart::readme().unwrap();
+    let manual = chart::installation_page().unwrap();
     let one_line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(
-        one_line(&readme).contains(&one_line(pool)),
-        "the README lacks this pool: {pool}"
+        one_line(&manual).contains(&one_line(pool)),
+        "the manual lacks this pool: {pool}"
     );
     assert!(look.contains("kubectl get svc") && look.contains("kubectl get addressclaims"));
 
     let privileged =
         "kubectl label --overwrite namespace elsewhere pod-security.kubernetes.io/enforce=privileged";
     assert_eq!(label.trim(), privileged);
-    assert!(readme.contains(&privileged.replace("elsewhere", chart::NAMESPACE)));
+    assert!(manual.contains(&privileged.replace("elsewhere", chart::NAMESPACE)));
     // The label only has an effect on the speakers' namespace.
     assert!(
         printed.contains("kubectl -n elsewhere get daemonset ferrolb-speaker"),

@@ -53,9 +53,9 @@ fn everything_is_installed(printed: &str) -> Result<()> {
     ensure!(nodes.column("STATUS")? == ["Ready"; 3], "{printed}");
     let install = format!(
         "$ helm {} --set datapath.enabled=true\n",
-        chart::readme_install()?.join(" ")
+        chart::documented_install()?.join(" ")
     );
-    ensure!(printed.contains(&install), "the README's own command: {printed}");
+    ensure!(printed.contains(&install), "the manual's own command: {printed}");
     let pods = only(tables(printed, "kubectl -n ferrolb-system get pods -o wide"))?;
     for component in ["controller", "speaker", "proxy"] {
         let prefix = format!("ferrolb-{component}-");

@@ -65,7 +65,10 @@ async fn the_readmes_command_installs_and_then_upgrades_under_traffic() -> Resul
     user.run(&format!("{NEW_VERSION}; {install}"))?;
     assert_eq!(held.lost(SETTLING).await, [""; 0]);
     let calls = caller.stop()?;
-    ensure!(calls.answered > 0 && calls.broken.is_empty(), "{calls:?}");
+    ensure!(
+        calls.answered > 0 && calls.broken.is_empty() && calls.lost.is_empty(),
+        "{calls:?}"
+    );
 
     let second = running_tag(&user)?;
     assert_ne!(first, second);
