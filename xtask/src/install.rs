@@ -45,6 +45,7 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let (cluster, delivery, tag) = prepare(workspace, args).context("the cluster was not changed")?;
+    let previous = cluster.running_tag()?;
     let mut helm = args
         .values
         .helm("upgrade", &workspace.root().join(chart::DIRECTORY))?;
@@ -78,6 +79,9 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         println!("\n{}", warning.trim_end());
     }
     println!("\nFerroLB {tag} is running.");
+    if !previous.is_empty() && previous != tag {
+        println!("It replaces {previous}; `helm rollback ferrolb -n {NAMESPACE}` goes back.");
+    }
     if pool::list(&cluster)?.is_empty() {
         println!(
             "It has no addresses yet. If MetalLB runs here, `kubectl ferrolb migrate metallb` keeps your Services' addresses.\n\

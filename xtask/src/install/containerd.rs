@@ -39,8 +39,8 @@ impl Containerd {
         let printed = login.run_as_root(&["sh"], FIND.as_bytes())?;
         let mut words = ssh::result(&printed).unwrap_or_default().split_whitespace();
         let name = words.next().context(
-            "unknown container runtime: no `ctr` reaches a containerd at the socket of k3s, RKE2, k0s or MicroK8s, or at \
-             /run/containerd/containerd.sock. Start it and install `ctr`, or use --registry",
+            "cannot reach containerd. Install `ctr` and start containerd, or use --registry. Its socket must be \
+             /run/containerd/containerd.sock or that of k3s, RKE2, k0s or MicroK8s",
         )?;
         Ok(Self {
             name: name.to_owned(),

@@ -99,7 +99,7 @@ fn become_root(login: &mut Login, password: &mut Option<String>) -> Result<()> {
     const FIX: &str = "use `--ssh root`, or allow the user to run sudo with NOPASSWD";
     ensure!(
         io::stdin().is_terminal(),
-        "sudo needs a password for {login}, or does not allow this user. Run this command in a terminal, {FIX}"
+        "sudo needs a password for {login}, or does not allow this user. To enter a password, run this command in a terminal. Otherwise {FIX}"
     );
     for _ in 0..PASSWORD_PROMPTS {
         let typed = rpassword::prompt_password(format!("    sudo password for {login}: "))?;
@@ -112,4 +112,33 @@ fn become_root(login: &mut Login, password: &mut Option<String>) -> Result<()> {
         }
     }
     bail!("sudo refuses {login}. Check the password, {FIX}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refuses_other_runtimes_and_talos_without_logging_in() {
+        for (runtime, system, message) in [
+            (
+                "cri-o://1.34.1",
+                "Fedora",
+                "unknown container runtime \"cri-o://1.34.1\"",
+            ),
+            ("docker://28.2.2", "Debian", "unknown container runtime"),
+            ("containerd://2.1.4", "Talos (v1.11.2)", "Talos has no ssh"),
+        ] {
+            let node = Node {
+                name: "localhost".to_owned(),
+                architecture: "amd64".to_owned(),
+                addresses: Vec::new(),
+                boot_id: String::new(),
+                runtime: runtime.to_owned(),
+                system: system.to_owned(),
+            };
+            let error = log_in(&node, None).err().unwrap().to_string();
+            assert!(error.contains(message) && error.contains("--registry"), "{error}");
+        }
+    }
 }

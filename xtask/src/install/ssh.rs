@@ -1,6 +1,7 @@
 //! Runs commands on a node with the user's own ssh configuration, and becomes root there.
 
 use std::io::Write;
+use std::net::IpAddr;
 use std::process::{Command, Stdio};
 use std::thread;
 
@@ -46,9 +47,13 @@ enum Access {
 /// Checks the value of `--ssh`.
 pub(super) fn parse_user(text: &str) -> Result<String> {
     let is_valid = |c: char| c.is_alphanumeric() || "._-@\\".contains(c);
+    // A directory's user names end in a domain.
+    let has_host = text
+        .split_once('@')
+        .is_some_and(|(_, rest)| !rest.contains('.') || rest.parse::<IpAddr>().is_ok());
     ensure!(
-        !text.is_empty() && !text.starts_with('-') && text.chars().all(is_valid),
-        "write only a user name, as in `--ssh admin`. Ports and keys belong in ~/.ssh/config"
+        !text.is_empty() && !has_host && !text.starts_with('-') && text.chars().all(is_valid),
+        "write only a user name, as in `--ssh admin`. The nodes come from the cluster; ports and keys belong in ~/.ssh/config"
     );
     Ok(text.to_owned())
 }
@@ -171,9 +176,11 @@ fn explain(failures: &[(String, String)]) -> String {
          good, delete it with `kubectl delete node`"
             .to_owned()
     };
-    let attempts = failures
-        .iter()
-        .map(|(login, cause)| format!("\n  {login}: {cause}"));
+    // Few nodes' names resolve, so that is no news after another failure.
+    let attempts = (0..)
+        .zip(failures)
+        .filter(|(index, (_, cause))| *index == 0 || !cause.contains("Could not resolve"))
+        .map(|(_, (login, cause))| format!("\n  {login}: {cause}"));
     format!("cannot log in.{}\n  {fix}", String::from_iter(attempts))
 }
 
@@ -186,7 +193,16 @@ mod tests {
         for text in ["pi", "a.b-c_d", "me@corp.example", r"CORP\me"] {
             assert_eq!(parse_user(text).unwrap(), text);
         }
-        for text in ["", "-oProxyCommand=x", "a b", "a;b", "$(id)", "pi:22"] {
+        for text in [
+            "",
+            "-oProxyCommand=x",
+            "a b",
+            "a;b",
+            "$(id)",
+            "pi:22",
+            "pi@n1",
+            "pi@192.0.2.11",
+        ] {
             assert!(parse_user(text).is_err(), "{text}");
         }
     }

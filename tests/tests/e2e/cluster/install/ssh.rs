@@ -100,7 +100,7 @@ async fn a_node_that_cannot_load_images_stops_the_installation() -> Result<()> {
             sudo,
             "node n2: admin@192.0.2.12 is not root, and sudo is not installed",
         ),
-        (ctr, "node n2: unknown container runtime"),
+        (ctr, "node n2: cannot reach containerd"),
     ] {
         user.run(&format!("{N2} {fault}"))?;
         user.is_refused(&install, message)?;
