@@ -34,7 +34,8 @@ impl Setup {
     fn new() -> Self {
         let mock = Mock::start();
         let name = format!("connect-{}-{}", std::process::id(), mock.port);
-        let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+        // In a cross build for Windows, the directory lacks a drive letter.
+        let home = std::path::absolute(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name)).unwrap();
         fs::create_dir_all(home.join(".kube")).unwrap();
         for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/connect/pki")).unwrap() {
             let entry = entry.unwrap();
