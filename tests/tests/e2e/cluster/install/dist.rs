@@ -135,7 +135,7 @@ fn check_plugin_archives(user: &User) -> Result<()> {
     let version = user.run(
         "cmp krew/darwin-arm64/bin/kubectl-ferrolb plugins/kubectl-ferrolb-darwin-arm64
         cmp krew/windows-amd64/store/kubectl-ferrolb.exe plugins/kubectl-ferrolb-windows-amd64.exe
-        PATH=$PWD/krew/linux-$ARCH/bin $(command -v kubectl) ferrolb --version",
+        PATH=$PWD/krew/linux-$ARCH/bin:/usr/bin $(command -v kubectl) ferrolb --version",
     )?;
     ensure!(version.contains(env!("CARGO_PKG_VERSION")), "{version}");
     Ok(())
