@@ -54,14 +54,19 @@ impl Containerd {
         self.images(&["import", "--no-unpack", "-"], archive).map(drop)
     }
 
-    /// Protects FerroLB's images with these tags from garbage collection, and no others of FerroLB.
-    pub(super) fn pin(&self, tags: &[&str]) -> Result<()> {
+    /// Protects the new images from garbage collection. An upgrade also releases those that are older than the running
+    /// ones, which `helm rollback` needs.
+    pub(super) fn pin(&self, new: &str, running: &str) -> Result<()> {
         let ctr = shlex::try_join(self.ctr.iter().map(String::as_str))?;
         let mut script = "set -e\n".to_owned();
         for image in self.images(&["list", "--quiet"], b"")?.lines() {
             let own = image.strip_prefix(&format!("{REPOSITORY}/ferrolb-"));
             if let Some((_, tag)) = own.and_then(|own| own.split_once(':')) {
-                let value = if tags.contains(&tag) { "pinned" } else { "" };
+                let value = match (tag == new || tag == running, new == running) {
+                    (true, _) => "pinned",
+                    (false, false) => "",
+                    (false, true) => continue,
+                };
                 let image = shlex::try_quote(image)?;
                 script += &format!("{ctr} images label {image} {PINNED}={value} </dev/null\n");
             }

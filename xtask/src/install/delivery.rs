@@ -80,8 +80,7 @@ impl<'a> Delivery<'a> {
             Self::Registry { registry, .. } => SHIPPED
                 .iter()
                 .try_for_each(|name| registry.push(directory, name, &tag))?,
-            // `helm rollback` needs the images that run now.
-            Self::Ssh(nodes) => nodes.load(&archives, &[&tag, &cluster.running_tag()?])?,
+            Self::Ssh(nodes) => nodes.load(&archives, &tag, &cluster.running_tag()?)?,
             Self::Kind(name) => load_with("kind", &["load", "image-archive", "--name", name], &archives)?,
             Self::K3d(name) => load_with("k3d", &["image", "import", "--cluster", name], &archives)?,
         }

@@ -55,8 +55,8 @@ impl Nodes {
         Ok(Self(ready))
     }
 
-    /// Imports the archives on every node, and pins the images with these tags.
-    pub(super) fn load(&self, archives: &[PathBuf], tags: &[&str]) -> Result<()> {
+    /// Imports the archives on every node, and pins the images with the new and the running tag.
+    pub(super) fn load(&self, archives: &[PathBuf], new: &str, running: &str) -> Result<()> {
         let archives: Vec<_> = archives.iter().map(fs::read).collect::<io::Result<_>>()?;
         for (number, (node, containerd)) in (1..).zip(&self.0) {
             let title = format!("loading the images into {node} ({number} of {})", self.0.len());
@@ -64,7 +64,7 @@ impl Nodes {
                 archives
                     .iter()
                     .try_for_each(|archive| containerd.import(archive))?;
-                containerd.pin(tags)
+                containerd.pin(new, running)
             };
             process::step(&title, load).with_context(|| format!("node {node}: cannot load the images"))?;
         }

@@ -72,6 +72,8 @@ async fn the_readmes_command_installs_and_then_upgrades_under_traffic() -> Resul
 
     let second = running_tag(&user)?;
     assert_ne!(first, second);
+    // As after adding a node: the same version again.
+    user.run(&install)?;
     let mut both = [first, second];
     both.sort();
     assert_eq!(pinned(&user, N2)?, both, "a rollback needs the first");
@@ -83,7 +85,7 @@ async fn a_node_that_cannot_load_images_stops_the_installation() -> Result<()> {
     let user = User::start_with_ssh(2).await?;
     let install = readme_command()?;
     let as_user = |name: &str| install.replace("admin", name);
-    user.is_refused(&as_user("stranger"), "ssh-copy-id stranger@192.0.2.11")?;
+    user.is_refused(&as_user("unknown"), "ssh-copy-id unknown@192.0.2.11")?;
     user.is_refused(&as_user("guest"), "sudo needs a password for guest@192.0.2.12")?;
 
     // Only the second node is at fault, so that an installation that did not check first would change the first.
