@@ -7,6 +7,7 @@
 pub mod address_claim;
 pub mod address_pool;
 pub mod annotation;
+pub mod control_plane;
 pub mod convert;
 pub mod datapath;
 pub mod entry;
