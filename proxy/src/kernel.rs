@@ -6,7 +6,6 @@ mod field;
 mod host;
 mod packet;
 mod set;
-mod socket;
 mod statement;
 mod table;
 
@@ -16,6 +15,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use ferrolb_core::net::address::Family;
+use netlink_packet_netfilter::NetfilterProtoFamily;
 use tracing::info;
 
 use self::command::Scope;
@@ -193,5 +193,12 @@ impl Backend for Kernel {
 
     fn forget(&mut self, flows: Vec<Stale>) {
         self.conntrack.forget(flows);
+    }
+}
+
+const fn protocol_family(family: Family) -> NetfilterProtoFamily {
+    match family {
+        Family::V4 => NetfilterProtoFamily::IPv4,
+        Family::V6 => NetfilterProtoFamily::IPv6,
     }
 }

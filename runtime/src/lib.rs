@@ -16,6 +16,10 @@ pub mod index;
 pub mod latest;
 pub mod lease;
 pub mod logging;
+// Not part of the stable API.
+#[cfg(feature = "netfilter")]
+#[doc(hidden)]
+pub mod netfilter;
 pub mod parsed;
 pub mod readiness;
 pub mod shutdown;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use ferrolb_core::membership::{Detection, Keys};
+use ferrolb_core::wire::gossip::{ETHER_TYPE_CONTROL_PLANE, ETHER_TYPE_GOSSIP};
 use ferrolb_runtime::admin;
 use ferrolb_runtime::logging;
 use ferrolb_runtime::shutdown::{self, Shutdown};
@@ -20,7 +21,7 @@ use ferrolb_runtime::supervisor::Supervisor;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 mod wiring;
 
@@ -31,9 +32,9 @@ use crate::frames::Frames;
 use crate::gossip::BoundGossip;
 use crate::key_file::KeyFile;
 use crate::socket::SocketPool;
-use crate::source::Source;
+use crate::source::{Role, Source};
 use crate::timer::Timer;
-use crate::{netlink, privileges, protocol};
+use crate::{control_plane, netlink, privileges, protocol};
 use wiring::{ApiTask, Components, Parts, connect};
 
 /// How long to wait for the API thread at shutdown: its flush timeout plus a margin.
@@ -66,10 +67,24 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 /// As for [`run`].
 pub fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     let CommandLine { args, detection } = command_line;
+    run_source(args, detection, async |args: &Args| {
+        ApiSource::new(args, detection).await
+    })
+}
+
+/// Like [`run`], with any source of cluster state. `open_source` runs before privileges are dropped.
+pub(crate) fn run_source<S: Source>(
+    args: Args,
+    detection: Detection,
+    open_source: impl AsyncFnOnce(&Args) -> anyhow::Result<S>,
+) -> anyhow::Result<()> {
     logging::init(&args.log)?;
-    let prepared = prepare(args, async |args: &Args| ApiSource::new(args, detection).await)?;
+    let prepared = prepare(args, open_source)?;
     // Must precede the first thread, which would keep its privileges.
-    let dropped = privileges::drop_all()?;
+    let dropped = match S::ROLE {
+        Role::Services => privileges::drop_all()?,
+        Role::ControlPlane => privileges::keep_net_admin()?,
+    };
     tracing::info!(
         event = "starting",
         node = %prepared.args.node_name,
@@ -84,11 +99,23 @@ pub fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     protocol_runtime.block_on(start(prepared, detection, shutdown)?)
 }
 
-fn prepare<S>(
+fn prepare<S: Source>(
     args: Args,
     open_source: impl AsyncFnOnce(&Args) -> anyhow::Result<S>,
 ) -> anyhow::Result<Prepared<S>> {
-    let (key_file, keys) = KeyFile::read(args.gossip_key_file.clone(), &args.client.namespace)?;
+    let advice = match S::ROLE {
+        Role::Services => format!(
+            "it holds the secret that all speakers share, which in Kubernetes is the key \"key\" of the Secret \
+             ferrolb-gossip in the namespace {}",
+            args.client.namespace
+        ),
+        Role::ControlPlane => {
+            "copy the key that `kubectl ferrolb control-plane` created to this path on every \
+                               control plane node, owned by root"
+                .to_owned()
+        }
+    };
+    let (key_file, keys) = KeyFile::read(args.gossip_key_file.clone(), &advice)?;
     let sockets = SocketPool::open(args.max_interfaces.get(), args.answer_ping)?;
     let gossip = BoundGossip::bind(args.gossip_bind)?;
     // This runtime starts no threads, so it can exist before privileges are dropped. Credentials are read now
@@ -136,10 +163,10 @@ fn runtime() -> anyhow::Result<Runtime> {
 }
 
 /// Opens the remaining resources and starts the API thread. Returns the future for the protocol thread.
-fn start(
-    prepared: Prepared<impl Source>,
+fn start<S: Source>(
+    prepared: Prepared<S>,
     detection: Detection,
-    shutdown: Shutdown,
+    stopping: Shutdown,
 ) -> anyhow::Result<impl Future<Output = anyhow::Result<()>>> {
     let Prepared {
         args,
@@ -156,18 +183,26 @@ fn start(
         .local_address()
         .context("reading the gossip socket's address")?;
     let gossip = gossip.listen().context("registering the gossip socket")?;
-    let frames = Frames::listen(&sockets).context("binding the Ethernet gossip socket")?;
+    let (ether_type, shutdown) = match S::ROLE {
+        Role::Services => (ETHER_TYPE_GOSSIP, stopping.clone()),
+        Role::ControlPlane => (
+            ETHER_TYPE_CONTROL_PLANE,
+            delayed(stopping.clone(), control_plane::DRAIN),
+        ),
+    };
+    let frames = Frames::listen_as(ether_type, &sockets).context("binding the Ethernet gossip socket")?;
     let (new_keys, keys) = watch::channel(keys);
-    let (new_health, is_proxy_unhealthy) = watch::channel(false);
+    let new_health = watch::Sender::new(false);
     let (finish, finish_requested) = shutdown::channel();
     let parts = Parts {
         bound,
         keys,
-        is_proxy_unhealthy,
+        is_unhealthy: new_health.clone(),
         sockets,
         admin,
         metrics,
         timer: Timer::new().context("registering the timer")?,
+        stopping,
         shutdown,
         finish: finish_requested,
     };
@@ -220,6 +255,17 @@ fn start(
         tracing::info!(event = "stopped", "Stopped");
         Ok(())
     })
+}
+
+/// Repeats a shutdown request after a delay.
+fn delayed(request: Shutdown, delay: Duration) -> Shutdown {
+    let (trigger, later) = shutdown::channel();
+    tokio::spawn(async move {
+        request.requested().await;
+        sleep(delay).await;
+        trigger.request();
+    });
+    later
 }
 
 /// Runs the API thread until the source ends or a server fails.

@@ -28,7 +28,11 @@ const INTERFACES: usize = 32;
 
 /// Answers ARP and neighbor discovery for the VIPs that this node owns.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "ferrolb-speaker", version = ferrolb_runtime::VERSION)]
+#[command(
+    name = "ferrolb-speaker",
+    version = ferrolb_runtime::VERSION,
+    after_help = "To announce the address of the Kubernetes API server, see `ferrolb-speaker control-plane --help`."
+)]
 pub struct Args {
     /// Name of the Node object that this speaker runs on
     #[arg(long, env = "FERROLB_NODE_NAME", value_name = "NAME", value_parser = node_name)]

@@ -22,6 +22,7 @@ const SKIPPED: usize = 64;
 #[derive(Debug)]
 pub struct Frames {
     socket: PacketSocket,
+    ether_type: u16,
     buffer: Box<[u8; BUFFER]>,
 }
 
@@ -31,8 +32,13 @@ impl Frames {
     /// # Errors
     /// If the pool is empty or binding fails.
     pub fn listen(pool: &SocketPool) -> Result<Self, TakeError> {
+        Self::listen_as(gossip::ETHER_TYPE_GOSSIP, pool)
+    }
+
+    pub(crate) fn listen_as(ether_type: u16, pool: &SocketPool) -> Result<Self, TakeError> {
         Ok(Self {
-            socket: pool.take(Listen::Gossip, EVERY_INTERFACE)?,
+            socket: pool.take_as(ether_type, Listen::Gossip, EVERY_INTERFACE)?,
+            ether_type,
             buffer: Box::new([0; BUFFER]),
         })
     }
@@ -41,6 +47,7 @@ impl Frames {
     pub(crate) fn unconnected() -> Self {
         Self {
             socket: PacketSocket::unconnected(),
+            ether_type: gossip::ETHER_TYPE_GOSSIP,
             buffer: Box::new([0; BUFFER]),
         }
     }
@@ -64,7 +71,7 @@ impl Frames {
                 Err(_) => return None,
             };
             let frame = self.buffer.get(..received.length)?;
-            if let Ok((mac, place)) = gossip::parse(frame) {
+            if let Ok((mac, place)) = gossip::parse_as(self.ether_type, frame) {
                 let interface = received.interface;
                 return Some((Neighbor { interface, mac }, self.buffer.get_mut(place)?));
             }
@@ -74,7 +81,7 @@ impl Frames {
 
     /// Sends a datagram to a host on a link, without blocking or queuing.
     pub fn send(&self, link: &Interface, to: MacAddress, datagram: &[u8]) -> Sent {
-        let frame = gossip::build(to, link.mac, datagram);
+        let frame = gossip::build_as(self.ether_type, to, link.mac, datagram);
         match self.socket.send_on(link.index, &frame) {
             Ok(()) => Sent::Yes,
             Err(error) => Sent::Lost(error.kind()),

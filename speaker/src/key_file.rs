@@ -21,18 +21,14 @@ pub(crate) struct KeyFile {
 }
 
 impl KeyFile {
-    /// Loads the file at startup.
+    /// Loads the file at startup. `advice` tells the operator where it comes from.
     ///
     /// # Errors
     /// If it is unreadable or contains no valid secret.
-    pub(crate) fn read(path: PathBuf, namespace: &str) -> anyhow::Result<(Self, Keys)> {
+    pub(crate) fn read(path: PathBuf, advice: &str) -> anyhow::Result<(Self, Keys)> {
         let file = path.display();
-        let contents = fs::read(&path).with_context(|| {
-            format!(
-                "--gossip-key-file {file}: cannot be read; it holds the secret that all speakers share, \
-                 which in Kubernetes is the key \"key\" of the Secret ferrolb-gossip in the namespace {namespace}"
-            )
-        })?;
+        let contents =
+            fs::read(&path).with_context(|| format!("--gossip-key-file {file}: cannot be read; {advice}"))?;
         let keys = Keys::parse(&contents).with_context(|| format!("--gossip-key-file {file}"))?;
         Ok((Self { path, contents }, keys))
     }

@@ -7,6 +7,7 @@ pub mod api;
 pub mod app;
 pub mod args;
 pub mod command_line;
+pub mod control_plane;
 mod entropy;
 pub mod frames;
 pub mod gossip;

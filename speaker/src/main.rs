@@ -1,9 +1,11 @@
 //! `ferrolb-speaker`: parses the flags, runs the speaker, turns the outcome into an exit code.
 
+use std::env;
 use std::process::ExitCode;
 
-use ferrolb_speaker::app;
+use clap::Parser as _;
 use ferrolb_speaker::command_line::CommandLine;
+use ferrolb_speaker::{app, control_plane};
 
 /// musl's own allocator is too slow; see `docs/performance.md`.
 #[cfg(target_env = "musl")]
@@ -11,8 +13,15 @@ use ferrolb_speaker::command_line::CommandLine;
 static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
 fn main() -> ExitCode {
-    let command_line = CommandLine::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    match app::run_with(command_line) {
+    let result = if env::args_os()
+        .nth(1)
+        .is_some_and(|word| word == control_plane::COMMAND)
+    {
+        control_plane::run(control_plane::Args::parse_from(env::args_os().skip(1)))
+    } else {
+        app::run_with(CommandLine::parse(env::args_os()).unwrap_or_else(|error| error.exit()))
+    };
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let sentence = ferrolb_runtime::error::chain(error.as_ref());

@@ -16,12 +16,14 @@ mod seccomp;
 /// The unprivileged user and group ID: `nobody`, also the `fsGroup` of the chart's pods.
 pub const UNPRIVILEGED: u32 = 65534;
 
+const CAP_NET_ADMIN: u32 = 12;
+
 /// The result of dropping privileges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dropped {
     /// The process was root and is user 65534 now.
     Root,
-    /// The process was not root. It kept its user and lost its capabilities.
+    /// The process kept its user, and lost the capabilities that it no longer needs.
     KeptUser,
 }
 
@@ -56,10 +58,7 @@ pub enum DropError {
 
 /// Drops all privileges. Call it once, after opening the sockets and before starting any thread.
 pub fn drop_all() -> Result<Dropped, DropError> {
-    let threads = fs::read_dir("/proc/self/task").map_err(DropError::Proc)?.count();
-    if threads != 1 {
-        return Err(DropError::Threads(threads));
-    }
+    ensure_one_thread()?;
     let dropped = if sys::is_root() {
         // Groups first, because changing the user removes the right to change them.
         sys::set_groups(UNPRIVILEGED).map_err(DropError::Group)?;
@@ -69,10 +68,28 @@ pub fn drop_all() -> Result<Dropped, DropError> {
     } else {
         Dropped::KeptUser
     };
-    sys::clear_capabilities().map_err(DropError::Capabilities)?;
-    sys::forbid_new_privileges().map_err(DropError::Capabilities)?;
-    seccomp::restrict().map_err(DropError::Seccomp)?;
+    confine(0)?;
     Ok(dropped)
+}
+
+/// Like [`drop_all`], but keeps NET_ADMIN for the control plane VIP's rules, and the user, who owns the key file.
+pub(crate) fn keep_net_admin() -> Result<Dropped, DropError> {
+    ensure_one_thread()?;
+    confine(1 << CAP_NET_ADMIN)?;
+    Ok(Dropped::KeptUser)
+}
+
+fn ensure_one_thread() -> Result<(), DropError> {
+    match fs::read_dir("/proc/self/task").map_err(DropError::Proc)?.count() {
+        1 => Ok(()),
+        threads => Err(DropError::Threads(threads)),
+    }
+}
+
+fn confine(capabilities: u32) -> Result<(), DropError> {
+    sys::set_capabilities(capabilities).map_err(DropError::Capabilities)?;
+    sys::forbid_new_privileges().map_err(DropError::Capabilities)?;
+    seccomp::restrict().map_err(DropError::Seccomp)
 }
 
 #[cfg(test)]

@@ -13,6 +13,8 @@ use std::task::{Context, Poll, ready};
 use ferrolb_core::net::address::Family;
 use ferrolb_core::net::interface::IfIndex;
 use ferrolb_core::responder::PacketType;
+use ferrolb_core::wire::ethernet::{ETHER_TYPE_ARP, ETHER_TYPE_IPV4, ETHER_TYPE_IPV6};
+use ferrolb_core::wire::gossip::ETHER_TYPE_GOSSIP;
 use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
@@ -182,8 +184,18 @@ impl SocketPool {
     /// Binds a socket to an interface, or to [`EVERY_INTERFACE`]. Except for DHCP and gossip, it receives nothing
     /// before [`PacketSocket::hear_of`]. Must be called within a runtime.
     pub fn take(&self, listen: Listen, index: IfIndex) -> Result<PacketSocket, TakeError> {
+        self.take_as(listen.ether_type(), listen, index)
+    }
+
+    /// [`Self::take`] with any EtherType.
+    pub(crate) fn take_as(
+        &self,
+        ether_type: u16,
+        listen: Listen,
+        index: IfIndex,
+    ) -> Result<PacketSocket, TakeError> {
         let socket = self.idle.lock().pop().ok_or(TakeError::PoolEmpty)?;
-        match self.listen(socket, listen, index) {
+        match self.listen(socket, ether_type, listen, index) {
             Ok(socket) => Ok(socket),
             Err((socket, error)) => {
                 self.put_back(socket);
@@ -202,11 +214,12 @@ impl SocketPool {
     fn listen(
         &self,
         socket: Socket,
+        ether_type: u16,
         listen: Listen,
         index: IfIndex,
     ) -> Result<PacketSocket, (Socket, io::Error)> {
         let hear = || {
-            sys::bind(&socket, listen, index)?;
+            sys::bind(&socket, ether_type, index)?;
             drain(&socket)?;
             filter::attach(&socket, listen, &Subjects::default())
         };
@@ -244,6 +257,15 @@ impl Listen {
         let pings = Family::ALL.map(Self::Ping).into_iter();
         let pings = pings.filter(move |_| answers_pings);
         [Self::Arp, Self::Ndp, Self::Dhcp].into_iter().chain(pings)
+    }
+
+    const fn ether_type(self) -> u16 {
+        match self {
+            Self::Arp => ETHER_TYPE_ARP,
+            Self::Ping(Family::V4) | Self::Dhcp => ETHER_TYPE_IPV4,
+            Self::Ping(Family::V6) | Self::Ndp => ETHER_TYPE_IPV6,
+            Self::Gossip => ETHER_TYPE_GOSSIP,
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The interface between the protocol thread and its source of cluster state.
 //!
 //! A [`Source`] supplies the VIPs and nodes, and is told the results of the election. [`crate::api`] implements it with
-//! the API server. No other part of the speaker needs API credentials.
+//! the API server, and [`crate::control_plane`] with flags. No other part of the speaker needs API credentials.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,11 +22,16 @@ use prometheus_client::registry::Registry;
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::announcer::answering::Answering;
 use crate::mailbox::Mailbox;
+use crate::netlink::InterfacesWatch;
 use crate::observations::Observations;
 
 /// A source of cluster state.
 pub(crate) trait Source {
+    /// The group that the speaker joins.
+    const ROLE: Role = Role::Services;
+
     /// Registers the source's readiness guards and metrics, and returns its task. The task runs on a thread of its
     /// own, and must not end before [`SourcePorts::finish`] is requested.
     fn start(
@@ -35,6 +40,13 @@ pub(crate) trait Source {
         readiness: &Readiness,
         registry: &mut Registry,
     ) -> BoxFuture<'static, ()>;
+}
+
+/// The kind of VIPs that a speaker announces. Each kind has its own gossip group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Services,
+    ControlPlane,
 }
 
 /// The channels between a [`Source`] and the protocol thread.
@@ -48,6 +60,12 @@ pub(crate) struct SourcePorts {
     pub(crate) reports: Mailbox<Reports>,
     pub(crate) observations: Mailbox<Observations>,
     pub(crate) state_requests: mpsc::Receiver<Ask>,
+    pub(crate) interfaces: InterfacesWatch,
+    pub(crate) answering: watch::Receiver<Answering>,
+    /// Set while the node cannot serve its VIPs, so that other nodes are preferred.
+    pub(crate) is_unhealthy: watch::Sender<bool>,
+    /// Requested by a signal.
+    pub(crate) stopping: Shutdown,
     /// Requested after the protocol thread's last report.
     pub(crate) finish: Shutdown,
 }

@@ -18,14 +18,22 @@ use crate::wire::ethernet::{EthernetFrame, HEADER_LENGTH, header};
 /// "Local Experimental EtherType 1" of IEEE 802: for protocols within one organization.
 pub const ETHER_TYPE_GOSSIP: u16 = 0x88b5;
 
+/// "Local Experimental EtherType 2", which keeps the gossip about the control plane VIP apart from the speakers'.
+pub const ETHER_TYPE_CONTROL_PLANE: u16 = 0x88b6;
+
 /// The offset of the datagram.
 const DATAGRAM_AT: usize = HEADER_LENGTH + 2;
 
 /// Wraps a datagram of at most 65,535 bytes in a frame.
 pub fn build(destination: MacAddress, source: MacAddress, datagram: &[u8]) -> Vec<u8> {
+    build_as(ETHER_TYPE_GOSSIP, destination, source, datagram)
+}
+
+/// [`build`] with any EtherType.
+pub fn build_as(ether_type: u16, destination: MacAddress, source: MacAddress, datagram: &[u8]) -> Vec<u8> {
     let length = u16::try_from(datagram.len()).unwrap_or(u16::MAX);
     let mut frame = Vec::with_capacity(DATAGRAM_AT + datagram.len());
-    frame.extend(header(destination, source, ETHER_TYPE_GOSSIP));
+    frame.extend(header(destination, source, ether_type));
     frame.extend(length.to_be_bytes());
     frame.extend(datagram);
     frame
@@ -33,13 +41,18 @@ pub fn build(destination: MacAddress, source: MacAddress, datagram: &[u8]) -> Ve
 
 /// Returns the source MAC and the position of the datagram in the frame.
 pub fn parse(frame: &[u8]) -> Result<(MacAddress, Range<usize>), DropReason> {
+    parse_as(ETHER_TYPE_GOSSIP, frame)
+}
+
+/// [`parse`] for any EtherType.
+pub fn parse_as(expected: u16, frame: &[u8]) -> Result<(MacAddress, Range<usize>), DropReason> {
     let EthernetFrame {
         source,
         ether_type,
         payload,
         ..
     } = EthernetFrame::parse(frame)?;
-    if ether_type != ETHER_TYPE_GOSSIP {
+    if ether_type != expected {
         return Err(DropReason::EtherType);
     }
     if !source.is_unicast() {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::{io, mem};
 
 use ferrolb_core::net::address::Family;
+use ferrolb_runtime::netfilter::Socket;
 use netlink_packet_core::{NLM_F_DUMP, Nla as _};
 use netlink_packet_netfilter::NetfilterMessageInner::Conntrack as Request;
 use netlink_packet_netfilter::conntrack::{
@@ -14,7 +15,7 @@ use netlink_packet_netfilter::conntrack::{
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::warn;
 
-use super::socket::Socket;
+use super::protocol_family;
 use crate::backend::{FlowState, Stale};
 use crate::steering::{Flow, Frontend, Protocol};
 
@@ -46,7 +47,7 @@ impl Conntrack {
     pub(super) fn open(family: Family) -> io::Result<Self> {
         Ok(Self {
             family,
-            socket: Socket::open(family)?,
+            socket: Socket::open(protocol_family(family))?,
             stale: BTreeSet::new(),
             running: None,
         })
@@ -85,7 +86,7 @@ impl Conntrack {
 }
 
 fn delete(family: Family, stale: &BTreeSet<Stale>) -> io::Result<()> {
-    let socket = Socket::open(family)?;
+    let socket = Socket::open(protocol_family(family))?;
     let mut selected = Vec::new();
     let dumped = socket.request(Request(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
         if let Request(Message::New(mut attributes)) = reply

@@ -1,10 +1,9 @@
 //! The values that rules read from a packet, and the nftables expressions that load them.
 
-use std::net::IpAddr;
-
 use ferrolb_core::net::address::Family;
+use ferrolb_runtime::netfilter::{expression, numbers, register};
 use netlink_packet_core::DefaultNla;
-use netlink_packet_netfilter::nftables::{Expressions, Meta, MetaKey, Payload, Register};
+use netlink_packet_netfilter::nftables::{Expressions, Meta, MetaKey, Payload};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Field {
@@ -113,33 +112,5 @@ impl Field {
                 Expressions::Payload([self.position(family), vec![Payload::DestinationRegister(to)]].concat())
             }
         }
-    }
-}
-
-/// The register that starts at this 32-bit word.
-pub(super) fn register(word: u32) -> Register {
-    (libc::NFT_REG32_00 as u32 + word).into()
-}
-
-/// An expression that the netlink library has no type for.
-pub(super) fn expression(name: &str, attributes: Vec<DefaultNla>) -> Expressions {
-    Expressions::Other {
-        expression_type: name.to_owned(),
-        attributes,
-    }
-}
-
-/// Attributes by their numbers in `linux/netfilter/nf_tables.h`.
-pub(super) fn numbers(attributes: &[(u16, u32)]) -> Vec<DefaultNla> {
-    attributes
-        .iter()
-        .map(|(kind, value)| DefaultNla::new(*kind, value.to_be_bytes().into()))
-        .collect()
-}
-
-pub(super) fn octets(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(address) => address.octets().into(),
-        IpAddr::V6(address) => address.octets().into(),
     }
 }

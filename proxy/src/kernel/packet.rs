@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 
 use ferrolb_core::net::address::Family;
+use ferrolb_runtime::netfilter::octets;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, MsgFlags, sendto};
@@ -14,7 +15,6 @@ use pnet_packet::ip::IpNextHeaderProtocol;
 use pnet_packet::util;
 use socket2::{Domain, Socket, Type};
 
-use super::field::octets;
 use crate::backend::SendError;
 use crate::plan::node_id;
 use crate::probe::{Probe, ProbeKind};

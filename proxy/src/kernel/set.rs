@@ -6,11 +6,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
+use ferrolb_runtime::netfilter::octets;
 use netlink_packet_netfilter::nftables::{
     self, DataAttribute, SetAttribute, SetDescription, SetElementAttribute, SetFlags, VerdictAttribute,
 };
 
-use super::field::{Field, octets};
+use super::field::Field;
 use crate::probe::Checkpoint;
 use crate::ruleset::{Key, Set, Value, Verdict};
 use crate::steering::{Flow, Frontend, Protocol};

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
+use ferrolb_runtime::netfilter::{expression, numbers, octets, register};
 use ipnet::IpNet;
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::nftables::Operator::{self, Equal, GreatherThanEqual, LessThanEqual, NotEqual};
@@ -14,7 +15,7 @@ use netlink_packet_netfilter::nftables::{
     Payload, Register,
 };
 
-use super::field::{Field, expression, numbers, octets, register};
+use super::field::Field;
 use super::packet::{ACK, KIND_OFFSET, SENDER_OFFSET, SEQUENCE, SYN};
 use super::set;
 use crate::ruleset::{BUCKETS, FlowHash, Forwarding, Phase, Rule, Set, Statement, TcpFlags, Verdict};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{io, mem};
 
 use anyhow::{Result, anyhow};
+use ferrolb_runtime::netfilter::{Failure, Socket};
 use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_netfilter::NetfilterMessageInner::NfTables;
 use netlink_packet_netfilter::NetfilterProtoFamily;
@@ -18,7 +19,6 @@ use netlink_packet_netfilter::nftables::{
 use tracing::warn;
 
 use super::command::Scope;
-use super::socket::{Failure, Socket};
 use crate::diff::{self, Command};
 use crate::ruleset::{Key, Role, Ruleset, Set, Value};
 
@@ -36,8 +36,8 @@ impl Table {
     pub(super) fn open(scope: Scope) -> io::Result<Self> {
         Ok(Self {
             socket: match scope.role {
-                Role::Ingress => Socket::open_for(NetfilterProtoFamily::NetDev)?,
-                Role::Steering | Role::Probes => Socket::open(scope.family)?,
+                Role::Ingress => Socket::open(NetfilterProtoFamily::NetDev)?,
+                Role::Steering | Role::Probes => Socket::open(super::protocol_family(scope.family))?,
             },
             scope,
             applied: None,

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ferrolb_core::membership::{Detection, Keys};
+use ferrolb_crds::control_plane;
 use ferrolb_runtime::admin::{Pages, StateSource};
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::shutdown::Shutdown;
@@ -21,7 +22,7 @@ use crate::protocol::address::Addresses;
 use crate::protocol::guards::ProtocolGuards;
 use crate::protocol::metrics::ProtocolMetrics;
 use crate::socket::SocketPool;
-use crate::source::{Ask, Source, SourcePorts};
+use crate::source::{Ask, Role, Source, SourcePorts};
 use crate::timer::Timer;
 use crate::watchdog::Watchdog;
 use crate::{entropy, protocol};
@@ -33,11 +34,13 @@ const STATE_REQUESTS: usize = 4;
 pub(super) struct Parts {
     pub(super) bound: SocketAddr,
     pub(super) keys: watch::Receiver<Keys>,
-    pub(super) is_proxy_unhealthy: watch::Receiver<bool>,
+    pub(super) is_unhealthy: watch::Sender<bool>,
     pub(super) sockets: SocketPool,
     pub(super) admin: TcpListener,
     pub(super) metrics: Option<TcpListener>,
     pub(super) timer: Timer,
+    pub(super) stopping: Shutdown,
+    /// Starts the handover.
     pub(super) shutdown: Shutdown,
     /// Stops the source.
     pub(super) finish: Shutdown,
@@ -58,35 +61,9 @@ pub(super) struct ApiTask {
 }
 
 /// Connects everything. Nothing runs yet.
-pub(super) fn connect(args: &Args, detection: Detection, parts: Parts, source: impl Source) -> Components {
-    let Parts {
-        bound,
-        keys,
-        is_proxy_unhealthy,
-        sockets,
-        admin,
-        metrics,
-        timer,
-        shutdown,
-        finish,
-    } = parts;
-    let readiness = Readiness::new();
-    let mut registry = Registry::default();
-    let own = registry.sub_registry_with_prefix("ferrolb_speaker");
+pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts, source: S) -> Components {
     let (cluster, reports, observations) = (Mailbox::new(), Mailbox::new(), Mailbox::new());
     let (pooled, pooled_watch) = watch::channel(Arc::default());
-    let (ask_api, api_asks) = mpsc::channel(STATE_REQUESTS);
-    let ports = SourcePorts {
-        cluster: cluster.clone(),
-        pooled,
-        reports: reports.clone(),
-        observations: observations.clone(),
-        state_requests: api_asks,
-        finish,
-    };
-    let source = source.start(ports, &readiness, own);
-    let protocol_metrics = ProtocolMetrics::register(own);
-
     let (interfaces, interfaces_watch) = watch::channel(None);
     let (plan, plan_watch) = watch::channel(Arc::default());
     let settings = Settings {
@@ -101,18 +78,42 @@ pub(super) fn connect(args: &Args, detection: Detection, parts: Parts, source: i
         pooled: pooled_watch,
         observations: observations.clone(),
     };
-    let announcer = Announcer::new(settings, watchdog.clone(), watches, sockets);
-    registry.register_collector(Box::new(announcer.metrics()));
+    let announcer = Announcer::new(settings, watchdog.clone(), watches, parts.sockets);
+
+    let readiness = Readiness::new();
+    let mut registry = Registry::default();
+    let own = match S::ROLE {
+        Role::Services => {
+            registry.register_collector(Box::new(announcer.metrics()));
+            registry.sub_registry_with_prefix("ferrolb_speaker")
+        }
+        Role::ControlPlane => registry.sub_registry_with_prefix(control_plane::METRICS_PREFIX),
+    };
+    let is_proxy_unhealthy = parts.is_unhealthy.subscribe();
+    let (ask_api, api_asks) = mpsc::channel(STATE_REQUESTS);
+    let ports = SourcePorts {
+        cluster: cluster.clone(),
+        pooled,
+        reports: reports.clone(),
+        observations: observations.clone(),
+        state_requests: api_asks,
+        interfaces: interfaces_watch.clone(),
+        answering: announcer.answering(),
+        is_unhealthy: parts.is_unhealthy,
+        stopping: parts.stopping,
+        finish: parts.finish,
+    };
+    let source = source.start(ports, &readiness, own);
 
     let (ask_protocol, protocol_asks) = mpsc::channel(STATE_REQUESTS);
     let protocol = protocol::Ports {
-        keys,
+        keys: parts.keys,
         detection,
         watchdog,
-        timer,
+        timer: parts.timer,
         addresses: Addresses {
             node: args.node_name.clone(),
-            bound,
+            bound: parts.bound,
             advertise: args.gossip_advertise,
             node_ip: args.node_ip,
             seeds: args.static_seeds(),
@@ -129,8 +130,8 @@ pub(super) fn connect(args: &Args, detection: Detection, parts: Parts, source: i
         observations,
         state_requests: protocol_asks,
         guards: ProtocolGuards::new(&readiness),
-        metrics: protocol_metrics,
-        shutdown,
+        metrics: ProtocolMetrics::register(own),
+        shutdown: parts.shutdown,
     };
 
     let registry = Arc::new(registry);
@@ -144,8 +145,8 @@ pub(super) fn connect(args: &Args, detection: Detection, parts: Parts, source: i
         registry,
         state: Some(state_source(args, ask_protocol, ask_api)),
     };
-    let servers = std::iter::once(("admin server", admin, full))
-        .chain(metrics.map(|listener| ("metrics server", listener, bare)))
+    let servers = std::iter::once(("admin server", parts.admin, full))
+        .chain(parts.metrics.map(|listener| ("metrics server", listener, bare)))
         .collect();
     Components {
         protocol,

@@ -6,15 +6,10 @@ use std::io;
 use std::mem;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use ferrolb_core::net::address::Family;
 use ferrolb_core::net::interface::IfIndex;
-use ferrolb_core::wire::ethernet::{ETHER_TYPE_ARP, ETHER_TYPE_IPV4, ETHER_TYPE_IPV6};
-use ferrolb_core::wire::gossip::ETHER_TYPE_GOSSIP;
 use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::{AsyncFd, AsyncFdRegisterError};
-
-use crate::socket::Listen;
 
 /// The soft limit on open file descriptors.
 pub(super) fn open_file_limit() -> io::Result<usize> {
@@ -27,15 +22,8 @@ pub(super) fn open_file_limit() -> io::Result<usize> {
     Ok(usize::try_from(limit.rlim_cur).unwrap_or(usize::MAX))
 }
 
-/// Binds or rebinds a packet socket to a protocol and an interface.
-pub(super) fn bind(socket: &Socket, listen: Listen, index: IfIndex) -> io::Result<()> {
-    let protocol = match listen {
-        Listen::Arp => ETHER_TYPE_ARP,
-        Listen::Ndp => ETHER_TYPE_IPV6,
-        Listen::Ping(Family::V4) | Listen::Dhcp => ETHER_TYPE_IPV4,
-        Listen::Ping(Family::V6) => ETHER_TYPE_IPV6,
-        Listen::Gossip => ETHER_TYPE_GOSSIP,
-    };
+/// Binds or rebinds a packet socket to an EtherType and an interface.
+pub(super) fn bind(socket: &Socket, protocol: u16, index: IfIndex) -> io::Result<()> {
     let mut address = address_of(index)?;
     address.sll_protocol = protocol.to_be();
     // SAFETY: the pointer and the length are those of a whole `sockaddr_ll` that outlives the call.
@@ -125,15 +113,15 @@ pub(crate) fn is_root() -> bool {
     unsafe { libc::geteuid() == 0 }
 }
 
-/// Clears the effective, permitted and inheritable capabilities of this thread, and with them the
-/// ambient ones.
-pub(crate) fn clear_capabilities() -> io::Result<()> {
+/// Limits the effective and permitted capabilities of this thread to a mask of the first 32, and clears the
+/// inheritable and ambient ones.
+pub(crate) fn set_capabilities(mask: u32) -> io::Result<()> {
     /// `_LINUX_CAPABILITY_VERSION_3`: 64 bits in two halves.
     const VERSION: u32 = 0x2008_0522;
     let header: [u32; 2] = [VERSION, 0];
-    let none: [u32; 6] = [0; 6];
+    let sets: [u32; 6] = [mask, mask, 0, 0, 0, 0];
     // SAFETY: the layouts are those of `cap_user_header_t` and of two `cap_user_data_t`.
-    check_long(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), none.as_ptr()) })
+    check_long(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), sets.as_ptr()) })
 }
 
 /// Sets `no_new_privs` for this thread and its descendants.

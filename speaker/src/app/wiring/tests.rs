@@ -97,11 +97,12 @@ impl Node {
         let parts = Parts {
             bound: address,
             keys: watch::channel(Keys::parse(&[b'x'; 32]).unwrap()).1,
-            is_proxy_unhealthy: watch::channel(false).1,
+            is_unhealthy: watch::Sender::new(false),
             sockets: SocketPool::empty(),
             admin: TcpListener::bind("127.0.0.1:0").await.unwrap(),
             metrics: None,
             timer: Timer::new().unwrap(),
+            stopping: requested.clone(),
             shutdown: requested.clone(),
             finish: requested,
         };

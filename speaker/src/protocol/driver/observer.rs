@@ -1,4 +1,4 @@
-//! Collects [`Observations`], and passes them to the source once a second.
+//! Collects [`Observations`], and passes them to the source once a second and when a peer joins.
 
 use std::mem;
 use std::time::Duration;
@@ -23,6 +23,7 @@ pub(super) struct Observer {
 impl Observer {
     pub(super) fn event(&mut self, event: &Event) {
         match event {
+            Event::MemberUp(_) => self.sample_at = Time::ZERO,
             Event::MemberDown(member, _, departure) => {
                 self.pending.departures.insert(member.clone(), *departure);
             }

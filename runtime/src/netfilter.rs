@@ -1,9 +1,11 @@
-//! A netfilter netlink socket. The kernel handles a request within the system call, so nothing here waits.
+//! A netfilter netlink socket, and helpers for nftables expressions. The kernel handles a request within the system
+//! call, so nothing here waits.
 
 use std::io;
+use std::net::IpAddr;
 
-use ferrolb_core::net::address::Family;
-use netlink_packet_core::{NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload};
+use netlink_packet_core::{DefaultNla, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload};
+use netlink_packet_netfilter::nftables::{Expressions, Register};
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -14,17 +16,19 @@ use nix::sys::socket::{setsockopt, sockopt};
 /// The largest datagram that the kernel sends.
 const RECEIVE_BYTES: usize = 32 * 1024;
 
-pub(super) struct Socket {
+/// A socket for the tables and connections of one protocol family.
+pub struct Socket {
     socket: netlink_sys::Socket,
     family: NetfilterProtoFamily,
 }
 
 /// A failed request.
 #[derive(Debug)]
-pub(super) struct Failure {
+pub struct Failure {
     /// The position in its batch of the first message that the kernel rejected, if known.
-    pub(super) index: Option<usize>,
-    pub(super) error: io::Error,
+    pub index: Option<usize>,
+    /// The OS error.
+    pub error: io::Error,
 }
 
 impl From<io::Error> for Failure {
@@ -34,14 +38,8 @@ impl From<io::Error> for Failure {
 }
 
 impl Socket {
-    pub(super) fn open(family: Family) -> io::Result<Self> {
-        Self::open_for(match family {
-            Family::V4 => NetfilterProtoFamily::IPv4,
-            Family::V6 => NetfilterProtoFamily::IPv6,
-        })
-    }
-
-    pub(super) fn open_for(family: NetfilterProtoFamily) -> io::Result<Self> {
+    /// Opens a non-blocking socket.
+    pub fn open(family: NetfilterProtoFamily) -> io::Result<Self> {
         let socket = netlink_sys::Socket::new(NETLINK_NETFILTER)?;
         socket.set_non_blocking(true)?;
         socket.set_cap_ack(true)?;
@@ -51,7 +49,7 @@ impl Socket {
     }
 
     /// Sends a message and passes each reply to `visit`.
-    pub(super) fn request(
+    pub fn request(
         &self,
         message: NetfilterMessageInner,
         flags: u16,
@@ -64,10 +62,7 @@ impl Socket {
     }
 
     /// Applies all of these nftables messages, each with its flags, or none.
-    pub(super) fn batch(
-        &self,
-        messages: impl Iterator<Item = (NetfilterMessageInner, u16)>,
-    ) -> Result<(), Failure> {
+    pub fn batch(&self, messages: impl Iterator<Item = (NetfilterMessageInner, u16)>) -> Result<(), Failure> {
         let mut bytes = Vec::new();
         self.append(
             &mut bytes,
@@ -142,4 +137,33 @@ fn decode(bytes: &[u8], visit: impl FnOnce(NetfilterMessageInner)) -> Result<(),
         _ => {}
     }
     Ok(())
+}
+
+/// The register that starts at this 32-bit word.
+pub fn register(word: u32) -> Register {
+    (libc::NFT_REG32_00 as u32 + word).into()
+}
+
+/// An expression that the netlink library has no type for.
+pub fn expression(name: &str, attributes: Vec<DefaultNla>) -> Expressions {
+    Expressions::Other {
+        expression_type: name.to_owned(),
+        attributes,
+    }
+}
+
+/// Attributes by their numbers in `linux/netfilter/nf_tables.h`.
+pub fn numbers(attributes: &[(u16, u32)]) -> Vec<DefaultNla> {
+    attributes
+        .iter()
+        .map(|(kind, value)| DefaultNla::new(*kind, value.to_be_bytes().into()))
+        .collect()
+}
+
+/// An address in network byte order.
+pub fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().into(),
+        IpAddr::V6(address) => address.octets().into(),
+    }
 }

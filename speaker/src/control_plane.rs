@@ -1,0 +1,299 @@
+//! `ferrolb-speaker control-plane`: announces a VIP for the Kubernetes API server, without using the API.
+//!
+//! It is the speaker with another [`Source`]. The VIPs come from flags, the nodes from gossip, and the node's health
+//! from its own API server. nftables rules deliver the traffic in place of kube-proxy.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `links` | The interfaces and node address for each VIP |
+//! | `readyz`, `health` | Checking the local API server, and deciding when to hand over |
+//! | `cluster` | The election's view of VIPs and nodes |
+//! | `rules`, `nftables` | Delivery |
+//! | `status` | Faults, logs and metrics |
+
+mod args;
+mod cluster;
+mod health;
+mod links;
+mod nftables;
+mod readyz;
+mod rules;
+mod status;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::time::Time;
+use ferrolb_crds::control_plane::{Fault, by_family};
+use ferrolb_runtime::readiness::{Guard, Readiness};
+use ferrolb_runtime::{clock, latest};
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use prometheus_client::registry::Registry;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+pub use self::args::Args;
+use self::cluster::Cluster;
+pub(crate) use self::health::DRAIN;
+use self::health::Health;
+use self::links::Link;
+use self::nftables::Table;
+use self::readyz::{Checker, Outcome};
+use self::rules::Delivery;
+use self::status::{Faults, Status};
+use crate::app;
+use crate::observations::{Observations, Rejection};
+use crate::source::{ApiState, Reports, Role, Source, SourcePorts};
+
+/// The first argument that selects this program.
+pub const COMMAND: &str = "control-plane";
+
+/// How long a key mismatch is reported after the last datagram. A peer without members sends several a second.
+const MISMATCH_TTL: Duration = Duration::from_secs(10);
+
+/// The longest time between updates, which also retry rejected rules.
+const TICK: Duration = Duration::from_millis(500);
+
+/// Runs until shutdown is requested and the VIPs are handed over.
+///
+/// # Errors
+/// If startup or a vital task fails. The message tells the operator what to fix.
+pub fn run(args: Args) -> anyhow::Result<()> {
+    let (speaker, detection) = (args.speaker()?, args.failover_profile);
+    app::run_source(speaker, detection, async |speaker: &crate::args::Args| {
+        ControlPlane::open(args, speaker.node_name.clone())
+    })
+}
+
+/// The control plane VIPs as the source of cluster state.
+struct ControlPlane {
+    args: Args,
+    node: NodeName,
+    vips: BTreeMap<IpAddr, Vip>,
+    checker: Checker,
+}
+
+/// One VIP on this node.
+struct Vip {
+    table: Table,
+    link: Option<Link>,
+    /// The election found another host that uses it.
+    has_conflict: bool,
+    is_missing_from_certificate: bool,
+}
+
+/// The event loop, which runs on the API thread.
+struct Driver {
+    args: Args,
+    ports: SourcePorts,
+    vips: BTreeMap<IpAddr, Vip>,
+    cluster: Cluster,
+    health: Health,
+    status: Status,
+    delivery: Guard,
+    api_server: watch::Sender<Option<SocketAddr>>,
+    /// The last sender of gossip with another key, and when to forget it.
+    key_mismatch: Option<(IpAddr, Time)>,
+    published: Option<ApiState>,
+}
+
+impl ControlPlane {
+    fn open(args: Args, node: NodeName) -> anyhow::Result<Self> {
+        let addresses = by_family(&args.addresses).context("--address")?;
+        let mut vips = BTreeMap::new();
+        for &address in addresses.values() {
+            let vip = Vip {
+                table: Table::create(address, args.api_server_port)?,
+                link: None,
+                has_conflict: false,
+                is_missing_from_certificate: false,
+            };
+            vips.insert(address, vip);
+        }
+        Ok(Self {
+            checker: Checker::new(addresses.into_values().collect())?,
+            args,
+            node,
+            vips,
+        })
+    }
+}
+
+impl Source for ControlPlane {
+    const ROLE: Role = Role::ControlPlane;
+
+    fn start(
+        self,
+        ports: SourcePorts,
+        readiness: &Readiness,
+        registry: &mut Registry,
+    ) -> BoxFuture<'static, ()> {
+        // Before the election starts, so that it never sees an unchecked node as healthy.
+        ports.is_unhealthy.send_replace(true);
+        let driver = Driver {
+            cluster: Cluster::new(self.node, &self.args, now()),
+            args: self.args,
+            ports,
+            vips: self.vips,
+            health: Health::default(),
+            status: Status::register(registry),
+            delivery: readiness.guard("delivery of the control plane VIP"),
+            api_server: watch::Sender::default(),
+            key_mismatch: None,
+            published: None,
+        };
+        Box::pin(driver.run(self.checker))
+    }
+}
+
+impl Driver {
+    async fn run(mut self, checker: Checker) {
+        let mut outcomes = checker.follow(self.api_server.subscribe());
+        loop {
+            self.update(now());
+            let deadlines = [self.health.poll_timeout(), self.cluster.poll_timeout()];
+            let wait = deadlines
+                .into_iter()
+                .flatten()
+                .map(|at| at.saturating_since(now()));
+            let ports = &mut self.ports;
+            tokio::select! {
+                () = ports.finish.requested() => return,
+                () = ports.stopping.requested(), if !self.health.is_stopping() => self.health.stop(),
+                () = latest::changed(&mut ports.answering) => {}
+                () = latest::changed(&mut ports.interfaces) => {}
+                Some(outcome) = outcomes.next() => self.on_outcome(outcome),
+                reports = ports.reports.take() => self.on_reports(reports),
+                observations = ports.observations.take() => self.on_observations(observations),
+                Some(ask) = ports.state_requests.recv() => {
+                    // The HTTP client may have disconnected.
+                    let _gone = ask.send(self.status.state());
+                }
+                () = sleep(wait.fold(TICK, Duration::min)) => {}
+            }
+        }
+    }
+
+    fn on_outcome(&mut self, outcome: Outcome) {
+        if let Some(missing) = outcome.missing_from_certificate {
+            for (address, vip) in &mut self.vips {
+                vip.is_missing_from_certificate = missing.contains(address);
+            }
+        }
+        self.health.record(now(), outcome.check);
+        self.status.set_last_error(outcome.error);
+    }
+
+    fn on_reports(&mut self, reports: Reports) {
+        for (address, desired) in reports {
+            if let Some(vip) = self.vips.get_mut(&address) {
+                vip.has_conflict = desired.is_some_and(|desired| desired.conflict.is_some());
+            }
+        }
+    }
+
+    fn on_observations(&mut self, observations: Observations) {
+        let Observations { sample, rejected, .. } = observations;
+        self.cluster
+            .add_peers(sample.into_iter().flat_map(|sample| sample.members));
+        let mismatch = rejected.into_iter().find(|(_, why)| *why == Rejection::Key);
+        let mismatch = mismatch.map(|(sender, _)| (sender, now() + MISMATCH_TTL));
+        self.key_mismatch = self.key_mismatch.filter(|(_, until)| now() < *until).or(mismatch);
+    }
+
+    /// Brings the rules, the election's inputs and the status up to date, in that order.
+    fn update(&mut self, now: Time) {
+        let owned: BTreeSet<IpAddr> = self.ports.answering.borrow_and_update().keys().copied().collect();
+        self.health.update(now, !owned.is_empty());
+        let mut faults = self.update_links();
+        for (&address, vip) in &mut self.vips {
+            let delivery = Delivery {
+                link: vip.link.as_ref(),
+                port: self.args.api_server_port,
+                is_owner: owned.contains(&address),
+                phase: self.health.phase(),
+            };
+            if let Err(error) = vip.table.apply(delivery.rules()) {
+                faults.insert((Fault::DeliveryFailed, format!("{address}: {error}")));
+            }
+            let raised = [
+                vip.has_conflict.then_some(Fault::AddressConflict),
+                vip.is_missing_from_certificate
+                    .then_some(Fault::CertificateMismatch),
+            ];
+            faults.extend(
+                raised
+                    .into_iter()
+                    .flatten()
+                    .map(|fault| (fault, address.to_string())),
+            );
+        }
+        faults.extend(
+            self.key_mismatch
+                .map(|(sender, _)| (Fault::GossipKeyMismatch, sender.to_string())),
+        );
+        self.publish(now, &faults);
+        let owned = self
+            .vips
+            .keys()
+            .map(|address| (*address, owned.contains(address)));
+        self.status.update(owned, self.health.is_healthy(), faults);
+    }
+
+    fn update_links(&mut self) -> Faults {
+        let mut faults = Faults::new();
+        let Some(interfaces) = self.ports.interfaces.borrow_and_update().clone() else {
+            return faults;
+        };
+        for (&address, vip) in &mut self.vips {
+            vip.link = links::locate(address, &self.args.interfaces, &interfaces, vip.link.as_ref());
+            faults.extend(links::faults(
+                address,
+                &self.args.interfaces,
+                &interfaces,
+                vip.link.as_ref(),
+            ));
+        }
+        // Without a link the checks continue at the last address, so that the node is healthy when the link returns.
+        if let Some(link) = self.vips.values().find_map(|vip| vip.link.as_ref()) {
+            let address = SocketAddr::new(link.node_address, self.args.api_server_port);
+            self.api_server
+                .send_if_modified(|old| old.replace(address) != Some(address));
+        }
+        faults
+    }
+
+    fn publish(&mut self, now: Time, faults: &Faults) {
+        let has_failed = faults.iter().any(|(fault, _)| *fault == Fault::DeliveryFailed);
+        let is_unhealthy = has_failed || !self.health.is_healthy();
+        self.ports
+            .is_unhealthy
+            .send_if_modified(|old| std::mem::replace(old, is_unhealthy) != is_unhealthy);
+        if has_failed {
+            self.delivery.missing(Fault::DeliveryFailed.message());
+        } else if self.vips.values().all(|vip| vip.link.is_none()) {
+            self.delivery.missing(Fault::NoInterface.message());
+        } else {
+            self.delivery.ready();
+        }
+        let addresses = self.vips.iter();
+        let addresses =
+            addresses.map(|(address, vip)| (*address, vip.link.as_ref().map(|it| it.node_address)));
+        let state = ApiState {
+            facts: self.cluster.update(now, &addresses.collect()),
+            named_owners: BTreeMap::new(),
+        };
+        if self.published.as_ref() != Some(&state) {
+            self.ports.cluster.put(state.clone());
+            self.published = Some(state);
+        }
+    }
+}
+
+fn now() -> Time {
+    Time::from_origin(clock::boottime())
+}

@@ -1,0 +1,200 @@
+//! Builds the election's cluster state from the flags and the peers that gossip has found.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::k8s::selector::{Requirement, Selector};
+use ferrolb_core::k8s::service::{ServiceKey, TrafficPolicy};
+use ferrolb_core::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, HolderInfo, NodeInfo};
+use ferrolb_core::time::Time;
+
+use super::Args;
+
+/// How long a starting node looks for peers. With an incomplete list, it could take a VIP from a live owner.
+const DISCOVERY: Duration = Duration::from_secs(2);
+
+const POOL: &str = "control-plane";
+
+/// The advertisement with this node's `--interface` patterns.
+const CONFIGURED: &str = "configured";
+
+/// The advertisement and label of the other nodes, whose interfaces may have other names.
+const PEER: &str = "peer";
+
+#[derive(Debug)]
+pub(super) struct Cluster {
+    node: NodeName,
+    patterns: Vec<String>,
+    detects_conflicts: bool,
+    /// Every peer since the start, so that the election remembers the MAC addresses of one that is cut off.
+    peers: BTreeSet<NodeName>,
+    gossip_address: Option<IpAddr>,
+    discovering_until: Option<Time>,
+}
+
+impl Cluster {
+    pub(super) fn new(node: NodeName, args: &Args, now: Time) -> Self {
+        Self {
+            node,
+            patterns: args.interfaces.clone(),
+            detects_conflicts: !args.take_over,
+            peers: BTreeSet::new(),
+            gossip_address: None,
+            discovering_until: Some(now + DISCOVERY),
+        }
+    }
+
+    pub(super) fn add_peers(&mut self, peers: impl IntoIterator<Item = NodeName>) {
+        self.peers.extend(peers);
+    }
+
+    pub(super) const fn poll_timeout(&self) -> Option<Time> {
+        self.discovering_until
+    }
+
+    /// The current state, given this node's address for each VIP that it can deliver.
+    pub(super) fn update(&mut self, now: Time, vips: &BTreeMap<IpAddr, Option<IpAddr>>) -> ClusterState {
+        // Gossip starts with the first address, which may come long after the process at boot.
+        if self.gossip_address.is_none() {
+            self.discovering_until = Some(now + DISCOVERY);
+        }
+        self.discovering_until.take_if(|until| *until <= now);
+        // A new address makes the speaker rejoin.
+        if !vips
+            .values()
+            .flatten()
+            .any(|address| Some(*address) == self.gossip_address)
+        {
+            self.gossip_address = vips.values().flatten().next().copied().or(self.gossip_address);
+        }
+        let own = NodeInfo {
+            ready: true,
+            internal_ip: self.gossip_address,
+            ..NodeInfo::default()
+        };
+        let peer = NodeInfo {
+            ready: true,
+            labels: [(PEER.to_owned(), String::new())].into(),
+            ..NodeInfo::default()
+        };
+        let peers = self.peers.iter().map(|name| (name.clone(), peer.clone()));
+        let claims = vips
+            .iter()
+            .map(|(vip, own)| (*vip, self.claim(own.is_some()).into()));
+        ClusterState {
+            complete: self.discovering_until.is_none(),
+            are_endpoints_listed: true,
+            claims: claims.collect(),
+            pools: [(POOL.to_owned(), self.advertisements())].into(),
+            nodes: peers.chain([(self.node.clone(), own)]).collect(),
+            ..ClusterState::default()
+        }
+    }
+
+    fn claim(&self, can_deliver: bool) -> ClaimInfo {
+        let advertisements = [PEER].into_iter().chain(can_deliver.then_some(CONFIGURED));
+        ClaimInfo {
+            version: 0,
+            pool: POOL.to_owned(),
+            holders: vec![HolderInfo {
+                service: ServiceKey::new("default", "kubernetes"),
+                traffic_policy: TrafficPolicy::Cluster,
+                advertisements: advertisements.map(str::to_owned).collect(),
+            }],
+            detects_conflicts: self.detects_conflicts,
+            status_epoch: 0,
+            status_owner: None,
+            move_to: None,
+        }
+    }
+
+    fn advertisements(&self) -> Vec<Advertisement> {
+        let advertisement = |name: &str, requirements, interfaces| Advertisement {
+            name: name.to_owned(),
+            node_selectors: vec![Selector { requirements }],
+            interfaces,
+            preferred_nodes: Vec::new(),
+        };
+        vec![
+            advertisement(CONFIGURED, Vec::new(), self.patterns.clone()),
+            advertisement(PEER, vec![Requirement::Exists(PEER.to_owned())], Vec::new()),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+    use ferrolb_core::net::interface::Links;
+    use ferrolb_core::placement::candidate::EligibilityRules;
+
+    use super::*;
+    use crate::control_plane::links::tests::{ip, mk_interface};
+
+    fn mk_cluster(flags: &[&str]) -> Cluster {
+        let args = Args::parse_from(["control-plane", "--address=192.0.2.10"].iter().chain(flags));
+        Cluster::new("n1".into(), &args, Time::ZERO)
+    }
+
+    fn is_candidate(state: &ClusterState, node: &str, interface: &str) -> bool {
+        let links = Links {
+            usable: &[mk_interface(2, interface, &["192.0.2.11/24"])],
+            away: &[],
+        };
+        let rules = EligibilityRules::new(state, |_| true);
+        rules.interfaces_of(ip("192.0.2.10"), &node.into(), links).is_ok()
+    }
+
+    #[test]
+    fn discovery_starts_when_the_node_has_an_address() {
+        let mut cluster = mk_cluster(&[]);
+        let mut is_complete = |millis, own: Option<&str>| {
+            let vips = [(ip("192.0.2.10"), own.map(ip))].into();
+            cluster.update(Time::from_millis(millis), &vips).complete
+        };
+        assert!(!is_complete(5_000, None));
+        assert!(!is_complete(9_000, Some("192.0.2.11")));
+        assert!(!is_complete(10_999, Some("192.0.2.11")));
+        assert!(is_complete(11_000, Some("192.0.2.11")));
+        assert!(is_complete(12_000, None));
+    }
+
+    #[test]
+    fn interface_flag_does_not_exclude_peers_with_other_names() {
+        let mut cluster = mk_cluster(&["--interface=eth0"]);
+        cluster.add_peers(["n2".into()]);
+        let state = cluster.update(Time::ZERO, &[(ip("192.0.2.10"), Some(ip("192.0.2.11")))].into());
+        assert!(is_candidate(&state, "n1", "eth0"));
+        assert!(!is_candidate(&state, "n1", "ens18"));
+        assert!(is_candidate(&state, "n2", "ens18"));
+    }
+
+    #[test]
+    fn only_peers_are_candidates_for_a_vip_that_this_node_cannot_deliver() {
+        let mut cluster = mk_cluster(&[]);
+        cluster.add_peers(["n2".into()]);
+        let state = cluster.update(Time::ZERO, &[(ip("192.0.2.10"), None)].into());
+        assert!(!is_candidate(&state, "n1", "eth0"));
+        assert!(is_candidate(&state, "n2", "eth0"));
+    }
+
+    #[test]
+    fn gossip_address_changes_only_when_it_is_replaced() {
+        let mut cluster = mk_cluster(&[]);
+        for (ipv4, ipv6, expected) in [
+            (None, Some("2001:db8::11"), "2001:db8::11"),
+            (Some("192.0.2.11"), Some("2001:db8::11"), "2001:db8::11"),
+            (None, None, "2001:db8::11"),
+            (Some("192.0.2.11"), None, "192.0.2.11"),
+        ] {
+            let vips = [
+                (ip("192.0.2.10"), ipv4.map(ip)),
+                (ip("2001:db8::10"), ipv6.map(ip)),
+            ];
+            let state = cluster.update(Time::ZERO, &vips.into());
+            assert_eq!(state.nodes[&NodeName::from("n1")].internal_ip, Some(ip(expected)));
+        }
+    }
+}

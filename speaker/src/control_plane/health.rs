@@ -1,0 +1,199 @@
+//! Decides from the checks of the local API server whether this node should own a VIP, and paces a planned move.
+//!
+//! A move resets the connections of the old owner. It therefore first holds new connections back by dropping their
+//! SYNs, so that the requests in flight can finish. The clients retransmit after 1 s (RFC 6298 section 2.1), when the
+//! new owner answers.
+
+use std::time::Duration;
+
+use ferrolb_core::time::Time;
+
+/// How long requests in flight have before a planned move.
+pub(crate) const DRAIN: Duration = Duration::from_millis(300);
+
+/// How long new connections are held back after that. It covers an offer that times out.
+const HANDOVER: Duration = Duration::from_millis(300);
+
+/// How long an owner's API server may fail its checks.
+const OWNER_TOLERANCE: Duration = Duration::from_secs(2);
+
+/// Shorter, so that all other nodes are unhealthy first when etcd loses its quorum, and the VIPs stay. An API server
+/// can report a result of its etcd check that is 1 s old.
+const STANDBY_TOLERANCE: Duration = Duration::from_secs(1);
+
+/// The result of one check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Check {
+    Ready,
+    /// An error that may pass, or a timeout.
+    Failed,
+    /// The API server has exited or is shutting down.
+    Gone,
+}
+
+/// How the node treats new connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Serving,
+    /// A planned move is in progress.
+    Holding,
+    Failing,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    Healthy {
+        ready_at: Time,
+    },
+    Draining {
+        until: Time,
+    },
+    HandingOver {
+        until: Time,
+    },
+    #[default]
+    Unhealthy,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Health {
+    state: State,
+    is_owner: bool,
+    is_stopping: bool,
+}
+
+impl Health {
+    pub(super) fn record(&mut self, now: Time, check: Check) {
+        match (check, self.state) {
+            (Check::Ready, _) => self.state = State::Healthy { ready_at: now },
+            (Check::Gone, State::Healthy { .. }) => self.advance(now),
+            _ => {}
+        }
+    }
+
+    /// Holds new connections back until the process exits.
+    pub(super) const fn stop(&mut self) {
+        self.is_stopping = true;
+    }
+
+    pub(super) const fn is_stopping(&self) -> bool {
+        self.is_stopping
+    }
+
+    /// Call it at [`Self::poll_timeout`] and when ownership changes.
+    pub(super) fn update(&mut self, now: Time, is_owner: bool) {
+        self.is_owner = is_owner;
+        if self.poll_timeout().is_some_and(|at| at <= now) {
+            self.advance(now);
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        match self.state {
+            State::Healthy { ready_at } if self.is_owner => Some(ready_at + OWNER_TOLERANCE),
+            State::Healthy { ready_at } => Some(ready_at + STANDBY_TOLERANCE),
+            State::Draining { until } | State::HandingOver { until } => Some(until),
+            State::Unhealthy => None,
+        }
+    }
+
+    /// What the election is told.
+    pub(super) const fn is_healthy(&self) -> bool {
+        matches!(self.state, State::Healthy { .. } | State::Draining { .. })
+    }
+
+    pub(super) const fn phase(&self) -> Phase {
+        match self.state {
+            _ if self.is_stopping => Phase::Holding,
+            State::Healthy { .. } => Phase::Serving,
+            State::Draining { .. } | State::HandingOver { .. } => Phase::Holding,
+            State::Unhealthy => Phase::Failing,
+        }
+    }
+
+    fn advance(&mut self, now: Time) {
+        self.state = match self.state {
+            State::Healthy { .. } if self.is_owner => State::Draining { until: now + DRAIN },
+            State::Draining { .. } => State::HandingOver {
+                until: now + HANDOVER,
+            },
+            _ => State::Unhealthy,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Phase::{Failing, Holding, Serving};
+    use super::*;
+
+    /// The changes of phase and health after checks at these times, in milliseconds.
+    fn changes(is_owner: bool, checks: &[(u64, Check)]) -> Vec<(u64, Phase, bool)> {
+        let (mut health, mut changes) = (Health::default(), Vec::new());
+        let mut last = (health.phase(), health.is_healthy());
+        for millis in 0..10_000 {
+            let now = Time::from_millis(millis);
+            for (_, check) in checks.iter().filter(|(at, _)| *at == millis) {
+                health.record(now, *check);
+            }
+            health.update(now, is_owner);
+            let current = (health.phase(), health.is_healthy());
+            if std::mem::replace(&mut last, current) != current {
+                changes.push((millis, current.0, current.1));
+            }
+        }
+        changes
+    }
+
+    #[test]
+    fn is_unhealthy_until_the_first_success() {
+        assert_eq!(changes(true, &[(0, Check::Gone), (250, Check::Failed)]), []);
+    }
+
+    #[test]
+    fn owner_drains_before_it_hands_over_and_refuses_connections_afterward() {
+        assert_eq!(
+            changes(true, &[(0, Check::Ready), (250, Check::Gone), (500, Check::Gone)]),
+            [
+                (0, Serving, true),
+                (250, Holding, true),
+                (550, Holding, false),
+                (850, Failing, false)
+            ]
+        );
+    }
+
+    #[test]
+    fn standby_gives_up_before_an_owner_that_failed_a_second_earlier() {
+        let unhealthy_at = |is_owner, ready_at| {
+            let changes = changes(
+                is_owner,
+                &[(ready_at, Check::Ready), (ready_at + 250, Check::Failed)],
+            );
+            changes
+                .into_iter()
+                .find(|(.., is_healthy)| !is_healthy)
+                .unwrap()
+                .0
+        };
+        assert_eq!(unhealthy_at(true, 0), 2_300);
+        assert_eq!(unhealthy_at(false, 1_000), 2_000);
+    }
+
+    #[test]
+    fn a_success_during_the_drain_cancels_the_move() {
+        let changes = changes(true, &[(0, Check::Ready), (2_100, Check::Ready)]);
+        assert_eq!(
+            changes[..3],
+            [(0, Serving, true), (2_000, Holding, true), (2_100, Serving, true)]
+        );
+    }
+
+    #[test]
+    fn a_stopping_node_holds_connections_back_although_it_is_healthy() {
+        let mut health = Health::default();
+        health.stop();
+        health.record(Time::ZERO, Check::Ready);
+        assert_eq!((health.phase(), health.is_healthy()), (Holding, true));
+    }
+}
