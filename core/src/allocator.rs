@@ -157,6 +157,11 @@ impl Allocator {
         self.ipam.await_restore(address, uid, created, now);
     }
 
+    /// Keeps a control plane VIP from every Service that does not have it already. This cannot be undone.
+    pub fn exclude_control_plane_vip(&mut self, address: IpAddr) {
+        self.ipam.exclude_control_plane_vip(address);
+    }
+
     /// The next call to make, or `None` until the next event, outcome or [`Self::poll_timeout`].
     pub fn poll_call(&mut self, now: Now) -> Option<(CallId, Call)> {
         if !self.ipam.is_synced() {

@@ -158,6 +158,13 @@ impl Ipam {
         self.requeue_matching(|key| key.namespace() == name);
     }
 
+    /// Stops granting an address. Requeues every Service, which is acceptable because a cluster has at most two.
+    pub(super) fn exclude_control_plane_vip(&mut self, address: IpAddr) {
+        if self.table.exclude_control_plane_vip(address) {
+            self.requeue_matching(|_| true);
+        }
+    }
+
     /// Stores a pool. Returns whether the change may affect allocation.
     pub(super) fn apply_pool(&mut self, pool: Pool) -> bool {
         let has_changed = self.pools.apply(pool);

@@ -30,6 +30,7 @@ pub(crate) struct Cluster {
     pub(crate) records: BTreeMap<ServiceKey, Vec<IpAddr>>,
     pub(crate) renumbered: BTreeMap<ServiceKey, Condition>,
     external_ips: BTreeMap<ServiceKey, Vec<IpAddr>>,
+    control_plane_vips: Vec<IpAddr>,
     restored: Vec<(Uid, Timestamp)>,
     allocator: Allocator,
     cursor: usize,
@@ -57,6 +58,12 @@ impl Cluster {
         self.external_ips
             .insert(key(name), addresses.iter().copied().map(ip).collect());
         self.edit(name, |_| {});
+    }
+
+    pub(crate) fn add_control_plane_vip(&mut self, address: &str) {
+        self.control_plane_vips.push(ip(address));
+        self.allocator.exclude_control_plane_vip(ip(address));
+        self.run(SOON);
     }
 
     pub(crate) fn edit(&mut self, name: &str, edit: impl FnOnce(&mut Service)) {
@@ -93,6 +100,9 @@ impl Cluster {
 
     pub(crate) fn restart(&mut self) {
         self.allocator = Allocator::default();
+        for address in &self.control_plane_vips {
+            self.allocator.exclude_control_plane_vip(*address);
+        }
         self.cursor = self.api.log.len();
         for event in self.api.list().into_iter().chain([Event::Synced]) {
             self.deliver(event);

@@ -18,6 +18,7 @@ mod bursts;
 mod class;
 mod conflicts;
 mod contested;
+mod control_plane;
 mod crashes;
 mod documented;
 mod events;

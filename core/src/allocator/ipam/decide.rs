@@ -10,7 +10,8 @@
 //! 8. Addresses from open pools, by priority, then name.
 //!
 //! Within a pool, it gets its own quarantined address; else the first compatible address with its sharing
-//! key; else the first free address, in listed order, that no pending Service requests.
+//! key; else the first free address, in listed order, that no pending Service requests. A control plane VIP
+//! goes to no Service that does not have it already.
 //!
 //! If a request cannot be granted, the Service keeps its addresses and gets a refusal. A decision depends
 //! only on the current state and does not change it, so it is idempotent.
@@ -340,6 +341,9 @@ impl<'a> Decider<'a> {
     fn grant_exactly(&self, exactly: &[IpAddr], wants: &Requirements) -> Result<Granted, Denied> {
         let mut granted = Granted::default();
         for address in exactly {
+            if self.table.is_control_plane_vip(*address) && !self.is_candidate(*address) {
+                return Err((messages::control_plane_vip().of_requested(*address), Vec::new()));
+            }
             let pool = self.table.layout().pool_of(*address);
             let pool = pool.ok_or_else(|| (messages::not_in_pool(*address, self.pools), Vec::new()))?;
             if let Some(asked) = wants.pool.as_ref().filter(|asked| *asked != pool) {

@@ -6,6 +6,7 @@
 pub(crate) mod address;
 mod availability;
 mod by_service;
+mod control_plane;
 mod external;
 mod inventory;
 mod reindex;
@@ -40,6 +41,7 @@ pub(crate) struct AddressTable {
     requested: Requested,
     /// The Services that have each address in `spec.externalIPs`.
     external: BTreeMap<IpAddr, SmallSet<ServiceKey>>,
+    control_plane_vips: BTreeSet<IpAddr>,
     by_service: ByService,
     reservations: ByService,
     inventories: BTreeMap<PoolName, Inventory>,

@@ -135,7 +135,9 @@ impl Finder<'_> {
         let share = table.layout().share(pool);
         let is_allowed = match relation {
             Relation::Recorded | Relation::Quarantined | Relation::Reserved => {
-                pools.admits(pool, self.applicant) && share.is_some_and(|share| share.can_allocate(address))
+                pools.admits(pool, self.applicant)
+                    && share.is_some_and(|share| share.can_allocate(address))
+                    && !table.is_control_plane_vip(address)
             }
             Relation::HeldInStatus | Relation::Held | Relation::Granted | Relation::InStatus => {
                 pools.lets_keep(pool, self.applicant)

@@ -228,6 +228,13 @@ pub(super) fn external_ip_of(other: &ServiceKey) -> Obstacle {
     )
 }
 
+pub(super) fn control_plane_vip() -> Obstacle {
+    Obstacle::in_use(
+        "is the control plane VIP of the ferrolb-control-plane pods in namespace kube-system".to_owned(),
+        "Use another address. If those pods no longer have it, restart the controller",
+    )
+}
+
 /// None of the `tried` pools can supply the needed families. `notes` are further causes.
 pub(super) fn exhausted(
     table: &AddressTable,

@@ -30,7 +30,8 @@ pub(crate) struct AddressState {
 pub(crate) enum Bucket {
     /// Held by a Service, or still in its status.
     Assigned,
-    /// Not held, but reserved by an AddressClaim or withheld for a pending request or `spec.externalIPs`.
+    /// Not held, but reserved by an AddressClaim or withheld for a pending request, `spec.externalIPs` or the
+    /// control plane.
     Reserved,
     /// Being released or in quarantine.
     Quarantined,

@@ -10,7 +10,7 @@ use crate::util::small::SmallSet;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requested {
     by_service: BTreeMap<ServiceKey, SmallSet<IpAddr>>,
-    /// The number of Services that request each address.
+    /// The number of requests for each address. A control plane VIP has one that no Service made.
     counts: BTreeMap<IpAddr, usize>,
 }
 
@@ -29,9 +29,7 @@ impl Requested {
             }
         }
         for address in after.difference(&before) {
-            let count = self.counts.entry(*address).or_default();
-            *count += 1;
-            if *count == 1 {
+            if self.add(*address) {
                 toggled.insert(*address);
             }
         }
@@ -39,6 +37,13 @@ impl Requested {
             self.by_service.insert(key.clone(), after);
         }
         toggled
+    }
+
+    /// Counts one more request for an address. Returns whether it is the first.
+    pub(super) fn add(&mut self, address: IpAddr) -> bool {
+        let count = self.counts.entry(address).or_default();
+        *count += 1;
+        *count == 1
     }
 
     pub(super) fn contains(&self, address: IpAddr) -> bool {

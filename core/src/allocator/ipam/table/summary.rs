@@ -114,12 +114,13 @@ impl AddressTable {
         state.users().map(|user| user.namespace().into()).collect()
     }
 
-    /// The terms for sharing an address, unless another load balancer serves it or its pool cannot
-    /// allocate it.
+    /// The terms for sharing an address, unless another load balancer or the control plane serves it, or its
+    /// pool cannot allocate it.
     pub(super) fn offer_of(&self, address: IpAddr, state: &AddressState) -> Option<Offer> {
         let offer = state.offer()?;
         let share = self.layout.share(self.layout.pool_of(address)?)?;
-        (share.can_allocate(address) && self.in_status.by_foreign(address).is_none()).then_some(offer)
+        let is_foreign = self.in_status.by_foreign(address).is_some() || self.is_control_plane_vip(address);
+        (share.can_allocate(address) && !is_foreign).then_some(offer)
     }
 
     /// The recorded pool, if one of its invalid entries may have covered the address.
