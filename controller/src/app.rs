@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrolb_core::allocator::Options;
-use ferrolb_crds::AddressPool;
 use ferrolb_crds::annotation::{check_keys, check_service};
 use ferrolb_crds::convert::claim::{self, NamedClaim};
 use ferrolb_crds::convert::{node, pool, service};
+use ferrolb_crds::{AddressPool, control_plane};
 use ferrolb_runtime::admin::{self, Pages, StateSource};
 use ferrolb_runtime::lease::{self, Elector, Leadership};
 use ferrolb_runtime::readiness::Readiness;
@@ -20,9 +20,10 @@ use ferrolb_runtime::shutdown::{self, Shutdown, ShutdownTrigger};
 use ferrolb_runtime::supervisor::Supervisor;
 use ferrolb_runtime::watch::{Watch, WatchMetrics, follow, follow_partly};
 use ferrolb_runtime::{VERSION, client, clock};
-use k8s_openapi::api::core::v1::{Namespace, Node, Service};
-use kube::Client;
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Service};
 use kube::api::Api;
+use kube::core::PartialObjectMeta;
+use kube::{Client, ResourceExt};
 use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -30,14 +31,16 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::annotations::Reporter;
-use crate::args::Args;
+use crate::args::{Args, CommandLine};
 use crate::datapath::{DatapathReporter, Leftovers};
 use crate::events::{self, EventQueue};
 use crate::executor::Executor;
 use crate::gossip_secret::Keeper;
 use crate::metrics::Metrics;
 use crate::project::{Classes, partial_claim, unreadable_pool};
-use crate::reconciler::{HintedInput, INBOX, Input, Observer, Reconciler, StateRequest, UnannouncedReporter};
+use crate::reconciler::{
+    HintedInput, INBOX, Input, Observer, PodChange, Reconciler, StateRequest, UnannouncedReporter,
+};
 use crate::speakers::Speakers;
 
 /// The Lease's name.
@@ -56,11 +59,27 @@ struct StopHandle {
     ended: oneshot::Receiver<()>,
 }
 
-/// Runs the controller until SIGTERM or SIGINT.
+/// Like [`run_with`], with the defaults of the flags that are not in [`Args`].
 ///
 /// # Errors
 /// If startup fails in a way that retrying cannot fix, or a supervised task exits.
 pub async fn run(args: Args) -> anyhow::Result<()> {
+    let command_line = CommandLine {
+        args,
+        watch_control_plane: true,
+    };
+    run_with(command_line).await
+}
+
+/// Runs the controller until SIGTERM or SIGINT.
+///
+/// # Errors
+/// If startup fails in a way that retrying cannot fix, or a supervised task exits.
+pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
+    let CommandLine {
+        args,
+        watch_control_plane,
+    } = command_line;
     let shutdown = shutdown::on_signals()?;
     for class in args.repeated_classes() {
         warn!(
@@ -122,6 +141,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             events: &events,
         },
     );
+    let pods = watch_control_plane.then(|| watch_pods(&mut supervisor, &client, &watch_metrics));
     let keeper = Keeper {
         client: client.clone(),
         namespace: args.client.namespace.clone(),
@@ -147,7 +167,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let announce_timeout = Duration::from_secs(args.announce_timeout);
     let reporter = UnannouncedReporter::new(client.clone(), observer.clone(), announce_timeout);
     let reconciler_task = spawn_stoppable(&mut supervisor, "reconciler", |stop| {
-        forever(reconciler.run_with(Some(reporter), stop))
+        forever(reconciler.run_with(Some(reporter), pods, stop))
     });
 
     supervisor.spawn("datapath conditions", forever(datapath.run()));
@@ -320,6 +340,27 @@ fn watch_objects(
             inputs.clone(),
         )),
     );
+}
+
+/// Watches the metadata of the pods that announce the control plane VIP.
+fn watch_pods(
+    supervisor: &mut Supervisor,
+    client: &Client,
+    metrics: &WatchMetrics,
+) -> mpsc::Receiver<PodChange> {
+    let (sender, changes) = mpsc::channel(8);
+    let api = Api::namespaced(client.clone(), control_plane::NAMESPACE);
+    // Must not block readiness, because the permission is optional.
+    let guard = Readiness::new().guard("list of Pods");
+    let pods = Watch::new(api, guard, metrics).labels(control_plane::SELECTOR);
+    let project = |pod: PartialObjectMeta<Pod>| {
+        control_plane::annotated_addresses(pod.annotations()).collect::<Vec<_>>()
+    };
+    supervisor.spawn(
+        "watch of the control plane pods",
+        forever(follow(pods, project, |change| change, sender)),
+    );
+    changes
 }
 
 fn leadership(

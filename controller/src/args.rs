@@ -115,6 +115,29 @@ pub struct Args {
     pub datapath: bool,
 }
 
+// `Args` is exhaustive and public, so it cannot gain fields. New flags go here.
+/// Allocates addresses from AddressPools to Services of type LoadBalancer.
+#[derive(Clone, Debug, Parser)]
+#[command(name = "ferrolb-controller", version = VERSION)]
+#[non_exhaustive]
+pub struct CommandLine {
+    /// The other flags.
+    #[command(flatten)]
+    pub args: Args,
+
+    /// Watch the ferrolb-control-plane pods in kube-system, so that no Service gets a control plane VIP
+    #[arg(
+        long,
+        env = "FERROLB_WATCH_CONTROL_PLANE",
+        value_name = "BOOL",
+        default_value_t = true,
+        default_missing_value = "true",
+        num_args = 0..=1,
+        action = ArgAction::Set
+    )]
+    pub watch_control_plane: bool,
+}
+
 impl Args {
     /// The classes given more than once. A duplicate is harmless, but may be a typo for another class.
     pub fn repeated_classes(&self) -> BTreeSet<&str> {
@@ -170,7 +193,15 @@ mod tests {
 
     #[test]
     fn the_flags_are_consistent() {
-        Args::command().debug_assert();
+        CommandLine::command().debug_assert();
+    }
+
+    #[test]
+    fn watches_the_control_plane_by_default() {
+        assert!(CommandLine::parse_from(["ferrolb-controller"]).watch_control_plane);
+        let parsed =
+            CommandLine::parse_from(["ferrolb-controller", "--watch-control-plane=false", "--datapath"]);
+        assert!(!parsed.watch_control_plane && parsed.args.datapath);
     }
 
     #[test]

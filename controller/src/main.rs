@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use ferrolb_controller::args::Args;
+use ferrolb_controller::args::CommandLine;
 use ferrolb_controller::{app, crd_upgrade};
 use ferrolb_runtime::{error, logging};
 use tracing::error;
@@ -15,12 +15,12 @@ static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
 fn main() -> ExitCode {
     let only_upgrades_crds = std::env::var(crd_upgrade::VARIABLE).is_ok_and(|value| value == "true");
-    let args = if only_upgrades_crds {
-        Args::parse_from(["ferrolb-controller"])
+    let command_line = if only_upgrades_crds {
+        CommandLine::parse_from(["ferrolb-controller"])
     } else {
-        Args::parse()
+        CommandLine::parse()
     };
-    if let Err(refused) = logging::init(&args.log) {
+    if let Err(refused) = logging::init(&command_line.args.log) {
         #[expect(clippy::print_stderr, reason = "logging is not initialized")]
         {
             eprintln!("ferrolb-controller: {refused}");
@@ -34,9 +34,9 @@ fn main() -> ExitCode {
         .map_err(anyhow::Error::from)
         .and_then(|runtime| {
             if only_upgrades_crds {
-                runtime.block_on(crd_upgrade::run(&args.client))
+                runtime.block_on(crd_upgrade::run(&command_line.args.client))
             } else {
-                runtime.block_on(app::run(args))
+                runtime.block_on(app::run_with(command_line))
             }
         });
     match outcome {

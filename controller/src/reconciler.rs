@@ -7,6 +7,7 @@
 
 mod cache;
 mod classes;
+mod control_plane;
 mod hints;
 mod reporting;
 mod state;
@@ -33,6 +34,8 @@ use tracing::{info, warn};
 use self::cache::Cache;
 pub use self::cache::Input;
 use self::classes::IgnoredClasses;
+use self::control_plane::ControlPlaneVips;
+pub(crate) use self::control_plane::PodChange;
 pub(crate) use self::hints::HintedInput;
 use self::hints::Hints;
 use self::reporting::report;
@@ -85,6 +88,7 @@ struct Worker {
     options: Options,
     cache: Cache,
     hints: Hints,
+    control_plane: ControlPlaneVips,
     leader: Option<Leader>,
     executor: Executor,
     events: EventQueue,
@@ -106,14 +110,19 @@ impl Reconciler {
     /// Runs until the watches exit, or until shutdown, which briefly waits for in-flight calls. Dropping the
     /// future cancels them and leaves their outcome unknown, as a crash would.
     pub async fn run(self, stop: Shutdown) {
-        self.run_with(None, stop).await;
+        self.run_with(None, None, stop).await;
     }
 }
 
 impl<I> Reconciler<I> {
-    /// Like [`Reconciler::run`], and reports unannounced addresses while this replica is the leader.
-    pub(crate) async fn run_with(self, mut reporter: Option<UnannouncedReporter>, stop: Shutdown)
-    where
+    /// Like [`Reconciler::run`], and reports unannounced addresses while this replica is the leader. Excludes the
+    /// addresses of the control plane `pods` from allocation.
+    pub(crate) async fn run_with(
+        self,
+        mut reporter: Option<UnannouncedReporter>,
+        mut pods: Option<mpsc::Receiver<PodChange>>,
+        stop: Shutdown,
+    ) where
         I: Into<HintedInput>,
     {
         let Self {
@@ -129,6 +138,7 @@ impl<I> Reconciler<I> {
             options,
             cache: Cache::default(),
             hints: Hints::default(),
+            control_plane: ControlPlaneVips::new(pods.is_some()),
             leader: None,
             executor,
             events,
@@ -155,6 +165,7 @@ impl<I> Reconciler<I> {
                     }
                 }
                 Some((id, outcome)) = worker.next_outcome() => worker.handle_outcome(id, outcome),
+                Some(change) = async { pods.as_mut()?.recv().await } => worker.absorb_pods(change),
                 count = inbox.recv_many(&mut batch, BATCH) => {
                     if count == 0 {
                         return;
@@ -170,7 +181,8 @@ impl<I> Reconciler<I> {
                     // The admin client may have disconnected.
                     let _ = request.send(worker.state());
                 }
-                () = tokio::time::sleep(wake) => {}
+                // The wait for the control plane pods may have timed out.
+                () = tokio::time::sleep(wake) => worker.sync(),
             }
         }
         worker.drain().await;
@@ -183,6 +195,9 @@ impl Worker {
         // Dropping the previous term's state aborts its calls.
         self.leader = term.map(|term| {
             let mut leader = Leader::new(term, self.options);
+            for address in self.control_plane.addresses() {
+                leader.allocator.exclude_control_plane_vip(address);
+            }
             let now = now();
             for event in self.cache.replay() {
                 self.hints.apply(&mut leader.allocator, event, now);
@@ -227,11 +242,22 @@ impl Worker {
         self.sync();
     }
 
+    fn absorb_pods(&mut self, change: PodChange) {
+        for address in self.control_plane.absorb(change) {
+            if let Some(leader) = &mut self.leader {
+                leader.allocator.exclude_control_plane_vip(address);
+            }
+        }
+        self.sync();
+    }
+
     /// Starts allocation once every initial list is complete.
     fn sync(&mut self) {
-        if let Some(leader) = &mut self.leader
+        // A standby polls too, so that it has no wait left when it takes over.
+        if self.cache.is_listed()
+            && self.control_plane.poll_listed(now().time)
+            && let Some(leader) = &mut self.leader
             && !leader.is_synced
-            && self.cache.is_listed()
         {
             leader.is_synced = true;
             leader.allocator.apply(Event::Synced, now());
@@ -315,7 +341,13 @@ impl Worker {
             .flat_map(|leader| leader.in_flight.values().copied())
             .collect();
         let allocator = leader.map(|leader| &leader.allocator);
-        state::page(&self.cache, self.executor.classes(), allocator, &calls)
+        state::page(
+            &self.cache,
+            &self.control_plane,
+            self.executor.classes(),
+            allocator,
+            &calls,
+        )
     }
 
     async fn drain(mut self) {

@@ -51,6 +51,10 @@ impl<K: Resource> Resource for Parsed<K> {
     type DynamicType = K::DynamicType;
     type Scope = K::Scope;
 
+    fn metadata_api() -> bool {
+        K::metadata_api()
+    }
+
     fn kind(dynamic: &Self::DynamicType) -> Cow<'_, str> {
         K::kind(dynamic)
     }
@@ -115,6 +119,12 @@ mod tests {
         let parsed = read(json!({"metadata": {"name": "n1"}}));
         assert!(matches!(parsed, Parsed::Whole(_)), "{parsed:?}");
         assert_eq!(parsed.meta().name.as_deref(), Some("n1"));
+    }
+
+    #[test]
+    fn requests_only_metadata_if_the_kind_does() {
+        assert!(Parsed::<kube::core::PartialObjectMeta<Node>>::metadata_api());
+        assert!(!Parsed::<Node>::metadata_api());
     }
 
     #[test]

@@ -7,10 +7,12 @@ use serde_json::{Value, json};
 
 use super::cache::Cache;
 use super::classes::by_class;
+use super::control_plane::ControlPlaneVips;
 use crate::project::Classes;
 
 pub(super) fn page(
     cache: &Cache,
+    control_plane: &ControlPlaneVips,
     classes: &Classes,
     allocator: Option<&Allocator>,
     calls: &[&'static str],
@@ -23,6 +25,7 @@ pub(super) fn page(
         "classes": by_class(classes, services),
         "pools": cache.pools.iter().map(|(_, pool)| pool_line(pool)).collect::<Vec<_>>(),
         "claims": cache.claims.iter().filter_map(|(_, claim)| claim.as_ref()).map(claim_line).collect::<Vec<_>>(),
+        "controlPlaneVips": control_plane.addresses().collect::<Vec<_>>(),
         "decisions": allocator.map(decisions),
         "callsUnderWay": calls,
     })

@@ -8,6 +8,7 @@ mod automatic;
 mod backup;
 mod chart;
 mod classes;
+mod control_plane;
 mod crash;
 mod creation_order;
 mod datapath;

@@ -22,7 +22,7 @@ use crate::events;
 use crate::executor::Executor;
 use crate::metrics::Metrics;
 use crate::project::{self, Classes};
-use crate::reconciler::{INBOX, Input, Reconciler, StateRequest};
+use crate::reconciler::{INBOX, Input, PodChange, Reconciler, StateRequest};
 
 pub(super) const CREATE: &str = "POST /apis/ferrolb.io/v1alpha1/addressclaims";
 pub(super) const READ: &str = "GET /apis/ferrolb.io/v1alpha1/addressclaims/192.0.2.1";
@@ -48,6 +48,15 @@ pub(super) struct Fixture {
 
 impl Fixture {
     pub(super) fn new(script: Script, leadership: Leadership) -> Self {
+        Self::with_pods(script, leadership, None)
+    }
+
+    /// Also takes the changes to the control plane pods from the test.
+    pub(super) fn with_pods(
+        script: Script,
+        leadership: Leadership,
+        pods: Option<mpsc::Receiver<PodChange>>,
+    ) -> Self {
         let (inputs, inbox) = mpsc::channel(INBOX);
         let (questions, requests) = mpsc::channel(1);
         let mut registry = Registry::default();
@@ -67,7 +76,7 @@ impl Fixture {
             inputs,
             questions,
             end,
-            task: tokio::spawn(reconciler.run(stop)),
+            task: tokio::spawn(reconciler.run_with(None, pods, stop)),
         }
     }
 
