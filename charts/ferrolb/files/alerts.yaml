@@ -1,5 +1,5 @@
-# A Prometheus rule file. It expects the target labels that the chart's PodMonitor sets: `node`, and `job` with the
-# value ferrolb-controller, ferrolb-speaker or ferrolb-proxy.
+# A Prometheus rule file. It expects the target labels that the chart's PodMonitors set: `node`, and `job` with the
+# value ferrolb-controller, ferrolb-speaker, ferrolb-proxy or ferrolb-control-plane.
 #
 # Some counters first appear with a value above zero, which increase() ignores. Rules on those counters use
 # `M unless M == last_over_time(M[...] offset ...)`, which selects series that are new or have changed.
@@ -132,3 +132,55 @@ groups:
       description: >-
         New Services may get no address, and pending Services and unannounced addresses raise no alert.
         Check the ferrolb-controller pods and networkPolicy.metricsFrom.
+
+  # The control plane VIP is optional, so these rules never use absent().
+  - alert: FerroLBControlPlaneNotAnnounced
+    expr: max by (family) (ferrolb_control_plane_owner) == 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: No node announces the control plane VIP.
+      description: >-
+        No scraped node owns the {{ $labels.family }} address of the API server.
+        Run `kubectl ferrolb doctor` with --server set to a control plane node's own address.
+
+  - alert: FerroLBControlPlaneSplitBrain
+    expr: sum by (family) (max by (family, node) (ferrolb_control_plane_owner)) > 1
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: Several nodes announce the control plane VIP.
+      description: >-
+        {{ $value }} nodes own the {{ $labels.family }} address of the API server.
+        Check that the control plane nodes reach each other and have the same key.
+
+  - alert: FerroLBControlPlaneFault
+    expr: max by (node, reason) (ferrolb_control_plane_fault) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: A node reports a fault of the control plane VIP.
+      description: >-
+        Node {{ $labels.node }} reports {{ $labels.reason }}. `kubectl ferrolb doctor` gives the fix.
+
+  - alert: FerroLBControlPlaneNoStandby
+    # A single control plane node never has a standby.
+    expr: |
+      sum(max by (node) (ferrolb_control_plane_api_server_healthy)) < 2
+        and count(count by (node) (up{job="ferrolb-control-plane"})) >= 2
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: The control plane VIP has no healthy API server to fail over to.
+      description: >-
+        Healthy API servers: {{ $value }}. Check the control plane nodes and their kube-apiserver logs.
+
+  - alert: FerroLBControlPlanePodDown
+    expr: max by (node) (up{job="ferrolb-control-plane"}) == 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: A ferrolb-control-plane pod is down or cannot be scraped.
+      description: >-
+        The pod on node {{ $labels.node }} does not respond.
+        Check it in kube-system, its node, and the firewall for TCP port 7977.

@@ -25,4 +25,30 @@ spec:
       sourceLabels: [__meta_kubernetes_pod_node_name]
       targetLabel: node
   {{- end }}
+---
+# The pods of `kubectl ferrolb control-plane`, which are not part of the release and may not exist.
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: ferrolb-control-plane
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "ferrolb.monitoringLabels" . | nindent 4 }}
+spec:
+  namespaceSelector:
+    matchNames: [kube-system]
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: ferrolb-control-plane
+  podMetricsEndpoints:
+  - port: metrics
+    {{- with .Values.monitoring.podMonitor.interval }}
+    interval: {{ quote . }}
+    {{- end }}
+    relabelings:
+    - action: replace
+      targetLabel: job
+      replacement: ferrolb-control-plane
+    - action: replace
+      sourceLabels: [__meta_kubernetes_pod_node_name]
+      targetLabel: node
 {{- end }}

@@ -230,3 +230,97 @@ tests:
         description: >-
           New Services may get no address, and pending Services and unannounced addresses raise no alert.
           Check the ferrolb-controller pods and networkPolicy.metricsFrom.
+
+- name: the control plane VIP has no owner in one family, and the other family only fails over
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_control_plane_owner{node="n1",family="IPv4"}', values: 1 1 0 0}
+  - {series: 'ferrolb_control_plane_owner{node="n2",family="IPv4"}', values: 0 0 0 1}
+  - {series: 'ferrolb_control_plane_owner{node="n1",family="IPv6"}', values: 0x3}
+  - {series: 'ferrolb_control_plane_owner{node="n2",family="IPv6"}', values: 0x3}
+  alert_rule_test:
+  - alertname: FerroLBControlPlaneNotAnnounced
+    eval_time: 2m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: critical, family: IPv6}
+      exp_annotations:
+        summary: No node announces the control plane VIP.
+        description: >-
+          No scraped node owns the IPv6 address of the API server.
+          Run `kubectl ferrolb doctor` with --server set to a control plane node's own address.
+
+- name: two nodes own the control plane VIP, unlike a short overlap or one node that is scraped twice
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_control_plane_owner{node="n1",family="IPv4"}', values: 1x3}
+  - {series: 'ferrolb_control_plane_owner{node="n2",family="IPv4"}', values: 1x3}
+  - {series: 'ferrolb_control_plane_owner{node="n1",family="IPv6"}', values: 0 0 1 0}
+  - {series: 'ferrolb_control_plane_owner{node="n2",family="IPv6"}', values: 1x3}
+  - {series: 'ferrolb_control_plane_owner{node="n2",family="IPv6",instance="again"}', values: 1x3}
+  alert_rule_test:
+  - alertname: FerroLBControlPlaneSplitBrain
+    eval_time: 2m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: critical, family: IPv4}
+      exp_annotations:
+        summary: Several nodes announce the control plane VIP.
+        description: >-
+          2 nodes own the IPv4 address of the API server.
+          Check that the control plane nodes reach each other and have the same key.
+
+- name: a control plane fault lasts, unlike a short one
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_control_plane_fault{node="n1",reason="CertificateMismatch"}', values: 1x5}
+  - {series: 'ferrolb_control_plane_fault{node="n1",reason="AddressConflict"}', values: 0x5}
+  - {series: 'ferrolb_control_plane_fault{node="n2",reason="NoInterface"}', values: 0x3 1 1}
+  alert_rule_test:
+  - alertname: FerroLBControlPlaneFault
+    eval_time: 5m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, node: n1, reason: CertificateMismatch}
+      exp_annotations:
+        summary: A node reports a fault of the control plane VIP.
+        description: Node n1 reports CertificateMismatch. `kubectl ferrolb doctor` gives the fix.
+
+- name: one control plane node is down, and later a second API server fails
+  interval: 1m
+  input_series:
+  - {series: 'up{job="ferrolb-control-plane",node="n1"}', values: 1x25}
+  - {series: 'up{job="ferrolb-control-plane",node="n2"}', values: 1x25}
+  - {series: 'up{job="ferrolb-control-plane",node="n3"}', values: 0x25}
+  - {series: 'up{job="ferrolb-speaker",node="n1"}', values: 1x25}
+  - {series: 'ferrolb_control_plane_api_server_healthy{node="n1"}', values: 1x25}
+  - {series: 'ferrolb_control_plane_api_server_healthy{node="n2"}', values: 1x14 0x10}
+  alert_rule_test:
+  - {alertname: FerroLBControlPlanePodDown, eval_time: 9m}
+  - alertname: FerroLBControlPlanePodDown
+    eval_time: 10m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, node: n3}
+      exp_annotations:
+        summary: A ferrolb-control-plane pod is down or cannot be scraped.
+        description: >-
+          The pod on node n3 does not respond. Check it in kube-system, its node, and the firewall for TCP port 7977.
+  - {alertname: FerroLBSpeakerMissing, eval_time: 25m}
+  - {alertname: FerroLBControlPlaneNoStandby, eval_time: 24m}
+  - alertname: FerroLBControlPlaneNoStandby
+    eval_time: 25m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning}
+      exp_annotations:
+        summary: The control plane VIP has no healthy API server to fail over to.
+        description: "Healthy API servers: 1. Check the control plane nodes and their kube-apiserver logs."
+
+- name: a single control plane node raises no alert, and does not count as a speaker's peer
+  interval: 1m
+  input_series:
+  - {series: 'up{job="ferrolb-control-plane",node="n1"}', values: 1x20}
+  - {series: 'ferrolb_control_plane_owner{node="n1",family="IPv4"}', values: 1x20}
+  - {series: 'ferrolb_control_plane_api_server_healthy{node="n1"}', values: 1x20}
+  - {series: 'ferrolb_control_plane_members{node="n1"}', values: 0x20}
+  - {series: 'up{job="ferrolb-speaker",node="n2"}', values: 1x20}
+  - {series: 'ferrolb_speaker_members{node="n2"}', values: 0x20}
+  - {series: 'ferrolb_controller_leading{pod="a"}', values: 1x20}
+  promql_expr_test:
+  - {expr: ALERTS, eval_time: 20m, exp_samples: []}
