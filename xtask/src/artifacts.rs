@@ -21,6 +21,7 @@ use crate::{conda, image, preflight, process};
 mod go;
 mod guests;
 mod images;
+mod kubeadm;
 mod kubernetes;
 pub(crate) mod packages;
 mod unpacked;
@@ -196,6 +197,18 @@ impl<'a> Artifacts<'a> {
             &self.directory.join("testapp"),
             &self.directory.join("example-images"),
         )
+    }
+
+    /// Adds the images that kubeadm deploys.
+    pub(crate) fn add_kubeadm_images(&self) -> Result<()> {
+        let kubeadm = fs::canonicalize(self.directory.join("kc"))?.with_file_name("kubeadm");
+        if !kubeadm.exists() {
+            process::note("the cluster::kubeadm test will fail: only conda-forge's Kubernetes has kubeadm");
+            return Ok(());
+        }
+        let _lock = self.workspace.lock_cache()?;
+        let images = kubeadm::ensure_images(self.workspace, &kubeadm, &self.directory.join("testapp"))?;
+        link(&images, &self.directory.join("kubeadm-images"))
     }
 
     /// Tells `ferrolb-lab` or a test runner where the artifacts are.

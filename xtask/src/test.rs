@@ -97,6 +97,9 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
         artifacts.add_example_images()?;
         artifacts.add_browser()?;
     }
+    if full || args.ignores_default_filter() {
+        artifacts.add_kubeadm_images()?;
+    }
     if args.vm {
         artifacts.add_guests()?;
     }
@@ -139,6 +142,12 @@ impl Args {
         }
         command.args(&self.filter);
         Ok(command)
+    }
+
+    /// Whether the tests of `--full` may run, with the default suite's binaries.
+    fn ignores_default_filter(&self) -> bool {
+        let mut options = self.nextest_options.iter();
+        options.any(|option| option == "--ignore-default-filter")
     }
 
     fn names_only_full_tests(&self, workspace: &Workspace) -> Result<bool> {

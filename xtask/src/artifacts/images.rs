@@ -10,8 +10,8 @@ use serde_json::json;
 use crate::arch::Arch;
 use crate::image::oci::{self, Image};
 
-/// conda-forge's Traefik needs no library, but is started by the dynamic loader.
-const LOADER: &str = match Arch::HOST {
+/// conda-forge's Go programs need no library, but are started by the dynamic loader.
+pub(super) const LOADER: &str = match Arch::HOST {
     Arch::Amd64 => "lib64/ld-linux-x86-64.so.2",
     Arch::Arm64 => "lib/ld-linux-aarch64.so.1",
 };
