@@ -46,6 +46,7 @@ pub mod home;
 pub mod host;
 pub mod http;
 pub mod kube_proxy;
+pub mod kubeadm;
 pub(crate) mod lean;
 mod machine;
 pub mod netns;

@@ -152,7 +152,29 @@ impl Artifacts {
 
     /// The archives of all images that nodes should have.
     pub fn images(&self) -> Result<Vec<PathBuf>> {
-        let directory = self.directory.join("images");
+        self.archives("images")
+    }
+
+    /// The archives of the images that kubeadm deploys, and of `ferrolb.test/kubectl:1`.
+    pub(super) fn kubeadm_images(&self) -> Result<Vec<PathBuf>> {
+        self.archives("kubeadm-images")
+            .context("kubeadm's images are not packed: run `cargo xtask test --full kubeadm`")
+    }
+
+    /// The directory of kubeadm and the kubelet.
+    pub(super) fn kubeadm_programs(&self) -> Result<PathBuf> {
+        let mut directory = std::fs::canonicalize(self.kc())?;
+        directory.pop();
+        if !directory.join("kubeadm").exists() {
+            bail!(
+                "only conda-forge's Kubernetes has kubeadm: put micromamba in the PATH, and omit --kubernetes"
+            );
+        }
+        Ok(directory)
+    }
+
+    fn archives(&self, directory: &str) -> Result<Vec<PathBuf>> {
+        let directory = self.directory.join(directory);
         let mut archives = Vec::new();
         for entry in
             std::fs::read_dir(&directory).with_context(|| format!("cannot read {}", directory.display()))?

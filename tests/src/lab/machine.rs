@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use super::guest::{Arch, Guest};
+use super::home::LabId;
 use super::netns::Netns;
 use super::network::{FORWARDING, Lan, NodeAddresses, default_routes};
 use super::node::Site;
@@ -24,18 +25,7 @@ impl Machine {
             Some(guest) => guest.netns.clone(),
             None => Netns::create(site.home.id(), &addresses.name())?,
         };
-        netns.sysctl(&FORWARDING)?;
-        netns.sysctl(&[
-            ("net/ipv4/conf/all/rp_filter", "0"),
-            ("net/ipv4/conf/default/rp_filter", "0"),
-            ("net/ipv6/conf/all/keep_addr_on_down", "1"),
-            ("net/ipv6/conf/default/keep_addr_on_down", "1"),
-        ])?;
-        let machine = Self {
-            netns,
-            guest,
-            addresses,
-        };
+        let machine = Self::new(netns, guest, addresses)?;
         match machine.guest {
             Some(_) => machine.configure_guest()?,
             None => machine.add_links(site)?,
@@ -55,6 +45,29 @@ impl Machine {
         ])?;
         machine.add_routes(site.nodes)?;
         Ok(machine)
+    }
+
+    /// Creates a namespace with the LAN link only.
+    pub(crate) fn on_lan(lab: &LabId, lan: &Lan, addresses: NodeAddresses, nodes: u8) -> Result<Self> {
+        let machine = Self::new(Netns::create(lab, &addresses.name())?, None, addresses)?;
+        lan.plug(&machine.netns, &addresses.name(), addresses.lan())?;
+        machine.add_routes(nodes)?;
+        Ok(machine)
+    }
+
+    fn new(netns: Netns, guest: Option<Guest>, addresses: NodeAddresses) -> Result<Self> {
+        netns.sysctl(&FORWARDING)?;
+        netns.sysctl(&[
+            ("net/ipv4/conf/all/rp_filter", "0"),
+            ("net/ipv4/conf/default/rp_filter", "0"),
+            ("net/ipv6/conf/all/keep_addr_on_down", "1"),
+            ("net/ipv6/conf/default/keep_addr_on_down", "1"),
+        ])?;
+        Ok(Self {
+            netns,
+            guest,
+            addresses,
+        })
     }
 
     fn add_links(&self, site: &Site) -> Result<()> {

@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 
 use super::cgroups;
 use super::eventually::eventually;
-use super::pod_node::RELEASED;
+use super::pod_node::{KUBELET_DROP_INS, RELEASED};
 
 /// How long the lab may take to start its control plane.
 const CONTROL_PLANE: Duration = Duration::from_secs(180);
@@ -56,39 +56,56 @@ pub struct Args {
     /// The directory of containerd's programs.
     #[arg(long)]
     containerd: PathBuf,
-    /// The kubelet's kubeconfig.
-    #[arg(long)]
-    kubeconfig: PathBuf,
-    /// kube-proxy's configuration.
-    #[arg(long)]
-    kube_proxy: PathBuf,
     /// Archives of the images that the node should have.
     #[arg(long = "image")]
     images: Vec<PathBuf>,
+    #[command(subcommand)]
+    cluster: Cluster,
+}
+
+/// How the node joins a cluster.
+#[derive(Clone, Debug, clap::Subcommand)]
+enum Cluster {
+    /// Start the kubelet and kube-proxy once the lab's control plane is ready.
+    Lab {
+        /// The kubelet's kubeconfig.
+        #[arg(long)]
+        kubeconfig: PathBuf,
+        /// kube-proxy's configuration.
+        #[arg(long)]
+        kube_proxy: PathBuf,
+    },
+    /// Let kubeadm configure and start the kubelet.
+    Kubeadm {
+        /// The stand-in for the kubelet's systemd unit.
+        #[arg(long)]
+        service: PathBuf,
+    },
 }
 
 /// Runs until the node is powered off or one of its daemons exits.
 pub async fn main(args: Args) -> Result<()> {
     fs::write("/proc/sys/kernel/hostname", &args.name).context("cannot set the host name")?;
     cgroups::create(&args.cgroup)?;
+    if matches!(args.cluster, Cluster::Kubeadm { .. }) {
+        args.mount_for_kubeadm()?;
+    }
     args.mount()?;
     args.shadow_sysctls()?;
-    let containerd = args.start_containerd().await?;
+    let mut others = vec![("containerd", args.start_containerd().await?)];
     args.import_images()?;
-    let released = args.directory.join(RELEASED);
-    eventually(CONTROL_PLANE, "the control plane is ready", async || {
-        fs::metadata(&released).context("no marker file yet")?;
-        Ok(())
-    })
-    .await?;
-    let kube_proxy = args.start(
-        "kube-proxy",
-        Command::new(&args.kc)
-            .arg("kube-proxy")
-            .arg(flag("--config", &args.kube_proxy)),
-    )?;
+    if let Cluster::Lab { kube_proxy, .. } = &args.cluster {
+        let released = args.directory.join(RELEASED);
+        eventually(CONTROL_PLANE, "the control plane is ready", async || {
+            fs::metadata(&released).context("no marker file yet")?;
+            Ok(())
+        })
+        .await?;
+        let mut command = Command::new(&args.kc);
+        command.arg("kube-proxy").arg(flag("--config", kube_proxy));
+        others.push(("kube-proxy", args.start("kube-proxy", &mut command)?));
+    }
     let kubelet = args.start_kubelet()?;
-    let others = [("containerd", containerd), ("kube-proxy", kube_proxy)];
     tokio::task::spawn_blocking(move || args.supervise(&others, kubelet)).await?
 }
 
@@ -108,15 +125,7 @@ impl Args {
                 .with_context(|| format!("cannot bind {}", seen.display()))?;
         }
         for path in ["/var/lib/kubelet", "/var/lib/containerd"] {
-            fs::create_dir_all(path).with_context(|| format!("cannot create {path}"))?;
-            mount(
-                Some("lab"),
-                path,
-                Some("tmpfs"),
-                MsFlags::empty(),
-                Some("mode=755"),
-            )
-            .with_context(|| format!("cannot mount {path}"))?;
+            mount_new("tmpfs", path, "mode=755")?;
         }
         share(Path::new("/run"))?;
         fs::create_dir_all("/run/lock")?;
@@ -125,6 +134,25 @@ impl Args {
             self.directory.join("cni.conflist"),
             "/etc/cni/net.d/10-lab.conflist",
         )?;
+        Ok(())
+    }
+
+    /// Gives kubeadm empty directories. The overlays keep their mount points and other new files off the host.
+    fn mount_for_kubeadm(&self) -> Result<()> {
+        for path in ["/etc", "/var/lib", "/usr/libexec"] {
+            let own = self.directory.join("overlay").join(path.trim_start_matches('/'));
+            let (upper, work) = (own.join("upper"), own.join("work"));
+            for directory in [&upper, &work] {
+                fs::create_dir_all(directory)
+                    .with_context(|| format!("cannot create {}", directory.display()))?;
+            }
+            let (upper, work) = (upper.display(), work.display());
+            let layers = format!("lowerdir={path},upperdir={upper},workdir={work}");
+            mount_new("overlay", path, &layers)?;
+        }
+        for path in ["/etc/kubernetes", "/etc/ferrolb", "/var/lib/etcd"] {
+            mount_new("tmpfs", path, "mode=700")?;
+        }
         Ok(())
     }
 
@@ -175,16 +203,28 @@ impl Args {
 
     fn start_kubelet(&self) -> Result<Child> {
         let addresses: Vec<String> = self.addresses.iter().map(IpAddr::to_string).collect();
-        self.start(
-            "kubelet",
-            Command::new(&self.kc)
-                .arg("kubelet")
-                .arg(flag("--config", &self.directory.join("kubelet.yaml")))
-                .arg(flag("--kubeconfig", &self.kubeconfig))
-                .arg(format!("--hostname-override={}", self.name))
-                .arg(format!("--node-ip={}", addresses.join(",")))
-                .arg("--v=2"),
-        )
+        let mut kubelet;
+        match &self.cluster {
+            Cluster::Lab { kubeconfig, .. } => {
+                kubelet = Command::new(&self.kc);
+                kubelet
+                    .arg("kubelet")
+                    .arg(flag("--config", &self.directory.join("kubelet.yaml")))
+                    .arg(flag("--kubeconfig", kubeconfig));
+            }
+            Cluster::Kubeadm { service } => {
+                kubelet = Command::new(service);
+                kubelet
+                    .arg(&self.kc)
+                    .arg("kubelet")
+                    .arg(flag("--config-dir", &self.directory.join(KUBELET_DROP_INS)));
+            }
+        }
+        kubelet
+            .arg(format!("--hostname-override={}", self.name))
+            .arg(format!("--node-ip={}", addresses.join(",")))
+            .arg("--v=2");
+        self.start("kubelet", &mut kubelet)
     }
 
     /// Reaps children until a daemon exits. Restarts a killed kubelet, as a service manager would, and once a
@@ -236,6 +276,13 @@ impl Args {
             .spawn()
             .with_context(|| format!("cannot start {name}"))
     }
+}
+
+/// Mounts a new file system, and creates its mount point.
+fn mount_new(kind: &str, path: &str, options: &str) -> Result<()> {
+    fs::create_dir_all(path).with_context(|| format!("cannot create {path}"))?;
+    mount(Some("lab"), path, Some(kind), MsFlags::empty(), Some(options))
+        .with_context(|| format!("cannot mount {kind} on {path}"))
 }
 
 /// Makes mounts under `path` propagate to pods.

@@ -37,6 +37,39 @@ impl PodNode {
 
     /// Writes the configuration and returns the init command.
     pub(crate) fn prepare(&self, artifacts: &Artifacts, netns: &Netns, proxy: ProxyMode) -> Result<Launch> {
+        let init = self.prepare_runtime(artifacts, netns)?;
+        self.write(
+            "kubelet.yaml",
+            &(self.kubelet_settings() + &self.kubelet_security()),
+        )?;
+        let kubeconfig = self.home.pki(&format!("node-{}.kubeconfig", self.node.name()));
+        let kube_proxy = kube_proxy::configure(&self.home, self.node, proxy)?;
+        Ok(init.args([
+            "lab".to_owned(),
+            flag("kubeconfig", &kubeconfig),
+            flag("kube-proxy", &kube_proxy),
+        ]))
+    }
+
+    /// Like [`PodNode::prepare`], for a node whose kubelet kubeadm configures and `service` runs.
+    pub(crate) fn prepare_for_kubeadm(
+        &self,
+        artifacts: &Artifacts,
+        netns: &Netns,
+        service: &Path,
+    ) -> Result<Launch> {
+        let init = self.prepare_runtime(artifacts, netns)?;
+        // A drop-in, because kubeadm gives all nodes the same configuration and each needs its own `cgroupRoot`.
+        fs::create_dir_all(self.directory().join(KUBELET_DROP_INS))?;
+        self.write(&format!("{KUBELET_DROP_INS}/lab.conf"), &self.kubelet_settings())?;
+        let images = artifacts.kubeadm_images()?;
+        Ok(init
+            .args(images.iter().map(|image| flag("image", image)))
+            .args(["kubeadm".to_owned(), flag("service", service)]))
+    }
+
+    /// Writes the configuration of containerd and CNI, and returns the init command without its subcommand.
+    fn prepare_runtime(&self, artifacts: &Artifacts, netns: &Netns) -> Result<Launch> {
         fs::create_dir_all(self.directory())
             .with_context(|| format!("cannot create {}", self.directory().display()))?;
         if netns.is_in_guest() {
@@ -44,19 +77,11 @@ impl PodNode {
             let run = self.directory().join("run").display().to_string();
             netns.exec("mount", &["--mkdir", "--types=tmpfs", "run", &run])?;
         }
-        for (name, text) in [
-            ("containerd.toml", containerd_config()),
-            ("kubelet.yaml", self.kubelet_config()),
-            // containerd replaces an empty file with the host's, which may link into the hidden /run.
-            ("resolv.conf", "nameserver 127.0.0.1\n".to_owned()),
-            ("cni.conflist", self.cni_config()),
-        ] {
-            let path = self.directory().join(name);
-            fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-        }
-        let kube_proxy = kube_proxy::configure(&self.home, self.node, proxy)?;
+        self.write("containerd.toml", &containerd_config())?;
+        // containerd replaces an empty file with the host's, which may link into the hidden /run.
+        self.write("resolv.conf", "nameserver 127.0.0.1\n")?;
+        self.write("cni.conflist", &self.cni_config())?;
         let lan = self.node.lan();
-        let path = |flag: &str, path: &Path| format!("--{flag}={}", path.display());
         let mut launch = Launch::new(format!("node-{}", self.node.name()), netns, "unshare")
             .args(["--mount", "--uts", "--pid", "--fork", "--kill-child"])
             .args(["--mount-proc", "--propagation=private"])
@@ -64,19 +89,14 @@ impl PodNode {
             .args([
                 format!("--name={}", self.node.name()),
                 format!("--addresses={},{}", lan.ipv4(), lan.ipv6()),
-                path("directory", &self.directory()),
-                path("cgroup", &self.cgroup()),
-                path("logs", self.home.logs()),
-                path("kc", &artifacts.kc()),
-                path("containerd", &artifacts.containerd()),
-                path(
-                    "kubeconfig",
-                    &self.home.pki(&format!("node-{}.kubeconfig", self.node.name())),
-                ),
-                path("kube-proxy", &kube_proxy),
+                flag("directory", &self.directory()),
+                flag("cgroup", &self.cgroup()),
+                flag("logs", self.home.logs()),
+                flag("kc", &artifacts.kc()),
+                flag("containerd", &artifacts.containerd()),
             ]);
         for image in artifacts.images()? {
-            launch = launch.args([path("image", &image)]);
+            launch = launch.args([flag("image", &image)]);
         }
         Ok(launch)
     }
@@ -130,8 +150,14 @@ impl PodNode {
         self.directory().join("var/log/pods")
     }
 
-    fn directory(&self) -> PathBuf {
+    /// The node's files. Its `run` is the node's `/run`.
+    pub(crate) fn directory(&self) -> PathBuf {
         self.home.path("node").join(self.node.name())
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<()> {
+        let path = self.directory().join(name);
+        fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
     }
 
     fn cgroup(&self) -> PathBuf {
@@ -140,8 +166,7 @@ impl PodNode {
 
     /// `cgroupsPerQOS` puts pod cgroups under the node's instead of containerd's default, so that they are removed
     /// with the node.
-    fn kubelet_config(&self) -> String {
-        let name = self.node.name();
+    fn kubelet_settings(&self) -> String {
         format!(
             "\
 apiVersion: kubelet.config.k8s.io/v1beta1
@@ -154,10 +179,6 @@ cgroupsPerQOS: true
 enforceNodeAllocatable: []
 failSwapOn: false
 address: 0.0.0.0
-authentication: {{anonymous: {{enabled: false}}, webhook: {{enabled: true}}, x509: {{clientCAFile: {ca}}}}}
-authorization: {{mode: Webhook}}
-tlsCertFile: {crt}
-tlsPrivateKeyFile: {key}
 resolvConf: {resolv}
 makeIPTablesUtilChains: false
 imageGCHighThresholdPercent: 100
@@ -172,10 +193,23 @@ oomScoreAdj: 0
 maxOpenFiles: 20000
 ",
             cgroup = self.cgroup().display(),
+            resolv = self.directory().join("resolv.conf").display(),
+        )
+    }
+
+    /// The rest of the kubelet's configuration, with the lab's certificates.
+    fn kubelet_security(&self) -> String {
+        let name = self.node.name();
+        format!(
+            "\
+authentication: {{anonymous: {{enabled: false}}, webhook: {{enabled: true}}, x509: {{clientCAFile: {ca}}}}}
+authorization: {{mode: Webhook}}
+tlsCertFile: {crt}
+tlsPrivateKeyFile: {key}
+",
             ca = self.home.pki("ca.crt").display(),
             crt = self.home.pki(&format!("kubelet-{name}.crt")).display(),
             key = self.home.pki(&format!("kubelet-{name}.key")).display(),
-            resolv = self.directory().join("resolv.conf").display(),
         )
     }
 
@@ -199,6 +233,13 @@ maxOpenFiles: 20000
 
 /// The file whose presence lets the kubelet start.
 pub(crate) const RELEASED: &str = "released";
+
+/// The directory of the settings that override kubeadm's.
+pub(crate) const KUBELET_DROP_INS: &str = "kubelet.d";
+
+fn flag(name: &str, path: &Path) -> String {
+    format!("--{name}={}", path.display())
+}
 
 /// Accepted by containerd 1.6 and 2.
 fn containerd_config() -> String {

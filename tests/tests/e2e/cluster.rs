@@ -6,6 +6,7 @@ mod crds;
 mod examples;
 mod fixtures;
 mod install;
+mod kubeadm;
 mod monitoring;
 mod nodes;
 mod plugin;
