@@ -47,11 +47,11 @@ networkPolicy:
   metricsFrom: []
 
 monitoring:
-  # Labels for the three objects below. kube-prometheus-stack selects by "release: ITS_RELEASE_NAME".
+  # Labels for the objects below. kube-prometheus-stack selects by "release: ITS_RELEASE_NAME".
   labels: {}
   podMonitor:
-    # Create a PodMonitor for the Prometheus Operator. This defaults speaker.metricsBind to "[::]:7982" and
-    # datapath.metricsBind to "[::]:7984".
+    # Create PodMonitors for the Prometheus Operator: one for this release, and one for any ferrolb-control-plane pods
+    # in kube-system. This defaults speaker.metricsBind to "[::]:7982" and datapath.metricsBind to "[::]:7984".
     enabled: false
     # Scrape interval, such as 30s. Defaults to that of Prometheus.
     interval: ""
@@ -82,6 +82,9 @@ controller:
   # A standby takes over after this long. The leader writes its Lease four times as often, so use 15 or more
   # if etcd runs on an SD card.
   leaseDurationSeconds: 4
+  # Watch the ferrolb-control-plane pods, so that no Service gets a control plane VIP. This creates a Role and a
+  # RoleBinding in kube-system. If you disable it, keep that address out of your pools.
+  watchControlPlane: true
   # Overrides of the top-level image: repository (including the image's name), tag and digest.
   image: {}
   # Overrides the top-level logLevel.

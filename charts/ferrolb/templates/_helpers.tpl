@@ -40,6 +40,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | splitList "+" | fi
 {{- with $flags }}{{ toYaml . }}{{ end }}
 {{- end }}
 
+{{/* Empty if disabled. `helm upgrade --reuse-values` from an older release lacks the value. */}}
+{{- define "ferrolb.watchControlPlane" -}}
+{{ if ne (toString .Values.controller.watchControlPlane) "false" }}true{{ end }}
+{{- end }}
+
 {{- define "ferrolb.gossipSecret" -}}
 {{ .Values.gossip.existingSecret | default "ferrolb-gossip" | trim | quote }}
 {{- end }}

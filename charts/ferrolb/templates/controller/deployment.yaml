@@ -64,6 +64,9 @@ spec:
         {{- if (.Values.datapath).enabled }}
         - {name: FERROLB_DATAPATH, value: "true"}
         {{- end }}
+        {{- if not (include "ferrolb.watchControlPlane" .) }}
+        - {name: FERROLB_WATCH_CONTROL_PLANE, value: "false"}
+        {{- end }}
         {{- include "ferrolb.env" $pod | nindent 8 }}
         ports:
         - {name: admin, containerPort: 7980}

@@ -94,3 +94,30 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ferrolb-controller}
 subjects:
 - {kind: ServiceAccount, name: ferrolb-controller, namespace: {{ .Release.Namespace | quote }}}
+{{- if include "ferrolb.watchControlPlane" . }}
+---
+# To find the control plane VIP in the annotations of its pods. The name differs from the Role above, because the
+# release may be in kube-system too.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: ferrolb-controller-pods
+  namespace: kube-system
+  labels:
+    {{- include "ferrolb.labels" . | nindent 4 }}
+rules:
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [list, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: ferrolb-controller-pods
+  namespace: kube-system
+  labels:
+    {{- include "ferrolb.labels" . | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ferrolb-controller-pods}
+subjects:
+- {kind: ServiceAccount, name: ferrolb-controller, namespace: {{ .Release.Namespace | quote }}}
+{{- end }}

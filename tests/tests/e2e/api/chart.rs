@@ -15,6 +15,7 @@ use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config, CustomResourceExt};
 use serde_json::{Value, json};
 
+mod control_plane;
 mod monitoring;
 mod notes;
 mod proxy;

@@ -50,6 +50,9 @@ const CONTROLLER_AT_HOME: [&str; 8] = [
     "watch daemonsets.apps",
 ];
 
+/// The controller's additional permissions in kube-system, to find the control plane VIP.
+const CONTROLLER_PODS: [&str; 2] = ["list pods", "watch pods"];
+
 /// The speaker's permissions without the datapath, all cluster-wide.
 const SPEAKER: [&str; 13] = [
     // Read live after a conflict.
@@ -74,6 +77,7 @@ fn chart_grants_only_required_permissions() {
     let roles = [
         ("ClusterRole", "ferrolb-controller", words(&CONTROLLER)),
         ("Role", "ferrolb-controller", words(&CONTROLLER_AT_HOME)),
+        ("Role", "ferrolb-controller-pods", words(&CONTROLLER_PODS)),
         ("ClusterRole", "ferrolb-speaker", words(&SPEAKER)),
     ];
     for (kind, name, expected) in &roles {
@@ -122,9 +126,11 @@ fn proxy_reads_its_inputs_and_writes_only_leases() {
 async fn api_server_allows_only_required_permissions() {
     let lab = install(&[]).await;
     let controller_at_home = [&CONTROLLER[..], &CONTROLLER_AT_HOME].concat();
+    let controller_in_system = [&CONTROLLER[..], &CONTROLLER_PODS].concat();
     for (account, namespace, expected) in [
         ("ferrolb-controller", chart::NAMESPACE, words(&controller_at_home)),
-        ("ferrolb-controller", "kube-system", words(&CONTROLLER)),
+        ("ferrolb-controller", "kube-system", words(&controller_in_system)),
+        ("ferrolb-controller", "default", words(&CONTROLLER)),
         ("ferrolb-speaker", chart::NAMESPACE, words(&SPEAKER)),
         ("ferrolb-speaker", "kube-system", words(&SPEAKER)),
     ] {
