@@ -1,6 +1,7 @@
 //! The problems that show in objects themselves, for `status`, `explain` and `doctor`.
 
 mod claims;
+pub(crate) mod control_plane;
 pub(crate) mod datapath;
 mod endpoints;
 pub(crate) mod external_ips;
@@ -29,10 +30,13 @@ use crate::snapshot::{self, Snapshot, service_condition};
 
 /// All problems, in the order of [`finding::sort`]. A namespace limits those of Services and their addresses.
 pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> {
+    let mut findings = control_plane::check(snapshot, &snapshot.control_plane.addresses());
     if let Some(finding) = absence(snapshot) {
-        return vec![finding];
+        findings.push(finding);
+        finding::sort(&mut findings);
+        return findings;
     }
-    let mut findings = of_installation(&snapshot.installation);
+    findings.extend(of_installation(&snapshot.installation));
     findings.extend(nodes::check(snapshot));
     let is_shown = |key: &ServiceKey| namespace.is_none_or(|namespace| key.namespace() == namespace);
     // One address outside the subnet per pool is enough.

@@ -1,5 +1,6 @@
 //! The objects of a cluster at one moment.
 
+pub(crate) mod control_plane;
 #[cfg(test)]
 pub(crate) mod fixture;
 pub(crate) mod health;
@@ -29,6 +30,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use kube::ResourceExt;
 
+use self::control_plane::ControlPlane;
 use self::health::Health;
 use self::installation::Installation;
 use self::node_states::NodeStates;
@@ -54,6 +56,7 @@ pub(crate) struct Snapshot {
     /// By namespace. Only [`Self::read_all`] sets this and the following fields.
     pub(crate) policies: BTreeMap<String, Vec<NetworkPolicy>>,
     pub(crate) health: Health,
+    pub(crate) control_plane: ControlPlane,
     /// The optional lists that failed.
     pub(crate) skipped: Vec<Finding>,
 }
@@ -106,11 +109,12 @@ impl Snapshot {
 
     /// Like [`Self::read`], with all other objects that the search for problems uses, as far as the user may list them.
     pub(crate) async fn read_all(client: &Client) -> Result<Self> {
-        let (snapshot, slices, policies, leases) = tokio::join!(
+        let (snapshot, slices, policies, leases, pods) = tokio::join!(
             Self::read(client),
             client.list::<EndpointSlice>(Selector::ALL),
             client.list::<NetworkPolicy>(Selector::ALL),
             client.list::<Lease>(Selector::ALL),
+            ControlPlane::list(client),
         );
         let mut snapshot = snapshot?;
         snapshot.skipped.extend(snapshot.states.skipped.take());
@@ -126,6 +130,9 @@ impl Snapshot {
         }
         if let Some(leases) = snapshot.optional("Leases", leases) {
             snapshot.health = Health::of(&snapshot, &leases);
+        }
+        if let Some(pods) = snapshot.optional("Control plane VIP", pods) {
+            snapshot.control_plane = ControlPlane::read(client, &snapshot.nodes, &pods).await;
         }
         Ok(snapshot)
     }
@@ -193,6 +200,11 @@ impl Snapshot {
             bail!("FerroLB's CRDs are not in this cluster. Install FerroLB, or check the kubectl context");
         }
         Ok(())
+    }
+
+    /// Whether the control plane VIP is the only part of FerroLB in the cluster.
+    pub(crate) fn has_only_control_plane(&self) -> bool {
+        self.lacks_crds && self.installation.workloads.is_empty() && !self.control_plane.pods.is_empty()
     }
 
     /// The node that a claim's status names.

@@ -1,5 +1,7 @@
 //! Lists and watches against a scripted API server.
 
+mod control_plane;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -25,7 +27,7 @@ struct Server {
 }
 
 impl Server {
-    /// `respond` maps a URL to a body. A `Status` sets the response code, and null opens a watch.
+    /// `respond` maps a URL to a body. A `Status` sets the response code, a string is plain text, and null opens a watch.
     fn start(respond: fn(&str) -> Value) -> (Self, Client) {
         let (requests, events) = (Arc::<Mutex<Vec<_>>>::default(), broadcast::Sender::new(8));
         let (log, source) = (Arc::clone(&requests), events.clone());
@@ -41,7 +43,11 @@ impl Server {
                 .boxed(),
                 body => stream::iter([body]).boxed(),
             };
-            let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{line}\n")))));
+            let texts = lines.map(|line| match line {
+                Value::String(text) => text,
+                line => format!("{line}\n"),
+            });
+            let frames = texts.map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
             std::future::ready(response.body(StreamBody::new(frames)))
         });
         let client = Client {

@@ -18,6 +18,8 @@ use crate::output::{Report, Screen};
 use crate::problems;
 use crate::snapshot::Snapshot;
 
+const OTHER_SERVICES: &str = "Services of other types";
+
 #[derive(Debug, Serialize)]
 pub(super) struct Diagnosis {
     findings: Vec<Finding>,
@@ -44,6 +46,12 @@ pub(super) async fn run(client: &Client, connects: bool, namespace: Option<&str>
 }
 
 async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
+    // Another load balancer and kube-proxy's settings are then no mistakes.
+    if snapshot.has_only_control_plane() {
+        let others = check_other_services(client, snapshot).await;
+        let others = others.unwrap_or_else(|error| vec![Finding::skipped(OTHER_SERVICES, &error)]);
+        return [others, problems::all(snapshot, None)].concat();
+    }
     let (crds, balancers, kube_proxy, security, secret, logs, others) = tokio::join!(
         crds::check(client),
         neighbors::check_load_balancers(client, snapshot),
@@ -61,7 +69,7 @@ async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
         ("Pod security", security),
         ("Gossip Secret", secret),
         ("Speaker logs", Ok(logs)),
-        ("Services of other types", others),
+        (OTHER_SERVICES, others),
     ] {
         findings.extend(result.unwrap_or_else(|error| vec![Finding::skipped(check, &error)]));
     }
@@ -72,7 +80,7 @@ async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
     findings
 }
 
-/// A Service of any type can list a pool's address in `spec.externalIPs`.
+/// A Service of any type can list a pool's or the control plane's address in `spec.externalIPs`.
 async fn check_other_services(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
     let selector = Selector {
         fields: "spec.type!=LoadBalancer",
@@ -83,7 +91,10 @@ async fn check_other_services(client: &Client, snapshot: &Snapshot) -> Result<Ve
         others.add_service(service);
     }
     let found = problems::external_ips::check(snapshot, &others.services);
-    Ok(found.into_iter().map(|(_, _, finding)| finding).collect())
+    let mut findings =
+        problems::control_plane::of_services(&snapshot.control_plane.addresses(), &others.services);
+    findings.extend(found.into_iter().map(|(_, _, finding)| finding));
+    Ok(findings)
 }
 
 impl Report for Diagnosis {

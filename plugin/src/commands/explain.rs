@@ -3,6 +3,7 @@
 mod nodes;
 mod ports;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result};
@@ -17,6 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Serialize;
 
 use self::nodes::NodeReport;
+use super::status::control_plane::ControlPlaneReport;
 use crate::client::Client;
 use crate::finding::{self, Finding, Severity, has_errors};
 use crate::forecast::{self, Forecast};
@@ -30,10 +32,14 @@ use crate::snapshot::{self, Snapshot, service_condition};
 const PORTS: usize = 10;
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Explanation {
     findings: Vec<Finding>,
     services: Vec<ServiceReport>,
     addresses: Vec<AddressReport>,
+    /// Only for a control plane address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    control_plane: Option<ControlPlaneReport>,
 }
 
 #[derive(Debug, Serialize)]
@@ -75,6 +81,9 @@ struct AddressReport {
 
 pub(super) async fn run(client: &Client, target: &Target) -> Result<Explanation> {
     let mut snapshot = Snapshot::read_all(client).await?;
+    if let Some(explanation) = Explanation::of_control_plane(&snapshot, target) {
+        return Ok(explanation);
+    }
     snapshot.require_crds()?;
     if let Target::Service(key) = target
         && !snapshot.services.contains_key(key)
@@ -90,6 +99,30 @@ pub(super) async fn run(client: &Client, target: &Target) -> Result<Explanation>
 }
 
 impl Explanation {
+    /// `None` unless the target is a control plane address, which needs neither the chart nor the CRDs.
+    fn of_control_plane(snapshot: &Snapshot, target: &Target) -> Option<Self> {
+        let address = match target {
+            Target::Address(address) if snapshot.control_plane.addresses().contains(address) => *address,
+            _ => return None,
+        };
+        let addresses = BTreeSet::from([address]);
+        let mut findings = problems::control_plane::check(snapshot, &addresses);
+        finding::sort(&mut findings);
+        Some(Self {
+            findings,
+            services: Vec::new(),
+            addresses: vec![AddressReport {
+                address,
+                pool: None,
+                state: "The control plane VIP, which no pool allocates".to_owned(),
+                owner: None,
+                last_move: None,
+                nodes: Vec::new(),
+            }],
+            control_plane: ControlPlaneReport::of(snapshot, &addresses),
+        })
+    }
+
     fn of(snapshot: &Snapshot, target: &Target) -> Self {
         let placement = Placement::of(snapshot);
         let services = snapshot.services.iter().filter(|(key, service)| match target {
@@ -100,9 +133,13 @@ impl Explanation {
             findings: problems::of_installation(&snapshot.installation),
             services: Vec::new(),
             addresses: Vec::new(),
+            control_plane: None,
         };
+        let reserved = snapshot.control_plane.addresses();
         for (key, service) in services {
             explanation.add_service(snapshot, &placement, key, service);
+            let conflicts = problems::control_plane::of_services(&reserved, [(key, service)]);
+            explanation.findings.extend(conflicts);
         }
         let addresses: Vec<IpAddr> = match target {
             Target::Service(_) => explanation
@@ -384,6 +421,9 @@ impl Report for Explanation {
                 .collect();
             screen.table(&["NODE", "ROLE", "DETAIL"], &rows, 20);
         }
+        if let Some(control_plane) = &self.control_plane {
+            control_plane.render(screen);
+        }
     }
 
     fn is_success(&self) -> bool {
@@ -401,8 +441,8 @@ mod tests {
     use crate::finding::reasons;
     use crate::output::plain;
     use crate::snapshot::fixture::{
-        VIP, claim, condition, healthy, local_claim, merged, node, pool, reporting, service, state, stopped,
-        unreachable, with,
+        API_VIP, VIP, claim, condition, healthy, local_claim, merged, node, only_control_plane, pool,
+        reporting, service, state, stopped, unreachable, with, with_control_plane,
     };
 
     fn explain(snapshot: &Snapshot, target: &str) -> Explanation {
@@ -631,6 +671,26 @@ mod tests {
         let typo = json!({"metadata": {"annotations": {"ferrolb.io/load-balancer-ip": "192.0.2.205"}}});
         let explanation = explain(&with(&[merged(service("web", Some(VIP)), typo)]), "web");
         assert_eq!(reasons(&explanation.findings), ["UnknownAnnotation"]);
+    }
+
+    #[test]
+    fn explains_a_control_plane_address_without_the_chart() {
+        let mut snapshot = only_control_plane();
+        snapshot.control_plane.pods.pop();
+        let of = |text| Explanation::of_control_plane(&snapshot, &Target::parse(text, "default").unwrap());
+        let explanation = of(API_VIP).unwrap();
+        assert_eq!(reasons(&explanation.findings), ["ControlPlanePodMissing"]);
+        assert!(plain(&explanation).contains("192.0.2.10          n1\n"));
+        assert!(of(VIP).is_none() && of("web").is_none());
+    }
+
+    #[test]
+    fn says_that_a_service_has_the_control_plane_address() {
+        let mut snapshot = with_control_plane();
+        snapshot.add(&service("db", Some(API_VIP)));
+        assert!(reasons(&explain(&snapshot, "db").findings).contains(&"ControlPlaneAddressInUse"));
+        let web = explain(&snapshot, "web");
+        assert!(web.findings.is_empty() && json!(web).get("controlPlane").is_none());
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! `status`: problems, pools, nodes and owners on one screen.
 
+pub(super) mod control_plane;
+
 use std::net::IpAddr;
 
 use ferrolb_core::placement::candidate::EXCLUDE_LABEL;
@@ -8,6 +10,7 @@ use ferrolb_crds::address_pool::{FamilyCapacity, PoolCapacity};
 use ferrolb_crds::convert::node::node_info;
 use serde::Serialize;
 
+use self::control_plane::ControlPlaneReport;
 use crate::finding::{Finding, has_errors};
 use crate::output::{Report, Screen, list};
 use crate::problems;
@@ -18,11 +21,14 @@ const PROBLEMS: usize = 5;
 const ROWS: usize = 10;
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Status {
     findings: Vec<Finding>,
     pools: Vec<Pool>,
     nodes: Vec<Node>,
     addresses: Vec<Address>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    control_plane: Option<ControlPlaneReport>,
 }
 
 #[derive(Debug, Serialize)]
@@ -108,6 +114,7 @@ impl Status {
             pools: pools.collect(),
             nodes: nodes.collect(),
             addresses: addresses.collect(),
+            control_plane: ControlPlaneReport::of(snapshot, &snapshot.control_plane.addresses()),
         }
     }
 }
@@ -118,6 +125,9 @@ impl Report for Status {
             screen.line("No problems found.");
         }
         screen.findings(&self.findings, PROBLEMS);
+        if let Some(control_plane) = &self.control_plane {
+            control_plane.render(screen);
+        }
         let pools: Vec<_> = self.pools.iter().map(Pool::row).collect();
         screen.table(
             &["POOL", "IPV4-USED", "IPV6-USED", "AUTO-ASSIGN", "ADDRESSES"],

@@ -7,6 +7,11 @@ use crate::snapshot::installation::Installation;
 
 /// If FerroLB cannot work at all, why. What its objects still report is then stale.
 pub(crate) fn absence(snapshot: &Snapshot) -> Option<Finding> {
+    if snapshot.has_only_control_plane() {
+        let message = "Only the control plane VIP is installed, so FerroLB gives Services no addresses.";
+        let fix = format!("If Services need them, install the chart: {}", install());
+        return Some(Finding::warning("CrdsMissing", "Cluster", message).with_fix(fix));
+    }
     if snapshot.lacks_crds {
         let finding = Finding::error("CrdsMissing", "Cluster", "FerroLB's CRDs are not installed.");
         return Some(finding.with_fix(format!(

@@ -1,10 +1,13 @@
 //! Builds snapshots for unit tests.
 
+use ferrolb_core::net::address::Family;
 use ferrolb_crds::NodeState;
 use ferrolb_crds::node_state::NodeReport;
 use serde_json::{Value, json};
 
 use super::Snapshot;
+use super::control_plane::metrics::Metrics;
+use super::control_plane::{self, ROLE_LABEL, State};
 use super::health::Health;
 use super::installation::{Installation, Pod};
 use super::node_states::NodeStates;
@@ -12,6 +15,7 @@ use super::workload::Workload;
 use crate::client::parse;
 
 pub(crate) const VIP: &str = "192.0.2.200";
+pub(crate) const API_VIP: &str = "192.0.2.10";
 
 impl Snapshot {
     pub(crate) fn add(&mut self, object: &Value) {
@@ -104,6 +108,42 @@ pub(crate) fn stopped(objects: &[Value]) -> Snapshot {
     snapshot.installation = Installation::default();
     snapshot.health = Health::of(&snapshot, &[]);
     snapshot
+}
+
+/// [`healthy`], with the control plane VIP [`API_VIP`] on all nodes, announced by `n1`.
+pub(crate) fn with_control_plane() -> Snapshot {
+    let mut snapshot = healthy();
+    for name in ["n1", "n2", "n3"] {
+        snapshot.add(&merged(
+            node(name),
+            json!({"metadata": {"labels": {ROLE_LABEL: ""}}}),
+        ));
+        snapshot.control_plane.pods.push(control_plane::Pod {
+            name: format!("vip-{name}"),
+            node: name.to_owned(),
+            addresses: [API_VIP.parse().unwrap()].into(),
+            is_ready: true,
+            metrics_port: 7977,
+            state: State::Read(Metrics {
+                owned: (name == "n1").then_some(Family::V4).into_iter().collect(),
+                is_api_server_healthy: true,
+                peers: 2,
+                faults: [].into(),
+            }),
+        });
+    }
+    snapshot
+}
+
+/// [`with_control_plane`], without the chart and the CRDs.
+pub(crate) fn only_control_plane() -> Snapshot {
+    let full = with_control_plane();
+    Snapshot {
+        lacks_crds: true,
+        nodes: full.nodes,
+        control_plane: full.control_plane,
+        ..Snapshot::default()
+    }
 }
 
 /// Merges `change` into `base` recursively.

@@ -131,6 +131,11 @@ impl fmt::Display for Workload {
     }
 }
 
+/// As Go's `strconv.ParseBool`.
+pub(crate) fn is_true(text: &str) -> bool {
+    ["1", "t", "T", "true", "True", "TRUE"].contains(&text)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

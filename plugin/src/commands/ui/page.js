@@ -55,6 +55,17 @@ function nodeCards({ nodes, addresses }) {
   return rest.length ? [...cards, card("Not announced", "", false, rest)] : cards;
 }
 
+function controlPlane({ addresses, nodes }) {
+  const owner = ({ address, owners }) =>
+    element("li", "", link(address), owners ? ` on ${owners.join(", ") || "no node"}` : " on an unknown node");
+  const member = ({ name, podState, apiServerHealthy, peers }) => {
+    const health = peers === null ? "" : `, API server ${apiServerHealthy ? "healthy" : "unhealthy"}, peers: ${peers}`;
+    return element("li", podState === "Ready" && apiServerHealthy ? "" : "warning",
+      element("strong", "", name), " ", element("span", "quiet", `Pod ${podState}${health}`));
+  };
+  return [...addresses.map(owner), ...nodes.map(member)];
+}
+
 function pool({ name, addresses, capacity }) {
   const families = [["IPv4", capacity?.ipv4], ["IPv6", capacity?.ipv6]].filter(([, counts]) => counts?.total);
   const bars = families.map(([family, { total, assigned, reserved, quarantined }]) => {
@@ -76,6 +87,8 @@ function render(status) {
   const more = status.findings.length - MAX_PROBLEMS;
   if (more > 0) problems.push(element("li", "quiet", `${more} more; see kubectl ferrolb status -o wide`));
   fill("problems", problems, "No problems found");
+  byId("control-plane").parentElement.hidden = !status.controlPlane;
+  if (status.controlPlane) fill("control-plane", controlPlane(status.controlPlane), "No pods");
   fill("nodes", nodeCards(status), "No nodes");
   fill("pools", status.pools.map(pool), "No pools");
   const moved = status.addresses.filter(({ lastMove }) => lastMove);

@@ -1,0 +1,232 @@
+//! Finds the problems of the control plane VIP, which works without the rest of FerroLB.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ferrolb_core::k8s::service::ServiceKey;
+use ferrolb_crds::control_plane::{Fault, GOSSIP_PORT, NAMESPACE};
+use k8s_openapi::api::core::v1::Service;
+
+use crate::finding::{Finding, Severity};
+use crate::output::list;
+use crate::snapshot::control_plane::metrics::Metrics;
+use crate::snapshot::control_plane::{ControlPlane, Pod, State};
+use crate::snapshot::{self, Snapshot};
+
+/// The object of findings that concern all pods.
+const ALL_PODS: &str = "Control plane VIP";
+const POD_NOT_READY: &str = "ControlPlanePodNotReady";
+const METRICS_UNREADABLE: &str = "MetricsUnreadable";
+
+/// The problems of these control plane addresses and of all pods.
+pub(crate) fn check(snapshot: &Snapshot, addresses: &BTreeSet<IpAddr>) -> Vec<Finding> {
+    let control_plane = &snapshot.control_plane;
+    let mut findings = Vec::new();
+    for address in addresses {
+        findings.extend(ownership(control_plane, *address));
+        findings.extend(kube_vip(control_plane, *address));
+    }
+    findings.extend(of_services(addresses, &snapshot.services));
+    findings.extend(disagreement(control_plane));
+    for pod in &control_plane.pods {
+        findings.extend(of_state(pod));
+        if let Some(metrics) = pod.metrics() {
+            findings.extend(metrics.faults.iter().map(|reason| of_fault(pod, reason)));
+            findings.extend(api_server(pod, metrics));
+            findings.extend(missing_peers(control_plane, pod, metrics));
+        }
+    }
+    for node in control_plane.nodes_without_pod(&snapshot.nodes) {
+        let message =
+            "It is a control plane node without a control plane VIP pod, so it cannot take the address over.";
+        let fix = "Give it the same manifest and key as the other control plane nodes.";
+        findings
+            .push(Finding::warning("ControlPlanePodMissing", format!("Node {node}"), message).with_fix(fix));
+    }
+    findings
+}
+
+/// The Services that have one of these control plane addresses in their status or as an external IP.
+pub(crate) fn of_services<'a>(
+    addresses: &BTreeSet<IpAddr>,
+    services: impl IntoIterator<Item = (&'a ServiceKey, &'a Service)>,
+) -> Vec<Finding> {
+    let findings = services.into_iter().filter_map(|(key, service)| {
+        let external = service
+            .spec
+            .iter()
+            .flat_map(|spec| spec.external_ips.iter().flatten());
+        let mut used = snapshot::ingress(service);
+        used.extend(external.filter_map(|entry| entry.parse::<IpAddr>().ok()));
+        let address = used.into_iter().find(|address| addresses.contains(address))?;
+        let message = format!(
+            "It has the control plane address {address}, so it competes with the API server for that traffic."
+        );
+        let finding = Finding::error("ControlPlaneAddressInUse", format!("Service {key}"), message);
+        Some(finding.with_fix("Give the Service another address."))
+    });
+    findings.collect()
+}
+
+fn ownership(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
+    let object = format!("Address {address}");
+    let fix =
+        format!("Fix the problems of the control plane nodes, or read the log of a pod in {NAMESPACE}.");
+    match control_plane.owners(address).as_deref() {
+        Some([_]) => None,
+        Some([]) => Some(
+            Finding::error("NoOwner", object, "No node announces this control plane address.").with_fix(fix),
+        ),
+        Some(owners) => {
+            let message = format!(
+                "Several nodes announce this control plane address: {}.",
+                list(owners)
+            );
+            Some(Finding::error("SeveralOwners", object, message).with_fix(gossip_fix()))
+        }
+        None => {
+            let message = "No node whose state is known announces this control plane address.";
+            let is_any_known = control_plane
+                .candidates(address)
+                .any(|pod| pod.metrics().is_some());
+            is_any_known.then(|| Finding::warning("NoOwner", object, message).with_fix(fix))
+        }
+    }
+}
+
+fn kube_vip(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
+    let workloads = list(control_plane.kube_vips.get(&address)?);
+    let message = format!("kube-vip still runs with this control plane address: {workloads}.");
+    let fix = "Remove its static pod manifests or its DaemonSet, or set cp_enable to false. Then delete the address from the nodes' interfaces.";
+    Some(Finding::error("KubeVipRunning", format!("Address {address}"), message).with_fix(fix))
+}
+
+fn disagreement(control_plane: &ControlPlane) -> Option<Finding> {
+    let mut groups = BTreeMap::<String, Vec<&str>>::new();
+    for pod in &control_plane.pods {
+        groups.entry(list(&pod.addresses)).or_default().push(&pod.name);
+    }
+    let parts = groups
+        .iter()
+        .map(|(addresses, pods)| format!("{addresses} in {}", list(pods)));
+    let message = format!(
+        "The pods have different addresses: {}.",
+        parts.collect::<Vec<_>>().join("; ")
+    );
+    let finding = Finding::error("AddressesDiffer", ALL_PODS, message);
+    (groups.len() > 1).then(|| finding.with_fix("Give all control plane nodes the same manifest."))
+}
+
+fn of_state(pod: &Pod) -> Option<Finding> {
+    let Pod {
+        name,
+        node,
+        metrics_port: port,
+        ..
+    } = pod;
+    let describe = format!("See the cause with: kubectl -n {NAMESPACE} describe pod {name}");
+    let (reason, message, fix) = match &pod.state {
+        // A fault explains why the pod is not ready.
+        State::Read(metrics) if pod.is_ready || !metrics.faults.is_empty() => return None,
+        State::Read(_) => (
+            POD_NOT_READY,
+            format!("Its pod {name} is not ready."),
+            log_fix(pod),
+        ),
+        State::NotRunning(cause) => (
+            POD_NOT_READY,
+            format!("Its pod {name} is not running: {cause}."),
+            describe,
+        ),
+        State::NodeNotReady => (
+            POD_NOT_READY,
+            format!("It is NotReady, so the state of its pod {name} is unknown."),
+            format!("Check that it is up and connected: kubectl describe node {node}"),
+        ),
+        State::Unreadable(cause) => (
+            METRICS_UNREADABLE,
+            format!("The metrics of its pod {name} cannot be read: {cause}."),
+            format!(
+                "Check that the node is up, and that its firewall admits TCP {port} from the API servers."
+            ),
+        ),
+        State::Forbidden => {
+            let message = "The owner and the faults are unknown, because you may not read the pods' metrics.";
+            let fix = format!("Ask for the permission to get pods/proxy in {NAMESPACE}.");
+            return Some(Finding::warning(METRICS_UNREADABLE, ALL_PODS, message).with_fix(fix));
+        }
+    };
+    Some(Finding::warning(reason, object(pod), message).with_fix(fix))
+}
+
+fn of_fault(pod: &Pod, reason: &str) -> Finding {
+    let Some(&fault) = Fault::ALL.iter().find(|fault| fault.as_str() == reason) else {
+        let message = format!(
+            "Its pod {} reports a fault that is newer than this plugin.",
+            pod.name
+        );
+        return Finding::warning(reason, object(pod), message).with_fix(log_fix(pod));
+    };
+    let mut finding = Finding::error(reason, object(pod), fault.message()).with_fix(fault.fix());
+    // Clients may use a DNS name that the certificate lists.
+    if fault == Fault::CertificateMismatch {
+        finding.severity = Severity::Warning;
+    }
+    finding
+}
+
+fn api_server(pod: &Pod, metrics: &Metrics) -> Option<Finding> {
+    const REASON: &str = "ApiServerUnhealthy";
+    let finding = match (metrics.is_api_server_healthy, metrics.owned.is_empty()) {
+        (true, _) => return None,
+        (false, true) => Finding::warning(
+            REASON,
+            object(pod),
+            "Its API server is unhealthy, so the control plane address avoids this node.",
+        ),
+        (false, false) => Finding::error(
+            REASON,
+            object(pod),
+            "It announces the control plane address, but its API server is unhealthy.",
+        ),
+    };
+    Some(finding.with_fix(
+        "Check the API server and etcd, and that the server listens on the node's address at --api-server-port.",
+    ))
+}
+
+/// Expects only the peers that are ready and have just answered.
+fn missing_peers(control_plane: &ControlPlane, pod: &Pod, metrics: &Metrics) -> Option<Finding> {
+    let others = control_plane.pods.iter().filter(|other| other.name != pod.name);
+    let expected = others
+        .filter(|other| other.is_ready && other.metrics().is_some())
+        .count();
+    let is_explained = !pod.is_ready || metrics.faults.contains(Fault::GossipKeyMismatch.as_str());
+    (metrics.peers < expected && !is_explained).then(|| {
+        let message = format!(
+            "Its pod {} hears {} of {expected} running peers, so two nodes may announce the control plane address.",
+            pod.name, metrics.peers
+        );
+        Finding::error("PeersMissing", object(pod), message).with_fix(gossip_fix())
+    })
+}
+
+fn object(pod: &Pod) -> String {
+    match pod.node.as_str() {
+        "" => ALL_PODS.to_owned(),
+        node => format!("Node {node}"),
+    }
+}
+
+fn gossip_fix() -> String {
+    format!(
+        "Give all control plane nodes the same key, connect them to one LAN, and allow UDP {GOSSIP_PORT} between them."
+    )
+}
+
+fn log_fix(pod: &Pod) -> String {
+    format!("Read its log: kubectl -n {NAMESPACE} logs {}", pod.name)
+}

@@ -1,0 +1,187 @@
+//! The pods of the control plane VIP, and any kube-vip that competes with them.
+
+mod kube_vip;
+pub(crate) mod metrics;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use anyhow::Result;
+use ferrolb_core::net::address::Family;
+use ferrolb_crds::control_plane::{METRICS_PORT, NAMESPACE, SELECTOR, annotated_addresses};
+use futures::future::{join, join_all};
+use k8s_openapi::api::core::v1::{self as core, Node};
+use kube::ResourceExt;
+
+use self::metrics::Metrics;
+use crate::client::{Client, Parsed, Selector, is_forbidden};
+
+/// Marks the control plane nodes, with any value.
+pub(crate) const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+
+const PODS: Selector<'_> = Selector {
+    namespace: NAMESPACE,
+    labels: SELECTOR,
+    ..Selector::ALL
+};
+
+/// Bounds an error message that quotes a response.
+const MAX_CAUSE: usize = 200;
+
+/// Empty unless the cluster uses the control plane VIP.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ControlPlane {
+    /// In the order of their nodes.
+    pub(crate) pods: Vec<Pod>,
+    /// By control plane address, the static pods and DaemonSets of kube-vip that announce it.
+    pub(crate) kube_vips: BTreeMap<IpAddr, Vec<String>>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Pod {
+    pub(crate) name: String,
+    /// Empty until the pod is scheduled.
+    pub(crate) node: String,
+    pub(crate) addresses: BTreeSet<IpAddr>,
+    pub(crate) is_ready: bool,
+    pub(crate) metrics_port: i32,
+    pub(crate) state: State,
+}
+
+/// A pod's metrics, or why there are none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Read(Metrics),
+    /// With a cause such as `CrashLoopBackOff`.
+    NotRunning(String),
+    /// The pod may still run. It is not asked, because a request to a dead node takes the whole time limit.
+    NodeNotReady,
+    /// The user lacks `pods/proxy`.
+    Forbidden,
+    Unreadable(String),
+}
+
+impl ControlPlane {
+    /// Most clusters have no such pods, so a missing permission is not worth a warning.
+    pub(super) async fn list(client: &Client) -> Result<Vec<Parsed<core::Pod>>> {
+        match client.list(PODS).await {
+            Err(error) if is_forbidden(&error) => Ok(Vec::new()),
+            result => result,
+        }
+    }
+
+    /// Reads the metrics of all pods concurrently.
+    pub(super) async fn read(client: &Client, nodes: &BTreeMap<String, Node>, pods: &[core::Pod]) -> Self {
+        if pods.is_empty() {
+            return Self::default();
+        }
+        let pods = join_all(pods.iter().map(|pod| Pod::read(client, nodes, pod)));
+        let (mut pods, kube_vips) = join(pods, kube_vip::read(client)).await;
+        pods.sort_by(|one, other| one.node.cmp(&other.node));
+        Self { pods, kube_vips }
+    }
+
+    pub(crate) fn addresses(&self) -> BTreeSet<IpAddr> {
+        self.pods.iter().flat_map(|pod| &pod.addresses).copied().collect()
+    }
+
+    /// The pods that are configured with an address.
+    pub(crate) fn candidates(&self, address: IpAddr) -> impl Iterator<Item = &Pod> {
+        self.pods
+            .iter()
+            .filter(move |pod| pod.addresses.contains(&address))
+    }
+
+    /// The nodes that announce an address. `None` if only a pod of unknown state can be the owner.
+    pub(crate) fn owners(&self, address: IpAddr) -> Option<Vec<&str>> {
+        let owners = self.candidates(address).filter(|pod| pod.owns(address));
+        let owners: Vec<_> = owners.map(|pod| pod.node.as_str()).collect();
+        let is_known = |pod: &Pod| matches!(pod.state, State::Read(_) | State::NotRunning(_));
+        (!owners.is_empty() || self.candidates(address).all(is_known)).then_some(owners)
+    }
+
+    /// The control plane nodes that lack a pod, if other nodes have one.
+    pub(crate) fn nodes_without_pod<'a>(&self, nodes: &'a BTreeMap<String, Node>) -> Vec<&'a str> {
+        let lacks_pod = |name: &str| !self.pods.is_empty() && self.pods.iter().all(|pod| pod.node != name);
+        let servers = nodes
+            .iter()
+            .filter(|(_, node)| node.labels().contains_key(ROLE_LABEL));
+        servers
+            .map(|(name, _)| name.as_str())
+            .filter(|name| lacks_pod(name))
+            .collect()
+    }
+}
+
+impl Pod {
+    async fn read(client: &Client, nodes: &BTreeMap<String, Node>, pod: &core::Pod) -> Self {
+        let name = pod.name_any();
+        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
+        let metrics_port = metrics_port(pod).unwrap_or(i32::from(METRICS_PORT));
+        let state = if node
+            .as_ref()
+            .is_some_and(|node| !nodes.get(node).is_some_and(is_up))
+        {
+            State::NodeNotReady
+        } else if let Some(cause) = why_not_running(pod) {
+            State::NotRunning(cause)
+        } else {
+            match Metrics::read(client, &name, metrics_port).await {
+                Ok(metrics) => State::Read(metrics),
+                Err(error) if is_forbidden(&error) => State::Forbidden,
+                Err(error) => State::Unreadable(error.to_string().chars().take(MAX_CAUSE).collect()),
+            }
+        };
+        let mut conditions = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
+        Self {
+            name,
+            node: node.unwrap_or_default(),
+            addresses: annotated_addresses(pod.annotations()).collect(),
+            is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
+            metrics_port,
+            state,
+        }
+    }
+
+    pub(crate) const fn metrics(&self) -> Option<&Metrics> {
+        match &self.state {
+            State::Read(metrics) => Some(metrics),
+            _ => None,
+        }
+    }
+
+    fn owns(&self, address: IpAddr) -> bool {
+        self.metrics()
+            .is_some_and(|it| it.owned.contains(&Family::of(address)))
+    }
+}
+
+/// A new node is NotReady until it has a network plugin, which pods on the host's network do not need.
+fn is_up(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|it| it.conditions.iter().flatten());
+    conditions.find(|it| it.type_ == "Ready").is_some_and(|ready| {
+        let message = ready.message.as_deref().unwrap_or_default();
+        ready.status == "True" || ready.status == "False" && message.contains("NetworkReady=false")
+    })
+}
+
+fn why_not_running(pod: &core::Pod) -> Option<String> {
+    let status = pod.status.clone().unwrap_or_default();
+    let container = status.container_statuses.into_iter().flatten().next();
+    let state = container.and_then(|it| it.state).unwrap_or_default();
+    let waiting = state.waiting.and_then(|it| it.reason);
+    let terminated = state.terminated.and_then(|it| it.reason);
+    let phase = status.phase.unwrap_or_else(|| "Pending".to_owned());
+    waiting.or(terminated).or((phase != "Running").then_some(phase))
+}
+
+/// `pods/proxy` does not resolve the name of a port.
+fn metrics_port(pod: &core::Pod) -> Option<i32> {
+    let containers = pod.spec.as_ref()?.containers.iter();
+    let mut ports = containers.flat_map(|it| it.ports.iter().flatten());
+    Some(
+        ports
+            .find(|it| it.name.as_deref() == Some("metrics"))?
+            .container_port,
+    )
+}

@@ -1,0 +1,91 @@
+//! Finds the static pods and DaemonSets of kube-vip that announce a control plane address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ferrolb_crds::control_plane::{NAMESPACE, parse_address};
+use futures::future::join;
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+
+use crate::client::{Client, Selector};
+use crate::snapshot::workload::{Workload, is_true};
+
+const SYSTEM: Selector<'_> = Selector {
+    namespace: NAMESPACE,
+    ..Selector::ALL
+};
+
+/// Ignores a list that fails, because the pods also report a competitor, as `AddressConflict`.
+pub(super) async fn read(client: &Client) -> BTreeMap<IpAddr, Vec<String>> {
+    let (pods, daemon_sets) = join(
+        client.list::<Pod>(SYSTEM),
+        client.list::<DaemonSet>(Selector::ALL),
+    )
+    .await;
+    let pods = pods.unwrap_or_default().into_iter().flatten();
+    let daemon_sets = daemon_sets.unwrap_or_default().into_iter().flatten();
+    let workloads = pods
+        .filter_map(of_static_pod)
+        .chain(daemon_sets.map(Workload::of_daemon_set));
+    let mut found = BTreeMap::<IpAddr, Vec<String>>::new();
+    for workload in workloads {
+        for address in addresses(&workload) {
+            found.entry(address).or_default().push(workload.to_string());
+        }
+    }
+    found
+}
+
+/// The pods of a DaemonSet repeat its settings.
+fn of_static_pod(pod: Pod) -> Option<Workload> {
+    let is_static = pod.owner_references().iter().all(|owner| owner.kind == "Node");
+    let containers = pod.spec.filter(|_| is_static)?.containers;
+    Some(Workload::new("Pod", pod.metadata, containers, [1; 3]))
+}
+
+fn addresses(workload: &Workload) -> BTreeSet<IpAddr> {
+    // As in kube-vip, a variable overrides its flag.
+    let setting = |variable: &str, flag: &str| {
+        let value = workload.variable(variable).filter(|it| !it.is_empty());
+        value.or_else(|| workload.flag(flag).pop())
+    };
+    let is_active = workload.is_running()
+        && workload.has_image(&["kube-vip"])
+        && setting("cp_enable", "controlplane").is_some_and(is_true);
+    let list = setting("address", "address").or_else(|| setting("vip_address", "vip"));
+    let list = list.filter(|_| is_active).unwrap_or_default();
+    list.split(',').flat_map(parse_address).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::output::list;
+    use crate::snapshot::fixture::workload;
+
+    #[test]
+    fn an_address_counts_only_while_kube_vip_serves_the_control_plane() {
+        let image = "ghcr.io/kube-vip/kube-vip:v1.0.0";
+        let env = |enabled: &str, name: &str| json!([{"name": "cp_enable", "value": enabled}, {"name": name, "value": "192.0.2.10, 2001:db8::10"}]);
+        let both = "192.0.2.10, 2001:db8::10";
+        for (container, expected) in [
+            (json!({"image": image, "env": env("true", "address")}), both),
+            (json!({"image": image, "env": env("1", "vip_address")}), both),
+            (
+                json!({"image": image, "args": ["--controlplane", "--address", "192.0.2.10"]}),
+                "192.0.2.10",
+            ),
+            (json!({"image": image, "env": env("false", "address")}), "<none>"),
+            (json!({"image": "other", "env": env("true", "address")}), "<none>"),
+        ] {
+            let mut workload = workload("kube-vip", &container);
+            assert_eq!(list(addresses(&workload)), expected, "{container}");
+            (workload.desired, workload.existing) = (0, 0);
+            assert!(addresses(&workload).is_empty());
+        }
+    }
+}
