@@ -1,6 +1,7 @@
 //! The command line.
 
 mod connection;
+mod control_plane;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 
 pub(crate) use self::connection::Connection;
+pub(crate) use self::control_plane::ControlPlane;
 use crate::output::Format;
 
 /// Inspect and operate FerroLB.
@@ -84,6 +86,8 @@ pub(crate) enum Command {
     /// Convert the configuration of another load balancer
     #[command(subcommand)]
     Migrate(Migrate),
+    /// Print a manifest that gives the API server a highly available address; needs no cluster
+    ControlPlane(ControlPlane),
 }
 
 #[derive(Debug, Subcommand)]

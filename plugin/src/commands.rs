@@ -1,5 +1,6 @@
 //! The subcommands.
 
+mod control_plane;
 mod diff;
 mod doctor;
 mod explain;
@@ -42,6 +43,7 @@ pub(crate) async fn run(args: &Args) -> Result<bool> {
             print(&moves::undrain(&connect().await?, node, *wait).await?, format)
         }
         Command::Migrate(command) => migrate::run(args, command).await,
+        Command::ControlPlane(flags) => control_plane::run(flags, format),
         Command::Ui { port } => ui::run(connect().await?, *port, namespace).await,
         Command::Move {
             target,

@@ -89,9 +89,12 @@ fn candidates(before: &[String], current: &str) -> Candidates {
         );
     };
     match arg.get_id().as_str() {
-        "filename" | "kubeconfig" | "certificate_authority" | "client_certificate" | "client_key" => {
-            Candidates::Files
-        }
+        "filename"
+        | "key_file"
+        | "kubeconfig"
+        | "certificate_authority"
+        | "client_certificate"
+        | "client_key" => Candidates::Files,
         "target" => Candidates::Services,
         "node" => Candidates::Nodes,
         "namespace" => Candidates::Namespaces,
@@ -176,6 +179,7 @@ mod tests {
         assert_eq!(after("-n status move --pin", ""), Candidates::Services);
         assert_eq!(after("move --timeout 5s web", "n"), Candidates::Nodes);
         assert_eq!(after("diff -f", ""), Candidates::Files);
+        assert_eq!(after("control-plane --key-file", ""), Candidates::Files);
         assert_eq!(after("drain n1", ""), Candidates::Words(Vec::new()));
     }
 }

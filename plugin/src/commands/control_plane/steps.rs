@@ -1,0 +1,178 @@
+//! What to do with the printed manifest.
+
+use std::net::{IpAddr, SocketAddr};
+
+use ferrolb_crds::control_plane::{KEY_FILE, NAME};
+use serde::Serialize;
+
+use crate::args::ControlPlane;
+use crate::output::{Report, Screen, list};
+
+/// Each step is a heading and its commands.
+#[derive(Debug, Serialize)]
+pub(super) struct Steps {
+    key: String,
+    steps: Vec<Step>,
+}
+
+type Step = (String, Vec<String>);
+
+impl Steps {
+    pub(super) fn of(flags: &ControlPlane, addresses: &[IpAddr], is_key_new: bool) -> Self {
+        let mut steps = match flags.daemonset {
+            true => for_daemon_set(addresses),
+            false => for_static_pod(flags, addresses),
+        };
+        let last = match flags.take_over {
+            true => "Once the pods run, remove kube-vip or keepalived, and check the result:",
+            false => "Check the result:",
+        };
+        steps.push((last.to_owned(), vec!["kubectl ferrolb status".to_owned()]));
+        let verb = if is_key_new { "Created" } else { "Kept" };
+        Self {
+            key: format!(
+                "{verb} the key {}. All control plane nodes need this key and the image {}.",
+                flags.key_file.display(),
+                flags.image
+            ),
+            steps,
+        }
+    }
+}
+
+fn for_static_pod(flags: &ControlPlane, addresses: &[IpAddr]) -> Vec<Step> {
+    let key = flags.key_file.file_name().unwrap_or_default().to_string_lossy();
+    let mut kubeadm = vec![install("/etc/kubernetes/manifests")];
+    // With --take-over, the cluster exists and has this endpoint.
+    if let Some(address) = addresses.first().filter(|_| !flags.take_over) {
+        let endpoint = SocketAddr::new(*address, flags.api_server_port).to_string();
+        kubeadm.push(format!(
+            "sudo kubeadm init --control-plane-endpoint {} --upload-certs   # first node of a new cluster only",
+            shell_word(&endpoint)
+        ));
+    }
+    vec![
+        (
+            format!(
+                "Save the manifest as {NAME}.yaml. Copy it and the key to every control plane node, and run there:"
+            ),
+            vec![format!(
+                "sudo install -D -m 600 -- {} {KEY_FILE}",
+                shell_word(&key)
+            )],
+        ),
+        ("With kubeadm:".to_owned(), kubeadm),
+        (
+            "With RKE2:".to_owned(),
+            vec![
+                install("/var/lib/rancher/rke2/agent/pod-manifests"),
+                tls_san("rke2", addresses),
+            ],
+        ),
+        (
+            "With k3s, run this command again with --daemonset.".to_owned(),
+            Vec::new(),
+        ),
+    ]
+}
+
+fn for_daemon_set(addresses: &[IpAddr]) -> Vec<Step> {
+    vec![
+        (
+            format!("Save the manifest as {NAME}.yaml, and keep it secret: it contains the key."),
+            Vec::new(),
+        ),
+        (
+            "With k3s, on every server:".to_owned(),
+            vec![install("/var/lib/rancher/k3s/server/manifests"), tls_san("k3s", addresses)],
+        ),
+        (
+            "Or in a running cluster whose API server certificates list the address:".to_owned(),
+            vec![format!("kubectl apply -f {NAME}.yaml")],
+        ),
+        (
+            "With kubeadm, omit --daemonset: its kubelets need the address before they can start a DaemonSet.".to_owned(),
+            Vec::new(),
+        ),
+    ]
+}
+
+fn install(directory: &str) -> String {
+    format!("sudo install -D -m 600 {NAME}.yaml {directory}/{NAME}.yaml")
+}
+
+fn tls_san(product: &str, addresses: &[IpAddr]) -> String {
+    let names = list(addresses.iter().map(|address| format!("\"{address}\"")));
+    format!(
+        "# In /etc/rancher/{product}/config.yaml, before the server starts or restarts: tls-san: [{names}]"
+    )
+}
+
+/// Quotes a word for a POSIX shell, if necessary.
+fn shell_word(text: &str) -> String {
+    match text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c))
+    {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+impl Report for Steps {
+    fn render(&self, screen: &mut Screen) {
+        screen.line(&self.key);
+        for (heading, commands) in &self.steps {
+            screen.heading(heading);
+            for command in commands {
+                screen.line(&format!("  {command}"));
+            }
+        }
+    }
+
+    fn is_success(&self) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::control_plane::parse;
+    use crate::output::plain;
+
+    #[test]
+    fn fit_the_flags() {
+        for (line, present, absent) in [
+            (
+                "192.0.2.10",
+                "--control-plane-endpoint 192.0.2.10:6443 ",
+                "kube-vip",
+            ),
+            ("192.0.2.10", "/rke2/agent/pod-manifests/", "kubectl apply"),
+            (
+                "2001:db8::10 --api-server-port 443",
+                "endpoint '[2001:db8::10]:443' ",
+                "6443",
+            ),
+            ("192.0.2.10 --take-over", "remove kube-vip", "kubeadm init"),
+            (
+                "192.0.2.10 --key-file keys/it's",
+                r"-- 'it'\''s' /etc/ferrolb/control-plane/key",
+                "Kept",
+            ),
+            (
+                "2001:db8::10,192.0.2.10 --daemonset",
+                r#"tls-san: ["192.0.2.10", "2001:db8::10"]"#,
+                KEY_FILE,
+            ),
+        ] {
+            let (flags, addresses) = parse(&format!("--address {line}"));
+            let text = plain(&Steps::of(&flags, &addresses, true));
+            assert!(
+                text.contains(present) && !text.contains(absent),
+                "{line}:\n{text}"
+            );
+        }
+    }
+}
