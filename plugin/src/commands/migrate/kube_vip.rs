@@ -193,8 +193,9 @@ fn unsupported(key: &ServiceKey, service: &Service, agents: &Agents) -> Vec<Find
         .into_iter()
         .find(|it| agents.control_plane.contains(*it))
     {
-        let message =
-            format!("It shares {address} with the control plane, for which kube-vip keeps announcing it.");
+        let message = format!(
+            "It shares {address} with the control plane, and FerroLB gives that address to no Service."
+        );
         findings.push(error(message, "Give the Service another address first."));
     }
     findings

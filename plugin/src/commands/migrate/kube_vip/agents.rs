@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ferrolb_core::net::address_set::AddressSet;
+use ferrolb_crds::control_plane::{API_SERVER_PORT, parse_address};
 use k8s_openapi::api::core::v1::Service;
 use serde_json::{Value, json};
 
@@ -13,6 +14,7 @@ use crate::commands::migrate::{fields, settings};
 use crate::finding::Finding;
 use crate::manifests::{Manifest, items, text};
 use crate::snapshot::Snapshot;
+use crate::snapshot::workload::is_true;
 
 pub(super) const DEFAULT_CLASS: &str = "kube-vip.io/kube-vip-class";
 const PODS: &str = "kube-vip's pods";
@@ -108,7 +110,7 @@ impl Agents {
             .or(agent.get("vip_address"))
             .unwrap_or("<unknown>");
         let mut message =
-            format!("It announces the control plane's address {address}, which FerroLB cannot take over.");
+            format!("It announces the control plane's address {address}, which is left out of the pools.");
         for entry in address.split(',') {
             match entry.trim().parse() {
                 Ok(parsed) => self.control_plane.insert(parsed),
@@ -116,7 +118,7 @@ impl Agents {
             }
         }
         Finding::warning("ControlPlaneAddress", agent.origin.describe(), message)
-            .with_fix("Keep kube-vip running for it, with svc_enable set to false.")
+            .with_fix(agent.take_over(address))
     }
 }
 
@@ -170,6 +172,29 @@ impl<'a> Agent<'a> {
 
     fn is_on(&self, name: &str) -> bool {
         self.get(name).is_some_and(is_true)
+    }
+
+    /// How to replace kube-vip for the control plane's addresses, which are separated by commas.
+    fn take_over(&self, addresses: &str) -> String {
+        if self.mode().is_some() && !self.is_on("vip_arp") {
+            return "Keep kube-vip running for it, with svc_enable set to false. FerroLB announces only by ARP and NDP.".to_owned();
+        }
+        let mut command = "kubectl ferrolb control-plane".to_owned();
+        for entry in addresses.split(',') {
+            let address = parse_address(entry).map_or_else(|_| "ADDRESS".to_owned(), |it| it.to_string());
+            command += &format!(" --address {address}");
+        }
+        command += " --take-over";
+        let port = self.get("port").and_then(|it| it.parse::<u16>().ok());
+        if let Some(port) = port.filter(|it| *it != API_SERVER_PORT) {
+            command += &format!(" --api-server-port {port}");
+        }
+        if self.origin.kind() != "Pod" {
+            command += " --daemonset";
+        }
+        format!(
+            "To take it over, run `{command}`. Until then, keep kube-vip running, with svc_enable set to false."
+        )
     }
 
     fn has_indirect_settings(&self) -> bool {
@@ -258,11 +283,6 @@ pub(super) fn environment(variables: Option<&Value>) -> Environment {
             .collect(),
         _ => Environment::new(),
     }
-}
-
-/// As Go's `strconv.ParseBool`.
-pub(super) fn is_true(text: &str) -> bool {
-    ["1", "t", "T", "true", "True", "TRUE"].contains(&text)
 }
 
 /// `auto` selects by subnet, as FerroLB does by default.

@@ -10,12 +10,12 @@ use ferrolb_core::net::address_set::AddressSet;
 use ferrolb_core::net::range::AddressRange;
 use serde_json::Value;
 
-use super::agents::{self, Agents, DEFAULT_CLASS, Environment, environment, is_true};
+use super::agents::{self, Agents, DEFAULT_CLASS, Environment, environment};
 use crate::commands::migrate::source::Source;
 use crate::commands::migrate::{fields, ranges, settings};
 use crate::finding::Finding;
 use crate::manifests::{Manifest, items};
-use crate::snapshot::workload::Workload;
+use crate::snapshot::workload::{Workload, is_true};
 
 const GLOBAL: &str = "global";
 

@@ -48,6 +48,34 @@ fn every_service_keeps_its_address_and_interface() {
 }
 
 #[test]
+fn prints_the_command_that_takes_over_the_control_plane_address() {
+    let pod = "kind: Pod\nspec: {containers: [{image: kube-vip/kube-vip, env: [{name: cp_enable, value: 'true'}, \
+               {name: address, value: '10.0.0.1, 2001:db8::1'}, {name: port, value: '443'}]}]}\n";
+    for (file, text) in [
+        (
+            RESOURCES.to_owned(),
+            "`kubectl ferrolb control-plane --address 192.0.2.10 --take-over --daemonset`",
+        ),
+        (
+            pod.to_owned() + &config_map("range-global: 10.0.0.2-10.0.0.9"),
+            "control-plane --address 10.0.0.1 --address 2001:db8::1 --take-over --api-server-port 443`",
+        ),
+        (
+            RESOURCES.replace("value: 192.0.2.10", "value: api.example.org"),
+            "--address ADDRESS --take-over",
+        ),
+        (
+            RESOURCES.replace("vip_arp", "bgp_enable"),
+            "Keep kube-vip running for it",
+        ),
+    ] {
+        assert_reports(&migrate(&file), &[text]);
+    }
+    let without_pools = convert(&KUBE_VIP, pod).unwrap_err().to_string();
+    assert!(without_pools.contains("--take-over"), "{without_pools}");
+}
+
+#[test]
 fn follows_the_providers_rules_for_keys() {
     for (data, expected) in [
         (
