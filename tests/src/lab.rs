@@ -42,6 +42,7 @@ mod eventually;
 mod faults;
 pub mod frames;
 pub mod guest;
+pub mod ha;
 pub mod home;
 pub mod host;
 pub mod http;
@@ -169,16 +170,7 @@ impl LabBuilder {
     /// Like [`LabBuilder::start`], with other binaries.
     pub async fn start_with(self, mut artifacts: Artifacts) -> Result<Lab> {
         artifacts.omits_product_images = self.omits_product_images;
-        let home = Home::create(&artifacts.logs())?;
-        let reaper = Reaper::start(home.id()).inspect_err(|_| {
-            // Only the directory exists so far. Report the reaper's error, not a cleanup failure.
-            let _ = std::fs::remove_dir_all(home.id().directory());
-        })?;
-        // The test harness shows this on failure. Logs are kept until they are rotated out.
-        #[allow(clippy::print_stderr, reason = "points to a failed test's logs")]
-        {
-            eprintln!("lab {}: logs in {}", home.id().as_str(), home.logs().display());
-        }
+        let (home, reaper) = create_home(&artifacts)?;
         let started = self.start_in(home.clone(), artifacts, reaper).await;
         started.with_context(|| format!("lab {} did not start", home.id().as_str()))
     }
@@ -424,6 +416,21 @@ impl Lab {
             .as_ref()
             .context("this lab has no network because it has no nodes")
     }
+}
+
+/// Creates a new lab's directories, and the reaper that removes the lab.
+fn create_home(artifacts: &Artifacts) -> Result<(Home, Reaper)> {
+    let home = Home::create(&artifacts.logs())?;
+    let reaper = Reaper::start(home.id()).inspect_err(|_| {
+        // Only the directory exists so far. Report the reaper's error, not a cleanup failure.
+        let _ = std::fs::remove_dir_all(home.id().directory());
+    })?;
+    // The test harness shows this on failure. Logs are kept until they are rotated out.
+    #[allow(clippy::print_stderr, reason = "points to a failed test's logs")]
+    {
+        eprintln!("lab {}: logs in {}", home.id().as_str(), home.logs().display());
+    }
+    Ok((home, reaper))
 }
 
 impl Drop for Lab {

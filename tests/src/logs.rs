@@ -8,6 +8,7 @@ const EVENTS: &[&str] = &[
     "address_conflict",
     "boot_superseded",
     "class_ignored",
+    "control_plane_fault",
     "dhcp_conflict",
     "duplicate_class",
     "gossip_decrypt_failed",

@@ -1,6 +1,7 @@
 //! Runs upstream etcd, kube-apiserver, kube-controller-manager and kube-scheduler in their own network namespace.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use super::process::{Launch, Process};
 pub(super) const START: Duration = Duration::from_secs(90);
 
 /// Subject alternative names of the API server's certificate.
-const API_SERVER_NAMES: &str = "127.0.0.1,::1,10.96.0.1,fd00:10:96::1,localhost,kubernetes,\
+pub(super) const API_SERVER_NAMES: &str = "127.0.0.1,::1,10.96.0.1,fd00:10:96::1,localhost,kubernetes,\
     kubernetes.default,kubernetes.default.svc,kubernetes.default.svc.cluster.local";
 
 /// A running control plane.
@@ -54,14 +55,15 @@ impl ControlPlane {
         let netns = Netns::create(home.id(), "cp")?;
         create_management(&netns)?;
         let kc = |component: &str| component_of(artifacts, &netns, component, kind);
-        let etcd = Etcd::start(home, etcd(kc("etcd")))?;
+        let member = ("lab", Ipv4Addr::LOCALHOST);
+        let etcd = Etcd::start(home, etcd(kc("etcd"), member, &[member]))?;
         let (forward, local) =
             start_forward(home, &forward("fwd", artifacts, &netns, "127.0.0.1:6443")).await?;
         let local = format!("https://{local}");
         write_certificates(home, artifacts, &local, nodes)?;
         let api_server = ApiServer {
             home: home.clone(),
-            launch: api_server(kc("kube-apiserver"), home),
+            launch: api_server(kc("kube-apiserver"), home, API_SERVER),
             process: Mutex::new(None),
         };
         api_server.launch()?;
@@ -180,7 +182,7 @@ fn http_get(path: &str) -> Result<http::Request<Vec<u8>>> {
 
 /// Configures a control plane component. It runs at low priority so that bulk writes do not starve the nodes, which
 /// would have their own CPUs in a real cluster.
-fn component_of(artifacts: &Artifacts, netns: &Netns, name: &str, kind: NodeKind) -> Launch {
+pub(super) fn component_of(artifacts: &Artifacts, netns: &Netns, name: &str, kind: NodeKind) -> Launch {
     let kc = artifacts.kc().into_os_string();
     let launch = Launch::new(name, netns, "nice").args(["--adjustment=5".into(), kc, name.into()]);
     if kind != NodeKind::Pods && lean::is_requested() {
@@ -246,27 +248,36 @@ fn write_certificates(
     )
 }
 
-fn etcd(launch: Launch) -> Launch {
+/// Configures one of these etcd members, each given by its name and peer address.
+pub(super) fn etcd(
+    launch: Launch,
+    (name, address): (&str, Ipv4Addr),
+    members: &[(&str, Ipv4Addr)],
+) -> Launch {
+    let members = members
+        .iter()
+        .map(|(name, address)| format!("{name}=http://{address}:2380"));
     launch.args([
-        "--name=lab",
         "--unsafe-no-fsync",
+        &format!("--name={name}"),
         &format!("--listen-client-urls=http://{ETCD}"),
         &format!("--advertise-client-urls=http://{ETCD}"),
-        "--listen-peer-urls=http://127.0.0.1:2380",
-        "--initial-advertise-peer-urls=http://127.0.0.1:2380",
-        "--initial-cluster=lab=http://127.0.0.1:2380",
+        &format!("--listen-peer-urls=http://{address}:2380"),
+        &format!("--initial-advertise-peer-urls=http://{address}:2380"),
+        &format!("--initial-cluster={}", Vec::from_iter(members).join(",")),
         "--log-level=warn",
     ])
 }
 
-fn api_server(launch: Launch, home: &Home) -> Launch {
+/// Configures an API server that uses the etcd member in its namespace.
+pub(super) fn api_server(launch: Launch, home: &Home, address: Ipv4Addr) -> Launch {
     let file = |flag: &str, name: &str| format!("--{flag}={}", home.pki(name).display());
     launch
         .args([
             "--bind-address=0.0.0.0",
             &format!("--etcd-servers=http://{ETCD}"),
             "--secure-port=6443",
-            &format!("--advertise-address={API_SERVER}"),
+            &format!("--advertise-address={address}"),
             &format!("--service-cluster-ip-range={SERVICE_NETWORKS}"),
             "--service-account-issuer=https://kubernetes.default.svc.cluster.local",
             "--authorization-mode=Node,RBAC",

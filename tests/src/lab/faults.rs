@@ -4,6 +4,7 @@ use anyhow::Result;
 use ferrolb_core::wire::gossip::ETHER_TYPE_GOSSIP;
 
 use super::Lab;
+use super::netns::Netns;
 use crate::oracle::{Cause, NodeEvent};
 
 /// The nftables rule that drops UDP gossip.
@@ -106,13 +107,17 @@ impl Lab {
             .ip(&Vec::from_iter(commands.iter().map(String::as_str)))
     }
 
-    /// Replaces the bridge's drop rules.
     fn set_drop_rules(&self, rules: &[String]) -> Result<()> {
-        let rules = rules.join("\n");
-        let table = format!(
-            "table bridge faults {{}}\ndelete table bridge faults\n\
-             table bridge faults {{ chain forward {{\ntype filter hook forward priority 0\n{rules}\n}}\n}}\n"
-        );
-        self.bridge()?.exec("nft", &[&table]).map(drop)
+        set_drop_rules(self.bridge()?, rules)
     }
+}
+
+/// Replaces the bridge's drop rules.
+pub(super) fn set_drop_rules(bridge: &Netns, rules: &[String]) -> Result<()> {
+    let rules = rules.join("\n");
+    let table = format!(
+        "table bridge faults {{}}\ndelete table bridge faults\n\
+         table bridge faults {{ chain forward {{\ntype filter hook forward priority 0\n{rules}\n}}\n}}\n"
+    );
+    bridge.exec("nft", &[&table]).map(drop)
 }

@@ -43,7 +43,7 @@ impl Machine {
                 addresses.management()
             ),
         ])?;
-        machine.add_routes(site.nodes)?;
+        add_routes(&machine.netns, addresses, site.nodes)?;
         Ok(machine)
     }
 
@@ -51,18 +51,12 @@ impl Machine {
     pub(crate) fn on_lan(lab: &LabId, lan: &Lan, addresses: NodeAddresses, nodes: u8) -> Result<Self> {
         let machine = Self::new(Netns::create(lab, &addresses.name())?, None, addresses)?;
         lan.plug(&machine.netns, &addresses.name(), addresses.lan())?;
-        machine.add_routes(nodes)?;
+        add_routes(&machine.netns, addresses, nodes)?;
         Ok(machine)
     }
 
     fn new(netns: Netns, guest: Option<Guest>, addresses: NodeAddresses) -> Result<Self> {
-        netns.sysctl(&FORWARDING)?;
-        netns.sysctl(&[
-            ("net/ipv4/conf/all/rp_filter", "0"),
-            ("net/ipv4/conf/default/rp_filter", "0"),
-            ("net/ipv6/conf/all/keep_addr_on_down", "1"),
-            ("net/ipv6/conf/default/keep_addr_on_down", "1"),
-        ])?;
+        set_sysctls(&netns)?;
         Ok(Self {
             netns,
             guest,
@@ -123,17 +117,28 @@ impl Machine {
         control_plane.ip(&[&format!("link del {name}")])?;
         self.netns.delete()
     }
+}
 
-    fn add_routes(&self, nodes: u8) -> Result<()> {
-        let mut routes: Vec<String> = default_routes().map(str::to_owned).into();
-        for peer in (1..=nodes).map(|index| NodeAddresses { index }) {
-            if peer != self.addresses {
-                let lan = peer.lan();
-                routes.push(format!("route add {} via {}", peer.pod_network_v4(), lan.ipv4()));
-                routes.push(format!("route add {} via {}", peer.pod_network_v6(), lan.ipv6()));
-            }
+/// Configures a namespace as a Kubernetes node.
+pub(super) fn set_sysctls(netns: &Netns) -> Result<()> {
+    netns.sysctl(&FORWARDING)?;
+    netns.sysctl(&[
+        ("net/ipv4/conf/all/rp_filter", "0"),
+        ("net/ipv4/conf/default/rp_filter", "0"),
+        ("net/ipv6/conf/all/keep_addr_on_down", "1"),
+        ("net/ipv6/conf/default/keep_addr_on_down", "1"),
+    ])
+}
+
+/// Adds the default routes, and routes to the pods of the other nodes.
+pub(super) fn add_routes(netns: &Netns, own: NodeAddresses, nodes: u8) -> Result<()> {
+    let mut routes: Vec<String> = default_routes().map(str::to_owned).into();
+    for peer in (1..=nodes).map(|index| NodeAddresses { index }) {
+        if peer != own {
+            let lan = peer.lan();
+            routes.push(format!("route add {} via {}", peer.pod_network_v4(), lan.ipv4()));
+            routes.push(format!("route add {} via {}", peer.pod_network_v6(), lan.ipv6()));
         }
-        self.netns
-            .ip(&routes.iter().map(String::as_str).collect::<Vec<_>>())
     }
+    netns.ip(&routes.iter().map(String::as_str).collect::<Vec<_>>())
 }

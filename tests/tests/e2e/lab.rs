@@ -2,6 +2,7 @@
 
 mod cleanup;
 mod compatibility;
+mod control_plane;
 mod crash;
 mod docs;
 mod doctor;

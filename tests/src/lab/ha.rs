@@ -1,0 +1,151 @@
+//! A lab for the control plane VIP: three nodes on the LAN, each with an etcd member, an API server and
+//! `ferrolb-speaker control-plane`.
+//!
+//! As with kubeadm, an API server uses only the etcd member on its node. There is no kubelet, controller manager or
+//! management network. A new lab runs no program, so a test starts only those that it needs.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use ferrolb_crds::control_plane::API_SERVER_PORT;
+
+pub use self::client::{ApiClient, Requests};
+pub use self::node::HaNode;
+pub use self::report::{Mark, Report};
+pub use self::unit::Unit;
+use super::artifacts::Artifacts;
+use super::control_plane::{API_SERVER_NAMES, START};
+use super::home::Home;
+use super::host::Host;
+use super::netns::{self, Netns};
+use super::network::{Lan, NodeAddresses};
+use super::reaper::Reaper;
+use super::{create_home, eventually, faults, product};
+
+mod client;
+mod etcd;
+mod node;
+mod owner;
+mod program;
+mod report;
+mod unit;
+
+/// The IPv4 control plane VIP.
+pub const VIP4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 10));
+
+/// The IPv6 control plane VIP.
+pub const VIP6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x10));
+
+/// Both control plane VIPs.
+pub const VIPS: [IpAddr; 2] = [VIP4, VIP6];
+
+const NODES: u8 = 3;
+
+/// A running lab. Dropping it removes it.
+#[derive(Debug)]
+pub struct HaLab {
+    reaper: Reaper,
+    home: Home,
+    lan: Lan,
+    nodes: Vec<HaNode>,
+}
+
+impl HaLab {
+    /// Creates the LAN, the nodes, the certificates and the gossip key.
+    pub fn create() -> Result<Self> {
+        let artifacts = Artifacts::from_env()?;
+        let (home, reaper) = create_home(&artifacts)?;
+        write_certificates(&home, &artifacts)?;
+        product::write_gossip_key(&home)?;
+        let lan = Lan::create(home.id())?;
+        let nodes = addresses().map(|addresses| HaNode::create(&home, &artifacts, &lan, addresses));
+        let nodes = nodes.collect::<Result<_>>()?;
+        Ok(Self {
+            reaper,
+            home,
+            lan,
+            nodes,
+        })
+    }
+
+    /// The lab's ID and directories.
+    pub fn home(&self) -> &Home {
+        &self.home
+    }
+
+    /// `n1`, `n2` and `n3`.
+    pub fn nodes(&self) -> &[HaNode] {
+        &self.nodes
+    }
+
+    /// The other two nodes.
+    pub fn others(&self, node: &HaNode) -> Result<[&HaNode; 2]> {
+        let others = Vec::from_iter(self.nodes.iter().filter(|other| *other != node));
+        others.try_into().ok().context("the node is in another lab")
+    }
+
+    /// The client on the LAN.
+    pub fn client_host(&self) -> Host {
+        Host::new(&self.lan.client)
+    }
+
+    /// An API client in a namespace of this lab.
+    pub fn api_client(&self, netns: &Netns) -> Result<ApiClient> {
+        ApiClient::new(&self.home, netns)
+    }
+
+    /// Starts the program on every node, without waiting.
+    pub fn start_programs(&self, flags: &[&str]) -> Result<()> {
+        self.nodes.iter().try_for_each(|node| node.start_program(flags))
+    }
+
+    /// Waits until a node's API server serves the client at the node's own address.
+    pub async fn wait_api_server(&self, node: &HaNode) -> Result<()> {
+        let what = format!("the API server of {} is ready", node.name());
+        eventually(START, &what, async || self.check_api_server(node).await).await
+    }
+
+    /// Fails unless a node's API server is ready and reaches an etcd quorum.
+    pub async fn check_api_server(&self, node: &HaNode) -> Result<()> {
+        node.api_server().process()?.check_running()?;
+        let (client, address) = (self.api_client(&self.lan.client)?, node.lan().ipv4().into());
+        // `/readyz` alone can report an etcd check that is 1 s old.
+        client.read(address).await?;
+        client.get(address, "/readyz").await
+    }
+
+    /// Drops the LAN's frames of one EtherType.
+    pub fn drop_ether_type(&self, ether_type: u16) -> Result<()> {
+        faults::set_drop_rules(&self.lan.bridge, &[format!("ether type {ether_type:#x} drop")])
+    }
+}
+
+impl Drop for HaLab {
+    fn drop(&mut self) {
+        if let Err(error) = self.reaper.reap() {
+            #[allow(clippy::print_stderr, reason = "Drop cannot return an error")]
+            {
+                eprintln!("{error:#}");
+            }
+        }
+    }
+}
+
+fn addresses() -> impl Iterator<Item = NodeAddresses> {
+    (1..=NODES).map(|index| NodeAddresses { index })
+}
+
+/// The API servers share a certificate that lists all addresses. Each node also gets one without the IPv6 VIP.
+fn write_certificates(home: &Home, artifacts: &Artifacts) -> Result<()> {
+    let own = Vec::from_iter(addresses().map(|node| node.lan().ipv4().to_string())).join(",");
+    let nodes = addresses().map(|node| format!("{}={}+{VIP4}", node.name(), node.lan().ipv4()));
+    netns::run(
+        Command::new(artifacts.kctools())
+            .args(["certs", "-dir"])
+            .arg(home.path("pki"))
+            .args(["-server", &format!("https://{VIP4}:{API_SERVER_PORT}")])
+            .args(["-san", &format!("{VIP4},{VIP6},{own},{API_SERVER_NAMES}")])
+            .args(["-nodes", &Vec::from_iter(nodes).join(",")]),
+    )
+}

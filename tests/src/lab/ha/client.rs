@@ -1,0 +1,190 @@
+//! An API client that opens a new TCP and TLS connection for every request, and never retries.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use ferrolb_crds::control_plane::API_SERVER_PORT;
+use parking_lot::Mutex;
+use rustls::client::Resumption;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use super::report::{Mark, Outcome, Report, Request};
+use crate::lab::home::Home;
+use crate::lab::netns::Netns;
+use crate::lab::{as_soon_as, clock};
+use crate::timeouts::RECONCILE;
+
+/// The time between the starts of two requests.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// The timeout for connecting and for each read. It allows for retransmitted SYNs.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Without a resource version, the API server reads an object from an etcd quorum rather than from its cache.
+const QUORUM_READ: &str = "/api/v1/namespaces/default";
+
+/// The number of successes that count as steady service.
+const STEADY: usize = 5;
+
+/// An admin client in one namespace. It verifies that the server's certificate lists the address.
+#[derive(Clone, Debug)]
+pub struct ApiClient {
+    netns: Netns,
+    tls: Arc<ClientConfig>,
+}
+
+/// A client that starts a request every 20 ms, whether or not earlier ones have finished. Dropping it stops it.
+#[derive(Debug)]
+pub struct Requests {
+    finished: Arc<Mutex<Vec<Request>>>,
+    running: Sender<()>,
+    thread: JoinHandle<Result<()>>,
+}
+
+impl ApiClient {
+    pub(super) fn new(home: &Home, netns: &Netns) -> Result<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(home.pki("ca.crt"))?)?;
+        let provider = CryptoProvider {
+            // ring has assembly for this group, so it is fast even in an unoptimized build.
+            kx_groups: vec![ring::kx_group::SECP256R1],
+            ..ring::default_provider()
+        };
+        let mut tls = ClientConfig::builder_with_provider(Arc::new(provider))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(
+                vec![CertificateDer::from_pem_file(home.pki("admin.crt"))?],
+                PrivateKeyDer::from_pem_file(home.pki("admin.key"))?,
+            )?;
+        tls.resumption = Resumption::disabled();
+        Ok(Self {
+            netns: netns.clone(),
+            tls: Arc::new(tls),
+        })
+    }
+
+    /// Makes one request that needs an etcd quorum.
+    pub async fn read(&self, address: IpAddr) -> Result<()> {
+        self.get(address, QUORUM_READ).await
+    }
+
+    /// Makes one request, which must return status 200.
+    pub(super) async fn get(&self, address: IpAddr, path: &'static str) -> Result<()> {
+        let client = self.clone();
+        let request = move || client.netns.run(|| Ok(client.request(address, path)));
+        let outcome = tokio::task::spawn_blocking(request).await??.outcome;
+        ensure!(outcome == Outcome::Served, "GET {path} from {address}: {outcome}");
+        Ok(())
+    }
+
+    /// Starts making [such requests](ApiClient::read) continuously, and waits until they are served.
+    pub async fn start(&self, address: IpAddr) -> Result<Requests> {
+        let (running, stopped) = mpsc::channel::<()>();
+        let finished = Arc::new(Mutex::new(Vec::new()));
+        let (client, results) = (self.clone(), Arc::clone(&finished));
+        let thread = self.netns.start_thread(move || {
+            // New threads inherit the namespace.
+            thread::scope(|scope| {
+                let mut next = clock::now();
+                while stopped.recv_timeout(next.saturating_duration_since(clock::now()))
+                    == Err(RecvTimeoutError::Timeout)
+                {
+                    next = clock::now().max(next + INTERVAL);
+                    scope.spawn(|| {
+                        let request = client.request(address, QUORUM_READ);
+                        results.lock().push(request);
+                    });
+                }
+            });
+            Ok(())
+        });
+        let requests = Requests {
+            finished,
+            running,
+            thread,
+        };
+        requests.wait_steady().await?;
+        Ok(requests)
+    }
+
+    /// Blocks, and uses the namespace of the calling thread.
+    fn request(&self, address: IpAddr, path: &str) -> Request {
+        let (start, server) = (clock::now(), SocketAddr::new(address, API_SERVER_PORT));
+        let outcome = match TcpStream::connect_timeout(&server, TIMEOUT) {
+            Err(error) => Outcome::NotConnected(error.to_string()),
+            Ok(stream) => match self.exchange(stream, server, path) {
+                Ok(status) if status.contains(" 200 ") => Outcome::Served,
+                Ok(status) if status.is_empty() => Outcome::Declined("no response".to_owned()),
+                Ok(status) => Outcome::Declined(status),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    Outcome::Broken("timeout".to_owned())
+                }
+                Err(error) => Outcome::Broken(error.to_string()),
+            },
+        };
+        Request {
+            start,
+            end: clock::now(),
+            outcome,
+        }
+    }
+
+    /// Reads the whole response and returns its status line.
+    fn exchange(&self, stream: TcpStream, server: SocketAddr, path: &str) -> io::Result<String> {
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        let tls =
+            ClientConnection::new(Arc::clone(&self.tls), server.ip().into()).map_err(io::Error::other)?;
+        let mut stream = StreamOwned::new(tls, stream);
+        stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {server}\r\n\r\n").as_bytes())?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response.lines().next().unwrap_or_default().to_owned())
+    }
+}
+
+impl Requests {
+    /// Waits for the first success of a request that started after the mark, and returns the time since the mark.
+    pub async fn gap(&self, mark: Mark) -> Result<Duration> {
+        as_soon_as(RECONCILE, "a request succeeds", async || {
+            mark.gap(&self.finished.lock()).context("none did")
+        })
+        .await
+    }
+
+    /// Waits until several requests that start from now on are served.
+    pub async fn wait_steady(&self) -> Result<()> {
+        let now = clock::now();
+        as_soon_as(RECONCILE, "requests succeed", async || {
+            let finished = self.finished.lock();
+            let served = finished.iter().filter(|request| request.is_served_since(now));
+            let last = finished.last().map(|request| &request.outcome);
+            ensure!(served.count() >= STEADY, "the last outcome was {last:?}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Waits for the requests in flight, and reports all that ended after the mark.
+    pub async fn stop(self, mark: Mark) -> Result<Report> {
+        let Self {
+            finished,
+            running,
+            thread,
+        } = self;
+        drop(running);
+        let joined = tokio::task::spawn_blocking(move || thread.join()).await?;
+        joined.unwrap_or_else(|_| Err(anyhow!("the client's thread panicked")))?;
+        let requests = std::mem::take(&mut *finished.lock());
+        Ok(Report::new(mark, requests))
+    }
+}

@@ -1,0 +1,75 @@
+//! Errors for bad flags and missing prerequisites.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use ferrolb_crds::control_plane::Fault;
+use ferrolb_tests::lab::eventually;
+use ferrolb_tests::lab::ha::{HaLab, VIP4};
+use ferrolb_tests::timeouts::REACTION;
+
+use super::check_fault;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exits_with_an_error_that_names_the_cause() -> Result<()> {
+    const BOTH: &str = "+net_raw,+net_admin";
+    let lab = HaLab::create()?;
+    let node = &lab.nodes()[0];
+    fs::write(lab.home().path("short-key"), "secret\n")?;
+    let [missing, short] = ["missing-key", "short-key"]
+        .map(|name| format!("--gossip-key-file={}", lab.home().path(name).display()));
+    let cases: [(&str, &str, &[&str]); 6] = [
+        (
+            BOTH,
+            "--address=192.0.2.10/24",
+            &["--address", "192.0.2.10/24", "prefix length"],
+        ),
+        (
+            BOTH,
+            "--address=224.0.0.18",
+            &["--address", "224.0.0.18", "not a host address"],
+        ),
+        (
+            BOTH,
+            "--address=192.0.2.10,192.0.2.9",
+            &["--address", "192.0.2.9", "same IP family"],
+        ),
+        (BOTH, &missing, &["--gossip-key-file", "missing-key"]),
+        (BOTH, &short, &["--gossip-key-file", "short-key", "at least 32"]),
+        ("+net_raw", "--address=192.0.2.10", &["NET_ADMIN"]),
+    ];
+    for (number, (capabilities, flag, words)) in cases.into_iter().enumerate() {
+        let mut launch = node.program_launch(capabilities, &[flag]);
+        launch.name = format!("refused-{number}");
+        let process = launch.start(lab.home())?;
+        let status = process.wait(REACTION).await?;
+        let log = process.read_log()?;
+        ensure!(
+            matches!(status.code(), Some(1 | 2)),
+            "{flag}: exited with {status}: {log}"
+        );
+        for word in words {
+            ensure!(log.contains(word), "{flag}: the error lacks {word:?}: {log}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_an_unknown_interface_and_leaves_the_vip_to_another_node() -> Result<()> {
+    let lab = HaLab::create()?;
+    let (wrong, right) = (&lab.nodes()[0], &lab.nodes()[1]);
+    wrong.start_program(&["--interface=eth7"])?;
+    right.start_program(&["--interface=eth0"])?;
+    eventually(REACTION, "the fault is reported", async || {
+        check_fault(wrong, Fault::NoInterface).await
+    })
+    .await?;
+    let owner = eventually(REACTION, "the VIP is announced", async || {
+        lab.answering(VIP4).await
+    })
+    .await?;
+    ensure!(owner == right, "{} answers", owner.name());
+    ensure!(!right.has_fault(Fault::NoInterface).await?);
+    Ok(())
+}
