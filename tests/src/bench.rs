@@ -11,8 +11,10 @@ use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 
 mod allocate;
+mod control_plane;
 mod datapath;
 mod failover;
+mod keepalived;
 mod rest;
 mod restart;
 mod table;
@@ -33,6 +35,8 @@ pub enum Bench {
     Allocate(allocate::Args),
     /// The datapath's throughput and latency compared with kube-proxy, and its cost with many Services.
     Datapath(datapath::Args),
+    /// Outage of the control plane VIP when a node, its API server or etcd fails, compared with keepalived.
+    ControlPlane(control_plane::Args),
 }
 
 impl Bench {
@@ -45,6 +49,7 @@ impl Bench {
             Self::Wire(args) => wire::run(args).await,
             Self::Allocate(args) => allocate::run(args).await,
             Self::Datapath(args) => datapath::run(args).await,
+            Self::ControlPlane(args) => control_plane::run(args).await,
         }
     }
 }

@@ -37,6 +37,8 @@ enum Benchmark {
     Allocate,
     /// The datapath's throughput and latency compared with kube-proxy, and its cost with many Services.
     Datapath,
+    /// Outage of the control plane VIP when a node, its API server or etcd fails, compared with keepalived.
+    ControlPlane,
 }
 
 /// Runs the command.
@@ -48,6 +50,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         Benchmark::Wire => "wire",
         Benchmark::Allocate => "allocate",
         Benchmark::Datapath => "datapath",
+        Benchmark::ControlPlane => "control-plane",
     };
     let mut arguments: Vec<OsString> = vec!["bench".into(), benchmark.into()];
     arguments.extend(args.options.iter().cloned());
@@ -63,7 +66,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     artifacts.add_product()?;
     match args.benchmark {
         // keepalived is the baseline.
-        Benchmark::Failover => artifacts.add_neighbors()?,
+        Benchmark::Failover | Benchmark::ControlPlane => artifacts.add_neighbors()?,
         Benchmark::Allocate => artifacts.add_allocations()?,
         Benchmark::Rest | Benchmark::Restart | Benchmark::Wire | Benchmark::Datapath => {}
     }

@@ -51,7 +51,7 @@ pub(super) async fn run(nodes: u8, rounds: u32, only: Option<Fault>) -> Result<(
             println!("{}", Summary::of(name, &seen)?);
         }
         for router in routers {
-            router.stop().await?;
+            router.daemon.stop().await?;
         }
     }
     Ok(())
@@ -60,7 +60,9 @@ pub(super) async fn run(nodes: u8, rounds: u32, only: Option<Fault>) -> Result<(
 async fn measure(lab: &Lab, routers: &mut [Router<'_>], fault: Fault, vip: IpAddr) -> Result<Round> {
     let client = lab.client_host()?;
     let owner = eventually(TIMEOUT, "exactly one node serves the VIP", async || {
-        routers.iter().try_for_each(Router::check_running)?;
+        routers
+            .iter()
+            .try_for_each(|router| router.daemon.check_running())?;
         let owners = (0..).zip(&*routers).filter(|(_, router)| router.has(vip));
         let owners: Vec<_> = owners.map(|(owner, _)| owner).collect();
         ensure!(owners.len() == 1, "{} nodes have the VIP", owners.len());

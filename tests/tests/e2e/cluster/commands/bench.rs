@@ -74,3 +74,9 @@ async fn datapath_node_failure_meets_its_budget() -> Result<()> {
 async fn datapath_scale_meets_its_budget() -> Result<()> {
     run(&["datapath", "--stages=scale"]).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn control_plane_vip_meets_its_budget() -> Result<()> {
+    // With four rounds, each event meets both IP families.
+    run(&["control-plane", "--rounds=4", "--keepalived-rounds=1"]).await
+}
