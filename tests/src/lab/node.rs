@@ -165,10 +165,18 @@ impl Node {
             return;
         }
         let lan = self.lan();
+        // The kernel's ARP requests carry the pods' gateway address if a connection to a deleted pod takes the
+        // default route.
+        let (gateway4, gateway6) = self.addresses.pod(1);
         self.site.oracle.watch(Watched {
             node: self.name(),
             port: self.name(),
-            own: vec![lan.ipv4().into(), lan.ipv6().into()],
+            own: vec![
+                lan.ipv4().into(),
+                lan.ipv6().into(),
+                gateway4.into(),
+                gateway6.into(),
+            ],
             log: match self.site.kind {
                 NodeKind::Processes | NodeKind::Bare => {
                     self.site.home.log(&format!("speaker-{}", self.name()))
