@@ -28,7 +28,7 @@ pub(crate) struct ControlPlane {
     /// Announce the address even if another host answers for it, to replace kube-vip or keepalived
     #[arg(long)]
     pub(crate) take_over: bool,
-    /// Image of the speaker
+    /// Image of the speaker. The default is never pulled, so it must be loaded into the nodes
     #[arg(long, value_name = "REF", default_value = IMAGE, value_parser = image)]
     pub(crate) image: String,
     /// File with the key that the nodes share; created if it does not exist
@@ -37,6 +37,13 @@ pub(crate) struct ControlPlane {
     /// Print a Secret and a DaemonSet, for k3s, instead of a static pod, for kubeadm and RKE2
     #[arg(long)]
     pub(crate) daemonset: bool,
+}
+
+impl ControlPlane {
+    /// The project does not own the default registry path. As in the chart, it only names side-loaded archives.
+    pub(crate) fn is_side_loaded(&self) -> bool {
+        self.image.starts_with("ghcr.io/ferrolb/")
+    }
 }
 
 fn seed(text: &str) -> Result<SocketAddr, &'static str> {

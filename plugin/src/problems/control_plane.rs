@@ -171,8 +171,8 @@ fn of_fault(pod: &Pod, reason: &str) -> Finding {
         return Finding::warning(reason, object(pod), message).with_fix(log_fix(pod));
     };
     let mut finding = Finding::error(reason, object(pod), fault.message()).with_fix(fault.fix());
-    // Clients may use a DNS name that the certificate lists.
-    if fault == Fault::CertificateMismatch {
+    // Clients may use a DNS name that the certificate lists, and a router may have a route to the address.
+    if matches!(fault, Fault::CertificateMismatch | Fault::AddressOffLink) {
         finding.severity = Severity::Warning;
     }
     finding

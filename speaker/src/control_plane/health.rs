@@ -15,7 +15,7 @@ pub(crate) const DRAIN: Duration = Duration::from_millis(300);
 const HANDOVER: Duration = Duration::from_millis(300);
 
 /// How long an owner's API server may fail its checks.
-const OWNER_TOLERANCE: Duration = Duration::from_secs(2);
+const OWNER_TOLERANCE: Duration = Duration::from_millis(2_250);
 
 /// Shorter, so that all other nodes are unhealthy first when etcd loses its quorum, and the VIPs stay. An API server
 /// can report a result of its etcd check that is 1 s old.
@@ -176,16 +176,16 @@ mod tests {
                 .unwrap()
                 .0
         };
-        assert_eq!(unhealthy_at(true, 0), 2_300);
+        assert_eq!(unhealthy_at(true, 0), 2_550);
         assert_eq!(unhealthy_at(false, 1_000), 2_000);
     }
 
     #[test]
     fn a_success_during_the_drain_cancels_the_move() {
-        let changes = changes(true, &[(0, Check::Ready), (2_100, Check::Ready)]);
+        let changes = changes(true, &[(0, Check::Ready), (2_350, Check::Ready)]);
         assert_eq!(
             changes[..3],
-            [(0, Serving, true), (2_000, Holding, true), (2_100, Serving, true)]
+            [(0, Serving, true), (2_250, Holding, true), (2_350, Serving, true)]
         );
     }
 

@@ -109,7 +109,7 @@ fn container(flags: &ControlPlane, addresses: &[IpAddr]) -> Value {
     json!({
         "name": "control-plane",
         "image": flags.image,
-        "imagePullPolicy": "IfNotPresent",
+        "imagePullPolicy": if flags.is_side_loaded() { "Never" } else { "IfNotPresent" },
         "args": arguments(flags, addresses),
         "env": [{"name": "FERROLB_NODE_NAME", "valueFrom": node_name}],
         "ports": ports,
@@ -196,6 +196,17 @@ mod tests {
             arguments(&flags, &addresses),
             [0, 1, 9, 10].map(|at| expected[at])
         );
+    }
+
+    #[test]
+    fn never_pulls_the_default_image() {
+        for (flag, policy) in [
+            ("", "Never"),
+            (" --image registry.example/speaker:1", "IfNotPresent"),
+        ] {
+            let (flags, addresses) = parse(&format!("--address 192.0.2.10{flag}"));
+            assert_eq!(container(&flags, &addresses)["imagePullPolicy"], policy);
+        }
     }
 
     #[test]

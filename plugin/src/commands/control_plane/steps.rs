@@ -29,9 +29,13 @@ impl Steps {
         };
         steps.push((last.to_owned(), vec!["kubectl ferrolb status".to_owned()]));
         let verb = if is_key_new { "Created" } else { "Kept" };
+        let loading = match flags.is_side_loaded() {
+            true => " It is never pulled: load it into the nodes, or name one in a registry with --image.",
+            false => "",
+        };
         Self {
             key: format!(
-                "{verb} the key {}. All control plane nodes need this key and the image {}.",
+                "{verb} the key {}. All control plane nodes need this key and the image {}.{loading}",
                 flags.key_file.display(),
                 flags.image
             ),

@@ -76,7 +76,7 @@ fn unreadable_metrics_name_the_port_or_the_permission() {
 fn reports_every_fault_with_the_texts_of_the_contract() {
     for fault in Fault::ALL {
         let reason = fault.as_str();
-        let severity = if reason == "CertificateMismatch" {
+        let severity = if matches!(reason, "CertificateMismatch" | "AddressOffLink") {
             "Warning"
         } else {
             "Error"
