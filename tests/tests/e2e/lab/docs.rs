@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use ferrolb_crds::control_plane::Fault;
 use ferrolb_tests::chart;
 use ferrolb_tests::lab::Lab;
 use ferrolb_tests::lab::artifacts::Artifacts;
@@ -12,22 +13,20 @@ use ferrolb_tests::lab::artifacts::Artifacts;
 #[test]
 fn every_flag_is_documented_and_has_its_variable() -> Result<()> {
     let artifacts = Artifacts::from_env()?;
-    let mut flags = BTreeSet::new();
+    let mut all = flags(&artifacts.speaker(), &["control-plane"])?;
     for program in [artifacts.controller(), artifacts.speaker(), artifacts.proxy()] {
-        let help = help(&program)?;
-        // A flag begins a line; its variable comes before the next one.
-        for entry in help.split("\n      --").skip(1) {
-            let flag = entry.split([' ', '\n', '[']).next().unwrap_or_default();
-            let variable = format!("[env: FERROLB_{}=", flag.to_uppercase().replace('-', "_"));
-            ensure!(
-                entry.contains(&variable),
-                "{}: --{flag} has no {variable}",
-                program.display()
-            );
-            flags.insert(format!("--{flag}"));
-        }
+        all.extend(flags(&program, &[])?);
     }
-    same("flags", &flags, &rows("--")?)
+    same("flags", &all, &rows(&reference()?, "--"))
+}
+
+/// Many of them have the name of a speaker's flag, so a row elsewhere on the page proves nothing.
+#[test]
+fn every_control_plane_flag_is_in_its_section() -> Result<()> {
+    let flags = flags(&Artifacts::from_env()?.speaker(), &["control-plane"])?;
+    let text = section("ferrolb-speaker control-plane")?;
+    let named = text.split('`').filter(|word| word.starts_with("--"));
+    same("control plane flags", &flags, &named.map(str::to_owned).collect())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,7 +44,7 @@ async fn every_exported_metric_is_documented() -> Result<()> {
         .admin("/metrics")
         .await?;
     let speaker = lab.node("n1")?.speaker_admin("/metrics").await?;
-    let documented = rows("ferrolb_")?;
+    let documented = rows(&reference()?, "ferrolb_");
     let mut count = 0;
     for line in controller.body.lines().chain(speaker.body.lines()) {
         let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) else {
@@ -67,13 +66,14 @@ async fn every_exported_metric_is_documented() -> Result<()> {
 #[test]
 fn every_metric_in_the_source_is_documented() -> Result<()> {
     let (controller, speaker, proxy) = ("ferrolb_controller_", "ferrolb_speaker_", "ferrolb_proxy_");
-    let sources: [(&str, &[&str]); 7] = [
+    let sources: [(&str, &[&str]); 8] = [
         ("proxy/src/metrics.rs", &[proxy]),
         ("controller/src/metrics.rs", &[controller]),
         ("controller/src/events.rs", &[controller]),
         ("speaker/src/protocol/metrics.rs", &[speaker]),
         ("speaker/src/api/metrics.rs", &[speaker]),
         ("speaker/src/announcer/metrics.rs", &[""]),
+        ("speaker/src/control_plane/status.rs", &["ferrolb_control_plane_"]),
         ("runtime/src/watch/health.rs", &[controller, speaker, proxy]),
     ];
     let mut registered = BTreeSet::new();
@@ -92,7 +92,7 @@ fn every_metric_in_the_source_is_documented() -> Result<()> {
         }
         ensure!(registered.len() > before, "{path} registers no metric");
     }
-    let documented = rows("ferrolb_")?;
+    let documented = rows(&reference()?, "ferrolb_");
     let documented = documented
         .iter()
         .map(|name| name.trim_end_matches("_total").to_owned());
@@ -130,9 +130,38 @@ fn every_reason_is_documented() -> Result<()> {
     Ok(())
 }
 
-/// A program's `--help` output, with an empty environment.
-fn help(program: &Path) -> Result<String> {
-    let done = Command::new(program).arg("--help").env_clear().output();
+#[test]
+fn every_control_plane_fault_is_documented() -> Result<()> {
+    let faults = Fault::ALL.iter().map(|fault| fault.as_str().to_owned());
+    let text = section("Faults of the control plane VIP")?;
+    same("faults", &faults.collect(), &rows(&text, ""))
+}
+
+/// The flags in a command's `--help`. Fails if one has no environment variable.
+fn flags(program: &Path, command: &[&str]) -> Result<BTreeSet<String>> {
+    let help = help(program, command)?;
+    let mut flags = BTreeSet::new();
+    // A flag begins a line; its variable comes before the next one.
+    for entry in help.split("\n      --").skip(1) {
+        let flag = entry.split([' ', '\n', '[']).next().unwrap_or_default();
+        let variable = format!("[env: FERROLB_{}=", flag.to_uppercase().replace('-', "_"));
+        ensure!(
+            entry.contains(&variable),
+            "{} {command:?}: --{flag} has no {variable}",
+            program.display()
+        );
+        flags.insert(format!("--{flag}"));
+    }
+    Ok(flags)
+}
+
+/// A command's `--help` output, with an empty environment.
+fn help(program: &Path, command: &[&str]) -> Result<String> {
+    let done = Command::new(program)
+        .args(command)
+        .arg("--help")
+        .env_clear()
+        .output();
     let done = done.with_context(|| format!("cannot start {}", program.display()))?;
     let help = String::from_utf8(done.stdout)?;
     // --help and --version are standard flags, and have short forms.
@@ -141,14 +170,22 @@ fn help(program: &Path) -> Result<String> {
 }
 
 /// The names in the first column of the tables that begin like this.
-fn rows(prefix: &str) -> Result<BTreeSet<String>> {
-    let text = reference()?;
+fn rows(text: &str, prefix: &str) -> BTreeSet<String> {
     let cells = text.lines().filter_map(|line| line.strip_prefix("| `"));
     let names = cells.filter_map(|cell| cell.split(['`', ' ']).next());
-    Ok(names
+    names
         .filter(|name| name.starts_with(prefix))
         .map(str::to_owned)
-        .collect())
+        .collect()
+}
+
+/// The reference's text from this heading to the next.
+fn section(heading: &str) -> Result<String> {
+    let text = reference()?;
+    let (_, rest) = text
+        .split_once(&format!("# {heading}\n"))
+        .with_context(|| format!("docs/reference.md lacks the heading {heading}"))?;
+    Ok(rest.split("\n#").next().unwrap_or_default().to_owned())
 }
 
 fn same(what: &str, there: &BTreeSet<String>, documented: &BTreeSet<String>) -> Result<()> {
