@@ -19,6 +19,7 @@
 extern crate self as ferrolb_core;
 
 pub mod allocator;
+pub mod bgp;
 mod codec;
 mod deprecated;
 pub mod k8s;

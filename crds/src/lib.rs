@@ -7,6 +7,7 @@
 pub mod address_claim;
 pub mod address_pool;
 pub mod annotation;
+pub mod bgp;
 pub mod control_plane;
 pub mod convert;
 pub mod datapath;
@@ -16,6 +17,7 @@ pub mod node_state;
 
 pub use address_claim::{AddressClaim, AddressClaimSpec, AddressClaimStatus};
 pub use address_pool::{AddressPool, AddressPoolSpec, AddressPoolStatus};
+pub use bgp::{BGPAdvertisement, BGPPeer};
 pub use node_state::NodeState;
 
 /// The API group of the custom resources.

@@ -8,6 +8,7 @@
     reason = "printer columns share their type and priority"
 )]
 
+mod bgp;
 mod fault;
 mod forwarding;
 mod network;
@@ -16,6 +17,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::bgp::{BgpError, BgpSession};
 pub use self::fault::{Fault, FaultReason};
 pub use self::forwarding::Forwarding;
 pub use self::network::{Network, NetworkInterface};
@@ -77,6 +79,10 @@ pub struct NodeReport {
     /// The datapath's path for each IP family. Absent without the datapath, and until ferrolb-proxy has reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forwarding: Vec<Forwarding>,
+
+    /// The BGP sessions, one for each BGPPeer that selects the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bgp: Vec<BgpSession>,
 
     /// The current faults, one per reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

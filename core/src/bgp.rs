@@ -1,0 +1,6 @@
+//! BGP: what a node advertises, and the sessions that carry it.
+//!
+//! The speaker only dials out and only advertises. It keeps none of a router's routes.
+
+pub mod config;
+pub mod routes;

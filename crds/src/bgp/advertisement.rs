@@ -1,0 +1,59 @@
+//! The `BGPAdvertisement` resource.
+
+// KubeSchema copies each struct into a function body, where `pub` cannot be reached.
+#![allow(unreachable_pub)]
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::{CustomResource, KubeSchema};
+use serde::{Deserialize, Serialize};
+
+/// Which addresses are advertised, by which nodes, to which routers.
+#[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[kube(
+    group = "ferrolb.io",
+    version = "v1alpha1",
+    kind = "BGPAdvertisement",
+    plural = "bgpadvertisements",
+    category = "ferrolb",
+    derive = "PartialEq",
+    doc = "Advertises the allocated addresses of pools to BGPPeers."
+)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct BGPAdvertisementSpec {
+    /// Names of AddressPools, in addition to those that match poolSelectors. Without both, all pools are advertised.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pools: Vec<String>,
+
+    /// AddressPools that match any of these selectors are advertised.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pool_selectors: Vec<LabelSelector>,
+
+    /// Names of BGPPeers, in addition to those that match peerSelectors. Without both, all peers get the routes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peers: Vec<String>,
+
+    /// BGPPeers that match any of these selectors get the routes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peer_selectors: Vec<LabelSelector>,
+
+    /// Nodes that match any of these selectors advertise. If omitted or empty, all nodes do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_selectors: Vec<LabelSelector>,
+
+    /// The prefix length of IPv4 routes. Defaults to 32, one route per address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub aggregation_length: Option<u8>,
+
+    /// The prefix length of IPv6 routes. Defaults to 128, one route per address.
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "aggregationLengthV6")]
+    pub aggregation_length_v6: Option<u8>,
+
+    /// The local preference of the routes, for iBGP peers. Defaults to 100.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_preference: Option<u32>,
+
+    /// Communities such as 65000:100 or no-export, and large communities such as 65000:1:100.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub communities: Vec<String>,
+}
