@@ -30,8 +30,8 @@ use crate::index::{Change, ObjectKey};
 use crate::parsed::{Parsed, Unreadable};
 use crate::readiness::Guard;
 
-/// A complete Service takes about 9 KB of memory, so a page takes about 2 MB.
-const PAGE_SIZE: u32 = 250;
+/// A complete Service takes about 9 KB of memory, so a page takes about 1 MB. The heap keeps its peak size.
+const PAGE_SIZE: u32 = 100;
 
 /// The server-side timeout, after which the watch is resumed.
 const WATCH_SECONDS: u32 = 60;

@@ -125,7 +125,7 @@ async fn lists_in_pages_then_watches_from_list_version() {
     assert_eq!(fixture.next().await, Change::Delete(ObjectKey::cluster("n2")));
     assert!(fixture.readiness.is_ready());
     let requests = fixture.end().await;
-    assert!(requests[0].query.contains("limit=250"), "{requests:?}");
+    assert!(requests[0].query.contains("limit=100"), "{requests:?}");
     assert!(requests[1].query.contains("continue=page-2"), "{requests:?}");
     for part in ["watch=true", "resourceVersion=7", "allowWatchBookmarks=true"] {
         assert!(requests[2].query.contains(part), "{requests:?}");
