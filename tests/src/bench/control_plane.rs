@@ -41,6 +41,9 @@ pub struct Args {
     /// Rounds per event with keepalived, for comparison; 0 skips them.
     #[arg(long, default_value_t = 5)]
     keepalived_rounds: usize,
+    /// The API servers' --shutdown-delay-duration. With 0s, they reset connections that they have just accepted.
+    #[arg(long, default_value = "1s")]
+    shutdown_delay: String,
     /// The events to measure.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Event::value_variants().to_vec())]
     events: Vec<Event>,
@@ -58,7 +61,7 @@ struct Results {
 pub(super) async fn run(args: Args) -> Result<()> {
     let began = clock::now();
     println!("{METHOD}\n{}\n", keepalived::DESCRIPTION);
-    let lab = start_cluster().await?;
+    let lab = start_cluster(&args.shutdown_delay).await?;
     let (mut results, mut memory) = (Results::default(), Table::default());
     println!("{}", Summary::HEADING);
     if args.rounds > 0 {
@@ -97,15 +100,16 @@ pub(super) async fn run(args: Args) -> Result<()> {
     super::verdict(&[results.excesses, memory.excesses("MiB")].concat())
 }
 
-async fn start_cluster() -> Result<HaLab> {
+async fn start_cluster(shutdown_delay: &str) -> Result<HaLab> {
+    let flags = [format!("--shutdown-delay-duration={shutdown_delay}")];
     let lab = HaLab::create()?;
     lab.start_etcd()?;
     // As with kubeadm, the first API server initializes the cluster alone.
     let first = lab.wait_etcd_leader().await?;
-    first.start_api_server(&[])?;
+    first.start_api_server(&flags)?;
     lab.wait_api_server(first).await?;
     for node in lab.others(first)? {
-        node.start_api_server(&[])?;
+        node.start_api_server(&flags)?;
     }
     for node in lab.others(first)? {
         lab.wait_api_server(node).await?;

@@ -24,25 +24,19 @@ struct Figures {
     election: Option<Duration>,
     requests: usize,
     failed: usize,
-    /// The failed requests that an API server turned away as it shut down, which no move can prevent.
-    declined: usize,
     delayed: usize,
     slowest: Duration,
     defects: Vec<Defect>,
 }
 
 impl Figures {
-    fn of(event: Event, round: &Round) -> Self {
+    fn of(round: &Round) -> Self {
         let (observed, report) = (&round.observed, &round.report);
         Self {
             gap: observed.gap,
             election: observed.election,
             requests: report.total(),
             failed: report.failed(),
-            declined: match event {
-                Event::ApiStopped => report.declined_at_once(),
-                _ => 0,
-            },
             delayed: report.delayed(),
             slowest: report.slowest(),
             defects: observed.defects.iter().copied().collect(),
@@ -78,13 +72,13 @@ impl Summary {
     }
 
     pub(super) fn add(&mut self, round: &Round) {
-        self.rounds.push(Figures::of(self.event, round));
+        self.rounds.push(Figures::of(round));
     }
 
     /// Whether a round would miss the budget by itself.
     pub(super) fn is_suspect(&self, round: &Round) -> bool {
         let alone = Self {
-            rounds: vec![Figures::of(self.event, round)],
+            rounds: vec![Figures::of(round)],
             ..*self
         };
         !alone.excesses().is_empty()
@@ -104,7 +98,7 @@ impl Summary {
                 "p{percent} gap is {gap:.1?}, and the budget is {limit:?}"
             ));
         }
-        let failed = self.sum(|round| round.failed - round.declined);
+        let failed = self.sum(|round| round.failed);
         if self.is_planned() && failed > 0 {
             excesses.push(format!("{failed} requests failed, and the budget is 0"));
         }
@@ -144,12 +138,6 @@ impl Summary {
                 [50, 99].map(|percent| self.millis(percent, |round| round.election.unwrap_or_default()));
             notes.push(format!("p50 and p99 of the whole gap: {}", whole.join(", ")));
             notes.push(format!("of the election: {}", election.join(", ")));
-        }
-        let declined = self.sum(|round| round.declined);
-        if declined > 0 {
-            notes.push(format!(
-                "{declined} of the failed requests were turned away by the stopping API server itself"
-            ));
         }
         notes
     }
@@ -237,14 +225,13 @@ mod tests {
 
     #[test]
     fn a_defect_or_a_failure_in_a_planned_move_misses_the_budget() {
-        let failed = |failed, declined| Figures {
+        let failed = |failed| Figures {
             failed,
-            declined,
             ..Figures::default()
         };
-        assert!(is_met::<FerroLb>(Event::ApiStopped, failed(1, 1)));
-        assert!(!is_met::<FerroLb>(Event::ApiStopped, failed(2, 1)));
-        assert!(!is_met::<FerroLb>(Event::ProgramUpgraded, failed(1, 0)));
+        assert!(is_met::<FerroLb>(Event::ApiStopped, failed(0)));
+        assert!(!is_met::<FerroLb>(Event::ApiStopped, failed(1)));
+        assert!(!is_met::<FerroLb>(Event::ProgramUpgraded, failed(1)));
         let moved = Figures {
             defects: vec![Defect::Moved],
             ..Figures::default()

@@ -10,9 +10,6 @@ use crate::lab::clock;
 /// A slower request counts as delayed. A retransmitted SYN adds 1 s.
 const DELAYED: Duration = Duration::from_millis(500);
 
-/// A request whose first SYN was dropped after a fault cannot end earlier than this after it.
-const RETRANSMISSION: Duration = Duration::from_secs(1);
-
 /// The time of a fault. Injecting one takes a few milliseconds, in which requests may still succeed.
 #[derive(Clone, Copy, Debug)]
 pub struct Mark {
@@ -111,11 +108,9 @@ impl Report {
         self.count(|request| request.outcome != Outcome::Served)
     }
 
-    /// The number of failed requests that the API server itself turned away in the first second. When it shuts
-    /// down, it does so on connections that it has accepted but not yet read a request from.
-    pub fn declined_at_once(&self) -> usize {
-        let limit = self.mark.began + RETRANSMISSION;
-        self.count(|request| matches!(request.outcome, Outcome::Declined(_)) && request.end < limit)
+    /// The number of requests whose TCP handshake failed.
+    pub fn not_connected(&self) -> usize {
+        self.count(|request| matches!(request.outcome, Outcome::NotConnected(_)))
     }
 
     /// The number of requests that succeeded after more than 500 ms.
@@ -221,21 +216,10 @@ mod tests {
             report.mark.gap(&report.requests),
             Some(Duration::from_millis(210))
         );
-        assert_eq!((report.failed(), report.delayed()), (1, 1));
-        assert_eq!(report.slowest(), Duration::from_millis(1010));
-    }
-
-    #[test]
-    fn only_an_early_refusal_by_the_api_server_is_attributed_to_it() {
-        let report = report(&[
-            (10, 20, Outcome::Declined(String::new())),
-            (95, 105, Outcome::Declined(String::new())),
-            (115, 420, Outcome::Broken(String::new())),
-            (135, 1140, Outcome::Declined(String::new())),
-        ]);
         assert_eq!(
-            (report.total(), report.failed(), report.declined_at_once()),
-            (3, 3, 1)
+            (report.failed(), report.not_connected(), report.delayed()),
+            (1, 1, 1)
         );
+        assert_eq!(report.slowest(), Duration::from_millis(1010));
     }
 }

@@ -26,6 +26,9 @@ async fn serves_from_bootstrap_through_shutdowns_and_a_crash() -> Result<()> {
         .await
         .context("API server shutdown")?;
     upgrade_program(&lab).await.context("upgrade")?;
+    close_listener(&lab, first)
+        .await
+        .context("API server shutdown without a delay")?;
     kill_program(&lab).await.context("SIGKILL")
 }
 
@@ -36,7 +39,7 @@ async fn bootstrap(lab: &HaLab) -> Result<&HaNode> {
     }
     let [first, _] = lab.others(lab.wait_owner(VIP4, None).await?)?;
     lab.wait_etcd_leader().await?;
-    first.start_api_server(&[])?;
+    first.start_api_server(&["--shutdown-delay-duration=1s".to_owned()])?;
     lab.wait_api_server(first).await?;
     for vip in VIPS {
         eventually(REACTION, "the healthy node is the owner", async || {
@@ -135,7 +138,23 @@ async fn shut_api_server_down(lab: &HaLab, first: &HaNode) -> Result<()> {
     lab.wait_owner(VIP4, Some(first)).await?;
     requests.wait_steady().await?;
     let report = requests.stop(fault).await?;
-    ensure!(report.failed() == report.declined_at_once(), "{report}");
+    ensure!(report.failed() == 0, "{report}");
+    Ok(())
+}
+
+/// Without a shutdown delay, the listener closes before a health check can notice.
+async fn close_listener(lab: &HaLab, stopped: &HaNode) -> Result<()> {
+    stopped.api_server().revive()?;
+    lab.wait_api_server(stopped).await?;
+    wait_healthy(stopped).await?;
+    let requests = start_requests(lab).await?;
+    let owner = lab.wait_owner(VIP4, None).await?;
+    let fault = Mark::now();
+    let _terminating = owner.api_server().term()?;
+    lab.wait_owner(VIP4, Some(owner)).await?;
+    requests.wait_steady().await?;
+    let report = requests.stop(fault).await?;
+    ensure!(report.not_connected() == 0, "{report}");
     Ok(())
 }
 
