@@ -3,4 +3,7 @@
 //! The speaker only dials out and only advertises. It keeps none of a router's routes.
 
 pub mod config;
+pub mod failure;
 pub mod routes;
+pub mod session;
+mod wire;

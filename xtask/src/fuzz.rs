@@ -44,6 +44,8 @@ enum Target {
     Ownership,
     /// Netlink messages about links, addresses and routes.
     Interfaces,
+    /// BGP messages from a router.
+    Bgp,
 }
 
 /// Selects the harness's separate workspace.

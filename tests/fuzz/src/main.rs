@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::{env, fs};
 
-use ferrolb_core::{membership, ownership, responder};
+use ferrolb_core::{bgp, membership, ownership, responder};
 use libfuzzer_sys::fuzz_target;
 use speaker::netlink;
 
@@ -36,6 +36,7 @@ fn select_target() -> Check {
         "gossip" => (membership::fuzz::check, membership::fuzz::seeds()),
         "ownership" => (ownership::fuzz::check, ownership::fuzz::seeds()),
         "interfaces" => (netlink::fuzz::check, netlink::fuzz::seeds()),
+        "bgp" => (bgp::session::fuzz::check, bgp::session::fuzz::seeds()),
         _ => panic!("unknown target FERROLB_FUZZ={target:?}; use `cargo xtask fuzz`"),
     };
     if let Some(directory) = env::var_os("FERROLB_SEEDS").map(PathBuf::from) {

@@ -1,0 +1,232 @@
+//! Why a session is down: the reason code, the message and the fix.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::bgp::wire::Code;
+use crate::net::address::Family;
+use crate::util::quote::quote;
+
+/// Why a session failed, or cannot carry some routes. `Display` gives the message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Failure {
+    /// The router answered the OPEN with Bad Peer AS.
+    WrongLocalAsn {
+        /// The AS number that the node sent.
+        local_asn: u32,
+    },
+    /// The router's OPEN has another AS number than the peer.
+    WrongPeerAsn {
+        /// The peer's AS number.
+        expected: u32,
+        /// The router's AS number.
+        actual: u32,
+    },
+    /// The router refused the connection, or closed or rejected it before the session was established.
+    ConnectionRefused,
+    /// The connection timed out although the router is up.
+    WrongPassword,
+    /// The connection timed out or could not be attempted, with this error.
+    Unreachable(String),
+    /// The passwords Secret has no usable password under this key.
+    PasswordMissing(String),
+    /// The router sent nothing for this long.
+    HoldTimerExpired(Duration),
+    /// BFD declared the router down.
+    BfdDown,
+    /// The router sent a NOTIFICATION that has no variant of its own.
+    Notification {
+        /// The error code.
+        code: u8,
+        /// The error subcode.
+        subcode: u8,
+        /// The shutdown communication (RFC 9003), unescaped.
+        text: Option<String>,
+    },
+    /// The router violated the protocol by sending this, such as "a malformed OPEN".
+    ProtocolError(String),
+    /// The connection of an established session ended without a NOTIFICATION, with this error.
+    ConnectionLost(String),
+    /// The router accepts none of the peer's families.
+    NoCommonFamily,
+    /// The node has no address to use as the next hop of this family's routes.
+    NoNextHop(Family),
+    /// A `BGPPeer` or `BGPAdvertisement` is invalid. The message names the object, the field and the value.
+    InvalidConfig(String),
+    /// The router read nothing for this long (RFC 9687).
+    SendStalled(Duration),
+}
+
+impl Failure {
+    /// The stable reason code, for status, metrics and logs.
+    pub const fn reason(&self) -> &'static str {
+        match self {
+            Self::WrongLocalAsn { .. } => "WrongLocalASN",
+            Self::WrongPeerAsn { .. } => "WrongPeerASN",
+            Self::ConnectionRefused => "ConnectionRefused",
+            Self::WrongPassword => "WrongPassword",
+            Self::Unreachable(_) => "Unreachable",
+            Self::PasswordMissing(_) => "PasswordMissing",
+            Self::HoldTimerExpired(_) => "HoldTimerExpired",
+            Self::BfdDown => "BfdDown",
+            Self::Notification { .. } => "Notification",
+            Self::ProtocolError(_) => "ProtocolError",
+            Self::ConnectionLost(_) => "ConnectionLost",
+            Self::NoCommonFamily => "NoCommonFamily",
+            Self::NoNextHop(_) => "NoNextHop",
+            Self::InvalidConfig(_) => "InvalidConfig",
+            Self::SendStalled(_) => "SendStalled",
+        }
+    }
+
+    /// What the user can do about it.
+    pub const fn fix(&self) -> &'static str {
+        match self {
+            Self::WrongLocalAsn { .. } => {
+                "Set the BGPPeer's spec.localASN to the AS number that the router expects from this node \
+                 (remote-as in FRR), or change it on the router."
+            }
+            Self::WrongPeerAsn { .. } => "Set the BGPPeer's spec.asn to the router's AS number.",
+            Self::ConnectionRefused => {
+                "Enable BGP on the router and add this node's address as a neighbor. \
+                 `kubectl ferrolb router frr` or `kubectl ferrolb router bird` prints the configuration."
+            }
+            Self::WrongPassword => {
+                "Use the same password on the router and in the Secret ferrolb-bgp, under the BGPPeer's \
+                 spec.passwordKey, or none on both. If they match, allow BGP in the firewall."
+            }
+            Self::Unreachable(_) => {
+                "Check the BGPPeer's spec.address and the node's route to it. Set spec.multihop if the router \
+                 is more than one hop away."
+            }
+            Self::PasswordMissing(_) => {
+                "Add the key to the Secret ferrolb-bgp in FerroLB's namespace, with a password of 1 to 80 bytes, \
+                 or correct the BGPPeer's spec.passwordKey."
+            }
+            Self::HoldTimerExpired(_) => {
+                "Check the router and the link to it. If the router is only slow, raise the BGPPeer's \
+                 spec.holdTimeSeconds."
+            }
+            Self::BfdDown => {
+                "Check the router and the link to it. If both are healthy, raise the intervals in the BGPPeer's \
+                 spec.bfd."
+            }
+            Self::Notification { code, subcode, .. } => notification_fix(Code(*code, *subcode)),
+            Self::ProtocolError(_) => {
+                "Check that the BGPPeer's spec.address and spec.port belong to a BGP router, and see its log."
+            }
+            Self::ConnectionLost(_) => "The node reconnects. If this repeats, see the router's log.",
+            Self::NoCommonFamily => {
+                "Activate IPv4 or IPv6 unicast for this neighbor on the router, or change the BGPPeer's \
+                 spec.families."
+            }
+            Self::NoNextHop(_) => {
+                "Give the node an address of that family on its interface to the router, or leave the family \
+                 out of the BGPPeer's spec.families."
+            }
+            Self::InvalidConfig(_) => "Correct the field that the message names.",
+            Self::SendStalled(_) => "Check the router's load, and the MTU of the path to it.",
+        }
+    }
+}
+
+const fn notification_fix(code: Code) -> &'static str {
+    match code {
+        Code::BAD_IDENTIFIER => "Set the BGPPeer's spec.routerID to one that the router does not use.",
+        Code::UNACCEPTABLE_HOLD_TIME => "Raise the BGPPeer's spec.holdTimeSeconds to the router's minimum.",
+        Code::UNSUPPORTED_CAPABILITY => {
+            "Activate one of the BGPPeer's spec.families for this neighbor on the router, and require no other \
+             capability."
+        }
+        Code::MAXIMUM_PREFIXES => {
+            "Raise the router's prefix limit for this neighbor, or set the BGPAdvertisement's \
+             spec.aggregationLength."
+        }
+        _ => "The node reconnects. If this repeats, see the router's log.",
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::WrongLocalAsn { local_asn } => {
+                write!(f, "The router rejected this node's AS number {local_asn}.")
+            }
+            Self::WrongPeerAsn { expected, actual } => {
+                write!(f, "The router's AS number is {actual}, not {expected}.")
+            }
+            Self::ConnectionRefused => {
+                f.write_str("The router refused the connection: it does not accept this node as a neighbor.")
+            }
+            Self::WrongPassword => f.write_str(
+                "The router is up but ignores the connection: the passwords differ, only one side has a password, \
+                 or a firewall drops BGP.",
+            ),
+            Self::Unreachable(error) => write!(f, "The router is unreachable: {error}."),
+            Self::PasswordMissing(key) => {
+                let key = quote(key);
+                write!(f, "The Secret ferrolb-bgp has no usable password under the key {key}.")
+            }
+            Self::HoldTimerExpired(time) => write!(f, "The router sent nothing for {} s.", time.as_secs()),
+            Self::BfdDown => f.write_str("BFD declared the router down."),
+            Self::Notification { code, subcode, text } => {
+                write!(f, "The router ended the session with NOTIFICATION {code}/{subcode}")?;
+                if let Some(name) = Code(*code, *subcode).name() {
+                    write!(f, " ({name})")?;
+                }
+                if let Some(text) = text {
+                    write!(f, ": {text:?}")?;
+                }
+                f.write_str(".")
+            }
+            Self::ProtocolError(what) => write!(f, "The router sent {what}."),
+            Self::ConnectionLost(error) => write!(f, "The connection to the router was lost: {error}."),
+            Self::NoCommonFamily => f.write_str("The router accepts none of the peer's IP families."),
+            Self::NoNextHop(family) => write!(
+                f,
+                "{0} routes are not advertised: the node has no {0} address to use as their next hop.",
+                family.as_str()
+            ),
+            Self::InvalidConfig(message) => f.write_str(message),
+            Self::SendStalled(time) => write!(f, "The router read nothing for {} s.", time.as_secs()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn notification(code: u8, subcode: u8, text: Option<&str>) -> Failure {
+        let text = text.map(str::to_owned);
+        Failure::Notification { code, subcode, text }
+    }
+
+    #[test]
+    fn names_a_notification_and_escapes_its_text() {
+        assert_eq!(
+            notification(6, 2, Some("back\n\u{1b}[2J \"soon\"")).to_string(),
+            r#"The router ended the session with NOTIFICATION 6/2 (Administrative Shutdown): "back\n\u{1b}[2J \"soon\""."#
+        );
+    }
+
+    #[test]
+    fn falls_back_to_the_code_and_then_to_numbers() {
+        let message = |code, subcode| notification(code, subcode, None).to_string();
+        assert!(message(6, 99).ends_with("NOTIFICATION 6/99 (Cease)."));
+        assert!(message(99, 1).ends_with("NOTIFICATION 99/1."));
+    }
+
+    #[test]
+    fn names_the_field_that_fixes_a_notification() {
+        for (code, subcode, field) in [
+            (2, 3, "spec.routerID"),
+            (2, 6, "spec.holdTimeSeconds"),
+            (2, 7, "spec.families"),
+            (6, 1, "spec.aggregationLength"),
+        ] {
+            assert!(notification(code, subcode, None).fix().contains(field), "{field}");
+        }
+    }
+}
