@@ -2,5 +2,6 @@
 //!
 //! The speaker only dials out and only advertises. It keeps none of a router's routes.
 
+pub mod community;
 pub mod config;
 pub mod routes;

@@ -2,9 +2,12 @@
 //! its `NodeState`.
 
 mod advertisement;
+mod coverage;
 mod peer;
+pub(crate) mod schema;
 
 pub use self::advertisement::{BGPAdvertisement, BGPAdvertisementSpec};
+pub use self::coverage::advertising_nodes;
 pub use self::peer::{BGPPeer, BGPPeerSpec, BfdSettings, IpFamily};
 
 /// The Secret in FerroLB's namespace that holds the TCP MD5 passwords. The speakers may read no other.

@@ -3,6 +3,7 @@
 //! Conversions drop the fields that no decision depends on, so that equivalent objects compare equal. Invalid
 //! input becomes a value that matches nothing, or an error that names the field.
 
+pub mod bgp;
 pub mod claim;
 pub mod condition;
 pub mod endpoints;

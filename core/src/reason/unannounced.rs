@@ -28,6 +28,8 @@ pub enum Unannounced {
     NoSpeaker,
     /// The claim names an owner, but no speaker pod is ready.
     NoSpeakerReady,
+    /// A BGPAdvertisement selects the pool, but no established session carries the address.
+    NoBGPSession,
 }
 
 impl Unannounced {
@@ -43,6 +45,7 @@ impl Unannounced {
         Self::InUse,
         Self::NoSpeaker,
         Self::NoSpeakerReady,
+        Self::NoBGPSession,
     ];
 
     /// The reason code.
@@ -58,6 +61,7 @@ impl Unannounced {
             Self::InUse => "InUse",
             Self::NoSpeaker => "NoSpeaker",
             Self::NoSpeakerReady => "NoSpeakerReady",
+            Self::NoBGPSession => "NoBGPSession",
         }
     }
 
@@ -70,7 +74,10 @@ impl Unannounced {
     /// Whether speakers write this reason. The controller writes the others, and replaces a speaker's only
     /// with [`Self::InUse`].
     pub const fn is_from_speaker(self) -> bool {
-        !matches!(self, Self::InUse | Self::NoSpeaker | Self::NoSpeakerReady)
+        !matches!(
+            self,
+            Self::InUse | Self::NoSpeaker | Self::NoSpeakerReady | Self::NoBGPSession
+        )
     }
 
     /// The cause and the fix.
@@ -107,6 +114,10 @@ impl Unannounced {
             Self::NoSpeakerReady => {
                 "no speaker pod is ready, so the claim's owner may be stale. Check the ferrolb-speaker DaemonSet, \
                  its pods and their nodes."
+            }
+            Self::NoBGPSession => {
+                "no node has an established BGP session for its pool and IP family. Check the BGPPeers and \
+                 BGPAdvertisements; `kubectl describe nodestates` shows the last error of each session."
             }
         };
         let verb = if self == Self::NoSpeakerReady {
