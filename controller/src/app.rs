@@ -32,6 +32,7 @@ use tracing::{info, warn};
 
 use crate::annotations::Reporter;
 use crate::args::{Args, CommandLine};
+use crate::bgp::{BgpChange, BgpWatches};
 use crate::datapath::{DatapathReporter, Leftovers};
 use crate::events::{self, EventQueue};
 use crate::executor::Executor;
@@ -142,6 +143,7 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
         },
     );
     let pods = watch_control_plane.then(|| watch_pods(&mut supervisor, &client, &watch_metrics));
+    let bgp = watch_bgp(&mut supervisor, &client, &args, &watch_metrics);
     let keeper = Keeper {
         client: client.clone(),
         namespace: args.client.namespace.clone(),
@@ -167,7 +169,7 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     let announce_timeout = Duration::from_secs(args.announce_timeout);
     let reporter = UnannouncedReporter::new(client.clone(), observer.clone(), announce_timeout);
     let reconciler_task = spawn_stoppable(&mut supervisor, "reconciler", |stop| {
-        forever(reconciler.run_with(Some(reporter), pods, stop))
+        forever(reconciler.run_with(Some(reporter), pods, Some(bgp), stop))
     });
 
     supervisor.spawn("datapath conditions", forever(datapath.run()));
@@ -300,7 +302,10 @@ fn watch_objects(
     .when_unknown(NOT_INSTALLED);
     let reporter = context.reporter(supervisor);
     let wrap = reporter.clone().pruning(|it| HintedInput::from(Input::Pool(it)));
+    let (observer, pruner) = (context.observer.clone(), context.observer.clone());
+    let wrap = move |change| wrap(pruner.prune_pools(change));
     let project = move |object: AddressPool| {
+        observer.pool(&object);
         reporter.set(&object, check_keys(&object));
         pool::pool(&object)
     };
@@ -360,6 +365,22 @@ fn watch_pods(
         "watch of the control plane pods",
         forever(follow(pods, project, |change| change, sender)),
     );
+    changes
+}
+
+fn watch_bgp(
+    supervisor: &mut Supervisor,
+    client: &Client,
+    args: &Args,
+    metrics: &WatchMetrics,
+) -> mpsc::Receiver<BgpChange> {
+    let (sender, changes) = mpsc::channel(8);
+    let watches = BgpWatches {
+        client: client.clone(),
+        namespace: args.client.namespace.clone(),
+        metrics: metrics.clone(),
+    };
+    supervisor.spawn("BGP watches", forever(watches.run(sender)));
     changes
 }
 

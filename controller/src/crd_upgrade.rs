@@ -9,7 +9,7 @@ use kube::core::Request;
 /// If this variable is `true`, the binary ignores its flags and only calls [`run`].
 pub const VARIABLE: &str = "FERROLB_UPGRADE_CRDS";
 
-const DEFINITIONS: [(&str, &str); 3] = [
+const DEFINITIONS: [(&str, &str); 5] = [
     (
         "addressclaims.ferrolb.io",
         include_str!("../../charts/ferrolb/crds/addressclaims.yaml"),
@@ -17,6 +17,14 @@ const DEFINITIONS: [(&str, &str); 3] = [
     (
         "addresspools.ferrolb.io",
         include_str!("../../charts/ferrolb/crds/addresspools.yaml"),
+    ),
+    (
+        "bgpadvertisements.ferrolb.io",
+        include_str!("../../charts/ferrolb/crds/bgpadvertisements.yaml"),
+    ),
+    (
+        "bgppeers.ferrolb.io",
+        include_str!("../../charts/ferrolb/crds/bgppeers.yaml"),
     ),
     (
         "nodestates.ferrolb.io",
@@ -44,4 +52,23 @@ pub async fn run(args: &ClientArgs) -> anyhow::Result<()> {
             .with_context(|| format!("cannot upgrade the CRD {name}"))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use ferrolb_crds::manifest;
+
+    use super::*;
+
+    #[test]
+    fn applies_every_generated_definition() {
+        let generated = manifest::render().expect("the definitions").into_iter();
+        let names: Vec<String> = generated
+            .map(|(file, _)| file.replace(".yaml", ".ferrolb.io"))
+            .collect();
+        assert_eq!(names, DEFINITIONS.map(|(name, _)| name));
+        for (name, yaml) in DEFINITIONS {
+            assert!(yaml.contains(&format!("\n  name: {name}\n")), "{name}");
+        }
+    }
 }

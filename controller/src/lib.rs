@@ -15,6 +15,7 @@
 mod annotations;
 pub mod app;
 pub mod args;
+mod bgp;
 pub mod crd_upgrade;
 mod datapath;
 mod deprecated;

@@ -5,10 +5,12 @@
 //! the Lease drops the allocator and its in-flight calls, which is safe because all durable state is in API
 //! objects.
 
+mod bgp;
 mod cache;
 mod classes;
 mod control_plane;
 mod hints;
+mod list_wait;
 mod reporting;
 mod state;
 mod unannounced;
@@ -31,6 +33,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use self::bgp::BgpCache;
 use self::cache::Cache;
 pub use self::cache::Input;
 use self::classes::IgnoredClasses;
@@ -40,6 +43,7 @@ pub(crate) use self::hints::HintedInput;
 use self::hints::Hints;
 use self::reporting::report;
 pub(crate) use self::unannounced::{Observer, UnannouncedReporter};
+use crate::bgp::BgpChange;
 use crate::events::EventQueue;
 use crate::executor::Executor;
 use crate::metrics::{Metrics, call_name};
@@ -110,39 +114,35 @@ impl Reconciler {
     /// Runs until the watches exit, or until shutdown, which briefly waits for in-flight calls. Dropping the
     /// future cancels them and leaves their outcome unknown, as a crash would.
     pub async fn run(self, stop: Shutdown) {
-        self.run_with(None, None, stop).await;
+        self.run_with(None, None, None, stop).await;
     }
 }
 
 impl<I> Reconciler<I> {
     /// Like [`Reconciler::run`], and reports unannounced addresses while this replica is the leader. Excludes the
-    /// addresses of the control plane `pods` from allocation.
+    /// addresses of the control plane `pods` and of the `bgp` peers from allocation.
     pub(crate) async fn run_with(
         self,
         mut reporter: Option<UnannouncedReporter>,
         mut pods: Option<mpsc::Receiver<PodChange>>,
+        mut bgp: Option<mpsc::Receiver<BgpChange>>,
         stop: Shutdown,
     ) where
         I: Into<HintedInput>,
     {
-        let Self {
-            options,
-            mut inbox,
-            mut questions,
-            mut leadership,
-            executor,
-            notices: events,
-            metrics,
-        } = self;
+        let (mut inbox, mut questions, mut leadership) = (self.inbox, self.questions, self.leadership);
         let mut worker = Worker {
-            options,
-            cache: Cache::default(),
+            options: self.options,
+            cache: Cache {
+                bgp: BgpCache::new(bgp.is_some()),
+                ..Cache::default()
+            },
             hints: Hints::default(),
             control_plane: ControlPlaneVips::new(pods.is_some()),
             leader: None,
-            executor,
-            events,
-            metrics,
+            executor: self.executor,
+            events: self.notices,
+            metrics: self.metrics,
             ignored_classes: IgnoredClasses::default(),
             gauges_due: None,
         };
@@ -166,6 +166,7 @@ impl<I> Reconciler<I> {
                 }
                 Some((id, outcome)) = worker.next_outcome() => worker.handle_outcome(id, outcome),
                 Some(change) = async { pods.as_mut()?.recv().await } => worker.absorb_pods(change),
+                Some(change) = async { bgp.as_mut()?.recv().await } => worker.absorb_bgp(change),
                 count = inbox.recv_many(&mut batch, BATCH) => {
                     if count == 0 {
                         return;
@@ -181,7 +182,7 @@ impl<I> Reconciler<I> {
                     // The admin client may have disconnected.
                     let _ = request.send(worker.state());
                 }
-                // The wait for the control plane pods may have timed out.
+                // The wait for an optional list may have timed out.
                 () = tokio::time::sleep(wake) => worker.sync(),
             }
         }
@@ -198,6 +199,7 @@ impl Worker {
             for address in self.control_plane.addresses() {
                 leader.allocator.exclude_control_plane_vip(address);
             }
+            leader.allocator.set_bgp_addresses(self.cache.bgp.addresses());
             let now = now();
             for event in self.cache.replay() {
                 self.hints.apply(&mut leader.allocator, event, now);
@@ -251,11 +253,25 @@ impl Worker {
         self.sync();
     }
 
+    fn absorb_bgp(&mut self, change: BgpChange) {
+        let is_peers = matches!(change, BgpChange::Peers(_));
+        self.cache.bgp.absorb(change);
+        if is_peers && let Some(leader) = &mut self.leader {
+            leader.allocator.set_bgp_addresses(self.cache.bgp.addresses());
+        }
+        self.sync();
+    }
+
     /// Starts allocation once every initial list is complete.
     fn sync(&mut self) {
+        if !self.cache.is_listed() {
+            return;
+        }
         // A standby polls too, so that it has no wait left when it takes over.
-        if self.cache.is_listed()
-            && self.control_plane.poll_listed(now().time)
+        let time = now().time;
+        let are_peers_listed = self.cache.bgp.poll_listed(time);
+        if self.control_plane.poll_listed(time)
+            && are_peers_listed
             && let Some(leader) = &mut self.leader
             && !leader.is_synced
         {

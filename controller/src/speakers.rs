@@ -8,12 +8,13 @@ use std::time::Duration;
 use ferrolb_runtime::index::Change;
 use ferrolb_runtime::latest;
 use ferrolb_runtime::lease::Leadership;
+use ferrolb_runtime::parsed::Parsed;
 use ferrolb_runtime::readiness::Readiness;
-use ferrolb_runtime::watch::{Watch, WatchMetrics, follow};
+use ferrolb_runtime::watch::{Watch, WatchMetrics, follow_dynamic};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
-use kube::api::{Api, ListParams};
+use kube::api::{Api, ApiResource, DynamicObject, ListParams};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
@@ -22,8 +23,8 @@ use crate::events::{EventQueue, Report};
 use crate::executor::CALL_TIMEOUT;
 use crate::reconciler::Observer;
 
-/// Selects the chart's speaker DaemonSet.
-const LABELS: &str = "app.kubernetes.io/name=ferrolb,app.kubernetes.io/component=speaker";
+/// Selects the chart's speaker DaemonSet and its pods.
+pub(crate) const LABELS: &str = "app.kubernetes.io/name=ferrolb,app.kubernetes.io/component=speaker";
 
 /// The topic in `/readyz`, and the reason of the Event.
 const TOPIC: &str = "speakers";
@@ -37,9 +38,9 @@ const GRACE: Duration = Duration::from_secs(10);
 struct Pods {
     name: String,
     uid: Option<String>,
-    wanted: i32,
-    present: i32,
-    ready: i32,
+    wanted: i64,
+    present: i64,
+    ready: i64,
 }
 
 /// Monitors the speaker DaemonSet.
@@ -81,7 +82,8 @@ impl Speakers {
     /// Like [`Self::run`], and tells the observer whether any speaker pod is ready.
     pub(crate) async fn run_with(self, observer: Observer, is_expected: bool) {
         let (sender, mut changes) = mpsc::channel(8);
-        let daemon_sets = Api::namespaced(self.client.clone(), &self.namespace);
+        let kind = ApiResource::erase::<DaemonSet>(&());
+        let daemon_sets = Api::namespaced_with(self.client.clone(), &self.namespace, &kind);
         // Must not block readiness: a controller outside a cluster has no such DaemonSet.
         let guard = Readiness::new().guard("list of DaemonSets");
         let watch = Watch::new(daemon_sets, guard, &self.metrics).labels(LABELS);
@@ -110,7 +112,10 @@ impl Speakers {
                 }
             }
         };
-        tokio::join!(follow(watch, pods, |change| change, sender), monitoring);
+        tokio::join!(
+            follow_dynamic(watch, kind, pods, |change| change, sender),
+            monitoring
+        );
     }
 
     /// Sets or clears the warning in `/readyz`, and logs each change.
@@ -179,22 +184,27 @@ impl Monitor {
 
 /// Whether a speaker pod is ready. False if the DaemonSets cannot be listed.
 pub(crate) async fn any_ready(client: Client, namespace: &str) -> bool {
-    let daemon_sets: Api<DaemonSet> = Api::namespaced(client, namespace);
+    let kind = ApiResource::erase::<DaemonSet>(&());
+    let daemon_sets: Api<Parsed<DynamicObject>> = Api::namespaced_with(client, namespace, &kind);
     let params = ListParams::default().labels(LABELS);
     match timeout(CALL_TIMEOUT, daemon_sets.list(&params)).await {
-        Ok(Ok(list)) => list.into_iter().any(|object| pods(object).ready > 0),
+        Ok(Ok(list)) => list
+            .items
+            .iter()
+            .any(|object| matches!(object, Parsed::Whole(object) if pods(object).ready > 0)),
         Ok(Err(_)) | Err(_) => false,
     }
 }
 
-fn pods(object: DaemonSet) -> Pods {
-    let status = object.status.unwrap_or_default();
+/// Reads an untyped DaemonSet, because the typed one would link the deserializers of a whole pod template.
+fn pods(object: &DynamicObject) -> Pods {
+    let count = |field: &str| object.data.get("status")?.get(field)?.as_i64();
     Pods {
-        name: object.metadata.name.unwrap_or_default(),
-        uid: object.metadata.uid,
-        wanted: status.desired_number_scheduled,
-        present: status.current_number_scheduled,
-        ready: status.number_ready,
+        name: object.metadata.name.clone().unwrap_or_default(),
+        uid: object.metadata.uid.clone(),
+        wanted: count("desiredNumberScheduled").unwrap_or_default(),
+        present: count("currentNumberScheduled").unwrap_or_default(),
+        ready: count("numberReady").unwrap_or_default(),
     }
 }
 
@@ -257,7 +267,7 @@ mod tests {
     use super::*;
 
     fn mk_pods(wanted: i32, present: i32) -> Vec<Pods> {
-        let object: DaemonSet = serde_json::from_value(json!({
+        let object: DynamicObject = serde_json::from_value(json!({
             "metadata": {"name": "ferrolb-speaker", "namespace": "ferrolb-system", "uid": "u1"},
             "status": {
                 "desiredNumberScheduled": wanted, "currentNumberScheduled": present,
@@ -265,7 +275,7 @@ mod tests {
             },
         }))
         .expect("a DaemonSet");
-        vec![pods(object)]
+        vec![pods(&object)]
     }
 
     fn mk_change(wanted: i32, present: i32) -> Change<Pods> {

@@ -38,7 +38,7 @@ mod queue;
 mod reconcile;
 mod registry;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::k8s::condition::Condition;
@@ -160,6 +160,12 @@ impl Allocator {
     /// Keeps a control plane VIP from every Service that does not have it already. This cannot be undone.
     pub fn exclude_control_plane_vip(&mut self, address: IpAddr) {
         self.ipam.exclude_control_plane_vip(address);
+    }
+
+    /// Replaces the addresses of BGP routers and next hops, which are kept from every Service that does not have
+    /// them already.
+    pub fn set_bgp_addresses(&mut self, addresses: &BTreeSet<IpAddr>) {
+        self.ipam.set_bgp_addresses(addresses);
     }
 
     /// The next call to make, or `None` until the next event, outcome or [`Self::poll_timeout`].

@@ -15,7 +15,7 @@ use std::{fmt, mem};
 
 use futures::StreamExt;
 use kube::Resource;
-use kube::api::Api;
+use kube::api::{Api, ApiResource, DynamicObject};
 use kube::runtime::watcher::{self, Event, watcher};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{self, error::SendError};
@@ -47,6 +47,7 @@ pub struct Watch<K> {
     guard: Guard,
     metrics: WatchMetrics,
     hint: Option<&'static str>,
+    is_optional: bool,
 }
 
 impl<K> Watch<K> {
@@ -60,6 +61,7 @@ impl<K> Watch<K> {
             guard,
             metrics: metrics.clone(),
             hint: None,
+            is_optional: false,
         }
     }
 
@@ -81,6 +83,13 @@ impl<K> Watch<K> {
     #[must_use]
     pub fn when_unknown(mut self, hint: &'static str) -> Self {
         self.hint = Some(hint);
+        self
+    }
+
+    /// Sends an empty list if the first one fails because the kind is unknown or forbidden, and keeps retrying.
+    #[must_use]
+    pub fn optional(mut self) -> Self {
+        self.is_optional = true;
         self
     }
 }
@@ -109,21 +118,51 @@ pub async fn follow_partly<K, V, M>(
 ) where
     K: Resource<DynamicType = ()> + DeserializeOwned + Clone + fmt::Debug + Send + 'static,
 {
+    let project = move |object| match object {
+        Parsed::Whole(object) => Some(project(*object)),
+        Parsed::Unreadable(unreadable) => partly(&unreadable),
+    };
+    follow_parsed(watch, (), project, wrap, sink).await;
+}
+
+/// Like [`follow`], for a caller that reads only a few fields. All kinds share the watcher's code, and need no
+/// deserializer, which keeps the binary small.
+pub async fn follow_dynamic<V, M>(
+    watch: Watch<DynamicObject>,
+    kind: ApiResource,
+    project: impl Fn(&DynamicObject) -> V,
+    wrap: impl Fn(Change<V>) -> M,
+    sink: mpsc::Sender<M>,
+) {
+    let project = move |object: Parsed<DynamicObject>| match object {
+        Parsed::Whole(object) => Some(project(&object)),
+        Parsed::Unreadable(_) => None,
+    };
+    follow_parsed(watch, kind, project, wrap, sink).await;
+}
+
+async fn follow_parsed<K, V, M>(
+    watch: Watch<K>,
+    kind: K::DynamicType,
+    project: impl Fn(Parsed<K>) -> Option<V>,
+    wrap: impl Fn(Change<V>) -> M,
+    sink: mpsc::Sender<M>,
+) where
+    K: Resource + DeserializeOwned + Clone + fmt::Debug + Send + 'static,
+{
     let follower = Follower {
-        health: Health::new(K::plural(&()).into_owned(), &watch),
+        health: Health::new(K::plural(&kind).into_owned(), &watch),
         connection: Connection::new(watch.api, watch.config.clone()),
         guard: watch.guard,
-        project: move |object| match object {
-            Parsed::Whole(object) => Some(project(*object)),
-            Parsed::Unreadable(unreadable) => partly(&unreadable),
-        },
+        is_optional: watch.is_optional,
+        project,
         wrap,
         sink,
         listing: BTreeMap::new(),
         listed_at: None,
         unreadable: BTreeSet::new(),
     };
-    let Err(_receiver_dropped) = follower.run(watch.config).await;
+    let Err(_receiver_dropped) = follower.run(watch.config, kind).await;
 }
 
 /// Turns the watcher's events into [`Change`]s. Its methods fail only if the receiver was dropped.
@@ -131,6 +170,8 @@ struct Follower<K, V, M, P, W> {
     connection: Connection<Parsed<K>>,
     health: Health,
     guard: Guard,
+    /// Cleared once a list has been sent.
+    is_optional: bool,
     project: P,
     wrap: W,
     sink: mpsc::Sender<M>,
@@ -143,13 +184,18 @@ struct Follower<K, V, M, P, W> {
 
 impl<K, V, M, P, W> Follower<K, V, M, P, W>
 where
-    K: Resource<DynamicType = ()> + DeserializeOwned + Clone + fmt::Debug + Send + 'static,
+    K: Resource + DeserializeOwned + Clone + fmt::Debug + Send + 'static,
     P: Fn(Parsed<K>) -> Option<V>,
     W: Fn(Change<V>) -> M,
 {
-    async fn run(mut self, config: watcher::Config) -> Result<Infallible, SendError<M>> {
+    async fn run(
+        mut self,
+        config: watcher::Config,
+        kind: K::DynamicType,
+    ) -> Result<Infallible, SendError<M>> {
         let (client, mut requests) = connection::intercept();
-        let start = || watcher(Api::all(client.clone()), config.clone()).boxed();
+        let api = Api::<Parsed<K>>::all_with(client, &kind);
+        let start = || watcher(api.clone(), config.clone()).boxed();
         let mut events = start();
         loop {
             let quiet_period = self
@@ -196,6 +242,7 @@ where
             Event::InitDone => {
                 let (objects, unreadable) = (mem::take(&mut self.listing), self.unreadable.clone());
                 self.listed_at = Some(Instant::now());
+                self.is_optional = false;
                 self.health.listed(objects.len(), unreadable.len());
                 self.send(Change::Reset { objects, unreadable }).await?;
                 self.guard.ready();
@@ -226,6 +273,10 @@ where
         let error = ApiError::of_watcher(&error);
         let (reason, delay) = (error.reason, self.connection.failed(&error));
         self.health.failed(error);
+        if matches!(reason, Reason::NotFound | Reason::Forbidden) && mem::take(&mut self.is_optional) {
+            let (objects, unreadable) = (BTreeMap::new(), BTreeSet::new());
+            self.send(Change::Reset { objects, unreadable }).await?;
+        }
         // The API server is back after a restart. Relist at once, unless that could start a relist storm.
         if reason == Reason::Stale && self.listed_at.is_some_and(|at| at.elapsed() > STABLE_AFTER) {
             return Ok(reason);

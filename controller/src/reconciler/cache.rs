@@ -12,6 +12,7 @@ use ferrolb_core::resources::pool::Pool;
 use ferrolb_core::resources::request::{Eligibility, Service};
 use ferrolb_runtime::index::{Change, Difference, Index, ObjectKey};
 
+use super::bgp::BgpCache;
 use crate::project::KnownService;
 
 /// A change from one of the watches.
@@ -37,6 +38,7 @@ pub(super) struct Cache {
     pub(super) nodes: Index<BTreeSet<IpAddr>>,
     pub(super) pools: Index<Pool>,
     pub(super) claims: Index<Option<Claim>>,
+    pub(super) bgp: BgpCache,
 }
 
 impl Cache {

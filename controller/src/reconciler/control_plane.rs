@@ -4,15 +4,12 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use ferrolb_core::time::Time;
 use ferrolb_runtime::index::Change;
 use tracing::{info, warn};
 
-/// How long allocation waits for the list of pods, which older RBAC rules forbid. It counts from the end of the other
-/// lists and exceeds the watch's retry delay, so that an API server outage at startup does not use it up.
-const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+use super::list_wait::ListWait;
 
 /// A change to the pods, each projected to its addresses.
 pub(crate) type PodChange = Change<Vec<IpAddr>>;
@@ -20,21 +17,15 @@ pub(crate) type PodChange = Change<Vec<IpAddr>>;
 /// Every control plane VIP seen so far.
 pub(super) struct ControlPlaneVips {
     addresses: BTreeSet<IpAddr>,
-    wait: Wait,
-}
-
-/// The wait for the first list of pods.
-enum Wait {
-    NotStarted,
-    Until(Time),
-    Over,
+    /// Older RBAC rules forbid the list.
+    wait: ListWait,
 }
 
 impl ControlPlaneVips {
     pub(super) fn new(is_watched: bool) -> Self {
         Self {
             addresses: BTreeSet::new(),
-            wait: if is_watched { Wait::NotStarted } else { Wait::Over },
+            wait: ListWait::new(is_watched),
         }
     }
 
@@ -47,7 +38,7 @@ impl ControlPlaneVips {
         let mut addresses = match change {
             Change::Apply(_, addresses) => addresses,
             Change::Reset { objects, .. } => {
-                self.wait = Wait::Over;
+                self.wait = ListWait::Over;
                 objects.into_values().flatten().collect()
             }
             Change::Delete(_) | Change::Following(_) => Vec::new(),
@@ -65,20 +56,15 @@ impl ControlPlaneVips {
 
     /// Whether allocation may start. The first call starts the timeout.
     pub(super) fn poll_listed(&mut self, now: Time) -> bool {
-        match self.wait {
-            Wait::NotStarted => self.wait = Wait::Until(now + LIST_TIMEOUT),
-            Wait::Until(deadline) if now >= deadline => {
-                warn!(
-                    event = "control_plane_pods_not_listed",
-                    fix = "allow the controller to list and watch pods in kube-system, or set \
-                           --watch-control-plane=false",
-                    "Cannot list the control plane pods; a pool that contains a control plane VIP may allocate it"
-                );
-                self.wait = Wait::Over;
-            }
-            Wait::Until(_) | Wait::Over => {}
+        if self.wait.poll_expired(now) {
+            warn!(
+                event = "control_plane_pods_not_listed",
+                fix = "allow the controller to list and watch pods in kube-system, or set \
+                       --watch-control-plane=false",
+                "Cannot list the control plane pods; a pool that contains a control plane VIP may allocate it"
+            );
         }
-        matches!(self.wait, Wait::Over)
+        self.wait.is_over()
     }
 }
 
@@ -102,15 +88,5 @@ mod tests {
         assert!(vips.absorb(Change::Delete(key("a"))).is_empty());
         assert!(vips.absorb(list(&[])).is_empty());
         assert_eq!(vips.addresses().collect::<Vec<_>>(), [one, other]);
-    }
-
-    #[test]
-    fn timeout_counts_from_the_first_poll() {
-        let start = Time::from_origin(Duration::from_secs(100));
-        assert!(ControlPlaneVips::new(false).poll_listed(start));
-        let mut vips = ControlPlaneVips::new(true);
-        assert!(!vips.poll_listed(start));
-        assert!(!vips.poll_listed(start + LIST_TIMEOUT / 2));
-        assert!(vips.poll_listed(start + LIST_TIMEOUT));
     }
 }

@@ -26,6 +26,7 @@ pub(super) fn page(
         "pools": cache.pools.iter().map(|(_, pool)| pool_line(pool)).collect::<Vec<_>>(),
         "claims": cache.claims.iter().filter_map(|(_, claim)| claim.as_ref()).map(claim_line).collect::<Vec<_>>(),
         "controlPlaneVips": control_plane.addresses().collect::<Vec<_>>(),
+        "bgpAddresses": cache.bgp.addresses(),
         "decisions": allocator.map(decisions),
         "callsUnderWay": calls,
     })

@@ -1,11 +1,12 @@
 //! Reports allocated addresses that no node announces.
 //!
 //! A speaker writes the cause to the claim's `Announced` condition. The controller writes that condition when no
-//! speaker does, and mirrors it to the Services. Healthy objects have no such condition, and cost neither writes nor
-//! memory.
+//! speaker does, as for a BGP-only address, and mirrors it to the Services. Healthy objects have no such condition, and
+//! cost neither writes nor memory.
 
 mod monitor;
 mod observed;
+mod view;
 
 use std::time::Duration;
 

@@ -41,6 +41,7 @@ use restore::RestoredClaims;
 use service::{Decision, ServiceEntry, StatusAddresses};
 use table::AddressTable;
 use table::address::AddressState;
+use table::excluded::Exclusion;
 
 /// The capacity that the list of changes keeps after a burst.
 const RETAINED_CHANGES: usize = 64;
@@ -160,7 +161,14 @@ impl Ipam {
 
     /// Stops granting an address. Requeues every Service, which is acceptable because a cluster has at most two.
     pub(super) fn exclude_control_plane_vip(&mut self, address: IpAddr) {
-        if self.table.exclude_control_plane_vip(address) {
+        if self.table.set_excluded(address, Exclusion::ControlPlaneVip, true) {
+            self.requeue_matching(|_| true);
+        }
+    }
+
+    /// Replaces the addresses of BGP routers and next hops. A change is rare, and requeues every Service.
+    pub(super) fn set_bgp_addresses(&mut self, addresses: &BTreeSet<IpAddr>) {
+        if self.table.set_bgp_addresses(addresses) {
             self.requeue_matching(|_| true);
         }
     }

@@ -72,7 +72,7 @@ impl Unannounced {
     }
 
     /// Whether speakers write this reason. The controller writes the others, and replaces a speaker's only
-    /// with [`Self::InUse`].
+    /// with [`Self::InUse`], or once the address is BGP only.
     pub const fn is_from_speaker(self) -> bool {
         !matches!(
             self,
@@ -84,7 +84,8 @@ impl Unannounced {
     pub fn message(self, address: IpAddr, pool: &str) -> String {
         let cause = match self {
             Self::NoAdvertisement => {
-                "the pool does not exist, or no spec.layer2 entry applies. Restore the pool or add an entry."
+                "the pool does not exist, or no spec.layer2 entry applies. Restore the pool or add an entry. For BGP, \
+                 create a BGPPeer and a BGPAdvertisement."
             }
             Self::NoLocalEndpoint => {
                 "externalTrafficPolicy is Local, and no node that could announce it has a ready endpoint. Run a pod \
@@ -116,8 +117,8 @@ impl Unannounced {
                  its pods and their nodes."
             }
             Self::NoBGPSession => {
-                "no node has an established BGP session for its pool and IP family. Check the BGPPeers and \
-                 BGPAdvertisements; `kubectl describe nodestates` shows the last error of each session."
+                "no ready speaker has an established BGP session for its pool and IP family. Check the BGPPeers and \
+                 BGPAdvertisements. `kubectl describe nodestates` shows the last error of each session."
             }
         };
         let verb = if self == Self::NoSpeakerReady {

@@ -1,6 +1,6 @@
 //! A fault-free controller that also handles hints, restored claims and renumberings, as the real driver does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ pub(crate) struct Cluster {
     pub(crate) renumbered: BTreeMap<ServiceKey, Condition>,
     external_ips: BTreeMap<ServiceKey, Vec<IpAddr>>,
     control_plane_vips: Vec<IpAddr>,
+    bgp_addresses: BTreeSet<IpAddr>,
     restored: Vec<(Uid, Timestamp)>,
     allocator: Allocator,
     cursor: usize,
@@ -63,6 +64,12 @@ impl Cluster {
     pub(crate) fn add_control_plane_vip(&mut self, address: &str) {
         self.control_plane_vips.push(ip(address));
         self.allocator.exclude_control_plane_vip(ip(address));
+        self.run(SOON);
+    }
+
+    pub(crate) fn set_bgp_addresses(&mut self, addresses: &[&str]) {
+        self.bgp_addresses = addresses.iter().copied().map(ip).collect();
+        self.allocator.set_bgp_addresses(&self.bgp_addresses);
         self.run(SOON);
     }
 
@@ -103,6 +110,7 @@ impl Cluster {
         for address in &self.control_plane_vips {
             self.allocator.exclude_control_plane_vip(*address);
         }
+        self.allocator.set_bgp_addresses(&self.bgp_addresses);
         self.cursor = self.api.log.len();
         for event in self.api.list().into_iter().chain([Event::Synced]) {
             self.deliver(event);

@@ -8,7 +8,7 @@ use ferrolb_core::allocator::{KubernetesEvent, Regarding};
 use ferrolb_core::k8s::object::ResourceVersion;
 use ferrolb_core::net::address::claim_name;
 use ferrolb_core::reason::Unannounced;
-use ferrolb_core::resources::claim::{Claim, ClaimState};
+use ferrolb_core::resources::claim::Claim;
 use ferrolb_core::resources::request::{Eligibility, Service};
 use ferrolb_core::time::{Now, Time};
 use ferrolb_crds::annotation::SERVICE_ANNOUNCED;
@@ -19,6 +19,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::{Value, json};
 
 use super::observed::Observed;
+use super::view::View;
 use crate::reconciler::cache::Cache;
 
 /// Maximum writes per plan.
@@ -77,12 +78,12 @@ impl Monitor {
     }
 
     pub(super) fn plan(&mut self, cache: &Cache, observed: &Observed, now: Now) -> Plan {
-        let mut plan = Plan::default();
+        let (mut plan, view) = (Plan::default(), View::new(cache, observed));
         let previous = std::mem::take(&mut self.suspects);
         self.attempts
             .retain(|_, attempt| now.time < attempt.retry_at + MAX_BACKOFF);
         for (address, (reason, _)) in &previous {
-            if *reason == Unannounced::NoSpeaker && is_reported(*address, cache, observed) {
+            if *reason == Unannounced::NoSpeaker && view.is_reported(*address) {
                 self.progress = now.time;
             }
         }
@@ -90,8 +91,8 @@ impl Monitor {
         services.extend(observed.services.keys().cloned());
         for (key, claim) in cache.claims.iter() {
             let Some(claim) = claim else { continue };
-            let stored = stored_reason(key, observed);
-            let mut wanted = current_reason(claim, stored, observed);
+            let stored = view.stored_reason(key);
+            let mut wanted = view.current_reason(claim, stored);
             if let Some(reason) = wanted.filter(|_| wanted != stored) {
                 let known = previous
                     .get(&claim.spec.address)
@@ -99,7 +100,7 @@ impl Monitor {
                 let since = known.map_or(now.time, |(_, since)| *since);
                 wanted = self.after_timeout(claim.spec.address, reason, since, now.time);
             }
-            if let Some(reason) = wanted {
+            if let Some(reason) = wanted.filter(|_| !view.is_advertised(claim, wanted)) {
                 plan.reasons.push(reason);
                 let holders = claim.spec.holders.iter().map(|holder| &holder.service);
                 services.extend(holders.map(|key| ObjectKey::namespaced(key.namespace(), key.name())));
@@ -112,7 +113,7 @@ impl Monitor {
             if plan.writes.len() < BATCH
                 && let Some(known) = cache.services.get(key)
                 && known.service.request.eligibility == Eligibility::Eligible
-                && let Some((reason, write)) = service_write(key, &known.service, cache, observed, now)
+                && let Some((reason, write)) = service_write(key, &known.service, &view, now)
                 && self.admit(&plan, key, reason, now.time)
             {
                 plan.writes.push(write);
@@ -167,49 +168,6 @@ impl Monitor {
     }
 }
 
-fn stored_reason(claim: &ObjectKey, observed: &Observed) -> Option<Unannounced> {
-    let mut conditions = observed.claims.get(claim)?.iter();
-    let found = conditions.find(|condition| condition.type_ == ANNOUNCED && condition.status != "True")?;
-    Some(Unannounced::from_code(&found.reason))
-}
-
-/// The reason that applies to a claim, regardless of the timeout.
-fn current_reason(claim: &Claim, stored: Option<Unannounced>, observed: &Observed) -> Option<Unannounced> {
-    if claim.is_vacant() || claim.spec.state.is_some_and(|state| state != ClaimState::Held) {
-        None
-    } else if claim.has_owner {
-        // Any live speaker removes a dead owner, so the name can be stale only if all speakers are down.
-        let was_down = stored == Some(Unannounced::NoSpeakerReady);
-        observed
-            .speakers_down
-            .unwrap_or(was_down)
-            .then_some(Unannounced::NoSpeakerReady)
-    } else if claim.is_in_use_elsewhere() {
-        Some(Unannounced::InUse)
-    } else if stored.is_some_and(Unannounced::is_from_speaker) {
-        stored
-    } else {
-        Some(Unannounced::NoSpeaker)
-    }
-}
-
-/// The claim of an address and its stored reason.
-fn lookup<'a>(
-    address: IpAddr,
-    cache: &'a Cache,
-    observed: &Observed,
-) -> Option<(&'a Claim, Option<Unannounced>)> {
-    let key = ObjectKey::cluster(claim_name(address));
-    Some((cache.claims.get(&key)?.as_ref()?, stored_reason(&key, observed)))
-}
-
-/// Whether a speaker has written an owner or a cause.
-fn is_reported(address: IpAddr, cache: &Cache, observed: &Observed) -> bool {
-    lookup(address, cache, observed).is_some_and(|(claim, stored)| {
-        claim.has_owner || claim.conflict.is_some() || stored.is_some_and(Unannounced::is_from_speaker)
-    })
-}
-
 fn claim_write(
     key: &ObjectKey,
     claim: &Claim,
@@ -234,21 +192,21 @@ fn claim_write(
 fn service_write(
     key: &ObjectKey,
     service: &Service,
-    cache: &Cache,
-    observed: &Observed,
+    view: &View<'_>,
     now: Now,
 ) -> Option<(Option<Unannounced>, Write)> {
     let ingress = service.status.ingress.iter();
-    let claims = ingress.filter_map(|ingress| lookup(ingress.address?, cache, observed));
+    let claims = ingress.filter_map(|ingress| view.lookup(ingress.address?));
     let claims: Vec<_> = claims.filter(|(claim, _)| claim.names(&service.key)).collect();
+    if claims.iter().any(|(claim, _)| view.is_undecided(claim)) {
+        return None;
+    }
     let failures = claims.iter().filter_map(|&(claim, stored)| {
-        (current_reason(claim, stored, observed) == stored).then_some((claim, stored?))
+        let applies = view.current_reason(claim, stored) == stored && !view.is_advertised(claim, stored);
+        applies.then_some((claim, stored?))
     });
     let reason = failures.clone().map(|(_, reason)| reason).min();
-    let stored = observed
-        .services
-        .get(key)
-        .and_then(|conditions| conditions.first());
+    let stored = view.observed.services.get(key).and_then(|all| all.first());
     let event = |code: &str, message: &str| KubernetesEvent {
         regarding: Regarding::Service {
             key: service.key.clone(),
@@ -259,19 +217,8 @@ fn service_write(
         message: message.to_owned(),
     };
     let (entry, event) = if let Some(reason) = reason {
-        let texts = failures.map(|(claim, reason)| {
-            let name = claim_name(claim.spec.address);
-            format!(
-                "{} See `kubectl describe addressclaim {name}`.",
-                message(claim, reason)
-            )
-        });
-        let mut wanted = condition(
-            SERVICE_ANNOUNCED,
-            reason,
-            texts.collect::<Vec<_>>().join(" "),
-            now,
-        );
+        let texts: Vec<String> = failures.map(service_message).collect();
+        let mut wanted = condition(SERVICE_ANNOUNCED, reason, texts.join(" "), now);
         if let Some(stored) = stored.filter(|stored| stored.status == wanted.status) {
             wanted.last_transition_time = stored.last_transition_time.clone();
         }
@@ -285,7 +232,8 @@ fn service_write(
         )
     } else {
         // While a claim is between two reasons, the Service has not recovered.
-        if stored.is_none() || claims.iter().any(|(claim, _)| !claim.has_owner) {
+        let mut unowned = claims.iter().filter(|(claim, _)| !claim.has_owner);
+        if stored.is_none() || unowned.any(|&(claim, reason)| !view.is_advertised(claim, reason)) {
             return None;
         }
         let event = (!claims.is_empty()).then(|| event(ANNOUNCED, "All addresses are announced"));
@@ -300,6 +248,11 @@ fn service_write(
             event,
         },
     ))
+}
+
+fn service_message((claim, reason): (&Claim, Unannounced)) -> String {
+    let (message, name) = (message(claim, reason), claim_name(claim.spec.address));
+    format!("{message} See `kubectl describe addressclaim {name}`.")
 }
 
 fn message(claim: &Claim, reason: Unannounced) -> String {

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use ferrolb_crds::AddressClaim;
+use ferrolb_core::k8s::selector::Labels;
 use ferrolb_crds::annotation::SERVICE_ANNOUNCED;
+use ferrolb_crds::{AddressClaim, AddressPool};
 use ferrolb_runtime::index::{Change, ObjectKey};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -21,6 +22,8 @@ pub(super) struct Observed {
     pub(super) claims: Conditions,
     /// The `Announced` condition of Services.
     pub(super) services: Conditions,
+    /// The labels of the pools, by which BGPAdvertisements select them.
+    pub(super) pool_labels: BTreeMap<ObjectKey, Labels>,
     /// Whether speaker DaemonSets exist and have no ready pod; `None` while that is unknown.
     pub(super) speakers_down: Option<bool>,
 }
@@ -47,6 +50,20 @@ impl Observer {
         let key = ObjectKey::of(&service.metadata);
         self.0
             .send_modify(|observed| set(&mut observed.services, key, ours.cloned().collect()));
+    }
+
+    pub(crate) fn pool(&self, pool: &AddressPool) {
+        let (key, labels) = (ObjectKey::of(&pool.metadata), pool.metadata.labels.clone());
+        self.0.send_modify(|observed| {
+            observed.pool_labels.insert(key, labels.unwrap_or_default());
+        });
+    }
+
+    /// Forgets the pools that a change deletes, and passes it on.
+    pub(crate) fn prune_pools<V>(&self, change: Change<V>) -> Change<V> {
+        self.0
+            .send_modify(|observed| prune(&mut observed.pool_labels, &change));
+        change
     }
 
     /// Forgets the claims that a change deletes, and passes it on.
@@ -81,7 +98,7 @@ fn set(all: &mut Conditions, key: ObjectKey, mut conditions: Vec<Condition>) {
     }
 }
 
-fn prune<V>(all: &mut Conditions, change: &Change<V>) {
+fn prune<T, V>(all: &mut BTreeMap<ObjectKey, T>, change: &Change<V>) {
     match change {
         Change::Delete(key) => drop(all.remove(key)),
         Change::Reset { objects, .. } => all.retain(|key, _| objects.contains_key(key)),

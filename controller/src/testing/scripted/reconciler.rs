@@ -1,5 +1,6 @@
 //! Tests the reconciler's API calls and their order. Runs in real time, because it reads the system clock.
 
+mod bgp;
 mod control_plane;
 mod fixture;
 mod leadership;

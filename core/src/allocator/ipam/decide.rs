@@ -341,8 +341,10 @@ impl<'a> Decider<'a> {
     fn grant_exactly(&self, exactly: &[IpAddr], wants: &Requirements) -> Result<Granted, Denied> {
         let mut granted = Granted::default();
         for address in exactly {
-            if self.table.is_control_plane_vip(*address) && !self.is_candidate(*address) {
-                return Err((messages::control_plane_vip().of_requested(*address), Vec::new()));
+            if let Some(why) = self.table.exclusion(*address)
+                && !self.is_candidate(*address)
+            {
+                return Err((messages::excluded(why).of_requested(*address), Vec::new()));
             }
             let pool = self.table.layout().pool_of(*address);
             let pool = pool.ok_or_else(|| (messages::not_in_pool(*address, self.pools), Vec::new()))?;

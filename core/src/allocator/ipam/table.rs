@@ -6,7 +6,7 @@
 pub(crate) mod address;
 mod availability;
 mod by_service;
-mod control_plane;
+pub(super) mod excluded;
 mod external;
 mod inventory;
 mod reindex;
@@ -27,6 +27,7 @@ use crate::resources::pool::layout::Layout;
 use crate::util::small::SmallSet;
 use address::AddressState;
 use by_service::ByService;
+use excluded::Exclusion;
 use inventory::Inventory;
 use requested::Requested;
 use sharing_index::SharingIndex;
@@ -41,7 +42,7 @@ pub(crate) struct AddressTable {
     requested: Requested,
     /// The Services that have each address in `spec.externalIPs`.
     external: BTreeMap<IpAddr, SmallSet<ServiceKey>>,
-    control_plane_vips: BTreeSet<IpAddr>,
+    excluded: BTreeSet<(IpAddr, Exclusion)>,
     by_service: ByService,
     reservations: ByService,
     inventories: BTreeMap<PoolName, Inventory>,

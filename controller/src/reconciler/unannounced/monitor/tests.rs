@@ -1,5 +1,7 @@
 //! Tests which `Announced` conditions the monitor writes, and when.
 
+mod bgp;
+
 use ferrolb_core::time::Timestamp;
 use ferrolb_crds::convert::claim;
 
@@ -19,6 +21,10 @@ struct Cluster {
     statuses: BTreeMap<String, Value>,
     second: u32,
     rejects_writes: bool,
+    /// The names of the pool's layer 2 entries.
+    layer2: Vec<&'static str>,
+    /// The metric's input after the last plan.
+    reasons: Vec<Unannounced>,
 }
 
 impl Cluster {
@@ -41,7 +47,10 @@ impl Cluster {
     fn set_claim(&mut self, address: &str, status: Value) {
         let object = json!({
             "apiVersion": "ferrolb.io/v1alpha1", "kind": "AddressClaim", "metadata": {"name": address},
-            "spec": {"address": address, "holders": [{"namespace": "default", "name": "web", "uid": "u"}]},
+            "spec": {
+                "address": address, "pool": "home",
+                "holders": [{"namespace": "default", "name": "web", "uid": "u", "advertisements": self.layer2}],
+            },
             "status": status,
         });
         let object = serde_json::from_value(object).unwrap();
@@ -79,6 +88,7 @@ impl Cluster {
                 wall: Timestamp(self.second.into()),
             };
             let plan = self.monitor.plan(&self.cache, &self.observer.read(), now);
+            self.reasons = plan.reasons;
             for Write { object, patch, event } in plan.writes {
                 let mut conditions = patch["status"]["conditions"].as_array().unwrap().clone();
                 conditions.retain(|condition| condition["$patch"].is_null());

@@ -15,7 +15,7 @@ use crate::reconciler::PodChange;
 async fn without_list_of_pods() -> (Script, Fixture, mpsc::Sender<PodChange>) {
     let script = mk_script().then(CREATE, Answer::Silence);
     let (pods, changes) = mpsc::channel(1);
-    let fixture = Fixture::with_pods(script.clone(), lease::always(), Some(changes));
+    let fixture = Fixture::with_watches(script.clone(), lease::always(), Some(changes), None);
     fixture.list_all_but_claims().await;
     fixture.list_no_claims().await;
     let state = fixture.state().await;

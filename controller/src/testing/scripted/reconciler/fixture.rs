@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
+use crate::bgp::BgpChange;
 use crate::events;
 use crate::executor::Executor;
 use crate::metrics::Metrics;
@@ -48,14 +49,15 @@ pub(super) struct Fixture {
 
 impl Fixture {
     pub(super) fn new(script: Script, leadership: Leadership) -> Self {
-        Self::with_pods(script, leadership, None)
+        Self::with_watches(script, leadership, None, None)
     }
 
-    /// Also takes the changes to the control plane pods from the test.
-    pub(super) fn with_pods(
+    /// Also takes the changes to the control plane pods and the BGP objects from the test.
+    pub(super) fn with_watches(
         script: Script,
         leadership: Leadership,
         pods: Option<mpsc::Receiver<PodChange>>,
+        bgp: Option<mpsc::Receiver<BgpChange>>,
     ) -> Self {
         let (inputs, inbox) = mpsc::channel(INBOX);
         let (questions, requests) = mpsc::channel(1);
@@ -76,7 +78,7 @@ impl Fixture {
             inputs,
             questions,
             end,
-            task: tokio::spawn(reconciler.run_with(None, pods, stop)),
+            task: tokio::spawn(reconciler.run_with(None, pods, bgp, stop)),
         }
     }
 

@@ -137,7 +137,7 @@ impl Finder<'_> {
             Relation::Recorded | Relation::Quarantined | Relation::Reserved => {
                 pools.admits(pool, self.applicant)
                     && share.is_some_and(|share| share.can_allocate(address))
-                    && !table.is_control_plane_vip(address)
+                    && !table.is_excluded(address)
             }
             Relation::HeldInStatus | Relation::Held | Relation::Granted | Relation::InStatus => {
                 pools.lets_keep(pool, self.applicant)

@@ -11,6 +11,7 @@ use crate::allocator::ipam::pools::Pools;
 use crate::allocator::ipam::requirements::FamilyNeed;
 use crate::allocator::ipam::table::AddressTable;
 use crate::allocator::ipam::table::address::AddressState;
+use crate::allocator::ipam::table::excluded::Exclusion;
 use crate::k8s::service::ServiceKey;
 use crate::reason::{Refusal, Refused};
 use crate::resources::claim::ClaimSpec;
@@ -228,11 +229,18 @@ pub(super) fn external_ip_of(other: &ServiceKey) -> Obstacle {
     )
 }
 
-pub(super) fn control_plane_vip() -> Obstacle {
-    Obstacle::in_use(
-        "is the control plane VIP of the ferrolb-control-plane pods in namespace kube-system".to_owned(),
-        "Use another address. If those pods no longer have it, restart the controller",
-    )
+pub(super) fn excluded(why: Exclusion) -> Obstacle {
+    let (cause, fix) = match why {
+        Exclusion::ControlPlaneVip => (
+            "is the control plane VIP of the ferrolb-control-plane pods in namespace kube-system",
+            "Use another address. If those pods no longer have it, restart the controller",
+        ),
+        Exclusion::Bgp => (
+            "is in spec.address or spec.nextHops of a BGPPeer",
+            "Remove it there, or use another address",
+        ),
+    };
+    Obstacle::in_use(cause.to_owned(), fix)
 }
 
 /// None of the `tried` pools can supply the needed families. `notes` are further causes.

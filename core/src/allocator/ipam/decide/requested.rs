@@ -64,12 +64,12 @@ pub(crate) fn outstanding(
         && is_right_pool
         && pools.admits(pool, applicant)
         && addresses.iter().all(|address| share.can_allocate(*address));
-    // Two addresses are granted together, so neither is of use if the other is reserved for another Service or is a
-    // control plane VIP.
+    // Two addresses are granted together, so neither is of use if the other is reserved for another Service or is
+    // excluded.
     let is_barred = |address: &IpAddr| {
         let state = table.get(*address);
         state.is_some_and(|state| state.is_reserved_for_others(key))
-            || table.is_control_plane_vip(*address) && !is_secured(address)
+            || table.is_excluded(*address) && !is_secured(address)
     };
     missing.retain(|address| !addresses.iter().any(|other| other != address && is_barred(other)));
     is_valid.then_some(missing)

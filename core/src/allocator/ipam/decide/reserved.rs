@@ -118,8 +118,8 @@ impl Decider<'_> {
 
     /// Why a Service cannot get its reserved address, although a pool contains it.
     fn explain_unavailable(&self, address: IpAddr) -> Refusal {
-        if self.table.is_control_plane_vip(address) {
-            return messages::control_plane_vip().of_reserved(address);
+        if let Some(why) = self.table.exclusion(address) {
+            return messages::excluded(why).of_reserved(address);
         }
         let pool = self.table.layout().pool_of(address);
         let unadmitted = pool.and_then(|pool| Some((pool, self.unadmitted(pool)?)));

@@ -10,7 +10,7 @@ use crate::util::small::SmallSet;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requested {
     by_service: BTreeMap<ServiceKey, SmallSet<IpAddr>>,
-    /// The number of requests for each address. A control plane VIP has one that no Service made.
+    /// The number of requests for each address. An excluded address has one that no Service made.
     counts: BTreeMap<IpAddr, usize>,
 }
 
@@ -20,12 +20,8 @@ impl Requested {
         let before = self.by_service.remove(key).unwrap_or_default();
         let mut toggled = SmallSet::default();
         for address in before.difference(&after) {
-            match self.counts.get_mut(address) {
-                Some(count) if *count > 1 => *count -= 1,
-                _ => {
-                    self.counts.remove(address);
-                    toggled.insert(*address);
-                }
+            if self.remove(*address) {
+                toggled.insert(*address);
             }
         }
         for address in after.difference(&before) {
@@ -44,6 +40,17 @@ impl Requested {
         let count = self.counts.entry(address).or_default();
         *count += 1;
         *count == 1
+    }
+
+    /// Counts one request fewer for an address. Returns whether it was the last.
+    pub(super) fn remove(&mut self, address: IpAddr) -> bool {
+        match self.counts.get_mut(&address) {
+            Some(count) if *count > 1 => {
+                *count -= 1;
+                false
+            }
+            _ => self.counts.remove(&address).is_some(),
+        }
     }
 
     pub(super) fn contains(&self, address: IpAddr) -> bool {

@@ -114,12 +114,12 @@ impl AddressTable {
         state.users().map(|user| user.namespace().into()).collect()
     }
 
-    /// The terms for sharing an address, unless another load balancer or the control plane serves it, or its
-    /// pool cannot allocate it.
+    /// The terms for sharing an address, unless another load balancer serves it, it is excluded, or its pool
+    /// cannot allocate it.
     pub(super) fn offer_of(&self, address: IpAddr, state: &AddressState) -> Option<Offer> {
         let offer = state.offer()?;
         let share = self.layout.share(self.layout.pool_of(address)?)?;
-        let is_foreign = self.in_status.by_foreign(address).is_some() || self.is_control_plane_vip(address);
+        let is_foreign = self.in_status.by_foreign(address).is_some() || self.is_excluded(address);
         (share.can_allocate(address) && !is_foreign).then_some(offer)
     }
 

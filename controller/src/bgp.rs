@@ -1,0 +1,156 @@
+//! Watches the BGPPeers and, only while one exists, the objects that tell whether an address is advertised.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ferrolb_core::bgp::config::Selection;
+use ferrolb_crds::node_state::BgpSession;
+use ferrolb_crds::{BGPAdvertisement, BGPPeer, NodeState, convert};
+use ferrolb_runtime::index::{Change, Index};
+use ferrolb_runtime::parsed::Parsed;
+use ferrolb_runtime::readiness::Readiness;
+use ferrolb_runtime::watch::{Watch, WatchMetrics, follow_dynamic};
+use k8s_openapi::api::core::v1::Pod;
+use kube::Client;
+use kube::api::{Api, ApiResource, DynamicObject};
+use serde_json::Value;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use crate::speakers;
+
+/// The advice to give when the CRDs are missing.
+const NOT_INSTALLED: &str =
+    "BGP is unavailable until you run `helm upgrade` or `kubectl apply -f charts/ferrolb/crds`";
+
+/// A change from one of the watches.
+#[derive(Debug, PartialEq)]
+pub(crate) enum BgpChange {
+    /// The addresses and next hops of all peers. While there are none, no other change follows.
+    Peers(BTreeSet<IpAddr>),
+    /// The pools of each advertisement, or `None` for an invalid one.
+    Advertisements(Change<Option<Selection>>),
+    /// The NodeStates.
+    Reports(Change<Report>),
+    /// Whether each speaker pod is ready.
+    Pods(Change<bool>),
+}
+
+/// The part of a NodeState that concerns BGP.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Report {
+    /// The speaker's pod, if it runs in one.
+    pub(crate) pod: Option<String>,
+    /// The established sessions.
+    pub(crate) sessions: Vec<BgpSession>,
+}
+
+/// The dependencies of the watches.
+pub(crate) struct BgpWatches {
+    pub(crate) client: Client,
+    /// The namespace of the speaker pods.
+    pub(crate) namespace: String,
+    pub(crate) metrics: WatchMetrics,
+}
+
+impl BgpWatches {
+    /// Runs until dropped.
+    pub(crate) async fn run(self, sink: mpsc::Sender<BgpChange>) {
+        let (sender, mut changes) = mpsc::channel(8);
+        let kind = ApiResource::erase::<BGPPeer>(&());
+        let watch = self.custom(&kind).optional();
+        let forward = async {
+            let (mut peers, mut others) = (Index::<Vec<IpAddr>>::new(), JoinSet::new());
+            while let Some(change) = changes.recv().await {
+                peers.absorb(change);
+                let addresses = peers.iter().flat_map(|(_, addresses)| addresses);
+                let addresses: BTreeSet<IpAddr> = addresses.copied().collect();
+                if addresses.is_empty() {
+                    others.shutdown().await;
+                } else if others.is_empty() {
+                    self.spawn_others(&mut others, &sink);
+                }
+                // The reconciler stops first at shutdown.
+                let _ = sink.send(BgpChange::Peers(addresses)).await;
+            }
+        };
+        let watching = follow_dynamic(watch, kind, peer_addresses, |change| change, sender);
+        tokio::join!(watching, forward);
+    }
+
+    fn spawn_others(&self, tasks: &mut JoinSet<()>, sink: &mpsc::Sender<BgpChange>) {
+        let kind = ApiResource::erase::<BGPAdvertisement>(&());
+        let watch = self.custom(&kind).optional();
+        tasks.spawn(follow_dynamic(
+            watch,
+            kind,
+            pools,
+            BgpChange::Advertisements,
+            sink.clone(),
+        ));
+
+        let kind = ApiResource::erase::<NodeState>(&());
+        let watch = self.custom(&kind);
+        tasks.spawn(follow_dynamic(
+            watch,
+            kind,
+            report,
+            BgpChange::Reports,
+            sink.clone(),
+        ));
+
+        let kind = ApiResource::erase::<Pod>(&());
+        let api = Api::namespaced_with(self.client.clone(), &self.namespace, &kind);
+        let watch = self.watch(api).labels(speakers::LABELS);
+        tasks.spawn(follow_dynamic(
+            watch,
+            kind,
+            is_ready,
+            BgpChange::Pods,
+            sink.clone(),
+        ));
+    }
+
+    fn custom(&self, kind: &ApiResource) -> Watch<DynamicObject> {
+        let api = Api::all_with(self.client.clone(), kind);
+        self.watch(api).when_unknown(NOT_INSTALLED)
+    }
+
+    fn watch(&self, api: Api<Parsed<DynamicObject>>) -> Watch<DynamicObject> {
+        // Must not block readiness, because older manifests have neither the CRDs nor the permissions.
+        Watch::new(api, Readiness::new().guard("list of BGP objects"), &self.metrics)
+    }
+}
+
+/// The router's address and the next hops, even of a peer that is invalid otherwise.
+fn peer_addresses(peer: &DynamicObject) -> Vec<IpAddr> {
+    let texts = items(peer, "/spec/nextHops").chain(peer.data.pointer("/spec/address"));
+    texts.filter_map(|text| text.as_str()?.parse().ok()).collect()
+}
+
+fn pools(object: &DynamicObject) -> Option<Selection> {
+    let spec = serde_json::from_value(object.data.get("spec")?.clone()).ok()?;
+    let advertisement = convert::bgp::advertisement(&BGPAdvertisement::new("", spec));
+    Some(advertisement.ok()?.pools)
+}
+
+fn report(state: &DynamicObject) -> Report {
+    let sessions = items(state, "/bgp").filter_map(|session| serde_json::from_value(session.clone()).ok());
+    let pod = state.data.pointer("/speaker/pod").and_then(Value::as_str);
+    Report {
+        pod: pod.map(str::to_owned),
+        sessions: sessions.filter(BgpSession::is_established).collect(),
+    }
+}
+
+fn is_ready(pod: &DynamicObject) -> bool {
+    items(pod, "/status/conditions").any(|condition| {
+        let text = |key: &str| condition.get(key).and_then(Value::as_str);
+        text("type") == Some("Ready") && text("status") == Some("True")
+    })
+}
+
+fn items<'a>(object: &'a DynamicObject, pointer: &str) -> std::slice::Iter<'a, Value> {
+    let list = object.data.pointer(pointer).and_then(Value::as_array);
+    list.map(|list| list.iter()).unwrap_or_default()
+}

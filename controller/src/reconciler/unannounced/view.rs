@@ -1,0 +1,119 @@
+//! Tells whether a claim's address is announced, by layer 2 or by BGP, and why not.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ferrolb_core::k8s::selector::Labels;
+use ferrolb_core::net::address::{Family, claim_name};
+use ferrolb_core::reason::Unannounced;
+use ferrolb_core::resources::claim::{Claim, ClaimState};
+use ferrolb_crds::convert::claim::ANNOUNCED;
+use ferrolb_runtime::index::ObjectKey;
+
+use super::observed::Observed;
+use crate::reconciler::bgp::Coverage;
+use crate::reconciler::cache::Cache;
+
+/// The cluster at the time of one plan.
+pub(super) struct View<'a> {
+    pub(super) cache: &'a Cache,
+    pub(super) observed: &'a Observed,
+    /// By IP family and pool. Omits what is uncovered.
+    coverage: BTreeMap<(Family, &'a str), Coverage>,
+}
+
+impl<'a> View<'a> {
+    pub(super) fn new(cache: &'a Cache, observed: &'a Observed) -> Self {
+        let (mut coverage, unlabeled) = (BTreeMap::new(), Labels::new());
+        for (key, _) in cache.pools.iter() {
+            let labels = observed.pool_labels.get(key).unwrap_or(&unlabeled);
+            for address in [
+                IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+                IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+            ] {
+                let found = cache.bgp.coverage(&key.name, labels, address);
+                if found != Coverage::Uncovered {
+                    coverage.insert((Family::of(address), key.name.as_str()), found);
+                }
+            }
+        }
+        Self {
+            cache,
+            observed,
+            coverage,
+        }
+    }
+
+    pub(super) fn stored_reason(&self, claim: &ObjectKey) -> Option<Unannounced> {
+        let mut conditions = self.observed.claims.get(claim)?.iter();
+        let found =
+            conditions.find(|condition| condition.type_ == ANNOUNCED && condition.status != "True")?;
+        Some(Unannounced::from_code(&found.reason))
+    }
+
+    /// The reason that the claim's condition should have, regardless of the timeout.
+    pub(super) fn current_reason(&self, claim: &Claim, stored: Option<Unannounced>) -> Option<Unannounced> {
+        if claim.is_vacant() || claim.spec.state.is_some_and(|state| state != ClaimState::Held) {
+            return None;
+        }
+        if claim.has_owner {
+            // Any live speaker removes a dead owner, so the name can be stale only if all speakers are down.
+            let was_down = stored == Some(Unannounced::NoSpeakerReady);
+            let is_down = self.observed.speakers_down.unwrap_or(was_down);
+            return is_down.then_some(Unannounced::NoSpeakerReady);
+        }
+        if claim.is_in_use_elsewhere() {
+            return Some(Unannounced::InUse);
+        }
+        let has_layer2 = claim
+            .spec
+            .holders
+            .iter()
+            .any(|holder| !holder.advertisements.is_empty());
+        match self.coverage(claim) {
+            Coverage::Unknown => stored,
+            // Speakers do not diagnose a BGP-only address, so a reason of theirs is left over.
+            Coverage::Advertised if !has_layer2 => None,
+            Coverage::Down if !has_layer2 => Some(Unannounced::NoBGPSession),
+            _ if stored.is_some_and(Unannounced::is_from_speaker) => stored,
+            Coverage::Advertised => None,
+            Coverage::Uncovered | Coverage::Down => Some(Unannounced::NoSpeaker),
+        }
+    }
+
+    /// Whether BGP carries an address that has no owner, even if its claim has a reason that concerns layer 2.
+    pub(super) fn is_advertised(&self, claim: &Claim, reason: Option<Unannounced>) -> bool {
+        let affects_bgp = matches!(
+            reason,
+            Some(Unannounced::NoLocalEndpoint | Unannounced::InUse | Unannounced::NoSpeakerReady)
+        );
+        !affects_bgp && self.coverage(claim) == Coverage::Advertised
+    }
+
+    /// Whether a BGP list must complete before the claim can be judged.
+    pub(super) fn is_undecided(&self, claim: &Claim) -> bool {
+        !claim.has_owner && self.coverage(claim) == Coverage::Unknown
+    }
+
+    /// The claim of an address and its stored reason.
+    pub(super) fn lookup(&self, address: IpAddr) -> Option<(&'a Claim, Option<Unannounced>)> {
+        let key = ObjectKey::cluster(claim_name(address));
+        Some((self.cache.claims.get(&key)?.as_ref()?, self.stored_reason(&key)))
+    }
+
+    /// Whether a speaker has written an owner or a cause.
+    pub(super) fn is_reported(&self, address: IpAddr) -> bool {
+        self.lookup(address).is_some_and(|(claim, stored)| {
+            claim.has_owner || claim.conflict.is_some() || stored.is_some_and(Unannounced::is_from_speaker)
+        })
+    }
+
+    fn coverage(&self, claim: &Claim) -> Coverage {
+        let pool = claim.spec.pool.as_ref().map_or("", |pool| pool.as_str());
+        let found = self
+            .coverage
+            .get(&(Family::of(claim.spec.address), pool))
+            .copied();
+        found.unwrap_or(Coverage::Uncovered)
+    }
+}
