@@ -3,6 +3,7 @@
 //! The speaker only dials out and only advertises. It keeps none of a router's routes.
 
 pub mod bfd;
+pub mod community;
 pub mod config;
 pub mod failure;
 pub mod routes;
