@@ -3,4 +3,6 @@
 //! The speaker only dials out and only advertises. It keeps none of a router's routes.
 
 pub mod config;
+pub mod next_hops;
+pub mod plan;
 pub mod routes;

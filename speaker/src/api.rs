@@ -8,6 +8,8 @@
 //!                  \-> Observations (mailbox) --> Publisher --> this node's NodeState
 //! ```
 //!
+//! `bgp` adapts each snapshot and runs the BGP sessions.
+//!
 //! During an API server outage it only marks the state as outdated. Announcements are unaffected.
 
 use std::collections::BTreeMap;
@@ -15,6 +17,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::membership::Detection;
 use ferrolb_crds::convert::endpoints;
 use ferrolb_crds::convert::node::{NodeRules, node_info};
@@ -34,6 +37,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
+mod bgp;
 mod index;
 mod kernel;
 pub mod metrics;
@@ -42,7 +46,9 @@ pub(crate) mod status;
 mod writer;
 
 use crate::args::Args;
+use crate::bgp::BgpMetrics;
 use crate::source::{Source, SourcePorts};
+use bgp::{Bgp, Objects, Sessions};
 use index::{ApiEvent, ApiIndex, claim_view, pool_view};
 use kernel::KernelView;
 use metrics::WriteMetrics;
@@ -66,6 +72,10 @@ const KERNEL_INTERVAL: Duration = Duration::from_secs(10);
 /// Time allowed for the final status writes at shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// At shutdown, floating next hops stay this long, until the routers have stopped using them for this node's routes.
+/// The next owner may lack the endpoints of a Service with policy Local.
+pub(crate) const HANDOVER_DELAY: Duration = Duration::from_millis(250);
+
 /// Bounds a slowly streamed response. The client's own timeout covers an unresponsive server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -75,6 +85,7 @@ const CRDS_HINT: &str = "install FerroLB's CustomResourceDefinitions (kubectl ap
 /// The API server as the source of cluster state.
 pub(crate) struct ApiSource {
     client: Client,
+    namespace: String,
     node_rules: NodeRules,
     node_state: Publisher,
 }
@@ -88,6 +99,7 @@ struct ApiLoop {
     ports: SourcePorts,
     index: ApiIndex,
     writer: Writer,
+    bgp: Bgp,
     /// The sender is kept for the EndpointSlice watch, which starts on demand.
     changes: (mpsc::Sender<ApiEvent>, mpsc::Receiver<ApiEvent>),
     slices: Option<(JoinHandle<()>, Guard)>,
@@ -114,6 +126,7 @@ impl ApiSource {
     pub(crate) async fn new(args: &Args, detection: Detection) -> anyhow::Result<Self> {
         Ok(Self {
             client: client::connect(&args.client).await?,
+            namespace: args.client.namespace.clone(),
             node_rules: args.node_rules(),
             node_state: Publisher::new(args, detection),
         })
@@ -132,9 +145,21 @@ impl Source for ApiSource {
             pools: readiness.guard("list of AddressPools"),
             nodes: readiness.guard("list of Nodes"),
         };
+        let (node, watch_metrics) = (
+            NodeName::from(self.node_state.node()),
+            WatchMetrics::register(registry),
+        );
+        let objects = Objects::new(self.client.clone(), self.namespace, watch_metrics.clone());
+        let sessions = Sessions::new(node.clone(), &ports, BgpMetrics::register(registry));
         let api = ApiLoop {
             node_rules: self.node_rules,
-            watch_metrics: WatchMetrics::register(registry),
+            watch_metrics,
+            bgp: Bgp::new(
+                node,
+                objects,
+                sessions,
+                readiness.guard("BGP sessions (up to 5 s)"),
+            ),
             writer: Writer::new(self.client.clone(), WriteMetrics::register(registry)),
             client: self.client,
             readiness: readiness.clone(),
@@ -162,15 +187,19 @@ impl ApiLoop {
         let mut finish_at = None;
         loop {
             if finish_at.is_some() && self.writer.is_idle() {
-                return;
+                break;
             }
             tokio::select! {
                 () = self.ports.finish.requested(), if finish_at.is_none() => {
                     finish_at = Some(Instant::now() + FLUSH_TIMEOUT);
                 }
-                () = until(finish_at) => return,
+                () = until(finish_at) => break,
                 Some(event) = self.changes.1.recv() => self.handle_event(event),
-                reports = self.ports.reports.take() => self.writer.report(reports),
+                () = self.bgp.changed() => self.publish_soon(),
+                mut reports = self.ports.reports.take() => {
+                    self.bgp.filter_reports(&mut reports);
+                    self.writer.report(reports);
+                }
                 Some(ask) = self.ports.state_requests.recv() => {
                     // The HTTP client may have disconnected.
                     let _gone = ask.send(self.state());
@@ -180,6 +209,7 @@ impl ApiLoop {
                 () = self.writer.advance() => {}
             }
         }
+        self.bgp.stopped().await;
     }
 
     fn start_watches(&self, guards: ListGuards) {
@@ -223,6 +253,10 @@ impl ApiLoop {
         if is_about_pools {
             self.ports.pooled.send_replace(self.index.pooled().into());
         }
+        self.publish_soon();
+    }
+
+    fn publish_soon(&mut self) {
         self.publish_at
             .get_or_insert(self.publish_after.max(Instant::now()));
     }
@@ -255,14 +289,16 @@ impl ApiLoop {
         self.watch_slices_if_needed();
         self.publish_at = None;
         let began = Instant::now();
+        let mut cluster = self.index.cluster_state();
+        self.bgp.apply(&mut cluster, &self.index);
         self.ports.cluster.put(ApiState {
-            facts: self.index.cluster_state(),
+            facts: cluster,
             named_owners: self.index.named_owners(),
         });
         self.publish_after = began + PUBLISH_INTERVAL.max(began.elapsed() * PUBLISH_SHARE);
     }
 
-    /// Checks the kernel if that is due, and updates the NodeState.
+    /// Checks the kernel if that is due, tidies BGP-only claims and updates the NodeState.
     fn diagnose(&mut self) {
         let now = Instant::now();
         self.diagnose_at = now + node_state::INTERVAL;
@@ -273,12 +309,16 @@ impl ApiLoop {
             self.check_kernel_at = now + KERNEL_INTERVAL;
             self.check_kernel();
         }
+        self.bgp.tick();
+        self.writer
+            .clear_conditions(self.bgp.outdated_claims(&self.index));
         let pooled = Arc::clone(&self.ports.pooled.borrow());
         let cluster = Cluster {
             nodes: self.index.nodes(),
             patterns: self.index.interface_patterns(),
             pooled: &pooled,
             kernel: &self.kernel,
+            bgp: &self.bgp.report(),
         };
         let observations = self.ports.observations.try_take().unwrap_or_default();
         self.node_state.update(observations, &cluster);
@@ -289,7 +329,8 @@ impl ApiLoop {
         let node_ip = nodes
             .get(self.node_state.node())
             .and_then(|node| node.internal_ip);
-        self.kernel.check(&self.index.vips(), node_ip)
+        let vips = self.index.vips(|claim| !self.bgp.is_exclusive(claim));
+        self.kernel.check(&vips, node_ip)
     }
 
     fn state(&mut self) -> Value {
@@ -303,6 +344,7 @@ impl ApiLoop {
             "objects": counts,
             "writesPending": !self.writer.is_idle(),
             "answeredByKernel": self.check_kernel(),
+            "bgp": self.bgp.report(),
         })
     }
 }

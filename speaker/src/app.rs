@@ -5,8 +5,8 @@
 //!  "api" thread: api runtime       source of cluster state, admin server
 //! ```
 //!
-//! If either thread ends unexpectedly, the process exits: a partly failed speaker that still answers is worse than
-//! a restart.
+//! The API thread starts a third for BGP with the first peer. If either of the two ends unexpectedly, the process
+//! exits: a partly failed speaker that still answers is worse than a restart.
 
 use std::thread;
 use std::time::Duration;
@@ -183,13 +183,11 @@ fn start<S: Source>(
         .local_address()
         .context("reading the gossip socket's address")?;
     let gossip = gossip.listen().context("registering the gossip socket")?;
-    let (ether_type, shutdown) = match S::ROLE {
-        Role::Services => (ETHER_TYPE_GOSSIP, stopping.clone()),
-        Role::ControlPlane => (
-            ETHER_TYPE_CONTROL_PLANE,
-            delayed(stopping.clone(), control_plane::DRAIN),
-        ),
+    let (ether_type, handover_delay) = match S::ROLE {
+        Role::Services => (ETHER_TYPE_GOSSIP, Duration::ZERO),
+        Role::ControlPlane => (ETHER_TYPE_CONTROL_PLANE, control_plane::DRAIN),
     };
+    let handover_delay = watch::Sender::new(handover_delay);
     let frames = Frames::listen_as(ether_type, &sockets).context("binding the Ethernet gossip socket")?;
     let (new_keys, keys) = watch::channel(keys);
     let new_health = watch::Sender::new(false);
@@ -202,8 +200,9 @@ fn start<S: Source>(
         admin,
         metrics,
         timer: Timer::new().context("registering the timer")?,
+        shutdown: delayed(stopping.clone(), handover_delay.subscribe()),
         stopping,
-        shutdown,
+        handover_delay,
         finish: finish_requested,
     };
     let Components {
@@ -257,12 +256,15 @@ fn start<S: Source>(
     })
 }
 
-/// Repeats a shutdown request after a delay.
-fn delayed(request: Shutdown, delay: Duration) -> Shutdown {
+/// Repeats a shutdown request after the delay that applies by then.
+fn delayed(request: Shutdown, delay: watch::Receiver<Duration>) -> Shutdown {
     let (trigger, later) = shutdown::channel();
     tokio::spawn(async move {
         request.requested().await;
-        sleep(delay).await;
+        let delay = *delay.borrow();
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
         trigger.request();
     });
     later
@@ -311,7 +313,7 @@ mod tests {
         words.find(|word| *word == "terminationGracePeriodSeconds:");
         let seconds = words.next().expect("the chart says how long the kubelet waits");
         let grace = Duration::from_secs(seconds.parse().expect("a number of seconds"));
-        let end = Timing::default().drain + API_STOP_TIMEOUT;
+        let end = crate::api::HANDOVER_DELAY + Timing::default().drain + API_STOP_TIMEOUT;
         // Twice, because a drain begins late on a node where everything is being stopped.
         assert!(
             grace >= 2 * end,

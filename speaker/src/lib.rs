@@ -1,4 +1,5 @@
-//! The speaker runs on every node and answers ARP and NDP for the VIPs that the node owns.
+//! The speaker runs on every node and answers ARP and NDP for the VIPs that the node owns. It also advertises
+//! VIPs by BGP.
 //!
 //! This is a library only so that tests can run its parts against a real kernel. The program is `main.rs`.
 
@@ -6,6 +7,7 @@ pub mod announcer;
 pub mod api;
 pub mod app;
 pub mod args;
+mod bgp;
 pub mod command_line;
 pub mod control_plane;
 mod entropy;

@@ -40,7 +40,7 @@ use crate::gossip::Gossip;
 use crate::mailbox::Mailbox;
 use crate::netlink::InterfacesWatch;
 use crate::observations::Observations;
-use crate::source::{ApiState, Ask, Reports};
+use crate::source::{ApiState, Ask, Members, Reports};
 use crate::timer::Timer;
 use crate::watchdog::Watchdog;
 use address::Addresses;
@@ -73,6 +73,7 @@ pub(crate) struct Ports {
     pub(crate) is_proxy_unhealthy: watch::Receiver<bool>,
     pub(crate) reports: Mailbox<Reports>,
     pub(crate) observations: Mailbox<Observations>,
+    pub(crate) members: watch::Sender<Members>,
     pub(crate) state_requests: mpsc::Receiver<Ask>,
     pub(crate) guards: ProtocolGuards,
     pub(crate) metrics: ProtocolMetrics,

@@ -6,11 +6,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use ferrolb_core::bgp::plan::Speakers;
 use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address_set::AddressSet;
-use ferrolb_core::ownership::NamedOwner;
+use ferrolb_core::ownership::{NamedOwner, Ownership};
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::reason::MoveReason;
 use ferrolb_runtime::readiness::Readiness;
@@ -62,6 +64,10 @@ pub(crate) struct SourcePorts {
     pub(crate) state_requests: mpsc::Receiver<Ask>,
     pub(crate) interfaces: InterfacesWatch,
     pub(crate) answering: watch::Receiver<Answering>,
+    /// Updated only while it has a receiver.
+    pub(crate) members: watch::Sender<Members>,
+    /// The time from `stopping` to the handover of this node's VIPs.
+    pub(crate) handover_delay: watch::Sender<Duration>,
     /// Set while the node cannot serve its VIPs, so that other nodes are preferred.
     pub(crate) is_unhealthy: watch::Sender<bool>,
     /// Requested by a signal.
@@ -77,6 +83,33 @@ pub struct ApiState {
     pub facts: ClusterState,
     /// The owner in each claim's status, including claims without holders.
     pub named_owners: BTreeMap<IpAddr, NamedOwner>,
+}
+
+/// The group as the election sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Members {
+    /// Empty until this speaker has synced.
+    pub(crate) speakers: Speakers,
+    /// This speaker writes the diagnoses of unowned VIPs.
+    pub(crate) is_reporter: bool,
+}
+
+impl Members {
+    /// Returns whether anything changed. This runs at every turn, so it allocates only then.
+    pub(crate) fn follow(&mut self, ownership: &Ownership) -> bool {
+        let is_known = |(node, is_healthy): (&NodeName, bool)| self.speakers.get(node) == Some(&is_healthy);
+        let is_current = self.is_reporter == ownership.is_reporter()
+            && ownership.speakers().count() == self.speakers.len()
+            && ownership.speakers().all(is_known);
+        if !is_current {
+            let speakers = ownership.speakers();
+            self.speakers = speakers
+                .map(|(node, is_healthy)| (node.clone(), is_healthy))
+                .collect();
+            self.is_reporter = ownership.is_reporter();
+        }
+        !is_current
+    }
 }
 
 /// A request for a thread's part of `/debug/state`.

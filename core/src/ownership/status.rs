@@ -173,6 +173,20 @@ impl Ownership {
             .collect()
     }
 
+    /// This speaker and the live ones that are neither starting nor exiting, and whether each node's service proxy is
+    /// healthy. They are in no particular order.
+    pub fn speakers(&self) -> impl Iterator<Item = (&NodeName, bool)> {
+        let peers = self.peers.ready();
+        peers
+            .map(|(node, profile)| (node, !profile.is_proxy_unhealthy))
+            .chain([(self.peers.local(), !self.cluster_state().is_proxy_unhealthy)])
+    }
+
+    /// Whether this is the speaker that writes [`Diagnoses`](super::Diagnoses) to the claims.
+    pub fn is_reporter(&self) -> bool {
+        diagnosis::is_reporter(self)
+    }
+
     /// The MAC addresses that a peer has published.
     pub fn macs_of(&self, node: &NodeName) -> Option<&BTreeSet<MacAddress>> {
         self.peers.get(node).map(Peer::macs)

@@ -17,6 +17,7 @@ mod drain;
 mod epochs;
 mod handover;
 mod isolation;
+mod next_hops;
 mod nodes;
 mod preference;
 mod probe;

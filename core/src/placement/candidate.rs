@@ -9,6 +9,7 @@
 
 use std::net::IpAddr;
 
+use crate::bgp::next_hops;
 use crate::k8s::node::NodeName;
 use crate::net::interface::{IfIndex, Links};
 use crate::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, NodeInfo};
@@ -150,12 +151,19 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         links: Links<'_>,
     ) -> Result<SmallSet<IfIndex>, Withheld> {
         let info = self.cluster.nodes.get(node).ok_or(Withheld::NodeUnknown)?;
+        // A router resolves a next hop only on its own subnet, so the default route cannot stand in.
+        let is_usable = |index: &IfIndex| {
+            let mut usable = links.usable.iter();
+            !next_hops::is_floating(claim)
+                || usable.any(|link| link.index == *index && interfaces::contains(link, vip))
+        };
         let allowed: SmallSet<_> = self
             .advertisements_of(claim)
             .filter(|advertisement| selects(advertisement, info))
             .flat_map(|advertisement| {
                 interfaces::allowed_on_node(&advertisement.interfaces, vip, links, info.internal_ip)
             })
+            .filter(is_usable)
             .collect();
         if allowed.is_empty() {
             return Err(Withheld::NoInterface);

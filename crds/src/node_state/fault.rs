@@ -42,6 +42,8 @@ pub enum FaultReason {
     KernelAnswers,
     /// Pool addresses that a DHCP server leased.
     DhcpConflict,
+    /// BGPPeers whose session has been down for 10 s.
+    BgpSessionDown,
 }
 
 impl Fault {
@@ -109,6 +111,11 @@ impl FaultReason {
                 "DhcpConflict",
                 "A DHCP server leased these pool addresses within the last hour.",
                 "Shrink the DHCP range or the pool.",
+            ),
+            Self::BgpSessionDown => (
+                "BGPSessionDown",
+                "The BGP sessions with these peers are down, so their routers send this node no traffic.",
+                "See lastError in the NodeState's bgp list, which names the cause and the fix.",
             ),
         }
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::k8s::service::{ServiceKey, TrafficPolicy};
 use ferrolb_core::net::address::{Family, parse_claim_name};
 use ferrolb_core::net::address_set::AddressSet;
@@ -45,6 +46,7 @@ pub(super) struct ClaimView {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct PoolView {
     advertisements: Vec<Advertisement>,
+    labels: Labels,
     is_rebalanced: bool,
     addresses: AddressSet,
 }
@@ -92,6 +94,7 @@ pub(super) fn claim_view(object: &AddressClaim) -> ClaimView {
 pub(super) fn pool_view(object: &AddressPool) -> PoolView {
     PoolView {
         advertisements: advertisements(&object.spec),
+        labels: object.metadata.labels.clone().unwrap_or_default(),
         is_rebalanced: is_set(&object.metadata, REBALANCE),
         addresses: addresses(&object.spec),
     }
@@ -198,12 +201,30 @@ impl ApiIndex {
         all
     }
 
-    /// The addresses of claims that have a holder or a conflict. Node addresses are omitted, because the kernel is
-    /// expected to answer for those.
-    pub(super) fn vips(&self) -> BTreeSet<IpAddr> {
+    /// The name and the labels of each pool, and whether it has `layer2` entries.
+    pub(super) fn pools(&self) -> impl Iterator<Item = (&str, &Labels, bool)> {
+        let pools = self.pools.iter();
+        pools.map(|(key, pool)| (key.name.as_str(), &pool.labels, !pool.advertisements.is_empty()))
+    }
+
+    /// The wanted claims that have no owner, and a condition that a speaker wrote.
+    pub(super) fn with_speaker_conditions(&self, is_wanted: impl Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr> {
+        let views = self.claims.iter().map(|(_, view)| view);
+        let found = views.filter(|view| view.observed.has_speaker_conditions());
+        let claims = found.filter_map(|view| view.info.as_ref());
+        claims
+            .filter(|(_, claim)| is_wanted(claim))
+            .map(|(vip, _)| *vip)
+            .collect()
+    }
+
+    /// The addresses of the wanted claims that have a holder or a conflict. Node addresses are omitted, because the
+    /// kernel is expected to answer for those.
+    pub(super) fn vips(&self, is_wanted: impl Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr> {
         let vips = self.claims.iter().filter_map(|(_, view)| view.info.as_ref());
         let of_nodes: BTreeSet<_> = self.node_addresses().collect();
-        vips.map(|(vip, _)| *vip)
+        vips.filter(|(_, claim)| is_wanted(claim))
+            .map(|(vip, _)| *vip)
             .filter(|vip| !of_nodes.contains(vip))
             .collect()
     }

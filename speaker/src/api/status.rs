@@ -68,6 +68,21 @@ impl Observed {
         })
     }
 
+    /// Whether the claim has no owner, but a conflict or a speaker's diagnosis.
+    pub(crate) fn has_speaker_conditions(&self) -> bool {
+        self.owner.is_none()
+            && (self.conflict.is_some() || self.diagnosis.as_deref().is_some_and(is_from_speaker))
+    }
+
+    /// The merge patch that removes these conditions, for a claim that has left the election.
+    pub(crate) fn clearing_patch(&self) -> Option<Value> {
+        let kept = self.diagnosis.as_deref().filter(|it| !is_from_speaker(it));
+        let conditions = kept.map(|kept| [api_condition(ANNOUNCED, kept)]);
+        self.has_speaker_conditions().then(
+            || json!({"metadata": {"resourceVersion": self.version}, "status": {"conditions": conditions}}),
+        )
+    }
+
     /// Whether this is a later version of the claim.
     pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
         let number = |observed: &Self| observed.version.parse::<u64>().ok();
@@ -161,8 +176,7 @@ impl Desired {
 /// Each side of a gossip partition has a reporter. The later diagnosis wins, so they do not overwrite each other in turn.
 fn diagnosis_patch(diagnosis: &Condition, observed: &Observed) -> Option<Value> {
     let is_current = observed.diagnosis.as_ref().is_some_and(|stored| {
-        let is_from_speaker = Unannounced::from_code(&stored.reason).is_from_speaker();
-        stored.says_same(diagnosis) || (is_from_speaker && stored.since >= diagnosis.since)
+        stored.says_same(diagnosis) || (is_from_speaker(stored) && stored.since >= diagnosis.since)
     });
     // An address in use gets no owner, so a diagnosis from a briefly isolated node would never be removed.
     let is_in_use = observed
@@ -178,6 +192,10 @@ fn diagnosis_patch(diagnosis: &Condition, observed: &Observed) -> Option<Value> 
         .map(|conflict| api_condition(CONFLICT, conflict));
     let conditions: Vec<_> = conflict.chain([api_condition(ANNOUNCED, diagnosis)]).collect();
     Some(json!({"metadata": {"resourceVersion": observed.version}, "status": {"conditions": conditions}}))
+}
+
+fn is_from_speaker(diagnosis: &Condition) -> bool {
+    Unannounced::from_code(&diagnosis.reason).is_from_speaker()
 }
 
 /// Sets absent fields to null, so that a merge patch removes them.
@@ -381,6 +399,21 @@ mod tests {
             .patch(&observed)
             .expect("a new epoch");
         assert_eq!(patch["status"].get("conditions"), Some(&Value::Null));
+    }
+
+    #[test]
+    fn clearing_removes_only_the_conditions_of_speakers() {
+        let conditions =
+            |observed: &Observed| Some(observed.clearing_patch()?["status"]["conditions"].clone());
+        let mut observed = mk_observed(7, None);
+        observed.diagnosis = Some(mk_diagnosis("NoAdvertisement", 1).into());
+        assert_eq!(conditions(&observed), Some(Value::Null));
+        observed.diagnosis = Some(mk_diagnosis("NoSpeaker", 1).into());
+        assert_eq!(conditions(&observed), None);
+        observed.conflict = mk_conflict("02:00:00:00:00:09").map(Box::new);
+        assert_eq!(conditions(&observed).expect("a patch")[0]["reason"], "NoSpeaker");
+        observed.owner = Some(mk_owner("n1"));
+        assert_eq!(conditions(&observed), None);
     }
 
     #[test]

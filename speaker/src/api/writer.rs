@@ -34,6 +34,8 @@ pub(super) struct Writer {
     desired: BTreeMap<IpAddr, Arc<Desired>>,
     /// The latest known stored status.
     observed: BTreeMap<IpAddr, Arc<Observed>>,
+    /// Claims whose next patch removes the conditions that speakers wrote.
+    to_clear: BTreeSet<IpAddr>,
     /// Claims that may need a patch.
     dirty: BTreeSet<IpAddr>,
     /// Claims with a patch in flight.
@@ -52,6 +54,7 @@ impl Writer {
             metrics,
             desired: BTreeMap::new(),
             observed: BTreeMap::new(),
+            to_clear: BTreeSet::new(),
             dirty: BTreeSet::new(),
             busy: BTreeSet::new(),
             patches: JoinSet::new(),
@@ -88,6 +91,12 @@ impl Writer {
                 }
             }
         }
+    }
+
+    /// Removes the speakers' conditions from these claims, with one attempt each. Replaces the previous request.
+    pub(super) fn clear_conditions(&mut self, vips: BTreeSet<IpAddr>) {
+        self.dirty.extend(&vips);
+        self.to_clear = vips;
     }
 
     /// Whether no patch is pending or in flight.
@@ -127,9 +136,11 @@ impl Writer {
         }
     }
 
-    fn patch(&self, vip: IpAddr) -> Option<Value> {
+    fn patch(&mut self, vip: IpAddr) -> Option<Value> {
         // An unknown claim is marked dirty again when the watch delivers it.
-        self.desired.get(&vip)?.patch(self.observed.get(&vip)?)
+        let observed = self.observed.get(&vip)?;
+        let clearing = self.to_clear.take(&vip).and_then(|_| observed.clearing_patch());
+        clearing.or_else(|| self.desired.get(&vip)?.patch(observed))
     }
 
     fn finish(&mut self, vip: IpAddr, result: Result<Option<Observed>, ApiError>) {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ferrolb_core::membership::{Detection, Keys};
 use ferrolb_crds::control_plane;
@@ -40,6 +41,7 @@ pub(super) struct Parts {
     pub(super) metrics: Option<TcpListener>,
     pub(super) timer: Timer,
     pub(super) stopping: Shutdown,
+    pub(super) handover_delay: watch::Sender<Duration>,
     /// Starts the handover.
     pub(super) shutdown: Shutdown,
     /// Stops the source.
@@ -91,6 +93,7 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
     };
     let is_proxy_unhealthy = parts.is_unhealthy.subscribe();
     let (ask_api, api_asks) = mpsc::channel(STATE_REQUESTS);
+    let members = watch::Sender::default();
     let ports = SourcePorts {
         cluster: cluster.clone(),
         pooled,
@@ -99,6 +102,8 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
         state_requests: api_asks,
         interfaces: interfaces_watch.clone(),
         answering: announcer.answering(),
+        members: members.clone(),
+        handover_delay: parts.handover_delay,
         is_unhealthy: parts.is_unhealthy,
         stopping: parts.stopping,
         finish: parts.finish,
@@ -128,6 +133,7 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
         is_proxy_unhealthy,
         reports,
         observations,
+        members,
         state_requests: protocol_asks,
         guards: ProtocolGuards::new(&readiness),
         metrics: ProtocolMetrics::register(own),

@@ -213,4 +213,24 @@ mod tests {
         let seen = restricted.join().expect("it does not panic");
         assert_eq!(seen, (Some(7), Err(Some(libc::EPERM)), Some(libc::ENOSYS)));
     }
+
+    #[test]
+    fn the_bgp_thread_can_start_a_runtime_and_sign_a_connection() {
+        let router = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = router.local_addr().expect("an address");
+        sys::set_md5_key(&socket2::SockRef::from(&router), address.ip(), b"key").expect("TCP MD5");
+        let restricted = thread::spawn(move || {
+            restrict().expect("this machine's kernel knows these filters");
+            let socket =
+                socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM.nonblocking(), None)?;
+            sys::set_md5_key(&socket, address.ip(), b"key")?;
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
+            let connecting = tokio::net::TcpSocket::from_std_stream(socket.into()).connect(address);
+            runtime.block_on(connecting)?.peer_addr()
+        });
+        let connected = restricted.join().expect("it does not panic");
+        assert_eq!(connected.expect("every call is allowed"), address);
+    }
 }

@@ -321,6 +321,11 @@ impl<'a> Driver<'a> {
             .membership(membership, self.ports.addresses.bound.port(), now);
         self.telemetry.state_source(ownership);
         self.ports.guards.update(membership, ownership, now);
+        if self.ports.members.receiver_count() > 0 && ownership.is_synced() {
+            self.ports
+                .members
+                .send_if_modified(|members| members.follow(ownership));
+        }
     }
 
     /// `None` until the first netlink dump is complete.

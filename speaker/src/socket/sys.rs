@@ -4,10 +4,11 @@
 
 use std::io;
 use std::mem;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use ferrolb_core::net::interface::IfIndex;
-use socket2::Socket;
+use socket2::{SockAddr, SockAddrStorage, Socket};
 use tokio::io::Interest;
 use tokio::io::unix::{AsyncFd, AsyncFdRegisterError};
 
@@ -73,6 +74,40 @@ pub(super) fn receive(socket: &Socket, buffer: &mut [u8]) -> io::Result<(usize, 
     };
     let length = usize::try_from(length).map_err(|_| io::Error::last_os_error())?;
     Ok((length, address))
+}
+
+/// Signs a TCP socket's segments to a host, and requires that host's to be signed (RFC 2385).
+pub(crate) fn set_md5_key(socket: &Socket, host: IpAddr, key: &[u8]) -> io::Result<()> {
+    /// The kernel's `struct tcp_md5sig`.
+    #[repr(C)]
+    struct Signature {
+        address: SockAddrStorage,
+        flags: u8,
+        prefix_length: u8,
+        key_length: u16,
+        interface: libc::c_int,
+        key: [u8; libc::TCP_MD5SIG_MAXKEYLEN],
+    }
+    let mut signature = Signature {
+        address: SockAddr::from(SocketAddr::new(host, 0)).as_storage(),
+        flags: 0,
+        prefix_length: 0,
+        key_length: u16::try_from(key.len()).map_err(|_| io::ErrorKind::InvalidInput)?,
+        interface: 0,
+        key: [0; libc::TCP_MD5SIG_MAXKEYLEN],
+    };
+    let used = signature.key.get_mut(..key.len());
+    used.ok_or(io::ErrorKind::InvalidInput)?.copy_from_slice(key);
+    // SAFETY: the pointer and the length are those of a whole `Signature` that outlives the call.
+    check(unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_MD5SIG,
+            (&raw const signature).cast(),
+            mem::size_of::<Signature>() as libc::socklen_t,
+        )
+    })
 }
 
 /// Registers a socket with the current runtime. Returns the socket on failure.

@@ -80,7 +80,7 @@ impl Diagnoses {
     }
 }
 
-fn is_reporter(ownership: &Ownership) -> bool {
+pub(super) fn is_reporter(ownership: &Ownership) -> bool {
     let Ownership { peers, lifecycle, .. } = ownership;
     lifecycle.is_current()
         && !lifecycle.is_exiting()

@@ -200,6 +200,6 @@ fn a_node_address_is_probed_only_in_a_pool_with_other_addresses() {
             is_probed,
             "{range}"
         );
-        assert!(index.vips().is_empty(), "the kernel may answer for it");
+        assert!(index.vips(|_| true).is_empty(), "the kernel may answer for it");
     }
 }

@@ -9,7 +9,7 @@ use ferrolb_core::net::address_set::AddressSet;
 use ferrolb_core::net::interface::Links;
 use ferrolb_core::placement::cluster_state::NodeInfo;
 use ferrolb_core::time::Time;
-use ferrolb_crds::node_state::{FaultReason, Forwarding, Network, NodeReport};
+use ferrolb_crds::node_state::{BgpSession, FaultReason, Forwarding, Network, NodeReport};
 
 use super::faults::Faults;
 use super::peers::{Peers, Presence};
@@ -20,6 +20,9 @@ use crate::observations::{Observations, Rejection, Sample};
 /// and restore them.
 const WARM_UP: Duration = Duration::from_secs(2);
 
+/// A session that is down for less, as after a change of its settings, is no fault.
+const BGP_GRACE: Duration = Duration::from_secs(10);
+
 /// The inputs from the API thread.
 pub(in crate::api) struct Cluster<'a> {
     pub(in crate::api) nodes: BTreeMap<&'a str, &'a NodeInfo>,
@@ -27,6 +30,7 @@ pub(in crate::api) struct Cluster<'a> {
     pub(in crate::api) patterns: BTreeSet<&'a [String]>,
     pub(in crate::api) pooled: &'a AddressSet,
     pub(in crate::api) kernel: &'a KernelView,
+    pub(in crate::api) bgp: &'a [BgpSession],
 }
 
 /// The history that keeps the report stable.
@@ -39,6 +43,8 @@ pub(super) struct Collector {
     sample: Option<Sample>,
     peers: Peers,
     faults: Faults,
+    /// Since when each BGP session has been down, by peer.
+    bgp_down: BTreeMap<String, Time>,
     /// When to start reporting; `None` until every peer has been heard or missed.
     warm_at: Option<Time>,
 }
@@ -52,6 +58,7 @@ impl Collector {
             sample: None,
             peers: Peers::default(),
             faults: Faults::default(),
+            bgp_down: BTreeMap::new(),
             warm_at: None,
         }
     }
@@ -77,6 +84,7 @@ impl Collector {
             .update(now, others, &observations.departures, &sample.members);
         self.record_events(now, &observations, &sample, cluster);
         self.record_states(now, &sample, own, cluster.kernel);
+        self.record_bgp(now, cluster.bgp);
 
         if self.peers.with(Presence::Unknown).next().is_none() {
             self.warm_at.get_or_insert(now + WARM_UP);
@@ -93,6 +101,7 @@ impl Collector {
         if report.settings.datapath {
             report.forwarding = forwarding(sample.is_proxy_unhealthy);
         }
+        report.bgp = cluster.bgp.to_vec();
         report.faults = self.faults.current(now);
         Some(report.summarized())
     }
@@ -130,6 +139,21 @@ impl Collector {
             !address
                 .parse()
                 .is_ok_and(|address| cluster.pooled.contains(address))
+        });
+    }
+
+    fn record_bgp(&mut self, now: Time, sessions: &[BgpSession]) {
+        let before = std::mem::take(&mut self.bgp_down);
+        for session in sessions.iter().filter(|session| !session.is_established()) {
+            let since = before.get(&session.peer).copied().unwrap_or(now);
+            self.bgp_down.insert(session.peer.clone(), since);
+            if since + BGP_GRACE <= now {
+                self.faults
+                    .raise(now, FaultReason::BgpSessionDown, Some(session.peer.clone()));
+            }
+        }
+        self.faults.clear(FaultReason::BgpSessionDown, |peer| {
+            !self.bgp_down.contains_key(peer)
         });
     }
 

@@ -22,6 +22,10 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const WRITE_BURST: u32 = 10;
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The number of BGP routes changes with every new Service. It may use only half of the bucket, so that the state of a
+/// session is not delayed.
+const ROUTES_DEBT: Duration = WRITE_INTERVAL.saturating_mul(WRITE_BURST / 2 - 1);
+
 /// The object to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Desired {
@@ -57,6 +61,11 @@ impl Writer {
             sleep(debt.saturating_sub(WRITE_INTERVAL * (WRITE_BURST - 1))).await;
             let current = desired.borrow_and_update().clone();
             if let Some(current) = current {
+                let debt = self.bucket_full_at.saturating_duration_since(Instant::now());
+                if debt > ROUTES_DEBT && self.differs_only_in_routes(&current) {
+                    let _due = timeout(debt - ROUTES_DEBT, latest::changed(&mut desired)).await;
+                    continue;
+                }
                 if let Err(error) = self.sync(current).await {
                     if !logged.contains(&error.reason) {
                         logged.push(error.reason);
@@ -72,6 +81,16 @@ impl Writer {
             }
             let _due = timeout(RESYNC_INTERVAL, latest::changed(&mut desired)).await;
         }
+    }
+
+    fn differs_only_in_routes(&self, desired: &Desired) -> bool {
+        self.written.as_ref().is_some_and(|(written, _)| {
+            let mut recounted = written.clone();
+            for (old, new) in recounted.report.bgp.iter_mut().zip(&desired.report.bgp) {
+                old.routes = new.routes;
+            }
+            written != desired && recounted == *desired
+        })
     }
 
     async fn sync(&mut self, desired: Desired) -> Result<(), ApiError> {

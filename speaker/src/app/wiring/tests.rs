@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
 
 use clap::Parser as _;
 use ferrolb_core::k8s::service::{ServiceKey, TrafficPolicy};
@@ -103,6 +102,7 @@ impl Node {
             metrics: None,
             timer: Timer::new().unwrap(),
             stopping: requested.clone(),
+            handover_delay: watch::Sender::default(),
             shutdown: requested.clone(),
             finish: requested,
         };

@@ -14,6 +14,7 @@ struct Fixture {
     nodes: BTreeMap<String, NodeInfo>,
     pooled: AddressSet,
     kernel: KernelView,
+    bgp: Vec<BgpSession>,
     sample: Sample,
     events: Observations,
     report: Option<NodeReport>,
@@ -57,6 +58,7 @@ impl Fixture {
                 answering_links: BTreeSet::new(),
                 node_ip: Some((ip(1), vec!["eth0".to_owned()])),
             },
+            bgp: Vec::new(),
             sample: Sample {
                 advertised: (ip(1), 7979).into(),
                 members: (2..=nodes).map(|host| format!("n{host}").into()).collect(),
@@ -91,6 +93,7 @@ impl Fixture {
                 patterns: BTreeSet::new(),
                 pooled: &self.pooled,
                 kernel: &self.kernel,
+                bgp: &self.bgp,
             };
             let (now, events) = (
                 Time::from_millis(self.second * 1000),
@@ -274,4 +277,27 @@ fn deleted_node_has_no_report() {
     fixture.nodes.remove("n1");
     fixture.run(1);
     assert_eq!(fixture.report, None);
+}
+
+#[test]
+fn bgp_session_is_a_fault_from_ten_seconds_down_until_it_is_up() {
+    let mut fixture = Fixture::running();
+    fixture.bgp.push(BgpSession::default());
+    "router".clone_into(&mut fixture.bgp[0].peer);
+    for (state, seconds, expected) in [
+        ("Connect", 10, vec![]),
+        ("Connect", 1, vec!["BGPSessionDown router"]),
+        ("Established", 1, vec![]),
+        ("Connect", 10, vec![]),
+    ] {
+        state.clone_into(&mut fixture.bgp[0].state);
+        fixture.run(seconds);
+        let report = fixture.report.as_ref().unwrap();
+        let faults = report
+            .faults
+            .iter()
+            .map(|it| format!("{} {}", it.reason, it.subjects.join(",")));
+        assert_eq!(faults.collect::<Vec<_>>(), expected);
+        assert_eq!(report.bgp, fixture.bgp);
+    }
 }

@@ -126,3 +126,24 @@ async fn limits_the_rate_of_node_state_writes() {
         3 * WRITE_INTERVAL.as_secs()
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn changing_route_counts_do_not_delay_the_state_of_a_session() {
+    let mk = |state: &str, routes: i64| {
+        let mut desired = mk_desired("a");
+        let session = json!([{"peer": "router", "address": "192.0.2.1", "state": state, "routes": routes}]);
+        desired.report.bgp = serde_json::from_value(session).unwrap();
+        Some(desired)
+    };
+    let script = Script::new().whenever(READ, stored("old", "1"));
+    let script = (0..=WRITE_BURST / 2).fold(script, |script, _| script.then(REPLACE, stored("a", "2")));
+    let (desired, began) = (start(&script), Instant::now());
+    for routes in 0..20 {
+        desired.send_replace(mk("Established", routes));
+        sleep(Duration::from_secs(1)).await;
+    }
+    desired.send_replace(mk("Connect", 0));
+    let requests = script.played().await.unwrap();
+    assert_eq!(requests.last().unwrap().body["bgp"][0]["state"], "Connect");
+    assert_eq!(began.elapsed().as_secs(), 20);
+}

@@ -122,3 +122,23 @@ async fn forgets_a_deleted_claim() {
     let script = Script::new().then(PATCH, Answer::Refusal(404, "NotFound"));
     write_epochs(&script, &[5]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn clears_a_conflict_without_a_desired_status() {
+    let (mut stale, mut cleared) = (mk_claim("10", 4, ""), mk_claim("11", 4, ""));
+    stale["status"] = json!({"conditions": [{
+        "type": "Conflict", "status": "True", "reason": "InUse", "message": "",
+        "lastTransitionTime": "2026-01-02T03:04:05Z",
+    }]});
+    cleared["status"] = json!({});
+    let script = Script::new().then(PATCH, Answer::Object(cleared));
+    let mut writer = Writer::new(script.client(), WriteMetrics::default());
+    let observed = Observed::of(&serde_json::from_value(stale).expect("a claim"));
+    writer.observe(vec![(vip(), Some(observed.into()))]);
+    writer.clear_conditions([vip()].into());
+    writer.advance().await;
+    writer.start_patches();
+    assert!(writer.is_idle());
+    let asked = script.played().await.expect("the script is followed");
+    assert_eq!(asked[0].body["status"], json!({"conditions": null}));
+}

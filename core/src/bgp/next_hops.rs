@@ -1,0 +1,199 @@
+//! Chooses the next hops of a node's routes, and enters floating next hops in the election.
+//!
+//! A floating next hop is elected like a VIP, under a claim that exists only in the speakers' cluster state. The claim
+//! requests a home node, as `ferrolb.io/move-to` does. That spreads the next hops one per node, and returns each to its
+//! node after a failure, with the usual damping.
+//!
+//! Homes depend only on API objects, so all speakers agree on them. A speaker without these claims refuses the offers
+//! and ignores the records, as it does for any claim that it has not seen.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::IpNet;
+
+use crate::bgp::config::Peer;
+use crate::bgp::plan::{Config, NextHops};
+use crate::bgp::routes::Attributes;
+use crate::k8s::node::NodeName;
+use crate::k8s::selector::Selector;
+use crate::k8s::service::{ServiceKey, TrafficPolicy};
+use crate::net::address::Family;
+use crate::net::interface::Interface;
+use crate::net::subnet::is_link_local;
+use crate::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, HolderInfo, NodeInfo};
+use crate::placement::eligibility::out_of_service;
+use crate::placement::rank::hash;
+
+/// The `MULTI_EXIT_DISC` of a node without a floating next hop. Routes without one count as 0 and are preferred.
+const BACKUP_METRIC: u32 = 100;
+
+/// Starts the pool name of a floating next hop's claim. No object's name contains a colon.
+const POOL_PREFIX: &str = "bgp:";
+
+/// Adds a claim for each floating next hop that has none, and returns these addresses.
+pub fn add_claims(config: &Config, cluster: &mut ClusterState) -> BTreeSet<IpAddr> {
+    // Routers on one segment can share their next hops.
+    let mut groups = BTreeMap::<_, Vec<&Peer>>::new();
+    for peer in config.peers.iter().filter(|peer| !peer.next_hops.is_empty()) {
+        groups.entry(&peer.next_hops).or_default().push(peer);
+    }
+    let mut added = BTreeSet::new();
+    for (addresses, peers) in groups {
+        let Some(first) = peers.first() else {
+            continue;
+        };
+        let pool = format!("{POOL_PREFIX}{}", first.name);
+        for family in Family::ALL {
+            let is_new = |address: &IpAddr| !cluster.claims.contains_key(address);
+            let of_family = addresses.iter().copied().filter(|it| Family::of(*it) == family);
+            let new: Vec<_> = of_family.filter(is_new).collect();
+            let mut homes = homes(&new, config, &peers, cluster);
+            for address in new {
+                let claim = claim(&pool, homes.remove(&address));
+                cluster.claims.insert(address, claim.into());
+                added.insert(address);
+            }
+        }
+        let advertisement = advertisement(&pool, &peers);
+        cluster.pools.insert(pool, vec![advertisement]);
+    }
+    added
+}
+
+/// Whether a claim is that of a floating next hop.
+pub(crate) fn is_floating(claim: &ClaimInfo) -> bool {
+    claim.pool.starts_with(POOL_PREFIX)
+}
+
+/// The floating next hops that a node answers for. Those at home come first, because the others will move on.
+pub fn answered(
+    peer: &Peer,
+    node: &NodeName,
+    cluster: &ClusterState,
+    is_answered: impl Fn(&IpAddr) -> bool,
+) -> Vec<IpAddr> {
+    let home = |address: &IpAddr| cluster.claims.get(address)?.move_to.as_ref();
+    let mut answered: Vec<_> = peer.next_hops.iter().copied().filter(is_answered).collect();
+    answered.sort_by_key(|address| home(address) != Some(node));
+    answered
+}
+
+/// A session's local address, and an address of the other family on the same interface.
+///
+/// An address that the Node lists is preferred, since it is not temporary. A single address may belong to a VIP.
+pub fn own_addresses(local: IpAddr, interfaces: &[Interface], node: Option<&NodeInfo>) -> Vec<IpAddr> {
+    let is_listed = |address: IpAddr| node.is_some_and(|node| node.addresses.contains(&address));
+    let other = interfaces
+        .iter()
+        .filter(|link| link.addresses.iter().any(|net| net.addr() == local))
+        .flat_map(|link| &link.addresses)
+        .filter(|net| Family::of(net.addr()) != Family::of(local) && !is_link_local(net.addr()))
+        .min_by_key(|net| Reverse((is_listed(net.addr()), net.prefix_len() < net.max_prefix_len())));
+    std::iter::once(local).chain(other.map(IpNet::addr)).collect()
+}
+
+/// The first floating next hop of each family, or else the node's own address.
+pub fn select(peer: &Peer, floating: &[IpAddr], own: &[IpAddr]) -> NextHops {
+    let select = |family: Family| {
+        let is_of_family = |address: &&IpAddr| Family::of(**address) == family;
+        if let Some(address) = floating.iter().find(is_of_family) {
+            return Some((family, Attributes::via(*address)));
+        }
+        let mut attributes = Attributes::via(*own.iter().find(is_of_family)?);
+        attributes.metric = peer.next_hops.iter().find(is_of_family).map(|_| BACKUP_METRIC);
+        Some((family, attributes))
+    };
+    Family::ALL.into_iter().filter_map(select).collect()
+}
+
+/// The default BGP identifier: the node's own IPv4 address, or else a hash of its name (RFC 6286).
+pub fn router_id(own: &[IpAddr], node: &NodeName) -> Ipv4Addr {
+    let ipv4 = own.iter().find_map(|address| match address {
+        IpAddr::V4(address) => Some(*address),
+        IpAddr::V6(_) => None,
+    });
+    ipv4.unwrap_or_else(|| {
+        let [first, b, c, d, ..] = hash(Ipv4Addr::UNSPECIFIED.into(), node).to_be_bytes();
+        // Some routers reject an identifier that is not a unicast address.
+        Ipv4Addr::new(128 + first % 64, b, c, d)
+    })
+}
+
+/// Gives each node at most one address.
+///
+/// The first round includes the nodes that are out of service, so that a drain or a failure affects no other node's
+/// address. Their addresses then go to the nodes that got none.
+fn homes(
+    addresses: &[IpAddr],
+    config: &Config,
+    peers: &[&Peer],
+    cluster: &ClusterState,
+) -> BTreeMap<IpAddr, NodeName> {
+    let advertises = |node: &NodeInfo| {
+        let mut peers = peers.iter();
+        peers.any(|peer| config.advertisements_of(node, peer).next().is_some())
+    };
+    let is_in_service = |name: &NodeName| {
+        let node = cluster.nodes.get(name);
+        node.is_some_and(|node| node.ready && !node.network_unavailable && out_of_service(node).is_none())
+    };
+    let mut pairs = Vec::new();
+    for (name, _) in cluster.nodes.iter().filter(|(_, node)| advertises(node)) {
+        pairs.extend(addresses.iter().map(|it| (hash(*it, name), *it, name)));
+    }
+    pairs.sort_unstable();
+    let mut homes = BTreeMap::new();
+    assign(&pairs, &mut homes);
+    homes.retain(|_, node| is_in_service(node));
+    pairs.retain(|(_, _, node)| is_in_service(node));
+    assign(&pairs, &mut homes);
+    homes
+}
+
+/// Accepts each pair whose address and node are both free. As in rendezvous hashing, few change with the nodes.
+fn assign(pairs: &[(u64, IpAddr, &NodeName)], homes: &mut BTreeMap<IpAddr, NodeName>) {
+    let mut taken: BTreeSet<NodeName> = homes.values().cloned().collect();
+    for &(_, address, node) in pairs {
+        if !homes.contains_key(&address) && taken.insert(node.clone()) {
+            homes.insert(address, node.clone());
+        }
+    }
+}
+
+fn claim(pool: &str, home: Option<NodeName>) -> ClaimInfo {
+    ClaimInfo {
+        // Version 0 leaves no tombstone, which would block the address if it is configured again.
+        version: 0,
+        pool: pool.to_owned(),
+        holders: vec![HolderInfo {
+            service: ServiceKey::new("", pool),
+            traffic_policy: TrafficPolicy::Cluster,
+            advertisements: vec![pool.to_owned()],
+        }],
+        detects_conflicts: true,
+        status_epoch: 0,
+        status_owner: None,
+        move_to: home,
+    }
+}
+
+/// Selects the nodes of any of the peers.
+fn advertisement(pool: &str, peers: &[&Peer]) -> Advertisement {
+    let selectors = peers
+        .iter()
+        .flat_map(|peer| match peer.node_selectors.as_slice() {
+            [] => vec![Selector::default()],
+            selectors => selectors.to_vec(),
+        });
+    Advertisement {
+        name: pool.to_owned(),
+        node_selectors: selectors.collect(),
+        interfaces: Vec::new(),
+        preferred_nodes: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

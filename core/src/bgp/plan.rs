@@ -1,0 +1,263 @@
+//! Decides which routes a node advertises to a router.
+//!
+//! There is no election: every node that may serve a VIP advertises it. Eligibility is the same as for layer 2, and
+//! considers the nodes of all routers, so that a drain also works where each node has a router of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+
+use crate::bgp::config::{Advertisement, Peer};
+use crate::bgp::routes::{Attributes, Routes};
+use crate::k8s::node::NodeName;
+use crate::k8s::selector::Labels;
+use crate::k8s::service::TrafficPolicy;
+use crate::net::address::Family;
+use crate::placement::cluster_state::{ClaimInfo, ClusterState, NodeInfo};
+use crate::placement::eligibility::Eligibility;
+
+/// The local preference of an advertisement that sets none.
+const DEFAULT_LOCAL_PREFERENCE: u32 = 100;
+
+/// The running speakers, including the local one, and whether each node's service proxy is healthy.
+pub type Speakers = BTreeMap<NodeName, bool>;
+
+/// The next hop and metric for each IP family that has a next hop.
+pub type NextHops = BTreeMap<Family, Attributes>;
+
+/// The BGP configuration of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Config {
+    /// The routers, ordered by name.
+    pub peers: Vec<Peer>,
+    /// The advertisements.
+    pub advertisements: Vec<Advertisement>,
+    /// The labels of each pool. A pool that is not here is not advertised.
+    pub pools: BTreeMap<String, Labels>,
+}
+
+/// What one node advertises to one router.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Plan {
+    /// The routes.
+    pub routes: Routes,
+    /// The families whose VIPs are left out for lack of a next hop.
+    pub without_next_hop: BTreeSet<Family>,
+}
+
+/// Plans routes from one snapshot.
+#[derive(Debug)]
+pub struct Planner<'a> {
+    cluster: &'a ClusterState,
+    speakers: &'a Speakers,
+    /// By pool.
+    exports: BTreeMap<(&'a str, Family), Vec<Export<'a>>>,
+    node_addresses: BTreeSet<IpAddr>,
+}
+
+/// An advertisement, and one of the routers that it selects.
+#[derive(Clone, Copy, Debug)]
+struct Export<'a> {
+    advertisement: &'a Advertisement,
+    peer: &'a Peer,
+}
+
+/// A VIP that an advertisement covers.
+#[derive(Clone, Copy)]
+struct Vip<'a> {
+    eligibility: Eligibility<'a>,
+    exports: &'a [Export<'a>],
+}
+
+impl Config {
+    /// Whether an advertisement selects a pool.
+    pub fn advertises(&self, pool: &str) -> bool {
+        self.pools.get(pool).is_some_and(|labels| {
+            let mut advertisements = self.advertisements.iter();
+            advertisements.any(|it| it.pools.includes(pool, labels))
+        })
+    }
+
+    /// The advertisements that a node sends to a router.
+    pub fn advertisements_of<'a>(
+        &'a self,
+        node: &'a NodeInfo,
+        peer: &'a Peer,
+    ) -> impl Iterator<Item = &'a Advertisement> {
+        self.exports_to(peer)
+            .filter(move |export| export.selects(node))
+            .map(|export| export.advertisement)
+    }
+
+    fn exports_to<'a>(&'a self, peer: &'a Peer) -> impl Iterator<Item = Export<'a>> {
+        let advertisements = self.advertisements.iter();
+        advertisements
+            .filter(move |it| it.peers.includes(&peer.name, &peer.labels))
+            .map(move |advertisement| Export { advertisement, peer })
+    }
+}
+
+impl<'a> Planner<'a> {
+    /// Creates a planner. It uses the claims, Nodes and endpoints of `cluster`.
+    pub fn new(config: &'a Config, cluster: &'a ClusterState, speakers: &'a Speakers) -> Self {
+        let mut exports = BTreeMap::<_, Vec<_>>::new();
+        for export in config.peers.iter().flat_map(|peer| config.exports_to(peer)) {
+            for (pool, labels) in &config.pools {
+                if export.advertisement.pools.includes(pool, labels) {
+                    for family in &export.peer.families {
+                        exports.entry((pool.as_str(), *family)).or_default().push(export);
+                    }
+                }
+            }
+        }
+        let addresses = cluster.nodes.values().flat_map(|node| &node.addresses);
+        Self {
+            cluster,
+            speakers,
+            exports,
+            node_addresses: addresses.copied().collect(),
+        }
+    }
+
+    /// The routes of a node for a router.
+    pub fn plan(&self, node: &NodeName, peer: &Peer, next_hops: &NextHops) -> Plan {
+        let (mut plan, mut interned) = (Plan::default(), BTreeSet::new());
+        for vip in self.vips() {
+            let family = Family::of(vip.eligibility.vip);
+            for advertisement in self.advertised(vip, node, |to| to.name == peer.name) {
+                let Some(next_hop) = next_hops.get(&family) else {
+                    plan.without_next_hop.insert(family);
+                    continue;
+                };
+                for prefix in vip.prefixes(advertisement) {
+                    let merged = merge(next_hop, advertisement, plan.routes.get(&prefix));
+                    plan.routes.insert(prefix, intern(&mut interned, merged));
+                }
+            }
+        }
+        plan
+    }
+
+    /// Removes the routes that the router also gets from another running speaker. Peers with the same address are one
+    /// router.
+    pub fn remove_redundant(&self, node: &NodeName, peer: &Peer, routes: &mut Routes) {
+        let is_same_router = |to: &Peer| to.address.ip() == peer.address.ip();
+        for vip in self.vips() {
+            for other in self.speakers.keys().filter(|other| *other != node) {
+                let mut prefixes = vip.exports.iter().flat_map(|it| vip.prefixes(it.advertisement));
+                if !prefixes.any(|prefix| routes.contains_key(&prefix)) {
+                    break;
+                }
+                let advertised = self.advertised(vip, other, is_same_router);
+                for prefix in advertised.into_iter().flat_map(|it| vip.prefixes(it)) {
+                    routes.remove(&prefix);
+                }
+            }
+        }
+    }
+
+    fn vips(&self) -> impl Iterator<Item = Vip<'_>> {
+        self.cluster.claims.iter().filter_map(|(&vip, claim)| {
+            let exports = self.exports.get(&(claim.pool.as_str(), Family::of(vip)))?;
+            let host = self.node_addresses.get(&vip);
+            let eligibility = Eligibility {
+                cluster: self.cluster,
+                vip,
+                claim,
+                host: host.and_then(|address| self.cluster.node_with_address(*address)),
+            };
+            (!claim.holders.is_empty()).then_some(Vip { eligibility, exports })
+        })
+    }
+
+    /// The advertisements under which a node sends a VIP to some of the routers.
+    fn advertised<'v>(
+        &self,
+        vip: Vip<'v>,
+        node: &NodeName,
+        is_receiver: impl Fn(&Peer) -> bool,
+    ) -> Vec<&'v Advertisement> {
+        let info = self.cluster.nodes.get(node).filter(|_| self.serves(vip, node));
+        let exports = vip.exports.iter();
+        exports
+            .filter(|export| is_receiver(export.peer) && info.is_some_and(|info| export.selects(info)))
+            .map(|export| export.advertisement)
+            .collect()
+    }
+
+    /// A node with an unhealthy proxy is the last resort.
+    fn serves(&self, vip: Vip<'_>, node: &NodeName) -> bool {
+        let mut healthy = self.speakers.iter().filter(|(_, is_healthy)| **is_healthy);
+        self.is_eligible(vip, node)
+            && (self.speakers.get(node) == Some(&true)
+                || !healthy.any(|(other, _)| self.is_eligible(vip, other)))
+    }
+
+    fn is_eligible(&self, vip: Vip<'_>, node: &NodeName) -> bool {
+        let is_selected = |node: &NodeInfo| vip.exports.iter().any(|export| export.selects(node));
+        // An endpoint on a node that does not advertise cannot replace a terminating one.
+        let is_live = |node: &NodeName| {
+            self.speakers.contains_key(node) && self.cluster.nodes.get(node).is_some_and(is_selected)
+        };
+        vip.eligibility.check(node, is_selected, is_live).is_ok()
+    }
+}
+
+impl Export<'_> {
+    fn selects(self, node: &NodeInfo) -> bool {
+        self.peer.selects_node(&node.labels) && self.advertisement.selects_node(&node.labels)
+    }
+}
+
+impl Vip<'_> {
+    /// With policy Local, the host route keeps the traffic away from the other nodes that advertise the aggregate.
+    fn prefixes(self, advertisement: &Advertisement) -> impl Iterator<Item = IpNet> + use<> {
+        let Eligibility { vip, claim, .. } = self.eligibility;
+        let length = match Family::of(vip) {
+            Family::V4 => advertisement.aggregation_length_v4,
+            Family::V6 => advertisement.aggregation_length_v6,
+        };
+        let host = IpNet::from(vip);
+        let aggregate = IpNet::new(vip, length).map_or(host, |prefix| prefix.trunc());
+        std::iter::once(aggregate).chain((aggregate != host && is_local(claim)).then_some(host))
+    }
+}
+
+fn is_local(claim: &ClaimInfo) -> bool {
+    let mut holders = claim.holders.iter();
+    holders.any(|holder| holder.traffic_policy == TrafficPolicy::Local)
+}
+
+/// The attributes of an advertisement's route, combined with those that the prefix already has.
+fn merge(
+    next_hop: &Attributes,
+    advertisement: &Advertisement,
+    known: Option<&Arc<Attributes>>,
+) -> Attributes {
+    let preferences = known.map(|known| known.local_preference).into_iter();
+    let communities = known.into_iter().flat_map(|known| &known.communities);
+    Attributes {
+        local_preference: preferences
+            .chain([advertisement.local_preference])
+            .max_by_key(|preference| preference.unwrap_or(DEFAULT_LOCAL_PREFERENCE))
+            .flatten(),
+        communities: communities.chain(&advertisement.communities).copied().collect(),
+        ..*next_hop
+    }
+}
+
+fn intern(interned: &mut BTreeSet<Arc<Attributes>>, attributes: Attributes) -> Arc<Attributes> {
+    if let Some(known) = interned.get(&attributes) {
+        return Arc::clone(known);
+    }
+    let attributes = Arc::new(attributes);
+    interned.insert(Arc::clone(&attributes));
+    attributes
+}
+
+#[cfg(test)]
+mod tests;

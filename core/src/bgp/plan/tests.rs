@@ -1,0 +1,257 @@
+//! Plans the routes of three nodes.
+
+use super::*;
+use crate::bgp::routes::Community;
+use crate::k8s::selector::{Requirement, Selector};
+use crate::placement::cluster_state::EndpointState::{self, Ready, Terminating};
+use crate::placement::eligibility::EXCLUDE_LABEL;
+use crate::simulator::fixtures::{mk_claim, mk_cluster, mk_node, mk_service, mk_vip as vip};
+
+const HOST: &str = "192.0.2.100/32";
+const AGGREGATE: &str = "192.0.2.0/24";
+
+type Edit = fn(&mut World);
+
+/// One router, one advertisement and one VIP. Each node has its name as a label.
+struct World {
+    config: Config,
+    cluster: ClusterState,
+    speakers: Speakers,
+}
+
+fn only(node: usize) -> Vec<Selector> {
+    let requirements = vec![Requirement::Exists(mk_node(node).to_string())];
+    vec![Selector { requirements }]
+}
+
+fn mk_peer(name: &str, host: u8) -> Peer {
+    Peer::new(name, [10, 0, 0, host].into(), 64512, 64513)
+}
+
+impl World {
+    fn new(edit: Edit) -> Self {
+        let mut world = Self {
+            config: Config {
+                peers: vec![mk_peer("router", 1)],
+                advertisements: vec![Advertisement::new("all")],
+                pools: [("home".to_owned(), Labels::new())].into(),
+            },
+            cluster: mk_cluster((0..3).map(mk_node), [vip(0)].into_iter()),
+            speakers: (0..3).map(|node| (mk_node(node), true)).collect(),
+        };
+        for (name, node) in &mut world.cluster.nodes {
+            node.labels.insert(name.to_string(), String::new());
+        }
+        edit(&mut world);
+        world
+    }
+
+    fn node(&mut self, node: usize) -> &mut NodeInfo {
+        self.cluster.nodes.get_mut(&mk_node(node)).unwrap()
+    }
+
+    fn claim(&mut self, address: IpAddr) -> &mut ClaimInfo {
+        let claim = self.cluster.claims.entry(address);
+        Arc::make_mut(claim.or_insert_with(|| mk_claim(address)))
+    }
+
+    fn advertisement(&mut self) -> &mut Advertisement {
+        &mut self.config.advertisements[0]
+    }
+
+    fn make_local(&mut self, address: IpAddr, endpoints: &[(usize, EndpointState)]) {
+        self.claim(address).holders[0].traffic_policy = TrafficPolicy::Local;
+        let hosts = endpoints.iter().map(|(node, state)| (mk_node(*node), *state));
+        let services = self.cluster.local_endpoints.entry(Family::V4).or_default();
+        services.insert(mk_service(address), hosts.collect());
+    }
+
+    fn make_unhealthy(&mut self, nodes: &[usize]) {
+        self.speakers
+            .extend(nodes.iter().map(|node| (mk_node(*node), false)));
+    }
+
+    /// Gives the first node a peer of its own, and the second node another.
+    fn split_peers(&mut self, second_router: u8) {
+        self.config.peers.push(mk_peer("second", second_router));
+        self.config.peers[0].node_selectors = only(0);
+        self.config.peers[1].node_selectors = only(1);
+    }
+
+    fn planner(&self) -> Planner<'_> {
+        Planner::new(&self.config, &self.cluster, &self.speakers)
+    }
+
+    /// The plan for the first peer, with only an IPv4 next hop.
+    fn plan(&self, node: usize) -> Plan {
+        let next_hops = [(Family::V4, Attributes::via([10, 0, 0, 2].into()))].into();
+        self.planner()
+            .plan(&mk_node(node), &self.config.peers[0], &next_hops)
+    }
+
+    fn advertisers(&self) -> Vec<usize> {
+        (0..3)
+            .filter(|node| !self.plan(*node).routes.is_empty())
+            .collect()
+    }
+}
+
+fn prefixes(routes: &Routes) -> Vec<String> {
+    routes.keys().map(ToString::to_string).collect()
+}
+
+fn check_advertisers(cases: &[(Edit, &[usize])]) {
+    for (number, (edit, expected)) in cases.iter().enumerate() {
+        assert_eq!(World::new(*edit).advertisers(), *expected, "case {number}");
+    }
+}
+
+#[test]
+fn selectors_choose_nodes_peers_and_pools() {
+    check_advertisers(&[
+        (|_| {}, &[0, 1, 2]),
+        (|it| it.config.peers[0].node_selectors = only(1), &[1]),
+        (|it| it.advertisement().node_selectors = only(2), &[2]),
+        (|it| it.advertisement().peers.names = ["other".into()].into(), &[]),
+        (|it| it.advertisement().pools.names = ["other".into()].into(), &[]),
+        (|it| it.advertisement().pools.selectors = only(0), &[]),
+        (
+            |it| {
+                it.advertisement().pools.selectors = only(0);
+                let labels = it.node(0).labels.clone();
+                it.config.pools.insert("home".into(), labels);
+            },
+            &[0, 1, 2],
+        ),
+        (|it| it.config.peers[0].families = [Family::V6].into(), &[]),
+        (|it| it.config.pools.clear(), &[]),
+        (|it| it.claim(vip(0)).holders.clear(), &[]),
+    ]);
+}
+
+#[test]
+fn a_node_out_of_service_is_the_last_resort() {
+    check_advertisers(&[
+        (|it| it.node(0).is_drained = true, &[1, 2]),
+        (|it| it.node(0).network_unavailable = true, &[1, 2]),
+        (
+            |it| it.node(1).labels = [(EXCLUDE_LABEL.into(), String::new())].into(),
+            &[0, 2],
+        ),
+        (
+            |it| {
+                it.node(0).is_drained = true;
+                it.advertisement().node_selectors = only(0);
+            },
+            &[0],
+        ),
+        (
+            |it| {
+                it.node(0).is_drained = true;
+                it.split_peers(9);
+            },
+            &[],
+        ),
+        (|it| it.make_unhealthy(&[0, 1]), &[2]),
+        (|it| it.make_unhealthy(&[0, 1, 2]), &[0, 1, 2]),
+        (
+            |it| {
+                it.make_unhealthy(&[0]);
+                it.make_local(vip(0), &[(0, Ready)]);
+            },
+            &[0],
+        ),
+        (|it| it.node(2).addresses = [vip(0)].into(), &[2]),
+    ]);
+}
+
+#[test]
+fn policy_local_needs_an_endpoint() {
+    check_advertisers(&[
+        (|it| it.make_local(vip(0), &[(0, Ready), (2, Ready)]), &[0, 2]),
+        (|it| it.make_local(vip(0), &[]), &[0, 1, 2]),
+        (|it| it.make_local(vip(0), &[(0, Terminating), (1, Ready)]), &[1]),
+        (
+            |it| {
+                it.make_local(vip(0), &[(0, Terminating), (1, Ready)]);
+                it.advertisement().node_selectors = only(0);
+            },
+            &[0],
+        ),
+    ]);
+}
+
+#[test]
+fn a_local_vip_in_an_aggregate_also_gets_a_host_route() {
+    let world = World::new(|it| {
+        it.advertisement().aggregation_length_v4 = 24;
+        it.claim(vip(1));
+        it.make_local(vip(0), &[(0, Ready)]);
+    });
+    assert_eq!(prefixes(&world.plan(0).routes), [AGGREGATE, HOST]);
+    assert_eq!(prefixes(&world.plan(1).routes), [AGGREGATE]);
+}
+
+#[test]
+fn advertisements_of_one_prefix_merge_and_share_attributes() {
+    let communities = [Community::Standard(1), Community::Large(1, 2, 3)];
+    for (preferences, expected) in [
+        ([Some(200), Some(50)], Some(200)),
+        ([None, Some(150)], Some(150)),
+        ([None, Some(50)], None),
+    ] {
+        let mut world = World::new(|it| {
+            it.claim(vip(1));
+            it.config.advertisements.push(Advertisement::new("second"));
+        });
+        for (number, advertisement) in world.config.advertisements.iter_mut().enumerate() {
+            advertisement.local_preference = preferences[number];
+            advertisement.communities = [communities[number]].into();
+        }
+        let routes: Vec<_> = world.plan(0).routes.into_values().collect();
+        assert_eq!(routes[0].local_preference, expected);
+        assert_eq!(routes[0].communities, BTreeSet::from(communities));
+        assert!(Arc::ptr_eq(&routes[0], &routes[1]));
+    }
+}
+
+#[test]
+fn reports_a_family_without_a_next_hop_only_if_it_has_vips() {
+    assert!(World::new(|_| {}).plan(0).without_next_hop.is_empty());
+    let world = World::new(|it| {
+        it.claim("2001:db8::1".parse().unwrap());
+    });
+    let plan = world.plan(0);
+    assert_eq!(plan.without_next_hop, BTreeSet::from([Family::V6]));
+    assert_eq!(prefixes(&plan.routes), [HOST]);
+}
+
+#[test]
+fn a_stopping_speaker_keeps_the_routes_that_no_other_node_advertises() {
+    let cases: [(Edit, &[&str]); 8] = [
+        (|_| {}, &[]),
+        (|it| it.speakers.retain(|node, _| *node == mk_node(0)), &[HOST]),
+        (|it| it.make_unhealthy(&[1, 2]), &[HOST]),
+        (|it| it.make_local(vip(0), &[(0, Ready)]), &[HOST]),
+        (|it| it.make_local(vip(0), &[(0, Ready), (2, Ready)]), &[]),
+        (|it| it.split_peers(1), &[]),
+        (|it| it.split_peers(9), &[HOST]),
+        (
+            |it| {
+                it.advertisement().aggregation_length_v4 = 24;
+                it.make_local(vip(0), &[(0, Ready)]);
+                it.make_local(vip(1), &[(1, Ready)]);
+            },
+            &[HOST],
+        ),
+    ];
+    for (number, (edit, expected)) in cases.into_iter().enumerate() {
+        let world = World::new(edit);
+        let mut routes = world.plan(0).routes;
+        assert!(!routes.is_empty(), "case {number}");
+        world
+            .planner()
+            .remove_redundant(&mk_node(0), &world.config.peers[0], &mut routes);
+        assert_eq!(prefixes(&routes), expected, "case {number}");
+    }
+}

@@ -1,0 +1,187 @@
+//! BGP's part of the API thread: adapts the election's cluster state, feeds the BGP thread and reports its sessions.
+//!
+//! ```text
+//!  BGPPeers (, BGPAdvertisements, the Secret) --+--> floating next hops in, BGP-only VIPs out --> election
+//!  ApiIndex ------------------------------------+--> Snapshot --> BGP thread --> Statuses --> NodeState
+//! ```
+
+mod objects;
+mod pools;
+mod sessions;
+#[cfg(test)]
+mod tests;
+mod watched;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ferrolb_core::bgp::next_hops;
+use ferrolb_core::bgp::plan::Config;
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::placement::cluster_state::{ClaimInfo, ClusterState};
+use ferrolb_crds::node_state::BgpSession;
+use ferrolb_runtime::readiness::Guard;
+use tokio::time::{Instant, timeout_at};
+
+pub(super) use self::objects::Objects;
+use self::pools::Pools;
+pub(super) use self::sessions::Sessions;
+use super::index::ApiIndex;
+use super::until;
+use crate::bgp::Snapshot;
+use crate::source::Reports;
+
+/// How long a starting speaker stays unready for its sessions, once it has the cluster state.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Bgp {
+    node: NodeName,
+    objects: Objects,
+    pools: Pools,
+    sessions: Sessions,
+    /// The pools that only BGP advertises.
+    exclusive: BTreeSet<String>,
+    /// The floating next hops in the election.
+    next_hops: BTreeSet<IpAddr>,
+    /// Keeps a rolling upgrade from stopping the next speaker before this one has sent its routes.
+    guard: Guard,
+    startup: Startup,
+}
+
+#[derive(Clone, Copy)]
+enum Startup {
+    Listing,
+    Until(Instant),
+    Over,
+}
+
+impl Bgp {
+    pub(super) fn new(node: NodeName, objects: Objects, sessions: Sessions, guard: Guard) -> Self {
+        Self {
+            node,
+            objects,
+            pools: Pools::default(),
+            sessions,
+            exclusive: BTreeSet::new(),
+            next_hops: BTreeSet::new(),
+            guard,
+            startup: Startup::Listing,
+        }
+    }
+
+    /// Runs the watches and timers until [`Self::apply`] is due. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        loop {
+            let deadline = match self.startup {
+                Startup::Until(deadline) => Some(deadline),
+                Startup::Listing | Startup::Over => None,
+            };
+            let started = async {
+                match deadline {
+                    Some(deadline) => timeout_at(deadline, self.sessions.synced()).await.is_ok(),
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = self.objects.changed() => return,
+                () = until(self.pools.next_expiry()) => return self.pools.expire(Instant::now()),
+                _is_synced = started => {
+                    self.guard.ready();
+                    self.startup = Startup::Over;
+                }
+            }
+        }
+    }
+
+    /// Passes a new snapshot to the sessions, and turns it into the election's.
+    pub(super) fn apply(&mut self, cluster: &mut ClusterState, index: &ApiIndex) {
+        if !cluster.complete {
+            return;
+        }
+        if let Startup::Listing = self.startup {
+            self.startup = Startup::Until(Instant::now() + STARTUP_TIMEOUT);
+        }
+        let targets = self.objects.targets(cluster.nodes.get(&self.node));
+        let Some(config) = self.config(index) else {
+            return;
+        };
+        let exclusive = self.pools.without_layer2().filter(|pool| config.advertises(pool));
+        self.exclusive = exclusive.map(str::to_owned).collect();
+        self.next_hops = next_hops::add_claims(&config, cluster);
+        self.sessions.update(Snapshot {
+            config,
+            cluster: if targets.is_empty() {
+                ClusterState::default()
+            } else {
+                cluster.clone()
+            },
+            targets,
+        });
+        if !self.exclusive.is_empty() {
+            // An owner in the status first withdraws and clears it, as for any pool without `layer2` entries.
+            cluster
+                .claims
+                .retain(|_, claim| claim.status_owner.is_some() || !self.is_exclusive(claim));
+        }
+    }
+
+    /// `None` until it is known.
+    fn config(&mut self, index: &ApiIndex) -> Option<Config> {
+        let mut config = self.objects.config()?;
+        if config.peers.is_empty() {
+            self.pools = Pools::default();
+        } else {
+            self.pools.update(Instant::now(), index.pools());
+            config.pools = self.pools.labels();
+        }
+        Some(config)
+    }
+
+    /// Whether only BGP advertises a VIP, so that it needs no owner.
+    pub(super) fn is_exclusive(&self, claim: &ClaimInfo) -> bool {
+        !claim.holders.is_empty() && self.exclusive.contains(&claim.pool)
+    }
+
+    /// The BGP-only claims whose conditions from layer 2 this speaker must remove. That falls to the speaker that writes
+    /// diagnoses, or an older one in that role would keep restoring them.
+    pub(super) fn outdated_claims(&self, index: &ApiIndex) -> BTreeSet<IpAddr> {
+        if self.exclusive.is_empty() || !self.sessions.is_reporter() {
+            return BTreeSet::new();
+        }
+        index.with_speaker_conditions(|claim| self.is_exclusive(claim))
+    }
+
+    /// Drops the reports about floating next hops, which have no status. The announcer logs their conflicts.
+    pub(super) fn filter_reports(&self, reports: &mut Reports) {
+        for address in &self.next_hops {
+            let desired = reports.get_mut(address).and_then(Option::take);
+            if let Some(diagnosis) = desired.as_ref().and_then(|desired| desired.diagnosis.as_ref()) {
+                tracing::warn!(
+                    event = "bgp_next_hop_unowned",
+                    %address,
+                    reason = diagnosis.reason,
+                    fix = "list only addresses in the subnet of the nodes that the BGPPeer selects in spec.nextHops",
+                    "No node can answer for a floating next hop"
+                );
+            }
+        }
+    }
+
+    /// The sessions, for the NodeState and `/debug/state`.
+    pub(super) fn report(&self) -> Vec<BgpSession> {
+        let mut sessions = self.sessions.report();
+        self.objects.report_invalid(&mut sessions);
+        sessions
+    }
+
+    /// Call it periodically, to retry a thread that failed to start.
+    pub(super) fn tick(&mut self) {
+        self.sessions.start_if_needed();
+    }
+
+    /// Waits until the sessions are closed after a shutdown request.
+    pub(super) async fn stopped(self) {
+        self.sessions.stopped().await;
+    }
+}

@@ -1,0 +1,146 @@
+//! The API thread's end of the BGP thread, which starts with the first peer that selects this node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ferrolb_core::bgp::bfd;
+use ferrolb_core::bgp::config::Peer;
+use ferrolb_core::bgp::next_hops;
+use ferrolb_core::bgp::session::State;
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_crds::node_state::BgpSession;
+use ferrolb_runtime::latest;
+use ferrolb_runtime::shutdown::Shutdown;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::sync::watch;
+
+use crate::announcer::answering::Answering;
+use crate::api::HANDOVER_DELAY;
+use crate::bgp::{self, BgpMetrics, Inputs, Snapshot, Statuses};
+use crate::netlink::InterfacesWatch;
+use crate::source::{Members, SourcePorts};
+
+pub(in crate::api) struct Sessions {
+    node: NodeName,
+    metrics: BgpMetrics,
+    snapshot: watch::Sender<Arc<Snapshot>>,
+    has_snapshot: bool,
+    statuses: watch::Sender<Statuses>,
+    /// Resolves when the thread has ended.
+    thread: Option<oneshot::Receiver<()>>,
+    members: watch::Sender<Members>,
+    /// Keeps `members` current while there is a peer.
+    subscription: Option<watch::Receiver<Members>>,
+    handover_delay: watch::Sender<Duration>,
+    interfaces: InterfacesWatch,
+    answering: watch::Receiver<Answering>,
+    stopping: Shutdown,
+}
+
+impl Sessions {
+    pub(in crate::api) fn new(node: NodeName, ports: &SourcePorts, metrics: BgpMetrics) -> Self {
+        Self {
+            node,
+            metrics,
+            snapshot: watch::Sender::default(),
+            has_snapshot: false,
+            statuses: watch::Sender::default(),
+            thread: None,
+            members: ports.members.clone(),
+            subscription: None,
+            handover_delay: ports.handover_delay.clone(),
+            interfaces: ports.interfaces.clone(),
+            answering: ports.answering.clone(),
+            stopping: ports.stopping.clone(),
+        }
+    }
+
+    pub(super) fn update(&mut self, snapshot: Snapshot) {
+        self.subscription = (!snapshot.config.peers.is_empty()).then(|| self.members.subscribe());
+        let floats = snapshot.targets.values().any(|it| !it.peer.next_hops.is_empty());
+        self.handover_delay
+            .send_replace(if floats { HANDOVER_DELAY } else { Duration::ZERO });
+        self.snapshot.send_replace(Arc::new(snapshot));
+        self.has_snapshot = true;
+        self.start_if_needed();
+    }
+
+    pub(super) fn start_if_needed(&mut self) {
+        self.thread
+            .take_if(|thread| thread.try_recv() != Err(TryRecvError::Empty));
+        if self.thread.is_some() || self.stopping.is_requested() || self.snapshot.borrow().targets.is_empty()
+        {
+            return;
+        }
+        let inputs = Inputs {
+            node: self.node.clone(),
+            snapshot: self.snapshot.subscribe(),
+            members: self.members.subscribe(),
+            interfaces: self.interfaces.clone(),
+            answering: self.answering.clone(),
+            stopping: self.stopping.clone(),
+            probe_port: bgp::PROBE_PORT,
+        };
+        let started = bgp::start(inputs, self.statuses.clone(), self.metrics.clone());
+        self.thread = started.inspect_err(bgp::log_failed_start).ok();
+    }
+
+    pub(super) fn is_reporter(&self) -> bool {
+        let subscription = self.subscription.as_ref();
+        subscription.is_some_and(|members| members.borrow().is_reporter)
+    }
+
+    /// Waits until the peers are known and every session has sent its routes. Cancel safe.
+    pub(super) async fn synced(&self) {
+        let mut statuses = self.statuses.subscribe();
+        while !self.is_synced() {
+            latest::changed(&mut statuses).await;
+        }
+    }
+
+    fn is_synced(&self) -> bool {
+        let (snapshot, statuses) = (self.snapshot.borrow(), self.statuses.borrow());
+        let is_synced = |name: &String| statuses.get(name).is_some_and(|status| status.is_synced);
+        self.has_snapshot && snapshot.targets.keys().all(is_synced)
+    }
+
+    pub(super) fn report(&self) -> Vec<BgpSession> {
+        let snapshot = Arc::clone(&self.snapshot.borrow());
+        let targets = snapshot.targets.values();
+        targets
+            .map(|target| self.describe(&target.peer, &snapshot))
+            .collect()
+    }
+
+    fn describe(&self, peer: &Peer, snapshot: &Snapshot) -> BgpSession {
+        let mut session = BgpSession::default();
+        session.peer.clone_from(&peer.name);
+        session.address = peer.address.ip().to_string();
+        if let Some(node) = snapshot.cluster.nodes.get(&self.node) {
+            let advertisements = snapshot.config.advertisements_of(node, peer);
+            session.advertisements = advertisements.map(|it| it.name.clone()).collect();
+        }
+        let answered = next_hops::answered(peer, &self.node, &snapshot.cluster, |address| {
+            self.answering.borrow().contains_key(address)
+        });
+        session.next_hops = answered.iter().map(ToString::to_string).collect();
+        let Some(status) = self.statuses.borrow().get(&peer.name).cloned() else {
+            State::Idle.as_str().clone_into(&mut session.state);
+            session.bfd = peer.bfd.map(|_| bfd::State::Down.as_str().to_owned());
+            return session;
+        };
+        status.state.as_str().clone_into(&mut session.state);
+        session.families = status.families.iter().map(|it| it.as_str().to_owned()).collect();
+        session.routes = i64::try_from(status.routes).unwrap_or(i64::MAX);
+        session.bfd = status.bfd.map(|state| state.as_str().to_owned());
+        session.last_error = status.failure.as_ref().map(bgp::error_of);
+        session
+    }
+
+    pub(super) async fn stopped(self) {
+        if let Some(thread) = self.thread {
+            // An error means that it has ended too.
+            let _ended = thread.await;
+        }
+    }
+}

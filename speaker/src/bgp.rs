@@ -1,0 +1,103 @@
+//! The BGP thread: one task per peer, each with its own connection.
+//!
+//! ```text
+//!  API thread ------- Snapshot ---------------+
+//!  protocol thread -- Members, Answering, ----+--> peer task <--> router
+//!                     Interfaces                       |
+//!  API thread <------ Statuses ------------------------+
+//! ```
+//!
+//! All channels keep only their latest value, so no other thread ever waits for a router.
+
+mod bfd;
+mod connection;
+mod detector;
+mod dial;
+mod inputs;
+mod metrics;
+mod password;
+mod peer;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::{io, panic, thread};
+
+use ferrolb_core::time::Time;
+use ferrolb_runtime::{clock, latest};
+use tokio::runtime::Builder;
+use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinSet, LocalSet};
+
+use self::bfd::Bfd;
+pub(crate) use self::dial::PROBE_PORT;
+pub(crate) use self::inputs::{Credentials, Inputs, Snapshot, Target};
+pub(crate) use self::metrics::BgpMetrics;
+pub(crate) use self::password::Password;
+use self::status::Reporter;
+pub(crate) use self::status::{Statuses, error_of};
+
+/// Starts the thread. It ends once [`Inputs::stopping`] is requested and the sessions are closed, which resolves the
+/// returned receiver.
+pub(crate) fn start(
+    inputs: Inputs,
+    statuses: watch::Sender<Statuses>,
+    metrics: BgpMetrics,
+) -> io::Result<oneshot::Receiver<()>> {
+    let (ended, has_ended) = oneshot::channel();
+    thread::Builder::new().name("bgp".to_owned()).spawn(move || {
+        // Built here, because another runtime's thread may not drop it.
+        match Builder::new_current_thread().enable_io().enable_time().build() {
+            Ok(runtime) => LocalSet::new().block_on(&runtime, run(inputs, statuses, metrics)),
+            Err(error) => log_failed_start(&error),
+        }
+        // The receiver is gone if the process is already exiting.
+        let _closed = ended.send(());
+    })?;
+    Ok(has_ended)
+}
+
+pub(crate) fn log_failed_start(error: &io::Error) {
+    tracing::error!(event = "bgp_start_failed", %error, "Failed to start the BGP thread; retrying");
+}
+
+/// Starts a task for each new peer. A task ends by itself when its peer is gone.
+async fn run(mut inputs: Inputs, statuses: watch::Sender<Statuses>, metrics: BgpMetrics) {
+    let stopping = inputs.stopping.clone();
+    while !stopping.is_requested() && !inputs.is_complete() {
+        inputs.changed().await;
+    }
+    let bfd = Bfd::new();
+    let (mut tasks, mut running) = (JoinSet::new(), BTreeSet::new());
+    while !stopping.is_requested() {
+        let names: Vec<_> = inputs
+            .snapshot
+            .borrow_and_update()
+            .targets
+            .keys()
+            .cloned()
+            .collect();
+        for name in names.into_iter().filter(|name| running.insert(name.clone())) {
+            let reporter = Reporter::new(name.clone(), statuses.clone(), metrics.clone());
+            let (inputs, bfd) = (inputs.clone(), bfd.clone());
+            tasks.spawn_local(async move {
+                peer::run(&name, inputs, reporter, &bfd).await;
+                name
+            });
+        }
+        tokio::select! {
+            () = stopping.requested() => {}
+            () = latest::changed(&mut inputs.snapshot) => {}
+            Some(ended) = tasks.join_next() => {
+                // No task is aborted, so an error is a panic.
+                running.remove(&ended.unwrap_or_else(|error| panic::resume_unwind(error.into_panic())));
+            }
+        }
+    }
+    tasks.join_all().await;
+}
+
+fn now() -> Time {
+    Time::from_origin(clock::boottime())
+}

@@ -1,0 +1,243 @@
+//! Runs a [`Session`] on one TCP connection, and keeps its routes current.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use ferrolb_core::bgp::failure::Failure;
+use ferrolb_core::bgp::next_hops;
+use ferrolb_core::bgp::plan::NextHops;
+use ferrolb_core::bgp::session::{Close, Session, Settings, State};
+use ferrolb_core::net::address::Family;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::bfd::Bfd;
+use super::detector::Detector;
+use super::dial::Connected;
+use super::inputs::Change;
+use super::status::{Reporter, Status};
+use super::{Credentials, Inputs, Target, now};
+
+/// One read of this size per interval is 8 MB/s. A full table then takes seconds, and a flood cannot use up a CPU limit
+/// that the protocol thread shares.
+const READ_BYTES: usize = 16 << 10;
+const READ_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Time allowed for the last output, and then for the router to close its side.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// A router may discard the UPDATEs in its queue when the connection closes, and would then keep withdrawn routes.
+const LINGER: Duration = Duration::from_millis(200);
+
+pub(super) struct Connection<'a> {
+    stream: TcpStream,
+    local: IpAddr,
+    /// The peer's latest version, and the credentials of this connection.
+    target: Target,
+    router_id: Ipv4Addr,
+    session: Session,
+    detector: Detector<'a>,
+    inputs: &'a mut Inputs,
+    reporter: &'a mut Reporter,
+    next_hops: NextHops,
+    without_next_hop: Vec<Family>,
+    /// The key of a password that has gone missing. The session continues, but could not be reopened.
+    missing_key: Option<String>,
+    read_at: Instant,
+    /// A write has failed. Reading continues, because the router's NOTIFICATION may be waiting.
+    is_broken: bool,
+}
+
+/// The input that ended a wait.
+enum Wake {
+    Readable,
+    Writable,
+    Input(Change),
+    BfdDown,
+    Other,
+}
+
+impl<'a> Connection<'a> {
+    pub(super) fn new(
+        Connected { stream, local }: Connected,
+        target: Target,
+        inputs: &'a mut Inputs,
+        reporter: &'a mut Reporter,
+        bfd: &'a Bfd,
+    ) -> Self {
+        let router_id = next_hops::router_id(&inputs.own_addresses(local), &inputs.node);
+        Self {
+            stream,
+            local,
+            router_id,
+            session: Session::new(Settings::new(&target.peer, router_id), now()),
+            detector: Detector::new(bfd, local),
+            target,
+            inputs,
+            reporter,
+            next_hops: NextHops::new(),
+            without_next_hop: Vec::new(),
+            missing_key: None,
+            read_at: Instant::now(),
+            is_broken: false,
+        }
+    }
+
+    /// Runs until the session has ended, reports why, and closes the connection.
+    pub(super) async fn run(mut self) {
+        let closed_by = self.exchange().await;
+        let was_up = self.reporter.is_established();
+        match closed_by {
+            Ok(why) => self.reporter.closed(why),
+            Err(failure) => self.reporter.failed(failure),
+        }
+        self.reporter.disconnected(State::Connect, &self.target.peer);
+        // The session is over whether or not the router gets these bytes.
+        let _unsent = timeout(FLUSH_TIMEOUT, self.flush()).await;
+        if was_up && self.inputs.stopping.is_requested() {
+            self.detector.suspend().await;
+            sleep(LINGER).await;
+        } else {
+            self.detector.stop().await;
+        }
+        let _unread = timeout(CLOSE_TIMEOUT, self.shut_down()).await;
+    }
+
+    async fn exchange(&mut self) -> Result<Close, Failure> {
+        let mut buffer = vec![0; READ_BYTES];
+        let mut wake = Wake::Input(Change::Anything);
+        loop {
+            match wake {
+                Wake::Readable => self.read(&mut buffer)?,
+                Wake::Writable => self.write(),
+                Wake::Input(change) => {
+                    if let Some(why) = self.follow(change) {
+                        self.session.close(why);
+                        return Ok(why);
+                    }
+                }
+                Wake::BfdDown => self.session.close(Close::BfdDown),
+                Wake::Other => {}
+            }
+            self.session.tick(now());
+            if let Some(failure) = self.session.failure() {
+                return Err(failure.clone());
+            }
+            if self.session.state() == State::Established {
+                self.detector.configure(&self.target.peer).await;
+            }
+            // This generates the pending UPDATEs, so it precedes the report.
+            let has_output = !self.session.output(now()).is_empty();
+            self.report();
+            // The socket may stay ready, and other sessions have timers too.
+            yield_now().await;
+            wake = self.wait(has_output && !self.is_broken).await;
+        }
+    }
+
+    async fn wait(&mut self, has_output: bool) -> Wake {
+        let deadline = self.session.next_deadline();
+        let readable = async {
+            sleep_until(self.read_at).await;
+            self.stream.readable().await
+        };
+        tokio::select! {
+            // The read or write that follows returns any error.
+            _ = readable => Wake::Readable,
+            _ = self.stream.writable(), if has_output => Wake::Writable,
+            () = sleep(deadline.map_or(Duration::MAX, |at| at - now())) => Wake::Other,
+            change = self.inputs.changed() => Wake::Input(change),
+            has_failed = self.detector.changed() => if has_failed { Wake::BfdDown } else { Wake::Other },
+        }
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> Result<(), Failure> {
+        let cause = match self.stream.try_read(buffer) {
+            Ok(0) => "the router closed it".to_owned(),
+            Ok(length) => {
+                self.session
+                    .receive(buffer.get(..length).unwrap_or_default(), now());
+                self.read_at = Instant::now() + READ_INTERVAL;
+                return Ok(());
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+            Err(error) => error.to_string(),
+        };
+        Err(match self.session.state() {
+            State::Established => Failure::ConnectionLost(cause),
+            _ => Failure::ConnectionRefused,
+        })
+    }
+
+    fn write(&mut self) {
+        match self.stream.try_write(self.session.output(now())) {
+            Ok(written) => self.session.consume(written, now()),
+            Err(error) => self.is_broken = error.kind() != ErrorKind::WouldBlock,
+        }
+    }
+
+    /// Updates the routes, or returns why the session must end.
+    fn follow(&mut self, change: Change) -> Option<Close> {
+        let Some(Target { peer, credentials }) = self.inputs.target(&self.target.peer.name) else {
+            if !self.inputs.stopping.is_requested() {
+                return Some(Close::Deconfigured);
+            }
+            let plan = self.inputs.final_plan(&self.target.peer, self.local);
+            self.session.set_routes(plan.routes.into());
+            return Some(Close::Restart);
+        };
+        if Settings::new(&peer, self.router_id) != Settings::new(&self.target.peer, self.router_id) {
+            return Some(Close::Reconfigured);
+        }
+        self.missing_key = match credentials {
+            Credentials::Known(_) if credentials != self.target.credentials => {
+                return Some(Close::Reconfigured);
+            }
+            Credentials::Known(_) | Credentials::Pending => None,
+            Credentials::Missing(key) => Some(key),
+        };
+        let next_hops = self.inputs.next_hops(&peer, self.local);
+        if change == Change::Anything || next_hops != self.next_hops {
+            let plan = self.inputs.plan(&peer, &next_hops);
+            self.session.set_routes(plan.routes.into());
+            self.without_next_hop = plan.without_next_hop.into_iter().collect();
+        }
+        (self.target.peer, self.next_hops) = (peer, next_hops);
+        None
+    }
+
+    fn report(&mut self) {
+        let negotiated = self.session.families();
+        let carried = negotiated.iter().filter(|it| self.next_hops.contains_key(*it));
+        self.reporter.update(Status {
+            state: self.session.state(),
+            families: carried.copied().collect(),
+            routes: self.session.advertised(),
+            is_synced: self.session.is_synced(),
+            bfd: self.target.peer.bfd.map(|_| self.detector.state()),
+            failure: None,
+        });
+        let unreachable = self.without_next_hop.iter().find(|it| negotiated.contains(*it));
+        let missing = self.missing_key.clone().map(Failure::PasswordMissing);
+        self.reporter
+            .degraded(missing.or_else(|| unreachable.copied().map(Failure::NoNextHop)));
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        while !self.session.output(now()).is_empty() {
+            let written = self.stream.write(self.session.output(now())).await?;
+            self.session.consume(written, now());
+        }
+        Ok(())
+    }
+
+    /// Closing with unread input would reset the connection, and discard the output that is still queued.
+    async fn shut_down(&mut self) -> io::Result<u64> {
+        self.stream.shutdown().await?;
+        tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await
+    }
+}

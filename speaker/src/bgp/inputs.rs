@@ -1,0 +1,135 @@
+//! What the other threads tell the peer tasks, and the routes that follow from it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ferrolb_core::bgp::config::Peer;
+use ferrolb_core::bgp::next_hops;
+use ferrolb_core::bgp::plan::{Config, NextHops, Plan, Planner};
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::placement::cluster_state::ClusterState;
+use ferrolb_runtime::latest;
+use ferrolb_runtime::shutdown::Shutdown;
+use tokio::sync::watch;
+
+use super::Password;
+use crate::announcer::answering::Answering;
+use crate::netlink::InterfacesWatch;
+use crate::source::Members;
+
+/// The API objects at one moment.
+#[derive(Clone, Default)]
+pub(crate) struct Snapshot {
+    pub(crate) config: Config,
+    /// Unlike the election's, it includes the VIPs that only BGP advertises.
+    pub(crate) cluster: ClusterState,
+    /// The peers that select this node, by name.
+    pub(crate) targets: BTreeMap<String, Target>,
+}
+
+/// A router to connect to.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) peer: Peer,
+    pub(crate) credentials: Credentials,
+}
+
+/// The state of a peer's password.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Credentials {
+    /// The password, or `None` for a peer without one.
+    Known(Option<Password>),
+    /// The Secret has not been read yet.
+    Pending,
+    /// The Secret has no usable password under this key.
+    Missing(String),
+}
+
+/// Each clone tracks changes separately.
+#[derive(Clone)]
+pub(crate) struct Inputs {
+    pub(crate) node: NodeName,
+    pub(crate) snapshot: watch::Receiver<Arc<Snapshot>>,
+    pub(crate) members: watch::Receiver<Members>,
+    pub(crate) interfaces: InterfacesWatch,
+    pub(crate) answering: watch::Receiver<Answering>,
+    pub(crate) stopping: Shutdown,
+    /// The router's port at which to check whether it is up.
+    pub(crate) probe_port: u16,
+}
+
+/// What a change can affect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    NextHops,
+    Anything,
+}
+
+impl Inputs {
+    /// Whether all routes are known. An early End-of-RIB would make a router drop the routes that it kept during a
+    /// restart.
+    pub(super) fn is_complete(&self) -> bool {
+        self.snapshot.borrow().cluster.are_endpoints_listed
+            && self.interfaces.borrow().is_some()
+            && self.members.borrow().speakers.contains_key(&self.node)
+    }
+
+    /// Cancel safe. It completes at once while the speaker is stopping.
+    pub(super) async fn changed(&mut self) -> Change {
+        tokio::select! {
+            () = self.stopping.requested() => Change::Anything,
+            () = latest::changed(&mut self.snapshot) => Change::Anything,
+            () = latest::changed(&mut self.members) => Change::Anything,
+            () = latest::changed(&mut self.interfaces) => Change::NextHops,
+            () = latest::changed(&mut self.answering) => Change::NextHops,
+        }
+    }
+
+    /// `None` if the peer is gone or the speaker is stopping.
+    pub(super) fn target(&self, name: &str) -> Option<Target> {
+        let target = self.snapshot.borrow().targets.get(name).cloned();
+        target.filter(|_| !self.stopping.is_requested())
+    }
+
+    /// Waits until [`Self::target`] differs.
+    pub(super) async fn retargeted(&mut self, target: &Target) {
+        while self.target(&target.peer.name).as_ref() == Some(target) {
+            self.changed().await;
+        }
+    }
+
+    /// This node's addresses for a session from `local`.
+    pub(super) fn own_addresses(&self, local: IpAddr) -> Vec<IpAddr> {
+        let interfaces = self.interfaces.borrow().clone().unwrap_or_default();
+        let snapshot = self.snapshot.borrow();
+        next_hops::own_addresses(local, &interfaces.usable, snapshot.cluster.nodes.get(&self.node))
+    }
+
+    pub(super) fn next_hops(&self, peer: &Peer, local: IpAddr) -> NextHops {
+        let is_answered = |address: &IpAddr| self.answering.borrow().contains_key(address);
+        let floating = next_hops::answered(peer, &self.node, &self.snapshot.borrow().cluster, is_answered);
+        next_hops::select(peer, &floating, &self.own_addresses(local))
+    }
+
+    pub(super) fn plan(&self, peer: &Peer, next_hops: &NextHops) -> Plan {
+        self.with_planner(|planner| planner.plan(&self.node, peer, next_hops))
+    }
+
+    /// The routes for the router to keep while this speaker restarts. Its floating next hops move to other nodes.
+    pub(super) fn final_plan(&self, peer: &Peer, local: IpAddr) -> Plan {
+        let next_hops = next_hops::select(peer, &[], &self.own_addresses(local));
+        self.with_planner(|planner| {
+            let mut plan = planner.plan(&self.node, peer, &next_hops);
+            planner.remove_redundant(&self.node, peer, &mut plan.routes);
+            plan
+        })
+    }
+
+    /// Copies the inputs first, because a borrowed value blocks its sender.
+    fn with_planner(&self, plan: impl FnOnce(&Planner<'_>) -> Plan) -> Plan {
+        let snapshot = Arc::clone(&self.snapshot.borrow());
+        let speakers = self.members.borrow().speakers.clone();
+        plan(&Planner::new(&snapshot.config, &snapshot.cluster, &speakers))
+    }
+}
