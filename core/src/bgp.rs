@@ -6,6 +6,8 @@ pub mod bfd;
 pub mod community;
 pub mod config;
 pub mod failure;
+pub mod next_hops;
+pub mod plan;
 pub mod routes;
 pub mod session;
 mod wire;
