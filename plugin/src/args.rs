@@ -92,7 +92,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Migrate {
-    /// Print AddressPools for MetalLB's configuration, and report each Service's address on standard error
+    /// Print AddressPools and BGP objects for MetalLB's configuration, and report each Service's address on standard error
     Metallb(MetalLb),
     /// Print AddressPools for kube-vip's configuration, with the same report
     KubeVip(Input),
@@ -111,7 +111,7 @@ pub(crate) struct Input {
 pub(crate) struct MetalLb {
     #[command(flatten)]
     pub(crate) input: Input,
-    /// Also create the pools, and wait until FerroLB announces every address. Stop MetalLB's controller first
+    /// Also create the objects, and wait until FerroLB announces every address. Stop MetalLB's controller first. With BGP, it takes two runs and interrupts traffic
     #[arg(long, conflicts_with = "filename")]
     pub(crate) cut_over: bool,
     #[command(flatten)]

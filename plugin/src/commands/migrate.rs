@@ -1,8 +1,9 @@
-//! `migrate`: converts another load balancer's configuration to AddressPools, and predicts each Service's address.
+//! `migrate`: converts another load balancer's configuration to FerroLB's, and predicts each Service's address.
 //!
 //! [`source`] collects objects and Helm values, the [`Product`] reads them into a [`config::Config`], [`convert`]
-//! writes that as AddressPools, and the controller's allocator runs on those.
+//! writes that as AddressPools and BGP objects, and the controller's allocator runs on the pools.
 
+mod bgp;
 mod cilium;
 mod config;
 mod convert;
@@ -33,6 +34,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use self::bgp::Bgp;
 use self::product::Product;
 use self::source::Source;
 use crate::args::{Args, Migrate};
@@ -48,13 +50,15 @@ use crate::{manifests, problems};
 struct Migration {
     /// The AddressPools, without the fields that have their default value.
     pools: Vec<Value>,
+    #[serde(skip)]
+    bgp: Bgp,
     services: Vec<Change>,
     findings: Vec<Finding>,
     /// The last line of the report.
     conclusion: String,
 }
 
-/// Prints the pools to standard output and the report to standard error.
+/// Prints the objects to standard output and the report to standard error.
 pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
     let (product, input) = match command {
         Migrate::Metallb(flags) => (&metallb::PRODUCT, &flags.input),
@@ -75,12 +79,18 @@ pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
     } else {
         Migration::of_files(product, &input.filename, namespace)?
     };
+    let objects: Vec<Value> = migration
+        .pools
+        .iter()
+        .chain(migration.bgp.manifests())
+        .cloned()
+        .collect();
     output::print_data(&match args.output {
         Some(Format::Json) => format!(
             "{:#}\n",
-            json!({"apiVersion": "v1", "kind": "List", "items": migration.pools})
+            json!({"apiVersion": "v1", "kind": "List", "items": objects})
         ),
-        Some(Format::Yaml | Format::Wide) | None => serde_saphyr::to_string_multiple(&migration.pools)?,
+        Some(Format::Yaml | Format::Wide) | None => serde_saphyr::to_string_multiple(&objects)?,
     })?;
     output::print_to_stderr(&migration)
 }
@@ -95,9 +105,10 @@ impl Migration {
     fn of(product: &Product, source: &mut Source) -> Result<Self> {
         let (config, unknown_state) = ((product.read)(source)?, source.unknown_state());
         source.objects = Vec::new();
-        let (pools, mut findings) = convert::pools(config)?;
+        let (pools, bgp, mut findings) = convert::objects(config)?;
         findings.extend(source.findings.iter().cloned());
         ensure!(!pools.is_empty(), nothing_found(product, source, findings));
+        findings.extend(bgp.steps(&source.snapshot));
         findings.extend(unknown_state);
         findings.extend(leftover_claims(product, &source.snapshot));
         let mut after = source.snapshot.clone();
@@ -122,12 +133,17 @@ impl Migration {
             .filter(|it| !it.before.is_empty() && !loses_address(it))
             .count();
         let changed = services.iter().filter(|it| loses_address(it)).count();
+        let routing = match (bgp.peers.len(), bgp.advertisements.len()) {
+            (0, 0) => String::new(),
+            (peers, advertisements) => format!(" BGP peers: {peers}; advertisements: {advertisements}."),
+        };
         Ok(Self {
             conclusion: format!(
-                "Pools: {}. Services that keep their address: {kept}; that do not: {changed}.",
+                "Pools: {}.{routing} Services that keep their address: {kept}; that do not: {changed}.",
                 pools.len()
             ),
             pools,
+            bgp,
             services,
             findings,
         })

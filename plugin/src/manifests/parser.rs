@@ -93,9 +93,11 @@ pub(super) fn explain(file: &str, error_line: u64, error: String) -> (u64, Strin
         let is_unquoted = start.starts_with("{%")
             || start.starts_with("{{")
             || [": {{", "- {{"].iter().any(|it| line.contains(it));
+        // A part of a password can look like a variable.
+        let may_quote = number == error_line && !line.contains("password");
         if line.starts_with("---") && number < error_line {
             found = None;
-        } else if !start.starts_with('#') && (is_unquoted || number == error_line) {
+        } else if !start.starts_with('#') && (is_unquoted || may_quote) {
             found = Placeholder::find(line).map(|it| (number, it)).or(found);
         }
     }

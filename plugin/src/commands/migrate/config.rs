@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::{Result, bail, ensure};
+use ferrolb_core::k8s::selector::Labels;
 use ferrolb_crds::address_pool::{DEFAULT_ADVERTISEMENT, PreferredNodes};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde_json::Value;
 
 use crate::finding::Finding;
 
@@ -15,6 +17,7 @@ const MAX_LAYER2: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Config {
     pub(super) pools: Vec<Pool>,
+    pub(super) bgp: BgpConfig,
     pub(super) findings: Vec<Finding>,
 }
 
@@ -23,6 +26,8 @@ pub(super) struct Pool {
     /// The object that defines it, for messages.
     pub(super) origin: String,
     pub(super) name: String,
+    /// Only those that a BGP advertisement's selectors test.
+    pub(super) labels: Labels,
     pub(super) addresses: Vec<String>,
     pub(super) auto_assign: bool,
     pub(super) avoid_buggy_ips: bool,
@@ -45,6 +50,30 @@ pub(super) struct Layer2 {
     pub(super) preferred_nodes: Vec<PreferredNodes>,
     /// Empty for FerroLB's default.
     pub(super) interfaces: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct BgpConfig {
+    pub(super) peers: Vec<BgpObject>,
+    pub(super) advertisements: Vec<BgpObject>,
+    pub(super) passwords: Vec<Password>,
+}
+
+/// A BGPPeer or BGPAdvertisement of FerroLB that is not validated yet.
+#[derive(Debug)]
+pub(super) struct BgpObject {
+    pub(super) origin: String,
+    pub(super) name: String,
+    pub(super) spec: Value,
+}
+
+/// Where a peer's password is. The password itself is never copied.
+#[derive(Debug)]
+pub(super) struct Password {
+    /// The peer's `passwordKey`.
+    pub(super) key: String,
+    /// A shell command that prints it. Without one, the user must type it.
+    pub(super) command: Option<String>,
 }
 
 /// The origins of the objects of one kind, by name.
@@ -118,6 +147,10 @@ pub(super) fn or_all(interfaces: Vec<String>) -> Vec<String> {
 }
 
 pub(super) fn no_bgp(origin: String) -> Finding {
-    Finding::warning("NotCarriedOver", origin, "FerroLB does not support BGP.")
-        .with_fix("Check that no router depends on these routes.")
+    Finding::warning(
+        "NotCarriedOver",
+        origin,
+        "Its BGP configuration is not converted.",
+    )
+    .with_fix("If a router depends on these routes, write a BGPPeer and a BGPAdvertisement for FerroLB.")
 }

@@ -1,32 +1,94 @@
-//! Writes a [`Config`] as AddressPools that the API server accepts.
+//! Writes a [`Config`] as objects that the API server accepts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use anyhow::{Result, bail};
-use ferrolb_crds::{AddressPool, GROUP, VERSION};
+use ferrolb_crds::{AddressPool, GROUP, VERSION, convert};
 use kube::CustomResourceExt;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::config::{Allocation, Config, Layer2, Pool};
+use super::bgp::{Bgp, Converted};
+use super::config::{Allocation, BgpObject, Config, Layer2, Pool};
 use crate::finding::Finding;
 use crate::manifests::placeholder::Placeholder;
 use crate::snapshot::target::is_name;
 
 /// The limit for names of pools and `layer2` entries.
 const MAX_NAME: usize = 63;
+const SPEC_SCHEMA: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
 
-pub(super) fn pools(config: Config) -> Result<(Vec<Value>, Vec<Finding>)> {
-    let Config { pools, mut findings } = config;
+/// The AddressPools, the BGP objects and all findings.
+pub(super) fn objects(config: Config) -> Result<(Vec<Value>, Bgp, Vec<Finding>)> {
+    let Config {
+        pools,
+        mut bgp,
+        mut findings,
+    } = config;
+    let (pools, renamed) = address_pools(pools, &mut findings)?;
+    let selections = bgp
+        .advertisements
+        .iter_mut()
+        .filter_map(|it| it.spec.get_mut("pools")?.as_array_mut());
+    for name in selections.flatten() {
+        if let Some(valid) = name.as_str().and_then(|it| renamed.get(it)) {
+            *name = valid.as_str().into();
+        }
+    }
+    let bgp = Bgp {
+        advertisements: validated(bgp.advertisements, convert::bgp::advertisement, &mut findings)?,
+        peers: validated(bgp.peers, convert::bgp::peer, &mut findings)?,
+        passwords: bgp.passwords,
+    };
+    Ok((pools, bgp, findings))
+}
+
+/// Leaves out, with an error, each object that the API server or a speaker would reject.
+fn validated<K: CustomResourceExt + DeserializeOwned, T, E: Display>(
+    objects: Vec<BgpObject>,
+    validate: impl Fn(&K) -> Result<T, E>,
+    findings: &mut Vec<Finding>,
+) -> Result<Vec<Converted<T>>> {
+    let (crd, kind) = (serde_json::to_value(K::crd())?, K::api_resource().kind);
+    let mut converted = Vec::new();
+    for BgpObject { origin, name, spec } in objects {
+        let manifest = manifest(&kind, &json!({"name": name}), &spec);
+        let config = match excess(crd.pointer(SPEC_SCHEMA), &spec, "split the object") {
+            Some(excess) => Err(format!("In FerroLB's {kind}, spec{excess}")),
+            None => {
+                validate(&K::deserialize(&manifest)?).map_err(|error| format!("FerroLB would reject {error}"))
+            }
+        };
+        match config {
+            Ok(config) => converted.push(Converted { manifest, config }),
+            Err(message) => {
+                let message = format!("{}.", message.trim_end_matches('.'));
+                findings.push(Finding::error("NotCarriedOver", origin, message));
+            }
+        }
+    }
+    Ok(converted)
+}
+
+fn manifest(kind: &str, metadata: &Value, spec: &Value) -> Value {
+    json!({"apiVersion": format!("{GROUP}/{VERSION}"), "kind": kind, "metadata": metadata, "spec": spec})
+}
+
+/// Also returns the new names of the renamed pools.
+fn address_pools(
+    pools: Vec<Pool>,
+    findings: &mut Vec<Finding>,
+) -> Result<(Vec<Value>, BTreeMap<String, String>)> {
     let crd = serde_json::to_value(AddressPool::crd())?;
-    let schema = crd.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec");
     let mut names = Names {
         taken: pools.iter().map(|pool| pool.name.clone()).collect(),
         ..Names::default()
     };
-    let mut converted = Vec::new();
+    let (mut converted, mut renamed) = (Vec::new(), BTreeMap::new());
     for pool in pools {
         let spec = spec(&pool);
-        if let Some(excess) = excess(schema, &spec) {
+        if let Some(excess) = excess(crd.pointer(SPEC_SCHEMA), &spec, "split the pool") {
             bail!("{}: in the pool {:?}, spec{excess}", pool.origin, pool.name);
         }
         let mut name = pool.name;
@@ -37,32 +99,34 @@ pub(super) fn pools(config: Config) -> Result<(Vec<Value>, Vec<Finding>)> {
             );
             let finding = Finding::warning("PoolRenamed", pool.origin, message);
             findings.push(finding.with_fix("Update the address-pool annotations that name it."));
+            renamed.insert(name, valid.clone());
             name = valid;
         }
-        let api_version = format!("{GROUP}/{VERSION}");
-        converted.push(json!({"apiVersion": api_version, "kind": "AddressPool", "metadata": {"name": name}, "spec": spec}));
+        let metadata = object([("name", name.into()), ("labels", json!(pool.labels))]);
+        converted.push(manifest("AddressPool", &metadata, &spec));
     }
-    Ok((converted, findings))
+    Ok((converted, renamed))
 }
 
 /// The path of the first value that exceeds a limit of the CRD, with the limit and the fix.
-fn excess(schema: Option<&Value>, value: &Value) -> Option<String> {
+/// `split` is the fix for a long list.
+fn excess(schema: Option<&Value>, value: &Value, split: &str) -> Option<String> {
     let schema = schema?;
     let exceeded = |limit, size: usize| schema.get(limit)?.as_u64().filter(|it| size as u64 > *it);
     match value {
         Value::Object(fields) => fields.iter().find_map(|(key, field)| {
             Some(format!(
                 ".{key}{}",
-                excess(schema.get("properties")?.get(key), field)?
+                excess(schema.get("properties")?.get(key), field, split)?
             ))
         }),
         Value::Array(items) => match exceeded("maxItems", items.len()) {
             Some(limit) => Some(format!(
-                " would have {} entries, and the limit is {limit}. Merge entries, or split the pool",
+                " would have {} entries, and the limit is {limit}. Merge entries, or {split}",
                 items.len()
             )),
             None => (0..).zip(items).find_map(|(index, item): (usize, _)| {
-                Some(format!("[{index}]{}", excess(schema.get("items"), item)?))
+                Some(format!("[{index}]{}", excess(schema.get("items"), item, split)?))
             }),
         },
         // The length of a placeholder means nothing.
@@ -116,22 +180,26 @@ fn entry(name: &str, layer2: &Layer2) -> Value {
 }
 
 /// An object without its null and empty fields.
-fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
+pub(super) fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
     let empty = [Value::Null, json!([]), json!({})];
     let present = fields.into_iter().filter(|(_, value)| !empty.contains(value));
     Value::Object(present.map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
 #[derive(Default)]
-struct Names {
+pub(super) struct Names {
     taken: BTreeSet<String>,
     /// How often each stem was tried.
     attempts: BTreeMap<String, usize>,
 }
 
 impl Names {
+    pub(super) fn reserve(&mut self, name: &str) {
+        self.taken.insert(name.to_owned());
+    }
+
     /// A DNS label that resembles `name` and is not taken yet.
-    fn unique_label(&mut self, name: &str) -> String {
+    pub(super) fn unique_label(&mut self, name: &str) -> String {
         let cleaned = name
             .to_lowercase()
             .replace(|c: char| !c.is_ascii_alphanumeric(), "-");

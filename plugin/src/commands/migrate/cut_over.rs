@@ -2,20 +2,24 @@
 //!
 //! Only the node that announces an address has the conntrack entries of its connections, so the address must stay
 //! there. The pools therefore start without `layer2`, and get it once each claim is pinned to MetalLB's node.
+//! BGP cannot overlap in this way; see [`sessions`].
 
 mod announcers;
 mod pins;
+mod sessions;
+mod speakers;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result};
-use ferrolb_crds::AddressPool;
 use ferrolb_crds::convert::pool::advertisements;
-use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams};
+use ferrolb_crds::{GROUP, VERSION};
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use self::pins::Pins;
+use self::sessions::Sessions;
 use super::Migration;
 use super::source::Source;
 use crate::args::Wait;
@@ -36,29 +40,18 @@ pub(super) async fn run(
     let Source {
         mut snapshot,
         controller,
+        namespace,
         ..
     } = source;
     snapshot.require_crds()?;
     migration
         .findings
         .extend(problems::of_installation(&snapshot.installation));
-    if controller.is_none() {
-        let message = "No Deployment looks like MetalLB's controller, so it is assumed to be stopped.";
-        migration
-            .findings
-            .push(Finding::warning("ControllerNotFound", "Cluster", message));
-    }
-    if let Some(controller) = controller.filter(Workload::is_running) {
-        let finding = Finding::error(
-            "ControllerRunning",
-            controller.to_string(),
-            "Both controllers would write Service status.",
-        );
-        let fix = format!(
-            "kubectl -n {} scale deployment {} --replicas=0",
-            controller.namespace, controller.name
-        );
-        migration.findings.push(finding.with_fix(fix));
+    migration.findings.extend(check_controller(controller));
+    let mut sessions = None;
+    if !migration.bgp.peers.is_empty() {
+        let checked = Sessions::check(client, &snapshot, &namespace, migration, wait).await;
+        sessions = Some(checked.context("nothing was changed")?);
     }
     if has_errors(&migration.findings) {
         migration.conclusion = "Nothing was changed, because of the errors above.".to_owned();
@@ -75,37 +68,55 @@ pub(super) async fn run(
         .filter(|it| is_staged(it))
         .map(passive)
         .collect();
-    for pool in &staged {
-        apply(client, pool, true).await.context("nothing was changed")?;
+    for object in staged
+        .iter()
+        .chain(migration.bgp.manifests().filter(|_| sessions.is_some()))
+    {
+        apply(client, object, true).await.context("nothing was changed")?;
     }
     for pool in &migration.pools {
         let planned = apply(client, pool, true).await.context("nothing was changed")?;
         snapshot.add_pool(parse(&planned));
     }
-    switch(client, snapshot, &staged, migration, wait)
-        .await
-        .context(INTERRUPTED)
+    let Some(sessions) = sessions else {
+        return switch(client, &mut snapshot, &staged, migration, wait)
+            .await
+            .context(INTERRUPTED);
+    };
+    let steps = async {
+        // The sessions come first, because the routers have no routes if MetalLB's have ended.
+        sessions.start(client, &migration.bgp).await?;
+        switch(client, &mut snapshot, &staged, migration, wait).await?;
+        sessions.finish(client, &mut snapshot, migration, wait).await
+    };
+    steps.await.context("the cut-over is incomplete; run this again")
+}
+
+fn check_controller(controller: Option<Workload>) -> Option<Finding> {
+    let Some(controller) = controller else {
+        let message = "No Deployment looks like MetalLB's controller, so it is assumed to be stopped.";
+        return Some(Finding::warning("ControllerNotFound", "Cluster", message));
+    };
+    controller.is_running().then(|| {
+        let message = "Both controllers would write Service status.";
+        Finding::error("ControllerRunning", controller.to_string(), message).with_fix(format!(
+            "kubectl -n {} scale deployment {} --replicas=0",
+            controller.namespace, controller.name
+        ))
+    })
 }
 
 /// Applies the `staged` pools, and then the final ones, which the snapshot already has.
 async fn switch(
     client: &Client,
-    mut snapshot: Snapshot,
+    snapshot: &mut Snapshot,
     staged: &[Value],
     migration: &mut Migration,
     wait: Wait,
 ) -> Result<()> {
     let staged_names: BTreeSet<_> = staged.iter().map(name).collect();
-    let expected = advertised(&snapshot, migration, |_| true);
-    let adopted = advertised(&snapshot, migration, |pool| staged_names.contains(pool));
-    let unclaimed = |now: &Snapshot| -> Vec<IpAddr> {
-        let is_vacant = |it: &IpAddr| {
-            now.claims
-                .get(it)
-                .is_none_or(|claim| claim.spec.holders.is_empty())
-        };
-        adopted.iter().copied().filter(is_vacant).collect()
-    };
+    let expected = advertised(snapshot, migration, |_| true);
+    let adopted = advertised(snapshot, migration, |pool| staged_names.contains(pool));
     let unowned = |now: &Snapshot| -> Vec<IpAddr> {
         expected
             .iter()
@@ -117,24 +128,24 @@ async fn switch(
     for pool in staged {
         apply(client, pool, false).await?;
     }
-    wait::for_claims(client, &mut snapshot, wait, |now| unclaimed(now).is_empty()).await?;
-    let late = unclaimed(&snapshot);
+    wait::for_claims(client, snapshot, wait, |now| unclaimed(now, &adopted).is_empty()).await?;
+    let late = unclaimed(snapshot, &adopted);
     if !late.is_empty() {
         time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
         return Ok(());
     }
 
-    let addresses = unowned(&snapshot);
-    let pins = Pins::set(client, &mut snapshot, addresses).await?;
+    let addresses = unowned(snapshot);
+    let pins = Pins::set(client, snapshot, addresses).await?;
     for pool in &migration.pools {
         apply(client, pool, false).await?;
     }
     let is_done = |now: &Snapshot| unowned(now).is_empty() && pins.have_settled(now);
-    wait::for_claims(client, &mut snapshot, wait, is_done).await?;
-    migration.findings.extend(pins.warnings(&snapshot));
-    pins::remove(client, &snapshot).await?;
+    wait::for_claims(client, snapshot, wait, is_done).await?;
+    migration.findings.extend(pins.warnings(snapshot));
+    pins::remove(client, snapshot).await?;
 
-    let late = unowned(&snapshot);
+    let late = unowned(snapshot);
     if late.is_empty() {
         migration.conclusion = format!(
             "Addresses that FerroLB now announces: {}. Stop MetalLB's speakers.",
@@ -144,6 +155,15 @@ async fn switch(
         time_out(migration, &late, "No FerroLB speaker announced it", wait);
     }
     Ok(())
+}
+
+fn unclaimed<'a>(now: &Snapshot, addresses: impl IntoIterator<Item = &'a IpAddr>) -> Vec<IpAddr> {
+    let is_vacant = |it: &IpAddr| {
+        now.claims
+            .get(it)
+            .is_none_or(|claim| claim.spec.holders.is_empty())
+    };
+    addresses.into_iter().copied().filter(is_vacant).collect()
 }
 
 fn time_out(migration: &mut Migration, addresses: &[IpAddr], what: &str, wait: Wait) {
@@ -168,20 +188,22 @@ fn passive(pool: &Value) -> Value {
 
 const INTERRUPTED: &str = "the cut-over is incomplete; keep MetalLB's speakers running and run this again";
 
-async fn apply(client: &Client, pool: &Value, dry_run: bool) -> Result<DynamicObject> {
-    let pools = Api::all_with(client.kube.clone(), &ApiResource::erase::<AddressPool>(&()));
+async fn apply(client: &Client, object: &Value, dry_run: bool) -> Result<DynamicObject> {
+    let kind = manifests::text(object, "/kind");
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(GROUP, VERSION, kind));
+    let api = Api::all_with(client.kube.clone(), &resource);
     let params = PatchParams {
         dry_run,
         ..PatchParams::apply(FIELD_MANAGER)
     };
     let applied = client
-        .send(pools.patch(name(pool), &params, &Patch::Apply(pool)))
+        .send(api.patch(name(object), &params, &Patch::Apply(object)))
         .await;
-    applied.with_context(|| format!("cannot apply AddressPool {}", name(pool)))
+    applied.with_context(|| format!("cannot apply {kind} {}", name(object)))
 }
 
-fn name(pool: &Value) -> &str {
-    manifests::text(pool, "/metadata/name")
+fn name(object: &Value) -> &str {
+    manifests::text(object, "/metadata/name")
 }
 
 /// The Services' current addresses in the selected pools, except in those without a `layer2` entry.

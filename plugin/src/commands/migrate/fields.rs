@@ -55,7 +55,14 @@ pub(super) fn unknown<'a>(
 ) -> impl Iterator<Item = Finding> {
     let present = fields.into_iter().filter(|(_, value)| !is_empty(value));
     present.map(move |(field, value)| {
-        let message = format!("The field {prefix}{field}: {value} is unknown.");
+        // A misplaced or misspelled field can hold BGP passwords.
+        let quoted = format!("{field}: {value}");
+        let shown = if quoted.to_lowercase().contains("pass") {
+            field
+        } else {
+            &quoted
+        };
+        let message = format!("The field {prefix}{shown} is unknown.");
         Finding::warning("NotCarriedOver", object.describe_at(field), message)
             .with_fix("Check its spelling and indentation, or remove it.")
     })
@@ -98,7 +105,7 @@ pub(super) fn parse<T: DeserializeOwned>(object: &Manifest, value: &Value) -> Re
     object.parse(&without_nulls(value))
 }
 
-fn without_nulls(value: &Value) -> Value {
+pub(super) fn without_nulls(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
             let present = fields.iter().filter(|(_, field)| !field.is_null());

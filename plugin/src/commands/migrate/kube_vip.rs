@@ -117,7 +117,11 @@ fn read(source: &Source) -> Result<Config> {
             .push(finding.with_fix("From now on, add an address to a pool before a Service requests it."));
         pools.push(pool);
     }
-    Ok(Config { pools, findings })
+    Ok(Config {
+        pools,
+        findings,
+        ..Config::default()
+    })
 }
 
 /// Leaves each address in one entry of `all`, and that of the control plane in none.
@@ -168,6 +172,7 @@ fn pool(entry: Ranges, statics: &AddressSet) -> Option<Pool> {
             ..Allocation::default()
         },
         layer2: vec![Layer2::on_all_nodes(entry.interfaces)],
+        ..Pool::default()
     })
 }
 

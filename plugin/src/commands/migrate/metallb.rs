@@ -1,7 +1,9 @@
-//! Reads MetalLB's pools, in each of its [`formats`].
+//! Reads MetalLB's pools and advertisements, in each of its [`formats`].
 
 mod advertisements;
+mod bgp;
 mod formats;
+mod pool_index;
 mod settings;
 
 use anyhow::{Result, anyhow, bail, ensure};
@@ -9,10 +11,11 @@ use ferrolb_core::net::range::AddressRange;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::Value;
 
-use self::advertisements::{Advertisements, Announced};
+use self::advertisements::Advertisements;
 use self::formats::{ConfigFile, LegacyPool, PoolSpec, Protocol, ServiceAllocation};
-use super::config::{Allocation, Config, Definitions, Pool, no_bgp};
-use super::fields::{self, Rest};
+use self::pool_index::{Announced, PoolIndex};
+use super::config::{Allocation, Config, Definitions, Pool};
+use super::fields;
 use super::product::{Product, Resource, Scope};
 use super::skipped::is_near;
 use super::source::Source;
@@ -26,16 +29,24 @@ pub(super) const PRODUCT: Product = Product {
     name: "metallb",
     pool_kinds: "IPAddressPool, AddressPool or ConfigMap",
     group: GROUP,
-    kinds: &["IPAddressPool", "L2Advertisement"],
+    kinds: &[
+        "IPAddressPool",
+        "L2Advertisement",
+        "BGPAdvertisement",
+        "BGPPeer",
+        "BFDProfile",
+        "Community",
+    ],
     // The versions are the stored ones, which need no conversion webhook.
     resources: &[
         Resource(GROUP, "IPAddressPool", &["v1beta1"], Scope::Cluster),
         Resource(GROUP, "L2Advertisement", &["v1beta1"], Scope::Cluster),
         Resource(GROUP, "AddressPool", &["v1beta1"], Scope::Cluster),
         Resource(GROUP, "BGPAdvertisement", &["v1beta1"], Scope::Cluster),
-        Resource(GROUP, "BGPPeer", &["v1beta2"], Scope::Cluster),
+        Resource(GROUP, "BGPPeer", &["v1beta2", "v1beta1"], Scope::Cluster),
         Resource(GROUP, "BFDProfile", &["v1beta1"], Scope::Cluster),
         Resource(GROUP, "Community", &["v1beta1"], Scope::Cluster),
+        Resource(bgp::FRR_GROUP, "FRRConfiguration", &["v1beta1"], Scope::Optional),
         Resource("", "ConfigMap", &["v1"], Scope::Product),
         Resource("apps", "DaemonSet", &["v1"], Scope::Product),
         Resource("apps", "Deployment", &["v1"], Scope::Product),
@@ -55,12 +66,13 @@ pub(super) const PRODUCT: Product = Product {
 };
 
 #[derive(Default)]
-struct Reader {
+struct Reader<'a> {
     config: Config,
     /// For each pool of `config`.
     announced: Vec<Announced>,
     names: Definitions,
     advertisements: Advertisements,
+    bgp: bgp::Entries<'a>,
 }
 
 fn is_config_map(object: &Manifest) -> bool {
@@ -97,22 +109,22 @@ fn read(source: &Source) -> Result<Config> {
         }
     }
     let mut config = reader.config;
-    reader.advertisements.apply(&mut config, &reader.announced)?;
+    let index = PoolIndex::of(&config, &reader.announced);
+    let routed = reader.bgp.convert(source, &index, &mut config);
+    reader
+        .advertisements
+        .apply(&mut config, &index, &reader.announced, &routed)?;
     config.findings.extend(settings::check(source));
     Ok(config)
 }
 
-impl Reader {
-    fn read_resource(&mut self, object: &Manifest) -> Result<()> {
+impl<'a> Reader<'a> {
+    fn read_resource(&mut self, object: &'a Manifest) -> Result<()> {
         let findings = &mut self.config.findings;
         match object.kind() {
             "IPAddressPool" => return self.read_pool(object),
-            "L2Advertisement" => self.advertisements.read(object, Protocol::Layer2, findings)?,
-            "BGPAdvertisement" => {
-                findings.push(no_bgp(object.describe()));
-                self.advertisements.read(object, Protocol::Bgp, findings)?;
-            }
-            "BGPPeer" | "BFDProfile" | "Community" => findings.push(no_bgp(object.describe())),
+            "L2Advertisement" => self.advertisements.read(object, findings)?,
+            "BGPAdvertisement" | "BGPPeer" | "BFDProfile" | "Community" => self.bgp.add_resource(object)?,
             // These only report state, or have settings.
             "ServiceL2Status" | "ServiceBGPStatus" | "ConfigurationState" | "MetalLB" => {}
             // A misspelling has its own error.
@@ -124,7 +136,7 @@ impl Reader {
                     format!("The kind {kind} is unknown."),
                 )
                 .with_fix(
-                    "Check its spelling. Pools are IPAddressPools, and are announced by L2Advertisements.",
+                    "Check its spelling. Pools are IPAddressPools, and are announced by L2Advertisements or BGPAdvertisements.",
                 ),
             ),
         }
@@ -146,13 +158,13 @@ impl Reader {
             auto_assign: spec.auto_assign.unwrap_or(true),
             avoid_buggy_ips: spec.avoid_buggy_ips,
             allocation: spec.service_allocation.map(allocation).unwrap_or_default(),
-            layer2: Vec::new(),
+            ..Pool::default()
         };
         self.add(object, pool, Announced::ByAdvertisements(metadata.labels))
     }
 
     /// One that may be stale only lets Services keep their addresses.
-    fn read_address_pool(&mut self, object: &Manifest, may_be_stale: bool) -> Result<()> {
+    fn read_address_pool(&mut self, object: &'a Manifest, may_be_stale: bool) -> Result<()> {
         let findings = &mut self.config.findings;
         let (metadata, spec) = fields::resource::<Option<LegacyPool>>(object, findings)?;
         let mut spec = spec.ok_or_else(|| anyhow!("{}: spec is missing", object.describe()))?;
@@ -174,9 +186,13 @@ impl Reader {
         self.add_legacy(object, metadata.name, spec)
     }
 
-    fn read_config_file(&mut self, object: &Manifest, file: &Value) -> Result<()> {
-        let ConfigFile { address_pools, rest } = fields::parse(object, file)?;
-        self.report_legacy_fields(object, rest);
+    fn read_config_file(&mut self, object: &'a Manifest, file: &Value) -> Result<()> {
+        let ConfigFile {
+            address_pools,
+            mut rest,
+        } = fields::parse(object, file)?;
+        self.bgp.add_file(object, &mut rest);
+        self.config.findings.extend(fields::unknown(object, "", &rest));
         self.config.findings.extend(
             file.get("address-pools")
                 .and_then(|it| fields::placeholder(object, it)),
@@ -190,8 +206,14 @@ impl Reader {
         Ok(())
     }
 
-    fn add_legacy(&mut self, object: &Manifest, name: String, legacy: LegacyPool) -> Result<()> {
-        self.report_legacy_fields(object, legacy.rest);
+    fn add_legacy(&mut self, object: &'a Manifest, name: String, mut legacy: LegacyPool) -> Result<()> {
+        if legacy.protocol == Protocol::Bgp {
+            self.bgp
+                .add_pool(object, &name, self.config.pools.len(), &mut legacy.rest);
+        }
+        self.config
+            .findings
+            .extend(fields::unknown(object, "", &legacy.rest));
         let pool = Pool {
             origin: object.describe(),
             name,
@@ -223,24 +245,6 @@ impl Reader {
         self.config.pools.push(pool);
         self.announced.push(announced);
         Ok(())
-    }
-
-    fn report_legacy_fields(&mut self, object: &Manifest, mut rest: Rest) {
-        // Their values are not shown, because peers have passwords.
-        for field in [
-            "peers",
-            "bgp-communities",
-            "bfd-profiles",
-            "bgp-advertisements",
-            "bgpAdvertisements",
-        ] {
-            if rest.remove(field).is_some_and(|it| !fields::is_empty(&it)) {
-                self.config
-                    .findings
-                    .push(no_bgp(format!("{}: {field}", object.describe_at(field))));
-            }
-        }
-        self.config.findings.extend(fields::unknown(object, "", &rest));
     }
 }
 

@@ -52,4 +52,6 @@ pub(super) enum Scope {
     Product,
     /// The namespace of static pods.
     System,
+    /// All namespaces, if the user may list them.
+    Optional,
 }

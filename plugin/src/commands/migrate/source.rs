@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::helm::{self, Values};
 use super::product::{Product, Resource, Scope};
 use super::{namespace, skipped};
-use crate::client::{Client, Selector};
+use crate::client::{Client, Selector, is_forbidden};
 use crate::finding::Finding;
 use crate::manifests::{Manifest, items, text};
 use crate::snapshot::target::is_name;
@@ -20,6 +20,8 @@ use crate::snapshot::{self, Snapshot};
 #[derive(Debug, Default)]
 pub(super) struct Source {
     pub(super) is_cluster: bool,
+    /// That of the product's configuration. Empty for files.
+    pub(super) namespace: String,
     pub(super) objects: Vec<Manifest>,
     /// Of the product's charts. Empty for a cluster, which has the rendered objects.
     pub(super) values: Vec<Values>,
@@ -47,11 +49,17 @@ impl Source {
         ensure!(is_name(namespace), "{namespace:?} is not the name of a namespace");
         let mut objects = Vec::new();
         for resource in product.resources {
-            objects.extend(list_resource(client, resource, namespace).await?);
+            match (list_resource(client, resource, namespace).await, resource) {
+                (Err(error), Resource(_, kind, _, Scope::Optional)) if is_forbidden(&error) => {
+                    findings.push(Finding::skipped(&format!("{kind}s"), &error));
+                }
+                (listed, _) => objects.extend(listed?),
+            }
         }
         findings.extend(namespace::drop_others(product, &mut objects, namespace));
         Ok(Self {
             is_cluster: true,
+            namespace: namespace.to_owned(),
             objects,
             values: Vec::new(),
             snapshot,
@@ -72,6 +80,7 @@ impl Source {
         findings.extend(skipped::check(product, &objects));
         Ok(Self {
             is_cluster: false,
+            namespace: String::new(),
             values: helm::values(product, &objects, &mut findings)?,
             snapshot: snapshot_of(&objects)?,
             objects,
@@ -123,7 +132,7 @@ impl Source {
 async fn list_resource(client: &Client, resource: &Resource, namespace: &str) -> Result<Vec<Manifest>> {
     let &Resource(group, kind, versions, scope) = resource;
     let namespace = match scope {
-        Scope::Cluster => "",
+        Scope::Cluster | Scope::Optional => "",
         Scope::Product => namespace,
         Scope::System => "kube-system",
     };

@@ -1,5 +1,6 @@
 //! Tests of the conversion and the report, on files.
 
+mod bgp;
 mod cilium;
 mod helm;
 mod kube_vip;

@@ -1,10 +1,14 @@
-//! The documented migration from kube-vip and from Cilium. Neither runs: the test creates their objects, and the
-//! Service status that they leave.
+//! The documented migration from kube-vip, from Cilium and from MetalLB with BGP. None of them runs: the tests
+//! create their objects, and the Service status that they leave.
 
 use anyhow::{Context, Result, ensure};
+use ferrolb_crds::node_state::NodeReport;
+use ferrolb_crds::{BGPPeer, NodeState};
 use ferrolb_tests::chart;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::timeouts::RECONCILE;
+use k8s_openapi::api::core::v1::Secret;
+use kube::Api;
 use serde_json::{Value, json};
 
 use crate::plugin::Plugin;
@@ -82,6 +86,108 @@ async fn services_of_kube_vip_and_cilium_keep_their_addresses() -> Result<()> {
         lab.kubectl(["delete", "addresspools,addressclaims", "--all", "--wait=false"])?;
     }
     Ok(())
+}
+
+/// The router is imitated by the NodeState that a speaker with a session would write.
+#[tokio::test(flavor = "multi_thread")]
+async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
+    let lab = Lab::builder().crds().keep_nodes_ready().start().await?;
+    let plugin = Plugin::of(&lab);
+    let sample = install_metallb_with_bgp(&lab).await?;
+    let objects = plugin
+        .expect("migrate metallb", 0, &["keep their address: 1; that do not: 0"])?
+        .stdout;
+    let offline = plugin.run("migrate metallb -f -", &sample)?.expect(0, &[])?;
+    ensure!(objects.contains("kind: BGPPeer"), "{objects}");
+    for document in offline.stdout.split("---\n") {
+        ensure!(objects.contains(document), "the cluster does not give {document}");
+    }
+
+    let _controllers = lab.start_controller(1, &["--leader-elect=false"]).await?;
+    let cut_over = "migrate metallb --cut-over --timeout 1s";
+    let refused = plugin.expect(cut_over, 1, &["(SecretNeeded)", "Nothing was changed"])?;
+    let command = refused
+        .stderr
+        .lines()
+        .find_map(|line| line.split_once("In bash or zsh, run: "));
+    plugin
+        .run_tool("/bin/bash", ["-c", command.context("no command")?.1], "")?
+        .expect(0, &[])?;
+    let secret = Api::<Secret>::namespaced(lab.client(), chart::NAMESPACE)
+        .get("ferrolb-bgp")
+        .await?;
+    let passwords = secret.data.context("no data")?;
+    assert_eq!(passwords["edge"].0, b"inline-hunter2");
+    assert_eq!(passwords["core"].0, b"stored-hunter2");
+
+    let peers = Api::<BGPPeer>::all(lab.client());
+    let prepared = plugin.expect(
+        cut_over,
+        1,
+        &["did not stop within 1s: Pod metallb-system/speaker"],
+    )?;
+    ensure!(
+        !format!("{objects}{refused:?}{prepared:?}").contains("hunter2"),
+        "a password was printed"
+    );
+    ensure!(
+        peers.get_opt("edge").await?.is_none(),
+        "both products would connect"
+    );
+    Tenant::new(&lab, "default")
+        .await?
+        .claim_is("198.51.100.7", "Held")
+        .await?;
+
+    lab.kubectl(["-n", "metallb-system", "delete", "pod", "speaker"])?;
+    plugin.expect(cut_over, 1, &["No FerroLB speaker advertised it by BGP"])?;
+    assert_eq!(peers.get("edge").await?.spec.hold_time_seconds, Some(90));
+
+    let session = |peer| json!({"peer": peer, "address": "", "state": "Established", "routes": 1, "families": ["IPv4"], "advertisements": ["public"]});
+    let mut state = json!(NodeState::new("n1", NodeReport::default()));
+    state["bgp"] = json!([session("edge"), session("core")]);
+    let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+    lab.apply(
+        &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": ready}).to_string(),
+    )?;
+    lab.apply(&state.to_string())?;
+    plugin.expect("migrate metallb --cut-over", 0, &["now advertises by BGP: 1"])?;
+    Ok(())
+}
+
+/// Creates the sample's objects and a speaker pod, and returns the sample.
+async fn install_metallb_with_bgp(lab: &Lab) -> Result<String> {
+    for (kind, plural, version) in [
+        ("IPAddressPool", "ipaddresspools", "v1beta1"),
+        ("BGPPeer", "bgppeers", "v1beta2"),
+        ("BGPAdvertisement", "bgpadvertisements", "v1beta1"),
+        ("BFDProfile", "bfdprofiles", "v1beta1"),
+        ("Community", "communities", "v1beta1"),
+    ] {
+        let mut crd = crd(kind, plural, version);
+        crd["metadata"]["name"] = format!("{plural}.metallb.io").into();
+        crd["spec"]["group"] = "metallb.io".into();
+        crd["spec"]["scope"] = "Namespaced".into();
+        lab.apply(&crd.to_string())?;
+    }
+    lab.create_namespace("metallb-system").await?;
+    lab.create_namespace(chart::NAMESPACE).await?;
+    let sample = std::fs::read_to_string(chart::source().join("tests/samples/metallb/bgp.yaml"))?;
+    let speaker = json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "speaker", "namespace": "metallb-system"},
+        "spec": {"containers": [{"name": "speaker", "image": "metallb/speaker"}], "nodeSelector": {"no": "node"}},
+    });
+    let manifests = format!("{sample}---\n{speaker}\n");
+    eventually(RECONCILE, "MetalLB's CRDs are served", async || {
+        lab.apply(&manifests)
+    })
+    .await?;
+    let status = json!({"loadBalancer": {"ingress": [{"ip": "198.51.100.7"}]}});
+    Tenant::new(lab, "default")
+        .await?
+        .change_status("web", status)
+        .await?;
+    Ok(sample)
 }
 
 fn crd(kind: &str, plural: &str, version: &str) -> Value {

@@ -216,7 +216,7 @@ impl<'a> Agent<'a> {
     /// How to replace kube-vip for the control plane's addresses, which are separated by commas.
     fn take_over(&self, addresses: &str, replacement: Replacement) -> String {
         if self.mode().is_some() && !self.is_on("vip_arp") {
-            return "Keep kube-vip running for it, with svc_enable set to false. FerroLB announces only by ARP and NDP.".to_owned();
+            return "Keep kube-vip running for it, with svc_enable set to false. FerroLB's control plane VIP uses only ARP and NDP.".to_owned();
         }
         let mut command = "kubectl ferrolb control-plane".to_owned();
         for entry in addresses.split(',') {

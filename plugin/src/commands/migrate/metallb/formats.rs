@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use crate::commands::migrate::fields::Rest;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Protocol {
     Layer2,

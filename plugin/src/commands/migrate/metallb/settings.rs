@@ -11,6 +11,9 @@ use crate::snapshot::Snapshot;
 
 const SPEAKERS: &str = "MetalLB's speakers";
 
+/// Major, minor and patch.
+pub(super) type Version = [u32; 3];
+
 /// MetalLB's default exclusions: virtual interfaces, on which no client asks for an address.
 const VIRTUAL_INTERFACES: [&str; 14] = [
     "docker",
@@ -55,6 +58,22 @@ pub(super) fn reads_both_kinds(source: &Source) -> bool {
     deployments
         .map(|it| settings::workload(&it.value))
         .any(|it| it.is_metallb("controller") && (it.has_image(&[":v0.13."]) || it.has_image(&[":0.13."])))
+}
+
+/// The version in the tag of a controller's or speaker's image.
+pub(super) fn version(source: &Source) -> Option<Version> {
+    let workloads = source.objects.iter().filter(|it| it.group() == "apps");
+    let containers = workloads.flat_map(|it| items(settings::pod_spec(&it.value), "/containers"));
+    containers.map(|it| text(it, "/image")).find_map(|image| {
+        let (name, tag) = image.split('@').next()?.rsplit_once(':')?;
+        let is_own = name.contains("metallb") && (name.ends_with("controller") || name.ends_with("speaker"));
+        let mut numbers = tag
+            .trim_start_matches('v')
+            .split(['.', '-'])
+            .map(|it| it.parse::<u32>().ok());
+        let version = [numbers.next()??, numbers.next()??, numbers.next()??];
+        is_own.then_some(version)
+    })
 }
 
 fn of_workload(object: &Value, snapshot: &Snapshot) -> Vec<Setting> {

@@ -126,16 +126,6 @@ fn converts_the_older_formats() {
 fn reports_everything_that_it_drops() {
     for (more, is_success, text) in [
         (
-            resource("BGPAdvertisement", "b", "{ipAddressPools: [lan]}"),
-            true,
-            "BGPAdvertisement b (NotCarriedOver)",
-        ),
-        (
-            resource("BGPAdvertisement", "b", "{}"),
-            false,
-            "\"silent\" is announced only by BGP",
-        ),
-        (
             resource("L2Advertisement", "l", "{serviceSelectors: [{}]}"),
             false,
             "spec.serviceSelectors has no equivalent",
@@ -185,12 +175,6 @@ fn reports_everything_that_it_drops() {
             "{more}{report}"
         );
     }
-    let bgp = "peers: [{password: secret}]\naddress-pools: [{name: a, protocol: bgp, addresses: [10.0.0.1]}]";
-    let report = plain(&migrate(bgp).unwrap());
-    assert!(
-        report.contains("BgpOnly") && report.contains("peers") && !report.contains("secret"),
-        "{report}"
-    );
 }
 
 #[test]

@@ -1,0 +1,291 @@
+//! Hands the BGP sessions over from MetalLB.
+//!
+//! A router takes one session per node address, and may drop the established one for a second. The BGPPeers are
+//! therefore created only once MetalLB's pods are gone. A first run prepares everything else, so that the second,
+//! during which the routers have no routes, is short.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use ferrolb_crds::bgp::{PASSWORDS_SECRET, advertising_nodes};
+use ferrolb_crds::node_state::BgpSession;
+use ferrolb_crds::{BGPPeer, GROUP, NodeState};
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use tokio::time::{Instant, sleep};
+
+use super::speakers::Speakers;
+use super::{apply, time_out, unclaimed};
+use crate::args::Wait;
+use crate::client::{Client, Selector, is_forbidden};
+use crate::commands::migrate::Migration;
+use crate::commands::migrate::bgp::{self, Bgp, INTERRUPTION, SECRET_NEEDED, SESSIONS_RESTART};
+use crate::commands::wait;
+use crate::finding::{Finding, has_errors};
+use crate::forecast;
+use crate::output::{list, short_list};
+use crate::snapshot::Snapshot;
+use crate::snapshot::node_states::NodeStates;
+
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// The advertisements that cover each address.
+type Routes = BTreeMap<IpAddr, Vec<String>>;
+
+pub(super) struct Sessions {
+    speakers: Speakers,
+    /// The converted peers that already exist.
+    existing: Vec<String>,
+}
+
+impl Sessions {
+    /// Changes nothing. Checks all that the second run needs, so that it does not fail during the interruption.
+    pub(super) async fn check(
+        client: &Client,
+        snapshot: &Snapshot,
+        namespace: &str,
+        migration: &mut Migration,
+        wait: Wait,
+    ) -> Result<Self> {
+        let Some(peers) = client.list_opt::<BGPPeer>(Selector::ALL).await? else {
+            bail!("the CRD bgppeers.{GROUP} is not in this cluster. Upgrade FerroLB and its CRDs");
+        };
+        ensure!(
+            snapshot.states.skipped.is_none(),
+            "cannot list the NodeStates, which show the BGP sessions. Check your permissions"
+        );
+        let Migration { bgp, findings, .. } = migration;
+        if !bgp.passwords.is_empty() {
+            let secrets = client.api::<Secret>().constrain(bgp::secret_namespace(snapshot));
+            match client.find(secrets.get(PASSWORDS_SECRET)).await {
+                Ok(secret) => {
+                    findings.retain(|it| it.reason != SECRET_NEEDED);
+                    findings.extend(missing_passwords(bgp, secret.as_ref(), snapshot));
+                }
+                Err(error) if is_forbidden(&error) => {
+                    findings.push(Finding::skipped("BGP passwords", &error))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let names = peers.into_iter().flatten().map(|it| it.name_any());
+        Ok(Self {
+            existing: names
+                .filter(|name| bgp.peers.iter().any(|it| it.config.name == *name))
+                .collect(),
+            speakers: Speakers::read(client, namespace, wait).await?,
+        })
+    }
+
+    /// Creates the advertisements, and the peers if MetalLB's sessions have ended.
+    pub(super) async fn start(&self, client: &Client, bgp: &Bgp) -> Result<()> {
+        for advertisement in &bgp.advertisements {
+            apply(client, &advertisement.manifest, false).await?;
+        }
+        if matches!(self.speakers, Speakers::Stopped | Speakers::Absent) {
+            for peer in &bgp.peers {
+                apply(client, &peer.manifest, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports the next step, or waits for the routes. The pools must exist, and be in the snapshot.
+    pub(super) async fn finish(
+        self,
+        client: &Client,
+        snapshot: &mut Snapshot,
+        migration: &mut Migration,
+        wait: Wait,
+    ) -> Result<()> {
+        let routes = routes(snapshot, migration);
+        let vacant = |now: &Snapshot| unclaimed(now, routes.keys());
+        if !has_errors(&migration.findings) {
+            wait::for_claims(client, snapshot, wait, |now| vacant(now).is_empty()).await?;
+            let late = vacant(snapshot);
+            if !late.is_empty() {
+                time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
+            }
+        }
+        migration.findings.retain(|it| it.reason != SESSIONS_RESTART);
+        let is_prepared = !has_errors(&migration.findings);
+        if !self.report(migration, is_prepared, wait) || !is_prepared {
+            return Ok(());
+        }
+        let started = Instant::now();
+        loop {
+            let states = client.list::<NodeState>(Selector::ALL).await?;
+            snapshot.states = NodeStates::of(snapshot, states.into_iter().flatten());
+            let is_done =
+                unrouted(snapshot, &routes).is_empty() && silent_peers(snapshot, &migration.bgp).is_empty();
+            if is_done || started.elapsed() >= wait.timeout {
+                conclude(snapshot, &routes, migration, wait);
+                return Ok(());
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Reports the state of MetalLB's speakers, and returns whether the peers were created.
+    fn report(self, migration: &mut Migration, is_prepared: bool, wait: Wait) -> bool {
+        let findings = &mut migration.findings;
+        let (finding, conclusion) = match self.speakers {
+            Speakers::Stopped | Speakers::Absent => {
+                findings.extend((self.speakers == Speakers::Absent).then(|| {
+                    let message =
+                        "No DaemonSet looks like MetalLB's speakers, so they are assumed to be stopped.";
+                    Finding::warning("SpeakersNotFound", "Cluster", message)
+                }));
+                if !is_prepared {
+                    migration.conclusion = FAILED.to_owned();
+                }
+                return true;
+            }
+            Speakers::Running(commands) => (
+                is_prepared.then(|| {
+                    let message = format!(
+                        "MetalLB still holds the sessions, so the BGPPeers were not created. {INTERRUPTION}"
+                    );
+                    Finding::error("SpeakersRunning", "BGP", message).with_fix(format!(
+                        "Stop the speakers, and repeat this command at once: {}",
+                        commands.join("; ")
+                    ))
+                }),
+                "All but the BGPPeers is ready. Stop MetalLB's speakers and run this again at once.",
+            ),
+            Speakers::Stopping(remaining) => {
+                let message = format!(
+                    "These did not stop within {:?}: {}.",
+                    wait.timeout,
+                    short_list(&remaining, 5)
+                );
+                let fix = "If a pod's node is down, delete the pod with --force.";
+                (
+                    Some(Finding::error("Timeout", "MetalLB's speakers", message).with_fix(fix)),
+                    "The BGPPeers were not created, and the routers may have no routes. Fix the errors and run this again.",
+                )
+            }
+        };
+        if let Some(finding) = finding {
+            findings.push(finding);
+            migration.conclusion = conclusion.to_owned();
+        }
+        if !self.existing.is_empty() {
+            let message = "FerroLB's BGPPeers already exist, so both products connect to the routers, and the sessions may flap.";
+            findings.push(Finding::error("BothConnect", "BGP", message).with_fix(format!(
+                "Unless you stop the speakers now, run: kubectl delete bgppeers.{GROUP} {}",
+                self.existing.join(" ")
+            )));
+        }
+        false
+    }
+}
+
+const FAILED: &str = "The cut-over is incomplete, and MetalLB's speakers are stopped. Fix the errors, or delete FerroLB's BGPPeers and then start the speakers.";
+
+fn missing_passwords(bgp: &Bgp, secret: Option<&Secret>, snapshot: &Snapshot) -> Option<Finding> {
+    let data = secret.and_then(|it| it.data.as_ref());
+    // A failed command inside the one that creates the Secret leaves its key empty.
+    let has_value = |key: &str| {
+        data.and_then(|it| it.get(key))
+            .is_some_and(|it| !it.0.trim_ascii().is_empty())
+    };
+    let keys = bgp.passwords.iter().map(|it| it.key.as_str());
+    let missing: Vec<_> = keys.filter(|key| !has_value(key)).collect();
+    if missing.is_empty() {
+        return None;
+    }
+    let (message, first) = match secret {
+        Some(_) => (
+            format!("These keys are missing or empty: {}.", list(missing)),
+            "Add them, or delete the Secret and create it again. ",
+        ),
+        None => ("It does not exist, and the peers need passwords.".to_owned(), ""),
+    };
+    let finding = Finding::error(SECRET_NEEDED, format!("Secret {PASSWORDS_SECRET}"), message);
+    Some(finding.with_fix(format!("{first}{}", bgp.create_secret(snapshot))))
+}
+
+/// The Services' current addresses that a peer should get.
+fn routes(snapshot: &Snapshot, migration: &Migration) -> Routes {
+    let layout = forecast::layout(snapshot);
+    let route = |address: &IpAddr| {
+        let pool = snapshot.pools.get(layout.pool_of(*address)?.as_str())?;
+        let covering = migration.bgp.covering(pool, *address);
+        (!covering.is_empty()).then(|| {
+            (
+                *address,
+                covering.into_iter().map(str::to_owned).collect::<Vec<_>>(),
+            )
+        })
+    };
+    let addresses = migration.services.iter().flat_map(|change| &change.before);
+    addresses.filter_map(route).collect()
+}
+
+fn sessions(snapshot: &Snapshot) -> impl Iterator<Item = (&str, &[BgpSession])> {
+    let reports = snapshot.states.current.iter();
+    reports.map(|(node, report)| (node.as_str(), report.bgp.as_slice()))
+}
+
+fn unrouted(snapshot: &Snapshot, routes: &Routes) -> Vec<IpAddr> {
+    let is_unrouted = |(address, covering): &(&IpAddr, &Vec<String>)| {
+        let covering: Vec<_> = covering.iter().map(String::as_str).collect();
+        advertising_nodes(**address, &covering, sessions(snapshot)).is_empty()
+    };
+    routes
+        .iter()
+        .filter(is_unrouted)
+        .map(|(address, _)| *address)
+        .collect()
+}
+
+/// The peers with which no node has a session.
+fn silent_peers<'a>(snapshot: &Snapshot, bgp: &'a Bgp) -> Vec<&'a str> {
+    let is_up = |name: &str| {
+        sessions(snapshot)
+            .flat_map(|(_, all)| all)
+            .any(|it| it.peer == name && it.is_established())
+    };
+    let names = bgp.peers.iter().map(|it| it.config.name.as_str());
+    names.filter(|name| !is_up(name)).collect()
+}
+
+fn conclude(snapshot: &Snapshot, routes: &Routes, migration: &mut Migration, wait: Wait) {
+    let mut unexplained = silent_peers(snapshot, &migration.bgp);
+    for (node, all) in sessions(snapshot) {
+        for session in all.iter().filter(|it| !it.is_established()) {
+            let Some(error) = &session.last_error else {
+                continue;
+            };
+            unexplained.retain(|name| *name != session.peer);
+            let object = format!("BGPPeer {} on {node}", session.peer);
+            migration
+                .findings
+                .push(Finding::warning(&error.reason, object, &error.message).with_fix(&error.fix));
+        }
+    }
+    migration.findings.extend(unexplained.into_iter().map(|name| {
+        Finding::warning(
+            "NoBGPSession",
+            format!("BGPPeer {name}"),
+            "No node has a session with it.",
+        )
+        .with_fix("See the cause with: kubectl ferrolb status")
+    }));
+    let late = unrouted(snapshot, routes);
+    if late.is_empty() {
+        migration.conclusion = format!(
+            "The cut-over is complete. Addresses that FerroLB now advertises by BGP: {}.",
+            routes.len()
+        );
+    } else {
+        time_out(migration, &late, "No FerroLB speaker advertised it by BGP", wait);
+        migration.conclusion = FAILED.to_owned();
+    }
+}
+
+#[cfg(test)]
+mod tests;

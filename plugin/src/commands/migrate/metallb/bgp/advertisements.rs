@@ -1,0 +1,160 @@
+//! Converts BGP advertisements, and gives the pools the labels that their selectors need.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::entry::Entry;
+use super::formats::{AdvertisementSpec, CommunitySpec, selectors};
+use super::{Entries, Routed};
+use crate::commands::migrate::config::Config;
+use crate::commands::migrate::convert::object;
+use crate::commands::migrate::metallb::pool_index::{PoolIndex, Selection};
+use crate::finding::Finding;
+
+/// Communities by name.
+type Aliases = BTreeMap<String, String>;
+
+pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut Config) -> Routed {
+    let aliases = aliases(&entries.communities, &mut config.findings);
+    let has_older_pools = (0..config.pools.len()).any(|position| index.labels(position).is_none());
+    let (mut routed, mut label_keys) = (Routed::new(), BTreeSet::<String>::new());
+    for (entry, own_pool) in &entries.advertisements {
+        let Some(spec) = entry.parse::<AdvertisementSpec>(&mut config.findings) else {
+            continue;
+        };
+        let mut found = entry.refuse_other_fields(&spec.rest);
+        let mut selection = Selection {
+            origin: entry.origin(""),
+            names: spec.ip_address_pools.clone(),
+            selectors: selectors(&spec.ip_address_pool_selectors),
+        };
+        let covered = match own_pool {
+            Some(position) => BTreeSet::from([*position]),
+            None => index.select(&selection, &mut found),
+        };
+        let has_peer = has_peer(entry, &spec.peers, &entries.peers, &mut found);
+        for position in &covered {
+            *routed.entry(*position).or_default() |= has_peer;
+        }
+        // FerroLB's selectors, and an empty selection, would include the pools of the older formats.
+        if has_older_pools {
+            let pools = covered.iter().filter_map(|position| config.pools.get(*position));
+            selection.names = pools.map(|pool| pool.name.clone()).collect();
+            selection.selectors.clear();
+        }
+        for selector in &selection.selectors {
+            label_keys.extend(selector.match_labels.iter().flat_map(BTreeMap::keys).cloned());
+            label_keys.extend(
+                selector
+                    .match_expressions
+                    .iter()
+                    .flatten()
+                    .map(|it| it.key.clone()),
+            );
+        }
+        let communities = communities(entry, &spec.communities, &aliases, &mut found);
+        let converted = entry.finish(
+            fields(&spec, &selection, &communities),
+            found,
+            &mut config.findings,
+        );
+        config
+            .bgp
+            .advertisements
+            .extend(converted.filter(|_| !(has_older_pools && covered.is_empty())));
+    }
+    for (position, pool) in config.pools.iter_mut().enumerate() {
+        pool.labels = index.labels(position).cloned().unwrap_or_default();
+        pool.labels.retain(|key, _| label_keys.contains(key));
+    }
+    routed
+}
+
+fn fields(spec: &AdvertisementSpec, selection: &Selection, communities: &[&str]) -> Value {
+    object([
+        ("pools", json!(selection.names)),
+        ("poolSelectors", json!(selection.selectors)),
+        ("peers", json!(spec.peers)),
+        ("nodeSelectors", json!(selectors(&spec.node_selectors))),
+        (
+            "aggregationLength",
+            spec.aggregation_length.filter(|it| *it != 32).into(),
+        ),
+        (
+            "aggregationLengthV6",
+            spec.aggregation_length_v6.filter(|it| *it != 128).into(),
+        ),
+        (
+            "localPreference",
+            (spec.local_pref > 0).then_some(spec.local_pref).into(),
+        ),
+        ("communities", json!(communities)),
+    ])
+}
+
+/// Whether any peer gets the routes. Also reports the names that no peer has.
+fn has_peer(entry: &Entry<'_>, names: &[String], peers: &[Entry<'_>], found: &mut Vec<Finding>) -> bool {
+    let (known, missing): (Vec<&String>, Vec<&String>) = names
+        .iter()
+        .partition(|name| peers.iter().any(|peer| peer.name == **name));
+    let missing = missing
+        .into_iter()
+        .map(|name| format!("It names the peer {name:?}, which does not exist."));
+    let is_unused = names.is_empty() && peers.is_empty();
+    for message in missing.chain(is_unused.then(|| "No peer exists.".to_owned())) {
+        let finding = Finding::warning("UnusedAdvertisement", entry.origin(""), message);
+        found.push(finding.with_fix("Correct it, or add the peer to the input."));
+    }
+    !known.is_empty() || names.is_empty() && !peers.is_empty()
+}
+
+fn aliases(entries: &[Entry<'_>], findings: &mut Vec<Finding>) -> Aliases {
+    let mut aliases = Aliases::new();
+    for entry in entries {
+        let defined: Vec<(String, String)> = if entry.is_resource() {
+            let spec: CommunitySpec = entry.parse(findings).unwrap_or_default();
+            findings.extend(entry.refuse_other_fields(&spec.rest));
+            spec.communities
+                .into_iter()
+                .map(|it| (it.name, it.value))
+                .collect()
+        } else {
+            entry.parse::<Aliases>(findings).into_iter().flatten().collect()
+        };
+        for (name, value) in defined {
+            if aliases.insert(name.clone(), value).is_some() {
+                let message = format!("The community {name:?} is defined twice.");
+                findings.push(entry.error(&name, message, "Remove one."));
+            }
+        }
+    }
+    aliases
+}
+
+/// The numeric values, without duplicates.
+fn communities<'a>(
+    entry: &Entry<'_>,
+    listed: &'a [String],
+    aliases: &'a Aliases,
+    found: &mut Vec<Finding>,
+) -> Vec<&'a str> {
+    let mut values = Vec::new();
+    for community in listed {
+        let value = aliases.get(community).unwrap_or(community);
+        let value = value.strip_prefix("large:").unwrap_or(value);
+        if !value.contains(':') {
+            let message = format!(
+                "The community {community:?} is neither a value such as 65000:100 nor an alias of one."
+            );
+            found.push(entry.error(
+                community,
+                message,
+                "Correct it, or add its definition to the input.",
+            ));
+        } else if !values.contains(&value) {
+            values.push(value);
+        }
+    }
+    values
+}
