@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ferrolb_core::bgp::config::Selection;
+use ferrolb_crds::bgp::BGPAdvertisementSpec;
+use ferrolb_crds::convert::selector::selector;
 use ferrolb_crds::node_state::BgpSession;
-use ferrolb_crds::{BGPAdvertisement, BGPPeer, NodeState, convert};
+use ferrolb_crds::{BGPAdvertisement, BGPPeer, NodeState};
 use ferrolb_runtime::index::{Change, Index};
 use ferrolb_runtime::parsed::Parsed;
 use ferrolb_runtime::readiness::Readiness;
@@ -28,7 +30,7 @@ const NOT_INSTALLED: &str =
 pub(crate) enum BgpChange {
     /// The addresses and next hops of all peers. While there are none, no other change follows.
     Peers(BTreeSet<IpAddr>),
-    /// The pools of each advertisement, or `None` for an invalid one.
+    /// The pools of each advertisement, or `None` for a malformed one.
     Advertisements(Change<Option<Selection>>),
     /// The NodeStates.
     Reports(Change<Report>),
@@ -63,8 +65,7 @@ impl BgpWatches {
             let (mut peers, mut others) = (Index::<Vec<IpAddr>>::new(), JoinSet::new());
             while let Some(change) = changes.recv().await {
                 peers.absorb(change);
-                let addresses = peers.iter().flat_map(|(_, addresses)| addresses);
-                let addresses: BTreeSet<IpAddr> = addresses.copied().collect();
+                let addresses = all_addresses(&peers);
                 if addresses.is_empty() {
                     others.shutdown().await;
                 } else if others.is_empty() {
@@ -122,16 +123,27 @@ impl BgpWatches {
     }
 }
 
+fn all_addresses(peers: &Index<Vec<IpAddr>>) -> BTreeSet<IpAddr> {
+    peers
+        .iter()
+        .flat_map(|(_, addresses)| addresses)
+        .copied()
+        .collect()
+}
+
 /// The router's address and the next hops, even of a peer that is invalid otherwise.
 fn peer_addresses(peer: &DynamicObject) -> Vec<IpAddr> {
     let texts = items(peer, "/spec/nextHops").chain(peer.data.pointer("/spec/address"));
     texts.filter_map(|text| text.as_str()?.parse().ok()).collect()
 }
 
-fn pools(object: &DynamicObject) -> Option<Selection> {
-    let spec = serde_json::from_value(object.data.get("spec")?.clone()).ok()?;
-    let advertisement = convert::bgp::advertisement(&BGPAdvertisement::new("", spec));
-    Some(advertisement.ok()?.pools)
+/// Ignores mistakes in other fields, because the speakers then keep the last valid version.
+fn pools(advertisement: &DynamicObject) -> Option<Selection> {
+    let spec: BGPAdvertisementSpec = serde_json::from_value(advertisement.data.get("spec")?.clone()).ok()?;
+    let mut pools = Selection::default();
+    pools.names.extend(spec.pools);
+    pools.selectors = spec.pool_selectors.iter().map(selector).collect();
+    Some(pools)
 }
 
 fn report(state: &DynamicObject) -> Report {

@@ -60,7 +60,8 @@ pub const MAX_PEERS: usize = 128;
         json_path = ".speaker.version",
         priority = 1
     ),
-    printcolumn(name = "Pod", type_ = "string", json_path = ".speaker.pod", priority = 1)
+    printcolumn(name = "Pod", type_ = "string", json_path = ".speaker.pod", priority = 1),
+    printcolumn(name = "BGP", type_ = "string", json_path = ".summary.bgp", priority = 1)
 )]
 #[non_exhaustive]
 pub struct NodeReport {
@@ -158,6 +159,9 @@ pub struct Summary {
     pub path: String,
     /// Reasons of the faults.
     pub faults: String,
+    /// The number of established BGP sessions, out of all. Absent without sessions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bgp: Option<String>,
 }
 
 impl NodeReport {
@@ -166,12 +170,14 @@ impl NodeReport {
     pub fn summarized(mut self) -> Self {
         let Gossip { heard, missing, .. } = &self.gossip;
         let interfaces = self.network.interfaces.iter();
+        let established = self.bgp.iter().filter(|session| session.is_established());
         self.summary = Summary {
             interfaces: abbreviate(interfaces.map(|interface| interface.name.as_str())),
             subnets: abbreviate(self.network.lan_subnets()),
             peers: format!("{}/{}", heard.len(), heard.len() + missing.len()),
             path: forwarding::summary(self.settings.datapath, &self.forwarding),
             faults: abbreviate(self.faults.iter().map(|fault| fault.reason.as_str())),
+            bgp: (!self.bgp.is_empty()).then(|| format!("{}/{}", established.count(), self.bgp.len())),
         };
         self.gossip.truncated = heard.len().max(missing.len()) > MAX_PEERS;
         self.gossip.heard.truncate(MAX_PEERS);
@@ -204,6 +210,21 @@ mod tests {
             assert_eq!((summary.peers.as_str(), gossip.truncated), (peers, truncated));
             assert_eq!(gossip.heard.len(), heard.min(MAX_PEERS));
             assert_eq!(gossip.missing.len(), missing.min(MAX_PEERS));
+        }
+    }
+
+    #[test]
+    fn summary_counts_the_established_sessions() {
+        let session = |state: &&str| BgpSession {
+            state: (*state).to_owned(),
+            ..BgpSession::default()
+        };
+        for (states, expected) in [(&["Established", "Connect"][..], Some("1/2")), (&[][..], None)] {
+            let report = NodeReport {
+                bgp: states.iter().map(session).collect(),
+                ..NodeReport::default()
+            };
+            assert_eq!(report.summarized().summary.bgp.as_deref(), expected);
         }
     }
 

@@ -72,7 +72,7 @@ impl Unannounced {
     }
 
     /// Whether speakers write this reason. The controller writes the others, and replaces a speaker's only
-    /// with [`Self::InUse`], or once the address is BGP only.
+    /// with [`Self::InUse`].
     pub const fn is_from_speaker(self) -> bool {
         !matches!(
             self,

@@ -72,11 +72,9 @@ impl<'a> View<'a> {
             .any(|holder| !holder.advertisements.is_empty());
         match self.coverage(claim) {
             Coverage::Unknown => stored,
-            // Speakers do not diagnose a BGP-only address, so a reason of theirs is left over.
-            Coverage::Advertised if !has_layer2 => None,
-            Coverage::Down if !has_layer2 => Some(Unannounced::NoBGPSession),
             _ if stored.is_some_and(Unannounced::is_from_speaker) => stored,
             Coverage::Advertised => None,
+            Coverage::Down if !has_layer2 => Some(Unannounced::NoBGPSession),
             Coverage::Uncovered | Coverage::Down => Some(Unannounced::NoSpeaker),
         }
     }

@@ -106,8 +106,11 @@ async fn an_outage_does_not_count_as_no_peers() {
 #[tokio::test(start_paused = true)]
 async fn lists_advertisements_sessions_and_pods_for_a_peer() {
     let advertisements = [
-        mk_object("valid", json!({"spec": {"pools": ["home"]}})),
-        mk_object("invalid", json!({"spec": {"communities": ["word"]}})),
+        mk_object(
+            "invalid",
+            json!({"spec": {"pools": ["home"], "communities": ["word"]}}),
+        ),
+        mk_object("malformed", json!({"spec": {"pools": 7}})),
     ];
     let sessions = ["Idle", "Established"]
         .map(|state| json!({"peer": state, "address": "", "state": state, "routes": 1}));
@@ -132,8 +135,8 @@ async fn lists_advertisements_sessions_and_pods_for_a_peer() {
         panic!("not the advertisements");
     };
     let found = listed(change);
-    assert_eq!(found["invalid"], None);
-    let names = found["valid"].as_ref().map(|pools| &pools.names);
+    assert_eq!(found["malformed"], None);
+    let names = found["invalid"].as_ref().map(|pools| &pools.names);
     assert_eq!(names, Some(&BTreeSet::from(["home".to_owned()])));
 
     let BgpChange::Reports(change) = next(&mut changes).await else {

@@ -120,17 +120,14 @@ fn a_session_counts_only_while_its_pod_is_ready() {
 }
 
 #[test]
-fn replaces_the_diagnosis_from_before_bgp_was_configured() {
-    for (family, last) in [("IPv4", RECOVERED[1]), ("IPv6", DOWN[1])] {
+fn updates_the_service_once_a_speaker_removes_its_diagnosis_from_before_bgp() {
+    for (family, expected) in [("IPv4", &RECOVERED[1..]), ("IPv6", &DOWN[..])] {
         let mut cluster = Cluster::with_pool(&[], reported(ANNOUNCED, "False", "NoAdvertisement"));
         assert_eq!(cluster.run(60), ["web [NoAdvertisement] NoAdvertisement"]);
         cluster.add_bgp();
         cluster.set_session(Some("speaker"), family);
-        let writes = cluster.run(60);
-        assert_eq!(
-            [writes[0].as_str(), writes[writes.len() - 1].as_str()],
-            [RECOVERED[0], last]
-        );
+        cluster.set_claim(VIP, json!({}));
+        assert_eq!(cluster.run(60), expected);
     }
 }
 
