@@ -76,6 +76,14 @@ openshift: false
 #     addresses: ["192.168.1.200-192.168.1.240", "2001:db8::/120"]
 addressPools: []
 
+# BGPPeers and BGPAdvertisements to create, in the same form. If the installed release has no BGP, upgrade first.
+#   bgpPeers:
+#   - {name: router, address: 192.168.1.1, asn: 64512, localASN: 64513}
+#   bgpAdvertisements:
+#   - {name: home, pools: [home]}
+bgpPeers: []
+bgpAdvertisements: []
+
 controller:
   # One replica is the leader; the others are standbys with warm caches.
   replicas: 2

@@ -72,11 +72,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         "--no-hooks",
         KUBERNETES,
     ]))?;
-    ensure!(
-        !objects.contains("\nkind: AddressPool\n"),
-        "addressPools: one `kubectl apply` cannot create both a CRD and its objects. Remove the value, and apply the \
-         pools after the manifest"
-    );
+    check_no_custom_objects(&objects)?;
     fs::create_dir_all(output).with_context(|| format!("cannot create {}", output.display()))?;
     fs::write(
         output.join(MANIFEST),
@@ -111,6 +107,21 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
             .try_for_each(|name| registry.push(output, name, TAG))?;
     }
     println!("{}", output.display());
+    Ok(())
+}
+
+fn check_no_custom_objects(manifest: &str) -> Result<()> {
+    for (kind, value) in [
+        ("AddressPool", "addressPools"),
+        ("BGPPeer", "bgpPeers"),
+        ("BGPAdvertisement", "bgpAdvertisements"),
+    ] {
+        ensure!(
+            !manifest.contains(&format!("\nkind: {kind}\n")),
+            "{value}: one `kubectl apply` cannot create both a CRD and its objects. Remove the value, and apply the \
+             objects after the manifest"
+        );
+    }
     Ok(())
 }
 

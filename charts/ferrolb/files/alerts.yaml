@@ -93,6 +93,17 @@ groups:
         Addresses failed over in {{ $value }} of the last 60 minutes.
         Look for a flapping link or an overloaded node, or use a slower speaker.failoverProfile.
 
+  - alert: FerroLBBGPSessionDown
+    # FerroLBAddressNotAnnounced reports an address that has no session left.
+    expr: max by (node, peer) (ferrolb_speaker_bgp_session_up) == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: A node's BGP session is down.
+      description: >-
+        Node {{ $labels.node }} has no session with BGPPeer {{ $labels.peer }}.
+        `kubectl ferrolb doctor` gives the cause and the fix.
+
   - alert: FerroLBDatapathFailing
     # FerroLBSpeakerMissing reports a node that is down.
     expr: |

@@ -6,6 +6,7 @@ mod adoption;
 mod allocation;
 mod automatic;
 mod backup;
+mod bgp;
 mod chart;
 mod classes;
 mod control_plane;

@@ -34,6 +34,10 @@ rules:
 - apiGroups: [ferrolb.io]
   resources: [addressclaims/status]
   verbs: [patch]
+# To keep routers and next hops out of pools, and to report addresses that no BGP session carries.
+- apiGroups: [ferrolb.io]
+  resources: [bgppeers, bgpadvertisements, nodestates]
+  verbs: [list, watch]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create]
@@ -82,6 +86,10 @@ rules:
 {{- end }}
 - apiGroups: [apps]
   resources: [daemonsets]
+  verbs: [list, watch]
+# A node's BGP sessions count only while its speaker pod is ready.
+- apiGroups: [""]
+  resources: [pods]
   verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

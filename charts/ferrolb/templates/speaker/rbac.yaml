@@ -1,5 +1,5 @@
 # Speakers read the election's inputs, and record each VIP's owner and their node's state. They have no access to
-# Secrets or Services: write access to a Service's status would let a node put any address there.
+# Services: write access to a Service's status would let a node put any address there.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -14,7 +14,7 @@ rules:
   resources: [addressclaims/status]
   verbs: [patch]
 - apiGroups: [ferrolb.io]
-  resources: [addresspools]
+  resources: [addresspools, bgppeers, bgpadvertisements]
   verbs: [list, watch]
 - apiGroups: [ferrolb.io]
   resources: [nodestates]
@@ -35,9 +35,7 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: ferrolb-speaker}
 subjects:
 - {kind: ServiceAccount, name: ferrolb-speaker, namespace: {{ .Release.Namespace | quote }}}
-{{- if (.Values.datapath).enabled }}
 ---
-# Each speaker copies the forwarding path from the Lease of its node's proxy to the NodeState.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -46,7 +44,12 @@ metadata:
   labels:
     {{- include "ferrolb.labels" . | nindent 4 }}
 rules:
+# The BGP passwords. Speakers can read no other Secret.
+- {apiGroups: [""], resources: [secrets], resourceNames: [ferrolb-bgp], verbs: [list, watch]}
+{{- if (.Values.datapath).enabled }}
+# Each speaker copies the forwarding path from the Lease of its node's proxy to the NodeState.
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list, watch]}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -58,4 +61,3 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ferrolb-speaker}
 subjects:
 - {kind: ServiceAccount, name: ferrolb-speaker, namespace: {{ .Release.Namespace | quote }}}
-{{- end }}

@@ -15,6 +15,7 @@ use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config, CustomResourceExt};
 use serde_json::{Value, json};
 
+mod bgp;
 mod control_plane;
 mod monitoring;
 mod notes;
@@ -136,9 +137,10 @@ fn rejects_unsupported_kubernetes_version() {
 #[test]
 fn existing_secret_is_mounted_without_create_permission() {
     let own = render(&["--set", "gossip.existingSecret=mine"]).unwrap();
-    assert!(own.contains(r#"secretName: "mine""#) && !own.contains("resources: [secrets]"));
+    let creates = "resources: [secrets]\n  verbs: [create]";
+    assert!(own.contains(r#"secretName: "mine""#) && !own.contains(creates));
     let made = render(&[]).unwrap();
-    assert!(made.contains(r#"secretName: "ferrolb-gossip""#) && made.contains("resources: [secrets]"));
+    assert!(made.contains(r#"secretName: "ferrolb-gossip""#) && made.contains(creates));
     assert!(
         !made.contains("kind: Secret\n"),
         "the chart never renders a Secret"

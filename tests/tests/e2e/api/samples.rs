@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use ferrolb_crds::{AddressClaim, AddressPool};
+use ferrolb_crds::{AddressClaim, AddressPool, BGPAdvertisement, BGPPeer, convert};
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::{chart, manual};
 use kube::Api;
-use kube::api::{ApiResource, DynamicObject, Patch, PatchParams, PostParams};
+use kube::api::{ApiResource, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
 /// The files of one folder, by name.
@@ -49,6 +49,8 @@ async fn write(lab: &Lab, object: &DynamicObject) -> Result<()> {
     let resource = match kind {
         "AddressPool" => ApiResource::erase::<AddressPool>(&()),
         "AddressClaim" => ApiResource::erase::<AddressClaim>(&()),
+        "BGPPeer" => ApiResource::erase::<BGPPeer>(&()),
+        "BGPAdvertisement" => ApiResource::erase::<BGPAdvertisement>(&()),
         _ => bail!("unsupported sample kind {kind}"),
     };
     let name = object.metadata.name.as_deref().context("a sample has a name")?;
@@ -109,6 +111,25 @@ async fn good_samples_are_accepted() -> Result<()> {
         all.contains("addresspool") && all.contains("addressclaim"),
         "{all}"
     );
+    check_stored_bgp_objects(&lab).await
+}
+
+/// The speakers must accept every object that the API server has stored.
+async fn check_stored_bgp_objects(lab: &Lab) -> Result<()> {
+    let everything = ListParams::default();
+    for peer in Api::<BGPPeer>::all(lab.client()).list(&everything).await? {
+        convert::bgp::peer(&peer)?;
+    }
+    for advertisement in Api::<BGPAdvertisement>::all(lab.client())
+        .list(&everything)
+        .await?
+    {
+        convert::bgp::advertisement(&advertisement)?;
+    }
+    let table = lab.kubectl(["get", "bgppeers", "full"])?;
+    let words = table.split_whitespace().collect::<Vec<_>>().join(" ");
+    let expected = "NAME ADDRESS ASN LOCAL-ASN AGE full 2001:DB8::1 4200000000 4294967295 ";
+    ensure!(words.starts_with(expected), "{table}");
     Ok(())
 }
 

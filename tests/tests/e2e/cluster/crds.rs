@@ -37,6 +37,8 @@ pub(super) fn downgrade(lab: &Lab) -> Result<()> {
         let path = chart::source().join("tests/released/0.1.0").join(file);
         lab.kubectl(["replace".as_ref(), "-f".as_ref(), path.as_os_str()])?;
     }
-    lab.kubectl(["delete", "crd", "nodestates.ferrolb.io"])?;
+    for plural in ["bgpadvertisements", "bgppeers", "nodestates"] {
+        lab.kubectl(["delete", "crd", &format!("{plural}.ferrolb.io")])?;
+    }
     Ok(())
 }

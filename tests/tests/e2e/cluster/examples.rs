@@ -16,7 +16,8 @@ use crate::shell;
 mod fixtures;
 
 /// The files that this test checks.
-const EXAMPLES: [&str; 6] = [
+const EXAMPLES: [&str; 7] = [
+    "bgp",
     "dns",
     "dual-stack",
     "external-backend",
@@ -62,6 +63,8 @@ async fn examples_work_with_and_without_the_datapath() -> Result<()> {
     ])?;
     all_are_served(&lab).await?;
     teams_cannot_use_other_pools(&lab).await?;
+    // The lab's router runs no BGP here.
+    wait_reason(&lab, ["example-bgp", "web"], "Announced", "NoBGPSession").await?;
 
     let upgrade = [
         "upgrade",

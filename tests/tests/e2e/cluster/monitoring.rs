@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use ferrolb_tests::chart;
 use ferrolb_tests::lab::frames::FramePort;
+use ferrolb_tests::lab::network::LanHost;
 use ferrolb_tests::lab::{Lab, clock, eventually, throughout};
 use ferrolb_tests::timeouts::SETTLING;
 use serde_json::{Value, json};
@@ -58,6 +59,7 @@ async fn dashboard_has_data_and_alerts_tell_faults_from_drains() -> Result<()> {
     ensure!(fired.is_empty(), "{fired:?}");
 
     allocation_faults_raise_alerts(&lab, &prometheus).await?;
+    refused_bgp_session_raises_an_alert(&lab, &prometheus).await?;
     dashboard_has_data(&lab, &prometheus).await?;
     node_faults_raise_alerts(&lab, &prometheus, vips[0]).await
 }
@@ -131,6 +133,16 @@ async fn allocation_faults_raise_alerts(lab: &Lab, prometheus: &Prometheus<'_>) 
     wait_alert(prometheus, "ServicePending", "").await?;
     wait_alert(prometheus, "PoolNearlyFull", r#"pool="small",family="IPv4""#).await?;
     wait_alert(prometheus, "AddressNotAnnounced", r#"reason="NoAdvertisement""#).await
+}
+
+/// The lab's router runs no BGP here.
+async fn refused_bgp_session_raises_an_alert(lab: &Lab, prometheus: &Prometheus<'_>) -> Result<()> {
+    let peer = json!({
+        "apiVersion": "ferrolb.io/v1alpha1", "kind": "BGPPeer", "metadata": {"name": "router"},
+        "spec": {"address": LanHost::ROUTER.ipv4(), "asn": 64512, "localASN": 64513},
+    });
+    lab.apply(&peer.to_string())?;
+    wait_alert(prometheus, "BGPSessionDown", r#"node="n1",peer="router""#).await
 }
 
 async fn node_faults_raise_alerts(lab: &Lab, prometheus: &Prometheus<'_>, vip: IpAddr) -> Result<()> {

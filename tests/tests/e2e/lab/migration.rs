@@ -182,6 +182,8 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         "crd",
         "addresspools.ferrolb.io",
         "addressclaims.ferrolb.io",
+        "bgpadvertisements.ferrolb.io",
+        "bgppeers.ferrolb.io",
         "nodestates.ferrolb.io",
     ])?;
     is_served().await?;

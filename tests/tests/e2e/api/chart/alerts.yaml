@@ -324,3 +324,19 @@ tests:
   - {series: 'ferrolb_controller_leading{pod="a"}', values: 1x20}
   promql_expr_test:
   - {expr: ALERTS, eval_time: 20m, exp_samples: []}
+
+- name: a BGP session stays down, unlike one that recovers and the node's other session
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_speaker_bgp_session_up{node="n1",peer="a"}', values: 1 0x5}
+  - {series: 'ferrolb_speaker_bgp_session_up{node="n1",peer="b"}', values: 1x6}
+  - {series: 'ferrolb_speaker_bgp_session_up{node="n2",peer="a"}', values: 0 0 0 1 0 0 0}
+  alert_rule_test:
+  - {alertname: FerroLBBGPSessionDown, eval_time: 5m}
+  - alertname: FerroLBBGPSessionDown
+    eval_time: 6m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, node: n1, peer: a}
+      exp_annotations:
+        summary: A node's BGP session is down.
+        description: "Node n1 has no session with BGPPeer a. `kubectl ferrolb doctor` gives the cause and the fix."

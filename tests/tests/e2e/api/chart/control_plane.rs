@@ -41,7 +41,7 @@ fn only_false_disables_the_role_and_the_watch() -> Result<()> {
 fn roles_do_not_collide_in_a_release_in_kube_system() -> Result<()> {
     let directory = chart::directory().display().to_string();
     let rendered = helm(&["template", chart::RELEASE, &directory, "-n", NAMESPACE])?;
-    let names = ["ferrolb-controller", "ferrolb-controller-pods"];
+    let names = ["ferrolb-controller", "ferrolb-controller-pods", "ferrolb-speaker"];
     assert_eq!(rbac_names(&rendered)?, names.repeat(2));
     Ok(())
 }

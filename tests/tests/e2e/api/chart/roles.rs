@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::{client_with, install, render};
 
 /// The controller's cluster-wide permissions.
-const CONTROLLER: [&str; 19] = [
+const CONTROLLER: [&str; 25] = [
     // Services are watched, and read directly when the cache may be stale.
     "get services",
     "list services",
@@ -35,11 +35,17 @@ const CONTROLLER: [&str; 19] = [
     "list addresspools.ferrolb.io",
     "watch addresspools.ferrolb.io",
     "patch addresspools/status.ferrolb.io",
+    "list bgppeers.ferrolb.io",
+    "watch bgppeers.ferrolb.io",
+    "list bgpadvertisements.ferrolb.io",
+    "watch bgpadvertisements.ferrolb.io",
+    "list nodestates.ferrolb.io",
+    "watch nodestates.ferrolb.io",
     "create events.events.k8s.io",
 ];
 
 /// The controller's additional permissions in its own namespace.
-const CONTROLLER_AT_HOME: [&str; 8] = [
+const CONTROLLER_AT_HOME: [&str; 10] = [
     "create leases.coordination.k8s.io",
     "get leases.coordination.k8s.io called ferrolb-controller",
     "update leases.coordination.k8s.io called ferrolb-controller",
@@ -48,13 +54,15 @@ const CONTROLLER_AT_HOME: [&str; 8] = [
     "watch secrets called ferrolb-gossip",
     "list daemonsets.apps",
     "watch daemonsets.apps",
+    "list pods",
+    "watch pods",
 ];
 
 /// The controller's additional permissions in kube-system, to find the control plane VIP.
 const CONTROLLER_PODS: [&str; 2] = ["list pods", "watch pods"];
 
-/// The speaker's permissions without the datapath, all cluster-wide.
-const SPEAKER: [&str; 13] = [
+/// The speaker's cluster-wide permissions.
+const SPEAKER: [&str; 17] = [
     // Read live after a conflict.
     "get addressclaims.ferrolb.io",
     "list addressclaims.ferrolb.io",
@@ -62,6 +70,10 @@ const SPEAKER: [&str; 13] = [
     "patch addressclaims/status.ferrolb.io",
     "list addresspools.ferrolb.io",
     "watch addresspools.ferrolb.io",
+    "list bgppeers.ferrolb.io",
+    "watch bgppeers.ferrolb.io",
+    "list bgpadvertisements.ferrolb.io",
+    "watch bgpadvertisements.ferrolb.io",
     "get nodestates.ferrolb.io",
     "create nodestates.ferrolb.io",
     "update nodestates.ferrolb.io",
@@ -69,6 +81,12 @@ const SPEAKER: [&str; 13] = [
     "watch nodes",
     "list endpointslices.discovery.k8s.io",
     "watch endpointslices.discovery.k8s.io",
+];
+
+/// The speaker's additional permissions in its own namespace, without the datapath.
+const SPEAKER_AT_HOME: [&str; 2] = [
+    "list secrets called ferrolb-bgp",
+    "watch secrets called ferrolb-bgp",
 ];
 
 #[test]
@@ -79,6 +97,7 @@ fn chart_grants_only_required_permissions() {
         ("Role", "ferrolb-controller", words(&CONTROLLER_AT_HOME)),
         ("Role", "ferrolb-controller-pods", words(&CONTROLLER_PODS)),
         ("ClusterRole", "ferrolb-speaker", words(&SPEAKER)),
+        ("Role", "ferrolb-speaker", words(&SPEAKER_AT_HOME)),
     ];
     for (kind, name, expected) in &roles {
         assert_eq!(granted(&rendered, kind, name), *expected, "{kind} {name}");
@@ -116,7 +135,8 @@ fn proxy_reads_its_inputs_and_writes_only_leases() {
         "patch leases.coordination.k8s.io",
     ];
     assert_eq!(granted(&rendered, "Role", "ferrolb-proxy"), words(&leases));
-    assert_eq!(granted(&rendered, "Role", "ferrolb-speaker"), words(&leases[..2]));
+    let speaker = [&leases[..2], &SPEAKER_AT_HOME].concat();
+    assert_eq!(granted(&rendered, "Role", "ferrolb-speaker"), words(&speaker));
     let openshift = render(&["--set=datapath.enabled=true,openshift=true"]).unwrap();
     leases.push("delete leases.coordination.k8s.io");
     assert_eq!(granted(&openshift, "Role", "ferrolb-proxy"), words(&leases));
@@ -127,11 +147,12 @@ async fn api_server_allows_only_required_permissions() {
     let lab = install(&[]).await;
     let controller_at_home = [&CONTROLLER[..], &CONTROLLER_AT_HOME].concat();
     let controller_in_system = [&CONTROLLER[..], &CONTROLLER_PODS].concat();
+    let speaker_at_home = [&SPEAKER[..], &SPEAKER_AT_HOME].concat();
     for (account, namespace, expected) in [
         ("ferrolb-controller", chart::NAMESPACE, words(&controller_at_home)),
         ("ferrolb-controller", "kube-system", words(&controller_in_system)),
         ("ferrolb-controller", "default", words(&CONTROLLER)),
-        ("ferrolb-speaker", chart::NAMESPACE, words(&SPEAKER)),
+        ("ferrolb-speaker", chart::NAMESPACE, words(&speaker_at_home)),
         ("ferrolb-speaker", "kube-system", words(&SPEAKER)),
     ] {
         let everybody = allowed(&lab, "default", namespace).await;

@@ -151,7 +151,10 @@ fn crd_hook_is_only_for_upgrades_and_only_for_our_crds() -> Result<()> {
     let rules = json!([{
         "apiGroups": ["apiextensions.k8s.io"],
         "resources": ["customresourcedefinitions"],
-        "resourceNames": ["addressclaims.ferrolb.io", "addresspools.ferrolb.io", "nodestates.ferrolb.io"],
+        "resourceNames": [
+            "addressclaims.ferrolb.io", "addresspools.ferrolb.io", "bgpadvertisements.ferrolb.io",
+            "bgppeers.ferrolb.io", "nodestates.ferrolb.io",
+        ],
         "verbs": ["create", "patch"],
     }]);
     assert_eq!(object(&hook, "ClusterRole")?["rules"], rules);

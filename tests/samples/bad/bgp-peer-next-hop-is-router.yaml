@@ -1,0 +1,10 @@
+# refused: spec.nextHops
+# refused: must list unused addresses
+apiVersion: ferrolb.io/v1alpha1
+kind: BGPPeer
+metadata: {name: bad}
+spec:
+  address: 192.0.2.1
+  asn: 64512
+  localASN: 64513
+  nextHops: [192.0.2.7, 192.0.2.1]

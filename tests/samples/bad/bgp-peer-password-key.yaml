@@ -1,0 +1,9 @@
+# refused: spec.passwordKey
+apiVersion: ferrolb.io/v1alpha1
+kind: BGPPeer
+metadata: {name: bad}
+spec:
+  address: 192.0.2.1
+  asn: 64512
+  localASN: 64513
+  passwordKey: a/b
