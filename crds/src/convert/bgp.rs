@@ -2,6 +2,7 @@
 //!
 //! The CRDs' rules reject the same mistakes, but files and objects stored under another schema have not passed them.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
@@ -58,6 +59,12 @@ pub fn advertisement(object: &BGPAdvertisement) -> Result<Advertisement, Invalid
         name: quote(&name),
         mistake,
     })
+}
+
+/// The router's address and the next hops, which no pool may allocate. Mistakes in other fields do not matter.
+pub fn peer_addresses(object: &BGPPeer) -> BTreeSet<IpAddr> {
+    let texts = object.spec.next_hops.iter().chain([&object.spec.address]);
+    texts.filter_map(|text| text.parse().ok()).collect()
 }
 
 fn peer_spec(name: &str, spec: &BGPPeerSpec) -> Result<Peer, Mistake> {

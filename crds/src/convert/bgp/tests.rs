@@ -1,6 +1,6 @@
 //! Tests the defaults, the conversion of every field, and the message of every mistake.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
@@ -196,4 +196,11 @@ fn names_each_mistake_in_an_advertisement() {
         let expected = format!("BGPAdvertisement \"all\": spec.{expected}");
         assert!(message.starts_with(&expected), "{message}");
     }
+}
+
+#[test]
+fn an_invalid_peer_still_has_its_addresses() {
+    let object = mk_peer(&json!({"asn": 0, "nextHops": ["word", "192.0.2.7"]}));
+    let expected = ["192.0.2.1", "192.0.2.7"].map(ip);
+    assert_eq!(peer_addresses(&object), BTreeSet::from(expected));
 }
