@@ -83,11 +83,33 @@ pub(crate) enum Command {
         #[arg(long, default_value_t = 0)]
         port: u16,
     },
+    /// Print the router's side of the BGP sessions
+    Router(Router),
     /// Convert the configuration of another load balancer
     #[command(subcommand)]
     Migrate(Migrate),
     /// Print a manifest that gives the API server a highly available address; needs no cluster
     ControlPlane(ControlPlane),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Router {
+    /// The router's software
+    pub(crate) software: Software,
+    /// Name of the BGPPeer, if there are several; may be repeated for peers that are the same router
+    #[arg(long = "peer", value_name = "NAME")]
+    pub(crate) peers: Vec<String>,
+    /// Print the password from the Secret ferrolb-bgp instead of a placeholder
+    #[arg(long)]
+    pub(crate) show_password: bool,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Software {
+    /// FRRouting, as in UniFi, OPNsense and VyOS
+    Frr,
+    /// BIRD 2
+    Bird,
 }
 
 #[derive(Debug, Subcommand)]

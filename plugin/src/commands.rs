@@ -6,6 +6,7 @@ mod doctor;
 mod explain;
 mod migrate;
 mod moves;
+mod router;
 mod status;
 mod ui;
 mod wait;
@@ -42,6 +43,7 @@ pub(crate) async fn run(args: &Args) -> Result<bool> {
         Command::Undrain { node, wait } => {
             print(&moves::undrain(&connect().await?, node, *wait).await?, format)
         }
+        Command::Router(flags) => router::run(&connect().await?, flags, namespace, format).await,
         Command::Migrate(command) => migrate::run(args, command).await,
         Command::ControlPlane(flags) => control_plane::run(flags, format),
         Command::Ui { port } => ui::run(connect().await?, *port, namespace).await,

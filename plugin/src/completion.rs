@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Arg, CommandFactory, FromArgMatches};
+use ferrolb_crds::BGPPeer;
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use kube::ResourceExt;
 use kube::api::ApiResource;
@@ -27,6 +28,7 @@ enum Candidates {
     Services,
     Nodes,
     Namespaces,
+    Peers,
 }
 
 /// The typed words, if the program runs under its completion name.
@@ -98,6 +100,7 @@ fn candidates(before: &[String], current: &str) -> Candidates {
         "target" => Candidates::Services,
         "node" => Candidates::Nodes,
         "namespace" => Candidates::Namespaces,
+        "peers" => Candidates::Peers,
         _ => Candidates::Words(
             arg.get_possible_values()
                 .iter()
@@ -120,6 +123,7 @@ async fn resolve(candidates: Candidates, before: &[String]) -> Result<Vec<String
         Candidates::Services => (ApiResource::erase::<Service>(&()), Selector::LOAD_BALANCERS),
         Candidates::Nodes => (ApiResource::erase::<Node>(&()), Selector::ALL),
         Candidates::Namespaces => (ApiResource::erase::<Namespace>(&()), Selector::ALL),
+        Candidates::Peers => (ApiResource::erase::<BGPPeer>(&()), Selector::ALL),
     };
     let client = Client::connect(&connection(before)?).await?;
     let objects = client.list_dynamic(&resource, selector).await?;
@@ -178,6 +182,8 @@ mod tests {
         assert!(offers(after("status -o", ""), "yaml"));
         assert_eq!(after("-n status move --pin", ""), Candidates::Services);
         assert_eq!(after("move --timeout 5s web", "n"), Candidates::Nodes);
+        assert!(offers(after("router", ""), "bird"));
+        assert_eq!(after("router frr --peer", ""), Candidates::Peers);
         assert_eq!(after("diff -f", ""), Candidates::Files);
         assert_eq!(after("control-plane --key-file", ""), Candidates::Files);
         assert_eq!(after("drain n1", ""), Candidates::Words(Vec::new()));

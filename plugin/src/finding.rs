@@ -23,6 +23,8 @@ pub(crate) enum Severity {
     /// Sets exit code 1.
     Error,
     Warning,
+    /// Not a problem.
+    Info,
 }
 
 impl Finding {
@@ -39,6 +41,13 @@ impl Finding {
     pub(crate) fn warning(reason: &str, object: impl Into<String>, message: impl Into<String>) -> Self {
         Self {
             severity: Severity::Warning,
+            ..Self::error(reason, object, message)
+        }
+    }
+
+    pub(crate) fn info(reason: &str, object: impl Into<String>, message: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Info,
             ..Self::error(reason, object, message)
         }
     }

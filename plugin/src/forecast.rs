@@ -57,6 +57,7 @@ impl Forecast {
     pub(crate) fn of(snapshot: &Snapshot) -> Self {
         let now = Now::default();
         let mut allocator = Allocator::default();
+        allocator.set_bgp_addresses(&snapshot.bgp.reserved);
         for event in events(snapshot) {
             allocator.apply(event, now);
         }

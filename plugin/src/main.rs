@@ -1,7 +1,8 @@
 //! `kubectl ferrolb`: inspects and operates FerroLB through the API server.
 //!
 //! A command reads a [`snapshot`] of the cluster and computes its report as a pure function of it. The rules are the
-//! product's own: [`forecast`] runs the controller's allocator, and [`placement`] the speakers' eligibility rules.
+//! product's own: [`forecast`] runs the controller's allocator, [`placement`] the speakers' eligibility rules, and
+//! [`routing`] their BGP planner.
 
 #![forbid(unsafe_code)]
 
@@ -15,6 +16,7 @@ mod manifests;
 mod output;
 mod placement;
 mod problems;
+mod routing;
 mod snapshot;
 
 use std::process::ExitCode;

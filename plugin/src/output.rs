@@ -89,6 +89,7 @@ impl Screen {
             let (style, label) = match finding.severity {
                 Severity::Error => (ERROR, "error"),
                 Severity::Warning => (WARNING, "warning"),
+                Severity::Info => (BOLD, "info"),
             };
             self.text += &format!("{style}{label}{style:#} ");
             self.line(&format!(

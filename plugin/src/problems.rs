@@ -1,5 +1,6 @@
 //! The problems that show in objects themselves, for `status`, `explain` and `doctor`.
 
+pub(crate) mod bgp;
 mod claims;
 pub(crate) mod control_plane;
 pub(crate) mod datapath;
@@ -26,6 +27,7 @@ pub(crate) use self::installation::{absence, of_installation};
 use crate::finding::{self, Finding, Severity};
 use crate::forecast::{Decision, Forecast};
 use crate::output::list;
+use crate::routing::Routing;
 use crate::snapshot::{self, Snapshot, service_condition};
 
 /// All problems, in the order of [`finding::sort`]. A namespace limits those of Services and their addresses.
@@ -38,13 +40,17 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     }
     findings.extend(of_installation(&snapshot.installation));
     findings.extend(nodes::check(snapshot));
+    findings.extend(bgp::check(snapshot));
+    let routing = Routing::of(snapshot);
     let is_shown = |key: &ServiceKey| namespace.is_none_or(|namespace| key.namespace() == namespace);
     // One address outside the subnet per pool is enough.
     let mut pools = BTreeSet::new();
     for (address, claim) in &snapshot.claims {
         if namespace.is_none() || snapshot::holders(claim).any(|key| is_shown(&key)) {
             findings.extend(of_claim(snapshot, *address, claim));
-            findings.extend(of_subnet(*address, claim).filter(|it| pools.insert(it.object.clone())));
+            findings.extend(bgp::of_route(snapshot, &routing, *address));
+            findings
+                .extend(of_subnet(snapshot, *address, claim).filter(|it| pools.insert(it.object.clone())));
             findings.extend(of_keys(claim));
         }
     }

@@ -1,5 +1,6 @@
 //! The objects of a cluster at one moment.
 
+pub(crate) mod bgp;
 pub(crate) mod control_plane;
 #[cfg(test)]
 pub(crate) mod fixture;
@@ -30,6 +31,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use kube::ResourceExt;
 
+use self::bgp::Bgp;
 use self::control_plane::ControlPlane;
 use self::health::Health;
 use self::installation::Installation;
@@ -53,6 +55,7 @@ pub(crate) struct Snapshot {
     pub(crate) slices: Option<BTreeMap<ServiceKey, Vec<Slice>>>,
     pub(crate) installation: Installation,
     pub(crate) states: NodeStates,
+    pub(crate) bgp: Bgp,
     /// By namespace. Only [`Self::read_all`] sets this and the following fields.
     pub(crate) policies: BTreeMap<String, Vec<NetworkPolicy>>,
     pub(crate) health: Health,
@@ -64,7 +67,7 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// Lists the objects. An error names every missing permission.
     pub(crate) async fn read(client: &Client) -> Result<Self> {
-        let (services, pools, claims, nodes, namespaces, installation, states) = tokio::join!(
+        let (services, pools, claims, nodes, namespaces, installation, states, bgp) = tokio::join!(
             client.list(Selector::LOAD_BALANCERS),
             client.list_opt(Selector::ALL),
             client.list_opt(Selector::ALL),
@@ -72,6 +75,7 @@ impl Snapshot {
             client.list::<Namespace>(Selector::ALL),
             Installation::read(client),
             client.list::<NodeState>(Selector::ALL),
+            Bgp::read(client),
         );
         let errors = [
             services.as_ref().err(),
@@ -87,6 +91,7 @@ impl Snapshot {
         let mut snapshot = Self {
             lacks_crds: pools.is_none() || claims.is_none(),
             installation: installation?,
+            bgp,
             ..Self::default()
         };
         for service in services? {

@@ -1,15 +1,17 @@
 //! `diff`: the effect that applying pools would have on Services.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+use ferrolb_core::k8s::selector::Labels;
 use ferrolb_crds::convert::pool::advertisements;
 use ferrolb_crds::{AddressPool, GROUP};
 use http::{Request, header};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::client::Client;
@@ -58,7 +60,16 @@ async fn dry_run(client: &Client, snapshot: &Snapshot, manifest: &Manifest) -> R
         let patch = json!([{"op": "replace", "path": "/spec", "value": manifest.value.get("spec")}]);
         let patch = Patch::<()>::Json(serde_json::from_value(patch)?);
         let params = PatchParams::default().dry_run().validation_strict();
-        return client.send(pools.patch(name, &params, &patch)).await;
+        let mut pool: AddressPool = client.send(pools.patch(name, &params, &patch)).await?;
+        // BGPAdvertisements select pools by their labels.
+        if let Some(labels) = manifest
+            .value
+            .pointer("/metadata/labels")
+            .filter(|it| !it.is_null())
+        {
+            pool.labels_mut().extend(Labels::deserialize(labels)?);
+        }
+        return Ok(pool);
     }
     // `Api::create` cannot send unknown fields, nor have them rejected.
     let request = Request::post(format!(
@@ -92,13 +103,15 @@ impl Diff {
             let mut change = new.change(key, current.clone());
             if old.decision(key).addresses != change.after && change.effect != Effect::Unchanged {
                 changes.push(change);
-            } else if current
-                .iter()
-                .any(|it| old_placement.has_candidate(*it) && !new_placement.has_candidate(*it))
-            {
+            } else if let Some(address) = current.iter().find(|it| {
+                is_served(before, &old_placement, **it) && !is_served(&after, &new_placement, **it)
+            }) {
+                let cause = match before.exports(*address).is_empty() {
+                    true => "The pool's layer2 entries select no node that could announce it",
+                    false => "Neither a BGPAdvertisement nor a layer2 entry would announce it",
+                };
                 change.effect = Effect::Unannounced;
-                change.cause =
-                    Some("The pool's layer2 entries select no node that could announce it".to_owned());
+                change.cause = Some(cause.to_owned());
                 changes.push(change);
             }
         }
@@ -106,11 +119,16 @@ impl Diff {
         let findings = names
             .iter()
             .flat_map(|name| problems::of_pool(name, new.pool_statuses.get(name)));
+        let routed = problems::bgp::of_pools(&after, |pool| names.iter().any(|name| name == pool));
         Self {
-            findings: findings.chain(unchecked).collect(),
+            findings: findings.chain(unchecked).chain(routed).collect(),
             changes,
         }
     }
+}
+
+fn is_served(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -> bool {
+    !snapshot.exports(address).is_empty() || placement.has_candidate(address)
 }
 
 /// A NodeState lists some interfaces only once a pool names them, so their effect cannot be predicted.
@@ -168,7 +186,8 @@ impl Report for Diff {
 mod tests {
     use super::*;
     use crate::finding::reasons;
-    use crate::snapshot::fixture::{healthy, pool, service, with};
+    use crate::snapshot::fixture::bgp::{advertisement, peer, routed, routed_pool};
+    use crate::snapshot::fixture::{healthy, merged, pool, reporting, service, state, with};
 
     fn diff(snapshot: &Snapshot, spec: serde_json::Value) -> Diff {
         Diff::of(snapshot, vec![serde_json::from_value(pool(spec)).unwrap()])
@@ -233,5 +252,31 @@ mod tests {
     fn reports_the_conditions_that_the_pool_would_get() {
         let found = diff(&healthy(), json!({"addresses": ["192.0.2.200/24"]}));
         assert_eq!(reasons(&found.findings), ["HostBitsSet", "SubnetAddress"]);
+    }
+
+    #[test]
+    fn an_address_without_layer2_stays_announced_while_bgp_covers_it() {
+        let mut snapshot = reporting(&[state("n1", &[])]);
+        let silent = json!({"layer2": []});
+        assert_eq!(
+            diff(&snapshot, silent.clone()).changes[0].effect,
+            Effect::Unannounced
+        );
+        snapshot.add(&peer(json!({})));
+        snapshot.add(&advertisement(json!({})));
+        let found = diff(&snapshot, silent);
+        assert!(found.changes.is_empty(), "{found:?}");
+        assert_eq!(reasons(&found.findings), ["BGPPoolInNodeSubnet"]);
+
+        let labeled = |value| {
+            merged(
+                routed_pool(json!({})),
+                json!({"metadata": {"labels": {"bgp": value}}}),
+            )
+        };
+        let selective = advertisement(json!({"poolSelectors": [{"matchLabels": {"bgp": "yes"}}]}));
+        let relabeled = vec![serde_json::from_value(labeled("no")).unwrap()];
+        let found = Diff::of(&routed(&[labeled("yes"), selective]), relabeled);
+        assert_eq!(found.changes[0].effect, Effect::Unannounced);
     }
 }

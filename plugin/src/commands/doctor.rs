@@ -1,5 +1,6 @@
 //! `doctor`: the problems of `status`, and the setup mistakes that no object reports.
 
+mod bgp_speakers;
 mod connect;
 mod crds;
 mod logs;
@@ -13,7 +14,7 @@ use k8s_openapi::api::core::v1::Service;
 use serde::Serialize;
 
 use crate::client::{Client, Selector};
-use crate::finding::{self, Finding, has_errors};
+use crate::finding::{self, Finding, Severity, has_errors};
 use crate::output::{Report, Screen};
 use crate::problems;
 use crate::snapshot::Snapshot;
@@ -52,9 +53,10 @@ async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
         let others = others.unwrap_or_else(|error| vec![Finding::skipped(OTHER_SERVICES, &error)]);
         return [others, problems::all(snapshot, None)].concat();
     }
-    let (crds, balancers, kube_proxy, security, secret, logs, others) = tokio::join!(
-        crds::check(client),
+    let (crds, balancers, speakers, kube_proxy, security, secret, logs, others) = tokio::join!(
+        crds::check(client, snapshot),
         neighbors::check_load_balancers(client, snapshot),
+        bgp_speakers::check(client, snapshot),
         neighbors::check_kube_proxy(client),
         pod_security::check(client, snapshot),
         secret::check(client, snapshot),
@@ -65,6 +67,7 @@ async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
     for (check, result) in [
         ("CRDs", crds),
         ("Other load balancers", balancers),
+        ("Other BGP speakers", speakers),
         ("kube-proxy", kube_proxy),
         ("Pod security", security),
         ("Gossip Secret", secret),
@@ -74,6 +77,7 @@ async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
         findings.extend(result.unwrap_or_else(|error| vec![Finding::skipped(check, &error)]));
     }
     findings.extend(pools::check(snapshot));
+    findings.extend(problems::bgp::next_hops::too_few(snapshot));
     // These come last, because they are often symptoms of the above.
     findings.extend(problems::all(snapshot, None));
     secret::explain_mismatch(client, snapshot, &mut findings).await;
@@ -99,13 +103,14 @@ async fn check_other_services(client: &Client, snapshot: &Snapshot) -> Result<Ve
 
 impl Report for Diagnosis {
     fn render(&self, screen: &mut Screen) {
-        if self.findings.is_empty() {
+        let is_healthy = self.findings.iter().all(|it| it.severity == Severity::Info);
+        if is_healthy {
             screen.line("No problems found.");
         }
         screen.findings(&self.findings, 30);
         match &self.connections {
             Some(connections) => connect::render(connections, screen),
-            None if self.findings.is_empty() => {
+            None if is_healthy => {
                 screen.line("To test the network from this machine too, add --connect.");
             }
             None => {}

@@ -12,24 +12,28 @@ use ferrolb_core::net::address::Family;
 use ferrolb_core::resources::request::{AddressRequest, Eligibility, ServiceRequest};
 use ferrolb_crds::address_claim::{ClaimMove, ClaimOwner};
 use ferrolb_crds::annotation::{ADDRESS_ASSIGNED, SERVICE_RENUMBERED};
-use ferrolb_crds::datapath;
+use ferrolb_crds::{AddressClaim, datapath};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Serialize;
 
 use self::nodes::NodeReport;
+use super::status::bgp::SessionReport;
 use super::status::control_plane::ControlPlaneReport;
 use crate::client::Client;
 use crate::finding::{self, Finding, Severity, has_errors};
 use crate::forecast::{self, Forecast};
-use crate::output::{Report, Screen, list};
+use crate::output::{Report, Screen, list, short_list};
 use crate::placement::Placement;
 use crate::problems;
+use crate::routing::{Route, Routing};
 use crate::snapshot::target::Target;
 use crate::snapshot::{self, Snapshot, service_condition};
 
 /// Ranges of ports, unless `-o wide` is given.
 const PORTS: usize = 10;
+/// Advertising nodes. The table of nodes has all.
+const NODES: usize = 8;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -40,6 +44,9 @@ pub(super) struct Explanation {
     /// Only for a control plane address.
     #[serde(skip_serializing_if = "Option::is_none")]
     control_plane: Option<ControlPlaneReport>,
+    /// The sessions that are meant to carry the addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    bgp_sessions: Vec<SessionReport>,
 }
 
 #[derive(Debug, Serialize)]
@@ -77,6 +84,8 @@ struct AddressReport {
     owner: Option<ClaimOwner>,
     last_move: Option<ClaimMove>,
     nodes: Vec<NodeReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bgp: Option<Route>,
 }
 
 pub(super) async fn run(client: &Client, target: &Target) -> Result<Explanation> {
@@ -118,8 +127,10 @@ impl Explanation {
                 owner: None,
                 last_move: None,
                 nodes: Vec::new(),
+                bgp: None,
             }],
             control_plane: ControlPlaneReport::of(snapshot, &addresses),
+            bgp_sessions: Vec::new(),
         })
     }
 
@@ -134,6 +145,7 @@ impl Explanation {
             services: Vec::new(),
             addresses: Vec::new(),
             control_plane: None,
+            bgp_sessions: Vec::new(),
         };
         let reserved = snapshot.control_plane.addresses();
         for (key, service) in services {
@@ -149,9 +161,11 @@ impl Explanation {
                 .collect(),
             Target::Address(address) => vec![*address],
         };
+        let routing = Routing::of(snapshot);
         for address in &addresses {
-            explanation.add_address(snapshot, &placement, *address);
+            explanation.add_address(snapshot, &placement, &routing, *address);
         }
+        explanation.bgp_sessions = sessions(snapshot, &addresses);
         let ours = snapshot
             .services
             .iter()
@@ -229,7 +243,16 @@ impl Explanation {
         });
     }
 
-    fn add_address(&mut self, snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) {
+    fn add_address(
+        &mut self,
+        snapshot: &Snapshot,
+        placement: &Placement<'_>,
+        routing: &Routing<'_>,
+        address: IpAddr,
+    ) {
+        self.findings.extend(problems::bgp::around(snapshot, address));
+        self.findings
+            .extend(problems::bgp::of_route(snapshot, routing, address));
         let claim = snapshot.claims.get(&address);
         let in_layout = || {
             forecast::layout(snapshot)
@@ -247,37 +270,14 @@ impl Explanation {
                 .flat_map(|claim| problems::of_claim(snapshot, address, claim)),
         );
         self.findings
-            .extend(claim.and_then(|claim| problems::of_subnet(address, claim)));
-        let state = match claim {
-            None if pool.is_none() => "In no pool, or excluded from its pool".to_owned(),
-            None => "Not allocated by FerroLB".to_owned(),
-            Some(claim) => {
-                let mut parts: Vec<_> = claim
-                    .spec
-                    .state
-                    .iter()
-                    .map(|state| format!("{state:?}"))
-                    .collect();
-                if !claim.spec.holders.is_empty() {
-                    parts = vec![format!("Allocated to {}", list(snapshot::holders(claim)))];
-                }
-                if claim.spec.reserved {
-                    let names = claim
-                        .spec
-                        .reserved_for
-                        .iter()
-                        .map(|it| format!("{}/{}", it.namespace, it.name));
-                    parts.push(format!("Reserved for {}", list(names)));
-                }
-                parts.join(". ")
-            }
-        };
+            .extend(claim.and_then(|claim| problems::of_subnet(snapshot, address, claim)));
+        let state = describe_state(claim, pool.is_some());
         let is_held = claim.is_some_and(|claim| !claim.spec.holders.is_empty());
         let nodes = snapshot.nodes.keys().filter(|_| is_held);
         let mut nodes: Vec<_> = nodes
-            .map(|node| NodeReport::of(snapshot, placement, address, node))
+            .map(|node| NodeReport::of(snapshot, placement, routing, address, node))
             .collect();
-        nodes.sort_by_key(|node| node.role != "Owner");
+        nodes.sort_by_key(|node| !matches!(node.role.as_str(), "Owner" | "Advertiser"));
         let owner = snapshot.announcement(address);
         self.findings.extend(
             owner
@@ -291,8 +291,43 @@ impl Explanation {
             owner: owner.cloned(),
             last_move: claim.and_then(snapshot::last_move),
             nodes,
+            bgp: routing.route(address),
         });
     }
+}
+
+fn describe_state(claim: Option<&AddressClaim>, has_pool: bool) -> String {
+    match claim {
+        None if !has_pool => "In no pool, or excluded from its pool".to_owned(),
+        None => "Not allocated by FerroLB".to_owned(),
+        Some(claim) => {
+            let mut parts: Vec<_> = claim
+                .spec
+                .state
+                .iter()
+                .map(|state| format!("{state:?}"))
+                .collect();
+            if !claim.spec.holders.is_empty() {
+                parts = vec![format!("Allocated to {}", list(snapshot::holders(claim)))];
+            }
+            if claim.spec.reserved {
+                let names = claim
+                    .spec
+                    .reserved_for
+                    .iter()
+                    .map(|it| format!("{}/{}", it.namespace, it.name));
+                parts.push(format!("Reserved for {}", list(names)));
+            }
+            parts.join(". ")
+        }
+    }
+}
+
+fn sessions(snapshot: &Snapshot, addresses: &[IpAddr]) -> Vec<SessionReport> {
+    let exports = addresses.iter().flat_map(|address| snapshot.exports(*address));
+    let peers: BTreeSet<_> = exports.map(|(_, peer)| peer.name.as_str()).collect();
+    let is_unknown = snapshot.is_bgp_unknown() && addresses.iter().any(|it| snapshot.uses_bgp(*it));
+    SessionReport::list(snapshot, |peer| is_unknown || peers.contains(peer))
 }
 
 /// Why the controller ignores a Service, if it does.
@@ -345,33 +380,54 @@ fn describe_request(service: &Service, request: &ServiceRequest) -> String {
 }
 
 fn describe_path(snapshot: &Snapshot, service: &Service) -> String {
-    let is_announced = |address: &IpAddr| snapshot.owner(*address).is_some();
-    if !snapshot::ingress(service).iter().any(is_announced) {
-        return "None, because FerroLB announces no address of the Service".to_owned();
-    }
+    let addresses = snapshot::ingress(service);
+    let entry = match (
+        addresses.iter().any(|it| snapshot.owner(*it).is_some()),
+        addresses.iter().any(|it| snapshot.is_advertised(*it)),
+    ) {
+        (true, false) => "the owner",
+        (true, true) => "the owner, or the node that the router chooses,",
+        (false, true) => "the node that the router chooses",
+        (false, false) => return "None, because FerroLB announces no address of the Service".to_owned(),
+    };
     let endpoints = match problems::is_local(service) {
         true => "its own endpoints (externalTrafficPolicy: Local)",
         false => "endpoints on any node",
     };
     match service_condition(service, datapath::CONDITION) {
         Some(condition) if condition.reason == datapath::MASQUERADED => format!(
-            "FerroLB's datapath steers from the owner to the pods' nodes, which masquerade and reply directly. Datapath {}: {}",
+            "FerroLB's datapath steers from {entry} to the pods' nodes, which masquerade and reply directly. Datapath {}: {}",
             condition.reason, condition.message
         ),
         Some(condition) if condition.status == "Unknown" => {
             format!("Unknown. Datapath {}: {}", condition.reason, condition.message)
         }
         Some(condition) if condition.status == "True" => {
-            "FerroLB's datapath steers from the owner to the pods' nodes, which reply directly".to_owned()
+            format!("FerroLB's datapath steers from {entry} to the pods' nodes, which reply directly")
         }
         Some(condition) => {
             format!(
-                "kube-proxy on the owner forwards to {endpoints}. Datapath {}: {}",
+                "kube-proxy on {entry} forwards to {endpoints}. Datapath {}: {}",
                 condition.reason, condition.message
             )
         }
-        None => format!("kube-proxy on the owner forwards to {endpoints}"),
+        None => format!("kube-proxy on {entry} forwards to {endpoints}"),
     }
+}
+
+fn describe_route(route: &Route) -> String {
+    let mut text = match &route.nodes {
+        Some(nodes) if nodes.is_empty() => "No node advertises it".to_owned(),
+        Some(nodes) => format!("Advertised by {}", short_list(nodes, NODES)),
+        None => "The advertising nodes are unknown".to_owned(),
+    };
+    if !route.advertisements.is_empty() {
+        text += &format!(" (BGPAdvertisement {})", list(&route.advertisements));
+    }
+    if route.only {
+        text += ". It uses only BGP, so it needs no owner";
+    }
+    text
 }
 
 impl Report for Explanation {
@@ -407,6 +463,9 @@ impl Report for Explanation {
                 let (interfaces, mac) = (list(&owner.interfaces), list(&owner.mac_address));
                 screen.field("Owner", &format!("{} on {interfaces}, MAC {mac}", owner.node));
             }
+            if let Some(route) = &address.bgp {
+                screen.field("BGP", &describe_route(route));
+            }
             if let Some(moved) = &address.last_move {
                 let from = moved
                     .from
@@ -421,6 +480,7 @@ impl Report for Explanation {
                 .collect();
             screen.table(&["NODE", "ROLE", "DETAIL"], &rows, 20);
         }
+        SessionReport::render(&self.bgp_sessions, screen, 20);
         if let Some(control_plane) = &self.control_plane {
             control_plane.render(screen);
         }
@@ -440,6 +500,9 @@ mod tests {
     use super::*;
     use crate::finding::reasons;
     use crate::output::plain;
+    use crate::snapshot::fixture::bgp::{
+        advertisement, failed, local, routed, routed_claim, routed_pool, set_sessions,
+    };
     use crate::snapshot::fixture::{
         API_VIP, VIP, claim, condition, healthy, local_claim, merged, node, only_control_plane, pool,
         reporting, service, state, stopped, unreachable, with, with_control_plane,
@@ -699,5 +762,55 @@ mod tests {
         let pool_of = |address| explain(&healthy(), address).addresses.remove(0).pool;
         assert_eq!(pool_of("192.0.2.201").as_deref(), Some("home"));
         assert_eq!(pool_of("192.0.2.1"), None);
+    }
+
+    #[test]
+    fn says_why_each_node_advertises_an_address_or_not() {
+        let roles = |snapshot: &Snapshot| -> Vec<String> {
+            let nodes = explain(snapshot, "web").addresses.remove(0).nodes;
+            nodes.into_iter().map(|node| node.role).collect()
+        };
+        let drained = merged(
+            node("n2"),
+            json!({"metadata": {"annotations": {"ferrolb.io/drain": ""}}}),
+        );
+        let selectors = json!([{"matchLabels": {"name": "n1"}}, {"matchLabels": {"name": "n2"}}]);
+        let selective = advertisement(json!({"nodeSelectors": selectors, "aggregationLength": 24}));
+        assert_eq!(
+            roles(&routed(&[drained, selective])),
+            ["Advertiser", "NodeDrained", "NodeNotSelected"]
+        );
+
+        let mut snapshot = routed(&[]);
+        local(&mut snapshot);
+        set_sessions(&mut snapshot, [json!({}), json!({}), failed("WrongLocalASN")]);
+        assert_eq!(
+            roles(&snapshot),
+            ["Advertiser", "NoLocalEndpoint", "NoBGPSession"]
+        );
+        let text = plain(&explain(&snapshot, "web"));
+        for part in [
+            "(WrongLocalASN): On n3: as reported\n  Fix: as advised",
+            "kube-proxy on the node that the router chooses forwards",
+            "Advertised by n1 (BGPAdvertisement all). It uses only BGP",
+            "router     n3     Idle",
+        ] {
+            assert!(text.contains(part), "no {part:?} in:\n{text}");
+        }
+    }
+
+    #[test]
+    fn shows_both_the_owner_and_the_advertising_nodes() {
+        let snapshot = routed(&[
+            routed_pool(json!({"layer2": [{"name": "default"}]})),
+            routed_claim(json!({"owner": {"node": "n1", "interfaces": ["eth0"]}})),
+        ]);
+        let explanation = explain(&snapshot, "web");
+        assert_eq!(explanation.findings, []);
+        assert_eq!(
+            explanation.addresses[0].nodes[0].detail,
+            "Answers ARP and NDP. Advertises the address by BGP"
+        );
+        assert!(!json!(explain(&healthy(), "web")).to_string().contains("bgp"));
     }
 }

@@ -1,5 +1,8 @@
 //! `drain`, `undrain` and `move`: set the annotations that speakers obey, and wait for the handovers.
 
+mod routes;
+
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::net::IpAddr;
 
@@ -43,7 +46,7 @@ pub(super) async fn drain(client: &Client, node: &str, wait: Wait) -> Result<Mov
     let before = read(client, node).await?;
     let mut after = before.clone();
     after.add_node(annotate(client, node, DRAIN, Some("true")).await?);
-    let kept = last_resort(&after, node);
+    let (kept, routed) = (last_resort(&after, node), routes::last_resort(&after, node));
     let pending = |now: &Snapshot| -> Vec<IpAddr> {
         let is_pending = |address: &IpAddr| match now.owner(*address) {
             Some(owner) => owner == node,
@@ -60,7 +63,13 @@ pub(super) async fn drain(client: &Client, node: &str, wait: Wait) -> Result<Mov
         .collect();
     let summary = format!("Node {node} is marked as drained.");
     let mut moves = Moves::between(&before, &after, &evicted, summary);
-    for address in &kept {
+    if routed.is_empty() && routes::has_any(&before, node) {
+        match routes::wait_for_withdrawal(client, node, wait).await? {
+            Some(timeout) => moves.findings.push(timeout),
+            None => moves.summary += " It has withdrawn its BGP routes.",
+        }
+    }
+    for address in BTreeSet::from_iter(kept.iter().chain(&routed)) {
         let message = format!("It stays on {node}, because no other node could serve it.");
         let finding = Finding::error("LastResort", format!("Address {address}"), message);
         moves.findings.push(finding.with_fix(explain(*address)));
@@ -214,6 +223,10 @@ fn movable(snapshot: &Snapshot, target: &Target, node: &str) -> Result<Vec<IpAdd
         bail!("cannot move to {node} ({}): {}", finding.reason, finding.message);
     }
     for address in &addresses {
+        ensure!(
+            !snapshot.is_bgp_only(*address),
+            "cannot move {address}: it uses only BGP, so it has no owner, and every eligible node advertises it. To keep traffic off a node, drain it or change the BGPAdvertisement's nodeSelectors"
+        );
         if let Some(obstacle) = placement.obstacle(*address, node) {
             bail!(
                 "cannot move {address} to {node} ({}): {}",
@@ -303,6 +316,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::snapshot::fixture::bgp::{routed, routed_pool};
     use crate::snapshot::fixture::{VIP, claim, healthy, local_claim, merged, node, slice, with};
 
     #[test]
@@ -355,5 +369,14 @@ mod tests {
                 .to_string()
                 .contains("NoHolder")
         );
+    }
+
+    #[test]
+    fn says_that_a_bgp_only_address_has_no_owner_to_move() {
+        let web = Target::parse("web", "default").unwrap();
+        let error = movable(&routed(&[]), &web, "n2").unwrap_err().to_string();
+        assert!(error.contains("only BGP, so it has no owner"), "{error}");
+        let both = routed(&[routed_pool(json!({"layer2": [{"name": "default"}]}))]);
+        assert!(movable(&both, &web, "n2").is_ok());
     }
 }

@@ -1,5 +1,6 @@
 //! `status`: problems, pools, nodes and owners on one screen.
 
+pub(super) mod bgp;
 pub(super) mod control_plane;
 
 use std::net::IpAddr;
@@ -8,17 +9,22 @@ use ferrolb_core::placement::candidate::EXCLUDE_LABEL;
 use ferrolb_crds::address_claim::ClaimMove;
 use ferrolb_crds::address_pool::{FamilyCapacity, PoolCapacity};
 use ferrolb_crds::convert::node::node_info;
+use k8s_openapi::api::core::v1 as core;
 use serde::Serialize;
 
+use self::bgp::SessionReport;
 use self::control_plane::ControlPlaneReport;
 use crate::finding::{Finding, has_errors};
-use crate::output::{Report, Screen, list};
+use crate::output::{Report, Screen, list, short_list};
 use crate::problems;
+use crate::routing::{Route, Routing};
 use crate::snapshot::{self, Snapshot};
 
 /// Rows per section, unless `-o wide` is given.
 const PROBLEMS: usize = 5;
 const ROWS: usize = 10;
+/// Advertising nodes per address. `explain` shows all.
+const NODES: usize = 3;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -29,6 +35,8 @@ pub(super) struct Status {
     addresses: Vec<Address>,
     #[serde(skip_serializing_if = "Option::is_none")]
     control_plane: Option<ControlPlaneReport>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    bgp_sessions: Vec<SessionReport>,
 }
 
 #[derive(Debug, Serialize)]
@@ -47,6 +55,7 @@ struct Node {
     state: Vec<&'static str>,
     /// `None` if the speakers' DaemonSet is unknown.
     speaker_ready: Option<bool>,
+    /// Those that it owns or advertises.
     addresses: usize,
 }
 
@@ -59,42 +68,22 @@ struct Address {
     node: Option<String>,
     interfaces: Vec<String>,
     last_move: Option<ClaimMove>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bgp: Option<Route>,
 }
 
 impl Status {
     /// A namespace limits the Services and their addresses.
     pub(super) fn of(snapshot: &Snapshot, namespace: Option<&str>) -> Self {
+        let routing = Routing::of(snapshot);
         let pools = snapshot.pools.iter().map(|(name, pool)| Pool {
             name: name.clone(),
             addresses: pool.spec.addresses.iter().map(|entry| entry.0.clone()).collect(),
             auto_assign: pool.spec.auto_assign,
             capacity: pool.status.as_ref().and_then(|status| status.capacity.clone()),
         });
-        let nodes = snapshot.nodes.iter().map(|(name, node)| {
-            let info = node_info(node, snapshot.node_rules(name));
-            let state = [
-                (info.ready, "Ready"),
-                (!info.ready, "NotReady"),
-                (!snapshot.is_reachable(name), "Unreachable"),
-                (info.is_drained, "Drained"),
-                (info.labels.contains_key(EXCLUDE_LABEL), "Excluded"),
-                (info.network_unavailable, "NetworkUnavailable"),
-            ];
-            let owned = snapshot
-                .claims
-                .keys()
-                .filter(|it| snapshot.owner(**it) == Some(name.as_str()));
-            Node {
-                name: name.clone(),
-                state: state
-                    .iter()
-                    .filter(|(applies, _)| *applies)
-                    .map(|(_, word)| *word)
-                    .collect(),
-                speaker_ready: snapshot.has_ready_speaker(name),
-                addresses: owned.count(),
-            }
-        });
+        let nodes = snapshot.nodes.iter();
+        let nodes = nodes.map(|(name, node)| Node::of(snapshot, &routing, name, node));
         let held = snapshot.claims.iter().filter(|(_, claim)| {
             snapshot::holders(claim).any(|key| namespace.is_none_or(|namespace| key.namespace() == namespace))
         });
@@ -107,6 +96,7 @@ impl Status {
                 node: owner.map(|owner| owner.node.clone()),
                 interfaces: owner.map(|owner| owner.interfaces.clone()).unwrap_or_default(),
                 last_move: snapshot::last_move(claim),
+                bgp: routing.route(*address),
             }
         });
         Self {
@@ -115,6 +105,7 @@ impl Status {
             nodes: nodes.collect(),
             addresses: addresses.collect(),
             control_plane: ControlPlaneReport::of(snapshot, &snapshot.control_plane.addresses()),
+            bgp_sessions: SessionReport::list(snapshot, |_| true),
         }
     }
 }
@@ -136,12 +127,16 @@ impl Report for Status {
         );
         let nodes: Vec<_> = self.nodes.iter().map(Node::row).collect();
         screen.table(&["NODE", "STATE", "SPEAKER", "ADDRESSES"], &nodes, ROWS);
+        SessionReport::render(&self.bgp_sessions, screen, ROWS);
         let addresses: Vec<_> = self.addresses.iter().map(Address::row).collect();
-        screen.table(
-            &["ADDRESS", "SERVICES", "NODE", "INTERFACE", "LAST-MOVE"],
-            &addresses,
-            ROWS,
+        let mut header = vec!["ADDRESS", "SERVICES", "NODE", "INTERFACE", "LAST-MOVE"];
+        header.extend(
+            self.addresses
+                .iter()
+                .any(|it| it.bgp.is_some())
+                .then_some("ADVERTISED-BY"),
         );
+        screen.table(&header, &addresses, ROWS);
     }
 
     fn is_success(&self) -> bool {
@@ -168,6 +163,32 @@ impl Pool {
 }
 
 impl Node {
+    fn of(snapshot: &Snapshot, routing: &Routing<'_>, name: &str, node: &core::Node) -> Self {
+        let info = node_info(node, snapshot.node_rules(name));
+        let state = [
+            (info.ready, "Ready"),
+            (!info.ready, "NotReady"),
+            (!snapshot.is_reachable(name), "Unreachable"),
+            (info.is_drained, "Drained"),
+            (info.labels.contains_key(EXCLUDE_LABEL), "Excluded"),
+            (info.network_unavailable, "NetworkUnavailable"),
+        ];
+        let served = snapshot
+            .claims
+            .keys()
+            .filter(|it| snapshot.owner(**it) == Some(name) || routing.advertises(**it, name));
+        Self {
+            name: name.to_owned(),
+            state: state
+                .iter()
+                .filter(|(applies, _)| *applies)
+                .map(|(_, word)| *word)
+                .collect(),
+            speaker_ready: snapshot.has_ready_speaker(name),
+            addresses: served.count(),
+        }
+    }
+
     fn row(&self) -> Vec<String> {
         let speaker = match self.speaker_ready {
             Some(true) => "Ready",
@@ -189,20 +210,27 @@ impl Address {
             .last_move
             .iter()
             .map(|it| format!("{:.0} {}", it.at.0, it.reason));
-        vec![
-            self.address.to_string(),
-            list(&self.services),
-            list(&self.node),
-            list(&self.interfaces),
-            list(last_move),
-        ]
+        let mut row = vec![self.address.to_string(), list(&self.services)];
+        row.extend(match self.bgp.as_ref().is_some_and(|it| it.only) {
+            true => ["(BGP)", "-", "-"].map(str::to_owned),
+            false => [list(&self.node), list(&self.interfaces), list(last_move)],
+        });
+        row.push(match self.bgp.as_ref().map(|it| &it.nodes) {
+            Some(Some(nodes)) => short_list(nodes, NODES),
+            Some(None) => "<unknown>".to_owned(),
+            None => String::new(),
+        });
+        row
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::output::plain;
+    use crate::snapshot::fixture::bgp::{failed, routed, set_sessions};
     use crate::snapshot::fixture::{claim, healthy, service, stopped, unreachable, with};
 
     #[test]
@@ -242,8 +270,7 @@ ADDRESS       SERVICES      NODE   INTERFACE   LAST-MOVE
     fn the_first_announcement_is_not_a_move() {
         for (reason, is_shown) in [("Unowned", false), ("NodeDown", true)] {
             let mut claim = claim();
-            claim["status"]["lastMove"] =
-                serde_json::json!({"reason": reason, "at": "2026-01-01T00:00:00.000000Z"});
+            claim["status"]["lastMove"] = json!({"reason": reason, "at": "2026-01-01T00:00:00.000000Z"});
             assert_eq!(
                 plain(&Status::of(&with(&[claim]), None)).contains(reason),
                 is_shown
@@ -263,5 +290,30 @@ ADDRESS       SERVICES      NODE   INTERFACE   LAST-MOVE
             "{text}"
         );
         assert!(text.lines().count() <= 24 && !status.is_success(), "{text}");
+    }
+
+    #[test]
+    fn shows_sessions_and_advertising_nodes_only_with_bgp() {
+        let mut snapshot = routed(&[]);
+        let first = json!({"nextHops": ["192.0.2.101"], "bfd": "Up"});
+        set_sessions(&mut snapshot, [first, json!({}), failed("WrongPassword")]);
+        let status = Status::of(&snapshot, None);
+        let expected = "
+BGP-PEER   NODE   STATE         ROUTES   NEXT-HOPS     BFD      LAST-ERROR
+router     n3     Idle          0        <none>        <none>   WrongPassword
+router     n1     Established   1        192.0.2.101   Up       <none>
+router     n2     Established   1        <none>        <none>   <none>
+
+ADDRESS       SERVICES      NODE    INTERFACE   LAST-MOVE   ADVERTISED-BY
+203.0.113.9   default/web   (BGP)   -           -           n1, n2
+";
+        assert!(plain(&status).ends_with(expected), "{}", plain(&status));
+        let status = json!(status);
+        assert_eq!(
+            status["addresses"][0]["bgp"],
+            json!({"only": true, "advertisements": ["all"], "nodes": ["n1", "n2"]})
+        );
+        assert_eq!(status["bgpSessions"][0]["lastError"]["fix"], "as advised");
+        assert!(!json!(Status::of(&healthy(), None)).to_string().contains("bgp"));
     }
 }

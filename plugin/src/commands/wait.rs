@@ -9,7 +9,7 @@ use crate::args::Wait;
 use crate::client::{Client, Selector};
 use crate::snapshot::Snapshot;
 
-const PAUSE: Duration = Duration::from_millis(250);
+pub(super) const PAUSE: Duration = Duration::from_millis(250);
 
 /// Refreshes the snapshot's claims until `is_done` holds or the time is up.
 pub(super) async fn for_claims(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ferrolb_core::net::address::Family;
+use ferrolb_core::reason::Unannounced;
 use ferrolb_crds::AddressClaim;
 use ferrolb_crds::convert::claim::{ANNOUNCED, CONFLICT};
 use ferrolb_crds::convert::node::{NodeRules, node_info};
@@ -17,10 +18,7 @@ const MAX_NAMES: usize = 8;
 
 pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Vec<Finding> {
     let is_held = !claim.spec.holders.is_empty();
-    let object = match is_held {
-        true => format!("Address {address} of {}", list(snapshot::holders(claim))),
-        false => format!("Address {address}"),
-    };
+    let object = describe(address, claim);
     let severity = if is_held {
         Severity::Error
     } else {
@@ -30,6 +28,9 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
         return vec![Finding::of_condition(severity, &object, conflict)];
     }
     let has_owner = claim.status.as_ref().is_some_and(|status| status.owner.is_some());
+    if snapshot.is_bgp_only(address) || !has_owner && snapshot.is_advertised(address) {
+        return Vec::from_iter(of_routed(snapshot, address, claim));
+    }
     match claim_condition(claim, ANNOUNCED) {
         Some(condition) if condition.status == "False" => {
             let pool = claim.spec.pool.as_ref().and_then(|name| snapshot.pools.get(name));
@@ -49,6 +50,37 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
         }
         Some(_) | None => Vec::from_iter(of_owner(snapshot, address, object)),
     }
+}
+
+/// An address as the object of a finding.
+pub(super) fn describe(address: IpAddr, claim: &AddressClaim) -> String {
+    match claim.spec.holders.is_empty() {
+        true => format!("Address {address}"),
+        false => format!("Address {address} of {}", list(snapshot::holders(claim))),
+    }
+}
+
+/// For an address that has only BGP, by design or because layer 2 fails.
+fn of_routed(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
+    let object = describe(address, claim);
+    let condition = claim_condition(claim, ANNOUNCED).filter(|it| it.status == "False");
+    if !snapshot.is_advertised(address) {
+        let (reason, pool) = (
+            Unannounced::NoBGPSession,
+            claim.spec.pool.as_deref().unwrap_or_default(),
+        );
+        return Some(match condition {
+            Some(condition) => Finding::of_condition(Severity::Error, &object, condition),
+            None => Finding::error(reason.as_str(), object, reason.message(address, pool)),
+        });
+    }
+    let reason = &condition.filter(|_| !snapshot.is_bgp_only(address))?.reason;
+    let message =
+        "BGP advertises it, but no node answers ARP or NDP for it, although its pool has a layer2 entry.";
+    let fix = hint(snapshot, claim, reason);
+    let fix =
+        fix.unwrap_or_else(|| format!("See each node's reason with: kubectl ferrolb explain {address}"));
+    Some(Finding::warning(reason, object, message).with_fix(fix))
 }
 
 /// Adds to a condition's advice what its writer cannot know.
@@ -98,12 +130,12 @@ fn of_owner(snapshot: &Snapshot, address: IpAddr, object: String) -> Option<Find
     Some(Finding::warning("OwnerNotReady", object, message).with_fix(fix))
 }
 
-/// An owner reports the subnet of its interface that contains the address, if there is one.
-pub(crate) fn of_subnet(address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
+/// An owner reports the subnet of its interface that contains the address, if there is one. A BGP route needs none.
+pub(crate) fn of_subnet(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
     let owner = claim
         .status
         .as_ref()
-        .filter(|status| status.subnet.is_none())?
+        .filter(|status| status.subnet.is_none() && !snapshot.is_advertised(address))?
         .owner
         .as_ref()?;
     let message = format!(

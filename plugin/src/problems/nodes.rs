@@ -35,7 +35,10 @@ pub(crate) fn of_node(snapshot: &Snapshot, node: &str) -> Vec<Finding> {
     let Some(report) = snapshot.states.current.get(node) else {
         return Vec::from_iter(not_ready(snapshot, node));
     };
-    let faults = report.faults.iter();
+    let faults = report
+        .faults
+        .iter()
+        .filter(|fault| !super::bgp::is_explained(report, fault));
     let faults = faults.filter_map(|fault| of_fault(snapshot, node, fault));
     faults.chain(missed_peers(snapshot, node, report)).collect()
 }

@@ -1,5 +1,7 @@
 //! Builds snapshots for unit tests.
 
+pub(crate) mod bgp;
+
 use ferrolb_core::net::address::Family;
 use ferrolb_crds::NodeState;
 use ferrolb_crds::node_state::NodeReport;
@@ -25,6 +27,8 @@ impl Snapshot {
             "Node" => self.add_node(parse(&dynamic).unwrap()),
             "AddressPool" => self.add_pool(parse(&dynamic)),
             "AddressClaim" => self.add_claim(parse(&dynamic)),
+            "BGPPeer" => self.bgp.add_peer(parse(&dynamic)),
+            "BGPAdvertisement" => self.bgp.add_advertisement(parse(&dynamic)),
             "NetworkPolicy" => self.add_policy(parse(&dynamic).unwrap()),
             _ => self.add_slices(vec![parse(&dynamic).unwrap()]),
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use ferrolb_crds::{AddressClaim, AddressPool, NodeState};
+use ferrolb_crds::{AddressClaim, AddressPool, BGPAdvertisement, BGPPeer, NodeState};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray,
 };
@@ -12,13 +12,18 @@ use kube::{CustomResourceExt, ResourceExt};
 use crate::client::Client;
 use crate::finding::Finding;
 use crate::output::list;
+use crate::snapshot::Snapshot;
 
 const FIX: &str =
     "Run helm upgrade, or: helm show crds CHART | kubectl apply --server-side --force-conflicts -f -";
 
-pub(super) async fn check(client: &Client) -> Result<Vec<Finding>> {
+pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
-    for ours in [AddressClaim::crd(), AddressPool::crd()] {
+    let mut used = vec![AddressClaim::crd(), AddressPool::crd()];
+    if !snapshot.bgp.peer_names().is_empty() {
+        used.extend([BGPPeer::crd(), BGPAdvertisement::crd()]);
+    }
+    for ours in used {
         let installed = client.find(client.api().get(&ours.name_any())).await?;
         findings.extend(installed.and_then(|installed| compare(&ours, &installed)));
     }

@@ -11,18 +11,45 @@ use serde::Serialize;
 use crate::output::list;
 use crate::placement::{Obstacle, Placement};
 use crate::problems;
+use crate::routing::Routing;
 use crate::snapshot::{Snapshot, claim_condition};
 
 #[derive(Debug, Serialize)]
 pub(super) struct NodeReport {
     pub(super) node: String,
-    /// `Owner`, `Candidate` or the reason why the node is neither.
+    /// `Owner`, `Candidate`, `Advertiser` for a BGP-only address, or the reason why the node is none of these.
     pub(super) role: String,
     pub(super) detail: String,
 }
 
 impl NodeReport {
-    pub(super) fn of(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str) -> Self {
+    pub(super) fn of(
+        snapshot: &Snapshot,
+        placement: &Placement<'_>,
+        routing: &Routing<'_>,
+        address: IpAddr,
+        node: &str,
+    ) -> Self {
+        let advertises = routing.advertises(address, node);
+        if snapshot.is_bgp_only(address) {
+            let (role, detail) = match advertises {
+                true => ("Advertiser", "Advertises the address by BGP"),
+                false => routing.obstacle(address, node),
+            };
+            return Self {
+                node: node.to_owned(),
+                role: role.to_owned(),
+                detail: detail.to_owned(),
+            };
+        }
+        let mut report = Self::of_layer2(snapshot, placement, address, node);
+        if advertises {
+            report.detail += ". Advertises the address by BGP";
+        }
+        report
+    }
+
+    fn of_layer2(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str) -> Self {
         let not_ready = (!placement.cluster_state().is_ready(&node.into()))
             .then_some(Obstacle::Rule(Withheld::NodeNotReady));
         let obstacle = placement.obstacle(address, node).or(not_ready);

@@ -37,8 +37,10 @@ function problem({ severity, reason, object, message, fix }) {
 }
 
 function card(name, state, isHealthy, addresses) {
-  const row = ({ address, services }) =>
-    element("li", "", element("code", "", address), element("span", "", ...services.map(link)));
+  const row = ({ address, services, node, bgp }) =>
+    element("li", "",
+      element("code", "", address, bgp?.nodes?.includes(name) ? element("span", "quiet", node === name ? " owner, BGP" : " BGP") : ""),
+      element("span", "", ...services.map(link)));
   const box = element("article", isHealthy ? "" : "unhealthy",
     element("h3", "", name, element("span", "quiet", state)),
     element("ul", "", ...(addresses.length ? addresses.map(row) : [element("li", "quiet", "No addresses")])));
@@ -47,12 +49,26 @@ function card(name, state, isHealthy, addresses) {
 }
 
 function nodeCards({ nodes, addresses }) {
+  const serves = (name, { node, bgp }) => node === name || bgp?.nodes?.includes(name);
   const cards = nodes.map(({ name, state, speakerReady }) => {
     const words = speakerReady === false ? [...state, "speaker down"] : state;
-    return card(name, words.join(", "), words.join() === "Ready", addresses.filter(({ node }) => node === name));
+    return card(name, words.join(", "), words.join() === "Ready", addresses.filter((address) => serves(name, address)));
   });
-  const rest = addresses.filter(({ node }) => !nodes.some(({ name }) => name === node));
-  return rest.length ? [...cards, card("Not announced", "", false, rest)] : cards;
+  const rest = addresses.filter((address) => !nodes.some(({ name }) => serves(name, address)));
+  const unknown = rest.filter(({ bgp }) => bgp?.nodes === null);
+  const lost = rest.filter(({ bgp }) => bgp?.nodes !== null);
+  if (unknown.length) cards.push(card("BGP", "nodes unknown", true, unknown));
+  if (lost.length) cards.push(card("Not announced", "", false, lost));
+  return cards;
+}
+
+function session({ node, peer, address, state, routes, nextHops, bfd, lastError }) {
+  const facts = [state, `routes: ${routes}`, nextHops && `next hops: ${nextHops.join(" ")}`, bfd && `BFD ${bfd}`];
+  const isUp = state === "Established";
+  return element("li", isUp ? "" : "error",
+    element("strong", "", `${node} to ${peer}`), " ", element("code", "quiet", address), " ", facts.filter(Boolean).join(", "),
+    lastError ? element("div", isUp ? "quiet" : "", `Last error (${lastError.reason}): ${lastError.message}`) : "",
+    lastError && !isUp ? element("div", "quiet", `Fix: ${lastError.fix}`) : "");
 }
 
 function controlPlane({ addresses, nodes }) {
@@ -89,6 +105,8 @@ function render(status) {
   fill("problems", problems, "No problems found");
   byId("control-plane").parentElement.hidden = !status.controlPlane;
   if (status.controlPlane) fill("control-plane", controlPlane(status.controlPlane), "No pods");
+  byId("bgp").parentElement.hidden = !status.bgpSessions;
+  if (status.bgpSessions) fill("bgp", status.bgpSessions.map(session), "No sessions");
   fill("nodes", nodeCards(status), "No nodes");
   fill("pools", status.pools.map(pool), "No pools");
   const moved = status.addresses.filter(({ lastMove }) => lastMove);

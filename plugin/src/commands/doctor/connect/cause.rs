@@ -13,6 +13,7 @@ use super::{Connection, TIMEOUT};
 use crate::finding::{Finding, Severity};
 use crate::output::{list, short_list};
 use crate::problems;
+use crate::routing::Routing;
 use crate::snapshot::{Snapshot, service_condition};
 
 const MAX_PORTS: usize = 5;
@@ -21,6 +22,7 @@ const ALLOW: &str = "Allow the port. A node's firewall must allow it as forwarde
 /// The failed connections to one address of one Service, with the same outcome.
 struct Failure<'a> {
     snapshot: &'a Snapshot,
+    routing: &'a Routing<'a>,
     all: &'a [Connection],
     first: &'a Connection,
     service: &'a Service,
@@ -34,12 +36,14 @@ pub(super) fn findings(snapshot: &Snapshot, all: &[Connection]) -> Vec<Finding> 
     let mut failed: Vec<_> = all.iter().filter(|it| it.result != Outcome::Connected).collect();
     let group = |it: &Connection| (it.service.clone(), it.address, it.result);
     failed.sort_by_key(|it| group(it));
+    let routing = Routing::of(snapshot);
     let failures = failed
         .chunk_by(|one, next| group(one) == group(next))
         .filter_map(|same| {
             let first = *same.first()?;
             Some(Failure {
                 snapshot,
+                routing: &routing,
                 all,
                 first,
                 service: snapshot.services.get(&first.service)?,
@@ -131,6 +135,9 @@ impl Failure<'_> {
                 fix,
             );
         }
+        if self.snapshot.is_advertised(address) && self.snapshot.subnet(address).is_none() {
+            return self.routed(source);
+        }
         let Some(owner) = self.snapshot.announcement(address) else {
             return cause(
                 "No node announces the address.",
@@ -185,9 +192,10 @@ impl Failure<'_> {
         let owner = snapshot.owner(address);
         let mut found = Vec::from_iter(problems::absence(snapshot));
         found.extend(problems::of_claim(snapshot, address, claim));
+        found.extend(problems::bgp::of_route(snapshot, self.routing, address));
         found.extend(owner.and_then(|node| problems::nodes::unreachable(snapshot, node)));
         if !self.has_answer(|other| other == address) {
-            found.extend(problems::of_subnet(address, claim));
+            found.extend(problems::of_subnet(snapshot, address, claim));
         }
         let outcome = self.first.result;
         if outcome == Outcome::Timeout {
@@ -225,6 +233,31 @@ impl Failure<'_> {
                 short_list(&targets, MAX_PORTS)
             ),
             "Correct targetPort, and make the application listen on all addresses instead of localhost.",
+        )
+    }
+
+    /// For an address that clients reach through a router.
+    fn routed(&self, source: IpAddr) -> Cause {
+        let (snapshot, address) = (self.snapshot, self.first.address);
+        if self.first.result == Outcome::Refused {
+            return self.refused();
+        }
+        if self.has_answer(|other| other == address) {
+            return cause(
+                "Another port of the address answers, so routing works. The likely cause is a firewall on the router or the nodes.",
+                ALLOW,
+            );
+        }
+        let mut lans = snapshot.nodes.keys().flat_map(|node| snapshot.lans(node));
+        let mut fix = format!(
+            "Check that the router has a route to {address}, and that this machine's traffic passes it. Its filter must include the pool: kubectl ferrolb router frr, or bird."
+        );
+        if lans.any(|lan| lan.contains(&source)) {
+            fix += " This machine is on the nodes' subnet, so replies bypass the router, whose firewall may then drop the connection. Try from another subnet.";
+        }
+        cause(
+            "BGP advertises the address. The likely cause is a router that rejects the route, or its firewall.",
+            &fix,
         )
     }
 
@@ -281,6 +314,7 @@ mod tests {
     use super::Outcome::{Connected, HostUnreachable, LocalError, NoRoute, Refused, Timeout};
     use super::*;
     use crate::finding::reasons;
+    use crate::snapshot::fixture::bgp::{ROUTED_VIP, failed, routed, set_sessions};
     use crate::snapshot::fixture::{
         VIP, claim, healthy, merged, node_at, service, stopped, unreachable, with,
     };
@@ -367,5 +401,24 @@ mod tests {
         (both[0].address, both[0].source) = ("2001:db8::200".parse().unwrap(), None);
         assert_eq!(findings(&healthy(), &both)[0].severity, Severity::Warning);
         assert_eq!(findings(&healthy(), &both[..1])[0].severity, Severity::Error);
+    }
+
+    #[test]
+    fn looks_at_the_router_for_an_advertised_address() {
+        let text = |snapshot: &Snapshot, source, outcome| {
+            let mut tried = connections(source, &[outcome]);
+            tried[0].address = ROUTED_VIP.parse().unwrap();
+            format!("{:?}", findings(snapshot, &tried))
+        };
+        let mut snapshot = routed(&[]);
+        let remote = text(&snapshot, REMOTE, Timeout);
+        assert!(
+            remote.contains("rejects the route") && !remote.contains("bypass"),
+            "{remote}"
+        );
+        assert!(text(&snapshot, LAN, Timeout).contains("replies bypass the router"));
+        assert!(text(&snapshot, LAN, Refused).contains("do not listen on port 8080"));
+        set_sessions(&mut snapshot, ["Unreachable"; 3].map(failed));
+        assert!(text(&snapshot, LAN, Timeout).contains("NoBGPSession"));
     }
 }

@@ -1,0 +1,167 @@
+//! Finds other BGP speakers on the nodes that connect to one of FerroLB's routers.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::Result;
+use kube::ResourceExt;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use serde_json::Value;
+
+use crate::client::{Client, Selector};
+use crate::finding::Finding;
+use crate::snapshot::Snapshot;
+use crate::snapshot::workload::Workload;
+
+/// Where another product lists its routers.
+struct Source {
+    product: &'static str,
+    runs: fn(&Workload) -> bool,
+    group: &'static str,
+    /// Newest first.
+    versions: &'static [&'static str],
+    kind: &'static str,
+    /// The name of the fields with a router's address, at any depth.
+    field: &'static str,
+}
+
+const CILIUM: Source = Source {
+    product: "Cilium",
+    runs: |it| it.has_image(&["cilium"]),
+    group: "cilium.io",
+    versions: &["v2", "v2alpha1"],
+    kind: "CiliumBGPClusterConfig",
+    field: "peerAddress",
+};
+
+const SOURCES: [Source; 4] = [
+    Source {
+        product: "MetalLB",
+        runs: |it| it.is_metallb("speaker"),
+        group: "metallb.io",
+        versions: &["v1beta2", "v1beta1"],
+        kind: "BGPPeer",
+        field: "peerAddress",
+    },
+    Source {
+        product: "Calico",
+        runs: |it| it.has_image(&["calico", "node"]),
+        group: "crd.projectcalico.org",
+        versions: &["v1"],
+        kind: "BGPPeer",
+        field: "peerIP",
+    },
+    CILIUM,
+    Source {
+        kind: "CiliumBGPPeeringPolicy",
+        ..CILIUM
+    },
+];
+
+pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
+    if snapshot.bgp.peers.is_empty() {
+        return Ok(Vec::new());
+    }
+    let workloads = Workload::list(client, Selector::ALL).await?;
+    let mut findings = Vec::new();
+    for source in SOURCES.iter().filter(|it| it.is_running(&workloads)) {
+        for version in source.versions {
+            let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(source.group, version, source.kind));
+            if let Some(objects) = client.list_dynamic(&resource, Selector::ALL).await? {
+                findings.extend(objects.iter().flat_map(|it| source.clashes(snapshot, it)));
+                break;
+            }
+        }
+    }
+    Ok(findings)
+}
+
+impl Source {
+    fn is_running(&self, workloads: &[Workload]) -> bool {
+        workloads.iter().any(|it| it.is_running() && (self.runs)(it))
+    }
+
+    /// Only warnings, because the two may use different nodes. A peer with a source address is taken to avoid the clash.
+    fn clashes(&self, snapshot: &Snapshot, object: &DynamicObject) -> Vec<Finding> {
+        let routers = object
+            .data
+            .get("spec")
+            .map(|it| self.routers(it))
+            .unwrap_or_default();
+        let peers = snapshot.bgp.peers.values();
+        let shared = peers.filter(|it| it.source_address.is_none() && routers.contains(&it.address.ip()));
+        let findings = shared.map(|peer| {
+            let (product, router) = (self.product, peer.address.ip());
+            let message = format!(
+                "{product} also connects to {router}, by its {} {}. A router takes one session per node address, so one of the two fails on every node that has both.",
+                self.kind,
+                object.name_any()
+            );
+            let fix = format!(
+                "Remove the router from {product}, or give FerroLB a second address on each node with spec.sourceAddress."
+            );
+            Finding::warning("OtherBGPSpeaker", format!("BGPPeer {}", peer.name), message).with_fix(fix)
+        });
+        findings.collect()
+    }
+
+    fn routers(&self, value: &Value) -> Vec<IpAddr> {
+        match value {
+            Value::Array(items) => items.iter().flat_map(|it| self.routers(it)).collect(),
+            Value::Object(fields) => {
+                let own = fields.get(self.field).and_then(Value::as_str).and_then(address);
+                own.into_iter()
+                    .chain(fields.values().flat_map(|it| self.routers(it)))
+                    .collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// Cilium may add a prefix length, and Calico a port.
+fn address(text: &str) -> Option<IpAddr> {
+    let with_port = text.parse::<SocketAddr>().ok();
+    with_port
+        .map(|it| it.ip())
+        .or_else(|| text.split('/').next()?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::snapshot::fixture::bgp::{ROUTER, peer, routed};
+    use crate::snapshot::fixture::workload;
+
+    #[test]
+    fn finds_the_router_in_each_products_objects() {
+        let cases = |router: &str| {
+            [
+                ("metallb/speaker", json!({"peerAddress": router})),
+                ("calico/node", json!({"peerIP": format!("{router}:179")})),
+                (
+                    "cilium/cilium",
+                    json!({"bgpInstances": [{"peers": [{"peerAddress": router}]}]}),
+                ),
+                (
+                    "cilium/cilium",
+                    json!({"virtualRouters": [{"neighbors": [{"peerAddress": format!("{router}/32")}]}]}),
+                ),
+            ]
+        };
+        let separate = routed(&[peer(json!({"sourceAddress": "192.0.2.21"}))]);
+        for (snapshot, router, count) in [
+            (routed(&[]), ROUTER, 1),
+            (routed(&[]), "192.0.2.2", 0),
+            (separate, ROUTER, 0),
+        ] {
+            for (source, (image, spec)) in SOURCES.iter().zip(cases(router)) {
+                let object: DynamicObject = serde_json::from_value(json!({"spec": spec})).unwrap();
+                assert_eq!(source.clashes(&snapshot, &object).len(), count, "{spec}");
+                assert!(source.is_running(&[workload("a", &json!({"image": image}))]));
+                assert!(!source.is_running(&[workload("a", &json!({"image": "nginx"}))]));
+            }
+        }
+    }
+}

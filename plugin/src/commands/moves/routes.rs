@@ -1,0 +1,95 @@
+//! The BGP part of `drain`: waits until the node has withdrawn its routes.
+
+use std::net::IpAddr;
+
+use anyhow::Result;
+use ferrolb_crds::NodeState;
+use ferrolb_crds::node_state::BgpSession;
+use tokio::time::{Instant, sleep};
+
+use crate::args::Wait;
+use crate::client::{Client, Selector};
+use crate::commands::wait::PAUSE;
+use crate::finding::Finding;
+use crate::routing::Routing;
+use crate::snapshot::Snapshot;
+
+/// The addresses that a drained node still advertises.
+pub(super) fn last_resort(snapshot: &Snapshot, node: &str) -> Vec<IpAddr> {
+    let routing = Routing::of(snapshot);
+    let addresses = snapshot.claims.keys().copied();
+    addresses.filter(|it| routing.advertises(*it, node)).collect()
+}
+
+/// Whether a speaker that can still report has routes.
+pub(super) fn has_any(snapshot: &Snapshot, node: &str) -> bool {
+    let report = snapshot.states.current.get(node);
+    snapshot.is_reachable(node) && report.is_some_and(|it| it.bgp.iter().any(has_routes))
+}
+
+/// Returns a finding if the time is up first.
+pub(super) async fn wait_for_withdrawal(client: &Client, node: &str, wait: Wait) -> Result<Option<Finding>> {
+    let (started, fields) = (Instant::now(), format!("metadata.name={node}"));
+    let selector = Selector {
+        fields: &fields,
+        ..Selector::ALL
+    };
+    loop {
+        let states = client.list::<NodeState>(selector).await?;
+        if !states
+            .iter()
+            .flatten()
+            .any(|it| it.spec.bgp.iter().any(has_routes))
+        {
+            return Ok(None);
+        }
+        if started.elapsed() >= wait.timeout {
+            let message = format!("It did not withdraw its BGP routes within {:?}.", wait.timeout);
+            let finding = Finding::error("Timeout", format!("Node {node}"), message);
+            return Ok(Some(
+                finding.with_fix("See its sessions with: kubectl ferrolb status"),
+            ));
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+fn has_routes(session: &BgpSession) -> bool {
+    session.is_established() && session.routes > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use ferrolb_crds::annotation::DRAIN;
+    use serde_json::json;
+
+    use super::*;
+    use crate::snapshot::fixture::bgp::{ROUTED_VIP, local, routed, set_sessions};
+    use crate::snapshot::fixture::{healthy, merged, node};
+
+    #[test]
+    fn a_drained_node_keeps_only_the_routes_that_no_other_can_serve() {
+        let drained = merged(node("n1"), json!({"metadata": {"annotations": {DRAIN: "true"}}}));
+        let mut snapshot = routed(&[drained]);
+        assert!(last_resort(&snapshot, "n1").is_empty());
+        local(&mut snapshot);
+        assert_eq!(
+            last_resort(&snapshot, "n1"),
+            [ROUTED_VIP.parse::<IpAddr>().unwrap()]
+        );
+    }
+
+    #[test]
+    fn waits_only_for_a_node_with_routes() {
+        let mut snapshot = routed(&[]);
+        set_sessions(
+            &mut snapshot,
+            [json!({}), json!({"routes": 0}), json!({"state": "Idle"})],
+        );
+        assert_eq!(
+            ["n1", "n2", "n3"].map(|it| has_any(&snapshot, it)),
+            [true, false, false]
+        );
+        assert!(!has_any(&healthy(), "n1"));
+    }
+}

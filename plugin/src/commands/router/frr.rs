@@ -1,0 +1,143 @@
+//! Writes `frr.conf`.
+//!
+//! Each daemon can also read the file by itself, and then skips the others' lines. That rules out `exit`, which would
+//! end the file for a daemon that skipped the start of the section.
+
+use ferrolb_core::bgp::config::PORT;
+use ferrolb_core::net::address::Family;
+
+use super::plan::{Group, Plan, printable};
+use crate::finding::Finding;
+
+/// Builds of FRR differ in their limit. Debian's is 256.
+const MIN_PATHS: usize = 64;
+const MAX_PATHS: usize = 256;
+
+pub(super) fn render(plan: &Plan<'_>) -> Vec<String> {
+    let mut lines = vec![
+        "! Written by kubectl ferrolb router. It relies on FRR's default of graceful restart helper mode."
+            .to_owned(),
+        format!("router bgp {}", plan.asn),
+        format!(" bgp router-id {}", plan.router_id),
+        " no bgp default ipv4-unicast".to_owned(),
+    ];
+    if plan.has_several_node_asns() {
+        lines.push(" bgp bestpath as-path multipath-relax".to_owned());
+        lines.push(" bgp always-compare-med".to_owned());
+    }
+    lines.extend(plan.groups.iter().flat_map(peer_group));
+    lines.extend(Family::ALL.into_iter().flat_map(|it| address_family(plan, it)));
+    lines.extend(Family::ALL.into_iter().flat_map(|it| prefix_lists(plan, it)));
+    let profiles: Vec<_> = plan.groups.iter().flat_map(bfd_profile).collect();
+    if !profiles.is_empty() {
+        lines.extend(["!", "bfd"].map(str::to_owned));
+        lines.extend(profiles);
+    }
+    lines
+}
+
+/// The settings that FRR takes only from its `daemons` file.
+pub(super) fn notes(plan: &Plan<'_>) -> Vec<Finding> {
+    let mut notes = Vec::new();
+    for group in &plan.groups {
+        let (object, port) = (format!("BGPPeer {}", group.peer.name), group.peer.address.port());
+        if port != PORT {
+            let message = format!("It uses port {port}, which frr.conf cannot set.");
+            let note = Finding::warning("Port", &object, message);
+            notes.push(note.with_fix(format!("Add -p {port} to bgpd_options in /etc/frr/daemons.")));
+        }
+        if group.peer.bfd.is_some() {
+            let message = "It uses BFD, which needs bfdd=yes in /etc/frr/daemons.";
+            notes.push(Finding::info("Bfd", object, message));
+        }
+    }
+    notes
+}
+
+fn peer_group(group: &Group<'_>) -> Vec<String> {
+    let (name, peer) = (&group.name, group.peer);
+    let mut settings = vec![
+        "peer-group".to_owned(),
+        format!("remote-as {}", peer.local_asn),
+        "passive".to_owned(),
+    ];
+    if group.is_multihop {
+        settings.extend((!peer.is_internal()).then(|| "ebgp-multihop".to_owned()));
+        // Multihop BFD needs it.
+        settings.push(format!("update-source {}", peer.address.ip()));
+    }
+    settings.extend(group.password.iter().map(|it| format!("password {it}")));
+    if peer.bfd.is_some() {
+        settings.extend(["bfd".to_owned(), format!("bfd profile {name}")]);
+    }
+    let mut lines = vec![format!(" ! BGPPeer {}", printable(&peer.name))];
+    lines.extend(settings.iter().map(|it| format!(" neighbor {name} {it}")));
+    for (address, node) in &group.neighbors {
+        lines.push(format!(" ! Node {}", printable(node)));
+        lines.push(format!(" neighbor {address} peer-group {name}"));
+    }
+    for range in &group.ranges {
+        lines.push(" ! Other nodes".to_owned());
+        lines.push(format!(" bgp listen range {range} peer-group {name}"));
+    }
+    lines
+}
+
+fn address_family(plan: &Plan<'_>, family: Family) -> Vec<String> {
+    let groups: Vec<_> = plan.groups.iter().filter(|it| it.carries(family)).collect();
+    if groups.is_empty() {
+        return Vec::new();
+    }
+    let nodes: usize = groups.iter().map(|it| it.neighbors.len()).sum();
+    let paths = nodes.clamp(MIN_PATHS, MAX_PATHS);
+    let mut lines = vec![
+        format!(" address-family {} unicast", family.as_str().to_lowercase()),
+        format!("  maximum-paths {paths}"),
+        format!("  maximum-paths ibgp {paths}"),
+    ];
+    for Group { name, .. } in groups {
+        lines.push(format!("  neighbor {name} activate"));
+        lines.push(format!("  neighbor {name} prefix-list {name} in"));
+        lines.push(format!("  neighbor {name} prefix-list {name}-none out"));
+    }
+    lines.push(" exit-address-family".to_owned());
+    lines
+}
+
+fn prefix_lists(plan: &Plan<'_>, family: Family) -> Vec<String> {
+    let command = match family {
+        Family::V4 => "ip prefix-list",
+        Family::V6 => "ipv6 prefix-list",
+    };
+    let mut lines = Vec::new();
+    for group in plan.groups.iter().filter(|it| it.carries(family)) {
+        let name = &group.name;
+        let permitted = group.prefixes(family).map(|it| match it.includes_longer {
+            true => format!("permit {} le {}", it.net, it.net.max_prefix_len()),
+            false => format!("permit {}", it.net),
+        });
+        let rules = permitted.chain(["deny any".to_owned()]).enumerate();
+        lines.push("!".to_owned());
+        lines.extend(rules.map(|(index, rule)| format!("{command} {name} seq {} {rule}", 5 * (index + 1))));
+        lines.push(format!("{command} {name}-none seq 5 deny any"));
+    }
+    lines
+}
+
+/// The router receives as often as the nodes transmit, and the reverse.
+fn bfd_profile(group: &Group<'_>) -> Vec<String> {
+    let Some(bfd) = group.peer.bfd else {
+        return Vec::new();
+    };
+    let mut lines = vec![
+        format!(" profile {}", group.name),
+        format!("  receive-interval {}", bfd.transmit_interval.as_millis()),
+        format!("  transmit-interval {}", bfd.receive_interval.as_millis()),
+        format!("  detect-multiplier {}", bfd.multiplier),
+    ];
+    if group.is_multihop {
+        // FRR's default of 254 allows only one router in between.
+        lines.push(format!("  minimum-ttl {}", bfd.minimum_ttl.unwrap_or(1).min(254)));
+    }
+    lines
+}

@@ -1,0 +1,202 @@
+//! What a router must be told, independently of its software.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use anyhow::{Context, Result, bail};
+use ferrolb_core::bgp::config::Peer;
+use ferrolb_core::net::address::Family;
+use ferrolb_core::net::subnet;
+use ferrolb_crds::convert::node::own_addresses;
+use ipnet::IpNet;
+
+use super::prefixes::{self, Prefix};
+use crate::finding::Finding;
+use crate::output::{list, short_list};
+use crate::snapshot::target::is_name;
+use crate::snapshot::{Snapshot, internal_ips};
+
+const MAX_NAMES: usize = 8;
+
+pub(super) struct Plan<'a> {
+    pub(super) asn: u32,
+    pub(super) router_id: Ipv4Addr,
+    pub(super) groups: Vec<Group<'a>>,
+    pub(super) notes: Vec<Finding>,
+}
+
+/// The sessions of one BGPPeer.
+pub(super) struct Group<'a> {
+    /// An identifier in the configuration.
+    pub(super) name: String,
+    pub(super) peer: &'a Peer,
+    /// Whether the nodes may be more than one hop away.
+    pub(super) is_multihop: bool,
+    pub(super) password: Option<String>,
+    /// The node at each address.
+    pub(super) neighbors: BTreeMap<IpAddr, &'a str>,
+    /// The subnets from which other nodes may connect, so that a new node needs no new configuration.
+    pub(super) ranges: BTreeSet<IpNet>,
+    prefixes: BTreeSet<Prefix>,
+    /// The selected nodes that neither `neighbors` nor `ranges` admit.
+    unlisted: Vec<&'a str>,
+}
+
+impl<'a> Plan<'a> {
+    /// The peers must describe one router.
+    pub(super) fn of(snapshot: &'a Snapshot, peers: &[&'a Peer]) -> Result<Self> {
+        let first = peers.first().context("no BGPPeer is chosen")?;
+        let addresses = peers.iter().map(|peer| peer.address.ip());
+        let mut plan = Self {
+            asn: first.asn,
+            router_id: router_id(addresses.min().unwrap_or(first.address.ip())),
+            groups: Vec::new(),
+            notes: Vec::new(),
+        };
+        for peer in peers {
+            plan.add(Group::of(snapshot, peer, plan.groups.len()))?;
+        }
+        plan.notes.push(Finding::info(
+            "MultipathHash",
+            "Router",
+            "Linux sends all connections of one client to one node, unless the sysctls net.ipv4.fib_multipath_hash_policy and net.ipv6.fib_multipath_hash_policy are 1.",
+        ));
+        Ok(plan)
+    }
+
+    fn add(&mut self, mut group: Group<'a>) -> Result<()> {
+        for other in &self.groups {
+            let both = format!("the BGPPeers {} and {}", other.peer.name, group.peer.name);
+            if other.peer.asn != group.peer.asn {
+                bail!("{both} differ in spec.asn, so they are not one router. Choose one of them");
+            }
+            let mut shared = group.neighbors.keys();
+            if let Some(address) = shared.find(|it| other.neighbors.contains_key(*it)) {
+                bail!(
+                    "{both} both connect from {address}, and a router takes one session per address. Choose one of them"
+                );
+            }
+            // FRR rejects overlapping ranges.
+            let overlaps = |range: &IpNet| {
+                let mut taken = other.ranges.iter();
+                taken.any(|taken| taken.contains(range) || range.contains(taken))
+            };
+            group.ranges.retain(|range| !overlaps(range));
+        }
+        self.notes.extend(group.notes());
+        self.groups.push(group);
+        Ok(())
+    }
+
+    /// Routers compare the routes of different AS numbers only if told to.
+    pub(super) fn has_several_node_asns(&self) -> bool {
+        let asns: BTreeSet<_> = self.groups.iter().map(|it| it.peer.local_asn).collect();
+        asns.len() > 1
+    }
+}
+
+impl<'a> Group<'a> {
+    fn of(snapshot: &'a Snapshot, peer: &'a Peer, index: usize) -> Self {
+        let mut group = Self {
+            name: match index {
+                0 => "ferrolb".to_owned(),
+                _ => format!("ferrolb{}", index + 1),
+            },
+            peer,
+            is_multihop: peer.is_multihop,
+            password: None,
+            neighbors: BTreeMap::new(),
+            ranges: BTreeSet::new(),
+            prefixes: prefixes::of(snapshot, peer),
+            unlisted: Vec::new(),
+        };
+        for node in snapshot.nodes_of(peer) {
+            group.add_node(snapshot, node);
+        }
+        group
+    }
+
+    /// A node connects from its address on the router's subnet, and is otherwise assumed to use its InternalIP.
+    fn add_node(&mut self, snapshot: &Snapshot, node: &'a str) {
+        let (router, subnets) = (self.peer.address.ip(), snapshot.lans(node));
+        let around = |address| subnet::smallest(subnets.iter().copied(), address);
+        let shared = around(router);
+        // iBGP needs no setting to cross routers.
+        self.is_multihop |= self.peer.is_internal() && shared.is_none() && !subnets.is_empty();
+        if let Some(source) = self.peer.source_address {
+            self.neighbors.insert(source, node);
+            return;
+        }
+        let object = snapshot.nodes.get(node);
+        let internal = object.into_iter().flat_map(internal_ips);
+        let mut addresses = internal.chain(object.into_iter().flat_map(own_addresses));
+        let address = addresses.find(|address| match shared {
+            Some(subnet) => subnet.contains(address),
+            None => Family::of(*address) == Family::of(router),
+        });
+        let range = shared.or_else(|| address.and_then(around));
+        self.neighbors.extend(address.map(|address| (address, node)));
+        self.ranges.extend(range);
+        if address.is_none() && range.is_none() {
+            self.unlisted.push(node);
+        }
+    }
+
+    /// The families with a pool. Without any, all of the peer's, so that the sessions come up.
+    pub(super) fn carries(&self, family: Family) -> bool {
+        self.peer.families.contains(&family)
+            && (self.prefixes.is_empty() || self.prefixes(family).next().is_some())
+    }
+
+    pub(super) fn prefixes(&self, family: Family) -> impl Iterator<Item = &Prefix> {
+        let all = self.prefixes.iter();
+        all.filter(move |prefix| Family::of(prefix.net.addr()) == family)
+    }
+
+    fn notes(&self) -> Vec<Finding> {
+        let object = format!("BGPPeer {}", self.peer.name);
+        let mut notes = Vec::new();
+        if self.prefixes.is_empty() {
+            let message = "No pool is advertised to it, so the router will accept no route.";
+            let note = Finding::warning("NothingAdvertised", &object, message);
+            notes.push(note.with_fix("Create a BGPAdvertisement, and run this again."));
+        }
+        if !self.unlisted.is_empty() {
+            let message = format!(
+                "No {} address is known for {}, so the router will refuse their sessions.",
+                Family::of(self.peer.address.ip()).as_str(),
+                short_list(&self.unlisted, MAX_NAMES)
+            );
+            let note = Finding::warning("NodeAddressUnknown", &object, message);
+            notes.push(note.with_fix("Run this again once their speakers are ready, or add them by hand."));
+        } else if self.neighbors.is_empty() && self.ranges.is_empty() {
+            let note = Finding::warning("NoNodeSelected", &object, "It selects no node.");
+            notes.push(note.with_fix("Correct spec.nodeSelectors, and run this again."));
+        }
+        let message = match self.ranges.is_empty() {
+            true => "Run this again after adding a node, or changing the advertised pools.".to_owned(),
+            false => format!(
+                "Any host in {} may connect, so a new node there needs no change. Run this again after changing the advertised pools.",
+                list(&self.ranges)
+            ),
+        };
+        notes.push(Finding::info("Updates", object, message));
+        notes
+    }
+}
+
+/// An IPv6-only router has no address from which to derive one by itself.
+fn router_id(address: IpAddr) -> Ipv4Addr {
+    match address {
+        IpAddr::V4(address) => address,
+        IpAddr::V6(address) => {
+            let [.., a, b, c, d] = address.octets();
+            Ipv4Addr::new(a, b, c, d).max(Ipv4Addr::new(0, 0, 0, 1))
+        }
+    }
+}
+
+/// An object's name for a comment.
+pub(super) fn printable(name: &str) -> &str {
+    if is_name(name) { name } else { "<unprintable>" }
+}

@@ -1,0 +1,59 @@
+//! The prefixes that a router accepts from the nodes.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use ferrolb_core::bgp::config::Peer;
+use ferrolb_core::net::address::Family;
+use ferrolb_core::net::range::AddressRange;
+use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
+
+use crate::forecast;
+use crate::snapshot::Snapshot;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Prefix {
+    pub(super) net: IpNet,
+    /// Whether the longer prefixes within it are accepted too.
+    pub(super) includes_longer: bool,
+}
+
+/// Everything within the advertised pools, and exactly those aggregates that reach beyond them.
+pub(super) fn of(snapshot: &Snapshot, peer: &Peer) -> BTreeSet<Prefix> {
+    let mut prefixes = BTreeSet::new();
+    for (pool, share) in forecast::layout(snapshot).shares() {
+        let mut advertisements = snapshot.advertisements_of(pool.as_str());
+        advertisements.retain(|it| it.peers.includes(&peer.name, &peer.labels));
+        let ranges = peer.families.iter().flat_map(|it| share.belongs().ranges(*it));
+        for net in ranges.filter_map(subnets).flatten() {
+            for advertisement in &advertisements {
+                prefixes.insert(Prefix {
+                    net,
+                    includes_longer: net.prefix_len() < net.max_prefix_len(),
+                });
+                let length = match net {
+                    IpNet::V4(_) => advertisement.aggregation_length_v4,
+                    IpNet::V6(_) => advertisement.aggregation_length_v6,
+                };
+                let aggregate = IpNet::new(net.addr(), length).ok();
+                prefixes.extend(aggregate.filter(|_| length < net.prefix_len()).map(|it| Prefix {
+                    net: it.trunc(),
+                    includes_longer: false,
+                }));
+            }
+        }
+    }
+    prefixes
+}
+
+/// The fewest CIDRs that make up a range.
+fn subnets(range: AddressRange) -> Option<IpSubnets> {
+    let (first, last) = (range.first(), range.last());
+    Some(match range.family() {
+        Family::V4 => {
+            let address = |number: u128| u32::try_from(number).ok().map(Ipv4Addr::from);
+            Ipv4Subnets::new(address(first)?, address(last)?, 0).into()
+        }
+        Family::V6 => Ipv6Subnets::new(Ipv6Addr::from(first), Ipv6Addr::from(last), 0).into(),
+    })
+}

@@ -1,0 +1,217 @@
+//! Finds BGP objects that have no effect, sessions that are down, and addresses without a route.
+
+pub(crate) mod next_hops;
+mod sessions;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ferrolb_core::bgp::config::{Advertisement, Peer};
+use ferrolb_core::net::range::AddressRange;
+use ferrolb_crds::convert::pool::advertisements as layer2_entries;
+use ipnet::IpNet;
+use kube::ResourceExt;
+
+pub(crate) use self::sessions::is_explained;
+use crate::finding::Finding;
+use crate::forecast;
+use crate::output::{list, short_list};
+use crate::routing::Routing;
+use crate::snapshot::Snapshot;
+
+const INVALID: &str = "InvalidConfig";
+const MAX_NAMES: usize = 8;
+
+pub(crate) fn check(snapshot: &Snapshot) -> Vec<Finding> {
+    let mut findings = of_reading(snapshot);
+    findings.extend(sessions::check(snapshot, |_| true));
+    findings.extend(snapshot.bgp.peers.values().flat_map(|it| of_peer(snapshot, it)));
+    let advertisements = snapshot.bgp.advertisements.values();
+    findings.extend(advertisements.flat_map(|it| of_advertisement(snapshot, it)));
+    findings.extend(of_pools(snapshot, |_| true));
+    findings
+}
+
+/// The findings of [`check`] that can concern one address.
+pub(crate) fn around(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
+    let Some(pool) = snapshot.claims.get(&address).and_then(|it| it.spec.pool.as_ref()) else {
+        return Vec::new();
+    };
+    if !snapshot.uses_bgp(address) {
+        // An invalid advertisement may have been meant for it.
+        let is_unannounced = snapshot.owner(address).is_none();
+        return if is_unannounced {
+            of_reading(snapshot)
+        } else {
+            Vec::new()
+        };
+    }
+    let peers: BTreeSet<_> = snapshot
+        .exports(address)
+        .into_iter()
+        .map(|(_, it)| it.name.as_str())
+        .collect();
+    let mut findings = of_reading(snapshot);
+    findings.extend(sessions::check(snapshot, |peer| {
+        peers.contains(peer) || snapshot.is_bgp_unknown()
+    }));
+    let objects = peers.iter().filter_map(|name| snapshot.bgp.peers.get(*name));
+    findings.extend(objects.flat_map(|it| of_peer(snapshot, it)));
+    let covering = snapshot.covering(address).into_iter();
+    findings.extend(covering.flat_map(|it| of_advertisement(snapshot, it)));
+    findings.extend(of_pools(snapshot, |name| name == pool));
+    findings
+}
+
+/// Reports a BGP-only address that all nodes with a session withhold. `of_claim` reports one without any session.
+pub(crate) fn of_route(snapshot: &Snapshot, routing: &Routing<'_>, address: IpAddr) -> Option<Finding> {
+    if !snapshot.is_bgp_only(address) {
+        return None;
+    }
+    let connected = snapshot.connected_nodes(address)?;
+    let first = *connected.first()?;
+    if connected.iter().any(|node| routing.advertises(address, node)) {
+        return None;
+    }
+    let (reason, meaning) = routing.obstacle(address, first);
+    let message = format!("No node with an established BGP session advertises it. On {first}: {meaning}.");
+    let fix = format!("See each node's reason with: kubectl ferrolb explain {address}");
+    let object = super::claims::describe(address, snapshot.claims.get(&address)?);
+    Some(Finding::error(reason, object, message).with_fix(fix))
+}
+
+/// Hosts resolve the addresses of their own subnet by ARP or NDP, instead of sending to the router.
+pub(crate) fn of_pools(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> Vec<Finding> {
+    let is_routed = |name: &str| {
+        let lacks_layer2 = snapshot
+            .pools
+            .get(name)
+            .is_some_and(|it| layer2_entries(&it.spec).is_empty());
+        is_wanted(name) && lacks_layer2 && !snapshot.advertisements_of(name).is_empty()
+    };
+    if !snapshot.pools.keys().any(|name| is_routed(name)) {
+        return Vec::new();
+    }
+    let lans: BTreeSet<IpNet> = snapshot
+        .nodes
+        .keys()
+        .flat_map(|node| snapshot.lans(node))
+        .collect();
+    let layout = forecast::layout(snapshot);
+    let routed = layout.shares().filter(|(name, _)| is_routed(name.as_str()));
+    let findings = routed.filter_map(|(name, share)| {
+        let (address, lan) = lans.iter().find_map(|lan| {
+            let range: AddressRange = lan.to_string().parse().ok()?;
+            Some((share.belongs().first_in(range)?, lan))
+        })?;
+        let message = format!(
+            "It uses only BGP, but {address} is in the nodes' subnet {lan}. Hosts there send ARP or NDP requests for it, which no node answers."
+        );
+        let finding = Finding::warning("BGPPoolInNodeSubnet", format!("AddressPool {name}"), message);
+        Some(finding.with_fix("Give the pool a subnet of its own, or remove layer2: [] to use both."))
+    });
+    findings.collect()
+}
+
+/// Most clusters do not use BGP, so a missing permission is worth a warning only if a node has a session.
+fn of_reading(snapshot: &Snapshot) -> Vec<Finding> {
+    let bgp = &snapshot.bgp;
+    let unread = bgp.unread.iter().filter(|_| snapshot.sessions().next().is_some());
+    let mut findings: Vec<_> = unread
+        .map(|it| Finding::warning("CheckSkipped", "BGP", it))
+        .collect();
+    for (kind, invalid) in [
+        ("BGPPeer", &bgp.invalid_peers),
+        ("BGPAdvertisement", &bgp.invalid_advertisements),
+    ] {
+        findings.extend(
+            invalid
+                .iter()
+                .map(|(name, it)| Finding::error(INVALID, format!("{kind} {name}"), it)),
+        );
+    }
+    findings
+}
+
+fn of_peer(snapshot: &Snapshot, peer: &Peer) -> Vec<Finding> {
+    let (bgp, object) = (&snapshot.bgp, format!("BGPPeer {}", peer.name));
+    let mut findings = Vec::new();
+    let mut advertisements = bgp.advertisements.values();
+    if !advertisements.any(|it| it.peers.includes(&peer.name, &peer.labels)) {
+        let message = "No valid BGPAdvertisement selects it, so the router gets no route.";
+        let finding = Finding::warning("NoBGPAdvertisement", &object, message);
+        findings.push(finding.with_fix("Create one, or add this peer to the spec.peers of one."));
+    }
+    if snapshot.nodes_of(peer).is_empty() {
+        let finding = Finding::warning(
+            "NoNodeSelected",
+            &object,
+            "It selects no node, so it has no session.",
+        );
+        findings.push(finding.with_fix("Correct spec.nodeSelectors, or label a node."));
+    }
+    findings.extend(sessions::missing(snapshot, peer));
+    findings.extend(next_hops::check(snapshot, peer));
+    findings
+}
+
+fn of_advertisement(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut warn = |reason: &str, message: &str, fix: &str| {
+        let object = format!("BGPAdvertisement {}", advertisement.name);
+        findings.push(Finding::warning(reason, object, message).with_fix(fix));
+    };
+    let unreadable = snapshot.unreadable.iter().filter(|it| it.kind == "AddressPool");
+    let pool_names = snapshot
+        .pools
+        .keys()
+        .chain(unreadable.flat_map(|it| &it.metadata.name));
+    let pool_names: BTreeSet<_> = pool_names.map(String::as_str).collect();
+    let peers = snapshot.bgp.peers_of(advertisement);
+    let mut pools = snapshot.pools.iter();
+    let has_pool = pools.any(|(name, it)| advertisement.pools.includes(name, it.labels()));
+    for (kind, field, selection, known, has_any) in [
+        ("AddressPool", "pool", &advertisement.pools, pool_names, has_pool),
+        (
+            "BGPPeer",
+            "peer",
+            &advertisement.peers,
+            snapshot.bgp.peer_names(),
+            !peers.is_empty(),
+        ),
+    ] {
+        let unknown: Vec<_> = selection
+            .names
+            .iter()
+            .filter(|it| !known.contains(it.as_str()))
+            .collect();
+        if !unknown.is_empty() {
+            warn(
+                &format!("{kind}NotFound"),
+                &format!("No {kind} has these names of spec.{field}s: {}.", list(unknown)),
+                &format!(
+                    "Correct the name, or create the {kind}. The cluster has: {}.",
+                    short_list(&Vec::from_iter(known), MAX_NAMES)
+                ),
+            );
+        } else if !has_any {
+            warn(
+                &format!("No{kind}"),
+                &format!("It selects no valid {kind}, so it advertises nothing."),
+                &format!("Create one, or correct spec.{field}Selectors."),
+            );
+        }
+    }
+    let connecting = peers.iter().flat_map(|peer| snapshot.nodes_of(peer));
+    let nodes: Vec<_> = connecting.filter_map(|name| snapshot.nodes.get(name)).collect();
+    if !nodes.is_empty() && !nodes.iter().any(|node| advertisement.selects_node(node.labels())) {
+        warn(
+            "NoNodeSelected",
+            "It selects none of the nodes that connect to its peers, so it advertises nothing.",
+            "Correct spec.nodeSelectors, or label a node.",
+        );
+    }
+    findings
+}

@@ -1,0 +1,89 @@
+//! Finds floating next hops that cannot work, or are too few.
+
+use std::net::IpAddr;
+
+use ferrolb_core::bgp::config::Peer;
+use ferrolb_core::net::address::Family;
+use ferrolb_crds::convert::node::own_addresses;
+
+use crate::finding::Finding;
+use crate::snapshot::Snapshot;
+
+const REPLACE: &str =
+    "Replace it in spec.nextHops with an unused address of the subnet that the nodes share with the router.";
+
+pub(super) fn check(snapshot: &Snapshot, peer: &Peer) -> Vec<Finding> {
+    let next_hops = peer.next_hops.iter();
+    next_hops
+        .filter_map(|it| of_next_hop(snapshot, peer, *it))
+        .collect()
+}
+
+fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Finding> {
+    let object = format!("BGPPeer {}", peer.name);
+    let mut nodes = snapshot.nodes.iter();
+    if let Some((node, _)) = nodes.find(|(_, node)| own_addresses(node).contains(&address)) {
+        let message = format!("The next hop {address} is an address of the node {node}, so it cannot move.");
+        return Some(Finding::error("NextHopIsNodeAddress", object, message).with_fix(REPLACE));
+    }
+    // Another finding explains why no speaker has a session.
+    let sessions: Vec<_> = snapshot
+        .sessions()
+        .filter(|(_, it)| it.peer == peer.name)
+        .collect();
+    if sessions.is_empty() {
+        return None;
+    }
+    let may_reach = |node: &str| {
+        snapshot
+            .states
+            .current
+            .get(node)
+            .is_some_and(|it| it.network.truncated)
+            || snapshot.lans(node).iter().any(|lan| lan.contains(&address))
+    };
+    if !sessions.iter().any(|(node, _)| may_reach(node)) {
+        let message =
+            format!("The next hop {address} is in no subnet of the nodes, so the router cannot resolve it.");
+        return Some(Finding::error("NextHopOutsideSubnet", object, message).with_fix(REPLACE));
+    }
+    let mut answered = sessions.iter().flat_map(|(_, it)| &it.next_hops);
+    if answered.any(|it| it.parse() == Ok(address)) || !sessions.iter().any(|(_, it)| it.is_established()) {
+        return None;
+    }
+    let message = format!(
+        "No node answers for the next hop {address}. Another host may use it, or the speakers are still probing for one."
+    );
+    Some(Finding::warning("NextHopUnanswered", object, message).with_fix(format!("If this lasts: {REPLACE}")))
+}
+
+/// Not a problem, because the nodes without a next hop are backups.
+pub(crate) fn too_few(snapshot: &Snapshot) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for peer in snapshot.bgp.peers.values() {
+        let mut nodes = snapshot.nodes_of(peer);
+        nodes.retain(|node| snapshot.has_ready_speaker(node) != Some(false));
+        for family in &peer.families {
+            let count = peer
+                .next_hops
+                .iter()
+                .filter(|it| Family::of(**it) == *family)
+                .count();
+            if (1..nodes.len()).contains(&count) {
+                let message = format!(
+                    "Its {} next hops cover {count} of {} nodes. The other nodes are only backups, and get no share of the traffic.",
+                    family.as_str(),
+                    nodes.len()
+                );
+                let finding = Finding::info(
+                    "FewerNextHopsThanNodes",
+                    format!("BGPPeer {}", peer.name),
+                    message,
+                );
+                findings
+                    .push(finding.with_fix("To use all nodes, list one address per node in spec.nextHops."));
+            }
+        }
+    }
+    findings
+}

@@ -1,0 +1,219 @@
+use ferrolb_crds::convert::claim::ANNOUNCED;
+use serde_json::{Value, json};
+
+use super::next_hops;
+use crate::finding::{Finding, Severity, reasons};
+use crate::problems::all;
+use crate::snapshot::Snapshot;
+use crate::snapshot::bgp::Bgp;
+use crate::snapshot::fixture::bgp::{
+    advertisement, failed, local, peer, routed, routed_claim, routed_pool, set_sessions,
+};
+use crate::snapshot::fixture::{condition, healthy, merged, pool, state};
+
+fn with_sessions(changes: [Value; 3]) -> Vec<Finding> {
+    let mut snapshot = routed(&[]);
+    set_sessions(&mut snapshot, changes);
+    all(&snapshot, None)
+}
+
+fn unannounced(reason: &str) -> Value {
+    routed_claim(json!({"conditions": [condition(ANNOUNCED, "False", reason)]}))
+}
+
+fn forbidden(mut snapshot: Snapshot) -> Snapshot {
+    snapshot.bgp = Bgp {
+        unread: Some("missing permission".to_owned()),
+        ..Bgp::default()
+    };
+    snapshot
+}
+
+#[test]
+fn an_advertised_address_needs_no_owner_and_no_subnet() {
+    let both = || routed_pool(json!({"layer2": [{"name": "default"}]}));
+    let owned = routed_claim(json!({"owner": {"node": "n1", "interfaces": ["eth0"]}}));
+    for objects in [
+        vec![],
+        vec![unannounced("NoBGPSession")],
+        vec![both()],
+        vec![both(), owned.clone()],
+    ] {
+        assert_eq!(all(&routed(&objects), None), [], "{objects:?}");
+    }
+    let findings = all(&routed(&[both(), unannounced("NoInterface")]), None);
+    assert_eq!(
+        (reasons(&findings), findings[0].severity),
+        (vec!["NoInterface"], Severity::Warning)
+    );
+    assert!(findings[0].message.starts_with("BGP advertises it"));
+
+    let mut down = routed(&[both(), owned]);
+    set_sessions(&mut down, ["Unreachable"; 3].map(failed));
+    assert_eq!(reasons(&all(&down, None)), ["Unreachable", "OutsideSubnet"]);
+}
+
+#[test]
+fn relies_on_the_controller_for_what_it_may_not_read() {
+    assert_eq!(all(&forbidden(healthy()), None), []);
+    assert_eq!(reasons(&all(&forbidden(routed(&[])), None)), ["CheckSkipped"]);
+    for (claim, expected) in [
+        (routed_claim(json!({})), None),
+        (unannounced("NoBGPSession"), Some(Severity::Error)),
+        (unannounced("NoAdvertisement"), Some(Severity::Warning)),
+    ] {
+        let mut snapshot = forbidden(routed(&[claim]));
+        snapshot.set_states(&[]);
+        assert_eq!(all(&snapshot, None).first().map(|it| it.severity), expected);
+    }
+}
+
+#[test]
+fn reports_each_failure_once_and_before_its_symptoms() {
+    let findings = with_sessions(["WrongPassword", "WrongPeerASN", "WrongPassword"].map(failed));
+    assert_eq!(
+        reasons(&findings),
+        ["WrongPassword", "WrongPeerASN", "NoBGPSession"]
+    );
+    let expected = Finding::error("WrongPassword", "BGPPeer router", "On n1, n3: as reported");
+    assert_eq!(findings[0], expected.with_fix("as advised"));
+
+    let mut snapshot = routed(&[]);
+    let session = merged(
+        json!({"peer": "router", "address": ""}),
+        failed("ConnectionRefused"),
+    );
+    let fault = json!({"reason": "BGPSessionDown", "subjects": ["router"], "message": "", "fix": ""});
+    snapshot.set_states(&[merged(
+        state("n1", &[]),
+        json!({"bgp": [session], "faults": [fault]}),
+    )]);
+    assert_eq!(
+        reasons(&all(&snapshot, None)),
+        ["ConnectionRefused", "NoBGPSession"]
+    );
+}
+
+#[test]
+fn judges_a_session_by_its_present_state() {
+    let after =
+        |reason: &str, message: &str| json!({"lastError": {"reason": reason, "message": message, "fix": ""}});
+    for (change, expected) in [
+        (after("HoldTimerExpired", ""), &[][..]),
+        (after("NoNextHop", "IPv6 routes"), &["NoNextHop"]),
+        (after("NoNextHop", "IPv4 routes"), &[]),
+        (json!({"bfd": "Up"}), &[]),
+        (json!({"bfd": "Down"}), &["BfdNotUp"]),
+        (json!({"state": "Connect"}), &["BGPSessionDown"]),
+        (Value::Null, &["BGPSessionMissing"]),
+    ] {
+        assert_eq!(reasons(&with_sessions([json!({}), json!({}), change])), expected);
+    }
+}
+
+#[test]
+fn reports_an_address_whose_only_endpoint_is_on_a_node_without_a_session() {
+    let mut snapshot = routed(&[]);
+    local(&mut snapshot);
+    assert_eq!(all(&snapshot, None), []);
+    set_sessions(&mut snapshot, [failed("ConnectionRefused"), json!({}), json!({})]);
+    assert_eq!(
+        reasons(&all(&snapshot, None)),
+        ["ConnectionRefused", "NoLocalEndpoint"]
+    );
+}
+
+#[test]
+fn finds_objects_without_effect() {
+    let nothing = json!([{"matchLabels": {"no": "match"}}]);
+    for (object, expected) in [
+        (
+            advertisement(json!({"pools": ["home", "typo"]})),
+            &["AddressPoolNotFound"][..],
+        ),
+        (
+            advertisement(json!({"poolSelectors": nothing})),
+            &["NoAddressPool"],
+        ),
+        (
+            advertisement(json!({"peers": ["typo"]})),
+            &["NoBGPAdvertisement", "BGPPeerNotFound"],
+        ),
+        (
+            advertisement(json!({"peerSelectors": nothing})),
+            &["NoBGPAdvertisement", "NoBGPPeer"],
+        ),
+        (
+            advertisement(json!({"nodeSelectors": nothing})),
+            &["NoNodeSelected"],
+        ),
+        (peer(json!({"nodeSelectors": nothing})), &["NoNodeSelected"]),
+        (pool(json!({"layer2": []})), &["BGPPoolInNodeSubnet"]),
+        (pool(json!({})), &[]),
+    ] {
+        let findings = super::check(&routed(std::slice::from_ref(&object)));
+        assert_eq!(reasons(&findings), expected, "{object}");
+    }
+}
+
+#[test]
+fn names_the_mistake_of_an_invalid_object() {
+    for (object, text) in [
+        (
+            peer(json!({"address": "192.0.2.1/24"})),
+            "spec.address \"192.0.2.1/24\"",
+        ),
+        (peer(json!({"asn": "one"})), "invalid type"),
+        (
+            advertisement(json!({"communities": ["x"]})),
+            "spec.communities[0]",
+        ),
+    ] {
+        let findings = all(
+            &routed(&[merged(object, json!({"metadata": {"name": "bad"}}))]),
+            None,
+        );
+        assert_eq!(reasons(&findings), ["InvalidConfig"]);
+        assert!(findings[0].message.starts_with(text), "{findings:?}");
+    }
+}
+
+#[test]
+fn an_address_stays_advertised_by_the_last_valid_version_of_an_object() {
+    let (mut without_peer, mut without_advertisement) = (routed(&[]), routed(&[]));
+    without_peer.bgp.peers.clear();
+    without_peer.add(&peer(json!({"asn": 0})));
+    assert_eq!(reasons(&all(&without_peer, None)), ["InvalidConfig", "NoBGPPeer"]);
+    without_advertisement.bgp.advertisements.clear();
+    without_advertisement.add(&advertisement(json!({"aggregationLength": 33})));
+    assert_eq!(
+        reasons(&all(&without_advertisement, None)),
+        ["InvalidConfig", "NoBGPAdvertisement"]
+    );
+}
+
+#[test]
+fn finds_next_hops_that_cannot_work() {
+    for (next_hop, expected) in [
+        ("192.0.2.101", &[][..]),
+        ("192.0.2.102", &["NextHopUnanswered"]),
+        ("192.0.2.12", &["NextHopIsNodeAddress"]),
+        ("198.51.100.7", &["NextHopOutsideSubnet"]),
+    ] {
+        let mut snapshot = routed(&[peer(json!({"nextHops": [next_hop]}))]);
+        set_sessions(
+            &mut snapshot,
+            [json!({"nextHops": ["192.0.2.101"]}), json!({}), json!({})],
+        );
+        assert_eq!(reasons(&all(&snapshot, None)), expected, "{next_hop}");
+    }
+}
+
+#[test]
+fn notes_fewer_next_hops_than_nodes() {
+    for (count, expected) in [(0, None), (2, Some(Severity::Info)), (3, None)] {
+        let addresses: Vec<_> = (0..count).map(|it| format!("192.0.2.10{it}")).collect();
+        let findings = next_hops::too_few(&routed(&[peer(json!({"nextHops": addresses}))]));
+        assert!(findings.iter().map(|it| it.severity).eq(expected), "{count}");
+    }
+}

@@ -1,0 +1,172 @@
+//! Runs the speakers' BGP planner on a snapshot, to find the nodes that advertise each address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ferrolb_core::bgp::plan::{Config, NextHops, Planner, Speakers};
+use ferrolb_core::bgp::routes::Attributes;
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::net::address::Family;
+use ferrolb_core::placement::candidate::EXCLUDE_LABEL;
+use ferrolb_core::reason::{Unannounced, Withheld};
+use ferrolb_crds::convert::node::node_info;
+use ferrolb_crds::node_state::FaultReason;
+use kube::ResourceExt;
+use serde::Serialize;
+
+use crate::placement::{Obstacle, Placement};
+use crate::problems;
+use crate::snapshot::{self, Snapshot};
+
+pub(crate) struct Routing<'a> {
+    snapshot: &'a Snapshot,
+    advertisers: BTreeMap<IpAddr, BTreeSet<&'a str>>,
+}
+
+/// How BGP advertises an address.
+#[derive(Debug, Serialize)]
+pub(crate) struct Route {
+    /// Whether no node answers ARP or NDP for the address, so that it has no owner.
+    pub(crate) only: bool,
+    pub(crate) advertisements: Vec<String>,
+    /// `None` if that is unknown.
+    pub(crate) nodes: Option<Vec<String>>,
+}
+
+impl<'a> Routing<'a> {
+    pub(crate) fn of(snapshot: &'a Snapshot) -> Self {
+        let mut advertisers = BTreeMap::<IpAddr, BTreeSet<&str>>::new();
+        if snapshot.bgp.advertisements.is_empty() || snapshot.health.is_stopped {
+            return Self {
+                snapshot,
+                advertisers,
+            };
+        }
+        let (config, placement) = (host_routes(snapshot), Placement::planned(snapshot));
+        // The NodeState of an unreachable node may be stale, so it counts only as a last resort too.
+        let is_healthy = |node: &str| {
+            snapshot.is_reachable(node) && snapshot.states.fault(node, FaultReason::ProxyUnhealthy).is_none()
+        };
+        let nodes = snapshot.states.current.keys().map(String::as_str);
+        let speakers: Speakers = nodes
+            .map(|node| (NodeName::from(node), is_healthy(node)))
+            .collect();
+        let planner = Planner::new(&config, placement.cluster_state(), &speakers);
+        for (node, session) in snapshot.sessions().filter(|(_, it)| it.is_established()) {
+            let Some(peer) = snapshot.bgp.peers.get(&session.peer) else {
+                continue;
+            };
+            let is_carried = |family: &Family| session.families.iter().any(|it| it == family.as_str());
+            let families = Family::ALL.into_iter().filter(is_carried);
+            // Only the prefixes matter here.
+            let next_hops: NextHops = families
+                .map(|it| (it, Attributes::via(peer.address.ip())))
+                .collect();
+            for prefix in planner.plan(&node.into(), peer, &next_hops).routes.keys() {
+                advertisers.entry(prefix.addr()).or_default().insert(node);
+            }
+        }
+        Self {
+            snapshot,
+            advertisers,
+        }
+    }
+
+    /// `None` unless BGP covers the address.
+    pub(crate) fn route(&self, address: IpAddr) -> Option<Route> {
+        let snapshot = self.snapshot;
+        snapshot.uses_bgp(address).then(|| Route {
+            only: snapshot.is_bgp_only(address),
+            advertisements: snapshot
+                .covering(address)
+                .iter()
+                .map(|it| it.name.clone())
+                .collect(),
+            nodes: snapshot.connected_nodes(address).map(|mut nodes| {
+                nodes.retain(|node| self.advertises(address, node));
+                nodes.into_iter().map(str::to_owned).collect()
+            }),
+        })
+    }
+
+    pub(crate) fn advertises(&self, address: IpAddr, node: &str) -> bool {
+        self.advertisers
+            .get(&address)
+            .is_some_and(|nodes| nodes.contains(node))
+    }
+
+    /// The reason code and its meaning, for a node that does not advertise an address.
+    pub(crate) fn obstacle(&self, address: IpAddr, node: &str) -> (&'static str, &'static str) {
+        let snapshot = self.snapshot;
+        let describe = |obstacle: Obstacle| (obstacle.code(), obstacle.meaning());
+        let rule = |withheld: Withheld| describe(Obstacle::Rule(withheld));
+        let Some(connected) = snapshot.connected_nodes(address) else {
+            return (
+                "Unknown",
+                "The BGP objects or the NodeStates are invalid, or could not be read",
+            );
+        };
+        let Some(object) = snapshot.nodes.get(node) else {
+            return rule(Withheld::NodeUnknown);
+        };
+        let info = node_info(object, snapshot.node_rules(node));
+        let mut exports = snapshot.exports(address).into_iter();
+        let holders = snapshot
+            .claims
+            .get(&address)
+            .into_iter()
+            .flat_map(snapshot::holders);
+        let mut services = holders.filter_map(|key| snapshot.services.get(&key));
+        if !exports.any(|(it, peer)| it.selects_node(&info.labels) && peer.selects_node(&info.labels)) {
+            (
+                Withheld::NodeNotSelected.as_str(),
+                "No BGPAdvertisement and BGPPeer for the address both select the node",
+            )
+        } else if snapshot.has_ready_speaker(node) == Some(false) {
+            describe(Obstacle::SpeakerDown)
+        } else if !snapshot.is_reachable(node) {
+            (
+                problems::nodes::UNREACHABLE,
+                "The node cannot be reached at its InternalIP",
+            )
+        } else if !connected.contains(&node) {
+            (
+                Unannounced::NoBGPSession.as_str(),
+                "The node has no established session that carries the address's IP family",
+            )
+        } else if info.labels.contains_key(EXCLUDE_LABEL) {
+            rule(Withheld::NodeExcluded)
+        } else if info.is_drained {
+            rule(Withheld::NodeDrained)
+        } else if info.network_unavailable {
+            rule(Withheld::NetworkUnavailable)
+        } else if snapshot.states.fault(node, FaultReason::ProxyUnhealthy).is_some() {
+            (
+                FaultReason::ProxyUnhealthy.as_str(),
+                "The node's service proxy is unhealthy, so it is only a last resort",
+            )
+        } else if services.any(problems::is_local) {
+            rule(Withheld::NoLocalEndpoint)
+        } else {
+            rule(Withheld::OtherNodesAddress)
+        }
+    }
+}
+
+/// The configuration without aggregation, so that each route names an address.
+fn host_routes(snapshot: &Snapshot) -> Config {
+    let mut config = Config::default();
+    config.peers.extend(snapshot.bgp.peers.values().cloned());
+    config
+        .advertisements
+        .extend(snapshot.bgp.advertisements.values().cloned());
+    for advertisement in &mut config.advertisements {
+        advertisement.aggregation_length_v4 = 32;
+        advertisement.aggregation_length_v6 = 128;
+    }
+    let pools = snapshot.pools.iter();
+    config
+        .pools
+        .extend(pools.map(|(name, pool)| (name.clone(), pool.labels().clone())));
+    config
+}

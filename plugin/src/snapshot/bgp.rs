@@ -1,0 +1,249 @@
+//! The BGPPeers and BGPAdvertisements, and the addresses and sessions that they concern.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ferrolb_core::bgp::config::{Advertisement, Peer};
+use ferrolb_core::net::address::Family;
+use ferrolb_core::net::subnet;
+use ferrolb_core::reason::Unannounced;
+use ferrolb_crds::bgp::advertising_nodes;
+use ferrolb_crds::convert::bgp as convert;
+use ferrolb_crds::convert::claim::ANNOUNCED;
+use ferrolb_crds::convert::pool::advertisements as layer2_entries;
+use ferrolb_crds::node_state::BgpSession;
+use ferrolb_crds::{AddressClaim, BGPAdvertisement, BGPPeer};
+use futures::future::join;
+use ipnet::IpNet;
+use kube::ResourceExt;
+
+use super::{Snapshot, claim_condition};
+use crate::client::{Client, Parsed, Selector};
+
+/// Empty without the CRDs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Bgp {
+    pub(crate) peers: BTreeMap<String, Peer>,
+    pub(crate) advertisements: BTreeMap<String, Advertisement>,
+    /// The mistake of each, by name.
+    pub(crate) invalid_peers: BTreeMap<String, String>,
+    pub(crate) invalid_advertisements: BTreeMap<String, String>,
+    /// The routers' addresses and the next hops, which no pool allocates.
+    pub(crate) reserved: BTreeSet<IpAddr>,
+    /// Why the objects could not be listed.
+    pub(crate) unread: Option<String>,
+}
+
+impl Bgp {
+    pub(super) async fn read(client: &Client) -> Self {
+        let listed = join(
+            client.list::<BGPPeer>(Selector::ALL),
+            client.list::<BGPAdvertisement>(Selector::ALL),
+        );
+        let mut bgp = Self::default();
+        match listed.await {
+            (Ok(peers), Ok(advertisements)) => {
+                peers.into_iter().for_each(|it| bgp.add_peer(it));
+                advertisements
+                    .into_iter()
+                    .for_each(|it| bgp.add_advertisement(it));
+            }
+            (Err(error), _) | (_, Err(error)) => bgp.unread = Some(format!("{error:#}")),
+        }
+        bgp
+    }
+
+    pub(crate) fn add_peer(&mut self, object: Parsed<BGPPeer>) {
+        self.reserved
+            .extend(object.iter().flat_map(convert::peer_addresses));
+        match validate(object, convert::peer) {
+            (name, Ok(peer)) => _ = self.peers.insert(name, peer),
+            (name, Err(error)) => _ = self.invalid_peers.insert(name, error),
+        }
+    }
+
+    pub(crate) fn add_advertisement(&mut self, object: Parsed<BGPAdvertisement>) {
+        match validate(object, convert::advertisement) {
+            (name, Ok(advertisement)) => _ = self.advertisements.insert(name, advertisement),
+            (name, Err(error)) => _ = self.invalid_advertisements.insert(name, error),
+        }
+    }
+
+    /// Includes those of invalid peers.
+    pub(crate) fn peer_names(&self) -> BTreeSet<&str> {
+        let names = self.peers.keys().chain(self.invalid_peers.keys());
+        names.map(String::as_str).collect()
+    }
+
+    pub(crate) fn peers_of(&self, advertisement: &Advertisement) -> Vec<&Peer> {
+        let peers = self.peers.values();
+        peers
+            .filter(|peer| advertisement.peers.includes(&peer.name, &peer.labels))
+            .collect()
+    }
+}
+
+/// An object's name, and its contents or its mistake.
+fn validate<K: ResourceExt, T>(
+    object: Parsed<K>,
+    check: impl Fn(&K) -> Result<T, convert::Invalid>,
+) -> (String, Result<T, String>) {
+    // The message starts with the object, which findings name separately.
+    let mistake = |error: convert::Invalid| {
+        let text = error.to_string();
+        text.split_once(": ")
+            .map_or(text.as_str(), |(_, rest)| rest)
+            .to_owned()
+    };
+    match object {
+        Ok(object) => (object.name_any(), check(&object).map_err(mistake)),
+        Err(it) => (it.metadata.name.unwrap_or_default(), Err(it.error)),
+    }
+}
+
+impl Snapshot {
+    /// The BGPAdvertisements that select a pool.
+    pub(crate) fn advertisements_of(&self, pool: &str) -> Vec<&Advertisement> {
+        let Some(object) = self.pools.get(pool) else {
+            return Vec::new();
+        };
+        let all = self.bgp.advertisements.values();
+        all.filter(|it| it.pools.includes(pool, object.labels()))
+            .collect()
+    }
+
+    /// The BGPAdvertisements that select the pool of an address that a Service holds.
+    pub(crate) fn covering(&self, address: IpAddr) -> Vec<&Advertisement> {
+        let pool = self.held(address).and_then(|claim| claim.spec.pool.as_ref());
+        pool.map(|pool| self.advertisements_of(pool)).unwrap_or_default()
+    }
+
+    /// The peers that are meant to get an address, each with the advertisement that says so.
+    pub(crate) fn exports(&self, address: IpAddr) -> Vec<(&Advertisement, &Peer)> {
+        let mut exports = Vec::new();
+        for advertisement in self.covering(address) {
+            let peers = self.bgp.peers_of(advertisement).into_iter();
+            let peers = peers.filter(|peer| peer.families.contains(&Family::of(address)));
+            exports.extend(peers.map(|peer| (advertisement, peer)));
+        }
+        exports
+    }
+
+    /// Whether the speakers may follow other objects than those of the snapshot, because these could not be listed, or
+    /// a session still uses the last valid version of one.
+    pub(crate) fn is_bgp_unknown(&self) -> bool {
+        let Bgp {
+            invalid_peers,
+            invalid_advertisements,
+            unread,
+            ..
+        } = &self.bgp;
+        let is_outdated = |session: &BgpSession| {
+            invalid_peers.contains_key(&session.peer)
+                || session
+                    .advertisements
+                    .iter()
+                    .any(|name| invalid_advertisements.contains_key(name))
+        };
+        unread.is_some()
+            || self
+                .sessions()
+                .any(|(_, it)| is_outdated(it) && it.is_established())
+    }
+
+    /// Whether BGP covers an address. If the objects are unknown, whether it may.
+    pub(crate) fn uses_bgp(&self, address: IpAddr) -> bool {
+        if !self.covering(address).is_empty() {
+            return true;
+        }
+        let Some(claim) = self.held(address).filter(|_| self.is_bgp_unknown()) else {
+            return false;
+        };
+        if self.has_layer2(claim) {
+            return self.sessions().next().is_some();
+        }
+        let failed = claim_condition(claim, ANNOUNCED).filter(|it| it.status == "False");
+        failed.is_none_or(|it| it.reason == Unannounced::NoBGPSession.as_str())
+    }
+
+    /// Such an address has no owner.
+    pub(crate) fn is_bgp_only(&self, address: IpAddr) -> bool {
+        self.uses_bgp(address) && self.held(address).is_some_and(|claim| !self.has_layer2(claim))
+    }
+
+    /// The nodes with an established session for an address, although some may withhold it. `None` if that is unknown.
+    pub(crate) fn connected_nodes(&self, address: IpAddr) -> Option<Vec<&str>> {
+        if self.health.is_stopped {
+            return Some(Vec::new());
+        }
+        let reports = &self.states.current;
+        let covering: Vec<_> = self
+            .covering(address)
+            .into_iter()
+            .map(|it| it.name.as_str())
+            .collect();
+        let sessions = reports
+            .iter()
+            .map(|(node, it)| (node.as_str(), it.bgp.as_slice()));
+        (!self.is_bgp_unknown() && !reports.is_empty())
+            .then(|| advertising_nodes(address, &covering, sessions))
+    }
+
+    /// Whether BGP covers an address, and nothing shows that it lacks a session.
+    pub(crate) fn is_advertised(&self, address: IpAddr) -> bool {
+        self.uses_bgp(address)
+            && match self.connected_nodes(address) {
+                Some(nodes) => !nodes.is_empty(),
+                None => {
+                    let condition = self.held(address).and_then(|it| claim_condition(it, ANNOUNCED));
+                    condition.is_none_or(|it| it.status != "False")
+                }
+            }
+    }
+
+    /// The sessions of the running speakers, with their nodes.
+    pub(crate) fn sessions(&self) -> impl Iterator<Item = (&str, &BgpSession)> {
+        let reports = self.states.current.iter();
+        reports.flat_map(|(node, report)| report.bgp.iter().map(move |it| (node.as_str(), it)))
+    }
+
+    /// The nodes that a peer selects.
+    pub(crate) fn nodes_of(&self, peer: &Peer) -> Vec<&str> {
+        let selected = self
+            .nodes
+            .iter()
+            .filter(|(_, node)| peer.selects_node(node.labels()));
+        selected.map(|(name, _)| name.as_str()).collect()
+    }
+
+    /// The subnets that a node's speaker reports.
+    pub(crate) fn lans(&self, node: &str) -> Vec<IpNet> {
+        let links = self
+            .states
+            .current
+            .get(node)
+            .into_iter()
+            .flat_map(|it| &it.network.interfaces);
+        let subnets: Vec<IpNet> = links
+            .flat_map(|it| &it.subnets)
+            .filter_map(|it| it.parse().ok())
+            .collect();
+        subnet::of_lans(&subnets).collect()
+    }
+
+    fn held(&self, address: IpAddr) -> Option<&AddressClaim> {
+        self.claims
+            .get(&address)
+            .filter(|claim| !claim.spec.holders.is_empty())
+    }
+
+    /// Whether a `layer2` entry applies to a holder. A missing pool counts as having one, since BGP ignores it too.
+    fn has_layer2(&self, claim: &AddressClaim) -> bool {
+        let pool = claim.spec.pool.as_ref().and_then(|name| self.pools.get(name));
+        pool.is_none_or(|pool| {
+            let entries = layer2_entries(&pool.spec);
+            let mut names = claim.spec.holders.iter().flat_map(|it| &it.advertisements);
+            names.any(|name| entries.iter().any(|entry| entry.name == *name))
+        })
+    }
+}
