@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 
 mod allocate;
+mod bgp;
 mod control_plane;
 mod datapath;
 mod failover;
@@ -37,6 +38,8 @@ pub enum Bench {
     Datapath(datapath::Args),
     /// Outage of the control plane VIP when a node, its API server or etcd fails, compared with keepalived.
     ControlPlane(control_plane::Args),
+    /// BGP failover, planned changes, ECMP and scale with FRR and BIRD as routers, compared with BIRD on the nodes.
+    Bgp(bgp::Args),
 }
 
 impl Bench {
@@ -50,6 +53,7 @@ impl Bench {
             Self::Allocate(args) => allocate::run(args).await,
             Self::Datapath(args) => datapath::run(args).await,
             Self::ControlPlane(args) => control_plane::run(args).await,
+            Self::Bgp(args) => bgp::run(args).await,
         }
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod allocations;
 pub mod bench;
+pub mod bgp;
 pub mod chart;
 pub mod cluster;
 pub mod demo;

@@ -115,23 +115,7 @@ impl Stage {
 
     /// Like [`Stage::enable_datapath`], with additional flags that restarts and boots keep.
     pub async fn enable_datapath_with(&self, proxy_flags: &[&str]) -> Result<()> {
-        for node in self.lab.nodes() {
-            node.set_datapath_flags(proxy_flags);
-            node.start_datapath()?;
-        }
-        self.wait_datapath().await?;
-        eventually(SETTLING, "every proxy steers every Service", async || {
-            for node in self.lab.nodes() {
-                let page = node.datapath_metrics().await?;
-                let mut samples = page
-                    .lines()
-                    .filter(|line| line.starts_with("ferrolb_proxy_services{"));
-                let left = samples.find(|line| line.contains("kube-proxy") && !line.ends_with(" 0"));
-                ensure!(left.is_none(), "{} reports {left:?}", node.name());
-            }
-            Ok(())
-        })
-        .await
+        self.lab.start_datapath(proxy_flags).await
     }
 
     /// Starts traffic to every VIP, from the LAN and from behind the router.
@@ -151,10 +135,7 @@ impl Stage {
 
     /// Waits until every proxy sends new connections to all nodes.
     pub async fn wait_datapath(&self) -> Result<()> {
-        for node in self.lab.nodes() {
-            node.wait_datapath(self.lab.nodes().len() - 1).await?;
-        }
-        Ok(())
+        self.lab.wait_datapath().await
     }
 
     /// Moves a VIP as soon as the node is a candidate.

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 
 pub(crate) use self::kubernetes::Kubernetes;
 use self::packages::{Apt, NEIGHBORS};
-use self::unpacked::{ARPING, CONTAINERD, PROMETHEUS, REGISTRY, SSH_SERVER};
+use self::unpacked::{ARPING, CONTAINERD, PROMETHEUS, REGISTRY, ROUTERS, SSH_SERVER};
 use crate::arch::Arch;
 use crate::binaries::{self, Profile};
 use crate::release::Release;
@@ -98,6 +98,13 @@ impl<'a> Artifacts<'a> {
         link(&arping, &self.directory.join(ARPING.name))
     }
 
+    /// Adds FRR and BIRD.
+    pub(crate) fn add_routers(&mut self) -> Result<()> {
+        let _lock = self.workspace.lock_cache()?;
+        let routers = ROUTERS.ensure(self.workspace, &mut self.apt)?;
+        link(&routers, &self.directory.join(ROUTERS.name))
+    }
+
     /// Adds an image registry and the tool that pushes to it.
     pub(crate) fn add_registry(&mut self) -> Result<()> {
         let _lock = self.workspace.lock_cache()?;
@@ -140,7 +147,7 @@ impl<'a> Artifacts<'a> {
         link(&prometheus, &self.directory.join(PROMETHEUS.name))
     }
 
-    /// Adds the kubectl plugin, which is built with the tests, and its completion.
+    /// Adds the kubectl plugin, which must be built in the lab profile, and its completion.
     pub(crate) fn add_plugin(&self) -> Result<()> {
         let built = Profile::Lab.directory(self.workspace).join(binaries::PLUGIN);
         [binaries::PLUGIN, "kubectl_complete-ferrolb"]

@@ -39,6 +39,8 @@ enum Benchmark {
     Datapath,
     /// Outage of the control plane VIP when a node, its API server or etcd fails, compared with keepalived.
     ControlPlane,
+    /// BGP failover, planned changes, ECMP and scale with FRR and BIRD as routers, compared with BIRD on the nodes.
+    Bgp,
 }
 
 /// Runs the command.
@@ -51,6 +53,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         Benchmark::Allocate => "allocate",
         Benchmark::Datapath => "datapath",
         Benchmark::ControlPlane => "control-plane",
+        Benchmark::Bgp => "bgp",
     };
     let mut arguments: Vec<OsString> = vec!["bench".into(), benchmark.into()];
     arguments.extend(args.options.iter().cloned());
@@ -68,6 +71,12 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         // keepalived is the baseline.
         Benchmark::Failover | Benchmark::ControlPlane => artifacts.add_neighbors()?,
         Benchmark::Allocate => artifacts.add_allocations()?,
+        Benchmark::Bgp => {
+            artifacts.add_routers()?;
+            // It prints the routers' configuration.
+            binaries::build_lab(workspace, &[binaries::PLUGIN])?;
+            artifacts.add_plugin()?;
+        }
         Benchmark::Rest | Benchmark::Restart | Benchmark::Wire | Benchmark::Datapath => {}
     }
     lab::run(workspace, Some(&artifacts), &arguments)

@@ -85,6 +85,7 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
     };
     let mut artifacts = Artifacts::prepare(workspace, &args.kubernetes, profile)?;
     artifacts.add_neighbors()?;
+    artifacts.add_routers()?;
     artifacts.add_registry()?;
     artifacts.add_ssh()?;
     artifacts.add_prometheus()?;

@@ -9,8 +9,10 @@ use super::table::Table;
 mod proxy;
 mod scale;
 mod service;
-mod tcp;
+pub(super) mod tcp;
 mod traffic;
+
+pub(super) use self::traffic::limit_links;
 
 const NODES: u8 = 5;
 

@@ -150,6 +150,18 @@ impl Artifacts {
         self.directory.join("arping")
     }
 
+    /// The root of the packages `frr` and `bird2`.
+    pub(crate) fn routers(&self) -> PathBuf {
+        self.directory.join("routers")
+    }
+
+    /// The `LD_LIBRARY_PATH` of the routers.
+    pub(crate) fn router_libraries(&self) -> String {
+        let (root, triple) = (self.routers(), format!("{}-linux-gnu", env::consts::ARCH));
+        let root = root.display();
+        format!("{root}/usr/lib/{triple}/frr:{root}/usr/lib/{triple}:{root}/lib/{triple}")
+    }
+
     /// The archives of all images that nodes should have.
     pub fn images(&self) -> Result<Vec<PathBuf>> {
         self.archives("images")

@@ -4,11 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Result, ensure};
 use ferrolb_core::net::address::{Family, claim_name};
-use ferrolb_crds::AddressClaim;
 use ferrolb_crds::address_pool::ConflictDetection;
+use ferrolb_crds::{AddressClaim, AddressPool};
 use futures::{TryStreamExt, stream};
 use kube::Api;
-use kube::api::PostParams;
+use kube::api::{ListParams, PostParams};
 use serde_json::{Value, json};
 
 use super::Lab;
@@ -21,6 +21,9 @@ const POOL: &str = "lan";
 /// Base addresses for bulk VIPs: IPv4 in the benchmark range (RFC 2544, appendix C.2.2), IPv6 in the nodes' subnet.
 const BASE_V4: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 const BASE_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 1, 0);
+
+/// The pool's addresses, which include all bulk VIPs.
+const ADDRESSES: [&str; 2] = ["198.18.0.0/15", "2001:db8::1:0/112"];
 
 /// Concurrent API requests.
 const CONNECTIONS: usize = 4;
@@ -91,7 +94,7 @@ impl Lab {
             "apiVersion": "ferrolb.io/v1alpha1",
             "kind": "AddressPool",
             "metadata": {"name": POOL},
-            "spec": {"addresses": ["198.18.0.0/15", "2001:db8::1:0/112"], "layer2": [{"name": POOL}]},
+            "spec": {"addresses": ADDRESSES, "layer2": [{"name": POOL}]},
         });
         self.apply(&pool.to_string())?;
         let claims: Api<AddressClaim> = Api::all(self.client());
@@ -105,6 +108,27 @@ impl Lab {
                 Ok(())
             })
             .await?;
+        Ok(vips)
+    }
+
+    /// Creates a pool without layer 2, and writes `count` claims directly to etcd. Call it before the speakers start.
+    pub async fn store_routed_claims(&self, family: Family, count: u16) -> Result<Vec<IpAddr>> {
+        self.put::<AddressPool>(POOL, json!({"addresses": ADDRESSES, "layer2": []}))
+            .await?;
+        let vips: Vec<IpAddr> = (1..=count).map(|number| nth(family, number)).collect();
+        let entry = |vip: &IpAddr| {
+            let name = claim_name(*vip);
+            let key = format!("ferrolb.io/addressclaims/{name}");
+            (key, claim(&name, *vip, "Cluster"))
+        };
+        self.store(&Vec::from_iter(vips.iter().map(entry))).await?;
+        let claims: Api<AddressClaim> = Api::all(self.client());
+        eventually(SETTLING, "the API server lists the claims", async || {
+            let listed = claims.list_metadata(&ListParams::default()).await?.items.len();
+            ensure!(listed == vips.len(), "it lists {listed}");
+            Ok(())
+        })
+        .await?;
         Ok(vips)
     }
 

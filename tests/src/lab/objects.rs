@@ -1,19 +1,19 @@
-//! Installs the CRDs, creates pools, and reads Service addresses.
+//! Installs the CRDs, writes their objects, and reads Service addresses.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
-use ferrolb_crds::{AddressClaim, AddressPool};
+use ferrolb_crds::{AddressClaim, AddressPool, BGPAdvertisement, BGPPeer};
 use k8s_openapi::api::core::v1::{Namespace, Service};
-use kube::Api;
-use kube::api::PostParams;
+use kube::api::{ApiResource, DeleteParams, DynamicObject, PostParams};
+use kube::{Api, Resource};
 use serde_json::{Value, json};
 
 use super::Lab;
 use super::eventually::eventually;
 use crate::chart;
-use crate::timeouts::RECONCILE;
+use crate::timeouts::{REACTION, RECONCILE};
 
 impl Lab {
     /// Installs the chart's CRDs and waits until they are served.
@@ -25,6 +25,12 @@ impl Lab {
                 .list(&Default::default())
                 .await?;
             Api::<AddressClaim>::all(self.client())
+                .list(&Default::default())
+                .await?;
+            Api::<BGPPeer>::all(self.client())
+                .list(&Default::default())
+                .await?;
+            Api::<BGPAdvertisement>::all(self.client())
                 .list(&Default::default())
                 .await?;
             Ok(())
@@ -69,6 +75,38 @@ impl Lab {
             .create(&PostParams::default(), &pool)
             .await?;
         Ok(())
+    }
+
+    /// Creates a cluster-scoped object, or replaces its spec. Retries, because the client's connection may predate a
+    /// restart of the API server.
+    pub async fn put<K: Resource<DynamicType = ()>>(&self, name: &str, spec: Value) -> Result<()> {
+        let (resource, params) = (ApiResource::erase::<K>(&()), PostParams::default());
+        let api = Api::<DynamicObject>::all_with(self.client(), &resource);
+        eventually(
+            REACTION,
+            &format!("{} {name} is written", resource.kind),
+            async || {
+                let data = json!({"spec": spec});
+                match api.get_opt(name).await? {
+                    Some(old) => api.replace(name, &params, &old.data(data)).await?,
+                    None => {
+                        api.create(&params, &DynamicObject::new(name, &resource).data(data))
+                            .await?
+                    }
+                };
+                Ok(())
+            },
+        )
+        .await
+    }
+
+    /// Deletes a cluster-scoped object, if it exists.
+    pub async fn remove<K: Resource<DynamicType = ()>>(&self, name: &str) -> Result<()> {
+        let api = Api::<DynamicObject>::all_with(self.client(), &ApiResource::erase::<K>(&()));
+        match api.delete(name, &DeleteParams::default()).await {
+            Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+            deleted => Ok(deleted.map(drop)?),
+        }
     }
 
     /// Waits until a Service in `default` has `count` addresses in its status. IPv4 comes first.

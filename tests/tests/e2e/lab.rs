@@ -1,5 +1,6 @@
 //! Tests that run the real binaries as processes in per-node network namespaces.
 
+mod bgp;
 mod cleanup;
 mod compatibility;
 mod control_plane;

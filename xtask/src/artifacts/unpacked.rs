@@ -50,6 +50,20 @@ pub(super) const SSH_SERVER: Unpacked = Unpacked {
     ]],
 };
 
+/// FRR and BIRD 2. Installing them would start system services and add users. Includes any missing libraries.
+pub(super) const ROUTERS: Unpacked = Unpacked {
+    name: "routers",
+    fetch: &[&[
+        "install",
+        "--download-only",
+        "--reinstall",
+        "--no-install-recommends",
+        "--yes",
+        "frr",
+        "bird2",
+    ]],
+};
+
 /// Two conflicting packages: iputils provides `usr/bin/arping`, and Thomas Habets' version `usr/sbin/arping`, along
 /// with any missing libraries.
 pub(super) const ARPING: Unpacked = Unpacked {

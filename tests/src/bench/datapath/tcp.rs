@@ -25,13 +25,13 @@ const BUFFER_BYTES: usize = 128 * 1024;
 const BATCH: usize = 50;
 
 #[derive(Clone, Copy)]
-pub(super) enum Direction {
+pub(in crate::bench) enum Direction {
     Download,
     Upload,
 }
 
 /// Reset when dropped, so that no port stays in TIME_WAIT.
-pub(super) struct Connection {
+pub(in crate::bench) struct Connection {
     client: TcpStream,
     server: TcpStream,
     handshake: Duration,
@@ -45,6 +45,14 @@ impl Connection {
             .with_context(|| format!("cannot connect to {}", target.address()))?;
         let handshake = started.elapsed();
         let server = target.accept(client.local_addr()?, TIMEOUT)?;
+        Ok(Self {
+            handshake,
+            ..Self::new(client, server)?
+        })
+    }
+
+    /// Takes both ends of a connection whose handshake was not timed.
+    pub(in crate::bench) fn new(client: TcpStream, server: TcpStream) -> Result<Self> {
         for stream in [&client, &server] {
             stream.set_read_timeout(Some(TIMEOUT))?;
             SockRef::from(stream).set_linger(Some(Duration::ZERO))?;
@@ -52,7 +60,7 @@ impl Connection {
         Ok(Self {
             client,
             server,
-            handshake,
+            handshake: Duration::ZERO,
         })
     }
 
@@ -88,7 +96,7 @@ fn receive(mut stream: &TcpStream, window: &Range<Instant>) -> Result<usize> {
     }
 }
 
-/// The total Mbit/s of new connections. The first third of `duration` is left to slow start.
+/// The [`rate`] of new connections.
 pub(super) fn throughput(
     target: &Target<'_>,
     direction: Direction,
@@ -96,7 +104,15 @@ pub(super) fn throughput(
     duration: Duration,
 ) -> Result<f64> {
     let connections = (0..connections).map(|_| Connection::open(target));
-    let connections = connections.collect::<Result<Vec<_>>>()?;
+    rate(&connections.collect::<Result<Vec<_>>>()?, direction, duration)
+}
+
+/// The total Mbit/s. The first third of `duration` is left to slow start.
+pub(in crate::bench) fn rate(
+    connections: &[Connection],
+    direction: Direction,
+    duration: Duration,
+) -> Result<f64> {
     let started = clock::now();
     let window = started + duration / 3..started + duration;
     let bytes = thread::scope(|scope| {

@@ -87,8 +87,8 @@ fn compare_unlimited(table: &mut Table, targets: [&Target<'_>; 2]) -> Result<()>
     Ok(())
 }
 
-/// Limits both directions of each node's link.
-fn limit_links(lab: &Lab) -> Result<()> {
+/// Limits both directions of the first three nodes' links.
+pub(in crate::bench) fn limit_links(lab: &Lab) -> Result<()> {
     for node in STEERED {
         for (netns, link) in [(&lab.node(node)?.netns()?, "eth0"), (lab.bridge()?, node)] {
             let command = format!("qdisc add dev {link} {LINK_LIMIT}");

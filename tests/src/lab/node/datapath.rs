@@ -9,8 +9,8 @@ use super::Node;
 use crate::lab::netns::Netns;
 use crate::lab::process::{Launch, Process};
 use crate::lab::product;
-use crate::lab::{eventually, http};
-use crate::timeouts::RECONCILE;
+use crate::lab::{Lab, eventually, http};
+use crate::timeouts::{RECONCILE, SETTLING};
 
 const ADMIN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7983);
 
@@ -105,5 +105,36 @@ impl Node {
     fn take_datapath(&self) -> Result<Process> {
         let proxy = self.running()?.datapath.take();
         proxy.with_context(|| format!("{} has no proxy", self.name()))
+    }
+}
+
+impl Lab {
+    /// Starts every node's proxy with flags that restarts and boots keep, and waits until all steer every Service.
+    pub async fn start_datapath(&self, proxy_flags: &[&str]) -> Result<()> {
+        for node in self.nodes() {
+            node.set_datapath_flags(proxy_flags);
+            node.start_datapath()?;
+        }
+        self.wait_datapath().await?;
+        eventually(SETTLING, "every proxy steers every Service", async || {
+            for node in self.nodes() {
+                let page = node.datapath_metrics().await?;
+                let mut samples = page
+                    .lines()
+                    .filter(|line| line.starts_with("ferrolb_proxy_services{"));
+                let left = samples.find(|line| line.contains("kube-proxy") && !line.ends_with(" 0"));
+                ensure!(left.is_none(), "{} reports {left:?}", node.name());
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Waits until every proxy sends new connections to all nodes.
+    pub async fn wait_datapath(&self) -> Result<()> {
+        for node in self.nodes() {
+            node.wait_datapath(self.nodes().len() - 1).await?;
+        }
+        Ok(())
     }
 }

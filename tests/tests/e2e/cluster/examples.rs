@@ -4,6 +4,7 @@ use std::fs;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
+use ferrolb_tests::bgp::Software;
 use ferrolb_tests::chart;
 use ferrolb_tests::lab::host::{Host, Served};
 use ferrolb_tests::lab::{Lab, eventually};
@@ -13,6 +14,7 @@ use serde_json::json;
 use super::fixtures::install;
 use crate::shell;
 
+mod bgp;
 mod fixtures;
 
 /// The files that this test checks.
@@ -63,6 +65,8 @@ async fn examples_work_with_and_without_the_datapath() -> Result<()> {
     all_are_served(&lab).await?;
     teams_cannot_use_other_pools(&lab).await?;
 
+    bgp::is_routed(&lab, Software::Frr).await?;
+
     let upgrade = [
         "upgrade",
         chart::RELEASE,
@@ -82,6 +86,8 @@ async fn examples_work_with_and_without_the_datapath() -> Result<()> {
         wait_reason(&lab, [namespace, service], "Datapath", reason).await?;
     }
     all_are_served(&lab).await?;
+    bgp::add_password(&lab)?;
+    bgp::is_routed(&lab, Software::Bird).await?;
     second_network_fails_over(&lab).await
 }
 

@@ -80,3 +80,9 @@ async fn control_plane_vip_meets_its_budget() -> Result<()> {
     // With four rounds, each event meets both IP families.
     run(&["control-plane", "--rounds=4", "--keepalived-rounds=1"]).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bgp_meets_its_budget() -> Result<()> {
+    // With four rounds, each router sees a node lose its power and its link.
+    run(&["bgp", "--rounds=4", "--bird-rounds=1"]).await
+}

@@ -1,0 +1,118 @@
+//! Sums up the rounds with traffic, and compares them with their budgets.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Result;
+use k8s_openapi::jiff::Timestamp;
+
+use super::{Run, Subject};
+use crate::bench::percentile;
+use crate::bgp::{BFD_DETECTION_TIME, Failover, Round};
+use crate::lab::clock;
+use crate::survival::Outcome;
+
+/// The p99 outage with floating next hops.
+const NEXT_HOP_BUDGET: Duration = Duration::from_millis(300);
+
+/// The longest outage with BFD.
+const BFD_BUDGET: Duration = BFD_DETECTION_TIME.saturating_add(Duration::from_millis(100));
+
+/// The rounds so far.
+#[derive(Default)]
+pub(super) struct Events {
+    /// By whether the event is planned, and by name.
+    rows: BTreeMap<(bool, String), Row>,
+    /// What FerroLB broke.
+    damage: Vec<String>,
+}
+
+#[derive(Default)]
+struct Row {
+    rounds: Vec<Round>,
+    /// A percentile of the outages, and its limit.
+    budget: Option<(usize, Duration)>,
+}
+
+impl Events {
+    /// Adds a run's rounds. Prints those of FerroLB that missed a budget, with the time to look for in the logs.
+    pub(super) fn add(&mut self, run: &Run, rounds: Vec<Round>) -> Result<()> {
+        for round in rounds {
+            let (event, is_planned) = (&round.event, round.event.is_planned());
+            let (name, budget) = match (is_planned, run.failover) {
+                (true, _) => (run.subject.as_str().to_owned(), (100, Duration::ZERO)),
+                (false, Failover::NextHops) => (run.name(), (99, NEXT_HOP_BUDGET)),
+                (false, Failover::Bfd) => (run.name(), (100, BFD_BUDGET)),
+            };
+            let (outage, damage) = (round.outage(), round.damage());
+            if run.subject == Subject::FerroLb && (outage > budget.1 || !damage.is_empty()) {
+                let at = Timestamp::try_from(clock::wall_clock() - event.at.elapsed())?;
+                println!("{at:.3} {}: outage {outage:.0?}, {damage:?}", event.name);
+                let describe = |problem: &String| format!("{}, {problem}", run.name());
+                self.damage.extend(damage.iter().map(describe));
+            }
+            let key = (is_planned, format!("{}, {name}", event.name));
+            let row = self.rows.entry(key).or_default();
+            row.budget = run.subject.budget(budget);
+            row.rounds.push(round);
+        }
+        Ok(())
+    }
+
+    /// Prints a Markdown table.
+    pub(super) fn print(&self) -> Result<()> {
+        println!(
+            "| event | rounds | outage p50 | p99 | max | budget | new failed | held kept | other sessions closed |\n\
+             |---|---|---|---|---|---|---|---|---|"
+        );
+        for ((_, name), row) in &self.rows {
+            let [p50, p99, max] = [50, 99, 100].map(|percent| row.outage(percent));
+            let (p50, p99, max) = (p50?.as_millis(), p99?.as_millis(), max?.as_millis());
+            let budget = row.budget.map(|(_, limit)| format!("{} ms", limit.as_millis()));
+            let (failed, attempts) = (row.sum(|it| it.failed.len()), row.sum(|it| it.attempts));
+            let (kept, broken) = (row.sum(|it| it.kept), row.sum(|it| it.broken.len()));
+            let closed: usize = row.rounds.iter().map(|round| round.closed_sessions.len()).sum();
+            println!(
+                "| {name} | {} | {p50} ms | {p99} ms | {max} ms | {} \
+                 | {failed} of {attempts} | {kept} of {} | {closed} |",
+                row.rounds.len(),
+                budget.unwrap_or_default(),
+                kept + broken
+            );
+        }
+        Ok(())
+    }
+
+    /// Describes every missed budget.
+    pub(super) fn excesses(&self) -> Result<Vec<String>> {
+        let mut excesses = self.damage.clone();
+        for ((_, name), row) in &self.rows {
+            let Some((percent, limit)) = row.budget else {
+                continue;
+            };
+            let outage = row.outage(percent)?;
+            if outage > limit {
+                excesses.push(format!(
+                    "{name}: p{percent} outage is {outage:.1?}; the budget is {limit:?}"
+                ));
+            }
+            if row.sum(|outcome| outcome.kept) == 0 {
+                excesses.push(format!("{name}: no connection was held"));
+            }
+        }
+        Ok(excesses)
+    }
+}
+
+impl Row {
+    fn outage(&self, percent: usize) -> Result<Duration> {
+        let mut outages: Vec<_> = self.rounds.iter().map(Round::outage).collect();
+        outages.sort();
+        percentile(&outages, percent)
+    }
+
+    fn sum(&self, count: fn(&Outcome) -> usize) -> usize {
+        let outcomes = self.rounds.iter().flat_map(|round| &round.outcomes);
+        outcomes.map(count).sum()
+    }
+}
