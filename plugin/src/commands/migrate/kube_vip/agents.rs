@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ferrolb_core::net::address_set::AddressSet;
 use ferrolb_crds::control_plane::{API_SERVER_PORT, parse_address};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use serde_json::{Value, json};
 
 use crate::commands::migrate::config::no_bgp;
@@ -29,6 +29,17 @@ pub(super) struct Agents {
     pub(super) control_plane: AddressSet,
     /// `None` stands for Services without a class.
     classes: BTreeSet<Option<String>>,
+    replacement: Replacement,
+}
+
+/// How FerroLB's control plane VIP would run. A DaemonSet is safe only on k3s: with kubeadm, the kubelets need the
+/// address before they can start one.
+#[derive(Clone, Copy, Default)]
+enum Replacement {
+    StaticPod,
+    DaemonSet,
+    #[default]
+    Unknown,
 }
 
 struct Agent<'a> {
@@ -42,8 +53,15 @@ struct Agent<'a> {
 impl Agents {
     pub(super) fn read(source: &Source, findings: &mut Vec<Finding>) -> Self {
         let objects = source.objects.iter().filter_map(Agent::of_object);
-        let (mut agents, mut seen) = (Self::default(), BTreeSet::new());
-        for agent in objects.chain(source.values.iter().filter_map(Agent::of_values)) {
+        let all: Vec<_> = objects
+            .chain(source.values.iter().filter_map(Agent::of_values))
+            .collect();
+        let mut agents = Self {
+            replacement: Replacement::of(&all, &source.snapshot),
+            ..Self::default()
+        };
+        let mut seen = BTreeSet::new();
+        for agent in all {
             // Each node has a copy of a static pod.
             if seen.insert(agent.environment.clone()) || agent.origin.kind() != "Pod" {
                 agents.add(&agent, &source.snapshot, findings);
@@ -118,7 +136,28 @@ impl Agents {
             }
         }
         Finding::warning("ControlPlaneAddress", agent.origin.describe(), message)
-            .with_fix(agent.take_over(address))
+            .with_fix(agent.take_over(address, self.replacement))
+    }
+}
+
+impl Replacement {
+    fn of(agents: &[Agent<'_>], snapshot: &Snapshot) -> Self {
+        let is_k3s = |node: &Node| {
+            Some(
+                node.status
+                    .as_ref()?
+                    .node_info
+                    .as_ref()?
+                    .kubelet_version
+                    .contains("+k3s"),
+            )
+        };
+        let has_static_pod = agents.iter().any(|it| it.origin.kind() == "Pod");
+        match (has_static_pod, snapshot.nodes.values().find_map(is_k3s)) {
+            (true, _) | (false, Some(false)) => Self::StaticPod,
+            (false, Some(true)) => Self::DaemonSet,
+            (false, None) => Self::Unknown,
+        }
     }
 }
 
@@ -175,7 +214,7 @@ impl<'a> Agent<'a> {
     }
 
     /// How to replace kube-vip for the control plane's addresses, which are separated by commas.
-    fn take_over(&self, addresses: &str) -> String {
+    fn take_over(&self, addresses: &str, replacement: Replacement) -> String {
         if self.mode().is_some() && !self.is_on("vip_arp") {
             return "Keep kube-vip running for it, with svc_enable set to false. FerroLB announces only by ARP and NDP.".to_owned();
         }
@@ -189,11 +228,13 @@ impl<'a> Agent<'a> {
         if let Some(port) = port.filter(|it| *it != API_SERVER_PORT) {
             command += &format!(" --api-server-port {port}");
         }
-        if self.origin.kind() != "Pod" {
-            command += " --daemonset";
-        }
+        let (flag, hint) = match replacement {
+            Replacement::StaticPod => ("", ""),
+            Replacement::DaemonSet => (" --daemonset", ""),
+            Replacement::Unknown => ("", " Only on k3s, add --daemonset."),
+        };
         format!(
-            "To take it over, run `{command}`. Until then, keep kube-vip running, with svc_enable set to false."
+            "To take it over, run `{command}{flag}`.{hint} Until then, keep kube-vip running, with svc_enable set to false."
         )
     }
 

@@ -54,7 +54,7 @@ fn prints_the_command_that_takes_over_the_control_plane_address() {
     for (file, text) in [
         (
             RESOURCES.to_owned(),
-            "`kubectl ferrolb control-plane --address 192.0.2.10 --take-over --daemonset`",
+            "`kubectl ferrolb control-plane --address 192.0.2.10 --take-over`. Only on k3s, add --daemonset.",
         ),
         (
             pod.to_owned() + &config_map("range-global: 10.0.0.2-10.0.0.9"),
@@ -73,6 +73,25 @@ fn prints_the_command_that_takes_over_the_control_plane_address() {
     }
     let without_pools = convert(&KUBE_VIP, pod).unwrap_err().to_string();
     assert!(without_pools.contains("--take-over"), "{without_pools}");
+}
+
+#[test]
+fn suggests_a_daemon_set_only_on_k3s_without_a_static_pod() {
+    let pod = "---\nkind: Pod\nspec: {containers: [{image: kube-vip/kube-vip}]}\n";
+    let node = |version: &str| {
+        let status = json!({"nodeInfo": {"kubeletVersion": version}});
+        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": status});
+        format!("---\n{node}\n")
+    };
+    for (more, end) in [
+        (node("v1.34.3+k3s1"), "--take-over --daemonset`. Until"),
+        (node("v1.34.3"), "--take-over`. Until"),
+        (node("v1.34.3+rke2r1"), "--take-over`. Until"),
+        (node("v1.34.3+k3s1") + pod, "--take-over`. Until"),
+        (pod.to_owned(), "--take-over`. Until"),
+    ] {
+        assert_reports(&migrate(&format!("{RESOURCES}{more}")), &[end]);
+    }
 }
 
 #[test]
