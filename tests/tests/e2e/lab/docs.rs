@@ -66,12 +66,13 @@ async fn every_exported_metric_is_documented() -> Result<()> {
 #[test]
 fn every_metric_in_the_source_is_documented() -> Result<()> {
     let (controller, speaker, proxy) = ("ferrolb_controller_", "ferrolb_speaker_", "ferrolb_proxy_");
-    let sources: [(&str, &[&str]); 8] = [
+    let sources: [(&str, &[&str]); 9] = [
         ("proxy/src/metrics.rs", &[proxy]),
         ("controller/src/metrics.rs", &[controller]),
         ("controller/src/events.rs", &[controller]),
         ("speaker/src/protocol/metrics.rs", &[speaker]),
         ("speaker/src/api/metrics.rs", &[speaker]),
+        ("speaker/src/bgp/metrics.rs", &[speaker]),
         ("speaker/src/announcer/metrics.rs", &[""]),
         ("speaker/src/control_plane/status.rs", &["ferrolb_control_plane_"]),
         ("runtime/src/watch/health.rs", &[controller, speaker, proxy]),
@@ -104,6 +105,7 @@ fn every_reason_is_documented() -> Result<()> {
     let text = [reference()?, read("docs/troubleshooting.md")?].concat();
     let mut count = 0;
     for file in [
+        "core/src/bgp/failure.rs",
         "core/src/reason.rs",
         "core/src/reason/refused.rs",
         "core/src/reason/unannounced.rs",
