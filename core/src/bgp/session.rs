@@ -308,7 +308,7 @@ impl Session {
             (Phase::Established, Message::Keepalive | Message::Update | Message::RouteRefresh(_)) => {}
             (Phase::OpenSent, message) => self.reject(message.unexpected(Code::UNEXPECTED_IN_OPEN_SENT)),
             (Phase::OpenConfirm, message) => {
-                self.reject(message.unexpected(Code::UNEXPECTED_IN_OPEN_CONFIRM))
+                self.reject(message.unexpected(Code::UNEXPECTED_IN_OPEN_CONFIRM));
             }
             (_, message) => self.reject(message.unexpected(Code::UNEXPECTED_IN_ESTABLISHED)),
         }

@@ -65,7 +65,7 @@ impl Sessions {
                     findings.extend(missing_passwords(bgp, secret.as_ref(), snapshot));
                 }
                 Err(error) if is_forbidden(&error) => {
-                    findings.push(Finding::skipped("BGP passwords", &error))
+                    findings.push(Finding::skipped("BGP passwords", &error));
                 }
                 Err(error) => return Err(error),
             }
