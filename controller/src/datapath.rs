@@ -82,7 +82,7 @@ impl DatapathReporter {
         );
         if self.is_enabled {
             let claims = Watch::new(Api::all(client()), guard(), &metrics);
-            tokio::spawn(follow(claims, conditions::owner, Event::Claim, sink.clone()));
+            tokio::spawn(follow(claims, conditions::entry_of, Event::Claim, sink.clone()));
             let leases =
                 Watch::new(Api::namespaced(client(), &self.namespace), guard(), &metrics).labels(LEASE_LABEL);
             tokio::spawn(follow(leases, conditions::heartbeat, Event::Lease, sink.clone()));

@@ -25,8 +25,16 @@ const STALE_AFTER: Duration = RENEW_INTERVAL.saturating_mul(3);
 
 pub(super) enum Event {
     Service(Change<Status>),
-    Claim(Change<Option<Owner>>),
+    Claim(Change<Option<Entry>>),
     Lease(Change<Heartbeat>),
+}
+
+/// Where a VIP's traffic enters the cluster.
+#[derive(PartialEq)]
+pub(super) enum Entry {
+    Owner(Owner),
+    /// The VIP is routed, and has no layer 2 advertisement.
+    AnyNode,
 }
 
 #[derive(PartialEq)]
@@ -47,7 +55,7 @@ pub(super) struct Conditions {
     is_enabled: bool,
     services: Index<Status>,
     histories: BTreeMap<ObjectKey, History>,
-    claims: Index<Option<Owner>>,
+    claims: Index<Option<Entry>>,
     leases: Index<Heartbeat>,
     /// By Lease name, with the local time of its last change, so that no clocks are compared.
     renewed: BTreeMap<String, (ObjectKey, Duration)>,
@@ -73,12 +81,16 @@ pub(super) fn status(service: Service) -> Status {
     }
 }
 
-pub(super) fn owner(claim: NamedClaim) -> Option<Owner> {
+pub(super) fn entry_of(claim: NamedClaim) -> Option<Entry> {
+    let holders = &claim.0.spec.holders;
+    if !holders.is_empty() && holders.iter().all(|holder| holder.advertisements.is_empty()) {
+        return Some(Entry::AnyNode);
+    }
     let owner = claim.0.status?.owner?;
-    Some(Owner {
+    Some(Entry::Owner(Owner {
         node: owner.node,
         interfaces: owner.interfaces,
-    })
+    }))
 }
 
 pub(super) fn heartbeat(lease: Lease) -> Heartbeat {
@@ -176,11 +188,19 @@ impl Conditions {
         }
         let mut lowest: Option<Verdict> = None;
         for vip in vips {
-            let owner = self.claims.get(&ObjectKey::cluster(claim_name(*vip)))?.as_ref()?;
-            let verdict = self.proxy(&owner.node, now).map_or_else(
-                || Verdict::kube_proxy(PROXY_NOT_RUNNING, &explanation::proxy_not_running(&owner.node)),
-                |proxy| proxy.verdict(owner, Family::of(*vip), &service.to_string()),
-            );
+            let through = |owner: &Owner| {
+                self.proxy(&owner.node, now).map_or_else(
+                    || Verdict::kube_proxy(PROXY_NOT_RUNNING, &explanation::proxy_not_running(&owner.node)),
+                    |proxy| proxy.verdict(owner, Family::of(*vip), &service.to_string()),
+                )
+            };
+            let verdict = match self.claims.get(&ObjectKey::cluster(claim_name(*vip)))?.as_ref()? {
+                Entry::Owner(owner) => through(owner),
+                Entry::AnyNode => {
+                    let verdicts = self.entry_nodes(now).map(|node| through(&node));
+                    verdicts.max_by_key(Verdict::path)?
+                }
+            };
             if verdict.path() == Path::KubeProxy {
                 return Some(verdict);
             }
@@ -192,6 +212,20 @@ impl Conditions {
             }
         }
         lowest
+    }
+
+    /// The nodes whose proxies run. If none does, those that had one.
+    fn entry_nodes(&self, now: Duration) -> impl Iterator<Item = Owner> {
+        let prefix = lease_name("").len();
+        let nodes = self.renewed.keys().filter_map(move |name| name.get(prefix..));
+        let is_running = move |node: &str| self.proxy(node, now).is_some();
+        let is_any_running = nodes.clone().any(is_running);
+        nodes
+            .filter(move |node| is_running(node) || !is_any_running)
+            .map(|node| Owner {
+                node: node.to_owned(),
+                interfaces: Vec::new(),
+            })
     }
 
     fn proxy(&self, node: &str, now: Duration) -> Option<&ProxyState> {
@@ -244,7 +278,7 @@ mod tests {
         };
         conditions
             .claims
-            .apply(ObjectKey::cluster("10.0.0.1"), Some(owner));
+            .apply(ObjectKey::cluster("10.0.0.1"), Some(Entry::Owner(owner)));
         store(&mut conditions, Value::Null);
         conditions
     }
@@ -283,7 +317,7 @@ mod tests {
             interfaces: vec!["eth0".into()],
         };
         let claim = ObjectKey::cluster(claim_name(vip.parse().unwrap()));
-        conditions.claims.apply(claim, Some(owner));
+        conditions.claims.apply(claim, Some(Entry::Owner(owner)));
     }
 
     /// Writes the pending condition and returns the reasons of the Events that follow.
@@ -331,6 +365,18 @@ mod tests {
             announce(&mut conditions, "fd00::1", "n2", ipv6);
             store_as(&mut conditions, "u1", &["10.0.0.1", "fd00::1"], Value::Null);
             assert_eq!(entry(&conditions, Duration::ZERO)["reason"], reason);
+        }
+    }
+
+    #[test]
+    fn the_lowest_step_of_all_nodes_decides_for_a_routed_vip() {
+        for (other, reason) in [(Step::Direct, "Direct"), (Step::KubeProxy, "SourceFilter")] {
+            let mut conditions = conditions("eth0", []);
+            announce(&mut conditions, "10.0.0.1", "n0", other);
+            let claim = ObjectKey::cluster("10.0.0.1");
+            conditions.claims.apply(claim, Some(Entry::AnyNode));
+            assert_eq!(entry(&conditions, Duration::ZERO)["reason"], reason);
+            assert_eq!(entry(&conditions, STALE_AFTER)["reason"], "ProxyNotRunning");
         }
     }
 
