@@ -43,6 +43,10 @@ spec:
       name: Pod
       priority: 1
       type: string
+    - jsonPath: .summary.bgp
+      name: BGP
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -51,6 +55,68 @@ spec:
           the same name. Its speaker writes it on change. It is current while the pod in
           speaker.pod is Ready.
         properties:
+          bgp:
+            description: The BGP sessions, one for each BGPPeer that selects the node.
+            items:
+              description: The session with one router.
+              properties:
+                address:
+                  description: The router's address.
+                  type: string
+                advertisements:
+                  description: Names of the BGPAdvertisements that select this node and this peer.
+                  items:
+                    type: string
+                  type: array
+                bfd:
+                  description: "The state of BFD: AdminDown, Down, Init or Up. Absent without BFD."
+                  nullable: true
+                  type: string
+                families:
+                  description: The IP families that the session carries.
+                  items:
+                    type: string
+                  type: array
+                lastError:
+                  description: Why the session last failed. It remains after the session has recovered.
+                  nullable: true
+                  properties:
+                    fix:
+                      description: How to fix it.
+                      type: string
+                    message:
+                      description: What happened.
+                      type: string
+                    reason:
+                      description: Reason code, such as WrongPeerASN.
+                      type: string
+                  required:
+                  - fix
+                  - message
+                  - reason
+                  type: object
+                nextHops:
+                  description: The floating next hops that this node answers for.
+                  items:
+                    type: string
+                  type: array
+                peer:
+                  description: Name of the BGPPeer.
+                  type: string
+                routes:
+                  description: The number of advertised routes.
+                  format: int64
+                  type: integer
+                state:
+                  description: Idle, Connect, OpenSent, OpenConfirm or Established.
+                  type: string
+              required:
+              - address
+              - peer
+              - routes
+              - state
+              type: object
+            type: array
           faults:
             description: The current faults, one per reason.
             items:
@@ -233,6 +299,10 @@ spec:
           summary:
             description: The columns of kubectl get, for display only.
             properties:
+              bgp:
+                description: The number of established BGP sessions, out of all. Absent without sessions.
+                nullable: true
+                type: string
               faults:
                 description: Reasons of the faults.
                 type: string
