@@ -1,4 +1,4 @@
-//! What three routers learn from two nodes. FRR and BIRD swap their places, so that each has every kind of session.
+//! What three routers learn from two nodes. In `--full`, FRR and BIRD swap places, so each has every kind of session.
 //!
 //! | peer | host | session |
 //! |---|---|---|
@@ -60,7 +60,8 @@ async fn frr_and_bird_learn_the_routes_and_failures_are_named() -> Result<()> {
     advertise(&lab).await?;
     wait_announced_condition(&lab, Some("NoBGPSession")).await?;
 
-    for (outer, inner) in [(Software::Frr, Software::Bird), (Software::Bird, Software::Frr)] {
+    let places = [(Software::Bird, Software::Frr), (Software::Frr, Software::Bird)];
+    for (outer, inner) in places.into_iter().take(sized(1, 2)) {
         let routers = Routers {
             edge: Router::start(&lab, lab.router()?, outer, "edge").await?,
             inner: Router::start(&lab, lab.client_host()?, inner, "inner").await?,
@@ -69,12 +70,10 @@ async fn frr_and_bird_learn_the_routes_and_failures_are_named() -> Result<()> {
         routers.wait_learned(&lab).await?;
         wait_announced_condition(&lab, None).await?;
         routers.check_bfd(&lab).await?;
-        if sized(outer == Software::Bird, true) {
-            routers.wait_learned(&lab).await?;
-            drop(routers.far);
-            failures::check(&lab).await?;
-            configure_peers(&lab).await?;
-        }
+        routers.wait_learned(&lab).await?;
+        drop(routers.far);
+        failures::check(&lab).await?;
+        configure_peers(&lab).await?;
     }
     Ok(())
 }
