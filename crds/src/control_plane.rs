@@ -143,18 +143,20 @@ impl Fault {
             Self::NoInterface => (
                 "NoInterface",
                 "The node has no working interface for the control plane address, so it cannot announce it.",
-                "Check the link and --interface. The interface needs its own address of the same IP family.",
+                "Check the link and --interface. The interface needs an address of the same IP family, other than the \
+                 control plane address. The pod's log lists the interfaces.",
             ),
             Self::AddressOffLink => (
                 "AddressOffLink",
                 "The control plane address is not a host address in a subnet of the node's interface.",
-                "Choose a free address in the nodes' subnet, or route this one to their LAN.",
+                "Choose a free address in the nodes' subnet, or route this one to their LAN and pass --interface.",
             ),
             Self::AddressConflict => (
                 "AddressConflict",
                 "Another host or program also uses the control plane address.",
-                "Remove kube-vip or keepalived and the address that it left on the interface, give all control plane \
-                 nodes the same key, or choose a free address.",
+                "To replace kube-vip or keepalived, pass --take-over, then remove that program and the address that it \
+                 left on the interface. Otherwise choose an address that no host or node has, and give all control \
+                 plane nodes the same key. The pod's log names the address.",
             ),
             Self::CertificateMismatch => (
                 "CertificateMismatch",

@@ -268,7 +268,8 @@ impl Driver {
     }
 
     fn publish(&mut self, now: Time, faults: &Faults) {
-        let has_failed = faults.iter().any(|(fault, _)| *fault == Fault::DeliveryFailed);
+        let has = |wanted: Fault| faults.iter().any(|(fault, _)| *fault == wanted);
+        let has_failed = has(Fault::DeliveryFailed);
         let is_unhealthy = has_failed || !self.health.is_healthy();
         self.ports
             .is_unhealthy
@@ -277,6 +278,9 @@ impl Driver {
             self.delivery.missing(Fault::DeliveryFailed.message());
         } else if self.vips.values().all(|vip| vip.link.is_none()) {
             self.delivery.missing(Fault::NoInterface.message());
+        } else if has(Fault::AddressOffLink) && self.args.interfaces.is_empty() {
+            // Probably a typing error, which a rolling update must not take to every node.
+            self.delivery.missing(Fault::AddressOffLink.message());
         } else {
             self.delivery.ready();
         }

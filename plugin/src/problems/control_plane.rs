@@ -180,6 +180,14 @@ fn of_fault(pod: &Pod, reason: &str) -> Finding {
 
 fn api_server(pod: &Pod, metrics: &Metrics) -> Option<Finding> {
     const REASON: &str = "ApiServerUnhealthy";
+    // Without an interface, the pod has no address at which to check the API server.
+    if metrics
+        .faults
+        .iter()
+        .any(|reason| reason == Fault::NoInterface.as_str())
+    {
+        return None;
+    }
     let finding = match (metrics.is_api_server_healthy, metrics.owned.is_empty()) {
         (true, _) => return None,
         (false, true) => Finding::warning(

@@ -28,14 +28,20 @@ impl Steps {
             false => "Check the result:",
         };
         steps.push((last.to_owned(), vec!["kubectl ferrolb status".to_owned()]));
-        let verb = if is_key_new { "Created" } else { "Kept" };
+        let (verb, replacing) = match is_key_new {
+            true => (
+                "Created",
+                " If the address already runs, do not use this output: pass the existing key with --key-file.",
+            ),
+            false => ("Kept", ""),
+        };
         let loading = match flags.is_side_loaded() {
             true => " It is never pulled: load it into the nodes, or name one in a registry with --image.",
             false => "",
         };
         Self {
             key: format!(
-                "{verb} the key {}. All control plane nodes need this key and the image {}.{loading}",
+                "{verb} the key {}. All control plane nodes need this key and the image {}.{loading}{replacing}",
                 flags.key_file.display(),
                 flags.image
             ),

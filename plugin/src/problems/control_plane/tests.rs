@@ -73,6 +73,18 @@ fn unreadable_metrics_name_the_port_or_the_permission() {
 }
 
 #[test]
+fn a_missing_interface_is_not_blamed_on_the_api_server() {
+    finds(
+        |pods| {
+            let metrics = metrics(&mut pods[1]);
+            metrics.faults = ["NoInterface".to_owned()].into();
+            metrics.is_api_server_healthy = false;
+        },
+        &["Error Node n2 NoInterface"],
+    );
+}
+
+#[test]
 fn reports_every_fault_with_the_texts_of_the_contract() {
     for fault in Fault::ALL {
         let reason = fault.as_str();

@@ -35,12 +35,17 @@ impl HaNode {
         Ok(value.with_context(|| format!("{} has no metric {series}", self.name()))? == "1")
     }
 
+    /// Fails with the missing conditions unless the program is ready.
+    pub async fn check_ready(&self) -> Result<()> {
+        let ready = product::check_ready(self.netns(), ADMIN).await;
+        ready.with_context(|| format!("{} is not ready", self.name()))
+    }
+
     /// Fails unless the program is ready, takes `owner` for the VIP's owner, and is a live member in its view.
     pub async fn check_follows(&self, owner: &Self, vip: IpAddr) -> Result<()> {
         let name = self.name();
         let state = self.state().await?;
-        let ready = product::check_ready(self.netns(), ADMIN).await;
-        ready.with_context(|| format!("{name} is not ready"))?;
+        self.check_ready().await?;
         let seen = &state["vips"][vip.to_string()];
         ensure!(
             seen["owner"] == owner.name(),

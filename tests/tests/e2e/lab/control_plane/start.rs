@@ -73,3 +73,21 @@ async fn reports_an_unknown_interface_and_leaves_the_vip_to_another_node() -> Re
     ensure!(!right.has_fault(Fault::NoInterface).await?);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_outside_the_subnet_is_ready_only_with_an_interface() -> Result<()> {
+    let lab = HaLab::create()?;
+    let (mistyped, routed) = (&lab.nodes()[0], &lab.nodes()[1]);
+    mistyped.start_program(&["--address=203.0.113.10"])?;
+    routed.start_program(&["--address=203.0.113.10", "--interface=eth0"])?;
+    eventually(REACTION, "the node with an interface is ready", async || {
+        routed.check_ready().await
+    })
+    .await?;
+    check_fault(mistyped, Fault::AddressOffLink).await?;
+    ensure!(
+        mistyped.check_ready().await.is_err(),
+        "the other node is ready too"
+    );
+    Ok(())
+}
