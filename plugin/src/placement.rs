@@ -157,7 +157,9 @@ impl Obstacle {
         };
         match withheld {
             Withheld::NoHolder => "No Service has the address",
-            Withheld::NoAdvertisement => "The pool is missing or has no layer2 entry",
+            Withheld::NoAdvertisement => {
+                "The pool is missing, or has neither a layer2 entry nor a BGPAdvertisement"
+            }
             Withheld::NodeNotSelected => "The pool's nodeSelectors do not match the node",
             Withheld::InvalidSelector => "One of the pool's nodeSelectors is invalid",
             Withheld::NodeUnknown => "The Node does not exist",

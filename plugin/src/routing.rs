@@ -120,7 +120,7 @@ impl<'a> Routing<'a> {
         if !exports.any(|(it, peer)| it.selects_node(&info.labels) && peer.selects_node(&info.labels)) {
             (
                 Withheld::NodeNotSelected.as_str(),
-                "No BGPAdvertisement and BGPPeer for the address both select the node",
+                "The address's BGPAdvertisements select no BGPPeer of this node, or not the node itself",
             )
         } else if snapshot.has_ready_speaker(node) == Some(false) {
             describe(Obstacle::SpeakerDown)

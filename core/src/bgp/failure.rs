@@ -157,7 +157,7 @@ impl fmt::Display for Failure {
                 write!(f, "The router's AS number is {actual}, not {expected}.")
             }
             Self::ConnectionRefused => {
-                f.write_str("The router refused the connection: it does not accept this node as a neighbor.")
+                f.write_str("The router refused the connection: BGP is off, or this node is not its neighbor.")
             }
             Self::WrongPassword => f.write_str(
                 "The router is up but ignores the connection: the passwords differ, only one side has a password, \

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 /// The value of [`BgpSession::state`] for a session that carries routes.
 const ESTABLISHED: &str = "Established";
 
+/// The reasons that an established session can have. The speaker removes them when they end.
+const SURVIVABLE: [&str; 2] = ["NoNextHop", "PasswordMissing"];
+
 /// The session with one router.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -52,5 +55,11 @@ impl BgpSession {
     /// Whether the session carries routes.
     pub fn is_established(&self) -> bool {
         self.state == ESTABLISHED
+    }
+
+    /// The last error, unless the session has recovered from it.
+    pub fn current_error(&self) -> Option<&BgpError> {
+        let error = self.last_error.as_ref();
+        error.filter(|it| !self.is_established() || SURVIVABLE.contains(&it.reason.as_str()))
     }
 }

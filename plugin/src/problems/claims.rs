@@ -31,15 +31,20 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
     if snapshot.is_bgp_only(address) || !has_owner && snapshot.is_advertised(address) {
         return Vec::from_iter(of_routed(snapshot, address, claim));
     }
+    let pool = claim.spec.pool.as_ref().and_then(|name| snapshot.pools.get(name));
+    let is_intended = pool.is_some_and(|pool| advertisements(&pool.spec).is_empty());
     match claim_condition(claim, ANNOUNCED) {
         Some(condition) if condition.status == "False" => {
-            let pool = claim.spec.pool.as_ref().and_then(|name| snapshot.pools.get(name));
-            let is_intended = pool.is_some_and(|pool| advertisements(&pool.spec).is_empty());
             let severity = if is_intended { Severity::Warning } else { severity };
             vec![Finding {
                 fix: hint(snapshot, claim, &condition.reason),
                 ..Finding::of_condition(severity, &object, condition)
             }]
+        }
+        None if is_held && !has_owner && is_intended => {
+            let message = "Its pool has no layer2 entry, and no BGPAdvertisement selects the pool.";
+            let fix = "Add the pool to a BGPAdvertisement, or remove layer2: [] from it.";
+            vec![Finding::warning("NoOwner", object, message).with_fix(fix)]
         }
         None if is_held && !has_owner => {
             vec![Finding::warning(

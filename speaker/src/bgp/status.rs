@@ -131,11 +131,21 @@ impl Reporter {
         self.record(failure);
     }
 
-    /// Reports a fault that an established session survives.
+    /// Reports a fault that an established session survives. Unlike other failures, it is removed when it ends.
     pub(super) fn degraded(&mut self, failure: Option<Failure>) {
-        if let Some(failure) = failure.filter(|_| self.is_established())
-            && self.logged.replace(failure.clone()) != self.logged
-        {
+        if !self.is_established() {
+            return;
+        }
+        let Some(failure) = failure else {
+            let is_survivable =
+                |it: &mut Failure| matches!(it, Failure::PasswordMissing(_) | Failure::NoNextHop(_));
+            if self.status.failure.take_if(is_survivable).is_some() {
+                self.logged = None;
+                self.publish();
+            }
+            return;
+        };
+        if self.logged.replace(failure.clone()) != self.logged {
             tracing::warn!(
                 event = "bgp_session_degraded",
                 peer = self.peer,

@@ -53,7 +53,10 @@ impl SessionReport {
             session.routes.to_string(),
             list(&session.next_hops),
             list(&session.bfd),
-            list(session.last_error.iter().map(|it| &it.reason)),
+            match (&session.last_error, session.current_error()) {
+                (Some(error), None) => format!("{} (resolved)", error.reason),
+                (_, current) => list(current.map(|it| &it.reason)),
+            },
         ]
     }
 }

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use ferrolb_core::bgp::config::Peer;
-use ferrolb_core::net::address::Family;
-use ferrolb_crds::node_state::{BgpError, BgpSession, Fault, FaultReason, NodeReport};
+use ferrolb_crds::node_state::{BgpSession, Fault, FaultReason, NodeReport};
 
 use super::{INVALID, MAX_NAMES};
 use crate::finding::Finding;
@@ -40,10 +39,11 @@ pub(crate) fn is_explained(report: &NodeReport, fault: &Fault) -> bool {
 
 fn of_session(session: &BgpSession) -> Option<Finding> {
     let object = format!("BGPPeer {}", session.peer);
-    match (session.is_established(), &session.last_error) {
-        (false, Some(error)) => {
-            Some(Finding::error(&error.reason, object, &error.message).with_fix(&error.fix))
+    match (session.is_established(), session.current_error()) {
+        (true, Some(error)) if error.reason == NO_NEXT_HOP => {
+            Some(Finding::warning(&error.reason, object, &error.message).with_fix(&error.fix))
         }
+        (_, Some(error)) => Some(Finding::error(&error.reason, object, &error.message).with_fix(&error.fix)),
         (false, None) => {
             let message = format!(
                 "The session is in state {}, and has not failed yet.",
@@ -51,10 +51,7 @@ fn of_session(session: &BgpSession) -> Option<Finding> {
             );
             Some(Finding::warning(SESSION_DOWN, object, message).with_fix("Run this again in a few seconds."))
         }
-        (true, Some(error)) if lacks_next_hop(session, error) => {
-            Some(Finding::warning(&error.reason, object, &error.message).with_fix(&error.fix))
-        }
-        (true, _) => {
+        (true, None) => {
             let state = session.bfd.as_ref().filter(|state| *state != "Up")?;
             let message = format!(
                 "BFD is in state {state}, so the router detects a failed node only at the hold time."
@@ -63,13 +60,6 @@ fn of_session(session: &BgpSession) -> Option<Finding> {
             Some(Finding::warning("BfdNotUp", object, message).with_fix(fix))
         }
     }
-}
-
-/// An error remains after its cause has ended. This one names a family, which the session lists once it has a next hop.
-fn lacks_next_hop(session: &BgpSession, error: &BgpError) -> bool {
-    let mut families = Family::ALL.into_iter().map(Family::as_str);
-    error.reason == NO_NEXT_HOP
-        && families.any(|name| error.message.contains(name) && session.families.iter().all(|it| it != name))
 }
 
 /// Reports the running speakers that a peer selects, but that do not know it.

@@ -101,7 +101,7 @@ fn judges_a_session_by_its_present_state() {
     for (change, expected) in [
         (after("HoldTimerExpired", ""), &[][..]),
         (after("NoNextHop", "IPv6 routes"), &["NoNextHop"]),
-        (after("NoNextHop", "IPv4 routes"), &[]),
+        (after("PasswordMissing", ""), &["PasswordMissing"]),
         (json!({"bfd": "Up"}), &[]),
         (json!({"bfd": "Down"}), &["BfdNotUp"]),
         (json!({"state": "Connect"}), &["BGPSessionDown"]),
@@ -121,6 +121,15 @@ fn reports_an_address_whose_only_endpoint_is_on_a_node_without_a_session() {
         reasons(&all(&snapshot, None)),
         ["ConnectionRefused", "NoLocalEndpoint"]
     );
+}
+
+#[test]
+fn names_a_pool_that_nothing_announces() {
+    let mut snapshot = routed(&[]);
+    snapshot.bgp.advertisements.clear();
+    let findings = all(&snapshot, None);
+    let finding = findings.iter().find(|it| it.reason == "NoOwner").unwrap();
+    assert!(finding.message.contains("no BGPAdvertisement"), "{finding:?}");
 }
 
 #[test]
