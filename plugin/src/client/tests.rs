@@ -119,7 +119,7 @@ async fn reads_all_pages_past_malformed_objects() {
         "AddressClaim 192.0.2.1: the name does not match spec.address",
     ];
     assert_eq!(unreadable, expected);
-    assert_eq!(server.counts(), (10, 0));
+    assert_eq!(server.counts(), (12, 0));
     assert!(server.requests.lock().iter().all(|url| url.contains("limit=")));
 }
 
