@@ -1,6 +1,6 @@
 //! `ferrolb-speaker control-plane`: announces a VIP for the Kubernetes API server, without using the API.
 //!
-//! It is the speaker with another [`Source`]. The VIPs come from flags, the nodes from gossip, and the node's health
+//! It is the speaker with another `Source`. The VIPs come from flags, the nodes from gossip, and the node's health
 //! from its own API server. nftables rules deliver the traffic in place of kube-proxy.
 //!
 //! | Module | Responsibility |
