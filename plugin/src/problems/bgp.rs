@@ -154,7 +154,38 @@ fn of_peer(snapshot: &Snapshot, peer: &Peer) -> Vec<Finding> {
     }
     findings.extend(sessions::missing(snapshot, peer));
     findings.extend(next_hops::check(snapshot, peer));
+    findings.extend(of_interface(snapshot, peer));
     findings
+}
+
+/// A router sends its traffic to the interface that it shares with a node. The proxies do not know that interface.
+fn of_interface(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
+    let has_router = |subnet: &String| {
+        subnet
+            .parse::<IpNet>()
+            .is_ok_and(|it| it.contains(&peer.address.ip()))
+    };
+    let unsteered = snapshot.nodes_of(peer).into_iter().filter_map(|node| {
+        let steered = snapshot.health.steered.get(node)?;
+        let links = snapshot.states.current.get(node)?.network.interfaces.iter();
+        let shared: Vec<_> = links.filter(|it| it.subnets.iter().any(has_router)).collect();
+        let first = shared.first()?;
+        (!shared.iter().any(|it| steered.contains(&it.name))).then(|| format!("{} of {node}", first.name))
+    });
+    let unsteered: Vec<_> = unsteered.collect();
+    let message = format!(
+        "The datapath does not steer the router's traffic, which arrives on {}. kube-proxy serves it, so connections can break when a node comes or goes.",
+        short_list(&unsteered, MAX_NAMES)
+    );
+    let fix = "Set spec.address to the router's address in the subnet of the nodes' InternalIP.";
+    (!unsteered.is_empty()).then(|| {
+        Finding::warning(
+            "BGPInterfaceNotSteered",
+            format!("BGPPeer {}", peer.name),
+            message,
+        )
+        .with_fix(fix)
+    })
 }
 
 fn of_advertisement(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<Finding> {

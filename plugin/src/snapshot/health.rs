@@ -1,6 +1,6 @@
 //! What the Leases show about FerroLB's programs and the nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ pub(crate) struct Health {
     pub(crate) is_stopped: bool,
     /// By node, the InternalIPs on the LAN that its proxy finds on none of its interfaces.
     pub(crate) lost_addresses: BTreeMap<String, Vec<IpAddr>>,
+    /// By node, the interfaces whose traffic its proxy steers. Nodes that steer nothing are absent.
+    pub(crate) steered: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Health {
@@ -59,6 +61,7 @@ impl Health {
                 && installation.workload("speaker").is_none()
                 && (installation.workload("controller").is_some() || !may_run),
             lost_addresses: lost_addresses(snapshot, &proxies),
+            steered: steered(snapshot, &proxies),
         }
     }
 }
@@ -101,8 +104,25 @@ fn lost_addresses(snapshot: &Snapshot, proxies: &[(&Lease, Report)]) -> BTreeMap
     lost.collect()
 }
 
+fn steered(snapshot: &Snapshot, proxies: &[(&Lease, Report)]) -> BTreeMap<String, BTreeSet<String>> {
+    let leases: BTreeMap<_, _> = proxies
+        .iter()
+        .map(|(lease, _)| (lease.name_any(), *lease))
+        .collect();
+    let steered = snapshot.nodes.keys().filter_map(|node| {
+        let details = Details::from_lease(leases.get(&lease_name(node))?)?;
+        let families = Family::ALL.into_iter();
+        let names: BTreeSet<_> = families
+            .flat_map(|family| details.family(family).interfaces.clone())
+            .collect();
+        (!names.is_empty()).then(|| (node.clone(), names))
+    });
+    steered.collect()
+}
+
 #[cfg(test)]
 mod tests {
+    use ferrolb_crds::datapath::FamilyDetails;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
     use serde_json::json;
 
@@ -122,6 +142,18 @@ mod tests {
     fn without_address(node: &str, second: i64) -> Lease {
         let off = || FamilyReport::Unavailable(Fallback::NoNodeAddress);
         Report::new(off(), off()).into_lease(node, at(second))
+    }
+
+    #[test]
+    fn lists_the_steered_interfaces_of_nodes_that_have_any() {
+        let reporting = |node, interfaces: &[&str]| {
+            let (mut lease, mut ipv4) = (without_address(node, 1000), FamilyDetails::default());
+            ipv4.interfaces = interfaces.iter().map(|name| (*name).to_owned()).collect();
+            Details::new(ipv4, FamilyDetails::default()).add_to(&mut lease);
+            lease
+        };
+        let health = Health::of(&healthy(), &[reporting("n1", &["eth0"]), reporting("n2", &[])]);
+        assert_eq!(json!(health.steered), json!({"n1": ["eth0"]}));
     }
 
     #[test]

@@ -124,6 +124,22 @@ fn reports_an_address_whose_only_endpoint_is_on_a_node_without_a_session() {
 }
 
 #[test]
+fn warns_of_a_router_on_an_interface_that_the_datapath_does_not_steer() {
+    let mut snapshot = routed(&[]);
+    let steered = &mut snapshot.health.steered;
+    steered.insert("n1".to_owned(), ["eth0".to_owned()].into());
+    assert_eq!(all(&snapshot, None), []);
+    let steered = &mut snapshot.health.steered;
+    steered.insert("n2".to_owned(), ["eth1".to_owned()].into());
+    let findings = all(&snapshot, None);
+    assert_eq!(reasons(&findings), ["BGPInterfaceNotSteered"]);
+    assert!(
+        findings[0].message.contains("arrives on eth0 of n2."),
+        "{findings:?}"
+    );
+}
+
+#[test]
 fn names_a_pool_that_nothing_announces() {
     let mut snapshot = routed(&[]);
     snapshot.bgp.advertisements.clear();
