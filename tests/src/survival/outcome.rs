@@ -64,8 +64,8 @@ pub struct Outcome {
     pub broken: Vec<String>,
     /// For each held connection to the failed node that was reset, the time from the event.
     pub resets: Vec<Duration>,
-    /// The number that timed out instead.
-    pub hung: usize,
+    /// Describes those that timed out instead.
+    pub hung: Vec<String>,
 }
 
 /// Returns an outcome for every event and flow, in that order.
@@ -108,7 +108,7 @@ impl Outcome {
             kept: 0,
             broken: Vec::new(),
             resets: Vec::new(),
-            hung: 0,
+            hung: Vec::new(),
         }
     }
 
@@ -141,14 +141,12 @@ impl Outcome {
             return;
         }
         let is_lost = matches!(&self.event.failure, Some(failure) if failure.node == pod.node);
+        let describe =
+            |ended: Instant, error| format!("port {port} to {}: {error} after {:.0?}", pod.name, ended - at);
         match connection.ended.filter(|(ended, _)| !is_over(*ended)) {
             Some((ended, Some(ErrorKind::ConnectionReset))) if is_lost => self.resets.push(ended - at),
-            Some((_, Some(_))) if is_lost => self.hung += 1,
-            Some((ended, Some(error))) => self.broken.push(format!(
-                "port {port} to {}: {error} after {:.0?}",
-                pod.name,
-                ended - at
-            )),
+            Some((ended, Some(error))) if is_lost => self.hung.push(describe(ended, error)),
+            Some((ended, Some(error))) => self.broken.push(describe(ended, error)),
             _ => self.kept += usize::from(!is_lost && *opened < at && connection.confirmed >= at),
         }
     }
@@ -162,12 +160,7 @@ impl Outcome {
     /// Describes the connections that should have been served, survived or been reset, and were not.
     pub fn damage(&self) -> Vec<String> {
         let mut found = self.broken.clone();
-        if self.hung > 0 {
-            found.push(format!(
-                "{} connections to the failed node were not reset",
-                self.hung
-            ));
-        }
+        found.extend(self.hung.iter().map(|hung| format!("{hung}, without a reset")));
         if self.event.is_planned() && !self.failed.is_empty() {
             found.push(format!("new connections failed: {:?}", self.failed));
         }
@@ -261,7 +254,7 @@ mod tests {
         assert_eq!(failed.failed, [reset, timed_out]);
         assert_eq!(failed.outage, Duration::from_millis(200));
         assert_eq!(failed.resets, [Duration::from_millis(300)]);
-        assert_eq!((failed.kept, failed.broken.len(), failed.hung), (1, 1, 1));
+        assert_eq!((failed.kept, failed.broken.len(), failed.hung.len()), (1, 1, 1));
         assert_eq!(failed.damage().len(), 2);
     }
 
