@@ -5,6 +5,7 @@ mod containerd;
 mod delivery;
 mod nodes;
 mod pool;
+mod rollout;
 mod ssh;
 
 use anyhow::{Context, Result, ensure};
@@ -33,6 +34,9 @@ pub(crate) struct Args {
     /// The same registry as the nodes know it, if the name differs.
     #[arg(long, value_name = "HOST/PATH", value_parser = registry::parse, requires = "path")]
     pull_from: Option<String>,
+    /// Install or upgrade without this NotReady node, and run the command again when it returns; may be repeated.
+    #[arg(long, value_name = "NAME")]
+    skip_node: Vec<String>,
     /// Create the pool `home` with these unused addresses of the nodes' LAN: FIRST-LAST or a CIDR; may be repeated.
     #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = pool::parse_range)]
     pool: Vec<String>,
@@ -50,7 +54,9 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         .values
         .helm("upgrade", &workspace.root().join(chart::DIRECTORY))?;
     let repository = delivery.repository();
-    helm.args(["--install", "--reset-then-reuse-values", "--wait"])
+    helm.args(["--install", "--reset-then-reuse-values"])
+        // Helm would also wait for the pods of skipped nodes.
+        .args(args.skip_node.is_empty().then_some("--wait"))
         .arg(format!(
             "--set-string=image.repository={repository},image.tag={tag}"
         ));
@@ -61,13 +67,17 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let notes = process::step(&title, || {
         cluster.apply(chart::NAMESPACE_MANIFEST)?;
         let notes = process::output(helm.args(["--kube-context", &cluster.context]))?;
-        // Helm 3 does not wait for a DaemonSet's last pod.
-        cluster.wait_for_daemon_sets()?;
+        match args.skip_node.is_empty() {
+            // Helm 3 does not wait for a DaemonSet's last pod.
+            true => cluster.wait_for_daemon_sets()?,
+            false => rollout::finish_without(&cluster, &args.skip_node)?,
+        }
         Ok(notes)
     });
     let notes = notes.with_context(|| {
         format!(
-            "FerroLB did not become ready; see `kubectl -n {NAMESPACE} describe pods`. {}",
+            "FerroLB did not become ready; see `kubectl -n {NAMESPACE} describe pods`. If a node is down, add \
+             `--skip-node NAME`. {}",
             delivery.advice()
         )
     })?;
@@ -82,7 +92,14 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     if !previous.is_empty() && previous != tag {
         println!("It replaces {previous}; `helm rollback ferrolb -n {NAMESPACE}` goes back.");
     }
-    if pool::list(&cluster)?.is_empty() {
+    for node in &args.skip_node {
+        println!("Node {node} was skipped. When it returns, run this command again without --skip-node.");
+    }
+    print_next_steps(&cluster)
+}
+
+fn print_next_steps(cluster: &Cluster) -> Result<()> {
+    if pool::list(cluster)?.is_empty() {
         println!(
             "It has no addresses yet. If MetalLB runs here, `kubectl ferrolb migrate metallb` keeps your Services' addresses.\n\
              Otherwise, run this command again with --pool RANGE."
@@ -120,6 +137,7 @@ fn prepare<'a>(workspace: &Workspace, args: &'a Args) -> Result<(Cluster, Delive
     .context("the chart rejects the values or the Kubernetes version; see above")?;
     pool::check(&cluster, &args.pool)?;
     let mut nodes = cluster.nodes()?;
+    rollout::check_skipped(&nodes, &args.skip_node)?;
     match pool::check_services(&cluster, &nodes, &args.pool) {
         // Scripts that use --registry may rely on the replacement.
         Err(error) if args.registry.is_some() => eprintln!("WARNING: {error:#}"),
@@ -133,6 +151,7 @@ fn prepare<'a>(workspace: &Workspace, args: &'a Args) -> Result<(Cluster, Delive
     }
     let delivery = Delivery::check(args, &cluster, &nodes)?;
 
+    // Skipped nodes count here, so that the tag is the same when they return.
     let builds = args.binaries.build(workspace, &SHIPPED, || {
         ensure!(
             !nodes.is_empty(),

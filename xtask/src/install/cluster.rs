@@ -25,13 +25,14 @@ pub(super) struct Node {
     /// Its IP addresses, the internal ones first.
     pub(super) addresses: Vec<String>,
     pub(super) boot_id: String,
+    pub(super) is_ready: bool,
     /// As in `containerd://2.1.4`.
     pub(super) runtime: String,
     pub(super) system: String,
 }
 
 impl Node {
-    fn parse(node: &Value) -> Self {
+    pub(super) fn parse(node: &Value) -> Self {
         let info = |field: &str| text(node, &format!("/status/nodeInfo/{field}")).to_owned();
         let of_type =
             |kind| entries(node, "/status/addresses").filter(move |entry| text(entry, "/type") == kind);
@@ -42,6 +43,7 @@ impl Node {
             architecture: info("architecture"),
             addresses: addresses.map(|address| address.to_string()).collect(),
             boot_id: info("bootID"),
+            is_ready: is_ready(node),
             runtime: info("containerRuntimeVersion"),
             system: info("osImage"),
         }
@@ -117,13 +119,14 @@ impl Cluster {
         Ok(image.rsplit(':').next().unwrap_or_default().to_owned())
     }
 
-    /// Skips those with the strategy OnDelete, which have no rollout.
-    pub(super) fn wait_for_daemon_sets(&self) -> Result<()> {
+    /// Their names, separated by spaces. Omits those with the strategy OnDelete, which have no rollout.
+    pub(super) fn rolling_daemon_sets(&self) -> Result<String> {
         let rolling = r#"-o=jsonpath={.items[?(@.spec.updateStrategy.type=="RollingUpdate")].metadata.name}"#;
-        for name in self
-            .kubectl(&["get", "daemonsets", "-l=app.kubernetes.io/name=ferrolb", rolling])?
-            .split_whitespace()
-        {
+        self.kubectl(&["get", "daemonsets", "-l=app.kubernetes.io/name=ferrolb", rolling])
+    }
+
+    pub(super) fn wait_for_daemon_sets(&self) -> Result<()> {
+        for name in self.rolling_daemon_sets()?.split_whitespace() {
             self.kubectl(&["rollout", "status", "daemonset", name, "--timeout=5m"])?;
         }
         Ok(())
@@ -134,6 +137,12 @@ impl Cluster {
         kubectl.args(["--context", &self.context, "--namespace", NAMESPACE]);
         kubectl
     }
+}
+
+/// Whether a Node or a Pod has the condition Ready.
+pub(super) fn is_ready(object: &Value) -> bool {
+    entries(object, "/status/conditions")
+        .any(|condition| text(condition, "/type") == "Ready" && text(condition, "/status") == "True")
 }
 
 /// The elements of an array in an object; none if it is missing.

@@ -34,7 +34,8 @@ impl<'a> Delivery<'a> {
             let pull_from = args.pull_from.as_ref().unwrap_or(&registry.path);
             Ok(Self::Registry { registry, pull_from })
         } else if let Some(user) = &args.ssh {
-            process::step("checking the nodes", || Nodes::check(nodes, user.as_deref())).map(Self::Ssh)
+            let nodes = Vec::from_iter(nodes.iter().filter(|node| !args.skip_node.contains(&node.name)));
+            process::step("checking the nodes", || Nodes::check(&nodes, user.as_deref())).map(Self::Ssh)
         } else if let Some(name) = context.strip_prefix("kind-") {
             check_tool("kind", &["get", "clusters"], name).map(Self::Kind)
         } else if let Some(name) = context.strip_prefix("k3d-") {

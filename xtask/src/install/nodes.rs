@@ -20,7 +20,7 @@ pub(super) struct Nodes(Vec<(String, Containerd)>);
 
 impl Nodes {
     /// Changes nothing, and fails with the problems of all nodes.
-    pub(super) fn check(nodes: &[Node], user: Option<&str>) -> Result<Self> {
+    pub(super) fn check(nodes: &[&Node], user: Option<&str>) -> Result<Self> {
         process::require("ssh", "Install OpenSSH's client")?;
         let (mut ready, mut problems, mut password) = (Vec::new(), Vec::new(), None);
         for nodes in nodes.chunks(PARALLEL_LOGINS) {
@@ -84,7 +84,7 @@ fn log_in(node: &Node, user: Option<&str>) -> Result<Login> {
         node.runtime
     );
     let hosts = node.addresses.first().into_iter().chain([&node.name]);
-    Login::open(user, &Vec::from_iter(hosts.map(String::as_str)), &node.boot_id)
+    Login::open(user, &Vec::from_iter(hosts.map(String::as_str)), node)
 }
 
 /// Asks for sudo's password unless the previous node's works.
@@ -134,6 +134,7 @@ mod tests {
                 architecture: "amd64".to_owned(),
                 addresses: Vec::new(),
                 boot_id: String::new(),
+                is_ready: true,
                 runtime: runtime.to_owned(),
                 system: system.to_owned(),
             };

@@ -7,6 +7,8 @@ use std::thread;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
+use super::cluster::Node;
+
 /// Nodes are checked in parallel and again after a long build, so ssh must not prompt.
 const OPTIONS: [&str; 6] = [
     "-oBatchMode=yes",
@@ -59,8 +61,8 @@ pub(super) fn parse_user(text: &str) -> Result<String> {
 }
 
 impl Login {
-    /// Logs in to the first of `hosts` that is the machine with this boot ID.
-    pub(super) fn open(user: Option<&str>, hosts: &[&str], boot_id: &str) -> Result<Self> {
+    /// Logs in to the first of `hosts` that is the machine with the node's boot ID.
+    pub(super) fn open(user: Option<&str>, hosts: &[&str], node: &Node) -> Result<Self> {
         let mut failures = Vec::new();
         for host in hosts {
             let mut login = Self {
@@ -73,7 +75,7 @@ impl Login {
                 let (boot, access) = result(&printed)
                     .and_then(|line| line.split_once(' '))
                     .ok_or("the account cannot run `sh`")?;
-                let is_the_node = boot_id.is_empty() || boot == boot_id;
+                let is_the_node = node.boot_id.is_empty() || boot == node.boot_id;
                 let other = "this is another machine, or the node has just rebooted: its boot ID differs";
                 is_the_node.then(|| access.to_owned()).ok_or(other.to_owned())
             });
@@ -91,7 +93,7 @@ impl Login {
             };
             return Ok(login);
         }
-        Err(anyhow!(explain(&failures)))
+        Err(anyhow!(explain(&node.name, &failures)))
     }
 
     /// Whether [`Self::try_password`] has to succeed before commands can run as root.
@@ -162,7 +164,7 @@ fn summarize(stderr: &str) -> Option<String> {
 }
 
 /// Lists the failed attempts, and the fix for the one that got furthest.
-fn explain(failures: &[(String, String)]) -> String {
+fn explain(node: &str, failures: &[(String, String)]) -> String {
     let find = |text: &str| failures.iter().find(|(_, cause)| cause.contains(text));
     let fix = if let Some((login, _)) = find("Permission denied").or_else(|| find("authentication failures"))
     {
@@ -172,9 +174,10 @@ fn explain(failures: &[(String, String)]) -> String {
     } else if let Some((login, _)) = find("Host key verification failed") {
         format!("Run `ssh {login}` once, and check its host key")
     } else {
-        "Start the node and its sshd, or add a Host entry with the node's name to ~/.ssh/config. If the node is gone for \
-         good, delete it with `kubectl delete node`"
-            .to_owned()
+        format!(
+            "Start the node and its sshd, or add a Host entry with the node's name to ~/.ssh/config. To continue while it \
+             is down, add `--skip-node {node}`. If the node is gone for good, delete it with `kubectl delete node`"
+        )
     };
     // Few nodes' names resolve, so that is no news after another failure.
     let attempts = (0..)
@@ -227,7 +230,9 @@ mod tests {
             ("pi@n1", "pi@n1: Permission denied (publickey)."),
         ];
         let failures = failures.map(|(login, cause)| (login.to_owned(), cause.to_owned()));
-        assert!(explain(&failures).contains("`ssh-copy-id pi@n1`"));
-        assert!(explain(&failures[..1]).contains("`ssh pi@192.0.2.11`"));
+        assert!(explain("n1", &failures).contains("`ssh-copy-id pi@n1`"));
+        assert!(explain("n1", &failures[..1]).contains("`ssh pi@192.0.2.11`"));
+        let unreachable = [("pi@192.0.2.11".to_owned(), "No route to host".to_owned())];
+        assert!(explain("n1", &unreachable).contains("`--skip-node n1`"));
     }
 }

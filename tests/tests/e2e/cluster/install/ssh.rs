@@ -81,6 +81,35 @@ async fn the_readmes_command_installs_and_then_upgrades_under_traffic() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn upgrades_the_other_nodes_while_a_skipped_node_is_down() -> Result<()> {
+    let user = User::start_with_ssh(3).await?;
+    let install = readme_command()?;
+    user.run(&install)?;
+    let first = running_tag(&user)?;
+
+    // This lab never marks a silent node or its pods NotReady.
+    user.lab.node("n3")?.power_off().await?;
+    user.run(
+        r#"down='{"status":{"conditions":[{"type":"Ready","status":"False"}]}}'
+        for object in node/n3 $(kubectl -n ferrolb-system get pods --field-selector=spec.nodeName=n3 -o name); do
+            kubectl -n ferrolb-system patch $object --subresource=status -p "$down"
+        done"#,
+    )?;
+    user.is_refused(&install, "`--skip-node n3`")?;
+    let printed = user.run(&format!("{NEW_VERSION}; {install} --skip-node n3"))?;
+    ensure!(printed.contains("Node n3 was skipped"), "{printed}");
+
+    let second = running_tag(&user)?;
+    assert_ne!(first, second);
+    let images = user.run(
+        "kubectl -n ferrolb-system get pods --field-selector='spec.nodeName!=n3' \
+         -l 'app.kubernetes.io/component in (speaker,proxy)' -o=jsonpath='{.items[*].spec.containers[0].image}'",
+    )?;
+    assert_eq!(images.matches(&second).count(), 4, "{images}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_cannot_load_images_stops_the_installation() -> Result<()> {
     let user = User::start_with_ssh(2).await?;
     let install = readme_command()?;
