@@ -61,12 +61,9 @@ impl Containerd {
         let mut script = "set -e\n".to_owned();
         for image in self.images(&["list", "--quiet"], b"")?.lines() {
             let own = image.strip_prefix(&format!("{REPOSITORY}/ferrolb-"));
-            if let Some((_, tag)) = own.and_then(|own| own.split_once(':')) {
-                let value = match (tag == new || tag == running, new == running) {
-                    (true, _) => "pinned",
-                    (false, false) => "",
-                    (false, true) => continue,
-                };
+            if let Some((_, tag)) = own.and_then(|own| own.split_once(':'))
+                && let Some(value) = pin_label(tag, new, running)
+            {
                 let image = shlex::try_quote(image)?;
                 script += &format!("{ctr} images label {image} {PINNED}={value} </dev/null\n");
             }
@@ -78,5 +75,33 @@ impl Containerd {
         let ctr = self.ctr.iter().map(String::as_str).chain(["images"]);
         let words = Vec::from_iter(ctr.chain(arguments.iter().copied()));
         self.login.run_as_root(&words, input)
+    }
+}
+
+/// The new value of an image's [`PINNED`] label, if any. Only tags that end in a digest, as this command's do, are
+/// released: the control plane VIP uses the plain version.
+fn pin_label(tag: &str, new: &str, running: &str) -> Option<&'static str> {
+    if tag == new || tag == running {
+        return Some("pinned");
+    }
+    let (_, suffix) = tag.rsplit_once('-')?;
+    let is_digest = suffix.len() == 12 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit());
+    (is_digest && new != running).then_some("")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upgrade_unpins_only_older_images_of_this_command() {
+        let [old, running, new] = ["a", "b", "c"].map(|digit| format!("0.2.0-{}", digit.repeat(12)));
+        assert_eq!(pin_label(&new, &new, &running), Some("pinned"));
+        assert_eq!(pin_label(&running, &new, &running), Some("pinned"));
+        assert_eq!(pin_label(&old, &new, &running), Some(""));
+        assert_eq!(pin_label(&old, &running, &running), None);
+        for control_plane in ["0.2.0", "0.3.0-rc.1"] {
+            assert_eq!(pin_label(control_plane, &new, &running), None);
+        }
     }
 }
