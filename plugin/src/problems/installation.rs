@@ -88,10 +88,17 @@ pub(crate) fn of_installation(installation: &Installation) -> Vec<Finding> {
             }
             fix = format!("kubectl -n {namespace} describe pod {}", pod.name);
         }
-        let fix = match message.contains("ImagePull") || message.contains("ErrImage") {
-            true => "Push the images to a registry that the nodes can reach, or load them onto the nodes."
-                .to_owned(),
-            false => format!("See the cause with: {fix}"),
+        let fix = if message.contains("ErrImageNeverPull") {
+            "The pod's node lacks the images, as a new or skipped node does. Run `cargo xtask install` again, \
+             or import the images on that node."
+                .to_owned()
+        } else if message.contains("ImagePull") {
+            format!(
+                "Check that the pod's node can pull from the registry. For a node of a new architecture, run \
+                 `cargo xtask install` again. See the cause with: {fix}"
+            )
+        } else {
+            format!("See the cause with: {fix}")
         };
         if ready == 0 {
             findings.push(Finding::error("PodsNotReady", workload.to_string(), message).with_fix(fix));
@@ -132,6 +139,14 @@ mod tests {
             findings[0].message,
             "0 of 1 pods are ready. speaker-n3 is in ErrImageNeverPull."
         );
-        assert!(findings[0].fix.as_ref().unwrap().contains("registry"));
+        for (waiting, advice) in [
+            ("ErrImageNeverPull", "Run `cargo xtask install` again"),
+            ("ErrImagePull", "registry"),
+            ("ImagePullBackOff", "describe pod speaker-n3"),
+        ] {
+            installation.pods[2].waiting = waiting.to_owned();
+            let fix = of_installation(&installation).remove(0).fix.unwrap();
+            assert!(fix.contains(advice), "{fix}");
+        }
     }
 }
