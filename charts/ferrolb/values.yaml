@@ -91,8 +91,9 @@ controller:
   # if etcd runs on an SD card.
   leaseDurationSeconds: 4
   # Watch the ferrolb-control-plane pods, so that no Service gets a control plane VIP. This creates a Role and a
-  # RoleBinding in kube-system. If you disable it, keep that address out of your pools.
-  watchControlPlane: true
+  # RoleBinding in kube-system. Without it, keep that address out of your pools. If null, it is on when Helm talks to
+  # the cluster or the release is in kube-system, and otherwise off, as with `helm template` and Argo CD.
+  watchControlPlane: null
   # Overrides of the top-level image: repository (including the image's name), tag and digest.
   image: {}
   # Overrides the top-level logLevel.

@@ -40,9 +40,15 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | splitList "+" | fi
 {{- with $flags }}{{ toYaml . }}{{ end }}
 {{- end }}
 
-{{/* Empty if disabled. `helm upgrade --reuse-values` from an older release lacks the value. */}}
+{{/*
+Empty if disabled. By default, rendered manifests stay in the release's namespace, because `kubectl apply -n`, Kustomize
+and Argo CD projects can require that. The lookup is empty unless Helm talks to the cluster. It reads a Service because
+the chart grants that permission, so the installer has it too.
+*/}}
 {{- define "ferrolb.watchControlPlane" -}}
-{{ if ne (toString .Values.controller.watchControlPlane) "false" }}true{{ end }}
+{{- if kindIs "bool" .Values.controller.watchControlPlane }}
+  {{- if .Values.controller.watchControlPlane }}true{{ end }}
+{{- else if or (eq .Release.Namespace "kube-system") (lookup "v1" "Service" "default" "kubernetes") }}true{{ end }}
 {{- end }}
 
 {{- define "ferrolb.gossipSecret" -}}

@@ -1,5 +1,7 @@
 //! The chart's objects for the pods that announce the control plane VIP.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result};
 use ferrolb_crds::control_plane::{NAME, NAMESPACE};
 use ferrolb_tests::chart;
@@ -25,15 +27,29 @@ fn rbac_names(rendered: &str) -> Result<Vec<Value>> {
 
 /// A null value is absent, as with `helm upgrade --reuse-values` from an older release.
 #[test]
-fn only_false_disables_the_role_and_the_watch() -> Result<()> {
+fn only_true_renders_the_role_and_the_watch() -> Result<()> {
     let variable = json!({"name": "FERROLB_WATCH_CONTROL_PLANE", "value": "false"});
-    for (value, count) in [("true", 2), ("null", 2), ("false", 0)] {
+    for (value, count) in [("true", 2), ("null", 0), ("false", 0)] {
         let rendered = render(&[&format!("--set=controller.watchControlPlane={value}")])?;
         assert_eq!(rbac_names(&rendered)?.len(), count, "{value}");
         let deployment = object(&rendered, "Deployment")?;
         let env = deployment["spec"]["template"]["spec"]["containers"][0]["env"].as_array();
         assert_eq!(env.context("no env")?.contains(&variable), count == 0, "{value}");
     }
+    Ok(())
+}
+
+/// `kubectl apply -n`, a Kustomize `namespace` and an Argo CD project with one namespace depend on this.
+#[test]
+fn rendered_objects_stay_in_the_release_namespace() -> Result<()> {
+    let features = "--set=datapath.enabled=true,networkPolicy.enabled=true,monitoring.podMonitor.enabled=true,\
+                    monitoring.prometheusRule.enabled=true,monitoring.dashboard.enabled=true";
+    let mut namespaces = BTreeSet::new();
+    for document in render(&[features])?.split("\n---\n") {
+        let object: Value = serde_saphyr::from_str(document)?;
+        namespaces.extend(object["metadata"]["namespace"].as_str().map(str::to_owned));
+    }
+    assert_eq!(Vec::from_iter(namespaces), [chart::NAMESPACE]);
     Ok(())
 }
 

@@ -91,7 +91,7 @@ const SPEAKER_AT_HOME: [&str; 2] = [
 
 #[test]
 fn chart_grants_only_required_permissions() {
-    let rendered = render(&[]).unwrap();
+    let rendered = render(&["--set=controller.watchControlPlane=true"]).unwrap();
     let roles = [
         ("ClusterRole", "ferrolb-controller", words(&CONTROLLER)),
         ("Role", "ferrolb-controller", words(&CONTROLLER_AT_HOME)),
@@ -142,6 +142,7 @@ fn proxy_reads_its_inputs_and_writes_only_leases() {
     assert_eq!(granted(&openshift, "Role", "ferrolb-proxy"), words(&leases));
 }
 
+/// Also shows that `helm install` enables `controller.watchControlPlane` by default.
 #[tokio::test(flavor = "multi_thread")]
 async fn api_server_allows_only_required_permissions() {
     let lab = install(&[]).await;
