@@ -81,6 +81,10 @@ impl Installation {
         }
     }
 
+    pub(crate) fn watches_control_plane(&self) -> bool {
+        self.setting("controller", "watch-control-plane").last() != Some(&"false")
+    }
+
     pub(crate) fn node_rules(&self) -> NodeRules {
         let is_set = |flag| self.setting("speaker", flag).last() == Some(&"true");
         NodeRules {

@@ -18,7 +18,24 @@ pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
         let fix = "Create one with unused addresses of your LAN. Coming from MetalLB, run `kubectl ferrolb migrate metallb` instead.";
         return vec![finding.with_fix(fix)];
     }
-    used_addresses(snapshot)
+    [used_addresses(snapshot), control_plane_addresses(snapshot)].concat()
+}
+
+fn control_plane_addresses(snapshot: &Snapshot) -> Vec<Finding> {
+    let addresses = snapshot.control_plane.addresses();
+    if addresses.is_empty() || snapshot.installation.watches_control_plane() {
+        return Vec::new();
+    }
+    let layout = forecast::layout(snapshot);
+    let findings = addresses.into_iter().filter_map(|address| {
+        let object = format!("AddressPool {}", layout.pool_of(address)?);
+        let message = format!(
+            "It contains the control plane VIP {address}, and the controller may give that address to a Service."
+        );
+        let fix = "Add the address to spec.exclude, or set the chart value controller.watchControlPlane=true.";
+        Some(Finding::error("PoolOverUsedAddresses", object, message).with_fix(fix))
+    });
+    findings.collect()
 }
 
 fn used_addresses(snapshot: &Snapshot) -> Vec<Finding> {
@@ -69,7 +86,9 @@ mod tests {
 
     use super::*;
     use crate::finding::reasons;
-    use crate::snapshot::fixture::{healthy, merged, node, pool, service, with};
+    use crate::snapshot::fixture::{
+        API_VIP, healthy, merged, node, pool, service, with, with_control_plane, workload,
+    };
 
     #[test]
     fn finds_each_mistake() {
@@ -92,5 +111,22 @@ mod tests {
             assert_eq!(reasons(&check(&with(&[object]))), [reason]);
         }
         assert_eq!(reasons(&check(&Snapshot::default())), ["NoPool"]);
+    }
+
+    #[test]
+    fn finds_a_control_plane_vip_that_the_controller_may_allocate() {
+        for (watches, excluded, expected) in [
+            ("false", "192.0.2.1", &["PoolOverUsedAddresses"][..]),
+            ("false", API_VIP, &[]),
+            ("true", "192.0.2.1", &[]),
+        ] {
+            let mut snapshot = with_control_plane();
+            snapshot.add(&pool(
+                json!({"addresses": ["192.0.2.0/24"], "exclude": [excluded]}),
+            ));
+            let env = json!([{"name": "FERROLB_WATCH_CONTROL_PLANE", "value": watches}]);
+            snapshot.installation.workloads = vec![workload("controller", &json!({"env": env}))];
+            assert_eq!(reasons(&check(&snapshot)), expected, "{watches} {excluded}");
+        }
     }
 }
