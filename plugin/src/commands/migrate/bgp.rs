@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use serde_json::Value;
 
 use super::config::Password;
-use crate::finding::Finding;
+use crate::finding::{Finding, Severity};
 use crate::output::list;
 use crate::snapshot::Snapshot;
 use crate::snapshot::health::DEFAULT_NAMESPACE;
@@ -26,6 +26,8 @@ pub(super) struct Bgp {
     pub(super) advertisements: Vec<Converted<Advertisement>>,
     pub(super) peers: Vec<Converted<Peer>>,
     pub(super) passwords: Vec<Password>,
+    /// Whether layer 2 announces every pool that BGP advertises. A problem with BGP is then only a warning.
+    pub(super) is_optional: bool,
 }
 
 #[derive(Debug)]
@@ -90,6 +92,21 @@ impl Bgp {
         format!(
             "In bash or zsh, run: {prompts}kubectl -n {namespace} create secret generic {PASSWORDS_SECRET}{files}"
         )
+    }
+}
+
+/// Reports that the migration continues with layer 2 alone. All errors must be those of BGP.
+pub(super) fn leave_out(findings: &mut Vec<Finding>) {
+    errors_to_warnings(findings);
+    findings.retain(|it| it.reason != SESSIONS_RESTART);
+    let message = "It is left out, so the routers lose their routes when MetalLB's speakers stop. Layer 2 announces the same pools.";
+    let fix = "To keep the routes, fix the other warnings about BGP and run this again.";
+    findings.push(Finding::warning("NotCarriedOver", "BGP", message).with_fix(fix));
+}
+
+pub(super) fn errors_to_warnings(findings: &mut [Finding]) {
+    for finding in findings.iter_mut().filter(|it| it.severity == Severity::Error) {
+        finding.severity = Severity::Warning;
     }
 }
 

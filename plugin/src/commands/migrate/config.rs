@@ -57,6 +57,9 @@ pub(super) struct BgpConfig {
     pub(super) peers: Vec<BgpObject>,
     pub(super) advertisements: Vec<BgpObject>,
     pub(super) passwords: Vec<Password>,
+    /// Whether layer 2 announces every pool that BGP advertises.
+    pub(super) is_optional: bool,
+    pub(super) findings: Vec<Finding>,
 }
 
 /// A BGPPeer or BGPAdvertisement of FerroLB that is not validated yet.

@@ -9,9 +9,9 @@ use kube::CustomResourceExt;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::bgp::{Bgp, Converted};
+use super::bgp::{Bgp, Converted, leave_out};
 use super::config::{Allocation, BgpObject, Config, Layer2, Pool};
-use crate::finding::Finding;
+use crate::finding::{Finding, has_errors};
 use crate::manifests::placeholder::Placeholder;
 use crate::snapshot::target::is_name;
 
@@ -36,11 +36,19 @@ pub(super) fn objects(config: Config) -> Result<(Vec<Value>, Bgp, Vec<Finding>)>
             *name = valid.as_str().into();
         }
     }
-    let bgp = Bgp {
-        advertisements: validated(bgp.advertisements, convert::bgp::advertisement, &mut findings)?,
-        peers: validated(bgp.peers, convert::bgp::peer, &mut findings)?,
+    let mut found = bgp.findings;
+    let mut bgp = Bgp {
+        advertisements: validated(bgp.advertisements, convert::bgp::advertisement, &mut found)?,
+        peers: validated(bgp.peers, convert::bgp::peer, &mut found)?,
         passwords: bgp.passwords,
+        is_optional: bgp.is_optional,
     };
+    // A part of the objects could send routes that MetalLB does not.
+    if bgp.is_optional && has_errors(&found) {
+        bgp = Bgp::default();
+        leave_out(&mut found);
+    }
+    findings.extend(found);
     Ok((pools, bgp, findings))
 }
 

@@ -48,11 +48,8 @@ pub(super) async fn run(
         .findings
         .extend(problems::of_installation(&snapshot.installation));
     migration.findings.extend(check_controller(controller));
-    let mut sessions = None;
-    if !migration.bgp.peers.is_empty() {
-        let checked = Sessions::check(client, &snapshot, &namespace, migration, wait).await;
-        sessions = Some(checked.context("nothing was changed")?);
-    }
+    let sessions = Sessions::prepare(client, &snapshot, &namespace, migration, wait).await;
+    let sessions = sessions.context("nothing was changed")?;
     if has_errors(&migration.findings) {
         migration.conclusion = "Nothing was changed, because of the errors above.".to_owned();
         return Ok(());

@@ -110,10 +110,14 @@ fn read(source: &Source) -> Result<Config> {
     }
     let mut config = reader.config;
     let index = PoolIndex::of(&config, &reader.announced);
+    let earlier = config.findings.len();
     let routed = reader.bgp.convert(source, &index, &mut config);
+    config.bgp.findings = config.findings.split_off(earlier);
     reader
         .advertisements
         .apply(&mut config, &index, &reader.announced, &routed)?;
+    let mut advertised = routed.keys().filter_map(|position| config.pools.get(*position));
+    config.bgp.is_optional = advertised.all(|pool| !pool.layer2.is_empty());
     config.findings.extend(settings::check(source));
     Ok(config)
 }

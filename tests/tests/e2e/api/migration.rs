@@ -155,10 +155,40 @@ async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
     Ok(())
 }
 
+/// Release 5da2781 cuts such a configuration over in one run, and exits with 0.
+#[tokio::test(flavor = "multi_thread")]
+async fn bgp_does_not_fail_the_cut_over_of_layer2_pools() -> Result<()> {
+    let lab = Lab::builder().crds().keep_nodes_ready().start().await?;
+    let plugin = Plugin::of(&lab);
+    install_metallb_with_bgp(&lab).await?;
+    // No speaker runs that could announce its address.
+    Tenant::new(&lab, "default").await?.delete("web").await?;
+    let metadata = json!({"name": "lan", "namespace": "metallb-system"});
+    let layer2 = json!({"apiVersion": "metallb.io/v1beta1", "kind": "L2Advertisement", "metadata": metadata, "spec": {}});
+    eventually(RECONCILE, "L2Advertisement is served", async || {
+        lab.apply(&layer2.to_string())
+    })
+    .await?;
+
+    let cut_over = "migrate metallb --cut-over --timeout 1s";
+    plugin.expect(cut_over, 0, &["(SecretNeeded)", "BGP (NotCarriedOver)"])?;
+    lab.kubectl(["get", "addresspools.ferrolb.io", "routed"])?;
+
+    let metadata = json!({"name": "ferrolb-bgp", "namespace": chart::NAMESPACE});
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"edge": "a", "core": "b"}});
+    lab.apply(&secret.to_string())?;
+    let remaining = ["did not stop within 1s", "The BGP cut-over is incomplete"];
+    plugin.expect(cut_over, 0, &remaining)?;
+    let peer = Api::<BGPPeer>::all(lab.client()).get_opt("edge").await?;
+    ensure!(peer.is_none(), "both products would connect");
+    Ok(())
+}
+
 /// Creates the sample's objects and a speaker pod, and returns the sample.
 async fn install_metallb_with_bgp(lab: &Lab) -> Result<String> {
     for (kind, plural, version) in [
         ("IPAddressPool", "ipaddresspools", "v1beta1"),
+        ("L2Advertisement", "l2advertisements", "v1beta1"),
         ("BGPPeer", "bgppeers", "v1beta2"),
         ("BGPAdvertisement", "bgpadvertisements", "v1beta1"),
         ("BFDProfile", "bfdprofiles", "v1beta1"),

@@ -41,8 +41,29 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    /// Changes nothing. Checks all that the second run needs, so that it does not fail during the interruption.
-    pub(super) async fn check(
+    /// Changes nothing. `None` if the cut-over is for layer 2 alone.
+    pub(super) async fn prepare(
+        client: &Client,
+        snapshot: &Snapshot,
+        namespace: &str,
+        migration: &mut Migration,
+        wait: Wait,
+    ) -> Result<Option<Self>> {
+        if migration.bgp.peers.is_empty() {
+            return Ok(None);
+        }
+        let is_optional = layer2_suffices(migration);
+        match Self::check(client, snapshot, namespace, migration, wait).await {
+            Ok(_) if is_optional && has_errors(&migration.findings) => {}
+            Err(error) if is_optional => migration.findings.push(Finding::skipped("BGP", &error)),
+            checked => return checked.map(Some),
+        }
+        bgp::leave_out(&mut migration.findings);
+        Ok(None)
+    }
+
+    /// Checks all that the second run needs, so that it does not fail during the interruption.
+    async fn check(
         client: &Client,
         snapshot: &Snapshot,
         namespace: &str,
@@ -94,6 +115,24 @@ impl Sessions {
 
     /// Reports the next step, or waits for the routes. The pools must exist, and be in the snapshot.
     pub(super) async fn finish(
+        self,
+        client: &Client,
+        snapshot: &mut Snapshot,
+        migration: &mut Migration,
+        wait: Wait,
+    ) -> Result<()> {
+        let layer2 = layer2_suffices(migration).then(|| migration.conclusion.clone());
+        self.hand_over(client, snapshot, migration, wait).await?;
+        if let Some(layer2) = layer2
+            && has_errors(&migration.findings)
+        {
+            bgp::errors_to_warnings(&mut migration.findings);
+            migration.conclusion = format!("{layer2} The BGP cut-over is incomplete; see the warnings.");
+        }
+        Ok(())
+    }
+
+    async fn hand_over(
         self,
         client: &Client,
         snapshot: &mut Snapshot,
@@ -184,6 +223,11 @@ impl Sessions {
 }
 
 const FAILED: &str = "The cut-over is incomplete, and MetalLB's speakers are stopped. Fix the errors, or delete FerroLB's BGPPeers and then start the speakers.";
+
+/// Whether the cut-over can succeed without BGP. Further errors are then those of BGP.
+fn layer2_suffices(migration: &Migration) -> bool {
+    migration.bgp.is_optional && !has_errors(&migration.findings)
+}
 
 fn missing_passwords(bgp: &Bgp, secret: Option<&Secret>, snapshot: &Snapshot) -> Option<Finding> {
     let data = secret.and_then(|it| it.data.as_ref());

@@ -380,6 +380,24 @@ fn a_pool_needs_a_peer_and_a_peer_needs_an_advertisement() {
 }
 
 #[test]
+fn bgp_is_left_out_with_a_warning_if_layer2_announces_its_pools() {
+    let layer2 = resource("L2Advertisement", "l", "ipAddressPools: [p]");
+    let other_pool = resource("IPAddressPool", "q", "addresses: [10.0.0.0/28]");
+    for file in [
+        with_peer("vrf: red"),
+        with_peer("holdTime: 2s"),
+        minimal("localPref: high", ROUTER),
+    ] {
+        let mixed = file + &layer2;
+        let migration = migrate(&mixed);
+        assert!(migration.is_success(), "{}", plain(&migration));
+        assert_eq!(specs(&migration), json!({}));
+        assert_reports(&migration, &["BGP (NotCarriedOver): It is left out"]);
+        assert!(!migrate(&(mixed + &other_pool)).is_success(), "q has only BGP");
+    }
+}
+
+#[test]
 fn no_mistake_reveals_a_password() {
     let config = CONFIG.replace("20260101", "$HUNTER2");
     let pools = "address-pools: [{name: p, protocol: bgp, addresses: [10.0.0.1]}]";

@@ -21,6 +21,8 @@ pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut
     let (mut routed, mut label_keys) = (Routed::new(), BTreeSet::<String>::new());
     for (entry, own_pool) in &entries.advertisements {
         let Some(spec) = entry.parse::<AdvertisementSpec>(&mut config.findings) else {
+            // Any pool may depend on it.
+            routed.extend((0..config.pools.len()).map(|position| (position, true)));
             continue;
         };
         let mut found = entry.refuse_other_fields(&spec.rest);
