@@ -11,3 +11,6 @@ pub mod plan;
 pub mod routes;
 pub mod session;
 mod wire;
+
+/// How long a router waits for a restarting speaker: graceful restart keeps its routes, and BFD is suspended.
+const RESTART_SECONDS: u16 = 30;

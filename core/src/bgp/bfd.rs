@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::packet::{Diagnostic, MAX_INTERVAL, Packet};
+use crate::bgp::RESTART_SECONDS;
 use crate::bgp::config::Bfd;
 use crate::time::Time;
 
@@ -31,9 +32,6 @@ pub const TTL: u8 = 255;
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
-
-/// How long the router waits for a suspended session. It equals the restart time of BGP graceful restart.
-const SUSPENSION: Duration = Duration::from_secs(30);
 
 /// An encoded control packet.
 pub type Datagram = [u8; 24];
@@ -283,7 +281,8 @@ impl Session {
         packet.is_poll = true;
         packet.desired_min_tx = packet.desired_min_tx.max(SLOW_INTERVAL);
         let interval = packet.desired_min_tx.max(router.required_min_rx);
-        let missed = SUSPENSION.as_micros().div_ceil(interval.as_micros());
+        let suspension = Duration::from_secs(RESTART_SECONDS.into());
+        let missed = suspension.as_micros().div_ceil(interval.as_micros());
         packet.multiplier = packet.multiplier.max(u8::try_from(missed).unwrap_or(u8::MAX));
         Some(packet.encode())
     }

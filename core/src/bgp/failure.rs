@@ -80,6 +80,12 @@ impl Failure {
         }
     }
 
+    /// Whether an established session can have the failure with this reason code. The speaker removes it when it ends.
+    pub fn is_survivable(reason: &str) -> bool {
+        let survivable = [Self::PasswordMissing(String::new()), Self::NoNextHop(Family::V4)];
+        survivable.iter().any(|it| it.reason() == reason)
+    }
+
     /// What the user can do about it.
     pub const fn fix(&self) -> &'static str {
         match self {

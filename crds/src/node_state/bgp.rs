@@ -1,13 +1,11 @@
 //! A node's BGP sessions.
 
+use ferrolb_core::bgp::failure::Failure;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The value of [`BgpSession::state`] for a session that carries routes.
 const ESTABLISHED: &str = "Established";
-
-/// The reasons that an established session can have. The speaker removes them when they end.
-const SURVIVABLE: [&str; 2] = ["NoNextHop", "PasswordMissing"];
 
 /// The session with one router.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +58,6 @@ impl BgpSession {
     /// The last error, unless the session has recovered from it.
     pub fn current_error(&self) -> Option<&BgpError> {
         let error = self.last_error.as_ref();
-        error.filter(|it| !self.is_established() || SURVIVABLE.contains(&it.reason.as_str()))
+        error.filter(|it| !self.is_established() || Failure::is_survivable(&it.reason))
     }
 }

@@ -137,8 +137,7 @@ impl Reporter {
             return;
         }
         let Some(failure) = failure else {
-            let is_survivable =
-                |it: &mut Failure| matches!(it, Failure::PasswordMissing(_) | Failure::NoNextHop(_));
+            let is_survivable = |it: &mut Failure| Failure::is_survivable(it.reason());
             if self.status.failure.take_if(is_survivable).is_some() {
                 self.logged = None;
                 self.publish();

@@ -15,10 +15,9 @@ use netgauze_parse_utils::reader::SliceReader;
 use netgauze_parse_utils::traits::ParseFrom;
 
 use super::{AS_TRANS, Code, Notification, Violation, address_type, family_of, write};
+use crate::bgp::RESTART_SECONDS;
 use crate::net::address::Family;
 
-/// How long the router keeps the routes of a speaker that closed without a NOTIFICATION.
-const RESTART_SECONDS: u16 = 30;
 /// The optional parameter that holds capabilities.
 const CAPABILITIES: u8 = 2;
 /// In place of the first optional parameter, announces two-octet lengths (RFC 9072, section 2).
