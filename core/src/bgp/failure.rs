@@ -3,6 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use ipnet::IpNet;
+
+use crate::bgp::routes::MAX_COMMUNITIES;
 use crate::bgp::wire::Code;
 use crate::net::address::Family;
 use crate::util::quote::quote;
@@ -52,6 +55,8 @@ pub enum Failure {
     NoCommonFamily,
     /// The node has no address to use as the next hop of this family's routes.
     NoNextHop(Family),
+    /// This route fits no UPDATE once the communities of this advertisement are added.
+    TooManyCommunities(IpNet, String),
     /// A `BGPPeer` or `BGPAdvertisement` is invalid. The message names the object, the field and the value.
     InvalidConfig(String),
     /// The router read nothing for this long (RFC 9687).
@@ -75,6 +80,7 @@ impl Failure {
             Self::ConnectionLost(_) => "ConnectionLost",
             Self::NoCommonFamily => "NoCommonFamily",
             Self::NoNextHop(_) => "NoNextHop",
+            Self::TooManyCommunities(..) => "TooManyCommunities",
             Self::InvalidConfig(_) => "InvalidConfig",
             Self::SendStalled(_) => "SendStalled",
         }
@@ -82,7 +88,11 @@ impl Failure {
 
     /// Whether an established session can have the failure with this reason code. The speaker removes it when it ends.
     pub fn is_survivable(reason: &str) -> bool {
-        let survivable = [Self::PasswordMissing(String::new()), Self::NoNextHop(Family::V4)];
+        let survivable = [
+            Self::PasswordMissing(String::new()),
+            Self::NoNextHop(Family::V4),
+            Self::TooManyCommunities(IpNet::default(), String::new()),
+        ];
         survivable.iter().any(|it| it.reason() == reason)
     }
 
@@ -130,6 +140,9 @@ impl Failure {
             Self::NoNextHop(_) => {
                 "Give the node an address of that family on its interface to the router, or leave the family \
                  out of the BGPPeer's spec.families."
+            }
+            Self::TooManyCommunities(..) => {
+                "Shorten spec.communities in the BGPAdvertisements that select the route's pool and this peer."
             }
             Self::InvalidConfig(_) => "Correct the field that the message names.",
             Self::SendStalled(_) => "Check the router's load, and the MTU of the path to it.",
@@ -193,6 +206,11 @@ impl fmt::Display for Failure {
                 f,
                 "{0} routes are not advertised: the node has no {0} address to use as their next hop.",
                 family.as_str()
+            ),
+            Self::TooManyCommunities(prefix, advertisement) => write!(
+                f,
+                "The route {prefix} is not advertised: spec.communities of BGPAdvertisement {advertisement} and of \
+                 the route's other advertisements have more than {MAX_COMMUNITIES} entries together."
             ),
             Self::InvalidConfig(message) => f.write_str(message),
             Self::SendStalled(time) => write!(f, "The router read nothing for {} s.", time.as_secs()),

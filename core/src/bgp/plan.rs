@@ -10,7 +10,8 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use crate::bgp::config::{Advertisement, Peer};
-use crate::bgp::routes::{Attributes, Routes};
+use crate::bgp::failure::Failure;
+use crate::bgp::routes::{Attributes, MAX_COMMUNITIES, Routes};
 use crate::k8s::node::NodeName;
 use crate::k8s::selector::Labels;
 use crate::k8s::service::TrafficPolicy;
@@ -47,6 +48,8 @@ pub struct Plan {
     pub routes: Routes,
     /// The families whose VIPs are left out for lack of a next hop.
     pub without_next_hop: BTreeSet<Family>,
+    /// The first route that fits no UPDATE. A session leaves it out, because dropping a community could leak it.
+    pub oversized: Option<Failure>,
 }
 
 /// Plans routes from one snapshot.
@@ -135,6 +138,10 @@ impl<'a> Planner<'a> {
                 };
                 for prefix in vip.prefixes(advertisement) {
                     let merged = merge(next_hop, advertisement, plan.routes.get(&prefix));
+                    if merged.communities.len() > MAX_COMMUNITIES && plan.oversized.is_none() {
+                        plan.oversized =
+                            Some(Failure::TooManyCommunities(prefix, advertisement.name.clone()));
+                    }
                     plan.routes.insert(prefix, intern(&mut interned, merged));
                 }
             }

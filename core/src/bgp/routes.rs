@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
+/// As many large communities as always leave room in an UPDATE for the other attributes and one prefix.
+pub(crate) const MAX_COMMUNITIES: usize = 330;
+
 /// Routes by prefix. Routes with equal attributes share them.
 pub type Routes = BTreeMap<IpNet, Arc<Attributes>>;
 

@@ -45,6 +45,7 @@ pub(super) struct Connection<'a> {
     reporter: &'a mut Reporter,
     next_hops: NextHops,
     without_next_hop: Vec<Family>,
+    oversized: Option<Failure>,
     /// The key of a password that has gone missing. The session continues, but could not be reopened.
     missing_key: Option<String>,
     read_at: Instant,
@@ -81,6 +82,7 @@ impl<'a> Connection<'a> {
             reporter,
             next_hops: NextHops::new(),
             without_next_hop: Vec::new(),
+            oversized: None,
             missing_key: None,
             read_at: Instant::now(),
             is_broken: false,
@@ -205,6 +207,7 @@ impl<'a> Connection<'a> {
             let plan = self.inputs.plan(&peer, &next_hops);
             self.session.set_routes(plan.routes.into());
             self.without_next_hop = plan.without_next_hop.into_iter().collect();
+            self.oversized = plan.oversized;
         }
         (self.target.peer, self.next_hops) = (peer, next_hops);
         None
@@ -223,8 +226,9 @@ impl<'a> Connection<'a> {
         });
         let unreachable = self.without_next_hop.iter().find(|it| negotiated.contains(*it));
         let missing = self.missing_key.clone().map(Failure::PasswordMissing);
+        let fault = self.oversized.clone().or(missing);
         self.reporter
-            .degraded(missing.or_else(|| unreachable.copied().map(Failure::NoNextHop)));
+            .degraded(fault.or_else(|| unreachable.copied().map(Failure::NoNextHop)));
     }
 
     async fn flush(&mut self) -> io::Result<()> {

@@ -309,6 +309,20 @@ async fn names_each_failure_and_recovers() {
 }
 
 #[tokio::test]
+async fn reports_too_many_communities_while_they_last() {
+    let router = Router::new("router").await;
+    let mut snapshot = mk_snapshot(&[&router], 1);
+    snapshot.config.advertisements[0].communities = (0..331).map(Community::Standard).collect();
+    let speaker = Speaker::new(snapshot).await;
+    let _link = router.establish(0).await;
+    let status = speaker.fails_with("router", "TooManyCommunities").await;
+    assert_eq!((status.is_established(), status.routes), (true, 0));
+    speaker.edit(|snapshot| snapshot.config.advertisements[0].communities.clear());
+    let is_recovered = |status: &Status| status.routes == 1 && status.failure.is_none();
+    speaker.status("router", is_recovered).await;
+}
+
+#[tokio::test]
 async fn a_router_that_stops_reading_delays_no_other_and_gets_no_backlog() {
     const CHANGES: u32 = 30;
     let (healthy, stalled) = (Router::new("healthy").await, Router::new("stalled").await);

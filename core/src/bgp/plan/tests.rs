@@ -216,6 +216,17 @@ fn advertisements_of_one_prefix_merge_and_share_attributes() {
 }
 
 #[test]
+fn reports_a_route_whose_merged_communities_fit_no_update() {
+    let expected = Failure::TooManyCommunities(HOST.parse().unwrap(), "second".to_owned());
+    for (count, expected) in [(330, None), (331, Some(expected))] {
+        let mut world = World::new(|it| it.config.advertisements.push(Advertisement::new("second")));
+        world.config.advertisements[0].communities = (0..200).map(Community::Standard).collect();
+        world.config.advertisements[1].communities = (100..count).map(Community::Standard).collect();
+        assert_eq!(world.plan(0).oversized, expected);
+    }
+}
+
+#[test]
 fn reports_a_family_without_a_next_hop_only_if_it_has_vips() {
     assert!(World::new(|_| {}).plan(0).without_next_hop.is_empty());
     let world = World::new(|it| {

@@ -17,12 +17,10 @@ use netgauze_bgp_pkt::update::BgpUpdateMessage;
 use netgauze_parse_utils::WritablePdu;
 
 use super::{AS_TRANS, MAX_MESSAGE, write};
-use crate::bgp::routes::{Attributes, Community};
+use crate::bgp::routes::{Attributes, Community, MAX_COMMUNITIES};
 use crate::net::address::Family;
 
 const DEFAULT_LOCAL_PREFERENCE: u32 = 100;
-/// As many large communities as always leave room for the other attributes and one prefix.
-const MAX_COMMUNITIES: usize = 330;
 
 /// What an UPDATE does with its prefixes.
 #[derive(Debug)]
