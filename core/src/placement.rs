@@ -5,6 +5,7 @@
 pub mod candidate;
 pub mod cluster_state;
 pub(crate) mod eligibility;
+pub mod fresh_endpoints;
 pub mod interfaces;
 pub mod rank;
 pub mod record;

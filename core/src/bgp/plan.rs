@@ -196,12 +196,17 @@ impl<'a> Planner<'a> {
             .collect()
     }
 
-    /// A node with an unhealthy proxy is the last resort.
+    /// A node is a last resort while its proxy is unhealthy, or may not have its endpoint yet.
     fn serves(&self, vip: Vip<'_>, node: &NodeName) -> bool {
-        let mut healthy = self.speakers.iter().filter(|(_, is_healthy)| **is_healthy);
-        self.is_eligible(vip, node)
-            && (self.speakers.get(node) == Some(&true)
-                || !healthy.any(|(other, _)| self.is_eligible(vip, other)))
+        let rank = |node: &NodeName| {
+            (
+                self.speakers.get(node) == Some(&true),
+                !vip.eligibility.is_fresh(node),
+            )
+        };
+        let own = rank(node);
+        let is_better = |other: &NodeName| rank(other) > own && self.is_eligible(vip, other);
+        self.is_eligible(vip, node) && (own == (true, true) || !self.speakers.keys().any(is_better))
     }
 
     fn is_eligible(&self, vip: Vip<'_>, node: &NodeName) -> bool {

@@ -61,6 +61,12 @@ impl Eligibility<'_> {
         }
     }
 
+    /// Whether a node's proxy may not have its local endpoint yet.
+    pub(crate) fn is_fresh(&self, node: &NodeName) -> bool {
+        self.local_endpoints()
+            .any(|hosts| hosts.get(node) == Some(&EndpointState::Fresh))
+    }
+
     /// Whether the API state shows an in-service Node that could serve the VIP.
     fn has_substitute(&self, is_selected: impl Fn(&NodeInfo) -> bool) -> bool {
         self.cluster.nodes.iter().any(|(node, other)| {

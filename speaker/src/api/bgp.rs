@@ -19,7 +19,9 @@ use std::time::Duration;
 use ferrolb_core::bgp::next_hops;
 use ferrolb_core::bgp::plan::Config;
 use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::ownership::Timing;
 use ferrolb_core::placement::cluster_state::{ClaimInfo, ClusterState};
+use ferrolb_core::placement::fresh_endpoints::FreshEndpoints;
 use ferrolb_crds::node_state::BgpSession;
 use ferrolb_runtime::readiness::Guard;
 use tokio::time::{Instant, timeout_at};
@@ -39,6 +41,7 @@ pub(super) struct Bgp {
     node: NodeName,
     objects: Objects,
     pools: Pools,
+    fresh: FreshEndpoints<Instant>,
     sessions: Sessions,
     /// The pools that only BGP advertises.
     exclusive: BTreeSet<String>,
@@ -62,6 +65,7 @@ impl Bgp {
             node,
             objects,
             pools: Pools::default(),
+            fresh: FreshEndpoints::default(),
             sessions,
             exclusive: BTreeSet::new(),
             next_hops: BTreeSet::new(),
@@ -86,6 +90,7 @@ impl Bgp {
             tokio::select! {
                 () = self.objects.changed() => return,
                 () = until(self.pools.next_expiry()) => return self.pools.expire(Instant::now()),
+                () = until(self.fresh.next_expiry()) => return self.fresh.expire(Instant::now()),
                 _is_synced = started => {
                     self.guard.ready();
                     self.startup = Startup::Over;
@@ -109,13 +114,18 @@ impl Bgp {
         let exclusive = self.pools.without_layer2().filter(|pool| config.advertises(pool));
         self.exclusive = exclusive.map(str::to_owned).collect();
         self.next_hops = next_hops::add_claims(&config, cluster);
+        let mut routed = if targets.is_empty() {
+            ClusterState::default()
+        } else {
+            cluster.clone()
+        };
+        self.fresh
+            .observe(&routed, Instant::now() + Timing::default().proxy);
+        self.fresh.expire_without_alternative();
+        self.fresh.mark(&mut routed);
         self.sessions.update(Snapshot {
             config,
-            cluster: if targets.is_empty() {
-                ClusterState::default()
-            } else {
-                cluster.clone()
-            },
+            cluster: routed,
             targets,
         });
         if !self.exclusive.is_empty() {

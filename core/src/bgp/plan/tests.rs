@@ -3,7 +3,7 @@
 use super::*;
 use crate::bgp::routes::Community;
 use crate::k8s::selector::{Requirement, Selector};
-use crate::placement::cluster_state::EndpointState::{self, Ready, Terminating};
+use crate::placement::cluster_state::EndpointState::{self, Fresh, Ready, Terminating};
 use crate::placement::eligibility::EXCLUDE_LABEL;
 use crate::simulator::fixtures::{mk_claim, mk_cluster, mk_node, mk_service, mk_vip as vip};
 
@@ -177,6 +177,22 @@ fn policy_local_needs_an_endpoint() {
                 it.advertisement().node_selectors = only(0);
             },
             &[0],
+        ),
+    ]);
+}
+
+#[test]
+fn a_fresh_endpoint_is_the_last_resort() {
+    check_advertisers(&[
+        (|it| it.make_local(vip(0), &[(0, Ready), (1, Fresh)]), &[0]),
+        (|it| it.make_local(vip(0), &[(0, Terminating), (1, Fresh)]), &[0]),
+        (|it| it.make_local(vip(0), &[(1, Fresh)]), &[1]),
+        (
+            |it| {
+                it.make_local(vip(0), &[(0, Ready), (1, Fresh)]);
+                it.make_unhealthy(&[0]);
+            },
+            &[1],
         ),
     ]);
 }

@@ -9,12 +9,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::k8s::node::NodeName;
-use crate::k8s::service::{ServiceKey, TrafficPolicy};
-use crate::net::address::Family;
+use crate::k8s::service::TrafficPolicy;
 use crate::net::interface::{IfIndex, Interface};
 use crate::ownership::timers::{Timer, Timers};
 use crate::ownership::wire::message::Profile;
-use crate::placement::cluster_state::{Advertisement, ClusterState, EndpointState, Hosts};
+use crate::placement::cluster_state::{Advertisement, ClusterState};
+use crate::placement::fresh_endpoints::FreshEndpoints;
 use crate::placement::interfaces::{admits_link, allowed_on_node};
 use crate::time::Time;
 
@@ -30,7 +30,7 @@ pub(crate) struct ClusterView {
     adopted: Arc<ClusterState>,
     effective: Arc<ClusterState>,
     deleted_pools: BTreeMap<String, (Vec<Advertisement>, Time)>,
-    fresh_until: BTreeMap<(Family, ServiceKey, NodeName), Time>,
+    fresh: FreshEndpoints<Time>,
     unstable_until: BTreeMap<NodeName, Time>,
     segments: OnceLock<BTreeSet<IfIndex>>,
 }
@@ -43,7 +43,7 @@ impl ClusterView {
             adopted: Arc::default(),
             effective: Arc::default(),
             deleted_pools: BTreeMap::new(),
-            fresh_until: BTreeMap::new(),
+            fresh: FreshEndpoints::default(),
             unstable_until: BTreeMap::new(),
             segments: OnceLock::new(),
         }
@@ -98,39 +98,15 @@ impl ClusterView {
             }
         }
         timers.set(Timer::Readiness, self.unstable_until.values().min().copied());
-        if self.adopted.local_endpoints != new.local_endpoints {
-            self.mark_fresh_endpoints(now + timers.timing().proxy, &new);
-        }
+        self.fresh.observe(&new, now + timers.timing().proxy);
         self.adopted = new;
         self.rebuild(timers)
-    }
-
-    fn mark_fresh_endpoints(&mut self, until: Time, new: &ClusterState) {
-        let is_ready = |hosts: &Hosts, node: &NodeName| hosts.get(node) == Some(&EndpointState::Ready);
-        self.fresh_until.retain(|(family, service, node), _| {
-            new.hosts_in(*family, service)
-                .is_some_and(|hosts| is_ready(hosts, node))
-        });
-        for (&family, services) in &new.local_endpoints {
-            for (service, hosts) in services {
-                // The endpoints of a newly listed Service are of unknown age.
-                let Some(before) = self.adopted.hosts_in(family, service) else {
-                    continue;
-                };
-                for node in hosts.keys() {
-                    if is_ready(hosts, node) && !is_ready(before, node) {
-                        self.fresh_until
-                            .insert((family, service.clone(), node.clone()), until);
-                    }
-                }
-            }
-        }
     }
 
     /// Ends the grace periods that are over and returns the previous [`Self::state`].
     pub(crate) fn expire_grace(&mut self, now: Time, timers: &mut Timers) -> Arc<ClusterState> {
         self.deleted_pools.retain(|_, (_, until)| *until > now);
-        self.fresh_until.retain(|_, until| *until > now);
+        self.fresh.expire(now);
         self.rebuild(timers)
     }
 
@@ -141,17 +117,12 @@ impl ClusterView {
                 .pools
                 .insert(pool.clone(), advertisements.clone());
         }
-        for (family, service, node) in self.fresh_until.keys() {
-            let services = Arc::make_mut(&mut cluster).local_endpoints.get_mut(family);
-            if let Some(hosting) = services.and_then(|services| services.get_mut(service)?.get_mut(node)) {
-                *hosting = EndpointState::Fresh;
-            }
+        let fresh_until = self.fresh.next_expiry();
+        if fresh_until.is_some() {
+            self.fresh.mark(Arc::make_mut(&mut cluster));
         }
-        let pools = self.deleted_pools.values().map(|(_, until)| until);
-        timers.set(
-            Timer::Grace,
-            pools.chain(self.fresh_until.values()).min().copied(),
-        );
+        let pools = self.deleted_pools.values().map(|(_, until)| *until);
+        timers.set(Timer::Grace, pools.chain(fresh_until).min());
         self.segments.take();
         std::mem::replace(&mut self.effective, cluster)
     }

@@ -85,6 +85,10 @@ impl Sessions {
         self.thread = started.inspect_err(bgp::log_failed_start).ok();
     }
 
+    pub(super) fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
+        self.snapshot.subscribe()
+    }
+
     pub(super) fn is_reporter(&self) -> bool {
         let subscription = self.subscription.as_ref();
         subscription.is_some_and(|members| members.borrow().is_reporter)

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ferrolb_core::k8s::condition::Condition;
-use ferrolb_core::placement::cluster_state::NodeInfo;
+use ferrolb_core::k8s::service::ServiceKey;
+use ferrolb_core::net::address::Family;
+use ferrolb_core::placement::cluster_state::EndpointState::{self, Fresh, Ready, Terminating};
+use ferrolb_core::placement::cluster_state::{Hosts, NodeInfo};
 use ferrolb_runtime::index::{Change, ObjectKey};
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::shutdown;
@@ -151,6 +154,21 @@ impl Fixture {
         self.bgp.apply(&mut cluster, &self.index);
         cluster.claims.keys().map(ToString::to_string).collect()
     }
+
+    /// Publishes a Service's endpoints, and returns their states as the BGP thread gets them.
+    fn apply_endpoints(&mut self, endpoints: &[(&str, EndpointState)]) -> Vec<EndpointState> {
+        let (mut cluster, web) = (self.index.cluster_state(), ServiceKey::new("default", "web"));
+        let hosts: Hosts = endpoints
+            .iter()
+            .map(|&(node, state)| (node.into(), state))
+            .collect();
+        let services = BTreeMap::from([(web.clone(), hosts)]);
+        cluster.local_endpoints.insert(Family::V4, services);
+        self.bgp.apply(&mut cluster, &self.index);
+        let snapshot = Arc::clone(&self.bgp.sessions.snapshots().borrow());
+        let hosts = snapshot.cluster.hosts_in(Family::V4, &web).unwrap();
+        hosts.values().copied().collect()
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -214,6 +232,23 @@ async fn a_deleted_pool_is_advertised_for_ten_more_seconds() {
     fixture.apply();
     assert_eq!(fixture.run(9).await, [LAYER2, STILL_OWNED]);
     assert_eq!(fixture.run(2).await, [LAYER2, ROUTED, STILL_OWNED]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_endpoint_is_fresh_for_two_seconds_while_an_older_one_serves() {
+    let mut fixture = Fixture::new(&mk_script(&mk_peer("port", json!(179))));
+    fixture.run(1).await;
+    assert_eq!(fixture.apply_endpoints(&[("n1", Ready)]), [Ready]);
+    let (replaced, began) = ([("n1", Terminating), ("n2", Ready)], Instant::now());
+    assert_eq!(fixture.apply_endpoints(&replaced), [Terminating, Fresh]);
+    let expiry = timeout(Duration::from_secs(3), fixture.bgp.changed());
+    expiry.await.expect("the grace period ends");
+    assert_eq!(began.elapsed().as_secs(), 2);
+    assert_eq!(fixture.apply_endpoints(&replaced), [Terminating, Ready]);
+    assert_eq!(
+        fixture.apply_endpoints(&[("n3", Ready), ("n4", Ready)]),
+        [Ready, Ready]
+    );
 }
 
 #[tokio::test(start_paused = true)]
