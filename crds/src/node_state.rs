@@ -1,6 +1,6 @@
 //! The `NodeState` resource: what a node's speaker knows about its node.
 //!
-//! It only reports: no component acts on it. It holds no timestamps or counters, so equal states give equal objects.
+//! No component announces or allocates by it. It holds no timestamps or counters, so equal states give equal objects.
 //! Reasons and paths are strings, so that a reader accepts those of a later release.
 
 #![allow(

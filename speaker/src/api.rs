@@ -154,12 +154,7 @@ impl Source for ApiSource {
         let api = ApiLoop {
             node_rules: self.node_rules,
             watch_metrics,
-            bgp: Bgp::new(
-                node,
-                objects,
-                sessions,
-                readiness.guard("BGP sessions (up to 5 s)"),
-            ),
+            bgp: Bgp::new(node, objects, sessions, readiness.guard("BGP sessions")),
             writer: Writer::new(self.client.clone(), WriteMetrics::register(registry)),
             client: self.client,
             readiness: readiness.clone(),
@@ -321,7 +316,10 @@ impl ApiLoop {
             bgp: &self.bgp.report(),
         };
         let observations = self.ports.observations.try_take().unwrap_or_default();
-        self.node_state.update(observations, &cluster);
+        // The next speaker reads which BGP sessions were up before the shutdown closed them.
+        if !self.ports.stopping.is_requested() {
+            self.node_state.update(observations, &cluster);
+        }
     }
 
     fn check_kernel(&mut self) -> BTreeMap<IpAddr, String> {

@@ -36,6 +36,8 @@ pub(crate) use self::inputs::{Credentials, Inputs, Snapshot, Target};
 pub(crate) use self::metrics::BgpMetrics;
 pub(crate) use self::password::Password;
 use self::status::Reporter;
+#[cfg(test)]
+pub(crate) use self::status::Status;
 pub(crate) use self::status::{Statuses, error_of};
 
 /// Starts the thread. It ends once [`Inputs::stopping`] is requested and the sessions are closed, which resolves the

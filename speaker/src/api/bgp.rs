@@ -8,13 +8,13 @@
 mod objects;
 mod pools;
 mod sessions;
+mod startup;
 #[cfg(test)]
 mod tests;
 mod watched;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use ferrolb_core::bgp::next_hops;
 use ferrolb_core::bgp::plan::Config;
@@ -24,18 +24,16 @@ use ferrolb_core::placement::cluster_state::{ClaimInfo, ClusterState};
 use ferrolb_core::placement::fresh_endpoints::FreshEndpoints;
 use ferrolb_crds::node_state::BgpSession;
 use ferrolb_runtime::readiness::Guard;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 pub(super) use self::objects::Objects;
 use self::pools::Pools;
 pub(super) use self::sessions::Sessions;
+use self::startup::Startup;
 use super::index::ApiIndex;
 use super::until;
 use crate::bgp::Snapshot;
 use crate::source::Reports;
-
-/// How long a starting speaker stays unready for its sessions, once it has the cluster state.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Bgp {
     node: NodeName,
@@ -47,20 +45,13 @@ pub(super) struct Bgp {
     exclusive: BTreeSet<String>,
     /// The floating next hops in the election.
     next_hops: BTreeSet<IpAddr>,
-    /// Keeps a rolling upgrade from stopping the next speaker before this one has sent its routes.
-    guard: Guard,
-    startup: Startup,
-}
-
-#[derive(Clone, Copy)]
-enum Startup {
-    Listing,
-    Until(Instant),
-    Over,
+    /// Runs from the first complete cluster state.
+    startup: Option<Startup>,
 }
 
 impl Bgp {
     pub(super) fn new(node: NodeName, objects: Objects, sessions: Sessions, guard: Guard) -> Self {
+        let startup = Some(sessions.startup(objects.client(), guard));
         Self {
             node,
             objects,
@@ -69,33 +60,16 @@ impl Bgp {
             sessions,
             exclusive: BTreeSet::new(),
             next_hops: BTreeSet::new(),
-            guard,
-            startup: Startup::Listing,
+            startup,
         }
     }
 
     /// Runs the watches and timers until [`Self::apply`] is due. Cancel safe.
     pub(super) async fn changed(&mut self) {
-        loop {
-            let deadline = match self.startup {
-                Startup::Until(deadline) => Some(deadline),
-                Startup::Listing | Startup::Over => None,
-            };
-            let started = async {
-                match deadline {
-                    Some(deadline) => timeout_at(deadline, self.sessions.synced()).await.is_ok(),
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                () = self.objects.changed() => return,
-                () = until(self.pools.next_expiry()) => return self.pools.expire(Instant::now()),
-                () = until(self.fresh.next_expiry()) => return self.fresh.expire(Instant::now()),
-                _is_synced = started => {
-                    self.guard.ready();
-                    self.startup = Startup::Over;
-                }
-            }
+        tokio::select! {
+            () = self.objects.changed() => {}
+            () = until(self.pools.next_expiry()) => self.pools.expire(Instant::now()),
+            () = until(self.fresh.next_expiry()) => self.fresh.expire(Instant::now()),
         }
     }
 
@@ -104,8 +78,8 @@ impl Bgp {
         if !cluster.complete {
             return;
         }
-        if let Startup::Listing = self.startup {
-            self.startup = Startup::Until(Instant::now() + STARTUP_TIMEOUT);
+        if let Some(startup) = self.startup.take() {
+            tokio::spawn(startup.run());
         }
         let targets = self.objects.targets(cluster.nodes.get(&self.node));
         let Some(config) = self.config(index) else {

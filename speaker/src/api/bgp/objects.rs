@@ -51,6 +51,10 @@ impl Objects {
         }
     }
 
+    pub(super) fn client(&self) -> Client {
+        self.client.clone()
+    }
+
     /// Cancel safe. The first call starts the watch of the peers, which then runs on the caller's thread.
     pub(super) async fn changed(&mut self) {
         if self.peers.is_none() {

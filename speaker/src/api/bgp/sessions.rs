@@ -9,11 +9,13 @@ use ferrolb_core::bgp::next_hops;
 use ferrolb_core::bgp::session::State;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_crds::node_state::BgpSession;
-use ferrolb_runtime::latest;
+use ferrolb_runtime::readiness::Guard;
 use ferrolb_runtime::shutdown::Shutdown;
+use kube::{Api, Client};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::sync::watch;
 
+use super::startup::Startup;
 use crate::announcer::answering::Answering;
 use crate::api::HANDOVER_DELAY;
 use crate::bgp::{self, BgpMetrics, Inputs, Snapshot, Statuses};
@@ -24,7 +26,6 @@ pub(in crate::api) struct Sessions {
     node: NodeName,
     metrics: BgpMetrics,
     snapshot: watch::Sender<Arc<Snapshot>>,
-    has_snapshot: bool,
     statuses: watch::Sender<Statuses>,
     /// Resolves when the thread has ended.
     thread: Option<oneshot::Receiver<()>>,
@@ -43,7 +44,6 @@ impl Sessions {
             node,
             metrics,
             snapshot: watch::Sender::default(),
-            has_snapshot: false,
             statuses: watch::Sender::default(),
             thread: None,
             members: ports.members.clone(),
@@ -61,7 +61,6 @@ impl Sessions {
         self.handover_delay
             .send_replace(if floats { HANDOVER_DELAY } else { Duration::ZERO });
         self.snapshot.send_replace(Arc::new(snapshot));
-        self.has_snapshot = true;
         self.start_if_needed();
     }
 
@@ -74,7 +73,7 @@ impl Sessions {
         }
         let inputs = Inputs {
             node: self.node.clone(),
-            snapshot: self.snapshot.subscribe(),
+            snapshot: self.snapshots(),
             members: self.members.subscribe(),
             interfaces: self.interfaces.clone(),
             answering: self.answering.clone(),
@@ -85,6 +84,18 @@ impl Sessions {
         self.thread = started.inspect_err(bgp::log_failed_start).ok();
     }
 
+    /// Call it before the first [`Self::update`].
+    pub(super) fn startup(&self, client: Client, guard: Guard) -> Startup {
+        Startup {
+            node: self.node.clone(),
+            node_states: Api::all(client),
+            guard,
+            snapshot: self.snapshots(),
+            statuses: self.statuses.subscribe(),
+            members: self.members.clone(),
+        }
+    }
+
     pub(super) fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.snapshot.subscribe()
     }
@@ -92,20 +103,6 @@ impl Sessions {
     pub(super) fn is_reporter(&self) -> bool {
         let subscription = self.subscription.as_ref();
         subscription.is_some_and(|members| members.borrow().is_reporter)
-    }
-
-    /// Waits until the peers are known and every session has sent its routes. Cancel safe.
-    pub(super) async fn synced(&self) {
-        let mut statuses = self.statuses.subscribe();
-        while !self.is_synced() {
-            latest::changed(&mut statuses).await;
-        }
-    }
-
-    fn is_synced(&self) -> bool {
-        let (snapshot, statuses) = (self.snapshot.borrow(), self.statuses.borrow());
-        let is_synced = |name: &String| statuses.get(name).is_some_and(|status| status.is_synced);
-        self.has_snapshot && snapshot.targets.keys().all(is_synced)
     }
 
     pub(super) fn report(&self) -> Vec<BgpSession> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::service::ServiceKey;
@@ -15,7 +16,7 @@ use ferrolb_runtime::testing::{Answer, Script, event};
 use ferrolb_runtime::watch::WatchMetrics;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use super::*;
 use crate::api::HANDOVER_DELAY;
@@ -187,7 +188,7 @@ async fn a_missing_crd_or_permission_affects_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sessions_delay_readiness_by_at_most_five_seconds() {
+async fn new_sessions_delay_readiness_by_at_most_five_seconds() {
     let mut fixture = Fixture::new(&mk_script(&mk_peer("port", json!(179))));
     fixture.run(4).await;
     assert!(!fixture.readiness.is_ready());

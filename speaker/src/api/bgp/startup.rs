@@ -1,0 +1,141 @@
+//! Keeps a starting speaker unready for its BGP sessions, so that a rolling upgrade does not stop the next one.
+//!
+//! Every session gets a few seconds to send its routes. After that, the speaker waits only for a session that its
+//! predecessor on this node had, and only while other nodes have one to lose. So a router that is not configured yet,
+//! or is down for all nodes, blocks nothing. Once ready, the speaker stays ready.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_crds::NodeState;
+use ferrolb_crds::node_state::BgpSession;
+use ferrolb_runtime::latest;
+use ferrolb_runtime::readiness::Guard;
+use kube::Api;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::api::with_timeout;
+use crate::bgp::{Snapshot, Statuses};
+use crate::source::Members;
+
+/// How long to wait for any session, once the speaker has the cluster state.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often a waiting speaker reads the other nodes' sessions.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+const FIX: &str =
+    "correct the error in the bgp_session_down log event, or delete this pod to continue without the session";
+
+pub(super) struct Startup {
+    pub(super) node: NodeName,
+    pub(super) node_states: Api<NodeState>,
+    pub(super) guard: Guard,
+    /// Its first change tells the peers.
+    pub(super) snapshot: watch::Receiver<Arc<Snapshot>>,
+    pub(super) statuses: watch::Receiver<Statuses>,
+    /// Not a receiver, which would make the protocol thread update it without BGP too.
+    pub(super) members: watch::Sender<Members>,
+}
+
+impl Startup {
+    pub(super) async fn run(mut self) {
+        let deadline = Instant::now() + TIMEOUT;
+        let _late = timeout_at(deadline, latest::changed(&mut self.snapshot)).await;
+        let peers: BTreeSet<String> = self.snapshot.borrow().targets.keys().cloned().collect();
+        if !peers.is_empty() {
+            // This speaker's first write follows a warm-up, so the NodeState is still its predecessor's.
+            let mut previous = self.sessions_of(&self.node).await.unwrap_or_default();
+            previous.retain(BgpSession::is_established);
+            self.wait(&peers, deadline).await;
+            self.restore(previous.into_iter().map(|it| it.peer).collect())
+                .await;
+        }
+        self.guard.ready();
+    }
+
+    /// Waits until the session with each peer is restored, or no longer worth stopping an upgrade for.
+    async fn restore(&mut self, mut peers: BTreeSet<String>) {
+        let mut logged = BTreeSet::new();
+        loop {
+            if self.is_any_pending(&peers)
+                && let Some(others) = self.other_sessions().await
+            {
+                peers.retain(|peer| works_elsewhere(peer, &others));
+            }
+            peers.retain(|peer| self.is_pending(peer));
+            if peers.is_empty() {
+                return;
+            }
+            if logged != peers {
+                logged.clone_from(&peers);
+                self.explain(&peers);
+            }
+            self.wait(&peers, Instant::now() + RECHECK_INTERVAL).await;
+        }
+    }
+
+    fn explain(&self, peers: &BTreeSet<String>) {
+        let peers = Vec::from_iter(peers.iter().map(String::as_str)).join(", ");
+        self.guard.explain(&format!(
+            "this node's previous speaker had a session with BGPPeer {peers}; {FIX}"
+        ));
+        tracing::warn!(
+            event = "bgp_session_not_restored",
+            %peers,
+            fix = FIX,
+            "Staying unready until the previous speaker's BGP sessions are restored; this pauses a rolling upgrade"
+        );
+    }
+
+    async fn wait(&mut self, peers: &BTreeSet<String>, deadline: Instant) {
+        while self.is_any_pending(peers) {
+            tokio::select! {
+                () = latest::changed(&mut self.snapshot) => {}
+                () = latest::changed(&mut self.statuses) => {}
+                () = sleep_until(deadline) => return,
+            }
+        }
+    }
+
+    fn is_any_pending(&self, peers: &BTreeSet<String>) -> bool {
+        peers.iter().any(|peer| self.is_pending(peer))
+    }
+
+    /// Whether a peer selects this node, and lacks its routes.
+    fn is_pending(&self, peer: &str) -> bool {
+        let is_synced = self.statuses.borrow().get(peer).is_some_and(|it| it.is_synced);
+        !is_synced && self.snapshot.borrow().targets.contains_key(peer)
+    }
+
+    /// The sessions of the other running speakers; `None` if they are unknown.
+    async fn other_sessions(&self) -> Option<Vec<BgpSession>> {
+        let mut speakers = self.members.borrow().speakers.clone();
+        // This speaker is listed once it has synced.
+        speakers.remove(&self.node)?;
+        let mut sessions = Vec::new();
+        for node in speakers.keys() {
+            sessions.extend(self.sessions_of(node).await?);
+        }
+        Some(sessions)
+    }
+
+    /// `None` if the request fails.
+    async fn sessions_of(&self, node: &NodeName) -> Option<Vec<BgpSession>> {
+        let state = with_timeout(self.node_states.get_opt(node.as_str())).await.ok()?;
+        Some(state.map(|state| state.spec.bgp).unwrap_or_default())
+    }
+}
+
+/// Whether another node has a session with a peer. If the peer selects no other node, any session counts.
+fn works_elsewhere(peer: &str, others: &[BgpSession]) -> bool {
+    let is_shared = others.iter().any(|it| it.peer == peer);
+    let mut established = others.iter().filter(|it| it.is_established());
+    established.any(|it| it.peer == peer || !is_shared)
+}
+
+#[cfg(test)]
+mod tests;
