@@ -82,6 +82,7 @@ fn a_node_out_of_service_loses_its_next_hop_and_no_other_moves() {
 #[test]
 fn a_new_node_moves_few_next_hops() {
     let homes = |nodes| homes_of(&mk_config(16), mk_nodes(nodes));
+    assert_eq!(homes(32).len(), 16);
     let moves: usize = (1..32)
         .map(|nodes| count_moves(&homes(nodes), &homes(nodes + 1)))
         .sum();
@@ -137,7 +138,7 @@ fn candidates_are_selected_by_the_peer_and_have_the_subnet() {
 #[test]
 fn a_node_with_several_next_hops_uses_the_one_at_home() {
     let (config, mut cluster) = (mk_config(3), mk_nodes(3));
-    add_claims(&config, &mut cluster);
+    assert_eq!(add_claims(&config, &mut cluster).len(), 3);
     for (address, claim) in &cluster.claims {
         let home = claim.move_to.as_ref().unwrap();
         assert_eq!(answered(&config.peers[0], home, &cluster, |_| true)[0], *address);
