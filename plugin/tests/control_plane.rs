@@ -58,7 +58,7 @@ fn creates_a_private_key_once_and_keeps_it_out_of_the_static_pod() {
         use std::os::unix::fs::MetadataExt;
         assert_eq!(fs::metadata(directory.0.join(KEY)).unwrap().mode() & 0o777, 0o600);
     }
-    let [again, steps] = directory.run("--address 192.0.2.10", 0);
+    let [again, steps] = directory.run("--address 192.0.2.10 -n kube-system", 0);
     assert!(steps.starts_with("Kept"), "{steps}");
     assert_eq!((again, directory.read(KEY)), (manifest, key.clone()));
     directory.run("--address 192.0.2.10 --key-file other", 0);
@@ -105,6 +105,7 @@ fn a_bad_flag_is_named_and_nothing_is_written() {
         ),
         ("--address 192.0.2.10 --interface eth/0", "such as eth0"),
         ("--address 192.0.2.10 --api-server-port 0", "from 1 to 65535"),
+        ("--address 192.0.2.10 -n lb", "--namespace \"lb\""),
         ("--address 192.0.2.10 --image=", "image reference"),
         (
             "--address 192.0.2.10 --key-file missing/key",

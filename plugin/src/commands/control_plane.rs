@@ -7,7 +7,7 @@ mod steps;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail};
-use ferrolb_crds::control_plane::by_family;
+use ferrolb_crds::control_plane::{NAMESPACE, by_family};
 use serde_json::json;
 
 use self::key::Key;
@@ -16,7 +16,14 @@ use crate::args::ControlPlane;
 use crate::output::{self, Format};
 
 /// Prints the manifest to standard output and the next steps to standard error.
-pub(super) fn run(flags: &ControlPlane, format: Option<Format>) -> Result<bool> {
+pub(super) fn run(flags: &ControlPlane, namespace: Option<&str>, format: Option<Format>) -> Result<bool> {
+    // As in kubectl, an empty value is the default.
+    if let Some(other) = namespace.filter(|it| !it.is_empty() && *it != NAMESPACE) {
+        bail!(
+            "invalid --namespace {other:?}: the control plane VIP runs only in {NAMESPACE}, where the controller and \
+             this plugin look for its pods. Omit the flag"
+        );
+    }
     let addresses = addresses(flags)?;
     // Comes after all other checks, so that a mistake leaves no file behind.
     let key = Key::read_or_create(&flags.key_file)?;
