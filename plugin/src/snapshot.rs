@@ -209,7 +209,7 @@ impl Snapshot {
 
     /// Whether the control plane VIP is the only part of FerroLB in the cluster.
     pub(crate) fn has_only_control_plane(&self) -> bool {
-        self.lacks_crds && self.installation.workloads.is_empty() && !self.control_plane.pods.is_empty()
+        self.lacks_crds && self.installation.workloads.is_empty() && self.control_plane.is_installed()
     }
 
     /// The node that a claim's status names.

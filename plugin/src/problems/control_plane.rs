@@ -13,18 +13,19 @@ use k8s_openapi::api::core::v1::Service;
 use crate::finding::{Finding, Severity};
 use crate::output::list;
 use crate::snapshot::control_plane::metrics::Metrics;
-use crate::snapshot::control_plane::{ControlPlane, Pod, State};
+use crate::snapshot::control_plane::{ControlPlane, EmptyDaemonSet, Pod, ROLE_LABEL, State};
 use crate::snapshot::{self, Snapshot};
 
 /// The object of findings that concern all pods.
 const ALL_PODS: &str = "Control plane VIP";
+const POD_MISSING: &str = "ControlPlanePodMissing";
 const POD_NOT_READY: &str = "ControlPlanePodNotReady";
 const METRICS_UNREADABLE: &str = "MetricsUnreadable";
 
 /// The problems of these control plane addresses and of all pods.
 pub(crate) fn check(snapshot: &Snapshot, addresses: &BTreeSet<IpAddr>) -> Vec<Finding> {
     let control_plane = &snapshot.control_plane;
-    let mut findings = Vec::new();
+    let mut findings = Vec::from_iter(control_plane.empty_daemon_set.as_ref().map(of_daemon_set));
     for address in addresses {
         findings.extend(ownership(control_plane, *address));
         findings.extend(kube_vip(control_plane, *address));
@@ -43,8 +44,7 @@ pub(crate) fn check(snapshot: &Snapshot, addresses: &BTreeSet<IpAddr>) -> Vec<Fi
         let message =
             "It is a control plane node without a control plane VIP pod, so it cannot take the address over.";
         let fix = "Give it the same manifest and key as the other control plane nodes.";
-        findings
-            .push(Finding::warning("ControlPlanePodMissing", format!("Node {node}"), message).with_fix(fix));
+        findings.push(Finding::warning(POD_MISSING, format!("Node {node}"), message).with_fix(fix));
     }
     findings
 }
@@ -69,6 +69,29 @@ pub(crate) fn of_services<'a>(
         Some(finding.with_fix("Give the Service another address."))
     });
     findings.collect()
+}
+
+fn of_daemon_set(daemon_set: &EmptyDaemonSet) -> Finding {
+    let name = &daemon_set.name;
+    let describe = format!("kubectl -n {NAMESPACE} describe daemonset {name}");
+    let (cause, fix) = match daemon_set.desired {
+        Some(0) => (
+            "it selects no node".to_owned(),
+            format!(
+                "Give the control plane nodes the label {ROLE_LABEL}, or correct its node selector, affinity or tolerations."
+            ),
+        ),
+        Some(desired) => (
+            format!("0 of {desired} were created"),
+            format!("Admission or a quota may refuse them. See the FailedCreate Events: {describe}"),
+        ),
+        None => (
+            "it has no status yet".to_owned(),
+            format!("Check that kube-controller-manager runs, and see the Events: {describe}"),
+        ),
+    };
+    let message = format!("It has no pods to announce the control plane address: {cause}.");
+    Finding::error(POD_MISSING, format!("DaemonSet {NAMESPACE}/{name}"), message).with_fix(fix)
 }
 
 fn ownership(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {

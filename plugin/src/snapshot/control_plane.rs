@@ -10,6 +10,7 @@ use anyhow::Result;
 use ferrolb_core::net::address::Family;
 use ferrolb_crds::control_plane::{METRICS_PORT, NAMESPACE, SELECTOR, annotated_addresses};
 use futures::future::{join, join_all};
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{self as core, Node};
 use kube::ResourceExt;
 
@@ -19,7 +20,8 @@ use crate::client::{Client, Parsed, Selector, is_forbidden};
 /// Marks the control plane nodes, with any value.
 pub(crate) const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
-const PODS: Selector<'_> = Selector {
+/// Selects the pods and their DaemonSet.
+const OURS: Selector<'_> = Selector {
     namespace: NAMESPACE,
     labels: SELECTOR,
     ..Selector::ALL
@@ -35,6 +37,16 @@ pub(crate) struct ControlPlane {
     pub(crate) pods: Vec<Pod>,
     /// By control plane address, the static pods and DaemonSets of kube-vip that announce it.
     pub(crate) kube_vips: BTreeMap<IpAddr, Vec<String>>,
+    /// Read only if there are no pods.
+    pub(crate) empty_daemon_set: Option<EmptyDaemonSet>,
+}
+
+/// A DaemonSet without pods.
+#[derive(Clone, Debug)]
+pub(crate) struct EmptyDaemonSet {
+    pub(crate) name: String,
+    /// The number of nodes that it selects. `None` until Kubernetes has written its status.
+    pub(crate) desired: Option<i32>,
 }
 
 #[derive(Clone, Debug)]
@@ -64,7 +76,7 @@ pub(crate) enum State {
 impl ControlPlane {
     /// Most clusters have no such pods, so a missing permission is not worth a warning.
     pub(super) async fn list(client: &Client) -> Result<Vec<Parsed<core::Pod>>> {
-        match client.list(PODS).await {
+        match client.list(OURS).await {
             Err(error) if is_forbidden(&error) => Ok(Vec::new()),
             result => result,
         }
@@ -73,12 +85,23 @@ impl ControlPlane {
     /// Reads the metrics of all pods concurrently.
     pub(super) async fn read(client: &Client, nodes: &BTreeMap<String, Node>, pods: &[core::Pod]) -> Self {
         if pods.is_empty() {
-            return Self::default();
+            return Self {
+                empty_daemon_set: EmptyDaemonSet::read(client).await,
+                ..Self::default()
+            };
         }
         let pods = join_all(pods.iter().map(|pod| Pod::read(client, nodes, pod)));
         let (mut pods, kube_vips) = join(pods, kube_vip::read(client)).await;
         pods.sort_by(|one, other| one.node.cmp(&other.node));
-        Self { pods, kube_vips }
+        Self {
+            pods,
+            kube_vips,
+            empty_daemon_set: None,
+        }
+    }
+
+    pub(crate) fn is_installed(&self) -> bool {
+        !self.pods.is_empty() || self.empty_daemon_set.is_some()
     }
 
     pub(crate) fn addresses(&self) -> BTreeSet<IpAddr> {
@@ -110,6 +133,22 @@ impl ControlPlane {
             .map(|(name, _)| name.as_str())
             .filter(|name| lacks_pod(name))
             .collect()
+    }
+}
+
+impl EmptyDaemonSet {
+    /// Most clusters have no such DaemonSet, so a list that fails is not worth a warning.
+    async fn read(client: &Client) -> Option<Self> {
+        let listed = client.list::<DaemonSet>(OURS).await.ok()?;
+        let object = listed.into_iter().flatten().next()?;
+        let name = object.name_any();
+        let status = object.status.unwrap_or_default();
+        let is_observed = status.observed_generation.is_some();
+        // It may have pods that the user cannot list.
+        (status.current_number_scheduled == 0).then_some(Self {
+            name,
+            desired: is_observed.then_some(status.desired_number_scheduled),
+        })
     }
 }
 

@@ -93,7 +93,7 @@ async fn reads_each_pod_within_bounds_and_spares_dead_nodes() {
 }
 
 #[tokio::test]
-async fn a_cluster_without_visible_pods_costs_one_request_and_no_warning() {
+async fn a_cluster_without_visible_pods_costs_two_requests_and_no_warning() {
     let responses: [fn(&str) -> Value; 2] = [
         |_| page(&[], ""),
         |url| match url.contains("kube-system") {
@@ -104,11 +104,30 @@ async fn a_cluster_without_visible_pods_costs_one_request_and_no_warning() {
     for respond in responses {
         let (server, client) = Server::start(respond);
         let snapshot = Snapshot::read_all(&client).await.unwrap();
-        assert!(snapshot.control_plane.pods.is_empty() && snapshot.skipped.is_empty());
+        assert!(!snapshot.control_plane.is_installed() && snapshot.skipped.is_empty());
         let requests = server.requests.lock().clone();
         assert_eq!(
             requests.iter().filter(|url| url.contains("kube-system")).count(),
-            1
+            2
         );
     }
+}
+
+#[tokio::test]
+async fn reads_a_daemon_set_only_if_it_has_no_pods() {
+    fn daemon_set(url: &str, current: i32) -> Value {
+        let status =
+            json!({"observedGeneration": 1, "desiredNumberScheduled": 3, "currentNumberScheduled": current});
+        let object = json!({"metadata": {"namespace": "kube-system", "name": "vip"}, "status": status});
+        match url.contains("kube-system/daemonsets") {
+            true => page(&[object], ""),
+            false => page(&[], ""),
+        }
+    }
+    let (_, client) = Server::start(|url| daemon_set(url, 0));
+    let control_plane = Snapshot::read_all(&client).await.unwrap().control_plane;
+    assert_eq!(control_plane.empty_daemon_set.unwrap().desired, Some(3));
+    let (_, client) = Server::start(|url| daemon_set(url, 3));
+    let control_plane = Snapshot::read_all(&client).await.unwrap().control_plane;
+    assert!(control_plane.empty_daemon_set.is_none());
 }

@@ -161,6 +161,26 @@ fn every_control_plane_node_needs_the_same_pod() {
 }
 
 #[test]
+fn reports_why_a_daemon_set_has_no_pods() {
+    for (desired, cause, fix) in [
+        (Some(0), "selects no node", ROLE_LABEL),
+        (Some(3), "0 of 3", "describe daemonset vip"),
+        (None, "no status", "kube-controller-manager"),
+    ] {
+        let mut snapshot = only_control_plane();
+        let name = "vip".to_owned();
+        snapshot.control_plane.pods.clear();
+        snapshot.control_plane.empty_daemon_set = Some(EmptyDaemonSet { name, desired });
+        let findings = all(&snapshot, None);
+        assert_eq!(reasons(&findings), [POD_MISSING, "CrdsMissing"]);
+        let severities = [findings[0].severity, findings[1].severity];
+        assert_eq!(severities, [Severity::Error, Severity::Warning]);
+        assert!(findings[0].message.contains(cause), "{findings:?}");
+        assert!(findings[0].fix.as_ref().unwrap().contains(fix), "{findings:?}");
+    }
+}
+
+#[test]
 fn reports_kube_vip_only_with_the_same_address() {
     for (address, expected) in [(API_VIP, &["KubeVipRunning"][..]), ("192.0.2.9", &[])] {
         let mut snapshot = with_control_plane();
