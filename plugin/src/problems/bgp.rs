@@ -15,7 +15,7 @@ use ipnet::IpNet;
 use kube::ResourceExt;
 
 pub(crate) use self::sessions::is_explained;
-use crate::finding::Finding;
+use crate::finding::{Finding, Severity};
 use crate::forecast;
 use crate::output::{list, short_list};
 use crate::routing::Routing;
@@ -27,9 +27,9 @@ const MAX_NAMES: usize = 8;
 pub(crate) fn check(snapshot: &Snapshot) -> Vec<Finding> {
     let mut findings = of_reading(snapshot);
     findings.extend(sessions::check(snapshot, |_| true));
-    findings.extend(snapshot.bgp.peers.values().flat_map(|it| of_peer(snapshot, it)));
     let advertisements = snapshot.bgp.advertisements.values();
     findings.extend(advertisements.flat_map(|it| of_advertisement(snapshot, it)));
+    findings.extend(snapshot.bgp.peers.values().flat_map(|it| of_peer(snapshot, it)));
     findings.extend(of_pools(snapshot, |_| true));
     findings
 }
@@ -57,10 +57,10 @@ pub(crate) fn around(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
     findings.extend(sessions::check(snapshot, |peer| {
         peers.contains(peer) || snapshot.is_bgp_unknown()
     }));
-    let objects = peers.iter().filter_map(|name| snapshot.bgp.peers.get(*name));
-    findings.extend(objects.flat_map(|it| of_peer(snapshot, it)));
     let covering = snapshot.covering(address).into_iter();
     findings.extend(covering.flat_map(|it| of_advertisement(snapshot, it)));
+    let objects = peers.iter().filter_map(|name| snapshot.bgp.peers.get(*name));
+    findings.extend(objects.flat_map(|it| of_peer(snapshot, it)));
     findings.extend(of_pools(snapshot, |name| name == pool));
     findings
 }
@@ -188,7 +188,25 @@ fn of_interface(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
     })
 }
 
+/// Having no peer is an error if that leaves an address unreachable, so that the cause is listed before the symptom.
 fn of_advertisement(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<Finding> {
+    let is_unreachable = |address: IpAddr| {
+        let covering = snapshot.covering(address);
+        covering.iter().any(|it| it.name == advertisement.name)
+            && snapshot.is_bgp_only(address)
+            && !snapshot.is_advertised(address)
+    };
+    let mut findings = of_selections(snapshot, advertisement);
+    if snapshot.bgp.peers_of(advertisement).is_empty() && snapshot.claims.keys().copied().any(is_unreachable)
+    {
+        for finding in &mut findings {
+            finding.severity = Severity::Error;
+        }
+    }
+    findings
+}
+
+fn of_selections(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut warn = |reason: &str, message: &str, fix: &str| {
         let object = format!("BGPAdvertisement {}", advertisement.name);

@@ -7,7 +7,7 @@ use crate::problems::all;
 use crate::snapshot::Snapshot;
 use crate::snapshot::bgp::Bgp;
 use crate::snapshot::fixture::bgp::{
-    advertisement, failed, local, peer, routed, routed_claim, routed_pool, set_sessions,
+    ROUTED_VIP, advertisement, failed, local, peer, routed, routed_claim, routed_pool, set_sessions,
 };
 use crate::snapshot::fixture::{condition, healthy, merged, pool, state};
 
@@ -162,11 +162,11 @@ fn finds_objects_without_effect() {
         ),
         (
             advertisement(json!({"peers": ["typo"]})),
-            &["NoBGPAdvertisement", "BGPPeerNotFound"],
+            &["BGPPeerNotFound", "NoBGPAdvertisement"],
         ),
         (
             advertisement(json!({"peerSelectors": nothing})),
-            &["NoBGPAdvertisement", "NoBGPPeer"],
+            &["NoBGPPeer", "NoBGPAdvertisement"],
         ),
         (
             advertisement(json!({"nodeSelectors": nothing})),
@@ -179,6 +179,21 @@ fn finds_objects_without_effect() {
         let findings = super::check(&routed(std::slice::from_ref(&object)));
         assert_eq!(reasons(&findings), expected, "{object}");
     }
+}
+
+#[test]
+fn reports_a_misspelled_peer_before_its_symptoms() {
+    let mut snapshot = routed(&[advertisement(json!({"peers": ["typo"]}))]);
+    assert_eq!(all(&snapshot, None)[0].severity, Severity::Warning);
+    let withdrawn = json!({"routes": 0, "advertisements": []});
+    set_sessions(&mut snapshot, [withdrawn.clone(), withdrawn.clone(), withdrawn]);
+    assert_eq!(
+        reasons(&all(&snapshot, None)),
+        ["BGPPeerNotFound", "NoBGPSession", "NoBGPAdvertisement"]
+    );
+    let explained = super::around(&snapshot, ROUTED_VIP.parse().unwrap());
+    assert_eq!(reasons(&explained), ["BGPPeerNotFound"]);
+    assert_eq!(explained[0].severity, Severity::Error);
 }
 
 #[test]
