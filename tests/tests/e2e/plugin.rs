@@ -11,6 +11,8 @@ use serde_json::Value;
 
 pub(crate) struct Plugin {
     tools: PathBuf,
+    /// Without a home, kubectl writes its cache to `.kube` in the working directory.
+    home: PathBuf,
     kubeconfig: PathBuf,
     netns: Option<Netns>,
 }
@@ -27,6 +29,7 @@ impl Plugin {
     pub(crate) fn of(lab: &Lab) -> Self {
         Self {
             tools: lab.artifacts().tools(),
+            home: lab.home().path("plugin-user"),
             kubeconfig: lab.kubeconfig(),
             netns: None,
         }
@@ -57,6 +60,7 @@ impl Plugin {
         command
             .args(words)
             .env_clear()
+            .env("HOME", &self.home)
             .env("PATH", format!("{}:/usr/bin:/bin", self.tools.display()))
             .env("KUBECONFIG", &self.kubeconfig)
             .stdin(Stdio::piped())

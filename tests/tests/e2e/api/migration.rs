@@ -113,6 +113,10 @@ async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
     plugin
         .run_tool("/bin/bash", ["-c", command.context("no command")?.1], "")?
         .expect(0, &[])?;
+    ensure!(
+        lab.home().path("plugin-user/.kube").exists(),
+        "kubectl wrote its cache outside the lab"
+    );
     let secret = Api::<Secret>::namespaced(lab.client(), chart::NAMESPACE)
         .get("ferrolb-bgp")
         .await?;
