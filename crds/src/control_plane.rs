@@ -156,7 +156,7 @@ impl Fault {
                 "Another host or program also uses the control plane address.",
                 "To replace kube-vip or keepalived, pass --take-over, then remove that program and the address that it \
                  left on the interface. Otherwise choose an address that no host or node has, and give all control \
-                 plane nodes the same key. The pod's log names the address.",
+                 plane nodes the same key.",
             ),
             Self::CertificateMismatch => (
                 "CertificateMismatch",

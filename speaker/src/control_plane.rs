@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::net::interface::MacAddress;
 use ferrolb_core::time::Time;
 use ferrolb_crds::control_plane::{Fault, by_family};
 use ferrolb_runtime::readiness::{Guard, Readiness};
@@ -81,8 +82,8 @@ struct ControlPlane {
 struct Vip {
     table: Table,
     link: Option<Link>,
-    /// The election found another host that uses it.
-    has_conflict: bool,
+    /// Another host that the election found using it.
+    conflicting_host: Option<MacAddress>,
     is_missing_from_certificate: bool,
 }
 
@@ -109,7 +110,7 @@ impl ControlPlane {
             let vip = Vip {
                 table: Table::create(address, args.api_server_port)?,
                 link: None,
-                has_conflict: false,
+                conflicting_host: None,
                 is_missing_from_certificate: false,
             };
             vips.insert(address, vip);
@@ -191,7 +192,7 @@ impl Driver {
     fn on_reports(&mut self, reports: Reports) {
         for (address, desired) in reports {
             if let Some(vip) = self.vips.get_mut(&address) {
-                vip.has_conflict = desired.is_some_and(|desired| desired.conflict.is_some());
+                vip.conflicting_host = desired.and_then(|desired| desired.conflicting_host);
             }
         }
     }
@@ -220,17 +221,12 @@ impl Driver {
             if let Err(error) = vip.table.apply(delivery.rules()) {
                 faults.insert((Fault::DeliveryFailed, format!("{address}: {error}")));
             }
-            let raised = [
-                vip.has_conflict.then_some(Fault::AddressConflict),
-                vip.is_missing_from_certificate
-                    .then_some(Fault::CertificateMismatch),
-            ];
-            faults.extend(
-                raised
-                    .into_iter()
-                    .flatten()
-                    .map(|fault| (fault, address.to_string())),
-            );
+            if let Some(mac) = vip.conflicting_host {
+                faults.insert((Fault::AddressConflict, format!("{address} is used by {mac}")));
+            }
+            if vip.is_missing_from_certificate {
+                faults.insert((Fault::CertificateMismatch, address.to_string()));
+            }
         }
         faults.extend(
             self.key_mismatch

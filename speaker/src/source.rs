@@ -12,6 +12,7 @@ use ferrolb_core::bgp::plan::Speakers;
 use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address_set::AddressSet;
+use ferrolb_core::net::interface::MacAddress;
 use ferrolb_core::ownership::{NamedOwner, Ownership};
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::reason::MoveReason;
@@ -131,6 +132,8 @@ pub(crate) struct Desired {
     pub(crate) last_move: LastMove,
     /// A host outside the cluster uses the address.
     pub(crate) conflict: Option<Condition>,
+    /// The host that `conflict` names.
+    pub(crate) conflicting_host: Option<MacAddress>,
     /// Why no node can announce the address. If set, nothing else is written.
     pub(crate) diagnosis: Option<Arc<Condition>>,
 }

@@ -35,7 +35,7 @@ pub(crate) fn check(snapshot: &Snapshot, addresses: &BTreeSet<IpAddr>) -> Vec<Fi
     for pod in &control_plane.pods {
         findings.extend(of_state(pod));
         if let Some(metrics) = pod.metrics() {
-            findings.extend(metrics.faults.iter().map(|reason| of_fault(pod, reason)));
+            findings.extend(metrics.faults.iter().map(|reason| of_fault(pod, metrics, reason)));
             findings.extend(api_server(pod, metrics));
             findings.extend(missing_peers(control_plane, pod, metrics));
         }
@@ -185,7 +185,7 @@ fn of_state(pod: &Pod) -> Option<Finding> {
     Some(Finding::warning(reason, object(pod), message).with_fix(fix))
 }
 
-fn of_fault(pod: &Pod, reason: &str) -> Finding {
+fn of_fault(pod: &Pod, metrics: &Metrics, reason: &str) -> Finding {
     let Some(&fault) = Fault::ALL.iter().find(|fault| fault.as_str() == reason) else {
         let message = format!(
             "Its pod {} reports a fault that is newer than this plugin.",
@@ -194,6 +194,11 @@ fn of_fault(pod: &Pod, reason: &str) -> Finding {
         return Finding::warning(reason, object(pod), message).with_fix(log_fix(pod));
     };
     let mut finding = Finding::error(reason, object(pod), fault.message()).with_fix(fault.fix());
+    if fault == Fault::AddressConflict {
+        for conflict in &metrics.conflicts {
+            finding.message += &format!(" {conflict}.");
+        }
+    }
     // Clients may use a DNS name that the certificate lists, and a router may have a route to the address.
     if matches!(fault, Fault::CertificateMismatch | Fault::AddressOffLink) {
         finding.severity = Severity::Warning;

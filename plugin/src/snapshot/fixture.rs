@@ -133,6 +133,7 @@ pub(crate) fn with_control_plane() -> Snapshot {
                 is_api_server_healthy: true,
                 peers: 2,
                 faults: [].into(),
+                conflicts: [].into(),
             }),
         });
     }

@@ -106,6 +106,7 @@ impl Desired {
                 reason: MoveReason::Unowned,
             },
             conflict: None,
+            conflicting_host: None,
             diagnosis: Some(diagnosis),
         }
     }
@@ -245,6 +246,7 @@ mod tests {
                 reason: MoveReason::NodeDown,
             },
             conflict: None,
+            conflicting_host: None,
             diagnosis: None,
         }
     }

@@ -20,6 +20,7 @@ pub(super) struct Status {
     owner: LabeledGauge,
     healthy: Gauge,
     fault: LabeledGauge,
+    conflict: MetricFamily<[(&'static str, String); 1], Gauge>,
     faults: Faults,
     /// The health that was last logged.
     is_healthy: Option<bool>,
@@ -43,6 +44,11 @@ impl Status {
             "fault",
             "Whether this node has a fault, by reason",
             status.fault.clone(),
+        );
+        registry.register(
+            "conflict",
+            "The address and the host or interface of each current AddressConflict",
+            status.conflict.clone(),
         );
         status
     }
@@ -71,6 +77,9 @@ impl Status {
                 .set(is_set.into());
         }
         for (fault, subject) in self.faults.difference(&faults) {
+            if *fault == Fault::AddressConflict {
+                self.conflict.remove(&[("subject", subject.clone())]);
+            }
             let reason = fault.as_str();
             tracing::info!(
                 event = "control_plane_fault_cleared",
@@ -80,6 +89,11 @@ impl Status {
             );
         }
         for (fault, subject) in faults.difference(&self.faults) {
+            if *fault == Fault::AddressConflict {
+                self.conflict
+                    .get_or_create(&[("subject", subject.clone())])
+                    .set(1);
+            }
             let (reason, fix) = (fault.as_str(), fault.fix());
             tracing::warn!(
                 event = "control_plane_fault",
@@ -117,6 +131,30 @@ impl Status {
                 event = "api_server_unhealthy",
                 error = self.last_error.as_deref().unwrap_or("no answer"),
                 "This node's API server is unhealthy; other nodes are preferred"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::encoding::text::encode;
+
+    use super::*;
+
+    #[test]
+    fn exports_a_conflict_until_it_clears() {
+        let mut registry = Registry::default();
+        let mut status = Status::register(&mut registry);
+        let conflict = (Fault::AddressConflict, "a host".to_owned());
+        for (faults, expected) in [(Faults::from([conflict]), true), (Faults::new(), false)] {
+            status.update(std::iter::empty(), true, faults);
+            let mut text = String::new();
+            encode(&mut text, &registry).unwrap();
+            assert_eq!(
+                text.contains(r#"conflict{subject="a host"} 1"#),
+                expected,
+                "{text}"
             );
         }
     }

@@ -98,14 +98,14 @@ impl Reporter {
     }
 
     fn desired(&mut self, vip: IpAddr, status: DesiredStatus, context: &Context<'_>) -> Desired {
-        let (epoch, owner, last_move, conflict) = match status {
+        let (epoch, owner, last_move, host) = match status {
             DesiredStatus::Try { host } => {
                 // The epoch is not written until the VIP is first announced.
                 let last_move = LastMove {
                     from: None,
                     reason: MoveReason::Unowned,
                 };
-                (0, None, last_move, host.map(in_use))
+                (0, None, last_move, host)
             }
             DesiredStatus::Clear { epoch, reason } => {
                 let from = context.named_owners.get(&vip).map(|named| named.node.clone());
@@ -121,8 +121,12 @@ impl Reporter {
                 epoch,
                 Some(self.shared(owner(vip, &interfaces, context.node, context.interfaces))),
                 LastMove { from, reason },
-                foreign_mac.map(foreign_host),
+                foreign_mac,
             ),
+        };
+        let conflict = match owner {
+            Some(_) => host.map(foreign_host),
+            None => host.map(in_use),
         };
         let reported = self
             .reported
@@ -139,6 +143,7 @@ impl Reporter {
             since: since.map_or(context.wall, |before| before.since),
             last_move,
             conflict: conflict.map(|conflict| conflict.begin(conflict_before, now)),
+            conflicting_host: host,
             diagnosis: None,
         }
     }

@@ -107,6 +107,20 @@ fn reports_every_fault_with_the_texts_of_the_contract() {
 }
 
 #[test]
+fn a_conflict_names_the_address_and_the_host() {
+    let conflict = "192.0.2.10 is used by 02:00:00:00:00:09";
+    let findings = finds(
+        |pods| {
+            let metrics = metrics(&mut pods[0]);
+            metrics.faults = ["AddressConflict".to_owned()].into();
+            metrics.conflicts = [conflict.to_owned()].into();
+        },
+        &["Error Node n1 AddressConflict"],
+    );
+    assert!(findings[0].message.contains(conflict), "{findings:?}");
+}
+
+#[test]
 fn an_unhealthy_api_server_is_an_error_only_on_the_owner() {
     for (index, expected) in [
         (0, "Error Node n1 ApiServerUnhealthy"),

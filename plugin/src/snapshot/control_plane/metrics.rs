@@ -26,6 +26,8 @@ pub(crate) struct Metrics {
     pub(crate) peers: usize,
     /// Reason codes, which may be newer than this plugin.
     pub(crate) faults: BTreeSet<String>,
+    /// For `AddressConflict`: each address, with the host or interface that has it.
+    pub(crate) conflicts: BTreeSet<String>,
 }
 
 impl Metrics {
@@ -60,6 +62,7 @@ impl Metrics {
             is_api_server_healthy: samples(text, "api_server_healthy").first()?.1 > 0,
             peers: samples(text, "members").first()?.1,
             faults: raised(text, "fault", "reason"),
+            conflicts: raised(text, "conflict", "subject"),
         })
     }
 }
@@ -96,6 +99,7 @@ ferrolb_control_plane_owner{family="IPv6"} 1
 ferrolb_control_plane_api_server_healthy 0
 ferrolb_control_plane_fault{reason="NoInterface"} 0
 ferrolb_control_plane_fault{since="later",reason="Newer"} 1.0
+ferrolb_control_plane_conflict{subject="192.0.2.10 is used by 02:00:00:00:00:09"} 1
 # EOF
 "#;
 
@@ -106,6 +110,7 @@ ferrolb_control_plane_fault{since="later",reason="Newer"} 1.0
             is_api_server_healthy: false,
             peers: 2,
             faults: ["Newer".to_owned()].into(),
+            conflicts: ["192.0.2.10 is used by 02:00:00:00:00:09".to_owned()].into(),
         };
         assert_eq!(Metrics::parse(TEXT), Some(expected));
     }

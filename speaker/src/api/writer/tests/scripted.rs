@@ -44,6 +44,7 @@ fn mk_desired(epoch: u64) -> Desired {
             reason: MoveReason::NodeDown,
         },
         conflict: None,
+        conflicting_host: None,
         diagnosis: None,
     }
 }

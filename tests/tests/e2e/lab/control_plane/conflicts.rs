@@ -19,11 +19,13 @@ async fn reports_and_does_not_announce_another_hosts_address() -> Result<()> {
         &format!("addr add {VIP6}/64 dev eth0 nodad"),
     ])?;
     lab.start_programs(&[])?;
+    let mac = LanHost::CLIENT.mac();
+    let series = format!("conflict{{subject=\"{VIP4} is used by {mac}\"}}");
     eventually(RECONCILE, "a node reports the conflict", async || {
         let mut errors = Vec::new();
         for node in lab.nodes() {
-            match check_fault(node, Fault::AddressConflict).await {
-                Ok(()) => return Ok(()),
+            match node.gauge(&series).await {
+                Ok(_) => return check_fault(node, Fault::AddressConflict).await,
                 Err(error) => errors.push(format!("{error:#}")),
             }
         }
