@@ -77,10 +77,15 @@ impl Speaker {
 
     /// Like [`Self::new`], with `detection` in place of the configured profile.
     pub fn with_detection(config: membership::Config, detection: Detection, now: Time) -> Self {
+        Self::with_timing(config, detection, Timing::default(), now)
+    }
+
+    /// Like [`Self::with_detection`], with other intervals for the election.
+    pub fn with_timing(config: membership::Config, detection: Detection, timing: Timing, now: Time) -> Self {
         let ownership = ownership::Config {
             node: config.name.clone(),
             boot: config.boot,
-            timing: Timing::default(),
+            timing,
         };
         Self {
             membership: Membership::with_detection(config, detection, now),

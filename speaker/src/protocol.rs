@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use ferrolb_core::k8s::node::Boot;
 use ferrolb_core::membership::{Config, Detection, Keys};
+use ferrolb_core::ownership::Timing;
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_runtime::clock;
 use ferrolb_runtime::shutdown::Shutdown;
@@ -60,6 +61,7 @@ const BOOT_ENTROPY_BITS: u32 = 20;
 pub(crate) struct Ports {
     pub(crate) keys: watch::Receiver<Keys>,
     pub(crate) detection: Detection,
+    pub(crate) timing: Timing,
     pub(crate) watchdog: Watchdog,
     pub(crate) timer: Timer,
     pub(crate) addresses: Addresses,

@@ -13,7 +13,7 @@ use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address_set::AddressSet;
 use ferrolb_core::net::interface::MacAddress;
-use ferrolb_core::ownership::{NamedOwner, Ownership};
+use ferrolb_core::ownership::{NamedOwner, Ownership, Timing};
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::reason::MoveReason;
 use ferrolb_runtime::readiness::Readiness;
@@ -50,6 +50,20 @@ pub(crate) trait Source {
 pub(crate) enum Role {
     Services,
     ControlPlane,
+}
+
+impl Role {
+    /// The intervals of the group's election.
+    pub(crate) fn timing(self) -> Timing {
+        match self {
+            Self::Services => Timing::default(),
+            // A conflict ends after 30 quiet rounds of checks. With at most two VIPs, frequent rounds cost little.
+            Self::ControlPlane => Timing {
+                check: Duration::from_secs(2),
+                ..Timing::default()
+            },
+        }
+    }
 }
 
 /// The channels between a [`Source`] and the protocol thread.

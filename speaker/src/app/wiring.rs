@@ -114,6 +114,7 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
     let protocol = protocol::Ports {
         keys: parts.keys,
         detection,
+        timing: S::ROLE.timing(),
         watchdog,
         timer: parts.timer,
         addresses: Addresses {

@@ -99,7 +99,7 @@ impl<'a> Driver<'a> {
     ) -> Self {
         Self {
             advertised: config.advertise,
-            speaker: Speaker::with_detection(config, ports.detection, now()),
+            speaker: Speaker::with_timing(config, ports.detection, ports.timing, now()),
             stalls: StallDetector::new(ports.watchdog.clone()),
             telemetry: Telemetry::new(ports.metrics.clone()),
             observer: Observer::default(),

@@ -216,12 +216,13 @@ mod tests {
     use ferrolb_core::k8s::node::Boot;
     use ferrolb_core::k8s::service::{ServiceKey, TrafficPolicy};
     use ferrolb_core::net::interface::Interface;
-    use ferrolb_core::ownership::{Config, Timing};
+    use ferrolb_core::ownership::{Config, ConflictingHost};
     use ferrolb_core::placement::cluster_state::{Advertisement, ClaimInfo, HolderInfo, NodeInfo};
     use ferrolb_core::reason::MoveReason;
     use ferrolb_core::time::Time;
 
     use super::*;
+    use crate::source::Role;
 
     fn mk_interfaces() -> Interfaces {
         let mk = |index, name: &str, addresses: &[&str]| Interface {
@@ -248,11 +249,11 @@ mod tests {
         }
     }
 
-    fn mk_ownership() -> Ownership {
+    fn mk_ownership(role: Role) -> Ownership {
         let config = Config {
             node: "n1".into(),
             boot: Boot(1),
-            timing: Timing::default(),
+            timing: role.timing(),
         };
         Ownership::new(config, Time::ZERO)
     }
@@ -268,7 +269,7 @@ mod tests {
     }
 
     /// A lone speaker that owns one VIP, and its cluster state.
-    fn mk_owning(vip: IpAddr) -> (Ownership, ClusterState) {
+    fn mk_owning(vip: IpAddr, role: Role) -> (Ownership, ClusterState) {
         let holder = HolderInfo {
             service: ServiceKey::new("default", "web"),
             traffic_policy: TrafficPolicy::Cluster,
@@ -298,7 +299,7 @@ mod tests {
             interfaces: mk_interfaces().usable,
             ..ClusterState::default()
         };
-        let mut ownership = mk_ownership();
+        let mut ownership = mk_ownership(role);
         ownership.handle_cluster_state(Time::ZERO, Arc::new(cluster.clone()));
         while !ownership.plan().announcements.contains_key(&vip) {
             let next = ownership.poll_timeout().expect("it goes on");
@@ -311,7 +312,7 @@ mod tests {
     #[test]
     fn reports_a_vip_once_and_retracts_it_when_the_claim_is_gone() {
         let vip = "192.0.2.200".parse().expect("a literal address");
-        let (mut ownership, cluster) = mk_owning(vip);
+        let (mut ownership, cluster) = mk_owning(vip, Role::Services);
         let mut reporter = Reporter::default();
         let mut report = |ownership: &Ownership| {
             let reports = reporter.changes(&Context {
@@ -340,6 +341,38 @@ mod tests {
     }
 
     #[test]
+    fn control_plane_reports_a_conflicting_host_until_it_is_quiet_for_a_minute() {
+        let vip: IpAddr = "192.0.2.200".parse().expect("a literal address");
+        let (mut ownership, cluster) = mk_owning(vip, Role::ControlPlane);
+        let reported = |ownership: &Ownership| {
+            let reports = Reporter::default().changes(&Context {
+                node: &"n1".into(),
+                ownership,
+                interfaces: &mk_interfaces(),
+                cluster: &cluster,
+                named_owners: &BTreeMap::new(),
+                wall: Timestamp::UNIX_EPOCH,
+            });
+            reports[&vip].as_ref().expect("it owns the VIP").conflicting_host
+        };
+        let mac = MacAddress([2, 0, 0, 0, 0, 9]);
+        let host = ConflictingHost {
+            mac,
+            node: None,
+            answers: false,
+        };
+        let mut now = Time::from_millis(60_000);
+        ownership.handle_conflicting_host(now, vip, IfIndex(2), Some(host));
+        assert_eq!(reported(&ownership), Some(mac));
+        while reported(&ownership).is_some() {
+            now = now.max(ownership.poll_timeout().expect("it goes on"));
+            assert!(now <= Time::from_millis(121_000), "the conflict lasts");
+            ownership.handle_timeout(now);
+        }
+        assert!(now >= Time::from_millis(120_000), "the conflict ends early");
+    }
+
+    #[test]
     fn owner_includes_the_subnet_of_the_vip() {
         for (vip, on, expected) in [
             ("192.0.2.200", &[2][..], Some("192.0.2.0/24")),
@@ -358,7 +391,7 @@ mod tests {
     #[test]
     fn raising_the_epoch_keeps_the_owner_timestamp() {
         let vip = "192.0.2.200".parse().expect("a literal address");
-        let ownership = mk_ownership();
+        let ownership = mk_ownership(Role::Services);
         let mut reporter = Reporter::default();
         let second = |second| Timestamp::from_second(second).expect("a second");
         for (now, epoch, from, since) in [(1, 1, "n2", 1), (2, 3, "n2", 1), (3, 5, "n3", 3)] {
