@@ -111,10 +111,13 @@ fn install(directory: &str) -> String {
     format!("sudo install -D -m 600 {NAME}.yaml {directory}/{NAME}.yaml")
 }
 
+/// Without the `+`, the list would replace the names in the server's other configuration files.
 fn tls_san(product: &str, addresses: &[IpAddr]) -> String {
+    let directory = format!("/etc/rancher/{product}/config.yaml.d");
     let names = list(addresses.iter().map(|address| format!("\"{address}\"")));
     format!(
-        "# In /etc/rancher/{product}/config.yaml, before the server starts or restarts: tls-san: [{names}]"
+        "sudo mkdir -p {directory} && echo 'tls-san+: [{names}]' | sudo tee {directory}/ferrolb.yaml   \
+         # read when the server starts"
     )
 }
 
@@ -173,8 +176,13 @@ mod tests {
             ),
             (
                 "2001:db8::10,192.0.2.10 --daemonset",
-                r#"tls-san: ["192.0.2.10", "2001:db8::10"]"#,
+                r#"tls-san+: ["192.0.2.10", "2001:db8::10"]"#,
                 KEY_FILE,
+            ),
+            (
+                "192.0.2.10 --take-over",
+                "tee /etc/rancher/rke2/config.yaml.d/ferrolb.yaml",
+                "tls-san:",
             ),
         ] {
             let (flags, addresses) = parse(&format!("--address {line}"));
