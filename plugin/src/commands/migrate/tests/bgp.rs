@@ -260,6 +260,34 @@ fn a_router_outside_the_nodes_subnets_gets_multihop() {
     }
 }
 
+/// Migrates a peer while `n1` is on 192.0.2.0/24, and `n2`, with the label `site: remote`, is on 10.0.0.0/24.
+fn across_subnets(peer: &str) -> Migration {
+    let file = minimal("", peer) + &resource("BFDProfile", "b", "");
+    let mut source =
+        Source::of_files(&METALLB, manifests::parse("f", file.as_bytes()).unwrap(), None).unwrap();
+    let mut remote = snapshot::fixture::state("n2", &[]);
+    remote["network"]["interfaces"][0]["subnets"] = json!(["10.0.0.0/24"]);
+    let cluster = snapshot::fixture::reporting(&[snapshot::fixture::state("n1", &[]), remote]);
+    source.snapshot.states = cluster.states;
+    source.snapshot.nodes = cluster.nodes;
+    let labels = &mut source.snapshot.nodes.get_mut("n2").unwrap().metadata.labels;
+    *labels = Some([("site".to_owned(), "remote".to_owned())].into());
+    Migration::of(&METALLB, &mut source).unwrap()
+}
+
+#[test]
+fn one_distant_node_is_enough_for_multihop_if_the_peer_selects_it() {
+    let migration = across_subnets(ROUTER);
+    assert_eq!(specs(&migration)["r"]["multihop"], json!(true));
+    assert_reports(&migration, &["on no subnet of these nodes: n2"]);
+
+    let local = "nodeSelectors: [{matchExpressions: [{key: site, operator: DoesNotExist}]}]";
+    let migration = across_subnets(&format!("{ROUTER}, {local}"));
+    assert_eq!(specs(&migration)["r"]["address"], json!("192.0.2.1"));
+    assert_eq!(specs(&migration)["r"]["multihop"], Value::Null);
+    assert!(!reasons(&migration.findings).contains(&"HopsAssumed"));
+}
+
 /// The report must have the text and an error, and the output must lack the object.
 #[track_caller]
 fn assert_refuses(file: &str, name: &str, text: &str) {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use ferrolb_core::bgp::config::PORT;
 use ferrolb_core::net::address::Family;
+use ferrolb_crds::convert::selector::selector;
 use ipnet::IpNet;
+use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::Entries;
@@ -19,6 +21,8 @@ use crate::commands::migrate::metallb::{GROUP, PRODUCT};
 use crate::commands::migrate::source::Source;
 use crate::finding::{Finding, has_errors};
 use crate::manifests::text;
+use crate::output::short_list;
+use crate::snapshot::Snapshot;
 use crate::snapshot::target::is_name;
 
 const DEFAULT_HOLD_SECONDS: u16 = 90;
@@ -37,8 +41,7 @@ struct Context<'a> {
     profiles: BTreeMap<&'a str, Option<ProfileSpec>>,
     /// Whether BGP advertises an IP family of which no peer has an address.
     lacks_session: bool,
-    /// The nodes' subnets. Empty until FerroLB's speakers report them.
-    subnets: Vec<IpNet>,
+    snapshot: &'a Snapshot,
 }
 
 /// `advertised` has the families of the pools that BGP advertises.
@@ -61,22 +64,13 @@ pub(super) fn convert(
         .filter_map(|(_, spec)| address(spec))
         .map(Family::of)
         .collect();
-    let interfaces = source
-        .snapshot
-        .states
-        .current
-        .values()
-        .flat_map(|it| &it.network.interfaces);
     let context = Context {
         version: settings::version(source),
         profiles: profiles
             .map(|it| (it.name.as_str(), profile(it, findings)))
             .collect(),
         lacks_session: !advertised.is_subset(&dialed),
-        subnets: interfaces
-            .flat_map(|it| &it.subnets)
-            .flat_map(|it| it.parse::<IpNet>())
-            .collect(),
+        snapshot: &source.snapshot,
     };
     for (entry, spec) in &peers {
         let mut found = entry.refuse_other_fields(&spec.rest);
@@ -194,23 +188,51 @@ impl Context<'_> {
     /// MetalLB's native mode, which has no BFD, reaches a distant router without `ebgpMultiHop`.
     fn is_multihop(&self, entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> bool {
         let is_external = spec.peer_asn != local_asn(spec);
-        let is_distant = |router: &IpAddr| !self.subnets.iter().any(|it| it.contains(router));
         let is_implicit = is_external && !spec.ebgp_multi_hop && spec.bfd_profile.is_empty();
-        let Some(router) = address(spec).filter(|it| is_implicit && is_distant(it)) else {
+        let Some(router) = address(spec).filter(|_| is_implicit) else {
             return is_external && spec.ebgp_multi_hop;
         };
-        let (message, fix) = match self.subnets.is_empty() {
+        let (adjacent, distant) = self.nodes_by_distance(spec, router);
+        if !adjacent.is_empty() && distant.is_empty() {
+            return false;
+        }
+        let (message, fix) = match distant.is_empty() {
             true => (
                 format!("It is assumed that {router} is on a subnet of the nodes."),
                 "If it is not, set multihop: true, which MetalLB's native mode does not need.",
             ),
             false => (
-                format!("It gets multihop, because {router} is on no subnet that the nodes report."),
+                format!(
+                    "It gets multihop, because {router} is on no subnet of these nodes: {}.",
+                    short_list(&distant, 5)
+                ),
                 "If the router is directly connected, remove multihop.",
             ),
         };
         found.push(Finding::warning("HopsAssumed", entry.origin(""), message).with_fix(fix));
-        !self.subnets.is_empty()
+        !distant.is_empty()
+    }
+
+    /// The peer's nodes on the router's subnet, and its other nodes. A node that reports no subnet is in neither list.
+    fn nodes_by_distance(&self, spec: &PeerSpec, router: IpAddr) -> (Vec<&str>, Vec<&str>) {
+        let wanted: Vec<_> = selectors(&spec.node_selectors).iter().map(selector).collect();
+        let is_selected = |name: &str| {
+            let node = self.snapshot.nodes.get(name);
+            wanted.is_empty() || node.is_some_and(|node| wanted.iter().any(|it| it.matches(node.labels())))
+        };
+        let (mut adjacent, mut distant) = (Vec::new(), Vec::new());
+        for (name, report) in &self.snapshot.states.current {
+            let texts = report.network.interfaces.iter().flat_map(|it| &it.subnets);
+            let subnets: Vec<IpNet> = texts.filter_map(|it| it.parse().ok()).collect();
+            if subnets.is_empty() || !is_selected(name.as_str()) {
+                continue;
+            }
+            match subnets.iter().any(|it| it.contains(&router)) {
+                true => adjacent.push(name.as_str()),
+                false => distant.push(name.as_str()),
+            }
+        }
+        (adjacent, distant)
     }
 
     /// Returns false if the peer's profile is missing or has an error.
