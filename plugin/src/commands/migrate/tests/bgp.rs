@@ -288,6 +288,19 @@ fn one_distant_node_is_enough_for_multihop_if_the_peer_selects_it() {
     assert!(!reasons(&migration.findings).contains(&"HopsAssumed"));
 }
 
+#[test]
+fn bfd_with_a_distant_ibgp_router_gets_multihop() {
+    for (fields, expected) in [
+        ("peerAddress: 10.9.9.9, bfdProfile: b", json!(true)),
+        ("peerAddress: 10.9.9.9", Value::Null),
+        ("peerAddress: 192.0.2.1, bfdProfile: b", Value::Null),
+    ] {
+        let migration = across_subnets(&format!("myASN: 64500, peerASN: 64500, {fields}"));
+        assert!(migration.is_success(), "{}", plain(&migration));
+        assert_eq!(specs(&migration)["r"]["multihop"], expected, "{fields}");
+    }
+}
+
 /// The report must have the text and an error, and the output must lack the object.
 #[track_caller]
 fn assert_refuses(file: &str, name: &str, text: &str) {

@@ -185,21 +185,26 @@ impl Context<'_> {
         (!has_both).then_some(own)
     }
 
-    /// MetalLB's native mode, which has no BFD, reaches a distant router without `ebgpMultiHop`.
+    /// MetalLB's native mode, which has no BFD, reaches a distant router without `ebgpMultiHop`. Its FRR modes
+    /// use multihop BFD with a distant iBGP router, regardless of that field.
     fn is_multihop(&self, entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> bool {
         let is_external = spec.peer_asn != local_asn(spec);
-        let is_implicit = is_external && !spec.ebgp_multi_hop && spec.bfd_profile.is_empty();
+        let is_implicit = match spec.bfd_profile.is_empty() {
+            true => is_external && !spec.ebgp_multi_hop,
+            false => !is_external,
+        };
         let Some(router) = address(spec).filter(|_| is_implicit) else {
             return is_external && spec.ebgp_multi_hop;
         };
         let (adjacent, distant) = self.nodes_by_distance(spec, router);
-        if !adjacent.is_empty() && distant.is_empty() {
+        // An iBGP router expects single-hop BFD from the nodes on its subnet.
+        if !adjacent.is_empty() && (distant.is_empty() || !is_external) {
             return false;
         }
         let (message, fix) = match distant.is_empty() {
             true => (
                 format!("It is assumed that {router} is on a subnet of the nodes."),
-                "If it is not, set multihop: true, which MetalLB's native mode does not need.",
+                "If it is not, set multihop: true, which MetalLB did not need for this peer.",
             ),
             false => (
                 format!(
