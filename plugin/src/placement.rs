@@ -139,7 +139,7 @@ impl<'a> Placement<'a> {
     }
 
     fn is_live(&self, node: &str) -> bool {
-        self.snapshot.has_ready_speaker(node) != Some(false)
+        !self.snapshot.is_speaker_down(node)
     }
 }
 

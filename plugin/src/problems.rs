@@ -38,7 +38,7 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
         finding::sort(&mut findings);
         return findings;
     }
-    findings.extend(of_installation(&snapshot.installation));
+    findings.extend(of_installation(snapshot));
     findings.extend(nodes::check(snapshot));
     findings.extend(bgp::check(snapshot));
     let routing = Routing::of(snapshot);

@@ -122,7 +122,7 @@ impl<'a> Routing<'a> {
                 Withheld::NodeNotSelected.as_str(),
                 "The address's BGPAdvertisements select no BGPPeer of this node, or not the node itself",
             )
-        } else if snapshot.has_ready_speaker(node) == Some(false) {
+        } else if snapshot.is_speaker_down(node) {
             describe(Obstacle::SpeakerDown)
         } else if !snapshot.is_reachable(node) {
             (

@@ -236,6 +236,17 @@ impl Snapshot {
         }
     }
 
+    /// Whether a node's speaker announces addresses, but stays unready for a BGP session.
+    pub(crate) fn awaits_session(&self, node: &str) -> bool {
+        let report = self.states.current.get(node);
+        report.is_some_and(|report| node_states::awaits_session(self, node, report))
+    }
+
+    /// Whether a node is known to have no working speaker.
+    pub(crate) fn is_speaker_down(&self, node: &str) -> bool {
+        self.has_ready_speaker(node) == Some(false) && !self.awaits_session(node)
+    }
+
     /// The settings of a node's speaker; those of the DaemonSet unless the speaker reports its own.
     pub(crate) fn node_rules(&self, node: &str) -> NodeRules {
         match self.states.current.get(node) {

@@ -141,7 +141,7 @@ impl Explanation {
             Target::Address(address) => snapshot::ingress(service).contains(address),
         });
         let mut explanation = Self {
-            findings: problems::of_installation(&snapshot.installation),
+            findings: problems::of_installation(snapshot),
             services: Vec::new(),
             addresses: Vec::new(),
             control_plane: None,

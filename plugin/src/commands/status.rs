@@ -55,6 +55,9 @@ struct Node {
     state: Vec<&'static str>,
     /// `None` if the speakers' DaemonSet is unknown.
     speaker_ready: Option<bool>,
+    /// The speaker works, but stays unready for a BGP session.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    awaits_bgp_session: bool,
     /// Those that it owns or advertises.
     addresses: usize,
 }
@@ -185,6 +188,7 @@ impl Node {
                 .map(|(_, word)| *word)
                 .collect(),
             speaker_ready: snapshot.has_ready_speaker(name),
+            awaits_bgp_session: snapshot.awaits_session(name),
             addresses: served.count(),
         }
     }
@@ -192,6 +196,7 @@ impl Node {
     fn row(&self) -> Vec<String> {
         let speaker = match self.speaker_ready {
             Some(true) => "Ready",
+            Some(false) if self.awaits_bgp_session => "NotReady",
             Some(false) => "Down",
             None => "<unknown>",
         };
@@ -264,6 +269,16 @@ ADDRESS       SERVICES      NODE   INTERFACE   LAST-MOVE
             (&status.addresses[0].node, status.nodes[0].speaker_ready),
             (&None, Some(false))
         );
+    }
+
+    #[test]
+    fn a_speaker_that_awaits_a_session_is_unready_but_not_down() {
+        let mut snapshot = healthy();
+        snapshot.installation.pods[0].is_ready = false;
+        set_sessions(&mut snapshot, [failed("PasswordMissing"), json!({}), json!({})]);
+        let status = Status::of(&snapshot, None);
+        assert_eq!(status.nodes[0].row(), ["n1", "Ready", "NotReady", "1"]);
+        assert_eq!(status.nodes[0].speaker_ready, Some(false));
     }
 
     #[test]

@@ -126,7 +126,7 @@ fn of_owner(snapshot: &Snapshot, address: IpAddr, object: String) -> Option<Find
     let state = match snapshot.nodes.get(owner) {
         None => "is not a Node of the cluster",
         Some(node) if !node_info(node, rules).ready => "is NotReady",
-        Some(_) if snapshot.has_ready_speaker(owner) == Some(false) => "has no ready speaker pod",
+        Some(_) if snapshot.is_speaker_down(owner) => "has no ready speaker pod",
         Some(_) => return None,
     };
     let message = format!("Its owner {owner} {state}, and no other node has taken over.");

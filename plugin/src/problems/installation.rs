@@ -3,7 +3,7 @@
 use crate::finding::Finding;
 use crate::snapshot::Snapshot;
 use crate::snapshot::health::DEFAULT_NAMESPACE;
-use crate::snapshot::installation::Installation;
+use crate::snapshot::installation::Pod;
 
 /// If FerroLB cannot work at all, why. What its objects still report is then stale.
 pub(crate) fn absence(snapshot: &Snapshot) -> Option<Finding> {
@@ -54,7 +54,8 @@ fn install() -> String {
     format!("helm install ferrolb CHART -n {DEFAULT_NAMESPACE} --create-namespace")
 }
 
-pub(crate) fn of_installation(installation: &Installation) -> Vec<Finding> {
+pub(crate) fn of_installation(snapshot: &Snapshot) -> Vec<Finding> {
+    let installation = &snapshot.installation;
     if let Some(skipped) = &installation.skipped {
         return vec![skipped.clone()];
     }
@@ -79,16 +80,19 @@ pub(crate) fn of_installation(installation: &Installation) -> Vec<Finding> {
             workload.kind.to_lowercase(),
             workload.name
         );
-        if let Some(pod) = pods
-            .filter(|pod| !pod.is_ready)
-            .max_by_key(|pod| !pod.waiting.is_empty())
-        {
+        let unready = pods.filter(|pod| !pod.is_ready);
+        let unready = unready.max_by_key(|pod| !pod.waiting.is_empty());
+        if let Some(pod) = unready {
             if !pod.waiting.is_empty() {
                 message += &format!(" {} is in {}.", pod.name, pod.waiting);
             }
             fix = format!("kubectl -n {namespace} describe pod {}", pod.name);
         }
-        let fix = if message.contains("ErrImageNeverPull") {
+        let paused = unready.filter(|pod| pod.component == "speaker" && snapshot.awaits_session(&pod.node));
+        let fix = if let Some(Pod { name, .. }) = paused {
+            message += &format!(" {name} runs, but waits for a BGP session, which pauses an upgrade.");
+            format!("Repair the session, or continue without it: kubectl -n {namespace} delete pod {name}")
+        } else if message.contains("ErrImageNeverPull") {
             "The pod's node lacks the images, as a new or skipped node does. Run `cargo xtask install` again, \
              or import the images on that node."
                 .to_owned()
@@ -130,11 +134,12 @@ mod tests {
 
     #[test]
     fn names_the_pod_that_cannot_start() {
-        let mut installation = healthy().installation;
+        let mut snapshot = healthy();
+        let installation = &mut snapshot.installation;
         installation.workloads[1].ready = 0;
         installation.pods[2].is_ready = false;
         installation.pods[2].waiting = "ErrImageNeverPull".to_owned();
-        let findings = of_installation(&installation);
+        let findings = of_installation(&snapshot);
         assert_eq!(
             findings[0].message,
             "0 of 1 pods are ready. speaker-n3 is in ErrImageNeverPull."
@@ -144,8 +149,8 @@ mod tests {
             ("ErrImagePull", "registry"),
             ("ImagePullBackOff", "describe pod speaker-n3"),
         ] {
-            installation.pods[2].waiting = waiting.to_owned();
-            let fix = of_installation(&installation).remove(0).fix.unwrap();
+            snapshot.installation.pods[2].waiting = waiting.to_owned();
+            let fix = of_installation(&snapshot).remove(0).fix.unwrap();
             assert!(fix.contains(advice), "{fix}");
         }
     }

@@ -53,6 +53,7 @@ pub(crate) fn healthy() -> Snapshot {
             component: "speaker".to_owned(),
             node: name.to_owned(),
             is_ready: true,
+            is_running: true,
             waiting: String::new(),
         });
     }

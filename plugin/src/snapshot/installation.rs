@@ -32,6 +32,8 @@ pub(crate) struct Pod {
     pub(crate) component: String,
     pub(crate) node: String,
     pub(crate) is_ready: bool,
+    /// Whether its container runs, as its kubelet last reported.
+    pub(crate) is_running: bool,
     /// Why its container has not started, such as `ImagePullBackOff`.
     pub(crate) waiting: String,
 }
@@ -111,15 +113,15 @@ impl Pod {
         let status = pod.status.take().unwrap_or_default();
         let mut conditions = status.conditions.iter().flatten();
         let container = status.container_statuses.into_iter().flatten().next();
+        let state = container.and_then(|it| it.state).unwrap_or_default();
         Self {
             namespace: pod.namespace().unwrap_or_default(),
             name: pod.name_any(),
             component: pod.labels().get(COMPONENT).cloned().unwrap_or_default(),
             node: pod.spec.and_then(|spec| spec.node_name).unwrap_or_default(),
             is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
-            waiting: container
-                .and_then(|it| it.state?.waiting?.reason)
-                .unwrap_or_default(),
+            is_running: state.running.is_some(),
+            waiting: state.waiting.and_then(|it| it.reason).unwrap_or_default(),
         }
     }
 }

@@ -51,11 +51,21 @@ fn is_current(snapshot: &Snapshot, node: &str, report: &NodeReport) -> bool {
         return false;
     };
     match &report.speaker.pod {
-        Some(name) if installation.skipped.is_none() => installation
-            .speakers()
-            .any(|pod| pod.name == *name && pod.is_ready),
+        Some(name) if installation.skipped.is_none() => {
+            let mut pods = installation.speakers();
+            pods.any(|pod| pod.name == *name && pod.is_ready) || awaits_session(snapshot, node, report)
+        }
         _ => node_info(object, NodeRules::default()).ready,
     }
+}
+
+/// Whether a report's writer works, but stays unready for a BGP session. The pods of a failed node also look running.
+pub(super) fn awaits_session(snapshot: &Snapshot, node: &str, report: &NodeReport) -> bool {
+    let (name, mut pods) = (report.speaker.pod.as_ref(), snapshot.installation.speakers());
+    let object = snapshot.nodes.get(node);
+    report.bgp.iter().any(|it| !it.is_established())
+        && pods.any(|pod| name == Some(&pod.name) && pod.is_running && !pod.is_ready)
+        && object.is_some_and(|it| node_info(it, NodeRules::default()).ready)
 }
 
 /// A failed node stays Ready for most of a minute, and its state goes on listing the peers that now miss it.

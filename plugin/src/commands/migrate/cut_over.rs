@@ -44,9 +44,7 @@ pub(super) async fn run(
         ..
     } = source;
     snapshot.require_crds()?;
-    migration
-        .findings
-        .extend(problems::of_installation(&snapshot.installation));
+    migration.findings.extend(problems::of_installation(&snapshot));
     migration.findings.extend(check_controller(controller));
     let sessions = Sessions::prepare(client, &snapshot, &namespace, migration, wait).await;
     let sessions = sessions.context("nothing was changed")?;

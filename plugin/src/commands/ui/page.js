@@ -50,8 +50,8 @@ function card(name, state, isHealthy, addresses) {
 
 function nodeCards({ nodes, addresses }) {
   const serves = (name, { node, bgp }) => node === name || bgp?.nodes?.includes(name);
-  const cards = nodes.map(({ name, state, speakerReady }) => {
-    const words = speakerReady === false ? [...state, "speaker down"] : state;
+  const cards = nodes.map(({ name, state, speakerReady, awaitsBgpSession }) => {
+    const words = speakerReady === false ? [...state, awaitsBgpSession ? "speaker not ready" : "speaker down"] : state;
     return card(name, words.join(", "), words.join() === "Ready", addresses.filter((address) => serves(name, address)));
   });
   const rest = addresses.filter((address) => !nodes.some(({ name }) => serves(name, address)));

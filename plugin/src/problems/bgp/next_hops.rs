@@ -62,7 +62,7 @@ pub(crate) fn too_few(snapshot: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     for peer in snapshot.bgp.peers.values() {
         let mut nodes = snapshot.nodes_of(peer);
-        nodes.retain(|node| snapshot.has_ready_speaker(node) != Some(false));
+        nodes.retain(|node| !snapshot.is_speaker_down(node));
         for family in &peer.families {
             let count = peer
                 .next_hops

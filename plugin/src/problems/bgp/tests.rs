@@ -9,7 +9,7 @@ use crate::snapshot::bgp::Bgp;
 use crate::snapshot::fixture::bgp::{
     ROUTED_VIP, advertisement, failed, local, peer, routed, routed_claim, routed_pool, set_sessions,
 };
-use crate::snapshot::fixture::{condition, healthy, merged, pool, state};
+use crate::snapshot::fixture::{condition, healthy, merged, node, pool, state};
 
 fn with_sessions(changes: [Value; 3]) -> Vec<Finding> {
     let mut snapshot = routed(&[]);
@@ -92,6 +92,38 @@ fn reports_each_failure_once_and_before_its_symptoms() {
         reasons(&all(&snapshot, None)),
         ["ConnectionRefused", "NoBGPSession"]
     );
+}
+
+#[test]
+fn names_the_cause_of_a_paused_upgrade_while_the_speaker_runs() {
+    let paused = |is_running, conditions: Value| {
+        let both = routed_pool(json!({"layer2": [{"name": "default"}]}));
+        let owned = routed_claim(json!({"owner": {"node": "n1", "interfaces": ["eth0"]}}));
+        let n1 = merged(node("n1"), json!({"status": {"conditions": conditions}}));
+        let mut snapshot = routed(&[both, owned, n1]);
+        let installation = &mut snapshot.installation;
+        (installation.workloads[1].ready, installation.workloads[1].desired) = (2, 3);
+        (installation.pods[0].is_ready, installation.pods[0].is_running) = (false, is_running);
+        set_sessions(&mut snapshot, [failed("PasswordMissing"), json!({}), json!({})]);
+        all(&snapshot, None)
+    };
+    let ready = || json!([{"type": "Ready", "status": "True"}]);
+    let findings = paused(true, ready());
+    assert_eq!(reasons(&findings), ["PasswordMissing", "PodsNotReady"]);
+    assert!(
+        findings[1]
+            .message
+            .contains("speaker-n1 runs, but waits for a BGP session"),
+        "{findings:?}"
+    );
+
+    for stale in [paused(false, ready()), paused(true, json!([]))] {
+        let found = reasons(&stale);
+        assert!(
+            found.contains(&"OwnerNotReady") && !found.contains(&"PasswordMissing"),
+            "{found:?}"
+        );
+    }
 }
 
 #[test]
