@@ -285,7 +285,10 @@ fn watch_objects(
     );
     let reporter = context.reporter(supervisor);
     let wrap = reporter.clone().pruning(|it| HintedInput::from(Input::Node(it)));
+    let (observer, pruner) = (context.observer.clone(), context.observer.clone());
+    let wrap = move |change| wrap(pruner.prune_nodes(change));
     let project = move |object: Node| {
+        observer.node(&object);
         reporter.set(&object, check_keys(&object));
         node::own_addresses(&object)
     };

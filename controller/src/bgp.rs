@@ -34,8 +34,17 @@ pub(crate) enum BgpChange {
     Advertisements(Change<Option<Selection>>),
     /// The NodeStates.
     Reports(Change<Report>),
-    /// Whether each speaker pod is ready.
-    Pods(Change<bool>),
+    /// The speaker pods.
+    Pods(Change<PodState>),
+}
+
+/// The state of a speaker pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PodState {
+    Ready,
+    /// Its container ran when its kubelet last reported.
+    Unready,
+    Stopped,
 }
 
 /// The part of a NodeState that concerns BGP.
@@ -45,6 +54,8 @@ pub(crate) struct Report {
     pub(crate) pod: Option<String>,
     /// The established sessions.
     pub(crate) sessions: Vec<BgpSession>,
+    /// Whether another session is down, for which a new speaker may stay unready.
+    pub(crate) lacks_session: bool,
 }
 
 /// The dependencies of the watches.
@@ -106,7 +117,7 @@ impl BgpWatches {
         tasks.spawn(follow_dynamic(
             watch,
             kind,
-            is_ready,
+            pod_state,
             BgpChange::Pods,
             sink.clone(),
         ));
@@ -148,10 +159,26 @@ fn pools(advertisement: &DynamicObject) -> Option<Selection> {
 
 fn report(state: &DynamicObject) -> Report {
     let sessions = items(state, "/bgp").filter_map(|session| serde_json::from_value(session.clone()).ok());
+    let (sessions, down): (Vec<_>, Vec<_>) = sessions.partition(BgpSession::is_established);
     let pod = state.data.pointer("/speaker/pod").and_then(Value::as_str);
     Report {
         pod: pod.map(str::to_owned),
-        sessions: sessions.filter(BgpSession::is_established).collect(),
+        sessions,
+        lacks_session: !down.is_empty(),
+    }
+}
+
+fn pod_state(pod: &DynamicObject) -> PodState {
+    if is_ready(pod) {
+        PodState::Ready
+    } else if pod
+        .data
+        .pointer("/status/containerStatuses/0/state/running")
+        .is_some()
+    {
+        PodState::Unready
+    } else {
+        PodState::Stopped
     }
 }
 

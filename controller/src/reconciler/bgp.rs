@@ -1,6 +1,6 @@
 //! Caches the BGP objects: the addresses to exclude from allocation, and the pools that are advertised.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ferrolb_core::bgp::config::Selection;
@@ -10,7 +10,7 @@ use ferrolb_crds::bgp::advertising_nodes;
 use ferrolb_runtime::index::{Index, ObjectKey};
 
 use super::list_wait::ListWait;
-use crate::bgp::{BgpChange, Report};
+use crate::bgp::{BgpChange, PodState, Report};
 
 /// The state of BGP for one IP family of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,9 +19,9 @@ pub(super) enum Coverage {
     Uncovered,
     /// A list is pending or outdated.
     Unknown,
-    /// No ready speaker has a session for it.
+    /// No working speaker has a session for it.
     Down,
-    /// A ready speaker has a session for it.
+    /// A working speaker has a session for it.
     Advertised,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct BgpCache {
     addresses: BTreeSet<IpAddr>,
     advertisements: Index<Option<Selection>>,
     reports: Index<Report>,
-    pods: Index<bool>,
+    pods: Index<PodState>,
 }
 
 impl BgpCache {
@@ -65,7 +65,13 @@ impl BgpCache {
     }
 
     /// The coverage of a pool's addresses that have the family of `address`.
-    pub(super) fn coverage(&self, pool: &str, labels: &Labels, address: IpAddr) -> Coverage {
+    pub(super) fn coverage(
+        &self,
+        pool: &str,
+        labels: &Labels,
+        address: IpAddr,
+        is_node_ready: impl Fn(&ObjectKey) -> bool,
+    ) -> Coverage {
         if self.addresses.is_empty() && self.wait.is_over() {
             return Coverage::Uncovered;
         }
@@ -81,11 +87,21 @@ impl BgpCache {
         if !is_current(&self.reports) || !is_current(&self.pods) {
             return Coverage::Unknown;
         }
-        let ready = self.pods.iter().filter(|(_, is_ready)| **is_ready);
-        let ready: BTreeSet<&str> = ready.map(|(ObjectKey { name, .. }, _)| name.as_str()).collect();
+        let pods = self.pods.iter().map(|(key, state)| (key.name.as_str(), *state));
+        let pods: BTreeMap<&str, PodState> = pods.collect();
         // A NodeState outlives its speaker, and only a pod can tell.
-        let is_live = |report: &Report| report.pod.as_deref().is_none_or(|pod| ready.contains(pod));
-        let reports = self.reports.iter().filter(|(_, report)| is_live(report));
+        let is_live = |node: &ObjectKey, report: &Report| {
+            report.pod.as_deref().is_none_or(|pod| match pods.get(pod) {
+                Some(PodState::Ready) => true,
+                // A speaker that stays unready for one session still serves the others.
+                Some(PodState::Unready) => report.lacks_session && is_node_ready(node),
+                Some(PodState::Stopped) | None => false,
+            })
+        };
+        let reports = self
+            .reports
+            .iter()
+            .filter(|&(node, report)| is_live(node, report));
         let reports = reports.map(|(key, report)| (key.name.as_str(), report.sessions.as_slice()));
         if advertising_nodes(address, &covering, reports).is_empty() {
             Coverage::Down

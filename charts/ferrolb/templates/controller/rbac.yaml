@@ -87,7 +87,7 @@ rules:
 - apiGroups: [apps]
   resources: [daemonsets]
   verbs: [list, watch]
-# A node's BGP sessions count only while its speaker pod is ready.
+# A node's BGP sessions count only while its speaker pod works.
 - apiGroups: [""]
   resources: [pods]
   verbs: [list, watch]

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use ferrolb_core::k8s::selector::Labels;
 use ferrolb_crds::annotation::SERVICE_ANNOUNCED;
+use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_crds::{AddressClaim, AddressPool};
 use ferrolb_runtime::index::{Change, ObjectKey};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use tokio::sync::watch;
 
@@ -24,6 +25,8 @@ pub(super) struct Observed {
     pub(super) services: Conditions,
     /// The labels of the pools, by which BGPAdvertisements select them.
     pub(super) pool_labels: BTreeMap<ObjectKey, Labels>,
+    /// Whether each Node is Ready. The pods of a failed one still look running.
+    pub(super) node_readiness: BTreeMap<ObjectKey, bool>,
     /// Whether speaker DaemonSets exist and have no ready pod; `None` while that is unknown.
     pub(super) speakers_down: Option<bool>,
 }
@@ -57,6 +60,23 @@ impl Observer {
         self.0.send_modify(|observed| {
             observed.pool_labels.insert(key, labels.unwrap_or_default());
         });
+    }
+
+    pub(crate) fn node(&self, node: &Node) {
+        let (key, is_ready) = (
+            ObjectKey::of(&node.metadata),
+            node_info(node, NodeRules::default()).ready,
+        );
+        self.0.send_modify(|observed| {
+            observed.node_readiness.insert(key, is_ready);
+        });
+    }
+
+    /// Forgets the Nodes that a change deletes, and passes it on.
+    pub(crate) fn prune_nodes<V>(&self, change: Change<V>) -> Change<V> {
+        self.0
+            .send_modify(|observed| prune(&mut observed.node_readiness, &change));
+        change
     }
 
     /// Forgets the pools that a change deletes, and passes it on.

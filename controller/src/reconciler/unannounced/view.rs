@@ -25,13 +25,14 @@ pub(super) struct View<'a> {
 impl<'a> View<'a> {
     pub(super) fn new(cache: &'a Cache, observed: &'a Observed) -> Self {
         let (mut coverage, unlabeled) = (BTreeMap::new(), Labels::new());
+        let is_node_ready = |node: &ObjectKey| observed.node_readiness.get(node) == Some(&true);
         for (key, _) in cache.pools.iter() {
             let labels = observed.pool_labels.get(key).unwrap_or(&unlabeled);
             for address in [
                 IpAddr::V4(Ipv4Addr::UNSPECIFIED),
                 IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             ] {
-                let found = cache.bgp.coverage(&key.name, labels, address);
+                let found = cache.bgp.coverage(&key.name, labels, address, is_node_ready);
                 if found != Coverage::Uncovered {
                     coverage.insert((Family::of(address), key.name.as_str()), found);
                 }

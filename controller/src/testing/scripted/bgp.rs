@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::bgp::{BgpChange, BgpWatches};
+use crate::bgp::{BgpChange, BgpWatches, PodState};
 
 const PEERS: &str = "GET /apis/ferrolb.io/v1alpha1/bgppeers";
 const ADVERTISEMENTS: &str = "GET /apis/ferrolb.io/v1alpha1/bgpadvertisements";
@@ -118,7 +118,11 @@ async fn lists_advertisements_sessions_and_pods_for_a_peer() {
     let pods = ["True", "False"].map(|status| {
         let conditions =
             json!([{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": status}]);
-        mk_object(status, json!({"status": {"conditions": conditions}}))
+        let containers = json!([{"state": {"running": {}}}]);
+        mk_object(
+            status,
+            json!({"status": {"conditions": conditions, "containerStatuses": containers}}),
+        )
     });
     // The delays order the lists, and hold back the watches, which get the same answers.
     let late = |seconds, items: &[Value]| Answer::Late(Duration::from_secs(seconds), mk_list(items));
@@ -146,12 +150,16 @@ async fn lists_advertisements_sessions_and_pods_for_a_peer() {
     assert_eq!(found["n1"].pod.as_deref(), Some("True"));
     let names: Vec<&str> = found["n1"].sessions.iter().map(|it| it.peer.as_str()).collect();
     assert_eq!(names, ["Established"]);
+    assert!(found["n1"].lacks_session);
 
     let BgpChange::Pods(change) = next(&mut changes).await else {
         panic!("not the pods");
     };
     let found = listed(change);
-    assert_eq!((found["True"], found["False"]), (true, false));
+    assert_eq!(
+        (found["True"], found["False"]),
+        (PodState::Ready, PodState::Unready)
+    );
 }
 
 #[tokio::test(start_paused = true)]

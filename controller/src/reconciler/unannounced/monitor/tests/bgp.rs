@@ -10,7 +10,7 @@ use ferrolb_runtime::index::{Change, ObjectKey};
 use serde_json::{Value, json};
 
 use super::{Cluster, NOTHING, VIP, owned, reported};
-use crate::bgp::{BgpChange, Report};
+use crate::bgp::{BgpChange, PodState, Report};
 use crate::reconciler::bgp::BgpCache;
 
 const DOWN: [&str; 2] = ["192.0.2.1 [NoBGPSession]", "web [NoBGPSession] NoBGPSession"];
@@ -69,6 +69,10 @@ impl Cluster {
     }
 
     fn set_session(&mut self, pod: Option<&str>, family: &str) {
+        self.set_report(pod, family, false);
+    }
+
+    fn set_report(&mut self, pod: Option<&str>, family: &str, lacks_session: bool) {
         let sessions = json!([{
             "peer": "router", "address": "192.0.2.254", "state": "Established", "families": [family], "routes": 1,
             "advertisements": ["routed"],
@@ -76,12 +80,18 @@ impl Cluster {
         let report = Report {
             pod: pod.map(str::to_owned),
             sessions: serde_json::from_value(sessions).unwrap(),
+            lacks_session,
         };
         self.cache.bgp.absorb(BgpChange::Reports(mk_list("n1", report)));
     }
 
     fn set_pod(&mut self, name: &str, is_ready: bool) {
-        self.cache.bgp.absorb(BgpChange::Pods(mk_list(name, is_ready)));
+        let state = if is_ready {
+            PodState::Ready
+        } else {
+            PodState::Unready
+        };
+        self.cache.bgp.absorb(BgpChange::Pods(mk_list(name, state)));
     }
 }
 
@@ -116,6 +126,31 @@ fn a_session_counts_only_while_its_pod_is_ready() {
         assert_eq!(cluster.run(60), DOWN);
         cluster.set_session(None, "IPv4");
         assert_eq!(cluster.run(60), RECOVERED, "a speaker outside a pod is trusted");
+    }
+}
+
+#[test]
+fn a_speaker_that_is_unready_for_one_session_serves_the_others_while_it_runs() {
+    for (state, node_ready, lacks_session, expected) in [
+        (PodState::Unready, "True", true, &NOTHING[..]),
+        (PodState::Unready, "True", false, &DOWN[..]),
+        (PodState::Unready, "Unknown", true, &DOWN[..]),
+        (PodState::Stopped, "True", true, &DOWN[..]),
+    ] {
+        let mut cluster = Cluster::advertising(&[], json!({}));
+        let conditions = json!([{"type": "Ready", "status": node_ready}]);
+        let node = json!({"metadata": {"name": "n1"}, "status": {"conditions": conditions}});
+        cluster.observer.node(&serde_json::from_value(node).unwrap());
+        cluster.set_report(Some("speaker"), "IPv4", lacks_session);
+        cluster
+            .cache
+            .bgp
+            .absorb(BgpChange::Pods(mk_list("speaker", state)));
+        assert_eq!(
+            cluster.run(60),
+            expected,
+            "{state:?} {node_ready} {lacks_session}"
+        );
     }
 }
 
