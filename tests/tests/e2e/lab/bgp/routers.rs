@@ -7,6 +7,7 @@
 //! | `far` | the client behind the router | multihop eBGP, with `n1` only |
 
 mod failures;
+mod paused_upgrade;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -70,6 +71,8 @@ async fn frr_and_bird_learn_the_routes_and_failures_are_named() -> Result<()> {
         routers.wait_learned(&lab).await?;
         wait_announced_condition(&lab, None).await?;
         routers.check_bfd(&lab).await?;
+        routers.wait_learned(&lab).await?;
+        paused_upgrade::check(&lab, &routers.edge).await?;
         routers.wait_learned(&lab).await?;
         drop(routers.far);
         failures::check(&lab).await?;
