@@ -21,6 +21,7 @@ use crate::snapshot::{self, Snapshot};
 pub(crate) struct Routing<'a> {
     snapshot: &'a Snapshot,
     advertisers: BTreeMap<IpAddr, BTreeSet<&'a str>>,
+    without_endpoints: BTreeSet<IpAddr>,
 }
 
 /// How BGP advertises an address.
@@ -40,6 +41,7 @@ impl<'a> Routing<'a> {
             return Self {
                 snapshot,
                 advertisers,
+                without_endpoints: BTreeSet::new(),
             };
         }
         let (config, placement) = (host_routes(snapshot), Placement::planned(snapshot));
@@ -66,10 +68,19 @@ impl<'a> Routing<'a> {
                 advertisers.entry(prefix.addr()).or_default().insert(node);
             }
         }
+        let addresses = snapshot.claims.keys().copied();
         Self {
             snapshot,
             advertisers,
+            without_endpoints: addresses
+                .filter(|it| placement.cluster_state().lacks_endpoints(*it))
+                .collect(),
         }
+    }
+
+    /// Whether the speakers withhold an address because its Services have no endpoints.
+    pub(crate) fn lacks_endpoints(&self, address: IpAddr) -> bool {
+        self.without_endpoints.contains(&address)
     }
 
     /// `None` unless BGP covers the address.

@@ -177,7 +177,8 @@ impl<'a> Planner<'a> {
                 claim,
                 host: host.and_then(|address| self.cluster.node_with_address(*address)),
             };
-            (!claim.holders.is_empty()).then_some(Vip { eligibility, exports })
+            // Unlike on layer 2, the router may have another route to the address, as with anycast.
+            (!self.cluster.lacks_endpoints(vip)).then_some(Vip { eligibility, exports })
         })
     }
 

@@ -171,6 +171,17 @@ impl ClusterState {
         self.hosts_in(Family::of(vip), service)
     }
 
+    /// Whether all holders of a VIP are known to have no endpoint. That is known only under traffic policy Local.
+    pub fn lacks_endpoints(&self, vip: IpAddr) -> bool {
+        let lacks = |holder: &HolderInfo| {
+            holder.traffic_policy == TrafficPolicy::Local
+                && self.hosts_of(&holder.service, vip).is_some_and(Hosts::is_empty)
+        };
+        self.claims
+            .get(&vip)
+            .is_none_or(|claim| claim.holders.iter().all(lacks))
+    }
+
     /// [`Self::hosts_of`] for an IP family.
     pub fn hosts_in(&self, family: Family, service: &ServiceKey) -> Option<&Hosts> {
         self.local_endpoints.get(&family)?.get(service)

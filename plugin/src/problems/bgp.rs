@@ -65,9 +65,10 @@ pub(crate) fn around(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
     findings
 }
 
-/// Reports a BGP-only address that all nodes with a session withhold. `of_claim` reports one without any session.
+/// Reports a BGP-only address that all nodes with a session withhold. `of_claim` reports one without any session,
+/// and `NoEndpoints` one without pods.
 pub(crate) fn of_route(snapshot: &Snapshot, routing: &Routing<'_>, address: IpAddr) -> Option<Finding> {
-    if !snapshot.is_bgp_only(address) {
+    if !snapshot.is_bgp_only(address) || routing.lacks_endpoints(address) {
         return None;
     }
     let connected = snapshot.connected_nodes(address)?;

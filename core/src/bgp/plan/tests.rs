@@ -169,7 +169,23 @@ fn a_node_out_of_service_is_the_last_resort() {
 fn policy_local_needs_an_endpoint() {
     check_advertisers(&[
         (|it| it.make_local(vip(0), &[(0, Ready), (2, Ready)]), &[0, 2]),
-        (|it| it.make_local(vip(0), &[]), &[0, 1, 2]),
+        (|it| it.make_local(vip(0), &[]), &[]),
+        (
+            |it| {
+                it.make_local(vip(0), &[]);
+                it.cluster.local_endpoints.clear();
+            },
+            &[0, 1, 2],
+        ),
+        (
+            |it| {
+                it.make_local(vip(0), &[]);
+                let mut sharing = it.claim(vip(0)).holders[0].clone();
+                sharing.service = mk_service(vip(9));
+                it.claim(vip(0)).holders.push(sharing);
+            },
+            &[0, 1, 2],
+        ),
         (|it| it.make_local(vip(0), &[(0, Terminating), (1, Ready)]), &[1]),
         (
             |it| {

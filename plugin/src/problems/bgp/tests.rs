@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use super::next_hops;
 use crate::finding::{Finding, Severity, reasons};
 use crate::problems::all;
+use crate::routing::Routing;
 use crate::snapshot::Snapshot;
 use crate::snapshot::bgp::Bgp;
 use crate::snapshot::fixture::bgp::{
@@ -153,6 +154,21 @@ fn reports_an_address_whose_only_endpoint_is_on_a_node_without_a_session() {
         reasons(&all(&snapshot, None)),
         ["ConnectionRefused", "NoLocalEndpoint"]
     );
+}
+
+#[test]
+fn a_service_without_pods_has_no_route_and_only_one_finding() {
+    let mut snapshot = routed(&[]);
+    local(&mut snapshot);
+    let slices = snapshot
+        .slices
+        .iter_mut()
+        .flat_map(|it| it.values_mut())
+        .flatten();
+    slices.for_each(|slice| slice.endpoints.clear());
+    let route = Routing::of(&snapshot).route(ROUTED_VIP.parse().unwrap());
+    assert_eq!(route.unwrap().nodes, Some(Vec::new()));
+    assert_eq!(reasons(&all(&snapshot, None)), ["NoEndpoints"]);
 }
 
 #[test]
