@@ -1,6 +1,7 @@
 //! The `NodeState` resource: what a node's speaker knows about its node.
 //!
-//! No component announces or allocates by it. It holds no timestamps or counters, so equal states give equal objects.
+//! Announcements and allocations do not depend on it. A starting speaker's readiness does, through the BGP sessions.
+//! It holds no timestamps or counters, so equal states give equal objects.
 //! Reasons and paths are strings, so that a reader accepts those of a later release.
 
 #![allow(

@@ -172,6 +172,7 @@ impl ClusterState {
     }
 
     /// Whether all holders of a VIP are known to have no endpoint. That is known only under traffic policy Local.
+    /// Also true for a VIP without holders.
     pub fn lacks_endpoints(&self, vip: IpAddr) -> bool {
         let lacks = |holder: &HolderInfo| {
             holder.traffic_policy == TrafficPolicy::Local

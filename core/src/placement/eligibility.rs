@@ -8,7 +8,8 @@
 //!
 //! Traffic policy Local requires a local endpoint, because proxies without one drop the traffic. If the
 //! Service has no endpoints at all, any node is eligible, so that clients get a fast rejection instead of a
-//! timeout. A terminating endpoint suffices until a live member has a ready one.
+//! timeout; BGP withdraws such a route before it checks eligibility. A terminating endpoint suffices until a
+//! live member has a ready one.
 
 use std::net::IpAddr;
 

@@ -17,8 +17,8 @@ spec:
     matchLabels:
       app.kubernetes.io/name: ferrolb
       app.kubernetes.io/component: speaker
-  # One node at a time: a speaker is Ready once it has joined and synced, and only then may the next
-  # one hand its addresses over.
+  # One node at a time: a speaker is Ready once it has joined, synced and restored its BGP sessions, and
+  # only then may the next one hand its addresses over.
   updateStrategy:
     {{- with .Values.speaker.updateStrategy }}
     {{- toYaml . | nindent 4 }}

@@ -34,7 +34,7 @@ pub(super) struct Startup {
     pub(super) node: NodeName,
     pub(super) node_states: Api<NodeState>,
     pub(super) guard: Guard,
-    /// Its first change tells the peers.
+    /// The peers are known after its first change.
     pub(super) snapshot: watch::Receiver<Arc<Snapshot>>,
     pub(super) statuses: watch::Receiver<Statuses>,
     /// Not a receiver, which would make the protocol thread update it without BGP too.
@@ -105,7 +105,7 @@ impl Startup {
         peers.iter().any(|peer| self.is_pending(peer))
     }
 
-    /// Whether a peer selects this node, and lacks its routes.
+    /// Whether a peer selects this node, and has not been sent all routes yet.
     fn is_pending(&self, peer: &str) -> bool {
         let is_synced = self.statuses.borrow().get(peer).is_some_and(|it| it.is_synced);
         !is_synced && self.snapshot.borrow().targets.contains_key(peer)
