@@ -101,7 +101,9 @@ fn next_step<'a>(objects: &'a Value, name: &str, skipped: &[String]) -> Step<'a>
     };
     let mut pods = find("Pod", owner);
     let is_observed = number(set, "/status/observedGeneration") == number(set, "/metadata/generation");
-    let is_complete = pods.len() as u64 >= number(set, "/status/desiredNumberScheduled").unwrap_or_default();
+    // A skipped node's pod counts as misscheduled if it does not tolerate that node's taints.
+    let counts = ["/status/desiredNumberScheduled", "/status/numberMisscheduled"].into_iter();
+    let is_complete = pods.len() as u64 >= counts.filter_map(|count| number(set, count)).sum();
     pods.retain(|pod| !skipped.iter().any(|node| node == text(pod, "/spec/nodeName")));
     let are_available = pods
         .iter()
@@ -120,7 +122,7 @@ mod tests {
 
     use super::*;
 
-    /// A DaemonSet at generation 2 for three nodes. Each pod is written as `NODE HASH STATE`.
+    /// A DaemonSet at generation 2. Each pod is written as `NODE HASH STATE`.
     fn objects(observed: u64, pods: &[&str]) -> Value {
         let owned = |kind: &str, name: &str, hash: &str| {
             json!({"kind": kind, "metadata": {
@@ -132,7 +134,7 @@ mod tests {
         let mut items = vec![json!({
             "kind": "DaemonSet",
             "metadata": {"name": "speaker", "generation": 2},
-            "status": {"observedGeneration": observed, "desiredNumberScheduled": 3},
+            "status": {"observedGeneration": observed},
         })];
         for (revision, hash) in [(2, "new"), (1, "old")] {
             let mut item = owned("ControllerRevision", hash, hash);
@@ -166,8 +168,12 @@ mod tests {
             (2, vec!["n1 new ready", "n2 old ready", down], Step::Replace("n2")),
             (2, vec!["n1 new ready", "n2 new ready", down], Step::Done),
         ] {
-            let objects = objects(observed, &pods);
-            assert_eq!(next_step(&objects, "speaker", &skipped), step, "{pods:?}");
+            for (desired, misscheduled) in [(3, 0), (2, 1)] {
+                let mut objects = objects(observed, &pods);
+                objects["items"][0]["status"]["desiredNumberScheduled"] = json!(desired);
+                objects["items"][0]["status"]["numberMisscheduled"] = json!(misscheduled);
+                assert_eq!(next_step(&objects, "speaker", &skipped), step, "{pods:?}");
+            }
         }
     }
 
