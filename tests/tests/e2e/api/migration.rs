@@ -185,6 +185,11 @@ async fn bgp_does_not_fail_the_cut_over_of_layer2_pools() -> Result<()> {
     plugin.expect(cut_over, 0, &remaining)?;
     let peer = Api::<BGPPeer>::all(lab.client()).get_opt("edge").await?;
     ensure!(peer.is_none(), "both products would connect");
+
+    lab.kubectl(["-n", "metallb-system", "delete", "pod", "speaker"])?;
+    plugin.expect(cut_over, 0, &["No node has a session"])?;
+    lab.apply(&speaker_pod().to_string())?;
+    plugin.expect(cut_over, 1, &["(BothConnect)"])?;
     Ok(())
 }
 
@@ -207,11 +212,7 @@ async fn install_metallb_with_bgp(lab: &Lab) -> Result<String> {
     lab.create_namespace("metallb-system").await?;
     lab.create_namespace(chart::NAMESPACE).await?;
     let sample = std::fs::read_to_string(chart::source().join("tests/samples/metallb/bgp.yaml"))?;
-    let speaker = json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "speaker", "namespace": "metallb-system"},
-        "spec": {"containers": [{"name": "speaker", "image": "metallb/speaker"}], "nodeSelector": {"no": "node"}},
-    });
-    let manifests = format!("{sample}---\n{speaker}\n");
+    let manifests = format!("{sample}---\n{}\n", speaker_pod());
     eventually(RECONCILE, "MetalLB's CRDs are served", async || {
         lab.apply(&manifests)
     })
@@ -222,6 +223,13 @@ async fn install_metallb_with_bgp(lab: &Lab) -> Result<String> {
         .change_status("web", status)
         .await?;
     Ok(sample)
+}
+
+fn speaker_pod() -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "speaker", "namespace": "metallb-system"},
+        "spec": {"containers": [{"name": "speaker", "image": "metallb/speaker"}], "nodeSelector": {"no": "node"}},
+    })
 }
 
 fn crd(kind: &str, plural: &str, version: &str) -> Value {

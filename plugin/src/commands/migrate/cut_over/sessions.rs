@@ -105,12 +105,16 @@ impl Sessions {
         for advertisement in &bgp.advertisements {
             apply(client, &advertisement.manifest, false).await?;
         }
-        if matches!(self.speakers, Speakers::Stopped | Speakers::Absent) {
+        if self.creates_peers() {
             for peer in &bgp.peers {
                 apply(client, &peer.manifest, false).await?;
             }
         }
         Ok(())
+    }
+
+    const fn creates_peers(&self) -> bool {
+        matches!(self.speakers, Speakers::Stopped | Speakers::Absent)
     }
 
     /// Reports the next step, or waits for the routes. The pools must exist, and be in the snapshot.
@@ -121,7 +125,9 @@ impl Sessions {
         migration: &mut Migration,
         wait: Wait,
     ) -> Result<()> {
-        let layer2 = layer2_suffices(migration).then(|| migration.conclusion.clone());
+        // Once FerroLB has peers, a failure costs routes.
+        let has_peers = self.creates_peers() || !self.existing.is_empty();
+        let layer2 = (layer2_suffices(migration) && !has_peers).then(|| migration.conclusion.clone());
         self.hand_over(client, snapshot, migration, wait).await?;
         if let Some(layer2) = layer2
             && has_errors(&migration.findings)
