@@ -231,8 +231,14 @@ fn finds_objects_without_effect() {
 
 #[test]
 fn reports_a_misspelled_peer_before_its_symptoms() {
-    let mut snapshot = routed(&[advertisement(json!({"peers": ["typo"]}))]);
-    assert_eq!(all(&snapshot, None)[0].severity, Severity::Warning);
+    let misspelled = advertisement(json!({"peers": ["typo"]}));
+    let spare = merged(misspelled.clone(), json!({"metadata": {"name": "spare"}}));
+    let findings = all(&routed(&[spare]), None);
+    assert_eq!(
+        (reasons(&findings), findings[0].severity),
+        (vec!["BGPPeerNotFound"], Severity::Warning)
+    );
+    let mut snapshot = routed(&[misspelled]);
     let withdrawn = json!({"routes": 0, "advertisements": []});
     set_sessions(&mut snapshot, [withdrawn.clone(), withdrawn.clone(), withdrawn]);
     assert_eq!(

@@ -58,7 +58,7 @@ fn converts_pools_and_advertisements_with_all_selectors() {
     );
     assert_eq!(
         reasons(&migrate(RESOURCES).unwrap().findings),
-        ["NotCarriedOver", "NotAdvertised", "AddressesUnknown"]
+        ["NotAdvertised", "NotCarriedOver", "AddressesUnknown"]
     );
 }
 
