@@ -21,10 +21,10 @@ pub(super) async fn check(lab: &Lab, edge: &Router) -> Result<()> {
     lab.kubectl(["-n", NAMESPACE, "delete", "secret", PASSWORDS_SECRET])?;
     wait_error(lab, "n1", "edge", "PasswordMissing").await?;
 
+    let before = count_pauses(n2)?;
     n2.term_speaker().await?;
     let last = wait_session(lab, "n2", "edge", |_| true).await?;
     ensure!(last.is_established(), "the stopping speaker wrote {last:?}");
-    let before = count_pauses(n2)?;
     n2.start_speaker()?;
     // The event follows the 5 s that every session gets.
     eventually(SETTLING, "n2 logs that it stays unready", async || {
