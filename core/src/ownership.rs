@@ -136,6 +136,10 @@ impl Ownership {
         }
     }
 
+    pub(crate) const fn trust_requested_moves(&mut self) {
+        self.handovers.trust_requests();
+    }
+
     /// Handles a membership event. Duplicates and events about replaced instances have no effect.
     ///
     /// `boot` is the one in the gossip envelope. It does not change when membership renews a SWIM identity.

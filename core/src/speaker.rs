@@ -100,6 +100,12 @@ impl Speaker {
         }
     }
 
+    /// Accepts the offer of a requested move even if this speaker's cluster state lacks the request. This is for
+    /// groups without an API server, in which only the owner knows of a request.
+    pub const fn trust_requested_moves(&mut self) {
+        self.ownership.trust_requested_moves();
+    }
+
     /// The membership state, for status and metrics.
     pub const fn membership(&self) -> &Membership {
         &self.membership

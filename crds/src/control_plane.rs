@@ -72,6 +72,12 @@ pub enum Fault {
     GossipKeyMismatch,
     /// The kernel rejected the nftables rules.
     DeliveryFailed,
+    /// The local API server accepts neither an anonymous readiness check nor a token.
+    ReadinessUnknown,
+    /// The local API server does not listen on the node's address in the VIP's family.
+    ApiServerNotListening,
+    /// During a takeover, another program listens on the VIP, on a port that does not lead to the API server.
+    PortNotMapped,
 }
 
 /// Parses one address.
@@ -121,6 +127,9 @@ impl Fault {
         Self::CertificateMismatch,
         Self::GossipKeyMismatch,
         Self::DeliveryFailed,
+        Self::ReadinessUnknown,
+        Self::ApiServerNotListening,
+        Self::PortNotMapped,
     ];
 
     /// The stable reason code.
@@ -173,6 +182,26 @@ impl Fault {
                 "DeliveryFailed",
                 "The kernel rejected the nftables rules for the control plane address, so other nodes are preferred.",
                 "Check that the kernel has nftables with NAT and reject. The pod's log has the error.",
+            ),
+            Self::ReadinessUnknown => (
+                "ReadinessUnknown",
+                "The node's API server refuses the readiness check, so the address can stay with an API server that \
+                 accepts connections but cannot serve.",
+                "On k3s, RKE2 and Talos, print the manifest with --daemonset, which gives the pods a token. Otherwise \
+                 allow anonymous access to /readyz.",
+            ),
+            Self::ApiServerNotListening => (
+                "ApiServerNotListening",
+                "The node's API server listens on only one IP family, so the node cannot serve the control plane \
+                 address of the other.",
+                "Set the API server's --bind-address to ::, or remove that address from the manifest.",
+            ),
+            Self::PortNotMapped => (
+                "PortNotMapped",
+                "Another program, such as HAProxy, listens on the control plane address itself. Its port would stop \
+                 working when the address leaves the interface.",
+                "If that port leads to the API servers, pass it as --endpoint-port. Otherwise let the program listen \
+                 on all addresses. The pod's log names the port. Keep kube-vip or keepalived running until then.",
             ),
         }
     }

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use ferrolb_core::k8s::node::Boot;
 use ferrolb_core::membership::{Config, Detection, Keys};
-use ferrolb_core::ownership::Timing;
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_runtime::clock;
 use ferrolb_runtime::shutdown::Shutdown;
@@ -41,7 +40,7 @@ use crate::gossip::Gossip;
 use crate::mailbox::Mailbox;
 use crate::netlink::InterfacesWatch;
 use crate::observations::Observations;
-use crate::source::{ApiState, Ask, Members, Reports};
+use crate::source::{ApiState, Ask, Members, Reports, Role};
 use crate::timer::Timer;
 use crate::watchdog::Watchdog;
 use address::Addresses;
@@ -61,7 +60,7 @@ const BOOT_ENTROPY_BITS: u32 = 20;
 pub(crate) struct Ports {
     pub(crate) keys: watch::Receiver<Keys>,
     pub(crate) detection: Detection,
-    pub(crate) timing: Timing,
+    pub(crate) role: Role,
     pub(crate) watchdog: Watchdog,
     pub(crate) timer: Timer,
     pub(crate) addresses: Addresses,

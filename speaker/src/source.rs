@@ -12,10 +12,11 @@ use ferrolb_core::bgp::plan::Speakers;
 use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address_set::AddressSet;
-use ferrolb_core::net::interface::MacAddress;
+use ferrolb_core::net::interface::{Interface, MacAddress};
 use ferrolb_core::ownership::{NamedOwner, Ownership, Timing};
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::reason::MoveReason;
+use ferrolb_core::responder::plan::Plan;
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::shutdown::Shutdown;
 use futures::future::BoxFuture;
@@ -78,6 +79,7 @@ pub(crate) struct SourcePorts {
     pub(crate) observations: Mailbox<Observations>,
     pub(crate) state_requests: mpsc::Receiver<Ask>,
     pub(crate) interfaces: InterfacesWatch,
+    pub(crate) plan: watch::Receiver<Arc<Plan>>,
     pub(crate) answering: watch::Receiver<Answering>,
     /// Updated only while it has a receiver.
     pub(crate) members: watch::Sender<Members>,
@@ -105,6 +107,8 @@ pub struct ApiState {
 pub(crate) struct Members {
     /// Empty until this speaker has synced.
     pub(crate) speakers: Speakers,
+    /// The interfaces of all live peers, including those that are starting.
+    pub(crate) interfaces: BTreeMap<NodeName, Vec<Interface>>,
     /// This speaker writes the diagnoses of unowned VIPs.
     pub(crate) is_reporter: bool,
 }
@@ -113,13 +117,19 @@ impl Members {
     /// Returns whether anything changed. This runs at every turn, so it allocates only then.
     pub(crate) fn follow(&mut self, ownership: &Ownership) -> bool {
         let is_known = |(node, is_healthy): (&NodeName, bool)| self.speakers.get(node) == Some(&is_healthy);
+        let interfaces = self.interfaces.iter().map(|(node, own)| (node, own.as_slice()));
         let is_current = self.is_reporter == ownership.is_reporter()
+            && ownership.peer_interfaces().eq(interfaces)
             && ownership.speakers().count() == self.speakers.len()
             && ownership.speakers().all(is_known);
         if !is_current {
             let speakers = ownership.speakers();
             self.speakers = speakers
                 .map(|(node, is_healthy)| (node.clone(), is_healthy))
+                .collect();
+            let interfaces = ownership.peer_interfaces();
+            self.interfaces = interfaces
+                .map(|(node, own)| (node.clone(), own.to_vec()))
                 .collect();
             self.is_reporter = ownership.is_reporter();
         }

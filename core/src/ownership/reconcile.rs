@@ -346,7 +346,9 @@ impl Ownership {
             let has_other_owner = self.winner(vip).is_some_and(|winner| is_third(&winner.node));
             if is_duplicate
                 || has_other_owner
-                || !handover::is_justified(offer, from, &self.vips, self.candidates(vip))
+                || !self
+                    .handovers
+                    .is_justified(offer, from, &self.vips, self.candidates(vip))
             {
                 // Not refused: this node's view may catch up while the offer is retransmitted.
                 continue;

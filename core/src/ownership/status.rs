@@ -15,7 +15,7 @@ use super::vip::history::History;
 use super::vip::owned::Owned;
 use super::wire::message::Stage;
 use crate::k8s::node::NodeName;
-use crate::net::interface::{IfIndex, MacAddress};
+use crate::net::interface::{IfIndex, Interface, MacAddress};
 use crate::placement::cluster_state::ClusterState;
 use crate::placement::eligibility::out_of_service;
 use crate::placement::record::Record;
@@ -185,6 +185,12 @@ impl Ownership {
     /// Whether this is the speaker that writes [`Diagnoses`](super::Diagnoses) to the claims.
     pub fn is_reporter(&self) -> bool {
         diagnosis::is_reporter(self)
+    }
+
+    /// The interfaces that each live peer has published, with their subnets and, as host prefixes, their addresses.
+    pub fn peer_interfaces(&self) -> impl Iterator<Item = (&NodeName, &[Interface])> {
+        let profiles = self.peers.profiles();
+        profiles.map(|(node, profile)| (node, profile.interfaces.as_slice()))
     }
 
     /// The MAC addresses that a peer has published.

@@ -101,6 +101,7 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
         observations: observations.clone(),
         state_requests: api_asks,
         interfaces: interfaces_watch.clone(),
+        plan: plan.subscribe(),
         answering: announcer.answering(),
         members: members.clone(),
         handover_delay: parts.handover_delay,
@@ -114,7 +115,7 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
     let protocol = protocol::Ports {
         keys: parts.keys,
         detection,
-        timing: S::ROLE.timing(),
+        role: S::ROLE,
         watchdog,
         timer: parts.timer,
         addresses: Addresses {

@@ -28,7 +28,7 @@ use crate::announcer::{ObservedHosts, Seen};
 use crate::gossip::Sent;
 use crate::netlink::neighbors::Neighbors;
 use crate::observations::Sample;
-use crate::source::{ApiState, Ask};
+use crate::source::{ApiState, Ask, Role};
 use crate::watchdog::StallDetector;
 
 /// Minimum time between claim status reports.
@@ -97,9 +97,14 @@ impl<'a> Driver<'a> {
         reporter: &'a mut Reporter,
         config: Config,
     ) -> Self {
+        let advertised = config.advertise;
+        let mut speaker = Speaker::with_timing(config, ports.detection, ports.role.timing(), now());
+        if ports.role == Role::ControlPlane {
+            speaker.trust_requested_moves();
+        }
         Self {
-            advertised: config.advertise,
-            speaker: Speaker::with_timing(config, ports.detection, ports.timing, now()),
+            advertised,
+            speaker,
             stalls: StallDetector::new(ports.watchdog.clone()),
             telemetry: Telemetry::new(ports.metrics.clone()),
             observer: Observer::default(),

@@ -41,6 +41,8 @@ const REBALANCE_IDLE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Handovers {
     queued: BTreeSet<IpAddr>,
     offered: BTreeSet<IpAddr>,
+    /// See [`Speaker::trust_requested_moves`](crate::speaker::Speaker::trust_requested_moves).
+    trusts_requests: bool,
 }
 
 /// The owner's next step after a failed offer.
@@ -54,6 +56,31 @@ pub(crate) enum Recovery {
 }
 
 impl Handovers {
+    pub(crate) const fn trust_requests(&mut self) {
+        self.trusts_requests = true;
+    }
+
+    /// Whether the reason for an offer also holds in this node's view.
+    pub(crate) fn is_justified(
+        &self,
+        offer: &Offer,
+        from: &NodeName,
+        vips: &Vips,
+        view: Candidates<'_>,
+    ) -> bool {
+        match offer.reason {
+            MoveReason::Requested if self.trusts_requests => true,
+            MoveReason::Preferred | MoveReason::Requested => {
+                view.preference(offer.vip, view.local()) > view.preference(offer.vip, from)
+            }
+            MoveReason::Rebalanced => {
+                let own = vips.all_owned().len();
+                own < view.peers().load(own).of(from)
+            }
+            _ => true,
+        }
+    }
+
     pub(crate) fn offers<'a>(&'a self, vips: &'a Vips) -> impl Iterator<Item = (IpAddr, &'a PendingOffer)> {
         self.offered
             .iter()
@@ -284,20 +311,6 @@ pub(crate) fn review_request(
             false => offer.deadline.min(now + timers.timing().offer),
         };
         timers.requeue_at(offer.deadline, vip);
-    }
-}
-
-/// Whether the reason for an offer also holds in this node's view.
-pub(crate) fn is_justified(offer: &Offer, from: &NodeName, vips: &Vips, candidates: Candidates<'_>) -> bool {
-    match offer.reason {
-        MoveReason::Preferred | MoveReason::Requested => {
-            candidates.preference(offer.vip, candidates.local()) > candidates.preference(offer.vip, from)
-        }
-        MoveReason::Rebalanced => {
-            let own = vips.all_owned().len();
-            own < candidates.peers().load(own).of(from)
-        }
-        _ => true,
     }
 }
 

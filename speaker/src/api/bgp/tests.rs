@@ -123,6 +123,7 @@ impl Fixture {
             observations: Mailbox::new(),
             state_requests: mpsc::channel(1).1,
             interfaces: watch::channel(None).1,
+            plan: watch::Sender::default().subscribe(),
             answering: watch::channel(BTreeMap::new()).1,
             members: watch::Sender::default(),
             handover_delay: watch::Sender::default(),

@@ -52,7 +52,7 @@ impl Fixture {
             statuses: fixture.statuses.subscribe(),
             members: watch::Sender::new(Members {
                 speakers: [("n1".into(), true), ("n2".into(), true)].into(),
-                is_reporter: false,
+                ..Members::default()
             }),
         };
         tokio::spawn(startup.run());
