@@ -2,7 +2,6 @@
 
 mod command;
 mod conntrack;
-mod field;
 mod host;
 mod packet;
 mod set;
@@ -15,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use ferrolb_core::net::address::Family;
-use netlink_packet_netfilter::NetfilterProtoFamily;
+use ferrolb_runtime::netfilter;
 use tracing::info;
 
 use self::command::Scope;
@@ -102,7 +101,7 @@ impl Kernel {
             .steering
             .keys_expiring(set, set::SAMPLE_TIMEOUT - Duration::from_secs(1));
         keys.iter()
-            .filter_map(|key| set::flow(self.family, key))
+            .filter_map(|key| set::flow(table_family(self.family), key))
             .collect()
     }
 }
@@ -196,9 +195,9 @@ impl Backend for Kernel {
     }
 }
 
-const fn protocol_family(family: Family) -> NetfilterProtoFamily {
+const fn table_family(family: Family) -> netfilter::Family {
     match family {
-        Family::V4 => NetfilterProtoFamily::IPv4,
-        Family::V6 => NetfilterProtoFamily::IPv6,
+        Family::V4 => netfilter::Family::V4,
+        Family::V6 => netfilter::Family::V6,
     }
 }

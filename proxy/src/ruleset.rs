@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ferrolb_core::net::address::claim_name;
+pub(crate) use ferrolb_runtime::netfilter::program::Forwarding;
 use ipnet::IpNet;
 
 use crate::probe::{Checkpoint, ProbeKind};
@@ -68,15 +69,6 @@ impl Role {
             Self::Ingress => &[],
         }
     }
-}
-
-/// How the kernel sends a packet to a next hop of our choice after conntrack has seen it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Forwarding {
-    /// nftables' `dup`.
-    Dup,
-    /// The xtables target that does the same, for kernels without `nft_dup`. Its next hop is a constant.
-    Tee,
 }
 
 /// Why a peer forwarded a packet. A packet only ever moves to a later phase.

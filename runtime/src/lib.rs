@@ -19,6 +19,7 @@ pub mod logging;
 // Not part of the stable API.
 #[cfg(feature = "netfilter")]
 #[doc(hidden)]
+#[allow(missing_docs, reason = "the names are those of nftables")]
 pub mod netfilter;
 pub mod parsed;
 pub mod readiness;

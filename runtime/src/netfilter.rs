@@ -1,11 +1,23 @@
-//! A netfilter netlink socket, and helpers for nftables expressions. The kernel handles a request within the system
-//! call, so nothing here waits.
+//! A netfilter netlink socket, and the encoders for nftables rules, sets and raw packets. The kernel handles a request
+//! within the system call, so nothing here waits.
+
+mod field;
+pub mod packet;
+pub mod program;
+pub mod set_types;
 
 use std::io;
 use std::net::IpAddr;
+use std::time::Duration;
 
-use netlink_packet_core::{DefaultNla, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload};
-use netlink_packet_netfilter::nftables::{Expressions, Register};
+use netlink_packet_core::{
+    DefaultNla, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload,
+};
+use netlink_packet_netfilter::NetfilterMessageInner::NfTables;
+use netlink_packet_netfilter::nftables::{
+    DataAttribute, Expressions, GenAttribute, GenMessage, ListAttribute, NfTablesMessage as Message,
+    Register, SetElementAttribute, SetElementList, SetElementMessage,
+};
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -13,8 +25,40 @@ use netlink_packet_netfilter::{
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use nix::sys::socket::{setsockopt, sockopt};
 
+pub use self::field::Field;
+
 /// The largest datagram that the kernel sends.
 const RECEIVE_BYTES: usize = 32 * 1024;
+
+/// The IP version of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Family {
+    V4,
+    V6,
+}
+
+impl Family {
+    pub const fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+
+    /// Decodes the address at the start of a key.
+    pub fn address(self, bytes: &[u8]) -> Option<IpAddr> {
+        match self {
+            Self::V4 => Some(IpAddr::from(*bytes.first_chunk::<4>()?)),
+            Self::V6 => Some(IpAddr::from(*bytes.first_chunk::<16>()?)),
+        }
+    }
+}
+
+impl From<Family> for NetfilterProtoFamily {
+    fn from(family: Family) -> Self {
+        match family {
+            Family::V4 => Self::IPv4,
+            Family::V6 => Self::IPv6,
+        }
+    }
+}
 
 /// A socket for the tables and connections of one protocol family.
 pub struct Socket {
@@ -85,6 +129,39 @@ impl Socket {
         self.receive(drop)
     }
 
+    /// A number that changes with every transaction of any program.
+    pub fn generation(&self) -> Option<u32> {
+        let mut generation = None;
+        let request = NfTables(Message::GetGen(GenMessage {
+            attributes: Vec::new(),
+        }));
+        let sent = self.request(request, 0, |reply| {
+            if let NfTables(Message::NewGen(message)) = reply
+                && let [GenAttribute::Id(id), ..] = message.attributes.as_slice()
+            {
+                generation = Some(*id);
+            }
+        });
+        sent.ok().and(generation)
+    }
+
+    /// The keys of a set that expire within this time. Empty after an error.
+    pub fn keys(&self, set: SetElementMessage, within: Duration) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        let dump = NfTables(Message::GetSetElement(set));
+        let _ = self.request(dump, NLM_F_DUMP, |reply| {
+            if let NfTables(Message::NewSetElement(message)) = reply {
+                keys.extend(
+                    message
+                        .attributes
+                        .into_iter()
+                        .flat_map(|list| element_keys(list, within)),
+                );
+            }
+        });
+        keys
+    }
+
     fn append(&self, bytes: &mut Vec<u8>, message: NetfilterMessageInner, flags: u16, sequence: u32) {
         let is_delimiter = matches!(message, NetfilterMessageInner::None(_));
         let subsystem = if is_delimiter {
@@ -137,6 +214,22 @@ fn decode(bytes: &[u8], visit: impl FnOnce(NetfilterMessageInner)) -> Result<(),
         _ => {}
     }
     Ok(())
+}
+
+fn element_keys(list: SetElementList, within: Duration) -> Vec<Vec<u8>> {
+    let SetElementList::Elements(elements) = list else {
+        return Vec::new();
+    };
+    let expires_later = |attribute: &SetElementAttribute| matches!(attribute, SetElementAttribute::Expiration(millis) if Duration::from_millis(*millis) > within);
+    let attributes = elements.into_iter().flat_map(|element| match element {
+        ListAttribute::Element(attributes) if !attributes.iter().any(expires_later) => attributes,
+        _ => Vec::new(),
+    });
+    let key = |attribute| match attribute {
+        SetElementAttribute::Key(DataAttribute::Value(key)) => Some(key),
+        _ => None,
+    };
+    attributes.filter_map(key).collect()
 }
 
 /// The register that starts at this 32-bit word.

@@ -10,7 +10,7 @@ use netlink_packet_netfilter::nftables::{
     TableMessage,
 };
 
-use super::{set, statement};
+use super::{set, statement, table_family};
 use crate::diff::Command;
 use crate::ruleset::{Chain, Forwarding, Key, Role, Set, Value};
 
@@ -44,7 +44,7 @@ impl Scope {
             Command::DeleteTable => (Message::DeleteTable(table()), 0),
             Command::FlushTable => (Message::DeleteRule(self.rules(Vec::new())), 0),
             Command::AddSet(set) => {
-                let mut attributes = set::declaration(self.family, *set);
+                let mut attributes = set::declaration(table_family(self.family), *set);
                 attributes.push(SetAttribute::Table(self.table()));
                 (Message::NewSet(SetMessage { attributes }), NLM_F_CREATE)
             }
@@ -62,9 +62,8 @@ impl Scope {
             Command::FlushChain(chain) => (Message::DeleteRule(self.rules(vec![of(chain)])), 0),
             Command::DeleteChain(name) => (Message::DeleteChain(self.chain(name.clone(), Vec::new())), 0),
             Command::AddRule(chain, rule) => {
-                let expressions = statement::compile(self.family, self.forwarding, rule);
-                let expressions = expressions.into_iter().map(Into::into).collect();
-                let rule = self.rules(vec![of(chain), RuleAttribute::Expressions(expressions)]);
+                let expressions = statement::compile(table_family(self.family), self.forwarding, rule);
+                let rule = self.rules(vec![of(chain), expressions]);
                 (Message::NewRule(rule), NLM_F_CREATE | NLM_F_APPEND)
             }
         };

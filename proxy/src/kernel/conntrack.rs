@@ -15,7 +15,7 @@ use netlink_packet_netfilter::conntrack::{
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::warn;
 
-use super::protocol_family;
+use super::table_family;
 use crate::backend::{FlowState, Stale};
 use crate::steering::{Flow, Frontend, Protocol};
 
@@ -47,7 +47,7 @@ impl Conntrack {
     pub(super) fn open(family: Family) -> io::Result<Self> {
         Ok(Self {
             family,
-            socket: Socket::open(protocol_family(family))?,
+            socket: Socket::open(table_family(family).into())?,
             stale: BTreeSet::new(),
             running: None,
         })
@@ -86,7 +86,7 @@ impl Conntrack {
 }
 
 fn delete(family: Family, stale: &BTreeSet<Stale>) -> io::Result<()> {
-    let socket = Socket::open(protocol_family(family))?;
+    let socket = Socket::open(table_family(family).into())?;
     let mut selected = Vec::new();
     let dumped = socket.request(Request(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
         if let Request(Message::New(mut attributes)) = reply

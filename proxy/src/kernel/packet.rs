@@ -7,19 +7,17 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 
 use ferrolb_core::net::address::Family;
-use ferrolb_runtime::netfilter::octets;
+use ferrolb_runtime::netfilter::packet::Packet;
+use ferrolb_runtime::netfilter::program::{ACK, SYN};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, MsgFlags, sendto};
-use pnet_packet::ip::IpNextHeaderProtocol;
-use pnet_packet::util;
 use socket2::{Domain, Socket, Type};
 
 use crate::backend::SendError;
 use crate::plan::node_id;
 use crate::probe::{Probe, ProbeKind};
 use crate::ruleset::Phase;
-use crate::steering::Protocol;
 
 /// The sequence number of every probe. The endpoint's reply acknowledges it.
 pub(super) const SEQUENCE: u32 = 0xfe22_01b0;
@@ -29,13 +27,6 @@ pub(super) const SENDER_OFFSET: u32 = 8;
 
 /// The position of the [`ProbeKind`]: TCP's window.
 pub(super) const KIND_OFFSET: u32 = 14;
-
-pub(super) const SYN: u8 = 0x02;
-pub(super) const ACK: u8 = 0x10;
-
-/// The length of an IPv4 header, and of a probe's TCP segment or UDP datagram.
-const HEADER_BYTES: u8 = 20;
-const IPV4_CHECKSUM_WORD: usize = 5;
 
 pub(super) struct Sender {
     raw: io::Result<Socket>,
@@ -95,65 +86,19 @@ impl Sender {
 }
 
 fn encode(probe: &Probe, node: IpAddr, phase: Phase) -> Vec<u8> {
-    let (protocol, ttl) = (probe.protocol as u8, phase as u8);
-    let (source, destination) = (probe.source.ip(), probe.destination.ip());
-    let (checksum_word, protocol) = match probe.protocol {
-        Protocol::Tcp => (8, IpNextHeaderProtocol(protocol)),
-        Protocol::Udp => (3, IpNextHeaderProtocol(protocol)),
-    };
-    let blank = transport(probe, node, 0);
-    let checksum = match (source, destination) {
-        (IpAddr::V4(from), IpAddr::V4(to)) => {
-            util::ipv4_checksum(&blank, checksum_word, &[], &from, &to, protocol)
-        }
-        (IpAddr::V6(from), IpAddr::V6(to)) => {
-            util::ipv6_checksum(&blank, checksum_word, &[], &from, &to, protocol)
-        }
-        _ => 0,
-    };
-    let addresses = [octets(source), octets(destination)].concat();
-    let header = |[high, low]: [u8; 2]| {
-        let fixed: &[u8] = match source {
-            IpAddr::V4(_) => &[
-                0x45,
-                0,
-                0,
-                2 * HEADER_BYTES,
-                0,
-                0,
-                0x40,
-                0,
-                ttl,
-                protocol.0,
-                high,
-                low,
-            ],
-            IpAddr::V6(_) => &[0x60, 0, 0, 0, 0, HEADER_BYTES, protocol.0, ttl],
-        };
-        [fixed, &addresses].concat()
-    };
-    let header = header(util::checksum(&header([0; 2]), IPV4_CHECKSUM_WORD).to_be_bytes());
-    [header, transport(probe, node, checksum)].concat()
-}
-
-fn transport(probe: &Probe, node: IpAddr, checksum: u16) -> Vec<u8> {
     let (flags, sequence) = match probe.kind {
         ProbeKind::Ack => (ACK, SEQUENCE + 1),
         _ => (SYN, SEQUENCE),
     };
-    let (second_word, tcp_checksum) = match probe.protocol {
-        Protocol::Tcp => (sequence, checksum),
-        Protocol::Udp => (u32::from(HEADER_BYTES) << 16 | u32::from(checksum), 0),
+    let packet = Packet {
+        source: probe.source,
+        destination: probe.destination,
+        protocol: probe.protocol as u8,
+        ttl: phase as u8,
+        sequence,
+        acknowledgment: node_id(node),
+        flags,
+        window: probe.kind as u16,
     };
-    let parts: [&[u8]; 8] = [
-        &probe.source.port().to_be_bytes(),
-        &probe.destination.port().to_be_bytes(),
-        &second_word.to_be_bytes(),
-        &node_id(node).to_be_bytes(),
-        &[(HEADER_BYTES / 4) << 4, flags],
-        &(probe.kind as u16).to_be_bytes(),
-        &tcp_checksum.to_be_bytes(),
-        &[0, 0],
-    ];
-    parts.concat()
+    packet.encode()
 }

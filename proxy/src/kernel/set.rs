@@ -1,17 +1,14 @@
 //! Encodes set declarations and elements, and decodes the elements that rules add.
 
-mod types;
-
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use ferrolb_core::net::address::Family;
-use ferrolb_runtime::netfilter::octets;
+use ferrolb_runtime::netfilter::set_types::{self, length};
+use ferrolb_runtime::netfilter::{Family, Field, octets};
 use netlink_packet_netfilter::nftables::{
     self, DataAttribute, SetAttribute, SetDescription, SetElementAttribute, SetFlags, VerdictAttribute,
 };
 
-use super::field::Field;
 use crate::probe::Checkpoint;
 use crate::ruleset::{Key, Set, Value, Verdict};
 use crate::steering::{Flow, Frontend, Protocol};
@@ -91,11 +88,6 @@ pub(super) const fn key_fields(set: Set) -> &'static [Field] {
     }
 }
 
-/// The length in bytes of a concatenation.
-pub(super) fn length(family: Family, fields: &[Field]) -> u32 {
-    fields.iter().map(|field| field.words(family) * 4).sum()
-}
-
 pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
     use SetAttribute::{DataLen, DataType, Description, Flags, Id, KeyLen, KeyType, Name, Timeout, UserData};
 
@@ -111,7 +103,7 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
     let map = |flags| {
         vec![
             Flags(flags),
-            DataType(types::id(family, value)),
+            DataType(set_types::id(family, value)),
             DataLen(length(family, value)),
         ]
     };
@@ -138,9 +130,9 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
         Name(set.to_string()),
         // Required, although rules refer to the set by name.
         Id(0),
-        KeyType(types::id(family, key)),
+        KeyType(set_types::id(family, key)),
         KeyLen(length(family, key)),
-        UserData(types::user_data(family, key, value)),
+        UserData(set_types::user_data(family, key, value)),
     ]);
     attributes
 }
@@ -171,10 +163,6 @@ pub(super) fn element(key: &Key, value: &Value) -> Vec<SetElementAttribute> {
 
 /// Decodes a key of [`Set::Attempts`] or [`Set::Retries`].
 pub(super) fn flow(family: Family, key: &[u8]) -> Option<Flow> {
-    let address = |bytes: &[u8]| match family {
-        Family::V4 => Some(IpAddr::from(*bytes.first_chunk::<4>()?)),
-        Family::V6 => Some(IpAddr::from(*bytes.first_chunk::<16>()?)),
-    };
     let (source, rest) = key.split_at_checked(Field::Source.bytes(family) as usize)?;
     let (source_port, rest) = rest.split_first_chunk::<4>()?;
     let (vip, rest) = rest.split_at_checked(source.len())?;
@@ -182,11 +170,11 @@ pub(super) fn flow(family: Family, key: &[u8]) -> Option<Flow> {
     let mut protocols = [Protocol::Tcp, Protocol::Udp].into_iter();
     Some(Flow {
         frontend: Frontend {
-            vip: address(vip)?,
+            vip: family.address(vip)?,
             protocol: protocols.find(|known| *known as u8 == *protocol)?,
             port: port(rest)?,
         },
-        client: SocketAddr::new(address(source)?, port(source_port)?),
+        client: SocketAddr::new(family.address(source)?, port(source_port)?),
     })
 }
 

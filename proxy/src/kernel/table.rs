@@ -12,10 +12,7 @@ use ferrolb_runtime::netfilter::{Failure, Socket};
 use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_netfilter::NetfilterMessageInner::NfTables;
 use netlink_packet_netfilter::NetfilterProtoFamily;
-use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, DataAttribute, GenAttribute, GenMessage, ListAttribute,
-    NfTablesMessage as Message, SetElementAttribute, SetElementList,
-};
+use netlink_packet_netfilter::nftables::{ChainAttribute, ChainMessage, NfTablesMessage as Message};
 use tracing::warn;
 
 use super::command::Scope;
@@ -37,7 +34,7 @@ impl Table {
         Ok(Self {
             socket: match scope.role {
                 Role::Ingress => Socket::open(NetfilterProtoFamily::NetDev)?,
-                Role::Steering | Role::Probes => Socket::open(super::protocol_family(scope.family))?,
+                Role::Steering | Role::Probes => Socket::open(super::table_family(scope.family).into())?,
             },
             scope,
             applied: None,
@@ -93,19 +90,7 @@ impl Table {
 
     /// The keys that expire within this time.
     pub(super) fn keys_expiring(&self, set: Set, within: Duration) -> Vec<Vec<u8>> {
-        let mut keys = Vec::new();
-        let dump = NfTables(Message::GetSetElement(self.scope.all_elements(set)));
-        let _ = self.socket.request(dump, NLM_F_DUMP, |reply| {
-            if let NfTables(Message::NewSetElement(message)) = reply {
-                keys.extend(
-                    message
-                        .attributes
-                        .into_iter()
-                        .flat_map(|list| element_keys(list, within)),
-                );
-            }
-        });
-        keys
+        self.socket.keys(self.scope.all_elements(set), within)
     }
 
     pub(super) fn delete(&mut self) -> Result<()> {
@@ -116,7 +101,7 @@ impl Table {
     /// Returns true if another program has flushed a set, or added or deleted rules. The next
     /// [`Self::apply`] then reloads the table.
     pub(super) fn detect_damage(&mut self) -> bool {
-        let generation = self.generation();
+        let generation = self.socket.generation();
         if generation.is_some() && mem::replace(&mut self.checked, generation) == generation {
             return false;
         }
@@ -125,21 +110,6 @@ impl Table {
             .as_ref()
             .is_some_and(|applied| !self.matches(applied).unwrap_or(false));
         self.applied.take_if(|_| is_damaged).is_some()
-    }
-
-    fn generation(&self) -> Option<u32> {
-        let mut generation = None;
-        let request = NfTables(Message::GetGen(GenMessage {
-            attributes: Vec::new(),
-        }));
-        let sent = self.socket.request(request, 0, |reply| {
-            if let NfTables(Message::NewGen(message)) = reply
-                && let [GenAttribute::Id(id), ..] = message.attributes.as_slice()
-            {
-                generation = Some(*id);
-            }
-        });
-        sent.ok().and(generation)
     }
 
     fn matches(&self, ruleset: &Ruleset) -> io::Result<bool> {
@@ -204,20 +174,4 @@ impl Table {
             )
         })
     }
-}
-
-fn element_keys(list: SetElementList, within: Duration) -> Vec<Vec<u8>> {
-    let SetElementList::Elements(elements) = list else {
-        return Vec::new();
-    };
-    let expires_later = |attribute: &SetElementAttribute| matches!(attribute, SetElementAttribute::Expiration(millis) if Duration::from_millis(*millis) > within);
-    let attributes = elements.into_iter().flat_map(|element| match element {
-        ListAttribute::Element(attributes) if !attributes.iter().any(expires_later) => attributes,
-        _ => Vec::new(),
-    });
-    let key = |attribute| match attribute {
-        SetElementAttribute::Key(DataAttribute::Value(key)) => Some(key),
-        _ => None,
-    };
-    attributes.filter_map(key).collect()
 }

@@ -3,9 +3,7 @@
 //! Without them, a firewall saved with `nft list ruleset` would fail to load. The numbers are those of nft's
 //! `datatype.h`, `expression.h` and `proto.h`, and libnftnl's `udata.h`.
 
-use ferrolb_core::net::address::Family;
-
-use crate::kernel::field::Field;
+use super::{Family, Field};
 
 const BITS_PER_TYPE: u32 = 6;
 
@@ -19,8 +17,13 @@ const META: u32 = 9;
 const CONCAT: u32 = 13;
 const NUMGEN: u32 = 23;
 
+/// The length in bytes of a concatenation.
+pub fn length(family: Family, fields: &[Field]) -> u32 {
+    fields.iter().map(|field| field.words(family) * 4).sum()
+}
+
 /// The data type of a concatenation.
-pub(super) fn id(family: Family, fields: &[Field]) -> u32 {
+pub fn id(family: Family, fields: &[Field]) -> u32 {
     let id = |field: &Field| match (field, family) {
         (Field::Source | Field::Destination, Family::V4) => 7,
         (Field::Source | Field::Destination, Family::V6) => 8,
@@ -35,8 +38,10 @@ pub(super) fn id(family: Family, fields: &[Field]) -> u32 {
 }
 
 /// Byte orders, and `typeof` expressions if the key has an integer, whose type has no fixed size.
-pub(super) fn user_data(family: Family, key: &[Field], value: &[Field]) -> Vec<u8> {
-    let needs_typeof = key.iter().any(|field| matches!(field, Field::Number { .. }));
+pub fn user_data(family: Family, key: &[Field], value: &[Field]) -> Vec<u8> {
+    let needs_typeof = key
+        .iter()
+        .any(|field| matches!(field, Field::Number { .. } | Field::Transport { .. }));
     let mut data = Vec::new();
     for (fields, order_tag, typeof_tag) in [
         (key, KEY_BYTE_ORDER, KEY_TYPEOF),
@@ -66,6 +71,7 @@ fn expression(family: Family, fields: &[Field]) -> Vec<u8> {
         ([Field::Destination], Family::V6) => (PAYLOAD, numbers(&[13, 9])),
         ([Field::SourcePort], _) => (PAYLOAD, numbers(&[11, 1])),
         ([Field::DestinationPort], _) => (PAYLOAD, numbers(&[11, 2])),
+        ([Field::TCP_ACKNOWLEDGMENT], _) => (PAYLOAD, numbers(&[8, 4])),
         ([Field::Protocol], _) => (META, numbers(&[libc::NFT_META_L4PROTO as u32])),
         ([_integer], _) => (NUMGEN, numbers(&[libc::NFT_NG_RANDOM as u32, 1, 0])),
         _ => (

@@ -1,12 +1,12 @@
 //! The values that rules read from a packet, and the nftables expressions that load them.
 
-use ferrolb_core::net::address::Family;
-use ferrolb_runtime::netfilter::{expression, numbers, register};
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::nftables::{Expressions, Meta, MetaKey, Payload};
 
+use super::{Family, expression, numbers, register};
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Field {
+pub enum Field {
     Interface,
     OutputInterface,
     EtherType,
@@ -37,7 +37,14 @@ pub(super) enum Field {
 }
 
 impl Field {
-    pub(super) const fn bytes(self, family: Family) -> u32 {
+    pub const TCP_ACKNOWLEDGMENT: Self = Self::transport(8, 4);
+    pub const TCP_FLAGS: Self = Self::transport(13, 1);
+
+    pub const fn transport(offset: u32, bytes: u32) -> Self {
+        Self::Transport { offset, bytes }
+    }
+
+    pub const fn bytes(self, family: Family) -> u32 {
         match (self, family) {
             (Self::Transport { bytes, .. }, _) => bytes,
             (Self::Ttl | Self::Protocol, _) => 1,
@@ -48,7 +55,7 @@ impl Field {
     }
 
     /// The number of 32-bit registers that the value occupies.
-    pub(super) const fn words(self, family: Family) -> u32 {
+    pub const fn words(self, family: Family) -> u32 {
         self.bytes(family).div_ceil(4)
     }
 
