@@ -3,7 +3,11 @@
 //! Lines carry wall-clock time with microseconds, a constant message, and data in fields.
 
 use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use nix::poll::{PollFd, PollFlags, poll};
 use thiserror::Error;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -14,6 +18,50 @@ use crate::args::{LogArgs, LogFormat};
 
 /// Default directives, which the user's override. FerroLB logs failed requests itself, without repetition.
 const LIBRARIES: &str = "kube_client=off,kube_runtime=off,hyper_util=warn,rustls=warn";
+
+/// How long a line waits for a full pipe. It is shorter than the stall that makes peers take a speaker's VIPs.
+const WRITE_TIMEOUT_MS: u8 = 40;
+
+/// Drops lines while nothing reads them, as when the container runtime is stopped. They would block the program.
+struct Unblocked<W> {
+    output: W,
+    is_full: AtomicBool,
+}
+
+impl<W> Unblocked<W> {
+    const fn new(output: W) -> Self {
+        Self {
+            output,
+            is_full: AtomicBool::new(false),
+        }
+    }
+}
+
+impl<W: AsFd> io::Write for &Unblocked<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let timeout = if self.is_full.load(Ordering::Relaxed) {
+            0
+        } else {
+            WRITE_TIMEOUT_MS
+        };
+        let is_full = poll(
+            &mut [PollFd::new(self.output.as_fd(), PollFlags::POLLOUT)],
+            timeout,
+        ) == Ok(0);
+        self.is_full.store(is_full, Ordering::Relaxed);
+        // A pipe that has room takes this much without blocking.
+        let part = line.get(..nix::libc::PIPE_BUF).unwrap_or(line);
+        Ok(if is_full {
+            line.len()
+        } else {
+            nix::unistd::write(&self.output, part)?
+        })
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 /// Why logging could not be set up. Nothing was changed.
 #[derive(Debug, Error)]
@@ -37,7 +85,7 @@ pub enum LoggingError {
 /// If the level is invalid or logging is already initialized.
 pub fn init(args: &LogArgs) -> Result<(), LoggingError> {
     let filter = filter(&args.log_level)?;
-    let lines = fmt::layer().with_writer(io::stderr);
+    let lines = fmt::layer().with_writer(Arc::new(Unblocked::new(io::stderr())));
     let lines = match args.log_format {
         LogFormat::Text => lines.with_ansi(false).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_current_span(false).boxed(),
@@ -78,6 +126,19 @@ fn parse_level(name: &str) -> Result<LevelFilter, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn drops_lines_while_the_pipe_is_full() {
+        use std::io::{Read as _, Write as _};
+
+        let (mut reader, writer) = io::pipe().unwrap();
+        let log = Unblocked::new(writer);
+        (0..1_000).for_each(|_| (&log).write_all(&[b'.'; 2_000]).unwrap());
+        assert!(reader.read(&mut vec![0; 2_000_000]).unwrap() < 2_000_000);
+        (&log).write_all(b"later").unwrap();
+        drop(log);
+        assert_eq!(io::read_to_string(reader).unwrap(), "later");
+    }
 
     #[test]
     fn accepts_warning_and_spaces() {

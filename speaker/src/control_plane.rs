@@ -5,28 +5,35 @@
 //!
 //! | Module | Responsibility |
 //! |---|---|
+//! | `vip` | The state of one VIP, which connects the modules below |
 //! | `links` | The interfaces and node address for each VIP |
 //! | `readyz`, `health` | Checking the local API server, and deciding when to hand over |
 //! | `cluster` | The election's view of VIPs and nodes |
+//! | `previous` | Keeping the previous owner's connections |
+//! | `firewall`, `listeners` | What other programs on the node require of the rules |
 //! | `rules`, `nftables` | Delivery |
 //! | `status` | Faults, logs and metrics |
 
 mod args;
 mod cluster;
+mod firewall;
 mod health;
 mod links;
+mod listeners;
 mod nftables;
+mod previous;
 mod readyz;
 mod rules;
 mod status;
+mod vip;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use ferrolb_core::k8s::node::NodeName;
-use ferrolb_core::net::interface::MacAddress;
 use ferrolb_core::time::Time;
 use ferrolb_crds::control_plane::{Fault, by_family};
 use ferrolb_runtime::readiness::{Guard, Readiness};
@@ -38,17 +45,15 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 pub use self::args::Args;
-use self::cluster::Cluster;
+use self::cluster::{Claim, Cluster};
 pub(crate) use self::health::DRAIN;
 use self::health::Health;
-use self::links::Link;
-use self::nftables::Table;
 use self::readyz::{Checker, Outcome};
-use self::rules::Delivery;
 use self::status::{Faults, Status};
+use self::vip::{Context, Vip};
 use crate::app;
 use crate::observations::{Observations, Rejection};
-use crate::source::{ApiState, Reports, Role, Source, SourcePorts};
+use crate::source::{ApiState, Members, Reports, Role, Source, SourcePorts};
 
 /// The first argument that selects this program.
 pub const COMMAND: &str = "control-plane";
@@ -78,25 +83,20 @@ struct ControlPlane {
     checker: Checker,
 }
 
-/// One VIP on this node.
-struct Vip {
-    table: Table,
-    link: Option<Link>,
-    /// Another host that the election found using it.
-    conflicting_host: Option<MacAddress>,
-    is_missing_from_certificate: bool,
-}
-
 /// The event loop, which runs on the API thread.
 struct Driver {
     args: Args,
+    node: NodeName,
     ports: SourcePorts,
+    members: watch::Receiver<Members>,
     vips: BTreeMap<IpAddr, Vip>,
     cluster: Cluster,
     health: Health,
     status: Status,
     delivery: Guard,
-    api_server: watch::Sender<Option<SocketAddr>>,
+    api_server: watch::Sender<Vec<SocketAddr>>,
+    /// The refusal of the last check, if the node counts as healthy without it.
+    unverified: Option<String>,
     /// The last sender of gossip with another key, and when to forget it.
     key_mismatch: Option<(IpAddr, Time)>,
     published: Option<ApiState>,
@@ -107,16 +107,10 @@ impl ControlPlane {
         let addresses = by_family(&args.addresses).context("--address")?;
         let mut vips = BTreeMap::new();
         for &address in addresses.values() {
-            let vip = Vip {
-                table: Table::create(address, args.api_server_port)?,
-                link: None,
-                conflicting_host: None,
-                is_missing_from_certificate: false,
-            };
-            vips.insert(address, vip);
+            vips.insert(address, Vip::open(address, &args.ports())?);
         }
         Ok(Self {
-            checker: Checker::new(addresses.into_values().collect())?,
+            checker: Checker::new(addresses.into_values().collect(), args.token_file.clone())?,
             args,
             node,
             vips,
@@ -136,7 +130,10 @@ impl Source for ControlPlane {
         // Before the election starts, so that it never sees an unchecked node as healthy.
         ports.is_unhealthy.send_replace(true);
         let driver = Driver {
-            cluster: Cluster::new(self.node, &self.args, now()),
+            cluster: Cluster::new(self.node.clone(), &self.args, now()),
+            node: self.node,
+            members: ports.members.subscribe(),
+            unverified: None,
             args: self.args,
             ports,
             vips: self.vips,
@@ -159,6 +156,7 @@ impl Driver {
             let deadlines = [self.health.poll_timeout(), self.cluster.poll_timeout()];
             let wait = deadlines
                 .into_iter()
+                .chain(self.vips.values().map(Vip::poll_timeout))
                 .flatten()
                 .map(|at| at.saturating_since(now()));
             let ports = &mut self.ports;
@@ -167,6 +165,7 @@ impl Driver {
                 () = ports.stopping.requested(), if !self.health.is_stopping() => self.health.stop(),
                 () = latest::changed(&mut ports.answering) => {}
                 () = latest::changed(&mut ports.interfaces) => {}
+                () = latest::changed(&mut self.members) => {}
                 Some(outcome) = outcomes.next() => self.on_outcome(outcome),
                 reports = ports.reports.take() => self.on_reports(reports),
                 observations = ports.observations.take() => self.on_observations(observations),
@@ -180,11 +179,10 @@ impl Driver {
     }
 
     fn on_outcome(&mut self, outcome: Outcome) {
-        if let Some(missing) = outcome.missing_from_certificate {
-            for (address, vip) in &mut self.vips {
-                vip.is_missing_from_certificate = missing.contains(address);
-            }
+        if let Some(server) = outcome.server {
+            self.vips.values_mut().for_each(|vip| vip.set_server(&server));
         }
+        self.unverified = outcome.unverified;
         self.health.record(now(), outcome.check);
         self.status.set_last_error(outcome.error);
     }
@@ -192,7 +190,7 @@ impl Driver {
     fn on_reports(&mut self, reports: Reports) {
         for (address, desired) in reports {
             if let Some(vip) = self.vips.get_mut(&address) {
-                vip.conflicting_host = desired.and_then(|desired| desired.conflicting_host);
+                vip.set_conflicting_host(desired.and_then(|desired| desired.conflicting_host));
             }
         }
     }
@@ -208,62 +206,65 @@ impl Driver {
 
     /// Brings the rules, the election's inputs and the status up to date, in that order.
     fn update(&mut self, now: Time) {
-        let owned: BTreeSet<IpAddr> = self.ports.answering.borrow_and_update().keys().copied().collect();
-        self.health.update(now, !owned.is_empty());
-        let mut faults = self.update_links();
-        for (&address, vip) in &mut self.vips {
-            let delivery = Delivery {
-                link: vip.link.as_ref(),
-                port: self.args.api_server_port,
-                is_owner: owned.contains(&address),
-                phase: self.health.phase(),
-            };
-            if let Err(error) = vip.table.apply(delivery.rules()) {
-                faults.insert((Fault::DeliveryFailed, format!("{address}: {error}")));
-            }
-            if let Some(mac) = vip.conflicting_host {
-                faults.insert((Fault::AddressConflict, format!("{address} is used by {mac}")));
-            }
-            if vip.is_missing_from_certificate {
-                faults.insert((Fault::CertificateMismatch, address.to_string()));
-            }
+        let answering = self.ports.answering.borrow_and_update().clone();
+        let plan = Arc::clone(&self.ports.plan.borrow());
+        for (address, vip) in &mut self.vips {
+            let announcement = plan.announcements.get(address);
+            vip.set_announcement(
+                now,
+                &self.node,
+                announcement.filter(|_| answering.contains_key(address)),
+            );
         }
+        self.health.update(now, self.vips.values().any(Vip::is_owner));
+        let mut faults = self.update_links();
+        let members = self.members.borrow_and_update().clone();
+        let context = Context {
+            now,
+            node: &self.node,
+            args: &self.args,
+            members: &members,
+            phase: self.health.phase(),
+        };
+        faults.extend(self.vips.values_mut().flat_map(|vip| vip.deliver(context)));
         faults.extend(
             self.key_mismatch
                 .map(|(sender, _)| (Fault::GossipKeyMismatch, sender.to_string())),
         );
-        self.publish(now, &faults);
-        let owned = self
+        faults.extend(
+            self.unverified
+                .clone()
+                .map(|refusal| (Fault::ReadinessUnknown, refusal)),
+        );
+        let claims = self
             .vips
-            .keys()
-            .map(|address| (*address, owned.contains(address)));
+            .iter()
+            .map(|(address, vip)| (*address, vip.claim(context)));
+        self.publish(now, &claims.collect(), &faults);
+        let owned = self.vips.iter().map(|(address, vip)| (*address, vip.is_owner()));
         self.status.update(owned, self.health.is_healthy(), faults);
     }
 
     fn update_links(&mut self) -> Faults {
-        let mut faults = Faults::new();
         let Some(interfaces) = self.ports.interfaces.borrow_and_update().clone() else {
-            return faults;
+            return Faults::new();
         };
-        for (&address, vip) in &mut self.vips {
-            vip.link = links::locate(address, &self.args.interfaces, &interfaces, vip.link.as_ref());
-            faults.extend(links::faults(
-                address,
-                &self.args.interfaces,
-                &interfaces,
-                vip.link.as_ref(),
-            ));
-        }
-        // Without a link the checks continue at the last address, so that the node is healthy when the link returns.
-        if let Some(link) = self.vips.values().find_map(|vip| vip.link.as_ref()) {
-            let address = SocketAddr::new(link.node_address, self.args.api_server_port);
-            self.api_server
-                .send_if_modified(|old| old.replace(address) != Some(address));
+        let vips = self.vips.values_mut();
+        let faults = vips
+            .flat_map(|vip| vip.set_interfaces(&self.args.interfaces, &interfaces))
+            .collect();
+        let own = self.vips.values().filter_map(Vip::node_address);
+        let own: Vec<_> = own
+            .map(|own| SocketAddr::new(own, self.args.api_server_port))
+            .collect();
+        // Without a link the checks continue at the last addresses, so that the node is healthy when the link returns.
+        if !own.is_empty() {
+            self.api_server.send_replace(own);
         }
         faults
     }
 
-    fn publish(&mut self, now: Time, faults: &Faults) {
+    fn publish(&mut self, now: Time, claims: &BTreeMap<IpAddr, Claim>, faults: &Faults) {
         let has = |wanted: Fault| faults.iter().any(|(fault, _)| *fault == wanted);
         let has_failed = has(Fault::DeliveryFailed);
         let is_unhealthy = has_failed || !self.health.is_healthy();
@@ -272,7 +273,9 @@ impl Driver {
             .send_if_modified(|old| std::mem::replace(old, is_unhealthy) != is_unhealthy);
         if has_failed {
             self.delivery.missing(Fault::DeliveryFailed.message());
-        } else if self.vips.values().all(|vip| vip.link.is_none()) {
+        } else if has(Fault::PortNotMapped) {
+            self.delivery.missing(Fault::PortNotMapped.message());
+        } else if claims.values().all(|claim| claim.node_address.is_none()) {
             self.delivery.missing(Fault::NoInterface.message());
         } else if has(Fault::AddressOffLink) && self.args.interfaces.is_empty() {
             // Probably a typing error, which a rolling update must not take to every node.
@@ -280,11 +283,8 @@ impl Driver {
         } else {
             self.delivery.ready();
         }
-        let addresses = self.vips.iter();
-        let addresses =
-            addresses.map(|(address, vip)| (*address, vip.link.as_ref().map(|it| it.node_address)));
         let state = ApiState {
-            facts: self.cluster.update(now, &addresses.collect()),
+            facts: self.cluster.update(now, claims),
             named_owners: BTreeMap::new(),
         };
         if self.published.as_ref() != Some(&state) {

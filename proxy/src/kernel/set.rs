@@ -89,7 +89,7 @@ pub(super) const fn key_fields(set: Set) -> &'static [Field] {
 }
 
 pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
-    use SetAttribute::{DataLen, DataType, Description, Flags, Id, KeyLen, KeyType, Name, Timeout, UserData};
+    use SetAttribute::{DataLen, DataType, Description, Flags, Timeout};
 
     let key = key_fields(set);
     let value: &[Field] = match set {
@@ -126,14 +126,7 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
         ]
         .concat(),
     };
-    attributes.extend([
-        Name(set.to_string()),
-        // Required, although rules refer to the set by name.
-        Id(0),
-        KeyType(set_types::id(family, key)),
-        KeyLen(length(family, key)),
-        UserData(set_types::user_data(family, key, value)),
-    ]);
+    attributes.extend(set_types::declaration(family, set.to_string(), key, value));
     attributes
 }
 

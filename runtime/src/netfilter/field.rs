@@ -26,6 +26,8 @@ pub enum Field {
     },
     /// The destination before DNAT.
     OriginalDestination,
+    /// 0 for the direction of the first packet.
+    ConntrackDirection,
     ConntrackState,
     ConntrackStatus,
     /// A random number from `first` up to `first + count`. It is also the only way to put a constant into a key
@@ -47,7 +49,7 @@ impl Field {
     pub const fn bytes(self, family: Family) -> u32 {
         match (self, family) {
             (Self::Transport { bytes, .. }, _) => bytes,
-            (Self::Ttl | Self::Protocol, _) => 1,
+            (Self::Ttl | Self::Protocol | Self::ConntrackDirection, _) => 1,
             (Self::SourcePort | Self::DestinationPort | Self::EtherType | Self::Fragmentation, _) => 2,
             (Self::Source | Self::Destination | Self::OriginalDestination, Family::V6) => 16,
             _ => 4,
@@ -103,6 +105,7 @@ impl Field {
                 expression("ct", attributes)
             }
             Self::Protocol => meta(MetaKey::L4Proto),
+            Self::ConntrackDirection => conntrack(libc::NFT_CT_DIRECTION),
             Self::ConntrackState => conntrack(libc::NFT_CT_STATE),
             Self::ConntrackStatus => conntrack(libc::NFT_CT_STATUS),
             Self::Number { first, count } => {

@@ -3,6 +3,8 @@
 //! Without them, a firewall saved with `nft list ruleset` would fail to load. The numbers are those of nft's
 //! `datatype.h`, `expression.h` and `proto.h`, and libnftnl's `udata.h`.
 
+use netlink_packet_netfilter::nftables::SetAttribute;
+
 use super::{Family, Field};
 
 const BITS_PER_TYPE: u32 = 6;
@@ -16,6 +18,18 @@ const PAYLOAD: u32 = 7;
 const META: u32 = 9;
 const CONCAT: u32 = 13;
 const NUMGEN: u32 = 23;
+
+/// The attributes that every set needs, except its table.
+pub fn declaration(family: Family, name: String, key: &[Field], value: &[Field]) -> Vec<SetAttribute> {
+    vec![
+        SetAttribute::Name(name),
+        // Required, although rules refer to the set by name.
+        SetAttribute::Id(0),
+        SetAttribute::KeyType(id(family, key)),
+        SetAttribute::KeyLen(length(family, key)),
+        SetAttribute::UserData(user_data(family, key, value)),
+    ]
+}
 
 /// The length in bytes of a concatenation.
 pub fn length(family: Family, fields: &[Field]) -> u32 {
@@ -38,7 +52,7 @@ pub fn id(family: Family, fields: &[Field]) -> u32 {
 }
 
 /// Byte orders, and `typeof` expressions if the key has an integer, whose type has no fixed size.
-pub fn user_data(family: Family, key: &[Field], value: &[Field]) -> Vec<u8> {
+fn user_data(family: Family, key: &[Field], value: &[Field]) -> Vec<u8> {
     let needs_typeof = key
         .iter()
         .any(|field| matches!(field, Field::Number { .. } | Field::Transport { .. }));

@@ -14,6 +14,7 @@ use ferrolb_crds::control_plane::{
 };
 use ferrolb_runtime::args::{AdminArgs, ClientArgs, LogArgs};
 
+use super::rules::Ports;
 use crate::args::Peer;
 
 /// Ample for one VIP per family.
@@ -53,6 +54,35 @@ pub struct Args {
         value_parser = clap::value_parser!(u16).range(1..)
     )]
     pub(super) api_server_port: u16,
+
+    /// Further TCP port of the address that leads to the API server, such as HAProxy's former port; repeatable
+    #[arg(
+        long = "endpoint-port",
+        env = "FERROLB_ENDPOINT_PORT",
+        value_name = "PORT",
+        value_delimiter = ',',
+        value_parser = clap::value_parser!(u16).range(1..)
+    )]
+    endpoint_ports: Vec<u16>,
+
+    /// Other port of the node to serve at the address; repeatable; by default all that the node's firewall admits
+    #[arg(
+        long = "host-port",
+        env = "FERROLB_HOST_PORT",
+        value_name = "PORT",
+        value_delimiter = ',',
+        value_parser = clap::value_parser!(u16).range(1..)
+    )]
+    host_ports: Vec<u16>,
+
+    /// File with a token for /readyz, used if the API server refuses anonymous requests; it needs no role
+    #[arg(
+        long,
+        env = "FERROLB_TOKEN_FILE",
+        value_name = "FILE",
+        default_value = "/var/run/secrets/kubernetes.io/serviceaccount/token"
+    )]
+    pub(super) token_file: PathBuf,
 
     /// Announce the address even if another host answers for it, to replace kube-vip or keepalived without a gap
     #[arg(
@@ -115,6 +145,14 @@ pub struct Args {
 }
 
 impl Args {
+    pub(super) fn ports(&self) -> Ports {
+        Ports {
+            api_server: self.api_server_port,
+            endpoints: self.endpoint_ports.clone(),
+            host: self.host_ports.clone(),
+        }
+    }
+
     /// The settings of the speaker that runs the election and announces.
     pub(super) fn speaker(&self) -> anyhow::Result<crate::args::Args> {
         let name = match &self.node_name {

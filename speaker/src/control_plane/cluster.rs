@@ -15,6 +15,10 @@ use super::Args;
 /// How long a starting node looks for peers. With an incomplete list, it could take a VIP from a live owner.
 const DISCOVERY: Duration = Duration::from_secs(2);
 
+/// How long `--take-over` leaves the VIP to another host. That host may be a node whose pod is about to start, and
+/// then no client has to change nodes.
+const TAKE_OVER_DELAY: Duration = Duration::from_secs(30);
+
 const POOL: &str = "control-plane";
 
 /// The advertisement with this node's `--interface` patterns.
@@ -23,11 +27,23 @@ const CONFIGURED: &str = "configured";
 /// The advertisement and label of the other nodes, whose interfaces may have other names.
 const PEER: &str = "peer";
 
+/// What this node knows about one VIP.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Claim {
+    /// `None` without a link.
+    pub(super) node_address: Option<IpAddr>,
+    /// The API server does not refuse connections to that address while it accepts others.
+    pub(super) is_served: bool,
+    pub(super) is_on_interface: bool,
+    pub(super) has_unmapped_ports: bool,
+    pub(super) move_to: Option<NodeName>,
+}
+
 #[derive(Debug)]
 pub(super) struct Cluster {
     node: NodeName,
     patterns: Vec<String>,
-    detects_conflicts: bool,
+    take_over_at: Option<Time>,
     /// Every peer since the start, so that the election remembers the MAC addresses of one that is cut off.
     peers: BTreeSet<NodeName>,
     gossip_address: Option<IpAddr>,
@@ -39,7 +55,7 @@ impl Cluster {
         Self {
             node,
             patterns: args.interfaces.clone(),
-            detects_conflicts: !args.take_over,
+            take_over_at: args.take_over.then_some(now + TAKE_OVER_DELAY),
             peers: BTreeSet::new(),
             gossip_address: None,
             discovering_until: Some(now + DISCOVERY),
@@ -54,20 +70,19 @@ impl Cluster {
         self.discovering_until
     }
 
-    /// The current state, given this node's address for each VIP that it can deliver.
-    pub(super) fn update(&mut self, now: Time, vips: &BTreeMap<IpAddr, Option<IpAddr>>) -> ClusterState {
+    pub(super) fn update(&mut self, now: Time, vips: &BTreeMap<IpAddr, Claim>) -> ClusterState {
         // Gossip starts with the first address, which may come long after the process at boot.
         if self.gossip_address.is_none() {
             self.discovering_until = Some(now + DISCOVERY);
         }
         self.discovering_until.take_if(|until| *until <= now);
         // A new address makes the speaker rejoin.
-        if !vips
-            .values()
-            .flatten()
-            .any(|address| Some(*address) == self.gossip_address)
+        let mut addresses = vips.values().filter_map(|claim| claim.node_address);
+        if !addresses
+            .clone()
+            .any(|address| Some(address) == self.gossip_address)
         {
-            self.gossip_address = vips.values().flatten().next().copied().or(self.gossip_address);
+            self.gossip_address = addresses.next().or(self.gossip_address);
         }
         let own = NodeInfo {
             ready: true,
@@ -82,7 +97,7 @@ impl Cluster {
         let peers = self.peers.iter().map(|name| (name.clone(), peer.clone()));
         let claims = vips
             .iter()
-            .map(|(vip, own)| (*vip, self.claim(own.is_some()).into()));
+            .map(|(vip, claim)| (*vip, self.claim(now, claim).into()));
         ClusterState {
             complete: self.discovering_until.is_none(),
             are_endpoints_listed: true,
@@ -93,7 +108,9 @@ impl Cluster {
         }
     }
 
-    fn claim(&self, can_deliver: bool) -> ClaimInfo {
+    fn claim(&self, now: Time, claim: &Claim) -> ClaimInfo {
+        let can_deliver = claim.node_address.is_some() && claim.is_served;
+        let takes_over = |at: Time| claim.is_on_interface || at <= now && !claim.has_unmapped_ports;
         let advertisements = [PEER].into_iter().chain(can_deliver.then_some(CONFIGURED));
         ClaimInfo {
             version: 0,
@@ -103,10 +120,10 @@ impl Cluster {
                 traffic_policy: TrafficPolicy::Cluster,
                 advertisements: advertisements.map(str::to_owned).collect(),
             }],
-            detects_conflicts: self.detects_conflicts,
+            detects_conflicts: !self.take_over_at.is_some_and(takes_over),
             status_epoch: 0,
             status_owner: None,
-            move_to: None,
+            move_to: claim.move_to.clone(),
         }
     }
 
@@ -138,6 +155,14 @@ mod tests {
         Cluster::new("n1".into(), &args, Time::ZERO)
     }
 
+    fn at(own: Option<&str>) -> Claim {
+        Claim {
+            node_address: own.map(ip),
+            is_served: true,
+            ..Claim::default()
+        }
+    }
+
     fn is_candidate(state: &ClusterState, node: &str, interface: &str) -> bool {
         let links = Links {
             usable: &[mk_interface(2, interface, &["192.0.2.11/24"])],
@@ -151,7 +176,7 @@ mod tests {
     fn discovery_starts_when_the_node_has_an_address() {
         let mut cluster = mk_cluster(&[]);
         let mut is_complete = |millis, own: Option<&str>| {
-            let vips = [(ip("192.0.2.10"), own.map(ip))].into();
+            let vips = [(ip("192.0.2.10"), at(own))].into();
             cluster.update(Time::from_millis(millis), &vips).complete
         };
         assert!(!is_complete(5_000, None));
@@ -165,7 +190,7 @@ mod tests {
     fn interface_flag_does_not_exclude_peers_with_other_names() {
         let mut cluster = mk_cluster(&["--interface=eth0"]);
         cluster.add_peers(["n2".into()]);
-        let state = cluster.update(Time::ZERO, &[(ip("192.0.2.10"), Some(ip("192.0.2.11")))].into());
+        let state = cluster.update(Time::ZERO, &[(ip("192.0.2.10"), at(Some("192.0.2.11")))].into());
         assert!(is_candidate(&state, "n1", "eth0"));
         assert!(!is_candidate(&state, "n1", "ens18"));
         assert!(is_candidate(&state, "n2", "ens18"));
@@ -175,9 +200,32 @@ mod tests {
     fn only_peers_are_candidates_for_a_vip_that_this_node_cannot_deliver() {
         let mut cluster = mk_cluster(&[]);
         cluster.add_peers(["n2".into()]);
-        let state = cluster.update(Time::ZERO, &[(ip("192.0.2.10"), None)].into());
+        let state = cluster.update(Time::ZERO, &[(ip("192.0.2.10"), at(None))].into());
         assert!(!is_candidate(&state, "n1", "eth0"));
         assert!(is_candidate(&state, "n2", "eth0"));
+    }
+
+    #[test]
+    fn takes_over_from_another_host_after_a_delay_unless_a_port_would_close() {
+        let vip = ip("192.0.2.10");
+        for (flags, seconds, is_on_interface, has_unmapped_ports, expected) in [
+            (&[][..], 60, true, false, false),
+            (&["--take-over"], 0, true, true, true),
+            (&["--take-over"], 29, false, false, false),
+            (&["--take-over"], 30, false, false, true),
+            (&["--take-over"], 60, false, true, false),
+        ] {
+            let claim = Claim {
+                is_on_interface,
+                has_unmapped_ports,
+                ..at(Some("192.0.2.11"))
+            };
+            let state = mk_cluster(flags).update(Time::from_millis(seconds * 1_000), &[(vip, claim)].into());
+            assert_eq!(
+                !state.claims[&vip].detects_conflicts, expected,
+                "{flags:?} {seconds}"
+            );
+        }
     }
 
     #[test]
@@ -189,10 +237,7 @@ mod tests {
             (None, None, "2001:db8::11"),
             (Some("192.0.2.11"), None, "192.0.2.11"),
         ] {
-            let vips = [
-                (ip("192.0.2.10"), ipv4.map(ip)),
-                (ip("2001:db8::10"), ipv6.map(ip)),
-            ];
+            let vips = [(ip("192.0.2.10"), at(ipv4)), (ip("2001:db8::10"), at(ipv6))];
             let state = cluster.update(Time::ZERO, &vips.into());
             assert_eq!(state.nodes[&NodeName::from("n1")].internal_ip, Some(ip(expected)));
         }

@@ -16,6 +16,8 @@ use crate::netlink::Interfaces;
 pub(super) struct Link {
     pub(super) interfaces: Vec<IfIndex>,
     pub(super) node_address: IpAddr,
+    /// Another program has put the VIP on an interface.
+    pub(super) has_vip: bool,
 }
 
 /// Keeps the previous node address while it exists, and otherwise prefers one in the VIP's subnet.
@@ -39,7 +41,23 @@ pub(super) fn locate(
     Some(Link {
         node_address: own.addr(),
         interfaces: allowed,
+        has_vip: has_address(&interfaces.usable, vip),
     })
+}
+
+pub(super) fn has_address(interfaces: &[Interface], address: IpAddr) -> bool {
+    let mut all = interfaces.iter().flat_map(|interface| &interface.addresses);
+    all.any(|own| own.addr() == address)
+}
+
+/// A peer's address in the subnet of this node's, given the interfaces that it published.
+pub(super) fn neighbor(interfaces: &[Interface], own: IpAddr, vip: IpAddr) -> Option<IpAddr> {
+    let all = || interfaces.iter().flat_map(|interface| &interface.addresses);
+    let subnet = all().find(|subnet| subnet.contains(&own))?;
+    let hosts = all().filter(|it| it.prefix_len() == it.max_prefix_len());
+    hosts
+        .map(IpNet::addr)
+        .find(|host| *host != vip && subnet.contains(host))
 }
 
 /// The faults that the interfaces show, each with its subject.

@@ -2,93 +2,214 @@
 //! process ends, however it ends, and lets no other program change or flush it.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use ferrolb_core::net::interface::IfIndex;
 use ferrolb_crds::control_plane::NAME;
-use ferrolb_runtime::netfilter::{Socket, expression, numbers, octets, register};
+use ferrolb_runtime::netfilter::packet::Packet;
+use ferrolb_runtime::netfilter::program::{Forwarding, Program, RST, STATE_NEW, TCP};
+use ferrolb_runtime::netfilter::{Family, Field, Socket, set_types};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
-use netlink_packet_netfilter::nftables::InetHookNumber::{self, Forward, LocalOut, PostRouting, PreRouting};
-use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, Cmp, DataAttribute, Expressions, Hook, HookNumber, Immediate, Meta,
-    MetaKey, NfTablesMessage as Message, Operator, Payload, Register, RuleAttribute, RuleMessage,
-    TableAttribute, TableFlags, TableMessage, Verdict, VerdictAttribute,
+use netlink_packet_netfilter::NetfilterMessageInner::NfTables;
+use netlink_packet_netfilter::nftables::InetHookNumber::{
+    self, Forward, LocalIn, LocalOut, PostRouting, PreRouting,
 };
-use netlink_packet_netfilter::{NetfilterMessageInner, NetfilterProtoFamily};
+use netlink_packet_netfilter::nftables::{
+    ChainAttribute, ChainMessage, Hook, HookNumber, NfTablesMessage as Message, RuleAttribute, RuleMessage,
+    SetAttribute, SetDescription, SetElementList, SetElementMessage, SetFlags, SetMessage, TableAttribute,
+    TableFlags, TableMessage,
+};
+use socket2::{Domain, Type};
 
-use super::rules::Rule;
+use super::health::Phase;
+use super::links::Link;
+use super::rules::{ADMITTED, Chain, Delivery, Ports, Relay, Rule, Set, WAITING};
 
-/// A base chain: its name, type, hook and priority.
-type Chain = (&'static str, &'static str, InetHookNumber, i32);
+/// Outlives the process. The kernel translates established connections only while some table has a NAT chain and
+/// some rule uses conntrack, and a node without kube-proxy may have no other.
+const KEEPER: &str = "ferrolb-control-plane-nat";
 
-/// After kube-proxy's DNAT at -100, so that a Service with the same address keeps its ports.
-const PREROUTING: Chain = ("prerouting", "nat", PreRouting, -90);
-const OUTPUT: Chain = ("output", "nat", LocalOut, -90);
-const RESET_OUTPUT: Chain = ("reset-output", "filter", LocalOut, -10);
-const RESET_FORWARD: Chain = ("reset-forward", "filter", Forward, -10);
-/// After NAT has restored the VIP as the source, at 100.
-const POSTROUTING: Chain = ("postrouting", "filter", PostRouting, 110);
+/// Each base chain with its name, type, hook and priority. Conntrack runs at -200, and firewalls near 0.
+const CHAINS: [(Chain, BaseChain); 7] = [
+    (Chain::Unknown, ("unknown", "filter", PreRouting, -145)),
+    // After kube-proxy's DNAT at -100, so that a Service with the same address keeps its ports.
+    (Chain::Prerouting, PREROUTING),
+    (Chain::Output, ("output", "nat", LocalOut, -90)),
+    (Chain::Admit, ("admit", "filter", LocalIn, 1_000)),
+    (Chain::Local, ("reset-output", "filter", LocalOut, -10)),
+    (Chain::Forward, ("reset-forward", "filter", Forward, -10)),
+    // After source NAT at 100, which restores the VIP in replies.
+    (Chain::Postrouting, ("postrouting", "filter", PostRouting, 110)),
+];
+const PREROUTING: BaseChain = ("prerouting", "nat", PreRouting, -90);
 
-const RST_ACK: u8 = 0x14;
+/// Each set with its capacity and timeout. An admission also ends when the firewall's rules change.
+const SETS: [(Set, u32, Duration); 2] = [
+    (ADMITTED, 1 << 18, Duration::from_secs(3_600)),
+    (WAITING, 1 << 14, Duration::from_secs(60)),
+];
+
+type BaseChain = (&'static str, &'static str, InetHookNumber, i32);
+
+/// A message and its flags.
+type Command = (Message, u16);
 
 /// The table of one VIP. There is one VIP per IP family.
 pub(super) struct Table {
     socket: Socket,
+    /// Sends resets.
+    raw: socket2::Socket,
     vip: IpAddr,
-    installed: Vec<Rule>,
+    forwarding: Option<Forwarding>,
+    installed: Option<Delivery>,
 }
 
 impl Table {
     /// Creates the table without rules. The same transaction adds and removes every kind of rule, so that missing
     /// kernel support shows now rather than in a failover.
-    pub(super) fn create(vip: IpAddr, port: u16) -> anyhow::Result<Self> {
-        let table = Self {
-            socket: Socket::open(family(vip)).map_err(|error| explain(vip, &error))?,
+    pub(super) fn create(vip: IpAddr, ports: &Ports) -> anyhow::Result<Self> {
+        let domain = Domain::for_address((vip, 0).into());
+        let raw = socket2::Socket::new(domain, Type::RAW.nonblocking(), Some(libc::IPPROTO_RAW.into()));
+        let mut table = Self {
+            socket: Socket::open(Family::of(vip).into()).map_err(|error| explain(vip, &error))?,
+            raw: raw.with_context(|| {
+                format!("cannot open a raw socket for {vip}; it needs the capability NET_RAW")
+            })?,
             vip,
-            installed: Vec::new(),
+            forwarding: Some(Forwarding::Dup),
+            installed: None,
         };
-        let attributes = vec![
-            TableAttribute::Name(NAME.to_owned()),
-            TableAttribute::Flags(TableFlags::Owner),
-        ];
-        let mut messages = vec![(Message::NewTable(TableMessage { attributes }), NLM_F_CREATE)];
-        messages.extend([PREROUTING, OUTPUT, RESET_OUTPUT, RESET_FORWARD, POSTROUTING].map(new_chain));
-        messages.extend(table.additions(&[Rule::DeliverAll(vip), Rule::HideRefusals(port)]));
-        messages.push(flush());
-        table.commit(messages).map_err(|error| explain(vip, &error))?;
+        for fallback in [Some(Forwarding::Tee), None] {
+            if table.declare(ports).is_ok() {
+                return Ok(table);
+            }
+            table.forwarding = fallback;
+        }
+        table.declare(ports).map_err(|error| explain(vip, &error))?;
+        tracing::warn!(
+            event = "forwarding_unsupported",
+            %vip,
+            "The kernel has neither nft_dup nor xt_TEE; connections to a previous owner wait for its return"
+        );
         Ok(table)
     }
 
     /// Replaces the rules atomically. After an error, the previous ones stay.
-    pub(super) fn apply(&mut self, rules: Vec<Rule>) -> io::Result<()> {
-        if rules != self.installed {
-            self.commit([flush()].into_iter().chain(self.additions(&rules)).collect())?;
-            self.installed = rules;
+    pub(super) fn apply(&mut self, delivery: Option<Delivery>) -> io::Result<()> {
+        if delivery == self.installed {
+            return Ok(());
         }
+        let state = |it: &Option<Delivery>| {
+            let it = it.as_ref();
+            (it.and_then(|it| it.firewall), it.and_then(|it| it.relay))
+        };
+        let ((old_firewall, old_relay), (firewall, relay)) = (state(&self.installed), state(&delivery));
+        let is_abandoned =
+            old_relay.is_some() && relay.is_none() && delivery.as_ref().is_some_and(|it| it.is_owner);
+        let abandoned = is_abandoned.then(|| self.socket.keys(elements(WAITING), Duration::MAX));
+        let stale = [
+            (ADMITTED, old_firewall != firewall),
+            (WAITING, old_relay != relay),
+        ];
+        let stale = stale.into_iter().filter(|(_, is_stale)| *is_stale);
+        let mut commands = vec![flush()];
+        commands.extend(stale.map(|(set, _)| (Message::DeleteSetElement(elements(set)), 0)));
+        commands.extend(
+            delivery
+                .iter()
+                .flat_map(|it| it.rules(self.forwarding))
+                .filter_map(new_rule),
+        );
+        self.commit(commands)?;
+        self.installed = delivery;
+        abandoned
+            .into_iter()
+            .flatten()
+            .for_each(|key| _ = self.reset(&key));
         Ok(())
     }
 
-    fn commit(&self, messages: Vec<(Message, u16)>) -> io::Result<()> {
-        let messages = messages.into_iter();
-        let messages = messages.map(|(message, flags)| (NetfilterMessageInner::NfTables(message), flags));
-        self.socket.batch(messages).map_err(|failure| failure.error)
+    /// Creates [`KEEPER`], unless it exists. Its only rule has no effect.
+    pub(super) fn keep_nat(&self) -> io::Result<()> {
+        let attributes = vec![TableAttribute::Name(KEEPER.to_owned())];
+        let table = TableMessage { attributes };
+        if self
+            .socket
+            .request(NfTables(Message::GetTable(table.clone())), 0, drop)
+            .is_ok()
+        {
+            return Ok(());
+        }
+        let rule = Program::new(Family::of(self.vip)).has_bit(Field::ConntrackState, STATE_NEW);
+        self.commit(vec![
+            (Message::NewTable(table), NLM_F_CREATE),
+            new_chain(KEEPER, PREROUTING),
+            append(KEEPER, PREROUTING, rule),
+        ])
     }
 
-    fn additions(&self, rules: &[Rule]) -> Vec<(Message, u16)> {
-        let compiled = rules.iter().flat_map(|rule| compile(self.vip, *rule));
-        let addition = |((chain, ..), expressions): (Chain, Vec<Expressions>)| {
-            let attributes = vec![
-                RuleAttribute::Table(NAME.to_owned()),
-                RuleAttribute::Chain(chain.to_owned()),
-                RuleAttribute::Expressions(expressions.into_iter().map(Into::into).collect()),
-            ];
-            (
-                Message::NewRule(RuleMessage { attributes }),
-                NLM_F_CREATE | NLM_F_APPEND,
-            )
+    fn declare(&self, ports: &Ports) -> io::Result<()> {
+        let attributes = vec![
+            TableAttribute::Name(NAME.to_owned()),
+            TableAttribute::Flags(TableFlags::Owner),
+        ];
+        let mut commands = vec![(Message::NewTable(TableMessage { attributes }), NLM_F_CREATE)];
+        commands.extend(CHAINS.map(|(_, chain)| new_chain(NAME, chain)));
+        commands.extend(SETS.map(|set| new_set(Family::of(self.vip), set)));
+        for relay in [
+            None,
+            Some(Relay {
+                to: Some(self.vip),
+                is_in_doubt: true,
+            }),
+        ] {
+            let sample = Delivery {
+                vip: self.vip,
+                link: Link {
+                    interfaces: vec![IfIndex(1)],
+                    node_address: self.vip,
+                    has_vip: false,
+                },
+                ports: ports.clone(),
+                is_owner: true,
+                phase: Phase::Holding,
+                unmapped: [].into(),
+                firewall: Some(0),
+                relay,
+            };
+            commands.extend(sample.rules(self.forwarding).into_iter().filter_map(new_rule));
+        }
+        commands.push(flush());
+        self.commit(commands)
+    }
+
+    /// Resets a connection in [`WAITING`], whose client may not retransmit for a long time. If the reset is lost, that
+    /// retransmission causes another.
+    fn reset(&self, key: &[u8]) -> Option<usize> {
+        let (client, &[a, b, _, _, c, d, _, _, w, x, y, z]) = key.split_last_chunk()?;
+        let client = Family::of(self.vip).address(client)?;
+        let packet = Packet {
+            source: SocketAddr::new(self.vip, u16::from_be_bytes([c, d])),
+            destination: SocketAddr::new(client, u16::from_be_bytes([a, b])),
+            protocol: TCP,
+            ttl: 64,
+            sequence: u32::from_be_bytes([w, x, y, z]),
+            acknowledgment: 0,
+            flags: RST,
+            window: 0,
         };
-        compiled.map(addition).collect()
+        self.raw
+            .send_to(&packet.encode(), &SocketAddr::new(client, 0).into())
+            .ok()
+    }
+
+    fn commit(&self, commands: Vec<Command>) -> io::Result<()> {
+        let messages = commands
+            .into_iter()
+            .map(|(message, flags)| (NfTables(message), flags));
+        self.socket.batch(messages).map_err(|failure| failure.error)
     }
 }
 
@@ -106,20 +227,13 @@ fn explain(vip: IpAddr, error: &io::Error) -> anyhow::Error {
     anyhow!("cannot create the nftables table {NAME} for {vip}: {error}; {fix}")
 }
 
-const fn family(vip: IpAddr) -> NetfilterProtoFamily {
-    match vip {
-        IpAddr::V4(_) => NetfilterProtoFamily::IPv4,
-        IpAddr::V6(_) => NetfilterProtoFamily::IPv6,
-    }
-}
-
-fn new_chain((name, kind, hook, priority): Chain) -> (Message, u16) {
+fn new_chain(table: &str, (name, kind, hook, priority): BaseChain) -> Command {
     let hook = vec![
         Hook::Number(HookNumber::Inet(hook)),
         Hook::Priority(priority.cast_unsigned()),
     ];
     let attributes = vec![
-        ChainAttribute::Table(NAME.to_owned()),
+        ChainAttribute::Table(table.to_owned()),
         ChainAttribute::Name(name.to_owned()),
         ChainAttribute::Type(kind.into()),
         ChainAttribute::Hook(hook),
@@ -127,115 +241,43 @@ fn new_chain((name, kind, hook, priority): Chain) -> (Message, u16) {
     (Message::NewChain(ChainMessage { attributes }), NLM_F_CREATE)
 }
 
-fn flush() -> (Message, u16) {
+fn new_set(family: Family, ((name, key), size, timeout): (Set, u32, Duration)) -> Command {
+    let mut attributes = set_types::declaration(family, name.to_owned(), key, &[]);
+    attributes.extend([
+        SetAttribute::Table(NAME.to_owned()),
+        SetAttribute::Flags(SetFlags::Timeout | SetFlags::Eval),
+        SetAttribute::Description(vec![SetDescription::Size(size)]),
+        SetAttribute::Timeout(timeout.as_millis() as u64),
+    ]);
+    (Message::NewSet(SetMessage { attributes }), NLM_F_CREATE)
+}
+
+fn new_rule((wanted, rule): Rule) -> Option<Command> {
+    let (_, chain) = CHAINS.into_iter().find(|(chain, _)| *chain == wanted)?;
+    Some(append(NAME, chain, rule))
+}
+
+fn append(table: &str, (chain, ..): BaseChain, rule: Program) -> Command {
+    let attributes = vec![
+        RuleAttribute::Table(table.to_owned()),
+        RuleAttribute::Chain(chain.to_owned()),
+        rule.finish(),
+    ];
+    (
+        Message::NewRule(RuleMessage { attributes }),
+        NLM_F_CREATE | NLM_F_APPEND,
+    )
+}
+
+fn flush() -> Command {
     let attributes = vec![RuleAttribute::Table(NAME.to_owned())];
     (Message::DeleteRule(RuleMessage { attributes }), 0)
 }
 
-fn compile(vip: IpAddr, rule: Rule) -> Vec<(Chain, Vec<Expressions>)> {
-    let (source, destination) = if vip.is_ipv4() { (12, 16) } else { (8, 24) };
-    let is_vip = |offset| header(libc::NFT_PAYLOAD_NETWORK_HEADER, offset, &octets(vip));
-    let tcp = |offset, value: &[u8]| header(libc::NFT_PAYLOAD_TRANSPORT_HEADER, offset, value);
-    let is_tcp = || meta(MetaKey::L4Proto, &[libc::IPPROTO_TCP as u8]);
-    let arrives_on = |index: IfIndex| meta(MetaKey::Iif, &index.0.to_ne_bytes());
-    match rule {
-        Rule::Hold(index) => vec![(
-            PREROUTING,
-            [arrives_on(index), is_vip(destination), discard()].concat(),
-        )],
-        Rule::DeliverFrom(index, to) => {
-            vec![(
-                PREROUTING,
-                [arrives_on(index), is_vip(destination), dnat(to)].concat(),
-            )]
-        }
-        Rule::DeliverAll(to) => {
-            let deliver = [is_vip(destination), dnat(to)].concat();
-            // Replies go to the VIP too while kube-vip still has it on an interface of this node.
-            let reset = [is_vip(destination), is_tcp(), is_from_client(), reset()].concat();
-            vec![
-                (PREROUTING, deliver.clone()),
-                (OUTPUT, deliver),
-                (RESET_OUTPUT, reset.clone()),
-                (RESET_FORWARD, reset),
-            ]
-        }
-        Rule::HideRefusals(port) => {
-            // Only the reset of a segment without ACK has sequence number 0 (RFC 9293 section 3.10.7.1).
-            let (port, flags, sequence) = (tcp(0, &port.to_be_bytes()), tcp(13, &[RST_ACK]), tcp(4, &[0; 4]));
-            vec![(
-                POSTROUTING,
-                [is_vip(source), is_tcp(), port, flags, sequence, discard()].concat(),
-            )]
-        }
-    }
-}
-
-fn header(base: libc::c_int, offset: u32, value: &[u8]) -> Vec<Expressions> {
-    let load = Expressions::Payload(vec![
-        Payload::Base(base.cast_unsigned()),
-        Payload::Offset(offset),
-        Payload::Len(value.len() as u32),
-        Payload::DestinationRegister(register(0)),
-    ]);
-    equals(load, value)
-}
-
-fn meta(key: MetaKey, value: &[u8]) -> Vec<Expressions> {
-    equals(
-        Expressions::Meta(vec![Meta::DestinationRegister(register(0)), Meta::Key(key)]),
-        value,
-    )
-}
-
-/// `ct direction original`.
-fn is_from_client() -> Vec<Expressions> {
-    // NFTA_CT_DREG, _KEY
-    let attributes = [
-        (1, register(0).into()),
-        (2, libc::NFT_CT_DIRECTION.cast_unsigned()),
+fn elements((name, _): Set) -> SetElementMessage {
+    let attributes = vec![
+        SetElementList::Table(NAME.to_owned()),
+        SetElementList::Set(name.to_owned()),
     ];
-    equals(expression("ct", numbers(&attributes)), &[0])
-}
-
-fn equals(load: Expressions, value: &[u8]) -> Vec<Expressions> {
-    let data = Cmp::Data(DataAttribute::Value(value.into()));
-    vec![
-        load,
-        Expressions::Cmp(vec![
-            Cmp::SourceRegister(register(0)),
-            Cmp::Op(Operator::Equal),
-            data,
-        ]),
-    ]
-}
-
-fn dnat(to: IpAddr) -> Vec<Expressions> {
-    // NFTA_NAT_TYPE, _FAMILY, _REG_ADDR_MIN
-    let attributes = [
-        (1, libc::NFT_NAT_DNAT.cast_unsigned()),
-        (2, u8::from(family(to)).into()),
-        (3, register(0).into()),
-    ];
-    vec![
-        immediate(register(0), DataAttribute::Value(octets(to))),
-        expression("nat", numbers(&attributes)),
-    ]
-}
-
-fn reset() -> Vec<Expressions> {
-    // NFTA_REJECT_TYPE
-    vec![expression(
-        "reject",
-        numbers(&[(1, libc::NFT_REJECT_TCP_RST.cast_unsigned())]),
-    )]
-}
-
-fn discard() -> Vec<Expressions> {
-    let code = VerdictAttribute::Code(Verdict::Other(libc::NF_DROP.cast_unsigned()));
-    vec![immediate(Register::Verdict, DataAttribute::Verdict(vec![code]))]
-}
-
-fn immediate(to: Register, data: DataAttribute) -> Expressions {
-    Expressions::Immediate(vec![Immediate::DestinationRegister(to), Immediate::Data(data)])
+    SetElementMessage { attributes }
 }

@@ -1,9 +1,10 @@
-//! Polls `/readyz` of the local API server, and notes which VIPs its certificate lacks.
+//! Polls `/readyz` of the local API server, and notes which VIPs it cannot serve.
 //!
-//! Like a kubelet's probe, it sends no credentials and accepts any certificate.
+//! Like a kubelet's probe, it accepts any certificate. The token that it may send has no permissions.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,15 +14,16 @@ use futures::stream::{self, BoxStream};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::HOST;
+use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use kube::client::ConfigExt as _;
 use rustls::client::{Resumption, verify_server_name};
 use rustls::server::ParsedCertificate;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::health::Check;
@@ -35,33 +37,61 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests per connection. A new connection shows a renewed certificate.
 const REQUESTS: u32 = 120;
 
+/// Requests per connection while the server listens on only one address.
+const RECHECK: u32 = 8;
+
 /// A failing `/readyz` lists every check, in about 2 kB.
 const MAX_BODY: usize = 64 * 1024;
+
+/// How long a server that has never been ready may refuse the check because its authorizer is still starting.
+const STARTUP: Duration = Duration::from_secs(60);
+
+/// Where kubeadm, k3s and RKE2 serve etcd's `/health` without credentials.
+const ETCD: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2381);
+const ETCD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of one poll.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) check: Check,
     pub(super) error: Option<String>,
+    /// The server's refusal, if the check had to do without its answer.
+    pub(super) unverified: Option<String>,
     /// Set if the poll opened a connection.
-    pub(super) missing_from_certificate: Option<Vec<IpAddr>>,
+    pub(super) server: Option<Server>,
+}
+
+/// What a new connection shows about the API server.
+#[derive(Debug, Default)]
+pub(super) struct Server {
+    pub(super) missing_from_certificate: Vec<IpAddr>,
+    /// The node's addresses on which it does not listen.
+    pub(super) refusing: Vec<IpAddr>,
 }
 
 pub(super) struct Checker {
     tls: TlsConnector,
     vips: Vec<IpAddr>,
+    token_file: PathBuf,
     connection: Option<Connection>,
-    missing_from_certificate: Option<Vec<IpAddr>>,
+    server: Option<Server>,
+    /// Whether the last request that was not refused had the token.
+    needs_token: bool,
+    /// A refusal is a failure until this time; always, once the server has been ready.
+    starting_until: Option<Instant>,
+    has_seen_etcd: bool,
 }
 
 struct Connection {
     server: SocketAddr,
     sender: SendRequest<Empty<Bytes>>,
-    requests: u32,
+    requests_left: u32,
 }
 
+type Answer = (StatusCode, Bytes);
+
 impl Checker {
-    pub(super) fn new(vips: Vec<IpAddr>) -> anyhow::Result<Self> {
+    pub(super) fn new(vips: Vec<IpAddr>, token_file: PathBuf) -> anyhow::Result<Self> {
         let _already_installed = rustls::crypto::ring::default_provider().install_default();
         let mut config = kube::Config::new(Uri::default());
         (config.root_cert, config.accept_invalid_certs) = (Some(Vec::new()), true);
@@ -70,76 +100,170 @@ impl Checker {
         Ok(Self {
             tls: Arc::new(tls).into(),
             vips,
+            token_file,
             connection: None,
-            missing_from_certificate: None,
+            server: None,
+            needs_token: false,
+            starting_until: Some(Instant::now() + STARTUP),
+            has_seen_etcd: false,
         })
     }
 
-    /// Polls the server at the latest address, once there is one.
-    pub(super) fn follow(self, server: watch::Receiver<Option<SocketAddr>>) -> BoxStream<'static, Outcome> {
-        let next = |(mut checker, mut server, pause): (Self, watch::Receiver<Option<SocketAddr>>, _)| async move {
+    /// Polls the server at its latest addresses, once there are any.
+    pub(super) fn follow(self, addresses: watch::Receiver<Vec<SocketAddr>>) -> BoxStream<'static, Outcome> {
+        let next = |(mut checker, mut addresses, pause): (Self, watch::Receiver<Vec<SocketAddr>>, _)| async move {
             sleep(pause).await;
-            let address = (*server.wait_for(Option::is_some).await.ok()?)?;
-            Some((checker.poll(address).await, (checker, server, INTERVAL)))
+            let current = addresses.wait_for(|all| !all.is_empty()).await.ok()?.clone();
+            Some((checker.poll(&current).await, (checker, addresses, INTERVAL)))
         };
-        stream::unfold((self, server, Duration::ZERO), next).boxed()
+        stream::unfold((self, addresses, Duration::ZERO), next).boxed()
     }
 
-    async fn poll(&mut self, server: SocketAddr) -> Outcome {
-        let (check, error) = match timeout(TIMEOUT, self.get(server)).await {
-            Ok(Ok((status, body))) => judge(status, &String::from_utf8_lossy(&body)),
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                (Check::Gone, error.to_string())
-            }
-            Ok(Err(error)) => (Check::Failed, error.to_string()),
-            Err(_) => (Check::Failed, format!("no answer within {TIMEOUT:?}")),
-        };
+    async fn poll(&mut self, addresses: &[SocketAddr]) -> Outcome {
+        // The kubelet replaces the token every hour.
+        let token = std::fs::read_to_string(&self.token_file).ok();
+        let mut unverified = None;
+        let (check, error) =
+            match timeout(TIMEOUT, self.ask(addresses, token.as_deref().map(str::trim))).await {
+                Ok(Ok((status, _))) if self.is_locked_out(status, token.is_some()) => {
+                    unverified = Some(format!("/readyz: {status}"));
+                    self.check_etcd().await
+                }
+                Ok(Ok((status, body))) => judge(status, &String::from_utf8_lossy(&body)),
+                Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                    (Check::Gone, error.to_string())
+                }
+                Ok(Err(error)) => (Check::Failed, error.to_string()),
+                Err(_) => (Check::Failed, format!("no answer within {TIMEOUT:?}")),
+            };
+        self.starting_until
+            .take_if(|_| check == Check::Ready && unverified.is_none());
+        let server = self
+            .connection
+            .as_ref()
+            .map(|it| it.server)
+            .or(addresses.first().copied());
         Outcome {
             check,
-            error: (check != Check::Ready).then(|| format!("https://{server}/readyz: {error}")),
-            missing_from_certificate: self.missing_from_certificate.take(),
+            error: server
+                .filter(|_| check != Check::Ready)
+                .map(|server| format!("https://{server}/readyz: {error}")),
+            unverified,
+            server: self.server.take(),
         }
     }
 
+    /// Whether a refusal says nothing about the server's health. A starting server also refuses valid requests.
+    fn is_locked_out(&self, status: StatusCode, has_token: bool) -> bool {
+        let has_started = self.starting_until.is_some_and(|until| until <= Instant::now());
+        status == StatusCode::UNAUTHORIZED && !has_token || is_refusal(status) && has_started
+    }
+
+    /// Asks as in the last poll and, if that is refused, in the other way.
+    async fn ask(&mut self, addresses: &[SocketAddr], token: Option<&str>) -> io::Result<Answer> {
+        let first = self.get(addresses, token.filter(|_| self.needs_token)).await?;
+        if !is_refusal(first.0) || token.is_none() {
+            return Ok(first);
+        }
+        let second = self.get(addresses, token.filter(|_| !self.needs_token)).await?;
+        self.needs_token ^= !is_refusal(second.0);
+        Ok(second)
+    }
+
     /// Uses the open connection, or a new one if that fails.
-    async fn get(&mut self, server: SocketAddr) -> io::Result<(StatusCode, Bytes)> {
+    async fn get(&mut self, addresses: &[SocketAddr], token: Option<&str>) -> io::Result<Answer> {
         let open = self.connection.take();
-        if let Some(mut open) = open.filter(|open| open.server == server && open.requests < REQUESTS)
-            && let Ok(answer) = open.get().await
+        if let Some(mut open) = open.filter(|open| addresses.contains(&open.server) && open.requests_left > 0)
+            && let Ok(answer) = open.get("/readyz", token).await
         {
             self.connection = Some(open);
             return Ok(answer);
         }
-        let mut new = self.connect(server).await?;
-        let answer = new.get().await?;
+        let mut new = self.connect(addresses).await?;
+        let answer = new.get("/readyz", token).await?;
         self.connection = Some(new);
         Ok(answer)
     }
 
-    async fn connect(&mut self, server: SocketAddr) -> io::Result<Connection> {
-        let stream = TcpStream::connect(server).await?;
+    /// Connects to every address, and keeps one connection.
+    async fn connect(&mut self, addresses: &[SocketAddr]) -> io::Result<Connection> {
+        let (mut server, mut result) = (Server::default(), Err(io::ErrorKind::ConnectionRefused.into()));
+        for &address in addresses {
+            match self.connect_to(address, &mut server).await {
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                    server.refusing.push(address.ip());
+                }
+                other => result = result.or(other),
+            }
+        }
+        let mut connection = result?;
+        if !server.refusing.is_empty() {
+            // The server may have opened its port between the attempts.
+            connection.requests_left = RECHECK;
+        }
+        self.server = Some(server);
+        Ok(connection)
+    }
+
+    async fn connect_to(&self, address: SocketAddr, server: &mut Server) -> io::Result<Connection> {
+        let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        let stream = self.tls.connect(server.ip().into(), stream).await?;
+        let stream = self.tls.connect(address.ip().into(), stream).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         if let Some(Ok(certificate)) = certificate.map(ParsedCertificate::try_from) {
             let is_missing = |vip: &IpAddr| verify_server_name(&certificate, &(*vip).into()).is_err();
-            self.missing_from_certificate = Some(self.vips.iter().copied().filter(is_missing).collect());
+            server.missing_from_certificate = self.vips.iter().copied().filter(is_missing).collect();
         }
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        // Ends when the sender is dropped.
-        tokio::spawn(connection);
-        Ok(Connection {
-            server,
-            sender,
-            requests: 0,
+        Connection::open(address, Box::new(stream)).await
+    }
+
+    /// A server that answers promptly is ready unless the node's etcd member, if it has one, is not.
+    async fn check_etcd(&mut self) -> (Check, String) {
+        let request = async {
+            let stream = TcpStream::connect(ETCD).await?;
+            Connection::open(ETCD, Box::new(stream))
+                .await?
+                .get("/health", None)
+                .await
+        };
+        let problem = match timeout(ETCD_TIMEOUT, request).await {
+            Ok(Ok((StatusCode::OK, _))) => {
+                self.has_seen_etcd = true;
+                None
+            }
+            Ok(Ok((status, _))) => status.is_server_error().then(|| status.to_string()),
+            Ok(Err(error)) => self.has_seen_etcd.then(|| error.to_string()),
+            Err(_) => Some(format!("no answer within {ETCD_TIMEOUT:?}")),
+        };
+        problem.map_or((Check::Ready, String::new()), |problem| {
+            (Check::Failed, format!("refused; http://{ETCD}/health: {problem}"))
         })
     }
 }
 
+/// Lets TCP and TLS share one copy of the HTTP client's code.
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
 impl Connection {
-    async fn get(&mut self) -> io::Result<(StatusCode, Bytes)> {
-        self.requests += 1;
-        let request = Request::get("/readyz").header(HOST, self.server.to_string());
+    async fn open(server: SocketAddr, stream: Box<dyn Stream>) -> io::Result<Self> {
+        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        // Ends when the sender is dropped.
+        tokio::spawn(connection);
+        Ok(Self {
+            server,
+            sender,
+            requests_left: REQUESTS,
+        })
+    }
+
+    async fn get(&mut self, path: &str, token: Option<&str>) -> io::Result<Answer> {
+        self.requests_left -= 1;
+        let mut request = Request::get(path).header(HOST, self.server.to_string());
+        if let Some(token) = token {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
         let request = request.body(Empty::new()).map_err(io::Error::other)?;
         self.sender.ready().await.map_err(io::Error::other)?;
         let answer = self
@@ -153,6 +277,10 @@ impl Connection {
     }
 }
 
+fn is_refusal(status: StatusCode) -> bool {
+    matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+}
+
 /// Returns the result, and the status with the names of the failed checks.
 fn judge(status: StatusCode, body: &str) -> (Check, String) {
     let failed = body
@@ -160,8 +288,7 @@ fn judge(status: StatusCode, body: &str) -> (Check, String) {
         .filter_map(|line| line.strip_prefix("[-]")?.split(' ').next());
     let failed: Vec<_> = failed.collect();
     let check = match status {
-        // Without anonymous access, as on k3s, RKE2 and Talos, a prompt refusal is the only sign of health.
-        StatusCode::OK | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Check::Ready,
+        StatusCode::OK => Check::Ready,
         _ if failed.contains(&"shutdown") => Check::Gone,
         _ => Check::Failed,
     };
@@ -182,8 +309,8 @@ mod tests {
         let etcd = "[+]ping ok\n[-]etcd failed: reason withheld\n[+]shutdown ok\nreadyz check failed\n";
         for (status, body, expected) in [
             (200, "ok", Check::Ready),
-            (401, "{}", Check::Ready),
-            (403, "{}", Check::Ready),
+            (401, "{}", Check::Failed),
+            (403, "{}", Check::Failed),
             (503, "starting", Check::Failed),
             (500, etcd, Check::Failed),
             (
@@ -202,13 +329,27 @@ mod tests {
         assert_eq!(error, "500 Internal Server Error; failing: etcd");
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_is_a_failure_unless_the_check_cannot_work() {
+        let mut checker = Checker::new(Vec::new(), PathBuf::new()).unwrap();
+        let locked_out = |checker: &Checker| {
+            [(401, false), (401, true), (403, false), (500, false)]
+                .map(|(status, has_token)| checker.is_locked_out(status.try_into().unwrap(), has_token))
+        };
+        assert_eq!(locked_out(&checker), [true, false, false, false]);
+        sleep(STARTUP).await;
+        assert_eq!(locked_out(&checker), [true, true, true, false]);
+        checker.starting_until = None;
+        assert_eq!(locked_out(&checker), [true, false, false, false]);
+    }
+
     #[tokio::test]
     async fn a_closed_port_means_that_the_server_is_gone() {
         let closed = TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let outcome = Checker::new(Vec::new())
+        let outcome = Checker::new(Vec::new(), PathBuf::new())
             .unwrap()
-            .poll(closed.local_addr().unwrap())
+            .poll(&[closed.local_addr().unwrap()])
             .await;
         assert_eq!(outcome.check, Check::Gone, "{outcome:?}");
     }

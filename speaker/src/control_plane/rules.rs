@@ -3,88 +3,312 @@
 //! The VIP is translated to the node's own address rather than added to an interface. The kernel then never answers
 //! ARP for it, and neither the kubelet nor the CNI can mistake it for the node's.
 
-use std::net::IpAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 
-use ferrolb_core::net::interface::IfIndex;
+use ferrolb_runtime::netfilter::program::{
+    ACK, ADD, FIN, Forwarding, Program, RST, STATE_INVALID, STATE_NEW, SYN, TCP,
+};
+use ferrolb_runtime::netfilter::{Family, Field, octets};
+use netlink_packet_netfilter::nftables::Operator::{Equal, LessThanEqual, NotEqual};
+use netlink_packet_netfilter::nftables::{DataAttribute, Verdict, VerdictAttribute};
 
 use super::health::Phase;
 use super::links::Link;
 
-/// A rule for packets to or from the VIP.
+/// Marks a segment that the owner passed on, so that it is not passed on again.
+const RELAYED_TTL: u8 = 2;
+
+/// `IPS_DST_NAT`.
+const STATUS_DNAT: u32 = 1 << 5;
+
+/// The clients and ports that the firewall has admitted.
+pub(super) const ADMITTED: Set = (
+    "admitted",
+    &[Field::Source, Field::Protocol, Field::DestinationPort],
+);
+
+/// The connections that wait for the previous owner, with the sequence number that resets each.
+pub(super) const WAITING: Set = (
+    "waiting",
+    &[
+        Field::Source,
+        Field::SourcePort,
+        Field::DestinationPort,
+        Field::TCP_ACKNOWLEDGMENT,
+    ],
+);
+
+/// The name and key of a set that rules add to.
+pub(super) type Set = (&'static str, &'static [Field]);
+
+pub(super) type Rule = (Chain, Program);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rule {
-    /// Drops new connections from this interface.
-    Hold(IfIndex),
-    /// Delivers new connections from this interface to a node address.
-    DeliverFrom(IfIndex, IpAddr),
-    /// Delivers all new connections to a node address, including those of the node and its pods. Also resets their
-    /// connections to an earlier owner, which would otherwise hang until a timeout.
-    DeliverAll(IpAddr),
-    /// Drops the resets by which the kernel refuses connections to this port. The API server closes its port before a
-    /// check can notice, and the client's next SYN reaches the next owner.
-    HideRefusals(u16),
+pub(super) enum Chain {
+    /// Segments of connections that conntrack does not know.
+    Unknown,
+    /// The first packet of a connection from the LAN or a pod.
+    Prerouting,
+    /// The first packet of a connection from this node.
+    Output,
+    /// Packets that the node's firewall has accepted.
+    Admit,
+    /// Packets of this node, after translation.
+    Local,
+    /// Packets of its pods that were not translated.
+    Forward,
+    Postrouting,
+}
+
+/// The ports of a VIP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Ports {
+    pub(super) api_server: u16,
+    /// Further ports that lead to the API server.
+    pub(super) endpoints: Vec<u16>,
+    /// The node's other ports that are served; all if empty.
+    pub(super) host: Vec<u16>,
+}
+
+/// Where the owner sends the segments of connections that it does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Relay {
+    /// The previous owner, if its address is known.
+    pub(super) to: Option<IpAddr>,
+    /// It may not come back, so the connections are recorded in [`WAITING`].
+    pub(super) is_in_doubt: bool,
 }
 
 /// The state of one VIP on this node.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Delivery<'a> {
-    pub(super) link: Option<&'a Link>,
-    pub(super) port: u16,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Delivery {
+    pub(super) vip: IpAddr,
+    pub(super) link: Link,
+    pub(super) ports: Ports,
     pub(super) is_owner: bool,
     pub(super) phase: Phase,
+    /// Ports on which another program listens on the VIP itself.
+    pub(super) unmapped: BTreeSet<u16>,
+    /// Identifies the rules of a firewall that accepts every translated connection.
+    pub(super) firewall: Option<u64>,
+    pub(super) relay: Option<Relay>,
 }
 
-impl Delivery<'_> {
-    /// A healthy standby delivers what arrives from the LAN, so that its rules precede its first announcement and
-    /// clients with a stale ARP entry are served. Its own traffic goes to the owner.
-    pub(super) fn rules(self) -> Vec<Rule> {
-        let Some(link) = self.link else {
-            return Vec::new();
+impl Ports {
+    pub(super) fn of_api_server(&self) -> impl Iterator<Item = u16> {
+        self.endpoints.iter().copied().chain([self.api_server])
+    }
+}
+
+impl Delivery {
+    pub(super) fn rules(&self, forwarding: Option<Forwarding>) -> Vec<Rule> {
+        let mut rules = match self.link.has_vip {
+            true => self.spare_sockets(),
+            false => self.established(forwarding),
         };
-        let (lan, own) = (link.interfaces.iter().copied(), link.node_address);
-        let mut rules: Vec<_> = match self.phase {
-            Phase::Serving => lan.map(|index| Rule::DeliverFrom(index, own)).collect(),
-            Phase::Holding => lan.map(Rule::Hold).collect(),
-            Phase::Failing => Vec::new(),
-        };
-        rules.extend(self.is_owner.then_some(Rule::DeliverAll(own)));
-        rules.extend((self.phase != Phase::Failing).then_some(Rule::HideRefusals(self.port)));
+        rules.extend(self.incoming().into_iter().map(|rule| (Chain::Prerouting, rule)));
+        if self.is_owner {
+            let own = self.translate(&self.to_vip(), &[]);
+            rules.extend(own.into_iter().map(|rule| (Chain::Output, rule)));
+        }
+        rules.extend(self.firewall.map(|_| (Chain::Admit, self.admit())));
+        if self.phase != Phase::Failing {
+            let ports = self.ports.of_api_server();
+            rules.extend(ports.map(|port| (Chain::Postrouting, self.hide_refusals(port))));
+        }
         rules
     }
+
+    /// While kube-vip or keepalived has the VIP on an interface, the sockets that are bound to it keep their traffic.
+    fn spare_sockets(&self) -> Vec<Rule> {
+        let listeners = self
+            .unmapped
+            .iter()
+            .map(|port| to_port(self.to_vip().protocol(TCP), *port));
+        let spared = listeners.chain([mid_stream(self.to_vip())]).map(accept);
+        spared
+            .flat_map(|rule| [(Chain::Prerouting, rule.clone()), (Chain::Output, rule)])
+            .collect()
+    }
+
+    /// Handles the connections that another node has accepted. A segment that these rules let pass is translated,
+    /// and the kernel resets its connection.
+    fn established(&self, forwarding: Option<Forwarding>) -> Vec<Rule> {
+        let unknown = |rule: Program| mid_stream(rule).has_bit(Field::ConntrackState, STATE_NEW);
+        let relayed = unknown(self.to_vip())
+            .load(&[Field::Ttl])
+            .compare(LessThanEqual, &[RELAYED_TTL]);
+        let mut rules = vec![(Chain::Unknown, accept(relayed))];
+        // Connections that this node and its pods opened before it became the owner.
+        let own = self
+            .to_vip()
+            .protocol(TCP)
+            .equals(Field::ConntrackDirection, &[0]);
+        match (self.is_owner, self.relay) {
+            // The first segments can arrive before the owner's rules.
+            (false, _) => rules.extend(self.on_lan().map(|rule| (Chain::Unknown, discard(unknown(rule))))),
+            (true, None) => {
+                rules.extend([(Chain::Forward, own.clone().reset()), (Chain::Local, own.reset())]);
+            }
+            (true, Some(relay)) => {
+                // Conntrack picks up no connection that is closing.
+                let closing = self.to_vip().has_bit(Field::ConntrackState, STATE_INVALID);
+                let closing = closing.tcp_flags(FIN | RST).compare(NotEqual, &[0]);
+                for (chain, rule) in [
+                    (Chain::Unknown, unknown(self.to_vip())),
+                    (Chain::Postrouting, own),
+                ] {
+                    let waiting = relay
+                        .is_in_doubt
+                        .then(|| add(rule.clone().tcp_flags(ACK).compare(Equal, &[ACK]), WAITING));
+                    rules.extend(waiting.map(|rule| (chain, rule)));
+                    let rule = relay.copy(rule, forwarding);
+                    // TCP would take a dropped segment of its own for unsent, and ignore its acknowledgment.
+                    rules.push((
+                        chain,
+                        if chain == Chain::Unknown {
+                            discard(rule)
+                        } else {
+                            rule
+                        },
+                    ));
+                }
+                rules.push((Chain::Unknown, discard(relay.copy(closing, forwarding))));
+            }
+        }
+        rules
+    }
+
+    /// A healthy standby delivers what arrives from the LAN, so that its rules precede its first announcement and
+    /// clients with a stale ARP entry are served. Its own traffic and that of its pods go to the owner.
+    fn incoming(&self) -> Vec<Program> {
+        let mut rules = Vec::from_iter(
+            self.on_lan()
+                .filter(|_| self.phase == Phase::Holding)
+                .map(discard),
+        );
+        let delivered = match self.is_owner {
+            true => vec![self.to_vip()],
+            false => self.on_lan().filter(|_| self.phase == Phase::Serving).collect(),
+        };
+        for packets in delivered {
+            rules.extend(self.firewall.map(|_| self.ask_firewall(packets.clone())));
+            rules.extend(self.translate(&packets, &self.ports.host));
+        }
+        rules
+    }
+
+    fn translate(&self, packets: &Program, host_ports: &[u16]) -> Vec<Program> {
+        let to_node = |rule: Program| rule.constant(0, &octets(self.link.node_address)).dnat(false);
+        let api_server = SocketAddr::new(self.link.node_address, self.ports.api_server);
+        let api = self
+            .ports
+            .of_api_server()
+            .map(|port| to_port(packets.clone().protocol(TCP), port));
+        let mut rules = Vec::from_iter(api.map(|rule| rule.endpoint(api_server).dnat(true)));
+        if host_ports.is_empty() {
+            rules.push(to_node(packets.clone()));
+        } else {
+            rules.extend(
+                host_ports
+                    .iter()
+                    .map(|port| to_node(to_port(packets.clone(), *port))),
+            );
+            rules.push(to_node(packets.clone().protocol(self.icmp())));
+            rules.push(discard(packets.clone()));
+        }
+        rules
+    }
+
+    /// Shows the firewall a client's first packet as if it were sent to the node: rewritten, but not marked as
+    /// translated. If the firewall accepts it, [`Self::admit`] lets the retransmission through.
+    fn ask_firewall(&self, packets: Program) -> Program {
+        let rule = packets.load(&[Field::Protocol]).compare(NotEqual, &[self.icmp()]);
+        let rule = rule.load(ADMITTED.1).is_in(ADMITTED.0, false);
+        accept(
+            rule.constant(0, &octets(self.link.node_address))
+                .store_address(Field::Destination),
+        )
+    }
+
+    fn admit(&self) -> Program {
+        let rule = self.packets(Field::Destination, self.link.node_address);
+        let rule = rule
+            .equals(Field::OriginalDestination, &octets(self.vip))
+            .equals(Field::ConntrackDirection, &[0]);
+        let rule = rule
+            .masked(Field::ConntrackStatus, &STATUS_DNAT.to_ne_bytes())
+            .compare(Equal, &[0; 4]);
+        discard(add(rule, ADMITTED))
+    }
+
+    /// Drops the resets by which the kernel refuses connections to this port. The API server closes its port before a
+    /// check can notice, and the client's next SYN reaches the next owner.
+    fn hide_refusals(&self, port: u16) -> Program {
+        let rule = self.packets(Field::Source, self.vip).protocol(TCP);
+        let rule = rule
+            .equals(Field::SourcePort, &port.to_be_bytes())
+            .equals(Field::TCP_FLAGS, &[RST | ACK]);
+        // Only the reset of a segment without ACK has sequence number 0 (RFC 9293 section 3.10.7.1).
+        discard(rule.equals(Field::transport(4, 4), &[0; 4]))
+    }
+
+    fn on_lan(&self) -> impl Iterator<Item = Program> {
+        let interfaces = self.link.interfaces.iter();
+        interfaces.map(|index| self.to_vip().equals(Field::Interface, &index.0.to_ne_bytes()))
+    }
+
+    fn to_vip(&self) -> Program {
+        self.packets(Field::Destination, self.vip)
+    }
+
+    fn packets(&self, field: Field, address: IpAddr) -> Program {
+        Program::new(Family::of(self.vip)).equals(field, &octets(address))
+    }
+
+    const fn icmp(&self) -> u8 {
+        (if self.vip.is_ipv4() {
+            libc::IPPROTO_ICMP
+        } else {
+            libc::IPPROTO_ICMPV6
+        }) as u8
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::Rule::{DeliverAll, DeliverFrom, HideRefusals, Hold};
-    use super::*;
-    use crate::control_plane::links::tests::ip;
-
-    #[test]
-    fn only_the_owner_delivers_its_own_traffic_and_does_so_in_every_phase() {
-        let (lan, own, hide) = (IfIndex(2), ip("192.0.2.11"), HideRefusals(6443));
-        let link = Link {
-            interfaces: vec![lan],
-            node_address: own,
-        };
-        for (is_owner, phase, expected) in [
-            (false, Phase::Failing, vec![]),
-            (false, Phase::Serving, vec![DeliverFrom(lan, own), hide]),
-            (false, Phase::Holding, vec![Hold(lan), hide]),
-            (true, Phase::Failing, vec![DeliverAll(own)]),
-            (
-                true,
-                Phase::Serving,
-                vec![DeliverFrom(lan, own), DeliverAll(own), hide],
-            ),
-            (true, Phase::Holding, vec![Hold(lan), DeliverAll(own), hide]),
-        ] {
-            let delivery = Delivery {
-                link: Some(&link),
-                port: 6443,
-                is_owner,
-                phase,
-            };
-            assert_eq!(delivery.rules(), expected, "{is_owner} {phase:?}");
+impl Relay {
+    fn copy(self, rule: Program, forwarding: Option<Forwarding>) -> Program {
+        match self.to.zip(forwarding) {
+            Some((to, how)) => rule
+                .constant(0, &[RELAYED_TTL])
+                .store(Field::Ttl, Vec::new())
+                .copy_to(to, how),
+            None => rule,
         }
     }
+}
+
+fn mid_stream(rule: Program) -> Program {
+    rule.tcp_flags(SYN).compare(Equal, &[0])
+}
+
+fn to_port(rule: Program, port: u16) -> Program {
+    rule.equals(Field::DestinationPort, &port.to_be_bytes())
+}
+
+fn add(rule: Program, (name, key): Set) -> Program {
+    rule.load(key).change(name, ADD, None)
+}
+
+fn accept(rule: Program) -> Program {
+    decide(rule, libc::NF_ACCEPT)
+}
+
+fn discard(rule: Program) -> Program {
+    decide(rule, libc::NF_DROP)
+}
+
+fn decide(rule: Program, code: libc::c_int) -> Program {
+    let code = VerdictAttribute::Code(Verdict::Other(code.cast_unsigned()));
+    rule.verdict(DataAttribute::Verdict(vec![code]))
 }
