@@ -12,6 +12,7 @@ reference=$source/docs/reference.md
 for program in controller speaker proxy; do
   env -i "$binaries/ferrolb-$program" --help > $program-help.txt
 done
+env -i "$binaries/ferrolb-speaker" control-plane --help > control-plane-help.txt
 plugin_help() { # the words of a command; prints its help and that of its subcommands
   local help subcommand
   help=$(env -i "$binaries/kubectl-ferrolb" "$@" --help)
@@ -23,13 +24,14 @@ plugin_help() { # the words of a command; prints its help and that of its subcom
 }
 plugin_help > plugin-help.txt
 no_prose='del(.. | .description? | strings)'
-for kind in addresspools addressclaims; do
-  yq -y "$no_prose" "$chart/crds/$kind.yaml" > $kind.yaml
+for crd in "$chart"/crds/*.yaml; do
+  yq -y "$no_prose" "$crd" > "$(basename "$crd")"
 done
 yq -y "$no_prose" "$chart/values.schema.json" > values.schema.yaml
 yq -y . "$chart/values.yaml" > values.yaml
-for file in annotation datapath; do
-  sed '/^mod tests {/q' "$source/crds/src/$file.rs" | grep -oP '"\K(ferrolb|metallb)\.[^"]+'
+for file in annotation datapath control_plane; do
+  sed '/^mod tests {/q' "$source/crds/src/$file.rs" |
+    grep -oP '"\K((status\.)?ferrolb\.|metallb\.|kube-vip\.|lbipam\.cilium\.|io\.cilium/)[^"]+'
 done > annotations.txt
 grep -oP '^\| `\Kferrolb_\w+' "$reference" > metrics.txt
 grep -oP '^ +"\K/[a-z/]+(?=" =>)' "$source/runtime/src/admin.rs" > routes.txt
@@ -42,7 +44,16 @@ grep -oP '^ +"\K/[a-z/]+(?=" =>)' "$source/runtime/src/admin.rs" > routes.txt
   sed -n '/^## Conditions and Events/,/^## /p' "$reference" | grep '^|' |
     grep -oP '`\K[A-Z]\w+(?=`)' | sed 's/^/Condition /'
   sed -n '/^pub enum Fallback/,/^}/p' crds/src/datapath.rs | grep -oP '^    \K[A-Z]\w+' | sed 's/^/Fallback /'
-  sed -n '/^## Doctor/,/^## /p' docs/kubectl.md | cut -sd'|' -f2 | grep -oP '`\K[A-Z]\w+' | sed 's/^/Finding /'
+  first_column() { # group, page, heading
+    sed -n "/^$3\$/,/^##* /p" "$2" | cut -sd'|' -f2 | grep -oP '`\K[A-Z]\w+(?=`)' | sed "s/^/$1 /"
+  }
+  for heading in Doctor BGP 'Control plane VIP'; do
+    first_column Finding docs/kubectl.md "## $heading"
+  done
+  first_column BgpFailure docs/troubleshooting.md '## A BGP session is down'
+  first_column NodeFault docs/node-state.md '## Faults'
+  first_column Renumbered docs/allocation.md '## Why an address changed'
+  first_column ControlPlaneFault docs/reference.md '### Faults of the control plane VIP'
 ) | sort -u > reasons.txt
 
 # From a running installation.
@@ -92,6 +103,45 @@ apiVersion: ferrolb.io/v1alpha1
 kind: AddressClaim
 metadata: {name: 192.0.2.229}
 spec: {address: 192.0.2.229, reserved: true}'
+# The lab's router refuses the first peer's sessions. The second peer selects no node, and has all other fields.
+kubectl create -f - <<< '
+apiVersion: ferrolb.io/v1alpha1
+kind: BGPPeer
+metadata: {name: router, labels: {site: home}}
+spec: {address: 192.0.2.1, asn: 64512, localASN: 64513}
+---
+apiVersion: ferrolb.io/v1alpha1
+kind: BGPPeer
+metadata: {name: spare}
+spec:
+  address: 192.0.2.2
+  port: 1179
+  asn: 4200000000
+  localASN: 4200000000
+  nodeSelectors: [{matchLabels: {kubernetes.io/hostname: n4}}]
+  nextHops: [192.0.2.251]
+  passwordKey: spare
+  families: [IPv4]
+  holdTimeSeconds: 30
+  keepaliveSeconds: 5
+  multihop: true
+  sourceAddress: 192.0.2.14
+  routerID: 192.0.2.14
+  bfd: {receiveIntervalMs: 100, transmitIntervalMs: 200, multiplier: 4, passive: true, minimumTTL: 250}
+---
+apiVersion: ferrolb.io/v1alpha1
+kind: BGPAdvertisement
+metadata: {name: restricted}
+spec:
+  pools: [restricted]
+  poolSelectors: [{matchLabels: {routed: "true"}}]
+  peers: [spare]
+  peerSelectors: [{matchLabels: {site: home}}]
+  nodeSelectors: [{matchLabels: {kubernetes.io/os: linux}}]
+  aggregationLength: 29
+  aggregationLengthV6: 124
+  communities: ["65000:100", no-export, "65000:1:100"]
+  localPreference: 200'
 service deleted 80
 service dual-stack 80 '' 'ipFamilyPolicy: RequireDualStack'
 service reserved 80
@@ -117,12 +167,13 @@ sleep 10
 
 {
   kubectl get secret -n ferrolb-system ferrolb-gossip -o json
-  kubectl get addresspools,services,addressclaims --field-selector metadata.name!=kubernetes -o json | jq '.items[]'
+  kubectl get addresspools,services,addressclaims,bgppeers,bgpadvertisements \
+    --field-selector metadata.name!=kubernetes -o json | jq '.items[]'
 } | jq -s . > objects.json
 pod=$(kubectl get pods -n ferrolb-system -l app.kubernetes.io/component=controller -o jsonpath='{.items[0].metadata.name}')
 controller() { kubectl get --raw "/api/v1/namespaces/ferrolb-system/pods/$pod:7980/proxy$1"; }
-on_n1() { ip netns exec "fl-$lab-n1" curl -fsS --noproxy '*' "http://127.0.0.1:$1"; }
-speaker() { on_n1 "7981$1"; }
+on() { ip netns exec "fl-$lab-$1" curl -fsS --noproxy '*' "http://127.0.0.1:$2"; }
+speaker() { on n1 "7981$1"; }
 for program in controller speaker; do
   $program /debug/state | jq . > $program-state.json
   $program /metrics > $program-metrics.txt
@@ -143,8 +194,9 @@ helm upgrade ferrolb "$chart" -n ferrolb-system --wait --reuse-values --set data
 kubectl annotate service restricted ferrolb.io/datapath=false
 kubectl wait service dual-stack --for=condition=ferrolb.io/Datapath --timeout=2m
 sleep 10
-on_n1 7983/metrics > proxy-metrics.txt
+on n1 7983/metrics > proxy-metrics.txt
 kubectl get lease -n ferrolb-system ferrolb-proxy-n1 -o json > proxy-lease.json
+kubectl get nodestates -o json | jq .items > node-states.json
 
 plugin() { # arguments, standard input
   local output code=0
@@ -172,3 +224,30 @@ pool() { echo "{apiVersion: ferrolb.io/v1alpha1, kind: AddressPool, metadata: {n
   plugin 'migrate metallb -f - -o json' "$(cat "$source/tests/samples/metallb/resources.yaml")"
   plugin 'unknown'
 } | jq -s . > plugin.json
+
+# The control plane VIP: two manifests with their key, then the DaemonSet's pods. The nodes have no API server.
+print="control-plane --address 192.0.2.10,2001:db8::10 --key-file control-plane-key.txt -o json"
+{
+  plugin "$print --daemonset --image ghcr.io/ferrolb/ferrolb-speaker:$tag"
+  plugin "$print --seed 192.0.2.11,192.0.2.12:7975 --interface eth* --api-server-port 6444 --take-over"
+} | jq -s . > control-plane-manifests.json
+kubectl label nodes --all node-role.kubernetes.io/control-plane=true
+jq '.[0].output' control-plane-manifests.json | kubectl create -f -
+kubectl rollout status -n kube-system daemonset/ferrolb-control-plane --timeout=2m
+sleep 10
+for node in n1 n2 n3; do
+  metrics=$(on $node 7977/metrics)
+  if grep -qxF 'ferrolb_control_plane_owner{family="IPv4"} 1' <<< "$metrics"; then
+    echo "$metrics" > control-plane-metrics.txt
+    on $node 7976/debug/state | jq . > control-plane-state.json
+  fi
+done
+# What the plugin reads from the API server, and what it makes of that.
+pods=$(kubectl get pods -n kube-system -l app.kubernetes.io/name=ferrolb-control-plane -o json | jq .items)
+for pod in $(jq -r '.[].metadata.name' <<< "$pods"); do
+  kubectl get --raw "/api/v1/namespaces/kube-system/pods/$pod:7977/proxy/metrics" | jq -Rs --arg pod "$pod" '{($pod): .}'
+done | jq -s --argjson pods "$pods" \
+  --argjson nodes "$(kubectl get nodes -o json | jq '.items | map({metadata, status: {conditions: .status.conditions}})')" \
+  --argjson status "$(plugin 'status -o json' | jq .output.controlPlane)" \
+  '$ARGS.named + {metrics: add}' > control-plane-pods.json
+kubectl delete -n kube-system daemonset/ferrolb-control-plane

@@ -11,6 +11,7 @@ use ferrolb_tests::release::Release;
 use serde_json::Value;
 
 mod admin;
+mod control_plane;
 mod flags;
 mod names;
 mod objects;

@@ -23,6 +23,10 @@ fn flags_keep_their_names_variables_and_defaults() -> Result<()> {
                 &release.read(&format!("{component}-help.txt"))?,
             )?;
         }
+        if release.has("control-plane") {
+            let help = release.read("control-plane-help.txt")?;
+            check(&artifacts.speaker(), "control-plane --help", &help)?;
+        }
         if release.has("plugin") {
             let pages = release.read("plugin-help.txt")?;
             for page in pages.split("$ kubectl ferrolb ").skip(1) {
@@ -68,6 +72,8 @@ fn flags(help: &str) -> BTreeSet<String> {
             let detail = line
                 .find(start)
                 .and_then(|at| line[at..].split_inclusive("] ").next());
+            // The tag of the default image is the version.
+            let detail = detail.and_then(|detail| detail.split_inclusive("/ferrolb-speaker:").next());
             entries.extend(detail.map(|detail| format!("{flag} {}", detail.trim())));
         }
     }

@@ -9,6 +9,7 @@ use std::path::Path;
 use anyhow::Result;
 use ferrolb_core::reason::{MoveReason, Refused, Unannounced, Withheld};
 use ferrolb_crds::annotation;
+use ferrolb_crds::control_plane::{self, Fault};
 use ferrolb_crds::datapath::{self, Fallback};
 use ferrolb_tests::chart;
 use serde_json::{from_value, json};
@@ -20,18 +21,22 @@ fn annotation_keys_still_exist() -> Result<()> {
     let constants = [
         annotation::DEFAULT_LOAD_BALANCER_CLASS,
         annotation::ALLOCATED_FROM_POOL,
+        annotation::ADDRESS_RECORD,
         annotation::ADDRESS_ASSIGNED,
+        annotation::SERVICE_RENUMBERED,
         annotation::DRAIN,
         annotation::MOVE_TO,
         annotation::REBALANCE,
         annotation::POOL_LABEL,
         annotation::SERVICE_ANNOUNCED,
+        control_plane::ADDRESSES_ANNOTATION,
         datapath::ANNOTATION,
         datapath::CONDITION,
         datapath::LEASE_LABEL,
     ];
     let requests = [
         annotation::LOAD_BALANCER_IPS,
+        annotation::INITIAL_IPS,
         annotation::ADDRESS_POOL,
         annotation::SHARING_KEY,
     ];
@@ -48,6 +53,7 @@ fn annotation_keys_still_exist() -> Result<()> {
 fn reason_codes_still_exist() -> Result<()> {
     let conditions = product_source(&["core", "crds", "runtime", "controller", "speaker"])?;
     let findings = product_source(&["crds", "plugin"])?;
+    let node_faults = source_under(&chart::source().join("crds/src/node_state/fault.rs"))?;
     // Several enums share a code such as Conflict, so each is looked up in the file that spells out its codes.
     let spelled_in = |file: &str, code: &str| {
         let source = source_under(&chart::source().join(file)).expect("the file exists");
@@ -64,6 +70,9 @@ fn reason_codes_still_exist() -> Result<()> {
                 .iter()
                 .any(|detail| from_value::<Fallback>(json!({"reason": code, "detail": detail})).is_ok()),
             "Finding" => has_literal(&findings, code),
+            "ControlPlaneFault" => Fault::ALL.iter().any(|fault| fault.as_str() == code),
+            "NodeFault" => has_literal(&node_faults, code),
+            "BgpFailure" => spelled_in("core/src/bgp/failure.rs", code),
             "Departure" => spelled_in("core/src/membership/roster.rs", code),
             "DropReason" => spelled_in("core/src/wire.rs", code),
             "Failure" => spelled_in("speaker/src/socket.rs", code),
@@ -81,6 +90,7 @@ fn metric_names_still_exist() -> Result<()> {
     let programs = [
         ("ferrolb_controller_", product_source(&["runtime", "controller"])?),
         ("ferrolb_speaker_", product_source(&["runtime", "speaker"])?),
+        ("ferrolb_control_plane_", product_source(&["runtime", "speaker"])?),
         ("ferrolb_proxy_", product_source(&["runtime", "proxy"])?),
     ];
     check_lines("metrics.txt", |name| {

@@ -5,8 +5,8 @@ use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use ferrolb_crds::{AddressClaim, AddressPool};
+use anyhow::{Context, Result, bail, ensure};
+use ferrolb_crds::{AddressClaim, AddressPool, BGPAdvertisement, BGPPeer, NodeState};
 use ferrolb_tests::lab::node::NodeKind;
 use ferrolb_tests::lab::{Lab, clock, eventually, product, writes};
 use ferrolb_tests::release::Release;
@@ -24,13 +24,19 @@ use super::{admin, check_kept, each_release, plugin, proxy};
 const SERVER_FIELDS: [(&str, &[&str]); 2] = [
     (
         "metadata",
-        &["uid", "resourceVersion", "generation", "creationTimestamp"],
+        &[
+            "uid",
+            "resourceVersion",
+            "generation",
+            "creationTimestamp",
+            "ownerReferences",
+        ],
     ),
     ("spec", &["clusterIP", "clusterIPs"]),
 ];
 
 #[test]
-fn stored_pools_and_claims_deserialize_without_loss() -> Result<()> {
+fn stored_custom_resources_deserialize_without_loss() -> Result<()> {
     each_release(check_deserialization)
 }
 
@@ -38,11 +44,14 @@ fn check_deserialization(release: &Release) -> Result<()> {
     let mut objects = stored(release)?;
     objects.retain(|object| object["apiVersion"] != "v1");
     ensure!(!objects.is_empty(), "objects.json has no custom resources");
-    for object in objects {
-        let parsed = if object["kind"] == "AddressPool" {
-            json!(AddressPool::deserialize(&object)?)
-        } else {
-            json!(AddressClaim::deserialize(&object)?)
+    for object in objects.into_iter().chain(node_states(release)?) {
+        let parsed = match object["kind"].as_str() {
+            Some("AddressPool") => json!(AddressPool::deserialize(&object)?),
+            Some("AddressClaim") => json!(AddressClaim::deserialize(&object)?),
+            Some("BGPPeer") => json!(BGPPeer::deserialize(&object)?),
+            Some("BGPAdvertisement") => json!(BGPAdvertisement::deserialize(&object)?),
+            Some("NodeState") => json!(NodeState::deserialize(&object)?),
+            other => bail!("unknown kind {other:?}"),
         };
         check_kept(name(&object), &fields("", &object), &fields("", &parsed))?;
     }
@@ -67,7 +76,9 @@ async fn check_programs(release: &Release) -> Result<()> {
     let lab = builder.start().await?;
     lab.install_crds().await?;
     lab.create_namespace(product::NAMESPACE).await?;
-    let objects = restore(&lab, release).await?;
+    let objects = restore(&lab, stored(release)?).await?;
+    // Their speakers overwrite them, so they are not compared again.
+    restore(&lab, node_states(release)?).await?;
     let secret = Secret::deserialize(&objects[0])?
         .data
         .context("the Secret is empty")?;
@@ -110,15 +121,22 @@ async fn check_programs(release: &Release) -> Result<()> {
     Ok(())
 }
 
-/// The gossip Secret, then pools, Services and claims.
+/// The gossip Secret, then pools, Services, claims and the BGP objects.
 fn stored(release: &Release) -> Result<Vec<Value>> {
     Ok(serde_json::from_str(&release.read("objects.json")?)?)
 }
 
-/// Creates the stored objects with their status, and fails if the API server prunes a field.
-async fn restore(lab: &Lab, release: &Release) -> Result<Vec<Value>> {
+fn node_states(release: &Release) -> Result<Vec<Value>> {
+    match release.has("node-state") {
+        true => Ok(serde_json::from_str(&release.read("node-states.json")?)?),
+        false => Ok(Vec::new()),
+    }
+}
+
+/// Creates stored objects with their status, and fails if the API server prunes a field.
+async fn restore(lab: &Lab, objects: Vec<Value>) -> Result<Vec<Value>> {
     let mut restored: Vec<Value> = Vec::new();
-    for mut object in stored(release)? {
+    for mut object in objects {
         for (parent, keys) in SERVER_FIELDS {
             if let Some(Value::Object(parent)) = object.get_mut(parent) {
                 parent.retain(|key, _| !keys.contains(&key.as_str()));

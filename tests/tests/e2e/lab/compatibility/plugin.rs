@@ -10,11 +10,11 @@ use super::{check_kept, shape};
 use crate::plugin::Plugin;
 
 #[derive(Deserialize)]
-struct Recorded {
-    arguments: String,
+pub(super) struct Recorded {
+    pub(super) arguments: String,
     input: String,
     code: i32,
-    output: Value,
+    pub(super) output: Value,
 }
 
 /// The lab must have the release's stored objects. The commands move VIPs.

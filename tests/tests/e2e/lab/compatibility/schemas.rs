@@ -22,7 +22,14 @@ fn chart_accepts_released_values() -> Result<()> {
 }
 
 fn check_crds(release: &Release) -> Result<()> {
-    for file in ["addresspools.yaml", "addressclaims.yaml"] {
+    let crds = [
+        ("controller", "addresspools.yaml"),
+        ("controller", "addressclaims.yaml"),
+        ("bgp", "bgppeers.yaml"),
+        ("bgp", "bgpadvertisements.yaml"),
+        ("node-state", "nodestates.yaml"),
+    ];
+    for (_, file) in crds.into_iter().filter(|(part, _)| release.has(part)) {
         let old = &yaml(&release.directory().join(file))?["spec"];
         let new = &yaml(&chart::directory().join("crds").join(file))?["spec"];
         for field in ["/group", "/scope", "/names/kind", "/names/plural"] {
