@@ -82,6 +82,8 @@ jobs:
       - run: rustup target add "$CARGO_BUILD_TARGET"
       - run: cargo test --locked --package kubectl-ferrolb
       - run: cargo build --locked --release --package kubectl-ferrolb
+        env:
+          FERROLB_RELEASED_IMAGE: ${{ needs.version.outputs.registry }}/ferrolb-speaker:${{ needs.version.outputs.version }}
       - name: Run the release build
         run: |
           cp "$BUILT" "$PLUGIN"

@@ -29,7 +29,7 @@ const KUBERNETES: &str = "--kube-version=1.31.0";
 /// Write a release: multi-platform images, the chart, a single manifest, the kubectl plugin with its krew
 /// manifest, and checksums.
 ///
-/// The chart and the manifest pull from --registry. Chart values apply to the manifest only. Needs Helm.
+/// The chart, the manifest and the plugin's control plane pods pull from --registry. Chart values apply to the manifest only. Needs Helm.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIRECTORY", default_value = "target/dist")]
     output: PathBuf,
     /// Also pack the macOS and Windows plugins in DIRECTORY, named like kubectl-ferrolb-darwin-arm64 and
-    /// kubectl-ferrolb-windows-amd64.exe.
+    /// kubectl-ferrolb-windows-amd64.exe. Build them with FERROLB_RELEASED_IMAGE=REGISTRY/ferrolb-speaker:VERSION.
     #[arg(long, value_name = "DIRECTORY")]
     plugins: Option<PathBuf>,
     /// Where krew downloads the plugin's archives [default: this version's release in github.com/OWNER/ferrolb if
@@ -57,10 +57,10 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let Args { registry, output, .. } = args;
+    let speaker = image::reference(&registry.path, "ferrolb-speaker", TAG);
     let mut plugins = match &args.plugins {
-        Some(directory) => {
-            plugin::read_prebuilt(directory).with_context(|| format!("--plugins {}", directory.display()))?
-        }
+        Some(directory) => plugin::read_prebuilt(directory, &speaker)
+            .with_context(|| format!("--plugins {}", directory.display()))?,
         None => Executables::new(),
     };
     if args.push {
@@ -87,7 +87,8 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     )?;
     let mut files = vec![MANIFEST.to_owned(), format!("ferrolb-{TAG}.tgz")];
 
-    let build = |packages: &[&str]| args.binaries.build(workspace, packages, || Ok(Arch::ALL.into()));
+    let stamped = workspace.with_variable(plugin::IMAGE_VARIABLE, &speaker);
+    let build = |packages: &[&str]| args.binaries.build(&stamped, packages, || Ok(Arch::ALL.into()));
     image::pack_multi_platform(&build(&SHIPPED)?, &registry.path, output)?;
     files.extend(SHIPPED.map(|name| format!("{name}.tar")));
     // A separate build keeps the features of the plugin's dependencies out of the images.
@@ -95,6 +96,10 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         let platform = Platform { os: Os::Linux, arch };
         let (source, file) = (directory.join(PLUGIN), platform.bare_binary());
         let executable = fs::read(&source).with_context(|| format!("cannot read {}", source.display()))?;
+        // Only --binaries can cause this, and its images are still of use.
+        if let Err(error) = plugin::check_image(&file, &executable, &speaker) {
+            process::note(&format!("warning: {error}"));
+        }
         plugins.insert(platform, executable);
         fs::copy(source, output.join(&file)).with_context(|| format!("cannot write {file}"))?;
         files.push(file);

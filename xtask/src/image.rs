@@ -74,7 +74,7 @@ pub(crate) fn pack(
     let mut paths = Vec::new();
     for name in names {
         let path = directory.join(format!("{name}.tar"));
-        let reference = format!("{REPOSITORY}/{name}:{tag}");
+        let reference = reference(REPOSITORY, name, tag);
         let bytes = oci::write(&reference, &[image(name, arch, binaries)], &path)?.len();
         process::note(&format!("image {reference}: {:.1} MB", bytes as f64 / 1e6));
         paths.push(path);
@@ -101,7 +101,7 @@ pub(crate) fn pack_tagged(
     fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let mut digests = String::new();
     for name in binaries::SHIPPED {
-        let reference = format!("{registry}/{name}:{tag}");
+        let reference = reference(registry, name, tag);
         let images: Vec<_> = builds
             .iter()
             .map(|(arch, binaries)| image(name, *arch, binaries))
@@ -110,6 +110,11 @@ pub(crate) fn pack_tagged(
         digests += &digest(&oci::write(&reference, &images, &path)?);
     }
     Ok(digest(digests.as_bytes()))
+}
+
+/// The name under which an archive's image is loaded or pushed.
+pub(crate) fn reference(registry: &str, name: &str, tag: &str) -> String {
+    format!("{registry}/{name}:{tag}")
 }
 
 /// An image whose only file is its entrypoint.

@@ -21,6 +21,8 @@ pub(crate) struct Workspace {
     cache: PathBuf,
     /// Cargo's target directory: `CARGO_TARGET_DIR`, else in the cache.
     target: PathBuf,
+    /// Further environment variables of Cargo commands.
+    variables: Vec<(&'static str, String)>,
 }
 
 /// A workspace package, from `cargo metadata`.
@@ -48,7 +50,12 @@ impl Workspace {
             Some(directory) => env::current_dir()?.join(directory),
             None => cache.join("target"),
         };
-        let workspace = Self { root, cache, target };
+        let workspace = Self {
+            root,
+            cache,
+            target,
+            variables: Vec::new(),
+        };
         workspace.open_lock()?;
         Ok(workspace)
     }
@@ -82,8 +89,18 @@ impl Workspace {
 
     /// Another source tree and target directory that use the same cache.
     pub(crate) fn other(&self, root: PathBuf, target: PathBuf) -> Self {
-        let cache = self.cache.clone();
-        Self { root, cache, target }
+        Self {
+            root,
+            target,
+            ..self.clone()
+        }
+    }
+
+    /// The same workspace, with a variable for the compiler.
+    pub(crate) fn with_variable(&self, name: &'static str, value: &str) -> Self {
+        let mut workspace = self.clone();
+        workspace.variables.push((name, value.to_owned()));
+        workspace
     }
 
     /// Keeps other runs out of the cache until the returned file is closed. Not reentrant.
@@ -109,6 +126,7 @@ impl Workspace {
         command
             .args(arguments)
             .current_dir(&self.root)
+            .envs(self.variables.iter().cloned())
             .env("CARGO_TARGET_DIR", &self.target);
         // `cargo run` sets these for xtask. Build scripts that track them would trigger rebuilds whenever xtask or
         // its path changes.

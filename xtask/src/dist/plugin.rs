@@ -14,12 +14,15 @@ use crate::arch::Arch;
 /// The krew index requires this file in every archive.
 pub(super) const LICENSE: &str = "LICENSE";
 
+/// Sets the default of `control-plane --image` when the plugin is compiled.
+pub(super) const IMAGE_VARIABLE: &str = "FERROLB_RELEASED_IMAGE";
+
 /// The plugin's executable for each platform.
 pub(super) type Executables = BTreeMap<Platform, Vec<u8>>;
 
 /// Reads the macOS and Windows executables. An unexpected file is an error, because a misspelled name would
 /// otherwise drop a platform from the release.
-pub(super) fn read_prebuilt(directory: &Path) -> Result<Executables> {
+pub(super) fn read_prebuilt(directory: &Path, image: &str) -> Result<Executables> {
     let platforms = [Os::Darwin, Os::Windows].map(|os| Arch::ALL.map(|arch| Platform { os, arch }));
     let platforms = platforms.concat();
     let names: Vec<_> = platforms.iter().map(|platform| platform.bare_binary()).collect();
@@ -41,10 +44,23 @@ pub(super) fn read_prebuilt(directory: &Path) -> Result<Executables> {
             Platform::of_executable(&bytes) == Some(platform),
             "{name} is not an executable for {platform}. Rename it, or build it for that platform"
         );
+        check_image(&name, &bytes, image)?;
         executables.insert(platform, bytes);
     }
     ensure!(!executables.is_empty(), "the directory is empty. {advice}");
     Ok(executables)
+}
+
+/// Fails unless the executable contains the name of the release's image. Another platform's cannot be run to ask it.
+pub(super) fn check_image(name: &str, executable: &[u8], image: &str) -> Result<()> {
+    ensure!(
+        executable
+            .windows(image.len())
+            .any(|bytes| bytes == image.as_bytes()),
+        "{name} would print control plane manifests with another image than this release's. Build it with \
+         {IMAGE_VARIABLE}={image}"
+    );
+    Ok(())
 }
 
 /// A gzipped tar file with the executable and the license.
@@ -74,16 +90,20 @@ mod tests {
 
     use super::*;
 
-    const DARWIN_ARM64: &[u8] = b"\xcf\xfa\xed\xfe\x0c\0\0\x01";
+    const DARWIN_ARM64: &[u8] = b"\xcf\xfa\xed\xfe\x0c\0\0\x01ghcr.io/owner/ferrolb-speaker:1\0";
 
     /// Reads a directory in which each named file is a darwin-arm64 executable.
     fn read(test: &str, names: &[&str]) -> Result<Executables> {
+        read_for("ghcr.io/owner/ferrolb-speaker:1", test, names)
+    }
+
+    fn read_for(image: &str, test: &str, names: &[&str]) -> Result<Executables> {
         let directory = std::env::temp_dir().join(format!("ferrolb-plugins-{test}-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
         for name in names {
             fs::write(directory.join(name), DARWIN_ARM64).unwrap();
         }
-        let executables = read_prebuilt(&directory);
+        let executables = read_prebuilt(&directory, image);
         fs::remove_dir_all(&directory).unwrap();
         executables
     }
@@ -127,6 +147,31 @@ mod tests {
             found,
             Executables::from([(Platform { os, arch }, DARWIN_ARM64.to_vec())])
         );
+    }
+
+    #[test]
+    fn rejects_an_executable_with_the_image_of_another_release() {
+        for image in [
+            "ghcr.io/other/ferrolb-speaker:1",
+            "ghcr.io/owner/ferrolb-speaker:2",
+        ] {
+            let error = read_for(image, "image", &["kubectl-ferrolb-darwin-arm64"]).unwrap_err();
+            assert!(
+                error.to_string().ends_with(&format!("{IMAGE_VARIABLE}={image}")),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_workflow_sets_the_variable_that_the_plugin_reads() {
+        let plugin = include_str!("../../../plugin/src/args/control_plane.rs");
+        assert!(plugin.contains(&format!("option_env!({IMAGE_VARIABLE:?})")));
+        let [registry, version] =
+            ["registry", "version"].map(|it| format!("${{{{ needs.version.outputs.{it} }}}}"));
+        let image = crate::image::reference(&registry, "ferrolb-speaker", &version);
+        let workflow = include_str!("../../../.github/workflows/release.yaml");
+        assert!(workflow.contains(&format!("{IMAGE_VARIABLE}: {image}")));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::cluster::fixtures;
 
 const DOWNLOAD_URL: &str = "https://example.org/ferrolb";
 
-/// Writes the headers of a Mach-O and a PE executable, which is all that `dist` checks.
+/// Writes the headers of a Mach-O and a PE executable, which `dist` checks.
 const WRITE_PLUGINS: &str = r"mkdir plugins
     printf '\xcf\xfa\xed\xfe\x0c\x00\x00\x01' > plugins/kubectl-ferrolb-darwin-arm64
     printf 'MZ%58s\x40\x00\x00\x00PE\x00\x00\x64\x86' '' > plugins/kubectl-ferrolb-windows-amd64.exe";
@@ -46,6 +46,9 @@ async fn a_release_installs_from_its_chart_and_from_its_manifest() -> Result<()>
     let empty = "for arch in amd64 arm64; do mkdir -p $arch; for name in $ARCH/*; do \
                  [ $arch = $ARCH ] || touch $arch/${name#*/}; done; done";
     user.run(WRITE_PLUGINS)?;
+    let image = format!("$REGISTRY/ferrolb-speaker:{}", env!("CARGO_PKG_VERSION"));
+    user.is_refused(&format!("{dist} --plugins plugins"), "FERROLB_RELEASED_IMAGE=")?;
+    user.run(&format!("for file in plugins/*; do echo {image} >> $file; done"))?;
     user.run(&format!(
         "{empty}; {dist} --push --plugins plugins --download-url {DOWNLOAD_URL}/"
     ))?;
@@ -55,9 +58,10 @@ async fn a_release_installs_from_its_chart_and_from_its_manifest() -> Result<()>
     )?;
     assert_eq!(user.run(archive_digest)?, first_digest);
     check_plugin_archives(&user)?;
-    let image = format!("docker://$REGISTRY/ferrolb-speaker:{}", env!("CARGO_PKG_VERSION"));
     let index: Value = user
-        .run(&format!("skopeo inspect --raw --tls-verify=false {image}"))?
+        .run(&format!(
+            "skopeo inspect --raw --tls-verify=false docker://{image}"
+        ))?
         .parse()?;
     let platforms = [0, 1].map(|n| &index["manifests"][n]["platform"]["architecture"]);
     assert_eq!(platforms, ["amd64", "arm64"]);
