@@ -16,6 +16,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use http::Uri;
 use kube::{Api, Resource};
 
 use self::kubeconfig::given;
@@ -36,11 +37,34 @@ pub(crate) struct Client {
     watches: Option<Watches>,
 }
 
+/// The API server that the kubeconfig and the flags select.
+pub(crate) struct Endpoint {
+    /// Where the user named it, such as `the kubeconfig's cluster "home"`.
+    pub(crate) origin: String,
+    pub(crate) url: Uri,
+}
+
 /// An error response of the API server.
 #[derive(Debug)]
 struct Refusal {
     code: u16,
     message: String,
+}
+
+impl Endpoint {
+    /// Loads no credentials and sends no request.
+    pub(crate) fn configured(flags: &Connection) -> Result<Self> {
+        let settings = Settings::read(flags)?;
+        let origin = match (given(&flags.server), settings.cluster_name) {
+            (Some(_), _) => "the flag --server".to_owned(),
+            (None, Some(name)) => format!("the kubeconfig's cluster {name:?}"),
+            (None, None) => "the pod's environment".to_owned(),
+        };
+        Ok(Self {
+            origin,
+            url: settings.server,
+        })
+    }
 }
 
 impl Client {

@@ -45,7 +45,7 @@ pub(crate) async fn run(args: &Args) -> Result<bool> {
         }
         Command::Router(flags) => router::run(&connect().await?, flags, namespace, format).await,
         Command::Migrate(command) => migrate::run(args, command).await,
-        Command::ControlPlane(flags) => control_plane::run(flags, namespace, format),
+        Command::ControlPlane(flags) => control_plane::run(flags, &args.connection, format),
         Command::Ui { port } => ui::run(connect().await?, *port, namespace).await,
         Command::Move {
             target,

@@ -29,6 +29,7 @@ impl Directory {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kubectl-ferrolb"));
         command.arg("control-plane").args(line.split_whitespace());
         command.current_dir(&self.0).env_clear();
+        command.env("KUBECONFIG", self.0.join("kubeconfig"));
         command.envs(std::env::var_os("SystemRoot").map(|it| ("SystemRoot", it)));
         let output = command.output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
@@ -84,7 +85,46 @@ fn yaml_and_json_have_the_same_objects() {
         documents[0]["data"]["key"],
         BASE64_STANDARD.encode(directory.read(KEY))
     );
-    assert_eq!(documents[1]["kind"], "DaemonSet");
+    let kinds: Vec<_> = documents.iter().map(|object| &object["kind"]).collect();
+    assert_eq!(kinds, ["Secret", "DaemonSet", "ServiceAccount"]);
+}
+
+#[test]
+fn a_takeover_that_would_cut_off_the_kubeconfig_is_refused() {
+    let directory = Directory::new("endpoint");
+    let take_over = "--address 192.0.2.10 --take-over";
+    let use_server = |server: &str| {
+        let kubeconfig = json!({
+            "current-context": "admin",
+            "contexts": [{"name": "admin", "context": {"cluster": "home"}}],
+            "clusters": [{"name": "home", "cluster": {"server": server}}],
+        });
+        fs::write(directory.0.join("kubeconfig"), kubeconfig.to_string()).unwrap();
+    };
+    use_server("https://192.0.2.10:8443");
+    let [manifest, error] = directory.run(take_over, 2);
+    for text in [
+        "cluster \"home\"",
+        "server https://192.0.2.10:8443,",
+        "--endpoint-port 8443",
+    ] {
+        assert!(error.contains(text), "{error}");
+    }
+    assert!(manifest.is_empty() && !directory.0.join(KEY).exists());
+    for line in [
+        &format!("{take_over} --endpoint-port 8443"),
+        "--address 192.0.2.10",
+    ] {
+        let [_, steps] = directory.run(line, 0);
+        assert!(!steps.contains("Warning"), "{steps}");
+    }
+
+    use_server("https://api.example.org:8443");
+    let [_, steps] = directory.run(take_over, 0);
+    assert!(steps.contains("If api.example.org resolves"), "{steps}");
+    fs::remove_file(directory.0.join("kubeconfig")).unwrap();
+    let [_, steps] = directory.run(take_over, 0);
+    assert!(steps.contains("not checked"), "{steps}");
 }
 
 #[test]
@@ -105,6 +145,12 @@ fn a_bad_flag_is_named_and_nothing_is_written() {
         ),
         ("--address 192.0.2.10 --interface eth/0", "such as eth0"),
         ("--address 192.0.2.10 --api-server-port 0", "from 1 to 65535"),
+        ("--address 192.0.2.10 --host-port 0", "from 1 to 65535"),
+        (
+            "--address 192.0.2.10 --endpoint-port 8443 --host-port 8443",
+            "8443 is both",
+        ),
+        ("--address 192.0.2.10 --failover-profile slow", "relaxed"),
         ("--address 192.0.2.10 -n lb", "--namespace \"lb\""),
         ("--address 192.0.2.10 --image=", "image reference"),
         (

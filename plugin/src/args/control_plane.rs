@@ -5,7 +5,13 @@ use std::path::PathBuf;
 
 use ferrolb_crds::control_plane::{API_SERVER_PORT, GOSSIP_PORT, parse_address};
 
-const IMAGE: &str = concat!("ghcr.io/ferrolb/ferrolb-speaker:", env!("CARGO_PKG_VERSION"));
+/// The image of the release that this plugin belongs to. `cargo xtask dist` and the release workflow set it.
+const RELEASED_IMAGE: Option<&str> = option_env!("FERROLB_RELEASED_IMAGE");
+
+const IMAGE: &str = match RELEASED_IMAGE {
+    Some(image) => image,
+    None => concat!("ghcr.io/ferrolb/ferrolb-speaker:", env!("CARGO_PKG_VERSION")),
+};
 
 /// The kernel's limit for a name, and a `!`.
 const MAX_PATTERN: usize = 16;
@@ -25,25 +31,40 @@ pub(crate) struct ControlPlane {
     /// Port of the API server on each node
     #[arg(long, value_name = "PORT", default_value_t = API_SERVER_PORT, value_parser = port)]
     pub(crate) api_server_port: u16,
+    /// Further TCP port at the address that leads to the API server, such as HAProxy's 8443; may be repeated
+    #[arg(long = "endpoint-port", value_name = "PORT", value_delimiter = ',', value_parser = port)]
+    pub(crate) endpoint_ports: Vec<u16>,
+    /// Serve only this other port of the node at the address; may be repeated. By default, all that its firewall admits
+    #[arg(long = "host-port", value_name = "PORT", value_delimiter = ',', value_parser = port)]
+    pub(crate) host_ports: Vec<u16>,
+    /// How quickly the nodes detect a failed owner. By default, the image's own default
+    #[arg(long, value_name = "PROFILE", value_parser = ["rapid", "fast", "balanced", "relaxed"])]
+    pub(crate) failover_profile: Option<String>,
     /// Announce the address even if another host answers for it, to replace kube-vip or keepalived
     #[arg(long)]
     pub(crate) take_over: bool,
-    /// Image of the speaker. The default is never pulled, so it must be loaded into the nodes
+    /// Image of the speaker. Unless this plugin is from a release, the default is never pulled and must be loaded into the nodes
     #[arg(long, value_name = "REF", default_value = IMAGE, value_parser = image)]
     pub(crate) image: String,
     /// File with the key that the nodes share; created if it does not exist
     #[arg(long, value_name = "FILE", default_value = "ferrolb-control-plane.key")]
     pub(crate) key_file: PathBuf,
-    /// Print a Secret and a DaemonSet, for k3s, instead of a static pod, for kubeadm and RKE2
+    /// Print a DaemonSet with its Secret and ServiceAccount, for k3s, RKE2 and Talos, instead of a static pod, for kubeadm
     #[arg(long)]
     pub(crate) daemonset: bool,
 }
 
 impl ControlPlane {
-    /// The project does not own the default registry path. As in the chart, it only names side-loaded archives.
     pub(crate) fn is_side_loaded(&self) -> bool {
-        self.image.starts_with("ghcr.io/ferrolb/")
+        is_side_loaded(&self.image, RELEASED_IMAGE)
     }
+}
+
+/// The project does not own the default registry path. As in the chart, it only names side-loaded archives, unless the
+/// release was published there.
+fn is_side_loaded(image: &str, released: Option<&str>) -> bool {
+    let has_default_path = |image: &str| image.starts_with("ghcr.io/ferrolb/");
+    has_default_path(image) && !released.is_some_and(has_default_path)
 }
 
 fn seed(text: &str) -> Result<SocketAddr, &'static str> {
@@ -81,6 +102,13 @@ fn image(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pulls_from_the_default_path_only_if_the_release_is_there() {
+        let [default, other] = ["ferrolb", "owner"].map(|it| format!("ghcr.io/{it}/ferrolb-speaker:1"));
+        assert!(is_side_loaded(&default, None) && is_side_loaded(&default, Some(&other)));
+        assert!(!is_side_loaded(&default, Some(&default)) && !is_side_loaded(&other, Some(&other)));
+    }
 
     #[test]
     fn a_seed_is_a_host_address_with_an_optional_port() {

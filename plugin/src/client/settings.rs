@@ -14,6 +14,7 @@ use crate::output::list;
 pub(super) struct Settings {
     pub(super) server: Uri,
     pub(super) cluster: Cluster,
+    pub(super) cluster_name: Option<String>,
     pub(super) user: User,
     pub(super) namespace: String,
     /// Whether to use the proxy only if a direct connection fails.
@@ -77,6 +78,9 @@ impl Settings {
             prefers_direct: (is_in_cluster || is_plain) && given(&cluster.proxy_url).is_none(),
             server,
             cluster,
+            cluster_name: given(&flags.cluster)
+                .or(given(&context.cluster))
+                .map(str::to_owned),
             user,
             namespace: namespace.unwrap_or_else(|| "default".to_owned()),
         })

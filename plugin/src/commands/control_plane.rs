@@ -1,5 +1,6 @@
 //! `control-plane`: prints the manifest of the control plane VIP. It needs no cluster.
 
+mod endpoint;
 mod key;
 mod manifest;
 mod steps;
@@ -12,11 +13,13 @@ use serde_json::json;
 
 use self::key::Key;
 use self::steps::Steps;
-use crate::args::ControlPlane;
+use crate::args::{Connection, ControlPlane};
+use crate::client::Endpoint;
 use crate::output::{self, Format};
 
 /// Prints the manifest to standard output and the next steps to standard error.
-pub(super) fn run(flags: &ControlPlane, namespace: Option<&str>, format: Option<Format>) -> Result<bool> {
+pub(super) fn run(flags: &ControlPlane, connection: &Connection, format: Option<Format>) -> Result<bool> {
+    let namespace = connection.namespace.as_deref();
     // As in kubectl, an empty value is the default.
     if let Some(other) = namespace.filter(|it| !it.is_empty() && *it != NAMESPACE) {
         bail!(
@@ -25,12 +28,19 @@ pub(super) fn run(flags: &ControlPlane, namespace: Option<&str>, format: Option<
         );
     }
     let addresses = addresses(flags)?;
+    check_ports(flags)?;
+    let warning = match flags.take_over {
+        true => endpoint::check(flags, Endpoint::configured(connection))?,
+        false => None,
+    };
     // Comes after all other checks, so that a mistake leaves no file behind.
     let key = Key::read_or_create(&flags.key_file)?;
     let objects = match flags.daemonset {
         true => vec![
             manifest::secret(&key.contents),
             manifest::daemon_set(flags, &addresses),
+            // Last, because scripts select the others by position.
+            manifest::service_account(),
         ],
         false => vec![manifest::static_pod(flags, &addresses)],
     };
@@ -45,7 +55,7 @@ pub(super) fn run(flags: &ControlPlane, namespace: Option<&str>, format: Option<
         }
         _ => serde_saphyr::to_string_multiple(&objects)?,
     })?;
-    output::print_to_stderr(&Steps::of(flags, &addresses, key.is_new))
+    output::print_to_stderr(&Steps::of(flags, &addresses, key.is_new, warning))
 }
 
 /// The addresses without repetitions, IPv4 first.
@@ -62,6 +72,17 @@ fn addresses(flags: &ControlPlane) -> Result<Vec<IpAddr>> {
         );
     }
     Ok(addresses.into_values().collect())
+}
+
+fn check_ports(flags: &ControlPlane) -> Result<()> {
+    let is_both = |port: &&u16| **port != flags.api_server_port && flags.host_ports.contains(port);
+    if let Some(port) = flags.endpoint_ports.iter().find(is_both) {
+        bail!(
+            "{port} is both --endpoint-port and --host-port. An endpoint port leads to the API server, and a host port \
+             to the same port of the node: keep one"
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use crate::snapshot::{self, Snapshot};
 
 /// The object of findings that concern all pods.
 const ALL_PODS: &str = "Control plane VIP";
+const ADDRESS_IN_USE: &str = "ControlPlaneAddressInUse";
 const POD_MISSING: &str = "ControlPlanePodMissing";
 const POD_NOT_READY: &str = "ControlPlanePodNotReady";
 const METRICS_UNREADABLE: &str = "MetricsUnreadable";
@@ -29,7 +30,10 @@ pub(crate) fn check(snapshot: &Snapshot, addresses: &BTreeSet<IpAddr>) -> Vec<Fi
     for address in addresses {
         findings.extend(ownership(control_plane, *address));
         findings.extend(kube_vip(control_plane, *address));
+        findings.extend(unmapped_ports(control_plane, *address));
+        findings.extend(node_addresses(snapshot, *address));
     }
+    findings.extend(host_firewall(control_plane));
     findings.extend(of_services(addresses, &snapshot.services));
     findings.extend(disagreement(control_plane));
     for pod in &control_plane.pods {
@@ -65,7 +69,7 @@ pub(crate) fn of_services<'a>(
         let message = format!(
             "It has the control plane address {address}, so it competes with the API server for that traffic."
         );
-        let finding = Finding::error("ControlPlaneAddressInUse", format!("Service {key}"), message);
+        let finding = Finding::error(ADDRESS_IN_USE, format!("Service {key}"), message);
         Some(finding.with_fix("Give the Service another address."))
     });
     findings.collect()
@@ -121,10 +125,53 @@ fn ownership(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
 }
 
 fn kube_vip(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
-    let workloads = list(control_plane.kube_vips.get(&address)?);
+    let workloads = list(control_plane.kube_vips.get(&address)?.iter().map(|it| &it.object));
     let message = format!("kube-vip still runs with this control plane address: {workloads}.");
     let fix = "Remove its static pod manifests or its DaemonSet, or set cp_enable to false. Then delete the address from the nodes' interfaces.";
     Some(Finding::error("KubeVipRunning", format!("Address {address}"), message).with_fix(fix))
+}
+
+/// kube-vip balances with IPVS, which has no socket that the pods could find.
+fn unmapped_ports(control_plane: &ControlPlane, address: IpAddr) -> Vec<Finding> {
+    let kube_vips = control_plane.kube_vips.get(&address).into_iter().flatten();
+    let ports: BTreeSet<_> = kube_vips.filter_map(|it| it.lb_port).collect();
+    let is_unmapped = |port: &u16| {
+        control_plane
+            .candidates(address)
+            .any(|pod| !pod.api_ports.contains(port))
+    };
+    let findings = ports.into_iter().filter(is_unmapped).map(|port| {
+        let message = format!(
+            "kube-vip's lb_port is {port}, but not all control plane VIP pods lead that port to the API server, so its \
+             clients are cut off."
+        );
+        let fix = format!("Print the manifest with --endpoint-port {port}, and install it on all control plane nodes.");
+        Finding::error(Fault::PortNotMapped.as_str(), format!("Address {address}"), message).with_fix(fix)
+    });
+    findings.collect()
+}
+
+/// A kubelet can register the address that kube-vip or keepalived put on its interface.
+fn node_addresses(snapshot: &Snapshot, address: IpAddr) -> impl Iterator<Item = Finding> {
+    let nodes = snapshot.nodes.iter();
+    let nodes = nodes.filter(move |(_, node)| snapshot::internal_ips(node).any(|it| it == address));
+    nodes.map(move |(name, _)| {
+        let message = format!(
+            "Its InternalIP is the control plane address {address}, so it becomes unreachable when that address moves."
+        );
+        let fix = "Set the kubelet's --node-ip (node-ip in k3s and RKE2) to the node's own address and restart it, before you \
+                   remove the control plane address from the interface.";
+        Finding::error(ADDRESS_IN_USE, format!("Node {name}"), message).with_fix(fix)
+    })
+}
+
+/// Cilium applies host policies only to packets for an address of the node, which the VIP is not.
+fn host_firewall(control_plane: &ControlPlane) -> Option<Finding> {
+    let is_open = control_plane.pods.iter().any(|pod| !pod.limits_host_ports);
+    let message = "Cilium's host firewall does not filter the control plane address, so ports that its policies close are open there.";
+    let fix = "Print the manifest with --host-port for each port that the address should serve: 6443 for only the API server, 9345 on RKE2.";
+    (control_plane.has_cilium_host_firewall && is_open)
+        .then(|| Finding::warning("NetworkPolicy", ALL_PODS, message).with_fix(fix))
 }
 
 fn disagreement(control_plane: &ControlPlane) -> Option<Finding> {
@@ -199,8 +246,12 @@ fn of_fault(pod: &Pod, metrics: &Metrics, reason: &str) -> Finding {
             finding.message += &format!(" {conflict}.");
         }
     }
-    // Clients may use a DNS name that the certificate lists, and a router may have a route to the address.
-    if matches!(fault, Fault::CertificateMismatch | Fault::AddressOffLink) {
+    // Clients may use a DNS name that the certificate lists, a router may have a route to the address, and an API server
+    // of unknown readiness usually serves.
+    if matches!(
+        fault,
+        Fault::CertificateMismatch | Fault::AddressOffLink | Fault::ReadinessUnknown
+    ) {
         finding.severity = Severity::Warning;
     }
     finding

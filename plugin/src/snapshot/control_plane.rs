@@ -1,4 +1,4 @@
-//! The pods of the control plane VIP, and any kube-vip that competes with them.
+//! The pods of the control plane VIP, any kube-vip that competes with them, and Cilium's host firewall.
 
 mod kube_vip;
 pub(crate) mod metrics;
@@ -8,13 +8,15 @@ use std::net::IpAddr;
 
 use anyhow::Result;
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::control_plane::{METRICS_PORT, NAMESPACE, SELECTOR, annotated_addresses};
-use futures::future::{join, join_all};
+use ferrolb_crds::control_plane::{API_SERVER_PORT, METRICS_PORT, NAMESPACE, SELECTOR, annotated_addresses};
+use futures::future::{join_all, join3};
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{self as core, Node};
-use kube::ResourceExt;
+use k8s_openapi::api::core::v1::{self as core, ConfigMap, Node};
+use kube::{Api, ResourceExt};
 
+pub(crate) use self::kube_vip::KubeVip;
 use self::metrics::Metrics;
+use super::workload::{Workload, is_true};
 use crate::client::{Client, Parsed, Selector, is_forbidden};
 
 /// Marks the control plane nodes, with any value.
@@ -36,7 +38,9 @@ pub(crate) struct ControlPlane {
     /// In the order of their nodes.
     pub(crate) pods: Vec<Pod>,
     /// By control plane address, the static pods and DaemonSets of kube-vip that announce it.
-    pub(crate) kube_vips: BTreeMap<IpAddr, Vec<String>>,
+    pub(crate) kube_vips: BTreeMap<IpAddr, Vec<KubeVip>>,
+    /// Whether Cilium's host firewall is known to be enabled.
+    pub(crate) has_cilium_host_firewall: bool,
     /// Read only if there are no pods.
     pub(crate) empty_daemon_set: Option<EmptyDaemonSet>,
 }
@@ -57,6 +61,10 @@ pub(crate) struct Pod {
     pub(crate) addresses: BTreeSet<IpAddr>,
     pub(crate) is_ready: bool,
     pub(crate) metrics_port: i32,
+    /// The ports of the addresses that lead to the API server.
+    pub(crate) api_ports: BTreeSet<u16>,
+    /// Whether `--host-port` limits the other ports.
+    pub(crate) limits_host_ports: bool,
     pub(crate) state: State,
 }
 
@@ -91,11 +99,13 @@ impl ControlPlane {
             };
         }
         let pods = join_all(pods.iter().map(|pod| Pod::read(client, nodes, pod)));
-        let (mut pods, kube_vips) = join(pods, kube_vip::read(client)).await;
+        let (mut pods, kube_vips, has_cilium_host_firewall) =
+            join3(pods, kube_vip::read(client), has_cilium_host_firewall(client)).await;
         pods.sort_by(|one, other| one.node.cmp(&other.node));
         Self {
             pods,
             kube_vips,
+            has_cilium_host_firewall,
             empty_daemon_set: None,
         }
     }
@@ -172,12 +182,19 @@ impl Pod {
             }
         };
         let mut conditions = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
+        let mut api_ports = ports(pod, "api-server-port");
+        if api_ports.is_empty() {
+            api_ports.insert(API_SERVER_PORT);
+        }
+        api_ports.extend(ports(pod, "endpoint-port"));
         Self {
             name,
             node: node.unwrap_or_default(),
             addresses: annotated_addresses(pod.annotations()).collect(),
             is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
             metrics_port,
+            api_ports,
+            limits_host_ports: !ports(pod, "host-port").is_empty(),
             state,
         }
     }
@@ -193,6 +210,29 @@ impl Pod {
         self.metrics()
             .is_some_and(|it| it.owned.contains(&Family::of(address)))
     }
+}
+
+/// Most clusters have no Cilium, so a request that fails is not worth a warning.
+async fn has_cilium_host_firewall(client: &Client) -> bool {
+    let api = Api::<ConfigMap>::namespaced(client.kube.clone(), NAMESPACE);
+    let config = client.send(api.get("cilium-config")).await.unwrap_or_default();
+    let data = config.data.unwrap_or_default();
+    data.get("enable-host-firewall").is_some_and(|it| is_true(it))
+}
+
+/// The ports in a flag of the pod, or else in the flag's environment variable.
+fn ports(pod: &core::Pod, flag: &str) -> BTreeSet<u16> {
+    let containers = pod.spec.iter().flat_map(|spec| spec.containers.clone());
+    let workload = Workload::new("Pod", pod.metadata.clone(), containers.collect(), [1; 3]);
+    let mut lists = workload.flag(flag);
+    if lists.is_empty() {
+        lists.extend(workload.variable(&format!("FERROLB_{}", flag.to_uppercase().replace('-', "_"))));
+    }
+    lists
+        .iter()
+        .flat_map(|list| list.split(','))
+        .flat_map(str::parse)
+        .collect()
 }
 
 /// A new node is NotReady until it has a network plugin, which pods on the host's network do not need.

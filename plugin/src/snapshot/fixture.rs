@@ -129,6 +129,8 @@ pub(crate) fn with_control_plane() -> Snapshot {
             addresses: [API_VIP.parse().unwrap()].into(),
             is_ready: true,
             metrics_port: 7977,
+            api_ports: [6443].into(),
+            limits_host_ports: false,
             state: State::Read(Metrics {
                 owned: (name == "n1").then_some(Family::V4).into_iter().collect(),
                 is_api_server_healthy: true,

@@ -36,10 +36,12 @@ fn server(name: &str) -> Value {
 fn pod(node: &str) -> Value {
     let annotations = json!({"ferrolb.io/control-plane-addresses": API_VIP});
     let ports = (node == "moved").then(|| json!([{"name": "metrics", "containerPort": 9000}]));
+    let args = (node == "moved").then(|| json!(["--api-server-port=443", "--endpoint-port", "8443,9443"]));
+    let env = (node == "moved").then(|| json!([{"name": "FERROLB_HOST_PORT", "value": "9345"}]));
     let waiting = (node == "crashed").then(|| json!({"reason": "CrashLoopBackOff"}));
     json!({
         "metadata": {"namespace": "kube-system", "name": node, "annotations": annotations},
-        "spec": {"nodeName": node, "containers": [{"name": "c", "ports": ports}]},
+        "spec": {"nodeName": node, "containers": [{"name": "c", "ports": ports, "args": args, "env": env}]},
         "status": {"phase": "Running", "containerStatuses": [{"state": {"waiting": waiting}}]},
     })
 }
@@ -61,6 +63,7 @@ fn respond(url: &str) -> Value {
         Some(_) => Value::Null,
         None if url.contains("ferrolb-control-plane") => page(&NODES.map(pod), ""),
         None if url.contains("kube-system/pods?") => page(&["Node", "DaemonSet"].map(kube_vip), ""),
+        None if url.contains("/cilium-config") => json!({"data": {"enable-host-firewall": "true"}}),
         None if url.contains("/nodes?") => page(&NODES.map(server), ""),
         None => page(&[], ""),
     }
@@ -87,7 +90,15 @@ async fn reads_each_pod_within_bounds_and_spares_dead_nodes() {
     assert_eq!(states.collect::<Vec<_>>(), expected);
     let address = API_VIP.parse().unwrap();
     assert_eq!(control_plane.owners(address).unwrap(), ["moved", "new"]);
-    assert_eq!(control_plane.kube_vips[&address], ["Pod kube-system/Node"]);
+    let kube_vips = control_plane.kube_vips[&address].iter().map(|it| &it.object);
+    assert_eq!(kube_vips.collect::<Vec<_>>(), ["Pod kube-system/Node"]);
+    assert!(control_plane.has_cilium_host_firewall);
+    let [moved, new] = [4, 5].map(|index| &control_plane.pods[index]);
+    assert_eq!(
+        [&moved.api_ports, &new.api_ports],
+        [&[443, 8443, 9443].into(), &[6443].into()]
+    );
+    assert!(moved.limits_host_ports && !new.limits_host_ports);
     let requests = server.requests.lock();
     assert_eq!(requests.iter().filter(|url| url.contains("/proxy/")).count(), 6);
 }

@@ -1,4 +1,4 @@
-//! The static pod, and the DaemonSet with its Secret.
+//! The static pod, and the DaemonSet with its Secret and ServiceAccount.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -23,6 +23,7 @@ pub(super) fn static_pod(flags: &ControlPlane, addresses: &[IpAddr]) -> Value {
     let own = json!({
         // The kubelet does not resolve the class, and stops pods in the order of this field when the node shuts down.
         "priority": NODE_CRITICAL,
+        "automountServiceAccountToken": false,
         "volumes": [{"name": "key", "hostPath": host_path}],
     });
     json!({
@@ -42,12 +43,19 @@ pub(super) fn secret(key: &[u8]) -> Value {
     })
 }
 
+/// Needs no role: every authenticated client may read `/readyz`, even where anonymous access is off.
+pub(super) fn service_account() -> Value {
+    json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata()})
+}
+
 pub(super) fn daemon_set(flags: &ControlPlane, addresses: &[IpAddr]) -> Value {
     // A nodeSelector needs the label's value, which is "true" in k3s and empty in kubeadm.
     let terms = json!([{"matchExpressions": [{"key": ROLE_LABEL, "operator": "Exists"}]}]);
     let affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
     let secret = json!({"secretName": NAME, "items": [{"key": "key", "path": "key"}], "defaultMode": 0o400});
     let own = json!({
+        "serviceAccountName": NAME,
+        "automountServiceAccountToken": true,
         "affinity": {"nodeAffinity": affinity},
         "tolerations": [{"operator": "Exists"}],
         "volumes": [{"name": "key", "secret": secret}],
@@ -78,7 +86,6 @@ fn pod_spec(flags: &ControlPlane, addresses: &[IpAddr]) -> Value {
         "hostNetwork": true,
         "dnsPolicy": "Default",
         "priorityClassName": "system-node-critical",
-        "automountServiceAccountToken": false,
         // The variables of a Service named ferrolb-* could set flags.
         "enableServiceLinks": false,
         "terminationGracePeriodSeconds": 15,
@@ -135,6 +142,15 @@ fn arguments(flags: &ControlPlane, addresses: &[IpAddr]) -> Vec<String> {
     if flags.api_server_port != API_SERVER_PORT {
         words.push(format!("--api-server-port={}", flags.api_server_port));
     }
+    for (flag, ports) in [
+        ("endpoint-port", &flags.endpoint_ports),
+        ("host-port", &flags.host_ports),
+    ] {
+        words.extend(ports.iter().map(|port| format!("--{flag}={port}")));
+    }
+    if let Some(profile) = &flags.failover_profile {
+        words.push(format!("--failover-profile={profile}"));
+    }
     if flags.take_over {
         words.push("--take-over".to_owned());
     }
@@ -156,7 +172,7 @@ fn joined(objects: [Value; 2]) -> Value {
 mod tests {
     use ferrolb_crds::control_plane::{KEY_FILE, SELECTOR, annotated_addresses};
     use k8s_openapi::api::apps::v1::DaemonSet;
-    use k8s_openapi::api::core::v1::{Pod, Secret};
+    use k8s_openapi::api::core::v1::{Pod, Secret, ServiceAccount};
     use kube::ResourceExt;
     use serde::Serialize;
     use serde::de::DeserializeOwned;
@@ -175,7 +191,8 @@ mod tests {
     fn passes_the_flags_on_as_text() {
         let (flags, addresses) = parse(
             "--address 2001:DB8::10,192.0.2.10 --address 192.0.2.10 --seed 192.0.2.11,[2001:db8::12]:9 \
-             --interface $(HOME) --interface !eth9 --api-server-port 443 --take-over",
+             --interface $(HOME) --interface !eth9 --api-server-port 443 --endpoint-port 8443,6443 \
+             --host-port 9345 --failover-profile relaxed --take-over",
         );
         let expected = [
             "control-plane",
@@ -186,6 +203,10 @@ mod tests {
             "--interface=$$(HOME)",
             "--interface=!eth9",
             "--api-server-port=443",
+            "--endpoint-port=8443",
+            "--endpoint-port=6443",
+            "--host-port=9345",
+            "--failover-profile=relaxed",
             "--take-over",
             "--metrics-bind=[::]:7977",
             "--log-format=json",
@@ -194,7 +215,7 @@ mod tests {
         let (flags, addresses) = parse("--address 192.0.2.10");
         assert_eq!(
             arguments(&flags, &addresses),
-            [0, 1, 9, 10].map(|at| expected[at])
+            [0, 1, 13, 14].map(|at| expected[at])
         );
     }
 
@@ -230,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn the_daemon_set_runs_the_same_container_with_the_key_of_the_secret() {
+    fn the_daemon_set_runs_the_same_container_with_its_key_and_token() {
         let (flags, addresses) = parse("--address 192.0.2.10 --daemonset");
         let pod: Pod = typed(&static_pod(&flags, &addresses));
         let stored: Secret = typed(&secret(b"a key\n"));
@@ -240,6 +261,9 @@ mod tests {
         assert_eq!(metadata.labels, pod.metadata.labels);
         assert_eq!(metadata.annotations, pod.metadata.annotations);
         assert_eq!(template.containers, pod.spec.unwrap().containers);
+        let account: ServiceAccount = typed(&service_account());
+        assert_eq!(template.service_account_name, Some(account.name_any()));
+        assert_eq!(template.automount_service_account_token, Some(true));
         let volume = template.volumes.unwrap().remove(0).secret.unwrap();
         assert_eq!(volume.secret_name, stored.metadata.name);
         let item = volume.items.unwrap().remove(0);

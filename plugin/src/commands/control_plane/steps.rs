@@ -12,19 +12,25 @@ use crate::output::{Report, Screen, list};
 #[derive(Debug, Serialize)]
 pub(super) struct Steps {
     key: String,
+    warning: Option<String>,
     steps: Vec<Step>,
 }
 
 type Step = (String, Vec<String>);
 
 impl Steps {
-    pub(super) fn of(flags: &ControlPlane, addresses: &[IpAddr], is_key_new: bool) -> Self {
+    pub(super) fn of(
+        flags: &ControlPlane,
+        addresses: &[IpAddr],
+        is_key_new: bool,
+        warning: Option<String>,
+    ) -> Self {
         let mut steps = match flags.daemonset {
             true => for_daemon_set(addresses),
             false => for_static_pod(flags, addresses),
         };
         let last = match flags.take_over {
-            true => "Once the pods run, remove kube-vip or keepalived, and check the result:",
+            true => "Remove kube-vip or keepalived only when this shows all pods Ready:",
             false => "Check the result:",
         };
         steps.push((last.to_owned(), vec!["kubectl ferrolb status".to_owned()]));
@@ -45,6 +51,7 @@ impl Steps {
                 flags.key_file.display(),
                 flags.image
             ),
+            warning,
             steps,
         }
     }
@@ -61,10 +68,14 @@ fn for_static_pod(flags: &ControlPlane, addresses: &[IpAddr]) -> Vec<Step> {
             shell_word(&endpoint)
         ));
     }
+    let order = match flags.take_over {
+        true => ", first on the node that has the address",
+        false => "",
+    };
     vec![
         (
             format!(
-                "Save the manifest as {NAME}.yaml. Copy it and the key to every control plane node, and run there:"
+                "Save the manifest as {NAME}.yaml. Copy it and the key to every control plane node, and run there{order}:"
             ),
             vec![format!(
                 "sudo install -D -m 600 -- {} {KEY_FILE}",
@@ -73,14 +84,7 @@ fn for_static_pod(flags: &ControlPlane, addresses: &[IpAddr]) -> Vec<Step> {
         ),
         ("With kubeadm:".to_owned(), kubeadm),
         (
-            "With RKE2:".to_owned(),
-            vec![
-                install("/var/lib/rancher/rke2/agent/pod-manifests"),
-                tls_san("rke2", addresses),
-            ],
-        ),
-        (
-            "With k3s, run this command again with --daemonset.".to_owned(),
+            "With k3s, RKE2 or Talos, run this command again with --daemonset: their API servers need a token for the health check.".to_owned(),
             Vec::new(),
         ),
     ]
@@ -94,14 +98,30 @@ fn for_daemon_set(addresses: &[IpAddr]) -> Vec<Step> {
         ),
         (
             "With k3s, on every server:".to_owned(),
-            vec![install("/var/lib/rancher/k3s/server/manifests"), tls_san("k3s", addresses)],
+            vec![
+                install("/var/lib/rancher/k3s/server/manifests"),
+                tls_san("k3s", addresses),
+            ],
+        ),
+        (
+            "With RKE2, on every server:".to_owned(),
+            vec![
+                install("/var/lib/rancher/rke2/server/manifests"),
+                tls_san("rke2", addresses),
+            ],
+        ),
+        (
+            "With Talos, add it to cluster.inlineManifests, and the address to cluster.apiServer.certSANs."
+                .to_owned(),
+            Vec::new(),
         ),
         (
             "Or in a running cluster whose API server certificates list the address:".to_owned(),
             vec![format!("kubectl apply -f {NAME}.yaml")],
         ),
         (
-            "With kubeadm, omit --daemonset: its kubelets need the address before they can start a DaemonSet.".to_owned(),
+            "With kubeadm, omit --daemonset: kubeadm init needs the address before a DaemonSet can start."
+                .to_owned(),
             Vec::new(),
         ),
     ]
@@ -141,6 +161,9 @@ impl Report for Steps {
                 screen.line(&format!("  {command}"));
             }
         }
+        if let Some(warning) = &self.warning {
+            screen.heading(&format!("Warning: {warning}"));
+        }
     }
 
     fn is_success(&self) -> bool {
@@ -162,13 +185,19 @@ mod tests {
                 "--control-plane-endpoint 192.0.2.10:6443 ",
                 "kube-vip",
             ),
-            ("192.0.2.10", "/rke2/agent/pod-manifests/", "kubectl apply"),
+            ("192.0.2.10", "again with --daemonset", "first on the node"),
+            ("192.0.2.10 --take-over", "first on the node", "kubectl apply"),
+            (
+                "192.0.2.10 --daemonset",
+                "/rke2/server/manifests/",
+                "pod-manifests",
+            ),
             (
                 "2001:db8::10 --api-server-port 443",
                 "endpoint '[2001:db8::10]:443' ",
                 "6443",
             ),
-            ("192.0.2.10 --take-over", "remove kube-vip", "kubeadm init"),
+            ("192.0.2.10 --take-over", "Remove kube-vip", "kubeadm init"),
             (
                 "192.0.2.10 --key-file keys/it's",
                 r"-- 'it'\''s' /etc/ferrolb/control-plane/key",
@@ -180,13 +209,13 @@ mod tests {
                 KEY_FILE,
             ),
             (
-                "192.0.2.10 --take-over",
+                "192.0.2.10 --daemonset",
                 "tee /etc/rancher/rke2/config.yaml.d/ferrolb.yaml",
                 "tls-san:",
             ),
         ] {
             let (flags, addresses) = parse(&format!("--address {line}"));
-            let text = plain(&Steps::of(&flags, &addresses, true));
+            let text = plain(&Steps::of(&flags, &addresses, true, None));
             assert!(
                 text.contains(present) && !text.contains(absent),
                 "{line}:\n{text}"

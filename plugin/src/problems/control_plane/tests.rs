@@ -6,6 +6,7 @@ use serde_json::json;
 use super::*;
 use crate::finding::reasons;
 use crate::problems::all;
+use crate::snapshot::control_plane::KubeVip;
 use crate::snapshot::fixture::{API_VIP, merged, node, only_control_plane, service, with_control_plane};
 
 fn metrics(pod: &mut Pod) -> &mut Metrics {
@@ -88,7 +89,10 @@ fn a_missing_interface_is_not_blamed_on_the_api_server() {
 fn reports_every_fault_with_the_texts_of_the_contract() {
     for fault in Fault::ALL {
         let reason = fault.as_str();
-        let severity = if matches!(reason, "CertificateMismatch" | "AddressOffLink") {
+        let severity = if matches!(
+            reason,
+            "CertificateMismatch" | "AddressOffLink" | "ReadinessUnknown"
+        ) {
             "Warning"
         } else {
             "Error"
@@ -195,16 +199,40 @@ fn reports_why_a_daemon_set_has_no_pods() {
 }
 
 #[test]
-fn reports_kube_vip_only_with_the_same_address() {
-    for (address, expected) in [(API_VIP, &["KubeVipRunning"][..]), ("192.0.2.9", &[])] {
+fn reports_kube_vip_with_the_same_address_and_a_port_that_a_pod_does_not_map() {
+    for (address, lb_port, expected) in [
+        (API_VIP, None, &["KubeVipRunning"][..]),
+        (API_VIP, Some(6443), &["KubeVipRunning"]),
+        (API_VIP, Some(8443), &["KubeVipRunning", "PortNotMapped"]),
+        ("192.0.2.9", Some(8443), &[]),
+    ] {
         let mut snapshot = with_control_plane();
-        let pods = vec!["Pod kube-system/kube-vip-n1".to_owned()];
-        snapshot
-            .control_plane
-            .kube_vips
-            .insert(address.parse().unwrap(), pods);
+        let (control_plane, object) = (&mut snapshot.control_plane, "Pod kube-vip".to_owned());
+        control_plane.pods[0].api_ports.insert(8443);
+        control_plane.kube_vips = [(address.parse().unwrap(), vec![KubeVip { object, lb_port }])].into();
         assert_eq!(reasons(&all(&snapshot, None)), expected);
     }
+}
+
+#[test]
+fn ciliums_host_firewall_needs_host_ports_on_every_pod() {
+    let mut snapshot = with_control_plane();
+    snapshot.control_plane.has_cilium_host_firewall = true;
+    for index in 0..3 {
+        assert_eq!(reasons(&all(&snapshot, None)), ["NetworkPolicy"]);
+        snapshot.control_plane.pods[index].limits_host_ports = true;
+    }
+    assert_eq!(all(&snapshot, None), []);
+}
+
+#[test]
+fn reports_a_node_that_registered_the_address() {
+    let mut snapshot = only_control_plane();
+    let addresses = json!([{"type": "InternalIP", "address": API_VIP}]);
+    snapshot.add(&merged(node("n2"), json!({"status": {"addresses": addresses}})));
+    let findings = all(&snapshot, None);
+    assert_eq!(reasons(&findings), [ADDRESS_IN_USE, "CrdsMissing"]);
+    assert_eq!(findings[0].object, "Node n2");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ferrolb_crds::control_plane::{NAMESPACE, parse_address};
+use ferrolb_crds::control_plane::{API_SERVER_PORT, NAMESPACE, parse_address};
 use futures::future::join;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -17,8 +17,17 @@ const SYSTEM: Selector<'_> = Selector {
     ..Selector::ALL
 };
 
+/// A static pod or DaemonSet of kube-vip.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KubeVip {
+    /// Kind, namespace and name.
+    pub(crate) object: String,
+    /// The port on which it balances the API servers, if it does.
+    pub(crate) lb_port: Option<u16>,
+}
+
 /// Ignores a list that fails, because the pods also report a competitor, as `AddressConflict`.
-pub(super) async fn read(client: &Client) -> BTreeMap<IpAddr, Vec<String>> {
+pub(super) async fn read(client: &Client) -> BTreeMap<IpAddr, Vec<KubeVip>> {
     let (pods, daemon_sets) = join(
         client.list::<Pod>(SYSTEM),
         client.list::<DaemonSet>(Selector::ALL),
@@ -29,10 +38,13 @@ pub(super) async fn read(client: &Client) -> BTreeMap<IpAddr, Vec<String>> {
     let workloads = pods
         .filter_map(of_static_pod)
         .chain(daemon_sets.map(Workload::of_daemon_set));
-    let mut found = BTreeMap::<IpAddr, Vec<String>>::new();
+    let mut found = BTreeMap::<IpAddr, Vec<KubeVip>>::new();
     for workload in workloads {
         for address in addresses(&workload) {
-            found.entry(address).or_default().push(workload.to_string());
+            found.entry(address).or_default().push(KubeVip {
+                object: workload.to_string(),
+                lb_port: lb_port(&workload),
+            });
         }
     }
     found
@@ -45,12 +57,19 @@ fn of_static_pod(pod: Pod) -> Option<Workload> {
     Some(Workload::new("Pod", pod.metadata, containers, [1; 3]))
 }
 
+/// As in kube-vip, a variable overrides its flag.
+fn setting<'a>(workload: &'a Workload, variable: &str, flag: &str) -> Option<&'a str> {
+    let value = workload.variable(variable).filter(|it| !it.is_empty());
+    value.or_else(|| workload.flag(flag).pop())
+}
+
+fn lb_port(workload: &Workload) -> Option<u16> {
+    let port = setting(workload, "lb_port", "lbPort").map_or(Some(API_SERVER_PORT), |it| it.parse().ok());
+    port.filter(|_| setting(workload, "lb_enable", "enableLoadBalancer").is_some_and(is_true))
+}
+
 fn addresses(workload: &Workload) -> BTreeSet<IpAddr> {
-    // As in kube-vip, a variable overrides its flag.
-    let setting = |variable: &str, flag: &str| {
-        let value = workload.variable(variable).filter(|it| !it.is_empty());
-        value.or_else(|| workload.flag(flag).pop())
-    };
+    let setting = |variable, flag| setting(workload, variable, flag);
     let is_active = workload.is_running()
         && workload.has_image(&["kube-vip"])
         && setting("cp_enable", "controlplane").is_some_and(is_true);
@@ -66,6 +85,32 @@ mod tests {
     use super::*;
     use crate::output::list;
     use crate::snapshot::fixture::workload;
+
+    #[test]
+    fn the_port_counts_only_while_load_balancing_is_enabled() {
+        let port = json!([{"name": "lb_port", "value": "8443"}]);
+        for (container, expected) in [
+            (json!({"env": port}), None),
+            (
+                json!({"env": [{"name": "lb_enable", "value": "true"}]}),
+                Some(6443),
+            ),
+            (
+                json!({"args": ["--enableLoadBalancer", "--lbPort=443"]}),
+                Some(443),
+            ),
+            (
+                json!({"args": ["--enableLoadBalancer", "--lbPort=443"], "env": port}),
+                Some(8443),
+            ),
+        ] {
+            assert_eq!(
+                lb_port(&workload("kube-vip", &container)),
+                expected,
+                "{container}"
+            );
+        }
+    }
 
     #[test]
     fn an_address_counts_only_while_kube_vip_serves_the_control_plane() {

@@ -32,8 +32,8 @@ pub(super) struct Agents {
     replacement: Replacement,
 }
 
-/// How FerroLB's control plane VIP would run. A DaemonSet is safe only on k3s: with kubeadm, the kubelets need the
-/// address before they can start one.
+/// How FerroLB's control plane VIP would run. k3s, RKE2 and Talos need a DaemonSet for its token, and kubeadm a static
+/// pod, which starts without an API server.
 #[derive(Clone, Copy, Default)]
 enum Replacement {
     StaticPod,
@@ -142,20 +142,17 @@ impl Agents {
 
 impl Replacement {
     fn of(agents: &[Agent<'_>], snapshot: &Snapshot) -> Self {
-        let is_k3s = |node: &Node| {
-            Some(
-                node.status
-                    .as_ref()?
-                    .node_info
-                    .as_ref()?
-                    .kubelet_version
-                    .contains("+k3s"),
-            )
+        let needs_token = |node: &Node| {
+            let info = node.status.as_ref()?.node_info.as_ref()?;
+            let is_rancher = ["+k3s", "+rke2"]
+                .iter()
+                .any(|it| info.kubelet_version.contains(it));
+            Some(is_rancher || info.os_image.starts_with("Talos"))
         };
         let has_static_pod = agents.iter().any(|it| it.origin.kind() == "Pod");
-        match (has_static_pod, snapshot.nodes.values().find_map(is_k3s)) {
+        match (has_static_pod, snapshot.nodes.values().find_map(needs_token)) {
+            (_, Some(true)) => Self::DaemonSet,
             (true, _) | (false, Some(false)) => Self::StaticPod,
-            (false, Some(true)) => Self::DaemonSet,
             (false, None) => Self::Unknown,
         }
     }
@@ -228,10 +225,18 @@ impl<'a> Agent<'a> {
         if let Some(port) = port.filter(|it| *it != API_SERVER_PORT) {
             command += &format!(" --api-server-port {port}");
         }
+        let lb_port = self
+            .get("lb_port")
+            .map_or(Some(API_SERVER_PORT), |it| it.parse().ok());
+        if let Some(lb_port) =
+            lb_port.filter(|it| self.is_on("lb_enable") && *it != port.unwrap_or(API_SERVER_PORT))
+        {
+            command += &format!(" --endpoint-port {lb_port}");
+        }
         let (flag, hint) = match replacement {
             Replacement::StaticPod => ("", ""),
             Replacement::DaemonSet => (" --daemonset", ""),
-            Replacement::Unknown => ("", " Only on k3s, add --daemonset."),
+            Replacement::Unknown => ("", " On k3s, RKE2 and Talos, add --daemonset."),
         };
         format!(
             "To take it over, run `{command}{flag}`.{hint} Until then, keep kube-vip running, with svc_enable set to false."

@@ -54,11 +54,16 @@ fn prints_the_command_that_takes_over_the_control_plane_address() {
     for (file, text) in [
         (
             RESOURCES.to_owned(),
-            "`kubectl ferrolb control-plane --address 192.0.2.10 --take-over`. Only on k3s, add --daemonset.",
+            "`kubectl ferrolb control-plane --address 192.0.2.10 --take-over`. On k3s, RKE2 and Talos, add --daemonset.",
         ),
         (
             pod.to_owned() + &config_map("range-global: 10.0.0.2-10.0.0.9"),
             "control-plane --address 10.0.0.1 --address 2001:db8::1 --take-over --api-server-port 443`",
+        ),
+        (
+            pod.replace("name: port", "name: lb_enable, value: 'true'}, {name: lb_port")
+                + &config_map("range-global: 10.0.0.2-10.0.0.9"),
+            "--take-over --endpoint-port 443`",
         ),
         (
             RESOURCES.replace("value: 192.0.2.10", "value: api.example.org"),
@@ -76,7 +81,7 @@ fn prints_the_command_that_takes_over_the_control_plane_address() {
 }
 
 #[test]
-fn suggests_a_daemon_set_only_on_k3s_without_a_static_pod() {
+fn suggests_a_daemon_set_only_on_k3s_rke2_and_talos() {
     let pod = "---\nkind: Pod\nspec: {containers: [{image: kube-vip/kube-vip}]}\n";
     let node = |version: &str| {
         let status = json!({"nodeInfo": {"kubeletVersion": version}});
@@ -85,9 +90,13 @@ fn suggests_a_daemon_set_only_on_k3s_without_a_static_pod() {
     };
     for (more, end) in [
         (node("v1.34.3+k3s1"), "--take-over --daemonset`. Until"),
+        (node("v1.34.3+rke2r1"), "--take-over --daemonset`. Until"),
         (node("v1.34.3"), "--take-over`. Until"),
-        (node("v1.34.3+rke2r1"), "--take-over`. Until"),
-        (node("v1.34.3+k3s1") + pod, "--take-over`. Until"),
+        (
+            node("v1.34.3").replace("{\"kubelet", "{\"osImage\":\"Talos (v1.11.0)\",\"kubelet"),
+            "--take-over --daemonset`. Until",
+        ),
+        (node("v1.34.3+k3s1") + pod, "--take-over --daemonset`. Until"),
         (pod.to_owned(), "--take-over`. Until"),
     ] {
         assert_reports(&migrate(&format!("{RESOURCES}{more}")), &[end]);
