@@ -15,7 +15,6 @@ mod bgp;
 mod control_plane;
 mod datapath;
 mod failover;
-mod keepalived;
 mod rest;
 mod restart;
 mod table;

@@ -46,6 +46,7 @@ pub mod ha;
 pub mod home;
 pub mod host;
 pub mod http;
+pub mod keepalived;
 pub mod kube_proxy;
 pub mod kubeadm;
 pub(crate) mod lean;

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 
 pub(crate) use self::kubernetes::Kubernetes;
 use self::packages::{Apt, NEIGHBORS};
-use self::unpacked::{ARPING, CONTAINERD, PROMETHEUS, REGISTRY, ROUTERS, SSH_SERVER};
+use self::unpacked::{ARPING, CONTAINERD, NODE_SERVICES, PROMETHEUS, REGISTRY, ROUTERS, SSH_SERVER};
 use crate::arch::Arch;
 use crate::binaries::{self, Profile};
 use crate::release::Release;
@@ -90,12 +90,15 @@ impl<'a> Artifacts<'a> {
         }
     }
 
-    /// Adds the third-party programs that share a LAN with speakers in tests.
+    /// Adds the third-party programs that share a LAN or a node with speakers in tests.
     pub(crate) fn add_neighbors(&mut self) -> Result<()> {
         let _lock = self.workspace.lock_cache()?;
         packages::ensure_these(&mut self.apt, &NEIGHBORS)?;
-        let arping = ARPING.ensure(self.workspace, &mut self.apt)?;
-        link(&arping, &self.directory.join(ARPING.name))
+        for packages in [ARPING, NODE_SERVICES] {
+            let root = packages.ensure(self.workspace, &mut self.apt)?;
+            link(&root, &self.directory.join(packages.name))?;
+        }
+        Ok(())
     }
 
     /// Adds FRR and BIRD.

@@ -150,6 +150,11 @@ impl Artifacts {
         self.directory.join("arping")
     }
 
+    /// The root of the packages `firewalld`, `ufw` and `haproxy`.
+    pub(super) fn node_services(&self) -> PathBuf {
+        self.directory.join("node-services")
+    }
+
     /// The root of the packages `frr` and `bird2`.
     pub(crate) fn routers(&self) -> PathBuf {
         self.directory.join("routers")

@@ -4,15 +4,18 @@
 //! As with kubeadm, an API server uses only the etcd member on its node. There is no kubelet, controller manager or
 //! management network. A new lab runs no program, so a test starts only those that it needs.
 
+use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use ferrolb_crds::control_plane::API_SERVER_PORT;
+use ferrolb_crds::control_plane::{API_SERVER_PORT, NAME, NAMESPACE};
 
 pub use self::client::{ApiClient, Requests};
+pub use self::held::HeldConnection;
 pub use self::node::HaNode;
 pub use self::report::{Mark, Report};
+pub use self::services::Services;
 pub use self::unit::Unit;
 use super::artifacts::Artifacts;
 use super::control_plane::{API_SERVER_NAMES, START};
@@ -25,10 +28,12 @@ use super::{create_home, eventually, faults, product};
 
 mod client;
 mod etcd;
+mod held;
 mod node;
 mod owner;
 mod program;
 mod report;
+mod services;
 mod unit;
 
 /// The IPv4 control plane VIP.
@@ -90,6 +95,36 @@ impl HaLab {
         Host::new(&self.lan.client)
     }
 
+    /// The client behind the router.
+    pub fn remote_host(&self) -> Host {
+        Host::new(&self.lan.remote)
+    }
+
+    /// The switch, whose ports are named after the nodes.
+    pub fn bridge(&self) -> &Netns {
+        &self.lan.bridge
+    }
+
+    /// Creates a ServiceAccount without any role, and returns the program's flag for its token.
+    pub fn create_token(&self) -> Result<String> {
+        let server = self.nodes.iter().find(|node| node.api_server().is_started());
+        let server = server.context("no API server is running")?.lan().ipv4();
+        let create = |kind| {
+            netns::output(
+                (self.lan.client.command(Artifacts::from_env()?.kc())?)
+                    .args(["kubectl", "create", kind, NAME, "--namespace", NAMESPACE])
+                    .args((kind == "token").then_some("--duration=24h"))
+                    .arg(format!("--server=https://{server}:{API_SERVER_PORT}"))
+                    .env("KUBECONFIG", self.home.pki("admin.kubeconfig"))
+                    .env("NO_PROXY", "*"),
+            )
+        };
+        create("serviceaccount")?;
+        let file = self.home.path("token");
+        fs::write(&file, create("token")?)?;
+        Ok(format!("--token-file={}", file.display()))
+    }
+
     /// An API client in a namespace of this lab.
     pub fn api_client(&self, netns: &Netns) -> Result<ApiClient> {
         ApiClient::new(&self.home, netns)
@@ -115,9 +150,10 @@ impl HaLab {
         client.get(address, "/readyz").await
     }
 
-    /// Drops the LAN's frames of one EtherType.
-    pub fn drop_ether_type(&self, ether_type: u16) -> Result<()> {
-        faults::set_drop_rules(&self.lan.bridge, &[format!("ether type {ether_type:#x} drop")])
+    /// Drops the LAN's frames that match any of these nftables expressions, and no others.
+    pub fn drop_frames(&self, matches: &[&str]) -> Result<()> {
+        let rules = Vec::from_iter(matches.iter().map(|frames| format!("{frames} drop")));
+        faults::set_drop_rules(&self.lan.bridge, &rules)
     }
 }
 

@@ -64,6 +64,23 @@ pub(super) const ROUTERS: Unpacked = Unpacked {
     ]],
 };
 
+/// Programs that share a node with the control plane VIP. Installing them would start system services, and a
+/// firewall on the host. Includes any missing libraries.
+pub(super) const NODE_SERVICES: Unpacked = Unpacked {
+    name: "node-services",
+    fetch: &[&[
+        "install",
+        "--download-only",
+        "--reinstall",
+        "--no-install-recommends",
+        "--yes",
+        "dbus-daemon",
+        "firewalld",
+        "haproxy",
+        "ufw",
+    ]],
+};
+
 /// Two conflicting packages: iputils provides `usr/bin/arping`, and Thomas Habets' version `usr/sbin/arping`, along
 /// with any missing libraries.
 pub(super) const ARPING: Unpacked = Unpacked {

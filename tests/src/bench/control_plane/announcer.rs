@@ -29,12 +29,12 @@ pub(super) trait Announcer {
     fn revive(&mut self, lab: &HaLab) -> Result<()>;
 }
 
-/// `ferrolb-speaker control-plane` with its default settings.
+/// `ferrolb-speaker control-plane` with its default settings and a token.
 pub(super) struct FerroLb;
 
 impl FerroLb {
     pub(super) fn start(lab: &HaLab) -> Result<Self> {
-        lab.start_programs(&[])?;
+        lab.start_programs(&[&lab.create_token()?])?;
         Ok(Self)
     }
 }

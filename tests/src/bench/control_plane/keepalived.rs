@@ -6,18 +6,25 @@ use std::net::IpAddr;
 use anyhow::{Context, Result};
 
 use super::announcer::Announcer;
-use crate::bench::keepalived::{Daemon, virtual_routers};
 use crate::lab::ha::{HaLab, HaNode, VIPS};
+use crate::lab::keepalived::{Daemon, virtual_routers};
 
-/// States [`SCRIPT`] and [`SETTINGS`] in the output.
+/// States [`script`] and [`SETTINGS`] in the output.
 pub(super) const DESCRIPTION: &str = "\
 keepalived: VRRPv3, advert_int 1, priority 100 on every node. Its script fetches the local /readyz with curl
-(--max-time 0.9), with interval 1, fall 2, rise 1 and weight -20.";
+(--max-time 0.9, admin certificate), with interval 1, fall 2, rise 1 and weight -20.";
 
 /// With a weight, the VIPs stay up when all scripts fail.
-const SCRIPT: &str = "vrrp_script readyz {\n \
-    script \"curl --silent --fail --insecure --max-time 0.9 --noproxy 127.0.0.1 --output /dev/null \
-    https://127.0.0.1:6443/readyz\"\n user root\n interval 1\n fall 2\n rise 1\n weight -20\n}\n";
+fn script(lab: &HaLab) -> String {
+    let admin = lab.home().pki("admin");
+    format!(
+        "vrrp_script readyz {{\n \
+         script \"curl --silent --fail --insecure --max-time 0.9 --noproxy 127.0.0.1 --output /dev/null \
+         --cert {0}.crt --key {0}.key https://127.0.0.1:6443/readyz\"\n \
+         user root\n interval 1\n fall 2\n rise 1\n weight -20\n}}\n",
+        admin.display()
+    )
+}
 
 /// A weight needs preemption. With equal priorities, a recovered node still does not take the VIPs back.
 const SETTINGS: &str = "priority 100\n advert_int 1\n track_script {\n readyz\n }";
@@ -69,7 +76,7 @@ impl Announcer for Keepalived {
     }
 
     fn revive(&mut self, lab: &HaLab) -> Result<()> {
-        let configuration = format!("{SCRIPT}{}", virtual_routers(VIPS, SETTINGS));
+        let configuration = script(lab) + &virtual_routers(VIPS, SETTINGS);
         let stopped = Vec::from_iter(
             lab.nodes()
                 .iter()

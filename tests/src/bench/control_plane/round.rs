@@ -46,7 +46,7 @@ pub(super) struct Observed {
 pub(super) enum Defect {
     NoSingleOwner,
     AddressLeft,
-    TableLeft,
+    RuleLeft,
     Unanswered,
     Moved,
 }
@@ -307,8 +307,8 @@ impl<'a, A: Announcer> Testbed<'a, A> {
 /// What a dead program has left on its node.
 fn leftovers(node: &HaNode) -> Result<Vec<Defect>> {
     let address = (!node.vips_on_interfaces()?.is_empty()).then_some(Defect::AddressLeft);
-    let table = (!node.tables()?.is_empty()).then_some(Defect::TableLeft);
-    Ok(address.into_iter().chain(table).collect())
+    let rule = (!node.rules()?.is_empty()).then_some(Defect::RuleLeft);
+    Ok(address.into_iter().chain(rule).collect())
 }
 
 impl Observed {
@@ -327,7 +327,7 @@ impl Defect {
         match self {
             Self::NoSingleOwner => "no single owner afterward",
             Self::AddressLeft => "address left behind",
-            Self::TableLeft => "nftables table left behind",
+            Self::RuleLeft => "nftables rule left behind",
             Self::Unanswered => "address unanswered in the outage",
             Self::Moved => "address moved in the outage",
         }

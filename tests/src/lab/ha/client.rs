@@ -34,11 +34,14 @@ const QUORUM_READ: &str = "/api/v1/namespaces/default";
 /// The number of successes that count as steady service.
 const STEADY: usize = 5;
 
+pub(super) type Stream = StreamOwned<ClientConnection, TcpStream>;
+
 /// An admin client in one namespace. It verifies that the server's certificate lists the address.
 #[derive(Clone, Debug)]
 pub struct ApiClient {
-    netns: Netns,
+    pub(super) netns: Netns,
     tls: Arc<ClientConfig>,
+    port: u16,
 }
 
 /// A client that starts a request every 20 ms, whether or not earlier ones have finished. Dropping it stops it.
@@ -69,7 +72,14 @@ impl ApiClient {
         Ok(Self {
             netns: netns.clone(),
             tls: Arc::new(tls),
+            port: API_SERVER_PORT,
         })
+    }
+
+    /// Uses another port than the API server's.
+    #[must_use]
+    pub fn with_port(self, port: u16) -> Self {
+        Self { port, ..self }
     }
 
     /// Makes one request that needs an etcd quorum.
@@ -78,7 +88,7 @@ impl ApiClient {
     }
 
     /// Makes one request, which must return status 200.
-    pub(super) async fn get(&self, address: IpAddr, path: &'static str) -> Result<()> {
+    pub async fn get(&self, address: IpAddr, path: &'static str) -> Result<()> {
         let client = self.clone();
         let request = move || client.netns.run(|| Ok(client.request(address, path)));
         let outcome = tokio::task::spawn_blocking(request).await??.outcome;
@@ -118,10 +128,10 @@ impl ApiClient {
 
     /// Blocks, and uses the namespace of the calling thread.
     fn request(&self, address: IpAddr, path: &str) -> Request {
-        let (start, server) = (clock::now(), SocketAddr::new(address, API_SERVER_PORT));
-        let outcome = match TcpStream::connect_timeout(&server, TIMEOUT) {
+        let start = clock::now();
+        let outcome = match self.connect(address) {
             Err(error) => Outcome::NotConnected(error.to_string()),
-            Ok(stream) => match self.exchange(stream, server, path) {
+            Ok(stream) => match exchange(stream, path) {
                 Ok(status) if status.contains(" 200 ") => Outcome::Served,
                 Ok(status) if status.is_empty() => Outcome::Declined("no response".to_owned()),
                 Ok(status) => Outcome::Declined(status),
@@ -138,18 +148,22 @@ impl ApiClient {
         }
     }
 
-    /// Reads the whole response and returns its status line.
-    fn exchange(&self, stream: TcpStream, server: SocketAddr, path: &str) -> io::Result<String> {
+    /// Opens a TCP connection in the namespace of the calling thread. The first write starts the TLS handshake.
+    pub(super) fn connect(&self, address: IpAddr) -> io::Result<Stream> {
+        let stream = TcpStream::connect_timeout(&SocketAddr::new(address, self.port), TIMEOUT)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
-        let tls =
-            ClientConnection::new(Arc::clone(&self.tls), server.ip().into()).map_err(io::Error::other)?;
-        let mut stream = StreamOwned::new(tls, stream);
-        stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {server}\r\n\r\n").as_bytes())?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
-        Ok(response.lines().next().unwrap_or_default().to_owned())
+        let tls = ClientConnection::new(Arc::clone(&self.tls), address.into()).map_err(io::Error::other)?;
+        Ok(StreamOwned::new(tls, stream))
     }
+}
+
+/// Reads the whole response and returns its status line.
+fn exchange(mut stream: Stream, path: &str) -> io::Result<String> {
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response.lines().next().unwrap_or_default().to_owned())
 }
 
 impl Requests {

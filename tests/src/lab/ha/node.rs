@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use anyhow::{Context, Result};
 use ferrolb_crds::control_plane::NAME;
 use parking_lot::Mutex;
+use serde_json::Value;
 
-use super::{NODES, Unit, VIP4, VIP6, VIPS, addresses};
+use super::{NODES, Services, Unit, VIP4, VIP6, VIPS, addresses};
 use crate::lab::app::AppPod;
 use crate::lab::artifacts::Artifacts;
 use crate::lab::home::Home;
@@ -104,17 +105,19 @@ impl HaNode {
         let data = self.home.path(&format!("etcd-{name}"));
         let launch = control_plane::etcd(launch, (&name, self.lan().ipv4()), &members)
             .args([format!("--data-dir={}", data.display())])
+            .args(["--listen-metrics-urls=http://127.0.0.1:2381"])
             // etcd would reach its peers through the host's HTTP proxy.
             .env("NO_PROXY", "*");
         self.etcd.start(launch)
     }
 
-    /// Starts the API server without waiting. The flags override the defaults.
+    /// Starts the API server without waiting. Anonymous access is off, as on k3s. The flags override the defaults.
     pub fn start_api_server(&self, flags: &[String]) -> Result<()> {
         let launch =
             control_plane::component_of(&self.artifacts, &self.netns, "kube-apiserver", NodeKind::Bare);
         let launch = control_plane::api_server(launch, &self.home, self.lan().ipv4());
-        self.api_server.start(launch.args(flags))
+        self.api_server
+            .start(launch.args(["--anonymous-auth=false"]).args(flags))
     }
 
     /// The API server flags for a certificate that lists the IPv4 VIP but not the IPv6 VIP.
@@ -157,13 +160,18 @@ impl HaNode {
     /// Starts the test server on a port of the node itself.
     pub fn start_server(&self, port: u16) -> Result<Process> {
         Launch::new(
-            format!("server-{}", self.name()),
+            format!("server-{}-{port}", self.name()),
             &self.netns,
             self.artifacts.testapp(),
         )
         .args(["serve", &format!("-http=:{port}"), &format!("-udp=:{port}")])
         .env("NODE_NAME", self.name())
         .start(&self.home)
+    }
+
+    /// Makes firewalld, ufw and HAProxy available on this node. Call it once.
+    pub async fn install_services(&self) -> Result<Services> {
+        Services::install(&self.home, &self.artifacts, self).await
     }
 
     /// The namespace of a pod on this node, which the first call creates.
@@ -192,9 +200,16 @@ impl HaNode {
         Ok(VIPS.into_iter().filter(is_listed).collect())
     }
 
-    /// The node's nftables tables, such as `table ip filter`. Only the program creates any.
-    pub fn tables(&self) -> Result<Vec<String>> {
-        let tables = self.netns.exec("nft", &["list", "tables"])?;
-        Ok(tables.lines().map(str::to_owned).collect())
+    /// The rules in the program's nftables tables.
+    pub fn rules(&self) -> Result<Vec<Value>> {
+        let mut ruleset: Value =
+            serde_json::from_str(&self.netns.exec("nft", &["--json", "list", "ruleset"])?)?;
+        let objects = ruleset.get_mut("nftables").and_then(Value::as_array_mut);
+        let mut objects = std::mem::take(objects.context("nft printed no ruleset")?);
+        objects.retain(|object| {
+            let table = object.pointer("/rule/table").and_then(Value::as_str);
+            table.is_some_and(|table| table.starts_with(NAME))
+        });
+        Ok(objects)
     }
 }

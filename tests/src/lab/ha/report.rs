@@ -62,6 +62,11 @@ impl Mark {
         Ok(mark)
     }
 
+    /// The start of the injection.
+    pub fn began(self) -> Instant {
+        self.began
+    }
+
     /// From the start of the injection to the first success of a request that started after its end.
     pub(super) fn gap(self, requests: &[Request]) -> Option<Duration> {
         let served = requests

@@ -7,8 +7,8 @@ use nix::sys::signal::Signal;
 
 use super::super::fault::Fault;
 use super::VIPS;
-use crate::bench::keepalived::{Daemon, virtual_routers};
 use crate::lab::Lab;
+use crate::lab::keepalived::{Daemon, virtual_routers};
 use crate::lab::node::Node;
 
 /// A node with a VRRP daemon.

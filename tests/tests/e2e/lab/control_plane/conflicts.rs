@@ -1,4 +1,4 @@
-//! Another host or program already has the VIP.
+//! Another host already has the VIP.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use ferrolb_tests::lab::network::LanHost;
 use ferrolb_tests::lab::{eventually, throughout};
 use ferrolb_tests::timeouts::RECONCILE;
 
-use super::{SUPERVISOR_PORT, check_fault, start_servers, wait_served};
+use super::check_fault;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_and_does_not_announce_another_hosts_address() -> Result<()> {
@@ -43,54 +43,4 @@ async fn reports_and_does_not_announce_another_hosts_address() -> Result<()> {
         Ok(())
     })
     .await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn takes_over_from_an_interface_of_the_same_node() -> Result<()> {
-    take_over(0).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn takes_over_from_an_interface_of_another_node() -> Result<()> {
-    take_over(1).await
-}
-
-/// `n1` has the VIP on its interface, as with kube-vip, and the program starts first on the node with this index.
-async fn take_over(first: usize) -> Result<()> {
-    let lab = HaLab::create()?;
-    let (holder, first, client) = (&lab.nodes()[0], &lab.nodes()[first], lab.client_host());
-    holder.netns().ip(&[&format!("addr add {VIP4}/32 dev eth0")])?;
-    let _servers = start_servers(&lab).await?;
-    wait_served(&lab, VIP4).await?;
-    let caller = client.call(VIP4, SUPERVISOR_PORT);
-
-    first.start_program(&["--take-over"])?;
-    eventually(RECONCILE, "the program announces the VIP", async || {
-        let is_owner = first.gauge("owner{family=\"IPv4\"}").await?;
-        ensure!(is_owner, "it reports {}", first.state().await?);
-        Ok(())
-    })
-    .await?;
-    for node in lab.others(first)? {
-        node.start_program(&["--take-over"])?;
-    }
-    eventually(RECONCILE, "the other nodes have joined", async || {
-        for node in lab.nodes() {
-            node.check_follows(first, VIP4).await?;
-        }
-        Ok(())
-    })
-    .await?;
-
-    holder.netns().ip(&[&format!("addr del {VIP4}/32 dev eth0")])?;
-    ensure!(lab.wait_owner(VIP4, None).await? == first, "the VIP moved");
-    client.forget_neighbor(VIP4)?;
-    ensure!(wait_served(&lab, VIP4).await?.node == first.name());
-    let calls = caller.stop()?;
-    // The one connection in flight may break when the program announces the VIP, and when the address is removed.
-    ensure!(
-        calls.answered > 0 && calls.lost.is_empty() && calls.broken.len() <= 2,
-        "{calls:?}"
-    );
-    Ok(())
 }

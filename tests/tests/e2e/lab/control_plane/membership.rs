@@ -12,7 +12,7 @@ const DISCOVERY: u16 = 0x88b6;
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_find_each_other_by_seed_where_broadcasts_are_dropped() -> Result<()> {
     let lab = HaLab::create()?;
-    lab.drop_ether_type(DISCOVERY)?;
+    lab.drop_frames(&[&format!("ether type {DISCOVERY:#x}")])?;
     lab.start_programs(&[&format!("--seed={}", lab.nodes()[0].lan().ipv4())])?;
     for vip in VIPS {
         lab.wait_owner(vip, None).await?;

@@ -1,4 +1,4 @@
-//! Runs keepalived, the baseline of the benchmarks that move an address.
+//! Runs keepalived, which the benchmarks compare with and the control plane VIP takes over from.
 
 use std::fs;
 use std::net::IpAddr;
@@ -8,13 +8,14 @@ use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::lab::home::Home;
-use crate::lab::netns::Netns;
-use crate::lab::process::{Launch, Process};
+use super::home::Home;
+use super::netns::Netns;
+use super::process::{Launch, Process};
 use crate::timeouts::RECONCILE;
 
 /// keepalived on one node.
-pub(super) struct Daemon {
+#[derive(Debug)]
+pub struct Daemon {
     parent: Process,
     /// The PID file of the VRRP child process.
     worker: PathBuf,
@@ -23,7 +24,8 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    pub(super) fn start(home: &Home, node: &str, netns: &Netns, configuration: &str) -> Result<Self> {
+    /// Starts it without waiting.
+    pub fn start(home: &Home, node: &str, netns: &Netns, configuration: &str) -> Result<Self> {
         let name = format!("keepalived-{node}");
         let [file, pid, worker] =
             ["conf", "pid", "vrrp.pid"].map(|kind| home.path(&format!("{name}.{kind}")));
@@ -41,24 +43,24 @@ impl Daemon {
     }
 
     /// Stops the daemon, which removes the addresses from the node.
-    pub(super) async fn stop(&self) -> Result<()> {
+    pub async fn stop(&self) -> Result<()> {
         self.parent.term()?;
         self.parent.wait(RECONCILE).await?;
         Ok(())
     }
 
     /// Fails if the daemon has exited.
-    pub(super) fn check_running(&self) -> Result<()> {
+    pub(crate) fn check_running(&self) -> Result<()> {
         self.parent.check_running()
     }
 
     /// The log since this daemon started.
-    pub(super) fn log(&self) -> Result<String> {
+    pub(crate) fn log(&self) -> Result<String> {
         let log = self.parent.read_log()?;
         Ok(log.get(self.log_start..).unwrap_or_default().to_owned())
     }
 
-    pub(super) fn kill(&self) -> Result<()> {
+    pub(crate) fn kill(&self) -> Result<()> {
         // Kill the parent first, or it would respawn the child.
         self.parent.kill()?;
         kill(self.worker()?, Signal::SIGKILL)?;
@@ -67,7 +69,7 @@ impl Daemon {
         Ok(())
     }
 
-    pub(super) fn signal(&self, signal: Signal) -> Result<()> {
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
         self.parent.signal(signal)?;
         kill(self.worker()?, signal)?;
         Ok(())
@@ -80,7 +82,7 @@ impl Daemon {
 }
 
 /// Configures one virtual router per address family (RFC 9568), both with these settings.
-pub(super) fn virtual_routers([ipv4, ipv6]: [IpAddr; 2], settings: &str) -> String {
+pub fn virtual_routers([ipv4, ipv6]: [IpAddr; 2], settings: &str) -> String {
     let instance = |name: &str, id: u8, addresses: &str| {
         format!(
             "vrrp_instance {name} {{\n state BACKUP\n interface eth0\n virtual_router_id {id}\n {settings}\n \

@@ -1,0 +1,104 @@
+//! Established connections survive a short absence of the owner, and are reset after its death.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use ferrolb_tests::lab::ha::{Mark, VIPS};
+use ferrolb_tests::lab::{as_soon_as, clock};
+use ferrolb_tests::timeouts::FAILOVER;
+
+use super::site::{Access, Site, check_none_failed, start_requests};
+use crate::suite::sized;
+
+/// How soon the clients of a lost owner are reset.
+pub(super) const RESET_LIMIT: Duration = Duration::from_secs(7);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Absence {
+    /// The switch drops the node's frames.
+    Silent,
+    /// The program gets SIGSTOP.
+    Stalled,
+    /// The program gets SIGKILL.
+    Killed,
+    /// The program gets SIGTERM, as in an upgrade.
+    Stopped,
+}
+
+pub(super) async fn survive(site: &mut Site<'_>, absence: Absence, duration: Duration) -> Result<()> {
+    site.settle(Access::Token, &[]).await?;
+    let (lab, owner) = (site.lab, site.first);
+    let mut connections = site.hold(lab.nodes()).await?;
+    let requests = match absence {
+        Absence::Stopped => Some(start_requests(&site.client()?).await?),
+        _ => None,
+    };
+    ensure!(!owner.rules()?.is_empty(), "the owner has no rules");
+    let fault = Mark::now();
+    match absence {
+        Absence::Silent => lab.drop_frames(&["iifname n1", "oifname n1"])?,
+        Absence::Stalled => owner.program().process()?.freeze()?,
+        Absence::Killed => owner.program().kill()?,
+        Absence::Stopped => ensure!(owner.program().stop().await?.success()),
+    }
+    wait_moved(site).await?;
+    connections.extend(site.hold([]).await?);
+    if !owner.program().is_started() {
+        let (rules, addresses) = (owner.rules()?, owner.vips_on_interfaces()?);
+        ensure!(
+            rules.is_empty() && addresses.is_empty(),
+            "left behind: {rules:?} {addresses:?}"
+        );
+    }
+    tokio::time::sleep_until((fault.began() + duration).into()).await;
+    lab.drop_frames(&[])?;
+    owner.program().revive()?;
+
+    site.wait_owns(owner).await?;
+    let returned = clock::now();
+    println!("    n1 has the VIPs back after {:.1?}", returned - fault.began());
+    if let Some(requests) = requests {
+        check_none_failed(requests, fault).await?;
+    }
+    // A wrong reset would come within the limit, counted from the first move or from the second.
+    let until = returned.max(sized(fault.began(), returned) + RESET_LIMIT);
+    for connection in connections {
+        connection.wait_served(until).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn are_reset_after_a_death(site: &mut Site<'_>) -> Result<()> {
+    site.settle(Access::Token, &[]).await?;
+    site.lab.move_etcd_leader(site.others[0]).await?;
+    let connections = site.hold(site.others).await?;
+    let requests = start_requests(&site.client()?).await?;
+    let fault = Mark::around(|| site.first.cut_link())?;
+    for requests in requests {
+        // The benchmark has the budget. New requests must not wait for the resets, though.
+        let gap = requests.gap(fault).await?;
+        ensure!(gap < FAILOVER, "the first request succeeded after {gap:?}");
+        println!("    served again after {gap:.1?}");
+    }
+    let mut slowest = Duration::ZERO;
+    for connection in connections {
+        slowest = slowest.max(connection.wait_reset(fault.began(), RESET_LIMIT).await?);
+    }
+    println!("    all reset after {slowest:.1?}");
+    site.stop_programs()
+}
+
+/// Waits until other nodes answer for both VIPs.
+async fn wait_moved(site: &Site<'_>) -> Result<()> {
+    let client = site.lab.client_host();
+    as_soon_as(FAILOVER, "other nodes announce the VIPs", async || {
+        for vip in VIPS {
+            ensure!(
+                client.neighbor(vip)? != Some(site.first.lan().mac()),
+                "{vip} has not moved"
+            );
+        }
+        Ok(())
+    })
+    .await
+}
