@@ -27,11 +27,10 @@ const MAX_RESIDENT_MIB: f64 = 10.0;
 const MAX_ERRORS: usize = 2;
 
 const METHOD: &str = "\
-Three nodes each run etcd and an API server without anonymous access.
-Every 20 ms, a client on the LAN starts a read that needs an etcd quorum,
-on a new TLS connection and without retries. The gap lasts from the fault to the first success of a request that started
-after it; in an outage of all nodes, it starts at the recovery. A delayed request succeeded after more than 500 ms.
-Rounds alternate between IPv4 and IPv6.";
+Three nodes each run etcd and an API server without anonymous access. Every 20 ms, a client on the LAN starts a read that
+needs an etcd quorum, on a new TLS connection and without retries. The gap lasts from the fault to the first success of a
+request that started after it; in an outage of all nodes, it starts at the recovery. A delayed request succeeded after more
+than 500 ms. Rounds alternate between IPv4 and IPv6.";
 
 /// Benchmark options.
 #[derive(clap::Args, Clone, Debug)]

@@ -13,6 +13,9 @@ pub(super) trait Announcer {
     /// Whether the budgets apply.
     const IS_JUDGED: bool;
 
+    /// Whether an owner that was briefly away gets its VIPs back.
+    const RETURNS_VIPS: bool;
+
     /// Whether a node's program considers its API server healthy.
     async fn is_healthy(&self, node: &HaNode) -> Result<bool>;
 
@@ -42,6 +45,7 @@ impl FerroLb {
 impl Announcer for FerroLb {
     const NAME: &'static str = "FerroLB";
     const IS_JUDGED: bool = true;
+    const RETURNS_VIPS: bool = true;
 
     async fn is_healthy(&self, node: &HaNode) -> Result<bool> {
         node.is_healthy().await

@@ -58,6 +58,7 @@ impl Keepalived {
 impl Announcer for Keepalived {
     const NAME: &'static str = "keepalived";
     const IS_JUDGED: bool = false;
+    const RETURNS_VIPS: bool = false;
 
     async fn is_healthy(&self, node: &HaNode) -> Result<bool> {
         self.script_succeeds(node)

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::announcer::Announcer;
 use super::event::Event;
-use crate::lab::ha::{HaLab, HaNode, Mark, Report, Requests};
+use crate::lab::ha::{HaLab, HaNode, Mark, Report, Requests, VIPS};
 use crate::lab::{clock, eventually};
 use crate::timeouts::{RECONCILE, SETTLING};
 
@@ -76,6 +76,10 @@ impl<'a, A: Announcer> Testbed<'a, A> {
             Event::CutLeader => self.lab.move_etcd_leader(owner).await?,
             _ => {}
         }
+        let mut returning = Vec::new();
+        for vip in VIPS.into_iter().filter(|_| A::RETURNS_VIPS && event.is_absence()) {
+            returning.extend((self.lab.answering(vip).await? == owner).then_some(vip));
+        }
         let requests = self.start_client(vip).await?;
         let target = Target {
             vip,
@@ -88,10 +92,17 @@ impl<'a, A: Announcer> Testbed<'a, A> {
         self.repair()?;
         let fault = observed.as_ref().map_or(began, |observed| observed.fault);
         let report = requests.stop(fault).await?;
-        let owner = owner.name();
-        let observed = observed.with_context(|| format!("owner {owner}; {report}\n"))?;
+        let observed = observed.with_context(|| format!("owner {}; {report}\n", owner.name()))?;
+        // Otherwise they would move during the next round.
+        for vip in returning {
+            eventually(RECONCILE, "the owner has its VIPs back", async || {
+                ensure!(self.lab.answering(vip).await? == owner, "another node has {vip}");
+                Ok(())
+            })
+            .await?;
+        }
         Ok(Round {
-            owner,
+            owner: owner.name(),
             observed,
             report,
         })
