@@ -32,7 +32,7 @@ const PEER: &str = "peer";
 pub(super) struct Claim {
     /// `None` without a link.
     pub(super) node_address: Option<IpAddr>,
-    /// The API server does not refuse connections to that address while it accepts others.
+    /// False if the API server refuses only that address, or if announcing would cut off a peer's unmapped ports.
     pub(super) is_served: bool,
     pub(super) is_on_interface: bool,
     pub(super) has_unmapped_ports: bool,

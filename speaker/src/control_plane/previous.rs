@@ -75,6 +75,11 @@ impl Previous {
         now < self.until
     }
 
+    /// Cancels the return of the VIP, because its clients belong to this node.
+    pub(super) const fn keep_vip(&mut self) {
+        self.is_owed = false;
+    }
+
     pub(super) fn is_in_doubt(&self) -> bool {
         self.presence != Presence::Healthy
     }

@@ -35,6 +35,8 @@ pub(super) struct Vip {
     previous: Option<Previous>,
     /// The last known address of each peer on the link.
     peers: BTreeMap<NodeName, IpAddr>,
+    /// The peers that had it on an interface when they were last heard. It stays there while their program is down.
+    holders: BTreeSet<NodeName>,
     unmapped: BTreeSet<u16>,
     /// Another host that the election found using it.
     conflicting_host: Option<MacAddress>,
@@ -63,6 +65,7 @@ impl Vip {
             is_owner: false,
             previous: None,
             peers: BTreeMap::new(),
+            holders: BTreeSet::new(),
             unmapped: BTreeSet::new(),
             conflicting_host: None,
             is_missing_from_certificate: false,
@@ -167,16 +170,18 @@ impl Vip {
     /// otherwise alternate between it and the owner.
     pub(super) fn claim(&self, context: Context<'_>) -> Claim {
         let has_vip = self.link.as_ref().is_some_and(|link| link.has_vip);
-        let peers = context.members.interfaces.iter();
-        let peers = peers.filter(|(_, interfaces)| links::has_address(interfaces, self.address));
-        let holders = has_vip
-            .then_some(context.node)
-            .into_iter()
-            .chain(peers.map(|(node, _)| node));
+        let is_live = |node: &&NodeName| context.members.interfaces.contains_key(*node);
+        let holders = self
+            .holders
+            .iter()
+            .filter(is_live)
+            .chain(has_vip.then_some(context.node));
+        // A failover does not probe for other hosts, and would cut the unmapped ports off.
+        let would_cut_off = !has_vip && !self.unmapped.is_empty() && !self.holders.is_empty();
         let claimant = self.previous.as_ref().and_then(Previous::claimant);
         Claim {
             node_address: self.node_address(),
-            is_served: !self.is_refused,
+            is_served: !self.is_refused && !would_cut_off,
             is_on_interface: has_vip,
             has_unmapped_ports: !self.unmapped.is_empty(),
             move_to: holders.min().or(claimant).cloned(),
@@ -192,6 +197,15 @@ impl Vip {
                 .node_address()
                 .and_then(|own| links::neighbor(interfaces, own, self.address));
             self.peers.extend(address.map(|address| (node.clone(), address)));
+            match links::has_address(interfaces, self.address) {
+                true => self.holders.insert(node.clone()),
+                false => self.holders.remove(node),
+            };
+        }
+        if let Some(previous) = &mut self.previous
+            && self.link.as_ref().is_some_and(|link| link.has_vip)
+        {
+            previous.keep_vip();
         }
         let presence = |node: &NodeName| match speakers.get(node) {
             Some(true) => Presence::Healthy,

@@ -76,7 +76,10 @@ impl Event {
 
     /// Whether the owner is only away, while its API server keeps running.
     pub(super) const fn is_absence(self) -> bool {
-        matches!(self, Self::Cut | Self::CutLeader | Self::ProgramUpgraded | Self::ProgramKilled)
+        matches!(
+            self,
+            Self::Cut | Self::CutLeader | Self::ProgramUpgraded | Self::ProgramKilled
+        )
     }
 
     /// The budget for the gap: a percentile and its limit.

@@ -22,7 +22,7 @@ use crate::lab::netns::Netns;
 use crate::lab::{as_soon_as, clock};
 use crate::timeouts::RECONCILE;
 
-/// The time between the starts of two requests.
+/// The default time between the starts of two requests.
 const INTERVAL: Duration = Duration::from_millis(20);
 
 /// The timeout for connecting and for each read. It allows for retransmitted SYNs.
@@ -42,9 +42,10 @@ pub struct ApiClient {
     pub(super) netns: Netns,
     tls: Arc<ClientConfig>,
     port: u16,
+    interval: Duration,
 }
 
-/// A client that starts a request every 20 ms, whether or not earlier ones have finished. Dropping it stops it.
+/// A client that starts requests at a fixed interval, whether or not earlier ones have finished. Dropping it stops it.
 #[derive(Debug)]
 pub struct Requests {
     finished: Arc<Mutex<Vec<Request>>>,
@@ -73,6 +74,7 @@ impl ApiClient {
             netns: netns.clone(),
             tls: Arc::new(tls),
             port: API_SERVER_PORT,
+            interval: INTERVAL,
         })
     }
 
@@ -80,6 +82,12 @@ impl ApiClient {
     #[must_use]
     pub fn with_port(self, port: u16) -> Self {
         Self { port, ..self }
+    }
+
+    /// Sets the time between two [continuous requests](ApiClient::start).
+    #[must_use]
+    pub fn with_interval(self, interval: Duration) -> Self {
+        Self { interval, ..self }
     }
 
     /// Makes one request that needs an etcd quorum.
@@ -108,7 +116,7 @@ impl ApiClient {
                 while stopped.recv_timeout(next.saturating_duration_since(clock::now()))
                     == Err(RecvTimeoutError::Timeout)
                 {
-                    next = clock::now().max(next + INTERVAL);
+                    next = clock::now().max(next + client.interval);
                     scope.spawn(|| {
                         let request = client.request(address, QUORUM_READ);
                         results.lock().push(request);

@@ -200,7 +200,7 @@ impl HaNode {
         Ok(VIPS.into_iter().filter(is_listed).collect())
     }
 
-    /// The rules in the program's nftables tables.
+    /// The rules in the program's nftables tables that do more than match packets.
     pub fn rules(&self) -> Result<Vec<Value>> {
         let mut ruleset: Value =
             serde_json::from_str(&self.netns.exec("nft", &["--json", "list", "ruleset"])?)?;
@@ -208,7 +208,9 @@ impl HaNode {
         let mut objects = std::mem::take(objects.context("nft printed no ruleset")?);
         objects.retain(|object| {
             let table = object.pointer("/rule/table").and_then(Value::as_str);
+            let statements = object.pointer("/rule/expr").and_then(Value::as_array);
             table.is_some_and(|table| table.starts_with(NAME))
+                && statements.is_some_and(|all| all.iter().any(|it| it.get("match").is_none()))
         });
         Ok(objects)
     }

@@ -65,7 +65,8 @@ pub(super) async fn ipv4_only(site: &mut Site<'_>) -> Result<()> {
     let (lab, first, token) = (site.lab, site.first, site.token.clone());
     let mut flags = first.ipv4_only_certificate().to_vec();
     flags.push(format!("--bind-address={}", first.lan().ipv4()));
-    site.start_alone(&flags, &[&token]).await?;
+    site.start_alone(&flags, &[&token])?;
+    lab.wait_owner(VIP4, None).await?;
     lab.wait_api_server(first).await?;
     wait_fault(first, Fault::CertificateMismatch).await?;
     wait_fault(first, Fault::ApiServerNotListening).await?;
@@ -91,7 +92,8 @@ pub(super) async fn still_starting(site: &mut Site<'_>) -> Result<()> {
     let file = lab.home().path("encryption.json");
     fs::write(&file, configuration.to_string())?;
     let flag = format!("--encryption-provider-config={}", file.display());
-    site.start_alone(&[flag], &[&token]).await?;
+    site.start_alone(&[flag], &[&token])?;
+    site.wait_owns(first).await?;
     let address = first.lan().ipv4().into();
     eventually(SETTLING, "it listens", async || {
         client.get(address, "/livez/ping").await

@@ -1,5 +1,7 @@
 //! Creates the cluster, and brings it into the state in which a row begins.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use ferrolb_crds::control_plane::Fault;
 use ferrolb_tests::lab::ha::{
@@ -106,7 +108,8 @@ impl<'a> Site<'a> {
         .concat();
         let is_running = self.flags.as_ref().is_some_and(|running| *running == flags);
         if !is_running || self.api_flags != api_flags || self.check_owns(self.first).await.is_err() {
-            self.start_alone(&api_flags, &flags).await?;
+            self.start_alone(&api_flags, &flags)?;
+            self.wait_owns(self.first).await?;
             self.lab.wait_api_server(self.first).await?;
             wait_health(self.first, true).await?;
             self.others
@@ -121,16 +124,17 @@ impl<'a> Site<'a> {
         self.wait_owns(self.first).await
     }
 
-    /// Runs the program only on `n1`, and waits until it has both VIPs.
-    pub(super) async fn start_alone(&mut self, api_flags: &[String], flags: &[&str]) -> Result<()> {
+    /// Runs the program only on `n1`.
+    pub(super) fn start_alone(&mut self, api_flags: &[String], flags: &[&str]) -> Result<()> {
         self.reset(api_flags)?;
-        self.first.start_program(flags)?;
-        self.wait_owns(self.first).await
+        self.first.start_program(flags)
     }
 
     /// Leaves three ready API servers without a VIP.
     pub(super) async fn start_without_programs(&mut self) -> Result<()> {
         self.reset(&[SHUTDOWN_DELAY.to_owned()])?;
+        VIPS.into_iter()
+            .try_for_each(|vip| self.lab.client_host().forget_neighbor(vip))?;
         for node in self.lab.nodes() {
             self.lab.wait_api_server(node).await?;
         }
@@ -192,7 +196,8 @@ impl<'a> Site<'a> {
     }
 
     pub(super) fn client(&self) -> Result<ApiClient> {
-        self.lab.api_client(self.lab.client_host().netns())
+        let client = self.lab.api_client(self.lab.client_host().netns())?;
+        Ok(client.with_interval(Duration::from_millis(50)))
     }
 
     /// Opens a connection to each VIP from the LAN client, and from these nodes and their pods.

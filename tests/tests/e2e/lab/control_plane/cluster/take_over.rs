@@ -100,6 +100,10 @@ pub(super) async fn from_keepalived(site: &mut Site<'_>) -> Result<()> {
         )?;
         old.push((keepalived, haproxy));
     }
+    eventually(REACTION, "keepalived has a master", async || {
+        check_only_first_answers(site, Duration::ZERO).await
+    })
+    .await?;
     let requests = start_requests(&site.client()?.with_port(HAPROXY_PORT)).await?;
     let began = Mark::now();
 
