@@ -38,6 +38,7 @@ mod timing;
 mod vip;
 mod wire;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -73,6 +74,7 @@ use self::vip::Vips;
 use crate::k8s::node::{Boot, NodeName};
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::placement::cluster_state::ClusterState;
+use crate::placement::protection::Protection;
 use crate::placement::record::Epoch;
 use crate::placement::table::{Changes, Replica};
 use crate::reason::MoveReason;
@@ -99,6 +101,8 @@ pub struct Ownership {
     lifecycle: Lifecycle,
     vips: Vips,
     takeovers: Takeovers,
+    /// The peers whose VIPs are not taken for now, except those that the datapath protects.
+    deferred: BTreeMap<NodeName, Arc<Protection>>,
     handovers: Handovers,
     epoch_sync: EpochSync,
     isolation: Isolation,
@@ -125,6 +129,7 @@ impl Ownership {
             lifecycle: Lifecycle::default(),
             vips: Vips::default(),
             takeovers: Takeovers::default(),
+            deferred: BTreeMap::new(),
             handovers: Handovers::default(),
             epoch_sync: EpochSync::default(),
             isolation: Isolation::default(),
@@ -307,6 +312,23 @@ impl Ownership {
         if self.is_resuming() {
             self.lifecycle.note_backlog_read(now, &mut self.timers);
             self.replicator.request_digests(now);
+            self.reconcile(now);
+        }
+    }
+
+    /// Leaves the unprotected VIPs of a peer unowned when it fails, until [`Self::allow_takeover`].
+    pub(crate) fn defer_takeover(&mut self, node: &NodeName, protection: Arc<Protection>) {
+        self.deferred.insert(node.clone(), protection);
+    }
+
+    /// Starts the takeover of the VIPs that a peer lost and has not taken back.
+    pub(crate) fn allow_takeover(&mut self, now: Time, node: &NodeName) {
+        self.deferred.remove(node);
+        let histories = self.vips.histories(None);
+        let lost =
+            histories.filter_map(|(vip, history)| (history.failed_owner() == Some(node)).then_some(vip));
+        self.vips.requeue(Vec::from_iter(lost));
+        if !self.lifecycle.has_left() {
             self.reconcile(now);
         }
     }

@@ -7,6 +7,7 @@ pub mod cluster_state;
 pub(crate) mod eligibility;
 pub mod fresh_endpoints;
 pub mod interfaces;
+pub mod protection;
 pub mod rank;
 pub mod record;
 pub mod table;

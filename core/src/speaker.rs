@@ -5,7 +5,7 @@
 //! and executes each [`Output`] of [`Speaker::poll_output`] until there is none. A turn has a fixed order:
 //!
 //! 1. Read the sockets, so that a queued reply does not count as a timeout.
-//! 2. Fire membership timers, then ownership timers.
+//! 2. Fire membership timers, then those of the grace periods, then ownership timers.
 //! 3. Start heartbeats if the plan has its first VIP, so that peers watch an owner before it answers.
 //! 4. Apply the plan.
 //! 5. Send ownership messages. The old owner stops answering when it receives the new record, so a handover
@@ -21,11 +21,16 @@ use crate::membership::{self, Detection, FailoverProfile, Keys, Membership, Neig
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::ownership::{self, ConflictingHost, Effect, Extension, MemberEvent, Message, Ownership, Timing};
 use crate::placement::cluster_state::ClusterState;
+use crate::placement::protection::Protection;
 use crate::responder::plan::Plan;
 use crate::time::Time;
+use crate::wire::Frame;
 
+mod grace;
 mod output;
 
+pub use grace::PAUSE_MEMORY;
+use grace::{Grace, Notice};
 pub use output::{Event, Output};
 
 /// Maximum datagrams per turn, so that a flood cannot starve the timers.
@@ -42,6 +47,7 @@ pub fn stall_threshold(profile: FailoverProfile) -> Duration {
 pub struct Speaker {
     membership: Membership,
     ownership: Ownership,
+    grace: Grace,
     step: Step,
     /// Datagrams received in this turn.
     received: usize,
@@ -90,6 +96,7 @@ impl Speaker {
         Self {
             membership: Membership::with_detection(config, detection, now),
             ownership: Ownership::new(ownership, now),
+            grace: Grace::new(detection.has_grace()),
             step: Step::Idle,
             received: 0,
             has_backlog: false,
@@ -129,6 +136,37 @@ impl Speaker {
     /// Replaces the cluster state and the local interfaces.
     pub fn handle_cluster_state(&mut self, now: Time, cluster: Arc<ClusterState>) {
         self.ownership.handle_cluster_state(now, cluster);
+        self.grace.handle_cluster_state(now, &self.ownership);
+    }
+
+    /// Replaces the Services that the datapath steers. Their VIPs are taken over without a grace period.
+    pub fn set_protection(&mut self, protection: Arc<Protection>) {
+        self.grace.set_protection(protection);
+    }
+
+    /// Restores a pause of this node that began `age` ago, which [`Self::poll_pause`] gave to an earlier boot.
+    pub fn restore_pause(&mut self, now: Time, age: Duration) {
+        self.grace.remember_pause(now, age);
+    }
+
+    /// Returns, once, the age of a pause of this node that a peer has just reported. The driver should store it.
+    pub const fn poll_pause(&mut self) -> Option<Duration> {
+        self.grace.poll_pause()
+    }
+
+    /// The next ARP or NDP request for a silent peer's own address. Send them all after each turn.
+    pub fn poll_kernel_probe(&mut self) -> Option<(IfIndex, Frame)> {
+        self.grace.poll_probe()
+    }
+
+    /// The addresses about which [`Self::handle_kernel_reply`] expects frames.
+    pub fn probed_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.grace.probed_addresses()
+    }
+
+    /// Handles a frame that may answer a [kernel probe](Self::poll_kernel_probe). Pass all of them before a turn.
+    pub fn handle_kernel_reply(&mut self, frame: &[u8]) {
+        self.grace.handle_frame(frame, &self.ownership);
     }
 
     /// Records an ARP request or neighbor solicitation for a VIP.
@@ -207,7 +245,11 @@ impl Speaker {
     /// When the next turn is due.
     pub fn poll_timeout(&self) -> Option<Time> {
         let deadlines = [self.membership.poll_timeout(), self.ownership.poll_timeout()];
-        deadlines.into_iter().flatten().min()
+        deadlines
+            .into_iter()
+            .flatten()
+            .chain(self.grace.poll_timeout())
+            .min()
     }
 
     /// Advances the turn to its next output; `None` when the turn is over.
@@ -247,6 +289,8 @@ impl Speaker {
                 Step::OwnershipTimers
             }
             Step::OwnershipTimers => {
+                self.grace
+                    .advance(clock(), &mut self.membership, &mut self.ownership);
                 if self.ownership.poll_timeout().is_some_and(|at| at <= clock()) {
                     self.ownership.handle_timeout(clock());
                 }
@@ -289,6 +333,7 @@ impl Speaker {
             }
             membership::Output::Up(member) => {
                 let (node, boot) = (member.name.clone(), member.boot);
+                self.grace.handle_up(clock(), &node, boot, &mut self.ownership);
                 self.member_event = Some(MemberEvent::Up { node, boot });
                 self.report(Event::MemberUp(member));
             }
@@ -298,6 +343,9 @@ impl Speaker {
                 departure,
             } => {
                 let node = name.clone();
+                let down = (&node, boot, departure);
+                self.grace
+                    .handle_down(clock(), down, &self.membership, &mut self.ownership);
                 self.member_event = Some(MemberEvent::Down { node, boot });
                 self.report(Event::MemberDown(name, boot, departure));
             }
@@ -309,8 +357,16 @@ impl Speaker {
     }
 
     fn receive_message(&mut self, now: Time, from: NodeName, boot: Boot, bytes: &[u8]) {
-        if let Some(Extension { id, .. }) = Extension::decode(bytes) {
-            self.report(Event::UnknownExtension(from, id));
+        self.grace.note_contact(now, &from, boot, &mut self.ownership);
+        if let Some(Extension { id, data }) = Extension::decode(bytes) {
+            if id != grace::EXTENSION {
+                self.report(Event::UnknownExtension(from, id));
+            } else if let Some(notice) = Notice::decode(data) {
+                self.grace
+                    .handle_notice(now, (&from, boot), self.membership.boot(), notice);
+            } else {
+                self.report(Event::UnreadableMessage(from));
+            }
         } else if let Some(message) = Message::decode(bytes) {
             self.report_handover(&from, &message);
             self.ownership.handle_message(now, &from, boot, message);

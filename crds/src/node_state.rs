@@ -1,7 +1,7 @@
 //! The `NodeState` resource: what a node's speaker knows about its node.
 //!
-//! Announcements and allocations do not depend on it. A starting speaker's readiness does, through the BGP sessions.
-//! It holds no timestamps or counters, so equal states give equal objects.
+//! A starting speaker reads back its BGP sessions and the node's last pause. Nothing else depends on it.
+//! It holds no counters or times of observation, so equal states give equal objects.
 //! Reasons and paths are strings, so that a reader accepts those of a later release.
 
 #![allow(
@@ -13,6 +13,7 @@ mod bgp;
 mod fault;
 mod forwarding;
 mod network;
+mod pause;
 
 use kube::CustomResource;
 use schemars::JsonSchema;
@@ -22,6 +23,7 @@ pub use self::bgp::{BgpError, BgpSession};
 pub use self::fault::{Fault, FaultReason};
 pub use self::forwarding::Forwarding;
 pub use self::network::{Network, NetworkInterface};
+pub use self::pause::PauseGrace;
 
 /// The most names in each list of [`Gossip`].
 pub const MAX_PEERS: usize = 128;
@@ -86,6 +88,10 @@ pub struct NodeReport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub bgp: Vec<BgpSession>,
 
+    /// Present while peers wait longer before they take this node's addresses, because it has paused before.
+    #[serde(rename = "pauseGrace", default, skip_serializing_if = "Option::is_none")]
+    pub pause_grace: Option<PauseGrace>,
+
     /// The current faults, one per reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Fault>,
@@ -110,7 +116,7 @@ pub struct Speaker {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Settings {
-    /// How quickly peers detect a failure: rapid, fast, balanced or relaxed.
+    /// How quickly peers detect a failure: auto, rapid, fast, balanced or relaxed.
     pub failover_profile: String,
     /// Whether a cordoned Node counts as drained.
     pub drain_cordoned: bool,

@@ -178,7 +178,8 @@ impl ApiLoop {
     /// time out. The watches end when their channel is dropped.
     async fn run(mut self, guards: ListGuards) {
         self.start_watches(guards);
-        self.node_state.start(&self.client, &self.watch_metrics);
+        self.node_state
+            .start(&self.client, &self.watch_metrics, &self.ports);
         let mut finish_at = None;
         loop {
             if finish_at.is_some() && self.writer.is_idle() {

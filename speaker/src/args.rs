@@ -70,7 +70,7 @@ pub struct Args {
     pub seeds: Vec<Peer>,
 
     /// How quickly peers detect that this speaker failed while owning a VIP
-    // `CommandLine` adds the value `rapid` and the full help text.
+    // `CommandLine` adds the values `rapid` and `auto`, the default `auto` and the full help text.
     #[arg(
         long,
         env = "FERROLB_FAILOVER_PROFILE",

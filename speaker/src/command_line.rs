@@ -1,4 +1,4 @@
-//! Parses the command line into [`Args`] and the one value that they cannot hold: `--failover-profile=rapid`.
+//! Parses the command line into [`Args`] and what they cannot hold: the failover profiles `auto` and `rapid`.
 
 use std::ffi::{OsStr, OsString};
 
@@ -10,9 +10,9 @@ use crate::args::Args;
 /// The ID of `--failover-profile`.
 const PROFILE: &str = "failover_profile";
 
-const PROFILE_HELP: &str = "How quickly peers detect that this speaker failed while owning a VIP: rapid (0.05 s, for \
-    wired networks with the datapath), fast (0.2 s), balanced (0.7 s, for lossy networks) or relaxed (3.5 s, for \
-    slow links)";
+const PROFILE_HELP: &str = "How quickly peers detect that this speaker failed while owning a VIP: auto (0.2 s, but \
+    longer if the node may only be slow and a move would break connections), rapid (0.05 s, for wired networks with \
+    the datapath), fast (0.2 s), balanced (0.7 s, for lossy networks) or relaxed (3.5 s, for slow links)";
 
 /// The speaker's configuration.
 #[derive(Clone, Debug)]
@@ -28,8 +28,10 @@ impl CommandLine {
     /// # Errors
     /// If a flag is invalid, or asks for the help or the version.
     pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Self, clap::Error> {
-        let parser = |text: &str| text.parse().map(Detection::profile);
-        let command = Args::command().mut_arg(PROFILE, |flag| flag.value_parser(parser).help(PROFILE_HELP));
+        let parser = |text: &str| parse_profile(text).map(Detection::profile);
+        let command = Args::command().mut_arg(PROFILE, |flag| {
+            flag.value_parser(parser).default_value("auto").help(PROFILE_HELP)
+        });
         let matches = command.try_get_matches_from(words)?;
         let name = matches
             .get_raw(PROFILE)
@@ -37,11 +39,20 @@ impl CommandLine {
             .flatten()
             .find_map(OsStr::to_str);
         let args = Args::from_arg_matches(&matches)?;
-        let detection = name.and_then(|name| name.parse().ok());
+        let detection = name.and_then(|name| parse_profile(name).ok());
         Ok(Self {
             detection: detection.unwrap_or_else(|| args.failover_profile.into()),
             args,
         })
+    }
+}
+
+fn parse_profile(text: &str) -> Result<Detection, &'static str> {
+    match text {
+        "auto" => Ok(Detection::AUTO),
+        _ => text
+            .parse()
+            .or(Err("unknown profile; use auto, rapid, fast, balanced or relaxed")),
     }
 }
 
@@ -73,8 +84,20 @@ mod tests {
     }
 
     #[test]
+    fn only_the_default_profile_auto_has_grace_periods() {
+        assert_eq!(parse(&[]).unwrap().detection, Detection::AUTO);
+        for name in ["auto", "rapid", "fast", "balanced", "relaxed"] {
+            let detection = parse(&["--failover-profile", name]).unwrap().detection;
+            assert_eq!(detection.has_grace(), name == "auto", "{name}");
+        }
+    }
+
+    #[test]
     fn unknown_profile_error_lists_all_profiles() {
         let text = parse(&["--failover-profile=quick"]).unwrap_err().to_string();
-        assert!(text.contains("use rapid, fast, balanced or relaxed"), "{text}");
+        assert!(
+            text.contains("use auto, rapid, fast, balanced or relaxed"),
+            "{text}"
+        );
     }
 }

@@ -17,9 +17,11 @@ use std::time::Duration;
 
 use ferrolb_core::k8s::node::Boot;
 use ferrolb_core::membership::{Config, Detection, Keys};
+use ferrolb_core::placement::protection::Protection;
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_runtime::clock;
 use ferrolb_runtime::shutdown::Shutdown;
+use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -28,6 +30,7 @@ pub(crate) mod address;
 mod driver;
 pub(crate) mod guards;
 mod inputs;
+pub(crate) mod kernel_probes;
 pub mod metrics;
 mod report;
 mod state;
@@ -47,6 +50,7 @@ use address::Addresses;
 use driver::{Driver, End};
 use guards::ProtocolGuards;
 use inputs::Inputs;
+use kernel_probes::KernelProbes;
 use metrics::ProtocolMetrics;
 use report::Reporter;
 
@@ -72,6 +76,9 @@ pub(crate) struct Ports {
     pub(crate) observed_hosts: Mailbox<ObservedHosts>,
     pub(crate) handovers: RecentHandovers,
     pub(crate) is_proxy_unhealthy: watch::Receiver<bool>,
+    pub(crate) kernel_probes: KernelProbes,
+    pub(crate) protection: watch::Receiver<Arc<Protection>>,
+    pub(crate) last_pause: watch::Sender<Option<Timestamp>>,
     pub(crate) reports: Mailbox<Reports>,
     pub(crate) observations: Mailbox<Observations>,
     pub(crate) members: watch::Sender<Members>,

@@ -28,8 +28,8 @@ pub(crate) mod sys;
 
 pub use filter::Subjects;
 
-/// One gossip socket serves all interfaces.
-const SOCKETS_OF_GOSSIP: usize = 1;
+/// These serve all interfaces: one for gossip, and two for probing peers' kernels.
+const SHARED_SOCKETS: usize = 3;
 
 /// Requested receive buffer, capped by `net.core.rmem_max`. The default holds only about 280 small frames.
 const RECEIVE_BUFFER: usize = 1 << 20;
@@ -164,7 +164,7 @@ impl SocketPool {
                 "--max-interfaces needs too many sockets; using a lower value"
             );
         }
-        let wanted = interfaces.min(limit) * per_interface + SOCKETS_OF_GOSSIP;
+        let wanted = interfaces.min(limit) * per_interface + SHARED_SOCKETS;
         let mut idle = Vec::new();
         while idle.len() < wanted {
             idle.push(open_idle().map_err(|source| match source.kind() {

@@ -15,6 +15,7 @@ use ferrolb_core::net::address_set::AddressSet;
 use ferrolb_core::net::interface::{Interface, MacAddress};
 use ferrolb_core::ownership::{NamedOwner, Ownership, Timing};
 use ferrolb_core::placement::cluster_state::ClusterState;
+use ferrolb_core::placement::protection::Protection;
 use ferrolb_core::reason::MoveReason;
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_runtime::readiness::Readiness;
@@ -87,6 +88,10 @@ pub(crate) struct SourcePorts {
     pub(crate) handover_delay: watch::Sender<Duration>,
     /// Set while the node cannot serve its VIPs, so that other nodes are preferred.
     pub(crate) is_unhealthy: watch::Sender<bool>,
+    /// The Services that the datapath steers.
+    pub(crate) protection: watch::Sender<Arc<Protection>>,
+    /// The protocol thread sets it when peers report a pause of this node, and the source when it has stored a later one.
+    pub(crate) last_pause: watch::Sender<Option<Timestamp>>,
     /// Requested by a signal.
     pub(crate) stopping: Shutdown,
     /// Requested after the protocol thread's last report.

@@ -4,17 +4,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use ferrolb_core::net::address::claim_name;
-use ferrolb_crds::AddressClaim;
-use kube::Api;
-use kube::api::{Patch, PatchParams};
+use anyhow::{Context, Result};
 use serde_json::json;
 
+use crate::lab::Lab;
 use crate::lab::node::Node;
 use crate::lab::product::Controller;
-use crate::lab::{Lab, eventually};
-use crate::timeouts::SETTLING;
 
 mod disturbance;
 mod held;
@@ -138,22 +133,8 @@ impl Stage {
         self.lab.wait_datapath().await
     }
 
-    /// Moves a VIP as soon as the node is a candidate.
+    /// See [`Lab::hand_over`].
     pub async fn hand_over(&self, vip: IpAddr, node: &Node) -> Result<()> {
-        let (name, claims) = (node.name(), Api::<AddressClaim>::all(self.lab.client()));
-        let request = async |target: Option<&str>| {
-            let patch = json!({"metadata": {"annotations": {"ferrolb.io/move-to": target}}});
-            let (claim, params) = (claim_name(vip), PatchParams::default());
-            claims.patch(&claim, &params, &Patch::Merge(patch)).await
-        };
-        request(Some(&name)).await?;
-        eventually(SETTLING, &format!("{vip} moves to {name}"), async || {
-            let owner = self.lab.owner(vip).await?;
-            ensure!(owner.as_ref() == Some(&name), "the owner is {owner:?}");
-            Ok(())
-        })
-        .await?;
-        request(None).await?;
-        Ok(())
+        self.lab.hand_over(vip, node).await
     }
 }

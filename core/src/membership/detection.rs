@@ -1,4 +1,4 @@
-//! The values of `--failover-profile`: every [`FailoverProfile`], and `rapid`.
+//! The values of `--failover-profile`: every [`FailoverProfile`], `rapid` and `auto`.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use super::profile::FailoverProfile;
 pub struct Detection {
     profile: FailoverProfile,
     heartbeat: Duration,
+    has_grace: bool,
 }
 
 /// An unknown profile name.
@@ -26,7 +27,21 @@ impl Detection {
     pub const RAPID: Self = Self {
         profile: FailoverProfile::Fast,
         heartbeat: Duration::from_millis(15),
+        has_grace: false,
     };
+
+    /// Like `fast`, but peers delay a takeover that would break connections while this member may only be slow. It is
+    /// not parsed from text, because the control plane VIP does not offer it.
+    pub const AUTO: Self = Self {
+        profile: FailoverProfile::Fast,
+        heartbeat: Duration::from_millis(50),
+        has_grace: true,
+    };
+
+    /// Whether this member asks its peers for grace periods.
+    pub const fn has_grace(self) -> bool {
+        self.has_grace
+    }
 
     /// The profile that sets SWIM's timeouts.
     pub const fn profile(self) -> FailoverProfile {
@@ -56,6 +71,7 @@ impl From<FailoverProfile> for Detection {
         Self {
             profile,
             heartbeat: profile.interval(),
+            has_grace: false,
         }
     }
 }

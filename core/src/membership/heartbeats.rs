@@ -152,6 +152,12 @@ impl Heartbeats {
         }
     }
 
+    /// The members that are being probed.
+    pub(super) fn suspects(&self) -> impl Iterator<Item = &NodeName> {
+        let monitors = self.monitors.iter();
+        monitors.filter_map(|(node, monitor)| monitor.is_probing().then_some(node))
+    }
+
     /// Whether every member watches every owner.
     pub(super) fn is_small_group(&self) -> bool {
         self.members.len() < SMALL_GROUP

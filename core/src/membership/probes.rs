@@ -32,6 +32,29 @@ impl Membership {
         }
     }
 
+    /// The members that are overdue, and are marked down unless they answer a probe.
+    pub(crate) fn suspects(&self) -> impl Iterator<Item = &NodeName> {
+        self.heartbeats.suspects()
+    }
+
+    /// Asks up to `count` members other than `suspects` for a reply.
+    pub(crate) fn ping_others(&mut self, suspects: &[NodeName], count: usize) {
+        let names = self.roster.members().map(|member| &member.name);
+        let others = names.filter(|name| !suspects.contains(name)).take(count);
+        for name in Vec::from_iter(others.cloned()) {
+            self.tell(&name, &Packet::Ask(self.last_seen(&name)));
+        }
+    }
+
+    /// Whether a datagram from any member that is up has arrived after `since`.
+    pub(crate) fn has_heard_member_after(&self, since: Time) -> bool {
+        let mut latest = self
+            .roster
+            .members()
+            .filter_map(|member| self.opener.latest(member.id));
+        latest.any(|(_, heard)| heard > since)
+    }
+
     /// Handles a probe for this member or, indirectly, for another.
     pub(super) fn handle_ask(&mut self, from: &NodeName, asked: LastSeen, now: Time) {
         if asked.of == self.own {

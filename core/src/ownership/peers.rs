@@ -333,6 +333,10 @@ impl Peer {
         self.profile().filter(|profile| profile.stage == stage)
     }
 
+    pub(crate) fn is_owner(&self) -> bool {
+        self.published.records.held() > 0
+    }
+
     /// When the peer last took a VIP, or else when it became ready.
     pub(crate) const fn progress_at(&self) -> Option<Time> {
         self.published.progress_at

@@ -10,6 +10,7 @@
 //! | Owned here without a claim, or no target accepts a necessary move | Release |
 //! | Owned here, and another host answers | Keep probing, defend, or resolve the split brain |
 //! | Owned by a live peer | None: ownership is sticky |
+//! | No live owner, and the last one has a grace period | None until it ends |
 //! | No live owner | Take over in rank order |
 
 use std::collections::BTreeSet;
@@ -25,6 +26,7 @@ use super::election::{epochs, takeover};
 use super::outbox::{Effect, Move};
 use super::timers::Timer;
 use super::vip::Role;
+use super::vip::history::History;
 use super::vip::owned::{Owned, PendingOffer, Term};
 use super::wire::message::{Checked, Message, Offer, Refusal};
 use crate::k8s::node::NodeName;
@@ -150,6 +152,7 @@ impl Ownership {
             self.reconcile_owned(now, vip);
         }
         let winner = self.winner(vip);
+        let is_deferred = winner.is_none() && self.is_deferred(vip);
         let (cluster, vips, timers) = (self.cluster.state(), &mut self.vips, &mut self.timers);
         let claim = cluster.claims.get(&vip).map(Arc::as_ref);
         let is_orphan = winner.is_none() && claim.is_some_and(|claim| !vips.is_deleted(vip, claim));
@@ -160,7 +163,10 @@ impl Ownership {
             self.epoch_sync.note_lagging(now, vip, timers);
         }
         vips.set_winner(now, (vip, claim), winner, timers);
-        if is_orphan {
+        if is_deferred && let Some(history) = vips.history_mut(vip) {
+            history.reset_vacancy();
+        }
+        if is_orphan && !is_deferred {
             if vips.orphan(vip).is_none() && takeover::mark_orphan(now, vip, vips, cluster, timers) {
                 self.replicator.request_digests(now);
             }
@@ -170,6 +176,14 @@ impl Ownership {
             self.takeovers.cancel(vip, vips);
         }
         self.update_plan(vip);
+    }
+
+    fn is_deferred(&self, vip: IpAddr) -> bool {
+        let failed = self.vips.history(vip).and_then(History::failed_owner);
+        let protection = failed.and_then(|node| self.deferred.get(node));
+        protection
+            .zip(self.cluster_state().claims.get(&vip))
+            .is_some_and(|(protection, claim)| !protection.covers(vip, claim))
     }
 
     fn expire_tombstone(&mut self, now: Time, vip: IpAddr) {

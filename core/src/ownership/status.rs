@@ -159,6 +159,22 @@ impl Ownership {
         self.cluster.segments()
     }
 
+    /// The interfaces in this node's profile, with all their addresses.
+    pub(crate) fn announcing_links(&self) -> impl Iterator<Item = &Interface> {
+        let published = &self.replicator.profile().interfaces;
+        let links = self.cluster_state().interfaces.iter();
+        links.filter(|link| published.iter().any(|it| it.index == link.index))
+    }
+
+    pub(crate) const fn node(&self) -> &NodeName {
+        self.peers.local()
+    }
+
+    /// Whether a peer publishes a record for any VIP.
+    pub(crate) fn is_owner(&self, peer: &NodeName) -> bool {
+        self.peers.get(peer).is_some_and(Peer::is_owner)
+    }
+
     /// Whether a node is this one or a live peer.
     pub fn is_live(&self, node: &NodeName) -> bool {
         self.peers.is_live(node)

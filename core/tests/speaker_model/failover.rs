@@ -43,10 +43,12 @@ fn outage(size: usize, detections: &[Detection], seed: u64) -> Duration {
 
 #[test]
 fn another_speaker_announces_within_300_ms_of_an_owner_crash() {
-    for (size, seeds) in [(2, 0..20), (3, 20..40), (5, 40..47), (10, 47..50)] {
+    let sizes = [(2, 0..20), (3, 20..40), (5, 40..47), (10, 47..50)];
+    let cases = sizes.map(|size| [Detection::default(), Detection::AUTO].map(|it| (it, size.clone())));
+    for (detection, (size, seeds)) in cases.into_iter().flatten() {
         let mut outages: Vec<_> = seeds
             .clone()
-            .map(|seed| outage(size, &[Detection::default()], seed))
+            .map(|seed| outage(size, &[detection], seed))
             .collect();
         println!("{size} members, seeds {seeds:?}: {outages:?}");
         outages.sort();

@@ -10,11 +10,15 @@ use std::time::Duration;
 use ferrolb_core::k8s::node::Boot;
 use ferrolb_core::membership::Detection;
 use ferrolb_core::net::interface::MacAddress;
-use ferrolb_core::ownership::DesiredStatus;
+use ferrolb_core::ownership::{DesiredStatus, NamedOwner};
 use ferrolb_core::placement::cluster_state::ClusterState;
+use ferrolb_core::placement::protection::Protection;
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_core::speaker::{Event, Output, Speaker};
 use ferrolb_core::time::Time;
+use ferrolb_core::wire::arp::{self, ArpPacket};
+use ferrolb_core::wire::ethernet::EthernetFrame;
+use rand::RngExt;
 
 use super::simulator::fixtures::{mk_cluster, mk_interface};
 use super::simulator::gossip::{Datagram, Transport, address, mk_config, name};
@@ -24,6 +28,11 @@ use super::simulator::network::{Network, Turn};
 pub(crate) struct Group {
     pub(crate) net: Network<Datagram>,
     pub(crate) transport: Transport,
+    /// The nodes whose kernel does not answer ARP.
+    pub(crate) dead: BTreeSet<usize>,
+    /// When each node last paused, as its NodeState would have it.
+    pub(crate) pauses: BTreeMap<usize, Time>,
+    pub(crate) protection: Arc<Protection>,
     size: usize,
     /// Each node's failover profile.
     detections: Vec<Detection>,
@@ -50,6 +59,9 @@ impl Group {
         let mut group = Self {
             net: Network::new(200..=200, seed),
             transport: Transport::default(),
+            dead: BTreeSet::new(),
+            pauses: BTreeMap::new(),
+            protection: Arc::default(),
             size,
             detections: detections.iter().copied().cycle().take(size).collect(),
             seed,
@@ -65,6 +77,7 @@ impl Group {
     /// Starts a new boot of a speaker.
     pub(crate) fn start(&mut self, index: usize) {
         self.crash(index);
+        self.dead.remove(&index);
         self.boots[index] += 1;
         let (now, detection, seed) = (
             self.net.now,
@@ -74,6 +87,9 @@ impl Group {
         let config = mk_config(index, Boot(self.boots[index]), detection.profile(), seed);
         let mut speaker = Speaker::with_detection(config, detection, now);
         speaker.set_seeds(now, (0..self.size).map(address).collect());
+        if let Some(at) = self.pauses.get(&index) {
+            speaker.restore_pause(now, now - *at);
+        }
         let node = Node {
             speaker,
             plan: None,
@@ -134,7 +150,30 @@ impl Group {
         self.net.set_timer(index, Some(now));
     }
 
+    pub(crate) fn restore_pause(&mut self, index: usize, age: Duration) {
+        let now = self.net.now;
+        self.node(index).speaker.restore_pause(now, age);
+    }
+
+    /// Whether any speaker would clear this owner from the status of a VIP's claim.
+    pub(crate) fn would_clear(&self, vip: IpAddr, owner: usize) -> bool {
+        let named = NamedOwner {
+            node: name(owner),
+            epoch: 1,
+        };
+        self.nodes.values().any(|node| {
+            let status = node.speaker.ownership().desired_status(vip, Some(&named));
+            matches!(status, Some(DesiredStatus::Clear { .. }))
+        })
+    }
+
+    /// Ends a node's speaker and its kernel.
     pub(crate) fn crash(&mut self, index: usize) {
+        self.dead.insert(index);
+        self.kill_speaker(index);
+    }
+
+    pub(crate) fn kill_speaker(&mut self, index: usize) {
         self.nodes.remove(&index);
         self.net.reset(index);
     }
@@ -188,8 +227,14 @@ impl Group {
             node.speaker.handle_stall(now);
         }
         node.last_turn = now;
+        node.speaker.set_protection(Arc::clone(&self.protection));
         node.speaker.begin_turn();
         self.execute(index)?;
+        self.answer_kernel_probes(index);
+        if let Some(age) = self.node(index).speaker.poll_pause() {
+            self.pauses
+                .insert(index, Time::from_origin(now.since_origin() - age));
+        }
 
         let speaker = &self.nodes[&index].speaker;
         if speaker.ownership().is_drained() {
@@ -204,6 +249,22 @@ impl Group {
                 .set_reads_after(index, speaker.membership().reads_after());
         }
         Ok(true)
+    }
+
+    fn answer_kernel_probes(&mut self, from: usize) {
+        while let Some((_, frame)) = self.node(from).speaker.poll_kernel_probe() {
+            let frame = EthernetFrame::parse(frame.as_bytes()).expect("a frame");
+            let request = ArpPacket::parse(frame.payload).expect("an ARP request");
+            let to = usize::from(request.target_ip.octets()[3]) - 1;
+            let mut is_lost = |pair| {
+                self.net.cuts.contains(&pair)
+                    || self.net.loss > 0.0 && self.net.rng.random_bool(self.net.loss)
+            };
+            if !self.dead.contains(&to) && !is_lost((from, to)) && !is_lost((to, from)) {
+                let reply = arp::reply(frame.destination, request.target_ip, &request);
+                self.node(from).speaker.handle_kernel_reply(reply.as_bytes());
+            }
+        }
     }
 
     fn execute(&mut self, index: usize) -> Result<()> {

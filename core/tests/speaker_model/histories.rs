@@ -23,9 +23,14 @@ const HEAL: Duration = Duration::from_secs(1);
 /// How long each fault and each recovery is observed.
 const PHASE: Duration = Duration::from_secs(2);
 
+/// With the profile `auto`, how long a VIP may be unanswered if its owner's node lives, and if it has paused before.
+const SPEAKER_DOWN: Duration = Duration::from_secs(5);
+const PAUSED_BEFORE: Duration = Duration::from_secs(4);
+
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Crash,
+    SpeakerCrash,
     Drain,
     Stall,
     Partition,
@@ -37,6 +42,7 @@ struct History {
     group: Group,
     size: usize,
     rng: StdRng,
+    has_grace: bool,
 }
 
 impl History {
@@ -46,10 +52,21 @@ impl History {
         let target = vip(self.rng.random_range(0..self.size));
         let owner = self.group.owners(target).next().unwrap();
         println!("{:?}: {fault:?}, node {owner}", self.group.net.now);
+        let silent = if self.group.pauses.is_empty() {
+            FAILOVER
+        } else {
+            PAUSED_BEFORE
+        };
+        let alive = if self.has_grace { SPEAKER_DOWN } else { FAILOVER };
         match fault {
             Fault::Crash => {
                 self.group.crash(owner);
-                self.observe(&[&all], FAILOVER, OVERLAP);
+                self.observe(&[&all], silent, OVERLAP);
+                self.group.start(owner);
+            }
+            Fault::SpeakerCrash => {
+                self.group.kill_speaker(owner);
+                self.observe(&[&all], alive, OVERLAP);
                 self.group.start(owner);
             }
             Fault::Drain => {
@@ -59,16 +76,19 @@ impl History {
                 self.group.start(owner);
             }
             Fault::Stall => {
-                let duration = Duration::from_millis(self.rng.random_range(20..800));
+                let duration = Duration::from_millis(
+                    self.rng
+                        .random_range(20..if self.has_grace { 6_000 } else { 800 }),
+                );
                 println!("  for {duration:?}");
                 self.group.net.stall(owner, duration);
-                self.observe(&[&all], FAILOVER, OVERLAP);
+                self.observe(&[&all], alive, OVERLAP);
             }
             Fault::Partition => {
                 let (left, right) = all.split_at(self.rng.random_range(1..all.len()));
                 println!("  {left:?} | {right:?}");
                 self.group.net.partition(left.to_vec(), right.to_vec());
-                self.observe(&[left, right], FAILOVER, OVERLAP);
+                self.observe(&[left, right], silent, OVERLAP);
                 self.group.net.cuts.clear();
                 self.observe(&[&all], NEVER, HEAL);
             }
@@ -85,7 +105,8 @@ impl History {
     #[track_caller]
     fn observe(&mut self, sides: &[&[usize]], max_gap: Duration, max_overlap: Duration) {
         // The jitter varies the time of the next fault relative to the heartbeats.
-        let end = self.group.net.now + PHASE + Duration::from_micros(self.rng.random_range(0..50_000));
+        let end =
+            self.group.net.now + PHASE + max_gap + Duration::from_micros(self.rng.random_range(0..50_000));
         let cases: Vec<_> = sides
             .iter()
             .flat_map(|side| (0..self.size).map(move |index| (side, vip(index))))
@@ -120,15 +141,32 @@ impl History {
 }
 
 fn run_history(size: usize, detections: &[Detection], seed: u64) {
-    use Fault::{Crash, Drain, Loss, Partition, Stall, UdpBlocked};
+    use Fault::{Crash, Drain, Loss, Partition, SpeakerCrash, Stall, UdpBlocked};
 
     println!("{size} members, seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut faults = [Crash, Crash, Drain, Stall, Stall, Partition, UdpBlocked, Loss];
+    let mut faults = [
+        Crash,
+        Crash,
+        SpeakerCrash,
+        Drain,
+        Stall,
+        Stall,
+        Partition,
+        Partition,
+        UdpBlocked,
+        Loss,
+    ];
     faults.shuffle(&mut rng);
     let mut group = Group::new(size, detections, seed);
     group.run(Duration::from_secs(5)).unwrap();
-    let mut history = History { group, size, rng };
+    let has_grace = detections.contains(&Detection::AUTO);
+    let mut history = History {
+        group,
+        size,
+        rng,
+        has_grace,
+    };
     for fault in faults {
         history.inject(fault);
     }
@@ -140,6 +178,20 @@ fn fault_histories_keep_one_owner_per_vip_and_fail_over_within_300_ms() {
         seeds
             .take(sized(4, usize::MAX))
             .for_each(|seed| run_history(size, &[Detection::default()], seed));
+    }
+}
+
+#[test]
+fn fault_histories_hold_with_the_auto_profile_on_all_or_some_nodes() {
+    for detections in [
+        &[Detection::AUTO][..],
+        &[Detection::AUTO, Detection::default(), Detection::RAPID],
+    ] {
+        for (size, seeds) in [(2, 0..6), (3, 6..12), (5, 12..16)] {
+            seeds
+                .take(sized(2, usize::MAX))
+                .for_each(|seed| run_history(size, detections, seed));
+        }
     }
 }
 

@@ -8,6 +8,7 @@ mod core_src {
     pub(crate) mod simulator;
 }
 mod failover;
+mod grace;
 mod group;
 mod handovers;
 mod histories;

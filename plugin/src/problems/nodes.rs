@@ -40,7 +40,19 @@ pub(crate) fn of_node(snapshot: &Snapshot, node: &str) -> Vec<Finding> {
         .iter()
         .filter(|fault| !super::bgp::is_explained(report, fault));
     let faults = faults.filter_map(|fault| of_fault(snapshot, node, fault));
-    faults.chain(missed_peers(snapshot, node, report)).collect()
+    faults
+        .chain(missed_peers(snapshot, node, report))
+        .chain(pause_grace(node, report))
+        .collect()
+}
+
+fn pause_grace(node: &str, report: &NodeReport) -> Option<Finding> {
+    let grace = report.pause_grace.as_ref()?;
+    let message = format!(
+        "It paused at {}, so peers wait longer for it until {}. {}",
+        grace.last_pause, grace.until, grace.message
+    );
+    Some(Finding::info("PauseGrace", format!("Node {node}"), message))
 }
 
 pub(crate) fn unreachable(snapshot: &Snapshot, node: &str) -> Option<Finding> {
@@ -190,6 +202,15 @@ mod tests {
                 "Error Node n3 GossipBlocked"
             ]
         );
+    }
+
+    #[test]
+    fn longer_wait_after_a_pause_is_shown_but_is_no_problem() {
+        let grace = json!({"pauseGrace": {"lastPause": "then", "until": "later", "message": "Fix."}});
+        let states = [merged(state("n1", &[]), grace)];
+        assert_eq!(found(&states), ["Info Node n1 PauseGrace"]);
+        let expected = "It paused at then, so peers wait longer for it until later. Fix.";
+        assert_eq!(check(&reporting(&states))[0].message, expected);
     }
 
     #[test]

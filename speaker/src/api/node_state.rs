@@ -32,6 +32,7 @@ use self::proxy::ProxyReport;
 use self::writer::{Desired, Writer};
 use crate::args::Args;
 use crate::observations::Observations;
+use crate::source::SourcePorts;
 
 /// How often to call [`Publisher::update`].
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -47,6 +48,7 @@ pub(super) struct Publisher {
     node: String,
     /// The namespace of the proxy's Lease; `None` without the datapath.
     proxy_namespace: Option<String>,
+    stores_pauses: bool,
     collector: Collector,
     node_uid: watch::Sender<Option<String>>,
     proxy: watch::Sender<ProxyReport>,
@@ -61,6 +63,7 @@ impl Publisher {
         Self {
             node: args.node_name.to_string(),
             proxy_namespace: constants.settings.datapath.then(|| args.client.namespace.clone()),
+            stores_pauses: detection.has_grace(),
             collector: Collector::new(args.node_name.clone(), seeds, constants),
             node_uid: watch::Sender::default(),
             proxy: watch::Sender::default(),
@@ -73,8 +76,11 @@ impl Publisher {
     }
 
     /// Spawns the tasks on the current runtime.
-    pub(super) fn start(&self, client: &Client, metrics: &WatchMetrics) {
-        let writer = Writer::new(Api::all(client.clone()), self.node.clone());
+    pub(super) fn start(&self, client: &Client, metrics: &WatchMetrics, ports: &SourcePorts) {
+        let mut writer = Writer::new(Api::all(client.clone()), self.node.clone());
+        if self.stores_pauses {
+            writer.store_pauses(ports.last_pause.clone());
+        }
         tokio::spawn(writer.run(self.desired.subscribe()));
         if let Some(namespace) = &self.proxy_namespace {
             let leases = Api::namespaced(client.clone(), namespace);
@@ -83,6 +89,11 @@ impl Publisher {
                 self.node.clone(),
                 metrics.clone(),
                 self.proxy.clone(),
+            ));
+            tokio::spawn(proxy::publish_protection(
+                self.proxy.subscribe(),
+                ports.is_unhealthy.subscribe(),
+                ports.protection.clone(),
             ));
         }
     }
@@ -120,6 +131,7 @@ fn constants(args: &Args, detection: Detection) -> NodeReport {
     ferrolb_runtime::VERSION.clone_into(&mut report.speaker.version);
     let settings = &mut report.settings;
     settings.failover_profile = match detection {
+        Detection::AUTO => "auto".to_owned(),
         Detection::RAPID => "rapid".to_owned(),
         _ => detection.profile().to_string(),
     };

@@ -21,6 +21,7 @@ use crate::mailbox::Mailbox;
 use crate::netlink::Interfaces;
 use crate::protocol::address::Addresses;
 use crate::protocol::guards::ProtocolGuards;
+use crate::protocol::kernel_probes::KernelProbes;
 use crate::protocol::metrics::ProtocolMetrics;
 use crate::socket::SocketPool;
 use crate::source::{Ask, Role, Source, SourcePorts};
@@ -80,6 +81,7 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
         pooled: pooled_watch,
         observations: observations.clone(),
     };
+    let kernel_probes = KernelProbes::new(&parts.sockets);
     let announcer = Announcer::new(settings, watchdog.clone(), watches, parts.sockets);
 
     let readiness = Readiness::new();
@@ -94,7 +96,11 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
     let is_proxy_unhealthy = parts.is_unhealthy.subscribe();
     let (ask_api, api_asks) = mpsc::channel(STATE_REQUESTS);
     let members = watch::Sender::default();
+    let (protection, protection_watch) = watch::channel(Arc::default());
+    let last_pause = watch::Sender::default();
     let ports = SourcePorts {
+        protection,
+        last_pause: last_pause.clone(),
         cluster: cluster.clone(),
         pooled,
         reports: reports.clone(),
@@ -133,6 +139,9 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
         observed_hosts: announcer.observed_hosts(),
         handovers: announcer.handovers(),
         is_proxy_unhealthy,
+        kernel_probes,
+        protection: protection_watch,
+        last_pause,
         reports,
         observations,
         members,

@@ -11,6 +11,7 @@ use ferrolb_core::ownership::ConflictingHost;
 use ferrolb_core::speaker::{Output, Speaker};
 use ferrolb_core::time::Time;
 use ferrolb_runtime::clock;
+use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 use tokio::task::yield_now;
 use tokio::time::sleep;
@@ -72,6 +73,8 @@ pub(super) struct Driver<'a> {
     /// The earliest time for the next report.
     report_after: Time,
     revision: Option<u64>,
+    /// The last pause that the speaker knows of.
+    last_pause: Option<Timestamp>,
     is_draining: bool,
     end: Option<End>,
 }
@@ -116,6 +119,7 @@ impl<'a> Driver<'a> {
             report_at: None,
             report_after: Time::ZERO,
             revision: None,
+            last_pause: None,
             is_draining: false,
             end: None,
         }
@@ -223,11 +227,37 @@ impl<'a> Driver<'a> {
             );
             self.speaker.handle_stall(now());
         }
+        self.speaker
+            .set_protection(self.ports.protection.borrow().clone());
+        self.restore_pause();
+        self.ports.kernel_probes.receive(&mut self.speaker);
         self.speaker.begin_turn();
         self.execute().await;
+        self.ports.kernel_probes.send(&mut self.speaker);
+        self.store_pause();
         self.publish();
         if self.is_draining && self.speaker.ownership().is_drained() {
             self.end = self.end.or(Some(End::Left));
+        }
+    }
+
+    fn restore_pause(&mut self) {
+        let stored = *self.ports.last_pause.borrow();
+        if let Some(at) = stored.filter(|_| stored != self.last_pause) {
+            self.last_pause = stored;
+            let age = clock::timestamp().duration_since(at).try_into();
+            self.speaker.restore_pause(now(), age.unwrap_or_default());
+        }
+    }
+
+    fn store_pause(&mut self) {
+        if let Some(age) = self.speaker.poll_pause() {
+            tracing::info!(
+                event = "pause_recorded",
+                "Peers saw this node pause; they will wait longer before a takeover that breaks connections"
+            );
+            self.last_pause = clock::timestamp().checked_sub(age).ok();
+            self.ports.last_pause.send_replace(self.last_pause);
         }
     }
 

@@ -98,19 +98,35 @@ async fn address_failover(args: Args) -> Result<Vec<String>> {
          within 50 ms to the next reply. {} candidate nodes, {} rounds per fault.\n",
         args.nodes, args.rounds
     );
+    let mut excesses = Vec::new();
+    for profile in ["auto", "fast"] {
+        excesses.extend(with_profile(args, profile).await?);
+    }
+    if args.keepalived_rounds > 0 {
+        keepalived::run(args.nodes, args.keepalived_rounds, args.fault).await?;
+    }
+    Ok(excesses)
+}
+
+/// Measures the faults that belong to one failover profile, and returns the budget violations.
+async fn with_profile(args: Args, profile: &str) -> Result<Vec<String>> {
+    let mut faults = Fault::value_variants().to_vec();
+    faults.retain(|&fault| fault.profile() == profile && args.fault.is_none_or(|only| only == fault));
+    let has_moves = args.moves > 0 && profile == Fault::Leaves.profile();
+    let has_replays = args.replay_rate > 0 && profile == Fault::Killed.profile();
+    let mut excesses = Vec::new();
+    if faults.is_empty() && !has_moves && !has_replays {
+        return Ok(excesses);
+    }
     let lab = Lab::builder().process_nodes(args.nodes + 1).start().await?;
     lab.install_crds().await?;
-    let controllers = lab.start_controller(1, &[]).await?;
-    let vips = prepare(&lab).await?;
-    let mut excesses = Vec::new();
-    if args.moves > 0 {
+    let _controllers = lab.start_controller(1, &[]).await?;
+    let vips = prepare(&lab, profile).await?;
+    if has_moves {
         excesses.extend(moves::measure(&lab, vips, args.nodes, args.moves).await?);
     }
-    println!("{}", Summary::HEADING);
-    for &fault in Fault::value_variants() {
-        if args.fault.is_some_and(|only| only != fault) {
-            continue;
-        }
+    println!("Profile {profile}:\n{}", Summary::HEADING);
+    for fault in faults {
         let mut rounds = Vec::new();
         for (number, vip) in (1..=args.rounds).zip(vips.iter().cycle()) {
             let round = measure(&lab, fault, *vip).await;
@@ -120,25 +136,21 @@ async fn address_failover(args: Args) -> Result<Vec<String>> {
         println!("{summary}");
         excesses.extend(summary.excess(fault));
     }
-    if args.replay_rate > 0 {
+    if has_replays {
         excesses.extend(replay_flood::measure(&lab, &vips, args.rounds, args.replay_rate).await?);
-    }
-    drop(controllers);
-    drop(lab);
-    if args.keepalived_rounds > 0 {
-        keepalived::run(args.nodes, args.keepalived_rounds, args.fault).await?;
     }
     Ok(excesses)
 }
 
 /// Starts the speakers, with a Service whose endpoints are on the last node, which owns nothing.
 /// Returns the Service's addresses.
-async fn prepare(lab: &Lab) -> Result<[IpAddr; 2]> {
+async fn prepare(lab: &Lab, profile: &str) -> Result<[IpAddr; 2]> {
     let last = lab.nodes().last().context("the lab has no nodes")?.name();
     lab.label_node(&last, EXCLUDED, Some("")).await?;
     lab.create_pool("bench", &["192.0.2.200-192.0.2.209", "2001:db8::200/124"])
         .await?;
-    lab.start_speakers(&[]).await?;
+    lab.start_speakers(&[&format!("--failover-profile={profile}")])
+        .await?;
     lab.run_app(SERVICE, &[&last]).await?;
     lab.create_load_balancer(SERVICE, json!({})).await?;
     let vips = lab.wait_addresses(SERVICE, 2).await?;

@@ -55,7 +55,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
     lab.install_crds().await?;
     let controllers = lab.start_controller(1, &[]).await?;
     lab.create_pool("bench", &["192.0.2.120-192.0.2.219"]).await?;
-    lab.start_speakers(&[]).await?;
+    lab.start_speakers(&["--failover-profile=auto"]).await?;
     for number in 0..args.nodes {
         let service = format!("rest-{number}");
         let one = json!({ "ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"] });

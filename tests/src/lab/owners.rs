@@ -10,8 +10,9 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
+use super::node::Node;
 use super::{Lab, VIPS, eventually};
-use crate::timeouts::{REACTION, RECONCILE};
+use crate::timeouts::{REACTION, RECONCILE, SETTLING};
 
 /// Ownership as recorded in a claim's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,6 +110,25 @@ impl Lab {
             return Ok(());
         }
         self.move_off_owner(one, &both).await
+    }
+
+    /// Moves a VIP as soon as the node is a candidate.
+    pub async fn hand_over(&self, vip: IpAddr, node: &Node) -> Result<()> {
+        let (name, claims) = (node.name(), Api::<AddressClaim>::all(self.client()));
+        let request = async |target: Option<&str>| {
+            let patch = json!({"metadata": {"annotations": {"ferrolb.io/move-to": target}}});
+            let (claim, params) = (claim_name(vip), PatchParams::default());
+            claims.patch(&claim, &params, &Patch::Merge(patch)).await
+        };
+        request(Some(&name)).await?;
+        eventually(SETTLING, &format!("{vip} moves to {name}"), async || {
+            let owner = self.owner(vip).await?;
+            ensure!(owner.as_ref() == Some(&name), "the owner is {owner:?}");
+            Ok(())
+        })
+        .await?;
+        request(None).await?;
+        Ok(())
     }
 
     /// Moves a VIP to another candidate.

@@ -47,12 +47,14 @@ spec:
         {{- if .Values.speaker.answerPing }}
         - --answer-ping
         {{- end }}
+        {{- /* auto is the speaker's default, and older images reject it. */}}
+        {{- $profile := ternary "" .Values.speaker.failoverProfile (eq (toString .Values.speaker.failoverProfile) "auto") }}
         {{- include "ferrolb.flags" (dict
           "gossip-bind" (printf "%s:%v" (.Values.gossip.bindAddress | default "[::]") $gossipPort)
           "gossip-advertise" .Values.gossip.advertiseAddress
           "seed" (.Values.gossip.seeds | default list | join ",")
           "admin-bind" (printf "127.0.0.1:%v" $adminPort)
-          "failover-profile" .Values.speaker.failoverProfile
+          "failover-profile" $profile
           "burst-rate" .Values.speaker.burstRate
           "refresh-interval" .Values.speaker.refreshInterval
           "max-interfaces" .Values.speaker.maxInterfaces

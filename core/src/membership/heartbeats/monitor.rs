@@ -87,6 +87,10 @@ impl Monitor {
         self.is_only_reported() && self.probe.is_none()
     }
 
+    pub(super) const fn is_probing(&self) -> bool {
+        self.probe.is_some()
+    }
+
     /// Whether the probe timed out, so that the member is down.
     pub(super) fn has_timed_out(&self, now: Time) -> bool {
         self.probe.is_some_and(|probe| self.ends_at(probe) <= now)

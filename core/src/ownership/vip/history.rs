@@ -81,6 +81,20 @@ impl History {
         self.last_loss.as_ref()
     }
 
+    /// The node that failed while it owned the VIP, if there has been no owner since.
+    pub(crate) fn failed_owner(&self) -> Option<&NodeName> {
+        let loss = self.last_loss.as_ref()?;
+        let is_last = loss.reason == MoveReason::NodeDown && loss.epoch >= self.highest_epoch;
+        loss.node
+            .as_ref()
+            .filter(|_| is_last && self.publishers.is_empty())
+    }
+
+    /// Restarts the time after which a dead owner is cleared from the claim's status.
+    pub(crate) fn reset_vacancy(&mut self) {
+        self.vacancy = Sparse::default();
+    }
+
     /// Whether the VIP has been announced under its current claim.
     pub(crate) const fn was_used(&self) -> bool {
         self.was_used

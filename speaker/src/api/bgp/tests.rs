@@ -117,6 +117,8 @@ impl Fixture {
         let (stop, stopping) = shutdown::channel();
         stop.request();
         let ports = SourcePorts {
+            protection: watch::Sender::default(),
+            last_pause: watch::Sender::default(),
             cluster: Mailbox::new(),
             pooled: watch::Sender::default(),
             reports: Mailbox::new(),

@@ -1,20 +1,25 @@
 //! Follows the Lease of this node's `ferrolb-proxy`, which holds the forwarding path.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use ferrolb_crds::datapath::{RENEW_INTERVAL, lease_name};
+use ferrolb_core::k8s::service::ServiceKey;
+use ferrolb_core::net::address::Family;
+use ferrolb_core::placement::protection::Protection;
+use ferrolb_crds::datapath::{Details, Fallback, FamilyReport, RENEW_INTERVAL, Report, Step, lease_name};
 use ferrolb_crds::node_state::Forwarding;
 use ferrolb_runtime::backoff::Backoff;
 use ferrolb_runtime::index::Index;
 use ferrolb_runtime::parsed::Parsed;
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::watch::{self as api_watch, Watch, WatchMetrics};
+use ferrolb_runtime::{clock, latest};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::api::ListParams;
 use tokio::sync::{mpsc, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::MAX_BACKOFF;
 use crate::api::with_timeout;
@@ -22,32 +27,101 @@ use crate::api::with_timeout;
 /// As for the controller's `ProxyNotRunning`.
 const EXPIRY: Duration = RENEW_INTERVAL.saturating_mul(3);
 
+/// A Service counts as protected for this long after a step down. The failure of an owner can cause one, and must not
+/// delay its own takeover.
+const PROTECTION_DELAY: Duration = Duration::from_secs(1);
+
 /// The relevant part of the Lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProxyReport {
     /// By this node's clock.
     renewed_at: Timestamp,
     forwarding: Vec<Forwarding>,
+    protection: Arc<Protection>,
 }
 
 impl ProxyReport {
     fn of(lease: Lease) -> Self {
         let forwarding = Forwarding::from_lease(&lease);
+        let protection = protection(&lease).into();
         let renewed_at = lease.spec.and_then(|spec| spec.renew_time);
         Self {
             renewed_at: renewed_at.map(|time| time.0).unwrap_or_default(),
             forwarding,
+            protection,
         }
     }
 
     /// The Lease also expires in an API server outage, and the health check may fail for another proxy.
+    fn has_stopped(&self, is_unhealthy: bool, now: Timestamp) -> bool {
+        is_unhealthy && now.duration_since(self.renewed_at).unsigned_abs() >= EXPIRY
+    }
+
     pub(super) fn forwarding(&self, is_unhealthy: bool, now: Timestamp) -> Vec<Forwarding> {
-        let age = now.duration_since(self.renewed_at).unsigned_abs();
-        if is_unhealthy && age >= EXPIRY {
+        if self.has_stopped(is_unhealthy, now) {
             Forwarding::without_proxy()
         } else {
             self.forwarding.clone()
         }
+    }
+}
+
+/// The Services that the proxy steers directly or with masquerading.
+fn protection(lease: &Lease) -> Protection {
+    let (report, details) = (
+        Report::from_lease(lease),
+        Details::from_lease(lease).unwrap_or_default(),
+    );
+    let mut protection = Protection::default();
+    for family in Family::ALL {
+        let Some(FamilyReport::Steering { fallbacks, .. }) = report.as_ref().map(|it| it.family(family))
+        else {
+            continue;
+        };
+        let details = details.family(family);
+        let is_steered = |service: &str| {
+            matches!(
+                fallbacks.get(service),
+                None | Some(Fallback::UnsupportedProtocol(_))
+            ) && details
+                .step_down(service)
+                .is_none_or(|down| down.step < Step::KubeProxy)
+        };
+        let in_general = details
+            .all
+            .as_ref()
+            .is_none_or(|down| down.step < Step::KubeProxy);
+        let exceptions = fallbacks
+            .keys()
+            .chain(details.services.keys())
+            .filter(|service| is_steered(service) != in_general)
+            .filter_map(|service| service.split_once('/'))
+            .map(|(namespace, name)| ServiceKey::new(namespace, name));
+        protection.set(family, in_general, exceptions.collect());
+    }
+    protection
+}
+
+/// Tells the election which Services the proxy steers.
+pub(super) async fn publish_protection(
+    mut reports: watch::Receiver<ProxyReport>,
+    is_unhealthy: watch::Receiver<bool>,
+    published: watch::Sender<Arc<Protection>>,
+) {
+    loop {
+        let _due = timeout(RENEW_INTERVAL, latest::changed(&mut reports)).await;
+        let report = reports.borrow_and_update().clone();
+        let has_stopped = report.has_stopped(*is_unhealthy.borrow(), clock::timestamp());
+        let protection = if has_stopped {
+            Arc::default()
+        } else {
+            report.protection
+        };
+        let old = Arc::clone(&published.borrow());
+        if old != protection && old != Arc::default() {
+            sleep(PROTECTION_DELAY).await;
+        }
+        published.send_replace(protection);
     }
 }
 
@@ -90,7 +164,46 @@ async fn wait_for_access(leases: &Api<Parsed<Lease>>, selector: &str) {
 
 #[cfg(test)]
 mod tests {
+    use ferrolb_crds::datapath::{Cause, FamilyDetails, StepDown};
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+
     use super::*;
+
+    #[test]
+    fn only_steered_services_are_protected() {
+        let down = |step| StepDown::new(step, Cause::Pinned, "");
+        for (all, expected) in [
+            (None, vec!["plain", "sctp", "masqueraded"]),
+            (Some(down(Step::KubeProxy)), vec!["masqueraded"]),
+        ] {
+            let fallbacks = [
+                ("a/off".to_owned(), Fallback::Disabled),
+                (
+                    "a/sctp".to_owned(),
+                    Fallback::UnsupportedProtocol("SCTP".to_owned()),
+                ),
+            ];
+            let ipv4 = FamilyReport::Steering {
+                interface: "eth0".to_owned(),
+                fallbacks: fallbacks.into(),
+            };
+            let report = Report::new(ipv4, FamilyReport::Unavailable(Fallback::NoNodeAddress));
+            let mut lease = report.into_lease("n1", MicroTime(Timestamp::UNIX_EPOCH));
+            let mut details = FamilyDetails::default();
+            details.all = all;
+            details
+                .services
+                .insert("a/masqueraded".to_owned(), down(Step::Masquerade));
+            Details::new(details, FamilyDetails::default()).add_to(&mut lease);
+
+            let protection = protection(&lease);
+            let steered = |family| {
+                let names = ["plain", "off", "sctp", "masqueraded"].into_iter();
+                Vec::from_iter(names.filter(|name| protection.steers(family, &ServiceKey::new("a", *name))))
+            };
+            assert_eq!((steered(Family::V4), steered(Family::V6)), (expected, vec![]));
+        }
+    }
 
     #[test]
     fn proxy_has_stopped_only_if_its_lease_expired_and_a_health_check_fails() {
@@ -98,6 +211,7 @@ mod tests {
         let report = ProxyReport {
             renewed_at: Timestamp::UNIX_EPOCH,
             forwarding: serde_json::from_value(direct).unwrap(),
+            ..ProxyReport::default()
         };
         for (is_unhealthy, age, path) in [
             (true, 59, "direct"),

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use ferrolb_crds::node_state::{NodeReport, NodeState};
+use ferrolb_crds::node_state::{NodeReport, NodeState, PauseGrace};
 use ferrolb_runtime::backoff::Backoff;
 use ferrolb_runtime::error::{ApiError, Reason};
-use ferrolb_runtime::latest;
+use ferrolb_runtime::{clock, latest};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use k8s_openapi::jiff::Timestamp;
 use kube::api::PostParams;
 use kube::{Api, ResourceExt};
 use tokio::sync::watch;
@@ -40,6 +41,9 @@ pub(super) struct Writer {
     /// object, and writing it again would not help.
     written: Option<(Desired, Option<String>)>,
     bucket_full_at: Instant,
+    last_pause: watch::Sender<Option<Timestamp>>,
+    /// The stored object may hold a pause that an earlier speaker recorded.
+    must_restore_pause: bool,
 }
 
 impl Writer {
@@ -49,20 +53,33 @@ impl Writer {
             node,
             written: None,
             bucket_full_at: Instant::now(),
+            last_pause: watch::Sender::default(),
+            must_restore_pause: false,
         }
     }
 
-    /// Runs until dropped. Sends no request while the desired state is `None`.
+    /// Restores the node's last pause from the first read, and adds it to every write.
+    pub(super) fn store_pauses(&mut self, last_pause: watch::Sender<Option<Timestamp>>) {
+        (self.last_pause, self.must_restore_pause) = (last_pause, true);
+    }
+
+    /// Runs until dropped. Writes nothing while the desired state is `None`.
     pub(super) async fn run(mut self, mut desired: watch::Receiver<Option<Desired>>) {
         let mut backoff = Backoff::with_cap(MAX_BACKOFF);
         let mut logged = Vec::new();
+        let mut pauses = self.last_pause.subscribe();
         loop {
             let debt = self.bucket_full_at.saturating_duration_since(Instant::now());
             sleep(debt.saturating_sub(WRITE_INTERVAL * (WRITE_BURST - 1))).await;
             let current = desired.borrow_and_update().clone();
-            if let Some(current) = current {
+            pauses.mark_unchanged();
+            if current.is_some() || self.must_restore_pause {
                 let debt = self.bucket_full_at.saturating_duration_since(Instant::now());
-                if debt > ROUTES_DEBT && self.differs_only_in_routes(&current) {
+                if debt > ROUTES_DEBT
+                    && current
+                        .clone()
+                        .is_some_and(|it| self.differs_only_in_routes(&self.with_pause(it)))
+                {
                     let _due = timeout(debt - ROUTES_DEBT, latest::changed(&mut desired)).await;
                     continue;
                 }
@@ -79,8 +96,18 @@ impl Writer {
                     tracing::info!(event = "node_state_write_restored", "NodeState writes restored");
                 }
             }
-            let _due = timeout(RESYNC_INTERVAL, latest::changed(&mut desired)).await;
+            tokio::select! {
+                () = latest::changed(&mut desired) => {}
+                () = latest::changed(&mut pauses) => {}
+                () = sleep(RESYNC_INTERVAL) => {}
+            }
         }
+    }
+
+    fn with_pause(&self, mut desired: Desired) -> Desired {
+        let last_pause = *self.last_pause.borrow();
+        desired.report.pause_grace = last_pause.and_then(|at| PauseGrace::after(at, clock::timestamp()));
+        desired
     }
 
     fn differs_only_in_routes(&self, desired: &Desired) -> bool {
@@ -93,8 +120,18 @@ impl Writer {
         })
     }
 
-    async fn sync(&mut self, desired: Desired) -> Result<(), ApiError> {
+    async fn sync(&mut self, desired: Option<Desired>) -> Result<(), ApiError> {
         let stored = with_timeout(self.api.get_opt(&self.node)).await?;
+        if std::mem::take(&mut self.must_restore_pause)
+            && let Some(at) = stored
+                .as_ref()
+                .and_then(|it| it.spec.pause_grace.as_ref()?.paused_at())
+        {
+            self.last_pause.send_modify(|last| *last = Some(at).max(*last));
+        }
+        let Some(desired) = desired.map(|desired| self.with_pause(desired)) else {
+            return Ok(());
+        };
         let mut object = NodeState::new(&self.node, desired.report.clone());
         if let Some(stored) = &stored {
             object.metadata.clone_from(&stored.metadata);

@@ -36,6 +36,11 @@ impl Fault {
         matches!(self, Self::Killed | Self::Frozen)
     }
 
+    /// The speakers' profile. The default would wait for a node that still forwards.
+    pub(super) const fn profile(self) -> &'static str {
+        if self.keeps_forwarding() { "fast" } else { "auto" }
+    }
+
     pub(super) async fn inject(self, node: &Node) -> Result<()> {
         match self {
             Self::Killed => node.kill_speaker(),

@@ -96,6 +96,28 @@ async fn replaces_the_state_of_another_pod_or_node_and_keeps_its_labels() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn keeps_the_stored_pause_although_the_first_read_fails() {
+    let now = clock::timestamp();
+    let mut before = mk_stored("old", "1");
+    before["pauseGrace"] = json!(PauseGrace::after(now, now));
+    let script = Script::new()
+        .then(READ, Answer::Refusal(500, "InternalError"))
+        .then(READ, Answer::Object(before.clone()))
+        .then(REPLACE, stored("a", "2"));
+    let (last_pause, restored) = watch::channel(None);
+    let mut writer = Writer::new(Api::all(script.client()), "n1".to_owned());
+    writer.store_pauses(last_pause);
+    let (_desired, receiver) = watch::channel(Some(mk_desired("a")));
+    tokio::spawn(writer.run(receiver));
+    let script = script.whenever(READ, stored("a", "2"));
+    assert_eq!(
+        script.played().await.unwrap()[2].body["pauseGrace"],
+        before["pauseGrace"]
+    );
+    assert_eq!(restored.borrow().map(Timestamp::as_second), Some(now.as_second()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn does_not_repeat_a_write_that_the_api_server_altered() {
     let script = Script::new()
         .then(READ, NOT_FOUND)

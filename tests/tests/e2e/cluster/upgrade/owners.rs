@@ -53,8 +53,14 @@ pub(super) async fn wait_speakers_agree(lab: &Lab, vips: &[IpAddr]) -> Result<()
             "{} could not decode {unreadable} messages",
             node.name()
         );
-        // Release 0.1.0 also counts extensions as Malformed (docs/contributing/gossip.md). None is sent yet.
-        for reason in ["Truncated", "Version", "UnknownKey", "Unauthentic", "Malformed"] {
+        // Release 0.1.0 counts extensions as Malformed (docs/contributing/gossip.md).
+        let state: Value = serde_json::from_str(&node.speaker_admin("/debug/state").await?.body)?;
+        let version = state["version"].as_str().context("no version")?;
+        let malformed = (!version.starts_with("0.1.0")).then_some("Malformed");
+        for reason in ["Truncated", "Version", "UnknownKey", "Unauthentic"]
+            .into_iter()
+            .chain(malformed)
+        {
             let metric = format!("ferrolb_speaker_gossip_rejected_total{{reason=\"{reason}\"");
             let count = node.speaker_metric(&metric).await?;
             ensure!(

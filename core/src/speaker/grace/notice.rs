@@ -1,0 +1,89 @@
+//! Gossip extension 1. See `docs/contributing/gossip.md`.
+
+use std::net::IpAddr;
+
+use crate::codec::{Wire, append, decode_exact, wire_types};
+use crate::k8s::node::Boot;
+use crate::ownership::Extension;
+
+/// The extension's ID.
+pub(in crate::speaker) const EXTENSION: u32 = 1;
+
+/// A speaker's grace periods, and what it knows of the receiver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::speaker) struct Notice {
+    /// The receiver's boot, to which `ack` and `paused_ms_ago` refer.
+    pub(super) to: Boot,
+    /// The version of the receiver's last notice; 0 if there was none.
+    pub(super) ack: u32,
+    /// `None` if this is only an acknowledgment.
+    pub(super) version: Option<u32>,
+    pub(super) periods: super::Periods,
+    /// The age of a pause of the receiver that the sender observed.
+    pub(super) paused_ms_ago: Option<u32>,
+}
+
+wire_types! {
+    struct Data for Notice {
+        to: u64,
+        ack: u32,
+        version: Option<u32>,
+        periods: Periods,
+        paused_ms_ago: Option<u32>,
+    }
+    struct Periods for super::Periods { stall_ms: u16, pause_ms: u16, targets: Vec<Target> }
+    struct Target for super::Target { address: IpAddr, mac: [u8; 6] }
+}
+
+impl Notice {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let data = &append(Vec::new(), &Data::from_internal(self));
+        Extension { id: EXTENSION, data }.encode()
+    }
+
+    /// Decodes the extension's data.
+    pub(in crate::speaker) fn decode(data: &[u8]) -> Option<Self> {
+        decode_exact(data).map(Data::into_internal)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Periods, Target};
+    use super::{Boot, Extension, Notice};
+    use crate::codec::golden::assert_golden;
+    use crate::net::interface::MacAddress;
+
+    #[test]
+    fn notices_match_golden_bytes() {
+        let target = |address: &str| Target {
+            address: address.parse().unwrap(),
+            mac: MacAddress([2, 0, 0, 0, 0, 1]),
+        };
+        let ack = Notice {
+            to: Boot(300),
+            ack: 2,
+            version: None,
+            periods: Periods::default(),
+            paused_ms_ago: None,
+        };
+        let full = Notice {
+            version: Some(3),
+            periods: Periods {
+                stall_ms: 4_500,
+                pause_ms: 3_500,
+                targets: vec![target("192.0.2.1"), target("2001:db8::1")],
+            },
+            paused_ms_ago: Some(1_000),
+            ..ack
+        };
+        assert_golden("grace", [("ack", ack.encode()), ("full", full.encode())]);
+        for notice in [ack, full] {
+            let bytes = notice.encode();
+            assert_eq!(
+                Notice::decode(Extension::decode(&bytes).unwrap().data),
+                Some(notice)
+            );
+        }
+    }
+}
