@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::lab::network::LanHost;
 use crate::lab::node::Node;
 use crate::lab::{Lab, eventually};
-use crate::survival::{APP, Flow, Load, Traffic};
+use crate::survival::{APP, DATAPATH_SPEAKER_FLAGS, Flow, Load, Traffic};
 use crate::timeouts::SETTLING;
 
 pub(crate) mod bird;
@@ -115,8 +115,7 @@ impl Stage {
 
     /// Starts FerroLB's speakers as the chart does when the datapath is enabled.
     pub async fn start_speakers(&self) -> Result<()> {
-        let health = "--proxy-health-url=http://127.0.0.1:7983/readyz";
-        self.lab.start_speakers(&[health]).await
+        self.lab.start_speakers(&DATAPATH_SPEAKER_FLAGS).await
     }
 
     /// Advertises all pools to the router, and starts it. An earlier router must have been dropped.

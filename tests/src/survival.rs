@@ -30,6 +30,12 @@ pub use self::traffic::{Load, Traffic};
 /// The application behind both Services.
 pub const APP: &str = "web";
 
+/// The speakers' settings in the chart when the datapath is enabled.
+pub const DATAPATH_SPEAKER_FLAGS: [&str; 2] = [
+    "--failover-profile=auto",
+    "--proxy-health-url=http://127.0.0.1:7983/readyz",
+];
+
 /// The proxy's default for `--reset-grace-ms`.
 pub const GRACE: Duration = Duration::from_secs(5);
 
@@ -62,9 +68,8 @@ impl Stage {
         let _controller = lab.start_controller(1, &["--datapath"]).await?;
         lab.create_pool("lan", &["192.0.2.200-192.0.2.209", "2001:db8::200/124"])
             .await?;
-        // As the chart does when the datapath is enabled.
-        let health = ["--proxy-health-url=http://127.0.0.1:7983/readyz"];
-        lab.start_speakers(&[&health, speaker_flags].concat()).await?;
+        lab.start_speakers(&[&DATAPATH_SPEAKER_FLAGS, speaker_flags].concat())
+            .await?;
         for node in lab.nodes() {
             lab.run_app(APP, &[&node.name()]).await?;
         }

@@ -237,6 +237,26 @@ spec:
                 description: Whether a list was cut off after 64 interfaces or 16 subnets.
                 type: boolean
             type: object
+          pauseGrace:
+            description: >-
+              Present while peers wait longer before they take this node's addresses, because
+              it has paused before.
+            nullable: true
+            properties:
+              lastPause:
+                description: When the node last paused, in RFC 3339 format.
+                type: string
+              message:
+                description: The effect, and how to get fast failover back.
+                type: string
+              until:
+                description: When the longer wait ends, unless the node pauses again.
+                type: string
+            required:
+            - lastPause
+            - message
+            - until
+            type: object
           settings:
             description: The speaker's settings, from its flags, environment and defaults.
             properties:
@@ -254,7 +274,7 @@ spec:
                 description: Whether a cordoned Node counts as drained.
                 type: boolean
               failoverProfile:
-                description: "How quickly peers detect a failure: rapid, fast, balanced or relaxed."
+                description: "How quickly peers detect a failure: auto, rapid, fast, balanced or relaxed."
                 type: string
               ignoreExcludeLabel:
                 description: >-

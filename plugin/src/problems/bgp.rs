@@ -222,11 +222,15 @@ fn of_selections(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<Find
     let peers = snapshot.bgp.peers_of(advertisement);
     let mut pools = snapshot.pools.iter();
     let has_pool = pools.any(|(name, it)| advertisement.pools.includes(name, it.labels()));
-    for (kind, field, selection, known, has_any) in [
-        ("AddressPool", "pool", &advertisement.pools, pool_names, has_pool),
+    for ([kind, field, not_found, none], selection, known, has_any) in [
         (
-            "BGPPeer",
-            "peer",
+            ["AddressPool", "pool", "AddressPoolNotFound", "NoAddressPool"],
+            &advertisement.pools,
+            pool_names,
+            has_pool,
+        ),
+        (
+            ["BGPPeer", "peer", "BGPPeerNotFound", "NoBGPPeer"],
             &advertisement.peers,
             snapshot.bgp.peer_names(),
             !peers.is_empty(),
@@ -239,7 +243,7 @@ fn of_selections(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<Find
             .collect();
         if !unknown.is_empty() {
             warn(
-                &format!("{kind}NotFound"),
+                not_found,
                 &format!("No {kind} has these names of spec.{field}s: {}.", list(unknown)),
                 &format!(
                     "Correct the name, or create the {kind}. The cluster has: {}.",
@@ -248,7 +252,7 @@ fn of_selections(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<Find
             );
         } else if !has_any {
             warn(
-                &format!("No{kind}"),
+                none,
                 &format!("It selects no valid {kind}, so it advertises nothing."),
                 &format!("Create one, or correct spec.{field}Selectors."),
             );

@@ -80,7 +80,14 @@ impl Node {
     /// owner, and the server sees the owner's address.
     pub async fn wait_forwards(&self, vips: &[IpAddr]) -> Result<()> {
         let host = self.as_host()?;
-        let own: [IpAddr; 2] = [self.lan().ipv4().into(), self.lan().ipv6().into()];
+        // A pod on this node sees its gateway.
+        let (lan, gateway) = (self.lan(), self.addresses.pod(1));
+        let own: [IpAddr; 4] = [
+            lan.ipv4().into(),
+            lan.ipv6().into(),
+            gateway.0.into(),
+            gateway.1.into(),
+        ];
         for vip in vips {
             eventually(
                 RECONCILE,

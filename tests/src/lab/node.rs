@@ -56,7 +56,7 @@ pub enum NodeKind {
 #[derive(Debug)]
 pub struct Node {
     site: Arc<Site>,
-    addresses: NodeAddresses,
+    pub(super) addresses: NodeAddresses,
     guest: Option<Arch>,
     proxy_mode: Mutex<ProxyMode>,
     state: Mutex<State>,

@@ -163,11 +163,13 @@ impl Node {
 
 /// Defines a node's speaker process. `MANAGEMENT` in a flag expands to the node's management address.
 ///
-/// The profile is `fast` unless a flag sets another, so that killing a speaker is enough to move its VIPs at once.
+/// The last flag that sets a profile applies. Without one it is `fast`, so that killing a speaker moves its VIPs at once.
 pub(crate) fn speaker(home: &Home, node: &Node, flags: &[&str]) -> Result<Launch> {
     let name = node.name();
     let management = node.management().to_string();
-    let has_profile = flags.iter().any(|flag| flag.starts_with("--failover-profile"));
+    let (profiles, flags): (Vec<&str>, Vec<&str>) = flags
+        .iter()
+        .partition(|flag| flag.starts_with("--failover-profile="));
     let flags = flags.iter().map(|flag| flag.replace("MANAGEMENT", &management));
     Ok(Launch::new(
         format!("speaker-{name}"),
@@ -181,7 +183,7 @@ pub(crate) fn speaker(home: &Home, node: &Node, flags: &[&str]) -> Result<Launch
         format!("--admin-bind={}", speaker_admin()),
         format!("--node-ip={}", node.lan().ipv4()),
     ])
-    .args((!has_profile).then_some("--failover-profile=fast"))
+    .args([*profiles.last().unwrap_or(&"--failover-profile=fast")])
     .args(flags))
 }
 

@@ -27,10 +27,6 @@ use crate::api::with_timeout;
 /// As for the controller's `ProxyNotRunning`.
 const EXPIRY: Duration = RENEW_INTERVAL.saturating_mul(3);
 
-/// A Service counts as protected for this long after a step down. The failure of an owner can cause one, and must not
-/// delay its own takeover.
-const PROTECTION_DELAY: Duration = Duration::from_secs(1);
-
 /// The relevant part of the Lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProxyReport {
@@ -112,16 +108,11 @@ pub(super) async fn publish_protection(
         let _due = timeout(RENEW_INTERVAL, latest::changed(&mut reports)).await;
         let report = reports.borrow_and_update().clone();
         let has_stopped = report.has_stopped(*is_unhealthy.borrow(), clock::timestamp());
-        let protection = if has_stopped {
+        published.send_replace(if has_stopped {
             Arc::default()
         } else {
             report.protection
-        };
-        let old = Arc::clone(&published.borrow());
-        if old != protection && old != Arc::default() {
-            sleep(PROTECTION_DELAY).await;
-        }
-        published.send_replace(protection);
+        });
     }
 }
 

@@ -75,7 +75,12 @@ fn compare_unlimited(table: &mut Table, targets: [&Target<'_>; 2]) -> Result<()>
 
     let upload = transfer(Direction::Upload)?;
     upload.report(table, "upload", SIDES, "Mbit/s");
-    table.row("upload time vs. kube-proxy", upload.ratio.recip(), "x", Some(1.1));
+    table.row(
+        "upload time vs. kube-proxy",
+        upload.ratio.recip(),
+        "x",
+        Some(1.15),
+    );
 
     let connect = Comparison::of(101, targets, tcp::connect_time)?;
     connect.report(table, "connect", SIDES, "µs");

@@ -36,7 +36,7 @@ pub(super) struct Setting {
 
 impl Setting {
     pub(super) const DEFAULT: Self = Self {
-        speaker_flags: &["--failover-profile=auto"],
+        speaker_flags: &[],
         proxy_flags: &[],
         p50: None,
         p99: Duration::from_millis(300),

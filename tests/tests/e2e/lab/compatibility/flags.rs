@@ -17,10 +17,12 @@ fn flags_keep_their_names_variables_and_defaults() -> Result<()> {
             let program = artifacts
                 .controller()
                 .with_file_name(format!("ferrolb-{component}"));
+            // The changelog announces this one change of a default.
+            let help = release.read(&format!("{component}-help.txt"))?;
             check(
                 &program,
                 "--help",
-                &release.read(&format!("{component}-help.txt"))?,
+                &help.replace("[default: fast]", "[default: auto]"),
             )?;
         }
         if release.has("control-plane") {

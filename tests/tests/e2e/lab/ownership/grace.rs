@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use ferrolb_crds::node_state::NodeReport;
-use ferrolb_tests::lab::{Lab, VIPS, clock};
-use ferrolb_tests::survival::{Held, Protocol};
+use ferrolb_tests::lab::{Lab, VIPS, WEB, clock};
+use ferrolb_tests::survival::{DATAPATH_SPEAKER_FLAGS, Held, Protocol};
 use ferrolb_tests::timeouts::REACTION;
 use futures::future::try_join_all;
 use k8s_openapi::jiff::Timestamp;
@@ -41,7 +40,7 @@ enum Expect {
 
 const UNPROTECTED: [(Fault, Expect); 9] = [
     (Fault::SpeakerStalls(4), Expect::Kept),
-    (Fault::SpeakerRestarts(3), Expect::Kept),
+    (Fault::SpeakerRestarts(4), Expect::Kept),
     (Fault::SpeakerStaysDown, Expect::MovedWithin(5)),
     (Fault::Dies, Expect::MovedWithin(1)),
     (Fault::Silent(1), Expect::Recorded),
@@ -89,12 +88,14 @@ async fn start(nodes: u8, flags: &[&str]) -> Result<Lab> {
 }
 
 async fn check_with_datapath(nodes: u8) -> Result<()> {
-    let lab = start(nodes, &["--proxy-health-url=http://127.0.0.1:7983/readyz"]).await?;
+    let lab = start(nodes, &DATAPATH_SPEAKER_FLAGS).await?;
     lab.start_datapath(&[]).await?;
     let filter = include_str!("../networks/scripts/source_filter.sh");
     lab.bridge()?.exec("sh", &["-ec", filter])?;
     check(&lab, &UNPROTECTED, Some("kube-proxy")).await?;
     lab.bridge()?.exec("nft", &["delete table bridge imitation"])?;
+    // The loss of a pod's node must not look like a step down.
+    lab.run_app(WEB, &[OWNER]).await?;
     check(&lab, &PROTECTED, Some("direct")).await
 }
 
@@ -102,14 +103,19 @@ async fn check_with_datapath(nodes: u8) -> Result<()> {
 async fn check(lab: &Lab, rows: &[(Fault, Expect)], path: Option<&str>) -> Result<()> {
     for &(fault, expect) in rows {
         if let Some(path) = path {
-            lab.wait_datapath().await?;
-            for node in lab.nodes() {
-                let is_on_path = |report: &NodeReport| report.summary.path == path;
-                lab.wait_node_state(&node.name(), is_on_path).await?;
-            }
+            wait_path(lab, path).await?;
         }
         let result = check_row(lab, fault, expect).await;
         result.with_context(|| format!("{fault:?}, expecting {expect:?}"))?;
+    }
+    Ok(())
+}
+
+async fn wait_path(lab: &Lab, path: &str) -> Result<()> {
+    lab.wait_datapath().await?;
+    for node in lab.nodes() {
+        lab.wait_node_state(&node.name(), |report| report.summary.path == path)
+            .await?;
     }
     Ok(())
 }
@@ -118,11 +124,20 @@ async fn check_row(lab: &Lab, fault: Fault, expect: Expect) -> Result<()> {
     let owner = lab.node(OWNER)?;
     try_join_all(VIPS.map(|vip| lab.hand_over(vip, owner))).await?;
     let before = try_join_all(VIPS.map(|vip| lab.wait_served(vip))).await?;
-    let held = Held::open(&lab.client_host()?, &VIPS, &[Protocol::Tcp]).await?;
+    let client = lab.client_host()?;
+    let held = Held::open(&client, &VIPS, &[Protocol::Tcp]).await?;
     let began = inflict(lab, fault).await?;
     match expect {
         Expect::Kept => {
             owner.wait_speaker_ready().await?;
+            for vip in VIPS {
+                client.forget_neighbor(vip)?;
+                lab.wait_served(vip).await?;
+                ensure!(
+                    client.neighbor(vip)? == Some(owner.lan().mac()),
+                    "a peer answers for {vip}"
+                );
+            }
             let lost = held.lost(REACTION).await;
             ensure!(lost.is_empty(), "{lost:#?}");
             for (vip, before) in VIPS.into_iter().zip(before) {
