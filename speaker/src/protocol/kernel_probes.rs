@@ -29,7 +29,7 @@ impl KernelProbes {
             for _ in 0..MAX_FRAMES {
                 match socket.try_receive(&mut buffer) {
                     Ok(received) => {
-                        speaker.handle_kernel_reply(buffer.get(..received.length).unwrap_or_default())
+                        speaker.handle_kernel_reply(buffer.get(..received.length).unwrap_or_default());
                     }
                     // The kernel reports a link going down once.
                     Err(error) if Failure::of(&error).is_some() => {}
