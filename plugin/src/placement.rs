@@ -173,6 +173,7 @@ impl Obstacle {
                 "No working interface matches the pool's interfaces, or has the address's subnet or a default route"
             }
             Withheld::NoLocalEndpoint => "externalTrafficPolicy is Local, and the node has no ready endpoint",
+            Withheld::ProxyUnhealthy => "The node's service proxy is unhealthy, so it is only a last resort",
             Withheld::OtherNodesAddress => "The address belongs to another node",
             _ => "The node is not eligible",
         }

@@ -7,21 +7,23 @@ use ferrolb_core::bgp::plan::{Config, NextHops, Planner, Speakers};
 use ferrolb_core::bgp::routes::Attributes;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address::Family;
-use ferrolb_core::placement::candidate::EXCLUDE_LABEL;
+use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::reason::{Unannounced, Withheld};
-use ferrolb_crds::convert::node::node_info;
 use ferrolb_crds::node_state::FaultReason;
 use kube::ResourceExt;
 use serde::Serialize;
 
+use crate::finding::UNREACHABLE;
 use crate::placement::{Obstacle, Placement};
-use crate::problems;
-use crate::snapshot::{self, Snapshot};
+use crate::snapshot::Snapshot;
 
 pub(crate) struct Routing<'a> {
     snapshot: &'a Snapshot,
     advertisers: BTreeMap<IpAddr, BTreeSet<&'a str>>,
-    without_endpoints: BTreeSet<IpAddr>,
+    /// The planner's inputs. They are empty without BGP.
+    config: Config,
+    cluster: ClusterState,
+    speakers: Speakers,
 }
 
 /// How BGP advertises an address.
@@ -41,10 +43,15 @@ impl<'a> Routing<'a> {
             return Self {
                 snapshot,
                 advertisers,
-                without_endpoints: BTreeSet::new(),
+                config: Config::default(),
+                cluster: ClusterState::default(),
+                speakers: Speakers::new(),
             };
         }
-        let (config, placement) = (host_routes(snapshot), Placement::planned(snapshot));
+        let (config, cluster) = (
+            host_routes(snapshot),
+            Placement::planned(snapshot).cluster_state().clone(),
+        );
         // The NodeState of an unreachable node may be stale, so it counts only as a last resort too.
         let is_healthy = |node: &str| {
             snapshot.is_reachable(node) && snapshot.states.fault(node, FaultReason::ProxyUnhealthy).is_none()
@@ -53,7 +60,7 @@ impl<'a> Routing<'a> {
         let speakers: Speakers = nodes
             .map(|node| (NodeName::from(node), is_healthy(node)))
             .collect();
-        let planner = Planner::new(&config, placement.cluster_state(), &speakers);
+        let planner = Planner::new(&config, &cluster, &speakers);
         for (node, session) in snapshot.sessions().filter(|(_, it)| it.is_established()) {
             let Some(peer) = snapshot.bgp.peers.get(&session.peer) else {
                 continue;
@@ -68,19 +75,18 @@ impl<'a> Routing<'a> {
                 advertisers.entry(prefix.addr()).or_default().insert(node);
             }
         }
-        let addresses = snapshot.claims.keys().copied();
         Self {
             snapshot,
             advertisers,
-            without_endpoints: addresses
-                .filter(|it| placement.cluster_state().lacks_endpoints(*it))
-                .collect(),
+            config,
+            cluster,
+            speakers,
         }
     }
 
     /// Whether the speakers withhold an address because its Services have no endpoints.
     pub(crate) fn lacks_endpoints(&self, address: IpAddr) -> bool {
-        self.without_endpoints.contains(&address)
+        self.cluster.claims.contains_key(&address) && self.cluster.lacks_endpoints(address)
     }
 
     /// `None` unless BGP covers the address.
@@ -110,56 +116,30 @@ impl<'a> Routing<'a> {
     pub(crate) fn obstacle(&self, address: IpAddr, node: &str) -> (&'static str, &'static str) {
         let snapshot = self.snapshot;
         let describe = |obstacle: Obstacle| (obstacle.code(), obstacle.meaning());
-        let rule = |withheld: Withheld| describe(Obstacle::Rule(withheld));
         let Some(connected) = snapshot.connected_nodes(address) else {
             return (
                 "Unknown",
                 "The BGP objects or the NodeStates are invalid, or could not be read",
             );
         };
-        let Some(object) = snapshot.nodes.get(node) else {
-            return rule(Withheld::NodeUnknown);
-        };
-        let info = node_info(object, snapshot.node_rules(node));
-        let mut exports = snapshot.exports(address).into_iter();
-        let holders = snapshot
-            .claims
-            .get(&address)
-            .into_iter()
-            .flat_map(snapshot::holders);
-        let mut services = holders.filter_map(|key| snapshot.services.get(&key));
-        if !exports.any(|(it, peer)| it.selects_node(&info.labels) && peer.selects_node(&info.labels)) {
-            (
+        let planner = Planner::new(&self.config, &self.cluster, &self.speakers);
+        match planner.withheld(address, &node.into()) {
+            Some(Withheld::NodeNotSelected | Withheld::NoAdvertisement) => (
                 Withheld::NodeNotSelected.as_str(),
                 "The address's BGPAdvertisements select no BGPPeer of this node, or not the node itself",
-            )
-        } else if snapshot.is_speaker_down(node) {
-            describe(Obstacle::SpeakerDown)
-        } else if !snapshot.is_reachable(node) {
-            (
-                problems::nodes::UNREACHABLE,
-                "The node cannot be reached at its InternalIP",
-            )
-        } else if !connected.contains(&node) {
-            (
+            ),
+            Some(Withheld::NodeUnknown) => describe(Obstacle::Rule(Withheld::NodeUnknown)),
+            _ if snapshot.health.is_stopped || snapshot.is_speaker_down(node) => {
+                describe(Obstacle::SpeakerDown)
+            }
+            _ if !snapshot.is_reachable(node) => {
+                (UNREACHABLE, "The node cannot be reached at its InternalIP")
+            }
+            Some(withheld) if connected.contains(&node) => describe(Obstacle::Rule(withheld)),
+            _ => (
                 Unannounced::NoBGPSession.as_str(),
                 "The node has no established session that carries the address's IP family",
-            )
-        } else if info.labels.contains_key(EXCLUDE_LABEL) {
-            rule(Withheld::NodeExcluded)
-        } else if info.is_drained {
-            rule(Withheld::NodeDrained)
-        } else if info.network_unavailable {
-            rule(Withheld::NetworkUnavailable)
-        } else if snapshot.states.fault(node, FaultReason::ProxyUnhealthy).is_some() {
-            (
-                FaultReason::ProxyUnhealthy.as_str(),
-                "The node's service proxy is unhealthy, so it is only a last resort",
-            )
-        } else if services.any(problems::is_local) {
-            rule(Withheld::NoLocalEndpoint)
-        } else {
-            rule(Withheld::OtherNodesAddress)
+            ),
         }
     }
 }

@@ -294,7 +294,7 @@ impl ApiLoop {
         self.publish_after = began + PUBLISH_INTERVAL.max(began.elapsed() * PUBLISH_SHARE);
     }
 
-    /// Checks the kernel if that is due, tidies BGP-only claims and updates the NodeState.
+    /// Checks the kernel if that is due, diagnoses BGP-only claims and updates the NodeState.
     fn diagnose(&mut self) {
         let now = Instant::now();
         self.diagnose_at = now + node_state::INTERVAL;
@@ -306,8 +306,7 @@ impl ApiLoop {
             self.check_kernel();
         }
         self.bgp.tick();
-        self.writer
-            .clear_conditions(self.bgp.outdated_claims(&self.index));
+        self.writer.set_conditions(self.bgp.conditions(&self.index));
         let pooled = Arc::clone(&self.ports.pooled.borrow());
         let cluster = Cluster {
             nodes: self.index.nodes(),

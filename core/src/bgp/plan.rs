@@ -1,4 +1,5 @@
-//! Decides which routes a node advertises to a router.
+//! Decides which routes a node advertises to a router, and why it withholds the others. The speaker acts on this, and
+//! its conditions and the plugin report it.
 //!
 //! There is no election: every node that may serve a VIP advertises it. Eligibility is the same as for layer 2, and
 //! considers the nodes of all routers, so that a drain also works where each node has a router of its own.
@@ -18,6 +19,7 @@ use crate::k8s::service::TrafficPolicy;
 use crate::net::address::Family;
 use crate::placement::cluster_state::{ClaimInfo, ClusterState, NodeInfo};
 use crate::placement::eligibility::Eligibility;
+use crate::reason::{Unannounced, Withheld};
 
 /// The local preference of an advertisement that sets none.
 const DEFAULT_LOCAL_PREFERENCE: u32 = 100;
@@ -167,19 +169,60 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Why a node advertises an address to no router, even with all its sessions up.
+    pub fn withheld(&self, address: IpAddr, node: &NodeName) -> Option<Withheld> {
+        self.vip(address).and_then(|vip| self.check(vip, node)).err()
+    }
+
+    /// Why no running speaker advertises an address.
+    ///
+    /// `None` also if its Services have no endpoints, or if no running speaker is selected. The controller reports the
+    /// latter, because there is no session then.
+    pub fn unannounced(&self, address: IpAddr) -> Option<Unannounced> {
+        let (vip, mut reasons) = (self.vip(address).ok()?, BTreeSet::new());
+        for node in self.speakers.keys() {
+            reasons.extend(match self.check(vip, node).err()? {
+                Withheld::NodeUnknown | Withheld::NodeNotSelected => None,
+                Withheld::NoLocalEndpoint => Some(Unannounced::NoLocalEndpoint),
+                _ => Some(Unannounced::NoEligibleNode),
+            });
+        }
+        let is_eligible = |node| self.check_eligible(vip, node).is_ok();
+        reasons
+            .first()
+            .map(|reason| match self.cluster.nodes.keys().any(is_eligible) {
+                true => Unannounced::SpeakerDown,
+                false => *reason,
+            })
+    }
+
     fn vips(&self) -> impl Iterator<Item = Vip<'_>> {
-        self.cluster.claims.iter().filter_map(|(&vip, claim)| {
-            let exports = self.exports.get(&(claim.pool.as_str(), Family::of(vip)))?;
-            let host = self.node_addresses.get(&vip);
-            let eligibility = Eligibility {
-                cluster: self.cluster,
-                vip,
-                claim,
-                host: host.and_then(|address| self.cluster.node_with_address(*address)),
-            };
-            // Unlike on layer 2, the router may have another route to the address, as with anycast.
-            (!self.cluster.lacks_endpoints(vip)).then_some(Vip { eligibility, exports })
-        })
+        let claims = self.cluster.claims.iter();
+        claims.filter_map(|(vip, claim)| self.claimed(*vip, claim).ok())
+    }
+
+    fn vip(&self, vip: IpAddr) -> Result<Vip<'_>, Withheld> {
+        self.claimed(vip, self.cluster.claims.get(&vip).ok_or(Withheld::NoHolder)?)
+    }
+
+    fn claimed<'v>(&'v self, vip: IpAddr, claim: &'v ClaimInfo) -> Result<Vip<'v>, Withheld> {
+        let exports = self.exports.get(&(claim.pool.as_str(), Family::of(vip)));
+        let exports = exports.ok_or(Withheld::NoAdvertisement)?;
+        if claim.holders.is_empty() {
+            return Err(Withheld::NoHolder);
+        }
+        // Unlike on layer 2, the router may have another route to the address, as with anycast.
+        if self.cluster.lacks_endpoints(vip) {
+            return Err(Withheld::NoLocalEndpoint);
+        }
+        let host = self.node_addresses.get(&vip);
+        let eligibility = Eligibility {
+            cluster: self.cluster,
+            vip,
+            claim,
+            host: host.and_then(|address| self.cluster.node_with_address(*address)),
+        };
+        Ok(Vip { eligibility, exports })
     }
 
     /// The advertisements under which a node sends a VIP to some of the routers.
@@ -189,7 +232,11 @@ impl<'a> Planner<'a> {
         node: &NodeName,
         is_receiver: impl Fn(&Peer) -> bool,
     ) -> Vec<&'v Advertisement> {
-        let info = self.cluster.nodes.get(node).filter(|_| self.serves(vip, node));
+        let info = self
+            .cluster
+            .nodes
+            .get(node)
+            .filter(|_| self.check(vip, node).is_ok());
         let exports = vip.exports.iter();
         exports
             .filter(|export| is_receiver(export.peer) && info.is_some_and(|info| export.selects(info)))
@@ -198,7 +245,8 @@ impl<'a> Planner<'a> {
     }
 
     /// A node is a last resort while its proxy is unhealthy, or may not have its endpoint yet.
-    fn serves(&self, vip: Vip<'_>, node: &NodeName) -> bool {
+    fn check(&self, vip: Vip<'_>, node: &NodeName) -> Result<(), Withheld> {
+        self.check_eligible(vip, node)?;
         let rank = |node: &NodeName| {
             (
                 self.speakers.get(node) == Some(&true),
@@ -206,17 +254,25 @@ impl<'a> Planner<'a> {
             )
         };
         let own = rank(node);
-        let is_better = |other: &NodeName| rank(other) > own && self.is_eligible(vip, other);
-        self.is_eligible(vip, node) && (own == (true, true) || !self.speakers.keys().any(is_better))
+        let is_better = |other: &NodeName| rank(other) > own && self.check_eligible(vip, other).is_ok();
+        match own {
+            (true, true) => Ok(()),
+            _ if !self.speakers.keys().any(is_better) => Ok(()),
+            (false, _) => Err(Withheld::ProxyUnhealthy),
+            (true, false) => Err(Withheld::NoLocalEndpoint),
+        }
     }
 
-    fn is_eligible(&self, vip: Vip<'_>, node: &NodeName) -> bool {
+    fn check_eligible(&self, vip: Vip<'_>, node: &NodeName) -> Result<(), Withheld> {
         let is_selected = |node: &NodeInfo| vip.exports.iter().any(|export| export.selects(node));
         // An endpoint on a node that does not advertise cannot replace a terminating one.
         let is_live = |node: &NodeName| {
             self.speakers.contains_key(node) && self.cluster.nodes.get(node).is_some_and(is_selected)
         };
-        vip.eligibility.check(node, is_selected, is_live).is_ok()
+        match self.cluster.nodes.get(node) {
+            Some(info) if !is_selected(info) => Err(Withheld::NodeNotSelected),
+            _ => vip.eligibility.check(node, is_selected, is_live),
+        }
     }
 }
 

@@ -6,12 +6,10 @@ use std::net::IpAddr;
 use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_crds::node_state::{Fault, FaultReason, NodeReport};
 
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Severity, UNREACHABLE};
 use crate::output::{list, short_list};
 use crate::snapshot::node_states::{is_rejection, is_unplugged};
 use crate::snapshot::{Snapshot, internal_ips};
-
-pub(crate) const UNREACHABLE: &str = "NodeUnreachable";
 
 const MAX_NAMES: usize = 8;
 

@@ -11,13 +11,16 @@ mod sessions;
 mod startup;
 #[cfg(test)]
 mod tests;
+mod unrouted;
 mod watched;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ferrolb_core::bgp::next_hops;
 use ferrolb_core::bgp::plan::Config;
+use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::ownership::Timing;
 use ferrolb_core::placement::cluster_state::{ClaimInfo, ClusterState};
@@ -30,6 +33,7 @@ pub(super) use self::objects::Objects;
 use self::pools::Pools;
 pub(super) use self::sessions::Sessions;
 use self::startup::Startup;
+use self::unrouted::Unrouted;
 use super::index::ApiIndex;
 use super::until;
 use crate::bgp::Snapshot;
@@ -43,6 +47,7 @@ pub(super) struct Bgp {
     sessions: Sessions,
     /// The pools that only BGP advertises.
     exclusive: BTreeSet<String>,
+    unrouted: Unrouted,
     /// The floating next hops in the election.
     next_hops: BTreeSet<IpAddr>,
     /// Runs from the first complete cluster state.
@@ -59,6 +64,7 @@ impl Bgp {
             fresh: FreshEndpoints::default(),
             sessions,
             exclusive: BTreeSet::new(),
+            unrouted: Unrouted::default(),
             next_hops: BTreeSet::new(),
             startup,
         }
@@ -88,7 +94,7 @@ impl Bgp {
         let exclusive = self.pools.without_layer2().filter(|pool| config.advertises(pool));
         self.exclusive = exclusive.map(str::to_owned).collect();
         self.next_hops = next_hops::add_claims(&config, cluster);
-        let mut routed = if targets.is_empty() {
+        let mut routed = if targets.is_empty() && self.exclusive.is_empty() {
             ClusterState::default()
         } else {
             cluster.clone()
@@ -127,13 +133,24 @@ impl Bgp {
         !claim.holders.is_empty() && self.exclusive.contains(&claim.pool)
     }
 
-    /// The BGP-only claims whose conditions from layer 2 this speaker must remove. That falls to the speaker that writes
-    /// diagnoses, or an older one in that role would keep restoring them.
-    pub(super) fn outdated_claims(&self, index: &ApiIndex) -> BTreeSet<IpAddr> {
-        if self.exclusive.is_empty() || !self.sessions.is_reporter() {
-            return BTreeSet::new();
-        }
-        index.with_speaker_conditions(|claim| self.is_exclusive(claim))
+    /// The condition that each BGP-only claim should have, or `None` if a speaker's must be removed. That falls to the
+    /// speaker that writes the diagnoses of layer 2, or an older one in that role would keep restoring those.
+    pub(super) fn conditions(&mut self, index: &ApiIndex) -> BTreeMap<IpAddr, Option<Arc<Condition>>> {
+        let mut unrouted = std::mem::take(&mut self.unrouted);
+        let Some(speakers) = self
+            .sessions
+            .speakers_if_reporter()
+            .filter(|_| !self.exclusive.is_empty())
+        else {
+            return BTreeMap::new();
+        };
+        let outdated = index.with_speaker_conditions(|claim| self.is_exclusive(claim));
+        let mut conditions = outdated.into_iter().map(|vip| (vip, None)).collect();
+        let snapshot = Arc::clone(&self.sessions.snapshots().borrow());
+        unrouted.update(&snapshot, &speakers, |claim| self.is_exclusive(claim));
+        unrouted.amend(&mut conditions);
+        self.unrouted = unrouted;
+        conditions
     }
 
     /// Drops the reports about floating next hops, which have no status. The announcer logs their conflicts.

@@ -74,8 +74,11 @@ impl Observed {
             && (self.conflict.is_some() || self.diagnosis.as_deref().is_some_and(is_from_speaker))
     }
 
-    /// The merge patch that removes these conditions, for a claim that has left the election.
-    pub(crate) fn clearing_patch(&self) -> Option<Value> {
+    /// The merge patch that replaces these conditions, for a claim that is in no election.
+    pub(crate) fn unelected_patch(&self, diagnosis: Option<&Condition>) -> Option<Value> {
+        if let (Some(diagnosis), None) = (diagnosis, &self.conflict) {
+            return diagnosis_patch(diagnosis, self);
+        }
         let kept = self.diagnosis.as_deref().filter(|it| !is_from_speaker(it));
         let conditions = kept.map(|kept| [api_condition(ANNOUNCED, kept)]);
         self.has_speaker_conditions().then(
@@ -406,7 +409,7 @@ mod tests {
     #[test]
     fn clearing_removes_only_the_conditions_of_speakers() {
         let conditions =
-            |observed: &Observed| Some(observed.clearing_patch()?["status"]["conditions"].clone());
+            |observed: &Observed| Some(observed.unelected_patch(None)?["status"]["conditions"].clone());
         let mut observed = mk_observed(7, None);
         observed.diagnosis = Some(mk_diagnosis("NoAdvertisement", 1).into());
         assert_eq!(conditions(&observed), Some(Value::Null));

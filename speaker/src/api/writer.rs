@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::net::address::claim_name;
 use ferrolb_crds::AddressClaim;
 use ferrolb_runtime::backoff::Backoff;
@@ -34,8 +35,8 @@ pub(super) struct Writer {
     desired: BTreeMap<IpAddr, Arc<Desired>>,
     /// The latest known stored status.
     observed: BTreeMap<IpAddr, Arc<Observed>>,
-    /// Claims whose next patch removes the conditions that speakers wrote.
-    to_clear: BTreeSet<IpAddr>,
+    /// The next patch of claims that are in no election.
+    conditions: BTreeMap<IpAddr, Option<Arc<Condition>>>,
     /// Claims that may need a patch.
     dirty: BTreeSet<IpAddr>,
     /// Claims with a patch in flight.
@@ -54,7 +55,7 @@ impl Writer {
             metrics,
             desired: BTreeMap::new(),
             observed: BTreeMap::new(),
-            to_clear: BTreeSet::new(),
+            conditions: BTreeMap::new(),
             dirty: BTreeSet::new(),
             busy: BTreeSet::new(),
             patches: JoinSet::new(),
@@ -93,10 +94,10 @@ impl Writer {
         }
     }
 
-    /// Removes the speakers' conditions from these claims, with one attempt each. Replaces the previous request.
-    pub(super) fn clear_conditions(&mut self, vips: BTreeSet<IpAddr>) {
-        self.dirty.extend(&vips);
-        self.to_clear = vips;
+    /// Sets or removes the speakers' conditions of these claims, with one attempt each. Replaces the previous request.
+    pub(super) fn set_conditions(&mut self, conditions: BTreeMap<IpAddr, Option<Arc<Condition>>>) {
+        self.dirty.extend(conditions.keys());
+        self.conditions = conditions;
     }
 
     /// Whether no patch is pending or in flight.
@@ -139,8 +140,9 @@ impl Writer {
     fn patch(&mut self, vip: IpAddr) -> Option<Value> {
         // An unknown claim is marked dirty again when the watch delivers it.
         let observed = self.observed.get(&vip)?;
-        let clearing = self.to_clear.take(&vip).and_then(|_| observed.clearing_patch());
-        clearing.or_else(|| self.desired.get(&vip)?.patch(observed))
+        let condition = self.conditions.remove(&vip);
+        let patch = condition.and_then(|condition| observed.unelected_patch(condition.as_deref()));
+        patch.or_else(|| self.desired.get(&vip)?.patch(observed))
     }
 
     fn finish(&mut self, vip: IpAddr, result: Result<Option<Observed>, ApiError>) {

@@ -66,26 +66,22 @@ impl<'a> View<'a> {
         if claim.is_in_use_elsewhere() {
             return Some(Unannounced::InUse);
         }
-        let has_layer2 = claim
-            .spec
-            .holders
-            .iter()
-            .any(|holder| !holder.advertisements.is_empty());
         match self.coverage(claim) {
             Coverage::Unknown => stored,
             _ if stored.is_some_and(Unannounced::is_from_speaker) => stored,
             Coverage::Advertised => None,
-            Coverage::Down if !has_layer2 => Some(Unannounced::NoBGPSession),
+            Coverage::Down if !has_layer2(claim) => Some(Unannounced::NoBGPSession),
             Coverage::Uncovered | Coverage::Down => Some(Unannounced::NoSpeaker),
         }
     }
 
     /// Whether BGP carries an address that has no owner, even if its claim has a reason that concerns layer 2.
     pub(super) fn is_advertised(&self, claim: &Claim, reason: Option<Unannounced>) -> bool {
-        let affects_bgp = matches!(
-            reason,
-            Some(Unannounced::NoLocalEndpoint | Unannounced::InUse | Unannounced::NoSpeakerReady)
-        );
+        let affects_bgp = match reason {
+            Some(Unannounced::NoLocalEndpoint | Unannounced::InUse | Unannounced::NoSpeakerReady) => true,
+            Some(Unannounced::SpeakerDown | Unannounced::NoEligibleNode) => !has_layer2(claim),
+            _ => false,
+        };
         !affects_bgp && self.coverage(claim) == Coverage::Advertised
     }
 
@@ -115,4 +111,9 @@ impl<'a> View<'a> {
             .copied();
         found.unwrap_or(Coverage::Uncovered)
     }
+}
+
+fn has_layer2(claim: &Claim) -> bool {
+    let mut holders = claim.spec.holders.iter();
+    holders.any(|holder| !holder.advertisements.is_empty())
 }

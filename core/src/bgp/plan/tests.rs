@@ -1,5 +1,7 @@
 //! Plans the routes of three nodes.
 
+use proptest::prelude::*;
+
 use super::*;
 use crate::bgp::routes::Community;
 use crate::k8s::selector::{Requirement, Selector};
@@ -296,5 +298,59 @@ fn a_stopping_speaker_keeps_the_routes_that_no_other_node_advertises() {
             .planner()
             .remove_redundant(&mk_node(0), &world.config.peers[0], &mut routes);
         assert_eq!(prefixes(&routes), expected, "case {number}");
+    }
+}
+
+#[test]
+fn names_the_reason_of_each_node_and_of_an_address_without_a_route() {
+    use Withheld::{NoLocalEndpoint, NodeNotSelected};
+    let mut world = World::new(|it| it.make_local(vip(0), &[(0, Ready)]));
+    let reasons = |world: &World| {
+        let withheld = [0, 1, 2].map(|node| world.planner().withheld(vip(0), &mk_node(node)));
+        (withheld, world.planner().unannounced(vip(0)))
+    };
+    // The label does not count while every node has it.
+    for node in 0..3 {
+        world
+            .node(node)
+            .labels
+            .insert(EXCLUDE_LABEL.into(), String::new());
+    }
+    let on_first = [None, Some(NoLocalEndpoint), Some(NoLocalEndpoint)];
+    assert_eq!(reasons(&world), (on_first, None));
+    world.speakers.remove(&mk_node(0));
+    assert_eq!(reasons(&world), (on_first, Some(Unannounced::SpeakerDown)));
+    world.advertisement().node_selectors = only(1);
+    let nowhere = [NodeNotSelected, NoLocalEndpoint, NodeNotSelected].map(Some);
+    assert_eq!(reasons(&world), (nowhere, Some(Unannounced::NoLocalEndpoint)));
+}
+
+proptest! {
+    #[test]
+    fn an_address_that_no_selected_speaker_advertises_has_a_reason(
+        nodes in any::<[([bool; 4], Option<bool>, Option<prop::sample::Index>); 3]>(),
+        is_local: bool,
+    ) {
+        let (mut world, mut endpoints, mut selectors) = (World::new(|it| it.speakers.clear()), Vec::new(), only(9));
+        let mut has_selected_speaker = false;
+        for (node, ([is_selected, is_excluded, is_drained, is_offline], speaker, endpoint)) in nodes.into_iter().enumerate() {
+            let info = world.node(node);
+            (info.is_drained, info.network_unavailable) = (is_drained, is_offline);
+            info.labels.extend(is_excluded.then(|| (EXCLUDE_LABEL.to_owned(), String::new())));
+            selectors.extend(only(node).into_iter().filter(|_| is_selected));
+            world.speakers.extend(speaker.map(|is_healthy| (mk_node(node), is_healthy)));
+            endpoints.extend(endpoint.map(|index| (node, *index.get(&[Ready, Fresh, Terminating]))));
+            has_selected_speaker |= is_selected && speaker.is_some();
+        }
+        world.advertisement().node_selectors = selectors;
+        if is_local && !endpoints.is_empty() {
+            world.make_local(vip(0), &endpoints);
+        }
+        let (planner, mut advertisers) = (world.planner(), world.advertisers());
+        for node in 0..3 {
+            prop_assert_eq!(planner.withheld(vip(0), &mk_node(node)).is_none(), advertisers.contains(&node));
+        }
+        advertisers.retain(|node| world.speakers.contains_key(&mk_node(*node)));
+        prop_assert_eq!(planner.unannounced(vip(0)).is_some(), has_selected_speaker && advertisers.is_empty());
     }
 }

@@ -14,9 +14,9 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::client::Client;
-use crate::finding::Finding;
+use crate::finding::{Finding, UNREACHABLE};
 use crate::output::list;
-use crate::problems::nodes::{self, UNREACHABLE};
+use crate::problems::nodes;
 use crate::snapshot::installation::Pod;
 use crate::snapshot::{Snapshot, internal_ips};
 

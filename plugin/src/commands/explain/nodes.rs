@@ -8,9 +8,9 @@ use ferrolb_crds::convert::claim::ANNOUNCED;
 use ferrolb_crds::node_state::FaultReason;
 use serde::Serialize;
 
+use crate::finding::UNREACHABLE;
 use crate::output::list;
 use crate::placement::{Obstacle, Placement};
-use crate::problems;
 use crate::routing::Routing;
 use crate::snapshot::{Snapshot, claim_condition};
 
@@ -60,11 +60,7 @@ impl NodeReport {
         let is_unreachable = snapshot.is_unreachable(node, Family::of(address));
         let (role, mut detail) = match (snapshot.owner(address) == Some(node), obstacle, unannounced) {
             (is_owner, _, _) if is_unreachable => (
-                if is_owner {
-                    "Owner"
-                } else {
-                    problems::nodes::UNREACHABLE
-                },
+                if is_owner { "Owner" } else { UNREACHABLE },
                 "The node cannot be reached at its InternalIP".to_owned(),
             ),
             (true, None, _) => ("Owner", "Answers ARP and NDP".to_owned()),

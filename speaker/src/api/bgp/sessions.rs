@@ -6,6 +6,7 @@ use std::time::Duration;
 use ferrolb_core::bgp::bfd;
 use ferrolb_core::bgp::config::Peer;
 use ferrolb_core::bgp::next_hops;
+use ferrolb_core::bgp::plan::Speakers;
 use ferrolb_core::bgp::session::State;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_crds::node_state::BgpSession;
@@ -100,9 +101,10 @@ impl Sessions {
         self.snapshot.subscribe()
     }
 
-    pub(super) fn is_reporter(&self) -> bool {
-        let subscription = self.subscription.as_ref();
-        subscription.is_some_and(|members| members.borrow().is_reporter)
+    /// The running speakers, if this one writes diagnoses.
+    pub(super) fn speakers_if_reporter(&self) -> Option<Speakers> {
+        let members = self.subscription.as_ref()?.borrow();
+        members.is_reporter.then(|| members.speakers.clone())
     }
 
     pub(super) fn report(&self) -> Vec<BgpSession> {

@@ -11,11 +11,12 @@ use std::time::Duration;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_crds::NodeState;
 use ferrolb_crds::node_state::BgpSession;
+use ferrolb_runtime::error::{ApiError, Reason};
 use ferrolb_runtime::latest;
 use ferrolb_runtime::readiness::Guard;
 use kube::Api;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::api::with_timeout;
 use crate::bgp::{Snapshot, Statuses};
@@ -23,6 +24,9 @@ use crate::source::Members;
 
 /// How long to wait for any session, once the speaker has the cluster state.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long to try to read the previous speaker's sessions. After that, it is assumed to have had all.
+const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// How often a waiting speaker reads the other nodes' sessions.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -47,14 +51,30 @@ impl Startup {
         let _late = timeout_at(deadline, latest::changed(&mut self.snapshot)).await;
         let peers: BTreeSet<String> = self.snapshot.borrow().targets.keys().cloned().collect();
         if !peers.is_empty() {
-            // This speaker's first write follows a warm-up, so the NodeState is still its predecessor's.
-            let mut previous = self.sessions_of(&self.node).await.unwrap_or_default();
-            previous.retain(BgpSession::is_established);
+            let previous = self.previous_peers().await.unwrap_or_else(|| peers.clone());
             self.wait(&peers, deadline).await;
-            self.restore(previous.into_iter().map(|it| it.peer).collect())
-                .await;
+            self.restore(previous).await;
         }
         self.guard.ready();
+    }
+
+    /// The peers with which this node's previous speaker had a session; `None` if that is unknown.
+    ///
+    /// The NodeState is still that speaker's only until this one's first write, which limits the retries.
+    async fn previous_peers(&self) -> Option<BTreeSet<String>> {
+        let end = Instant::now() + READ_TIMEOUT;
+        loop {
+            match timeout_at(end, self.sessions_of(&self.node)).await.ok()? {
+                Ok(mut sessions) => {
+                    sessions.retain(BgpSession::is_established);
+                    return Some(sessions.into_iter().map(|it| it.peer).collect());
+                }
+                Err(error) if matches!(error.reason, Reason::Forbidden | Reason::NotFound) => {
+                    return Some(BTreeSet::new());
+                }
+                Err(_) => timeout_at(end, sleep(READ_TIMEOUT / 5)).await.ok()?,
+            }
+        }
     }
 
     /// Waits until the session with each peer is restored, or no longer worth stopping an upgrade for.
@@ -118,15 +138,14 @@ impl Startup {
         speakers.remove(&self.node)?;
         let mut sessions = Vec::new();
         for node in speakers.keys() {
-            sessions.extend(self.sessions_of(node).await?);
+            sessions.extend(self.sessions_of(node).await.ok()?);
         }
         Some(sessions)
     }
 
-    /// `None` if the request fails.
-    async fn sessions_of(&self, node: &NodeName) -> Option<Vec<BgpSession>> {
-        let state = with_timeout(self.node_states.get_opt(node.as_str())).await.ok()?;
-        Some(state.map(|state| state.spec.bgp).unwrap_or_default())
+    async fn sessions_of(&self, node: &NodeName) -> Result<Vec<BgpSession>, ApiError> {
+        let state = with_timeout(self.node_states.get_opt(node.as_str())).await?;
+        Ok(state.map(|state| state.spec.bgp).unwrap_or_default())
     }
 }
 

@@ -206,14 +206,14 @@ async fn next_hops_enter_the_election_and_bgp_only_vips_leave_it() {
     assert_eq!(*fixture.ports.handover_delay.borrow(), HANDOVER_DELAY);
     assert_eq!(fixture.bgp.report()[0].advertisements, ["labeled"]);
 
-    assert!(fixture.bgp.outdated_claims(&fixture.index).is_empty());
+    assert!(fixture.bgp.conditions(&fixture.index).is_empty());
     fixture
         .ports
         .members
         .send_modify(|members| members.is_reporter = true);
     assert_eq!(
-        fixture.bgp.outdated_claims(&fixture.index),
-        BTreeSet::from([ip(ROUTED)])
+        fixture.bgp.conditions(&fixture.index),
+        BTreeMap::from([(ip(ROUTED), None)])
     );
 
     let diagnosis = Condition::new(false, "NoInterface", String::new());

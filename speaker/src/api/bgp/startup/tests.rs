@@ -6,7 +6,6 @@ use ferrolb_crds::node_state::NodeReport;
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::testing::{Answer, Script};
 use serde_json::json;
-use tokio::time::sleep;
 
 use super::*;
 use crate::bgp::{Credentials, Status, Target};
@@ -39,7 +38,7 @@ fn stored(sessions: &[(&str, &str)]) -> Answer {
 impl Fixture {
     fn start(own: Answer, other: Answer) -> Self {
         let fixture = Self {
-            script: Script::new().then(OWN, own).whenever(OTHER, other),
+            script: Script::new().whenever(OWN, own).whenever(OTHER, other),
             readiness: Readiness::new(),
             snapshot: watch::Sender::default(),
             statuses: watch::Sender::default(),
@@ -86,6 +85,8 @@ async fn waits_only_for_a_session_that_this_node_had_and_that_others_could_lose(
         (stored(&[UP]), stored(&[UP]), false),
         (stored(&[UP]), stored(&[second]), false),
         (stored(&[UP]), Answer::Broken, false),
+        (Answer::Broken, stored(&[UP]), false),
+        (Answer::Broken, stored(&[DOWN]), true),
         (stored(&[UP]), stored(&[DOWN, second]), true),
         (stored(&[UP]), stored(&[]), true),
         (stored(&[DOWN]), stored(&[UP]), true),
@@ -97,6 +98,14 @@ async fn waits_only_for_a_session_that_this_node_had_and_that_others_could_lose(
         let fixture = Fixture::start(own, other);
         assert_eq!(fixture.is_ready_after(6).await, is_ready, "case {number}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeats_a_failed_read_of_the_previous_sessions() {
+    let fixture = Fixture::start(stored(&[DOWN]), stored(&[UP]));
+    let _shared = fixture.script.clone().then(OWN, Answer::Broken);
+    assert!(fixture.is_ready_after(6).await);
+    fixture.script.played().await.expect("the first read failed");
 }
 
 #[tokio::test(start_paused = true)]

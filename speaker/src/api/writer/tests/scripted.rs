@@ -136,7 +136,7 @@ async fn clears_a_conflict_without_a_desired_status() {
     let mut writer = Writer::new(script.client(), WriteMetrics::default());
     let observed = Observed::of(&serde_json::from_value(stale).expect("a claim"));
     writer.observe(vec![(vip(), Some(observed.into()))]);
-    writer.clear_conditions([vip()].into());
+    writer.set_conditions([(vip(), None)].into());
     writer.advance().await;
     writer.start_patches();
     assert!(writer.is_idle());

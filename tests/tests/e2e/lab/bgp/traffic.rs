@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use ferrolb_crds::BGPPeer;
+use ferrolb_crds::annotation::SERVICE_ANNOUNCED;
+use ferrolb_crds::{BGPAdvertisement, BGPPeer};
 use ferrolb_tests::bgp::{
     self, Failover, NAME, NEXT_HOPS, Round, Router, Scenario, Software, Speakers, Stage,
 };
@@ -12,6 +13,8 @@ use ferrolb_tests::lab::network::LanHost;
 use ferrolb_tests::lab::{Lab, clock, eventually};
 use ferrolb_tests::survival::{Event, Load, Loss, outcomes};
 use ferrolb_tests::timeouts::{FAILOVER, SETTLING};
+use k8s_openapi::api::core::v1::Service;
+use kube::Api;
 use serde_json::json;
 
 use super::wait_error;
@@ -56,7 +59,33 @@ async fn survive(software: Software) -> Result<()> {
     scenario
         .lose_api_server(Duration::from_secs(sized(1, 12)))
         .await?;
-    check(&scenario.finish().await?)
+    check(&scenario.finish().await?)?;
+    report_a_service_without_a_route(&stage).await
+}
+
+/// The sessions are up, but the advertisement does not select the node of the Service's only pod.
+async fn report_a_service_without_a_route(stage: &Stage) -> Result<()> {
+    let others = json!({"key": "kubernetes.io/hostname", "operator": "NotIn", "values": ["n1"]});
+    let without_n1 = json!({"nodeSelectors": [{"matchExpressions": [others]}]});
+    for (spec, expected) in [(without_n1, Some("NoLocalEndpoint")), (json!({}), None)] {
+        stage.lab().put::<BGPAdvertisement>(NAME, spec).await?;
+        let services: Api<Service> = Api::default_namespaced(stage.lab().client());
+        eventually(
+            SETTLING,
+            &format!("the Service reports {expected:?}"),
+            async || {
+                let status = services.get("solo").await?.status;
+                let conditions = status.and_then(|status| status.conditions).unwrap_or_default();
+                let found = conditions
+                    .iter()
+                    .find(|it| it.type_ == SERVICE_ANNOUNCED && it.status == "False");
+                ensure!(found.map(|it| it.reason.as_str()) == expected, "{conditions:?}");
+                Ok(())
+            },
+        )
+        .await?;
+    }
+    Ok(())
 }
 
 async fn check_steady_state(stage: &Stage, router: &Router) -> Result<()> {
