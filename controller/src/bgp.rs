@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::speakers;
+use crate::SPEAKER_LABELS;
 
 /// The advice to give when the CRDs are missing.
 const NOT_INSTALLED: &str =
@@ -113,7 +113,7 @@ impl BgpWatches {
 
         let kind = ApiResource::erase::<Pod>(&());
         let api = Api::namespaced_with(self.client.clone(), &self.namespace, &kind);
-        let watch = self.watch(api).labels(speakers::LABELS);
+        let watch = self.watch(api).labels(SPEAKER_LABELS);
         tasks.spawn(follow_dynamic(
             watch,
             kind,

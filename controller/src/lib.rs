@@ -31,3 +31,6 @@ pub mod speakers;
 mod testing;
 
 pub use self::deprecated::*;
+
+/// Selects the chart's speaker DaemonSet and its pods.
+const SPEAKER_LABELS: &str = "app.kubernetes.io/name=ferrolb,app.kubernetes.io/component=speaker";

@@ -19,12 +19,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
+use crate::SPEAKER_LABELS;
 use crate::events::{EventQueue, Report};
 use crate::executor::CALL_TIMEOUT;
 use crate::reconciler::Observer;
-
-/// Selects the chart's speaker DaemonSet and its pods.
-pub(crate) const LABELS: &str = "app.kubernetes.io/name=ferrolb,app.kubernetes.io/component=speaker";
 
 /// The topic in `/readyz`, and the reason of the Event.
 const TOPIC: &str = "speakers";
@@ -86,7 +84,7 @@ impl Speakers {
         let daemon_sets = Api::namespaced_with(self.client.clone(), &self.namespace, &kind);
         // Must not block readiness: a controller outside a cluster has no such DaemonSet.
         let guard = Readiness::new().guard("list of DaemonSets");
-        let watch = Watch::new(daemon_sets, guard, &self.metrics).labels(LABELS);
+        let watch = Watch::new(daemon_sets, guard, &self.metrics).labels(SPEAKER_LABELS);
         let mut leadership = self.leadership.clone();
         let monitoring = async {
             let mut monitor = Monitor::default();
@@ -186,7 +184,7 @@ impl Monitor {
 pub(crate) async fn any_ready(client: Client, namespace: &str) -> bool {
     let kind = ApiResource::erase::<DaemonSet>(&());
     let daemon_sets: Api<Parsed<DynamicObject>> = Api::namespaced_with(client, namespace, &kind);
-    let params = ListParams::default().labels(LABELS);
+    let params = ListParams::default().labels(SPEAKER_LABELS);
     match timeout(CALL_TIMEOUT, daemon_sets.list(&params)).await {
         Ok(Ok(list)) => list
             .items

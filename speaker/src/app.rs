@@ -34,7 +34,7 @@ use crate::key_file::KeyFile;
 use crate::socket::SocketPool;
 use crate::source::{Role, Source};
 use crate::timer::Timer;
-use crate::{control_plane, netlink, privileges, protocol};
+use crate::{netlink, privileges, protocol};
 use wiring::{ApiTask, Components, Parts, connect};
 
 /// How long to wait for the API thread at shutdown: its flush timeout plus a margin.
@@ -183,11 +183,11 @@ fn start<S: Source>(
         .local_address()
         .context("reading the gossip socket's address")?;
     let gossip = gossip.listen().context("registering the gossip socket")?;
-    let (ether_type, handover_delay) = match S::ROLE {
-        Role::Services => (ETHER_TYPE_GOSSIP, Duration::ZERO),
-        Role::ControlPlane => (ETHER_TYPE_CONTROL_PLANE, control_plane::DRAIN),
+    let ether_type = match S::ROLE {
+        Role::Services => ETHER_TYPE_GOSSIP,
+        Role::ControlPlane => ETHER_TYPE_CONTROL_PLANE,
     };
-    let handover_delay = watch::Sender::new(handover_delay);
+    let handover_delay = watch::Sender::new(S::ROLE.handover_delay());
     let frames = Frames::listen_as(ether_type, &sockets).context("binding the Ethernet gossip socket")?;
     let (new_keys, keys) = watch::channel(keys);
     let new_health = watch::Sender::new(false);

@@ -46,7 +46,6 @@ use tokio::time::sleep;
 
 pub use self::args::Args;
 use self::cluster::{Claim, Cluster};
-pub(crate) use self::health::DRAIN;
 use self::health::Health;
 use self::readyz::{Checker, Outcome};
 use self::status::{Faults, Status};

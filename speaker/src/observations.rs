@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::membership::Departure;
+use ferrolb_core::net::interface::IfIndex;
 
-use crate::announcer::Unserved;
 use crate::netlink::Interfaces;
 
 /// Any host on the LAN can cause entries with an address as their key.
@@ -37,7 +37,7 @@ pub(crate) struct Sample {
     /// Members that are heard only in Ethernet frames.
     pub(crate) without_udp: BTreeSet<NodeName>,
     pub(crate) interfaces: Arc<Interfaces>,
-    pub(crate) unserved: Unserved,
+    pub(crate) unserved: BTreeSet<IfIndex>,
     pub(crate) is_proxy_unhealthy: bool,
 }
 

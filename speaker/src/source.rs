@@ -55,6 +55,14 @@ pub(crate) enum Role {
 }
 
 impl Role {
+    /// How long an owner keeps a VIP before a planned move, for the requests in flight.
+    pub(crate) const fn handover_delay(self) -> Duration {
+        match self {
+            Self::Services => Duration::ZERO,
+            Self::ControlPlane => Duration::from_millis(300),
+        }
+    }
+
     /// The intervals of the group's election.
     pub(crate) fn timing(self) -> Timing {
         match self {

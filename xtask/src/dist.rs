@@ -12,6 +12,7 @@ use self::plugin::Executables;
 use crate::arch::Arch;
 use crate::binaries::{self, PLUGIN, SHIPPED};
 use crate::chart::{self, Values};
+use crate::digest::digest;
 use crate::image::{self, REPOSITORY, TAG};
 use crate::process;
 use crate::registry::Registry;
@@ -166,7 +167,7 @@ fn write_plugin_archives(workspace: &Workspace, args: &Args, plugins: &Executabl
     for (&platform, executable) in plugins {
         let archive = plugin::archive(platform, executable, &license)?;
         write(platform.archive(), &archive)?;
-        digests.insert(platform, image::digest(&archive));
+        digests.insert(platform, digest(&archive));
     }
     let download_url = args
         .download_url
@@ -178,12 +179,7 @@ fn write_plugin_archives(workspace: &Workspace, args: &Args, plugins: &Executabl
 }
 
 fn write_checksums(directory: &Path, files: &[String]) -> Result<()> {
-    let line = |file: &String| {
-        Ok(format!(
-            "{}  {file}\n",
-            image::digest(&fs::read(directory.join(file))?)
-        ))
-    };
+    let line = |file: &String| Ok(format!("{}  {file}\n", digest(&fs::read(directory.join(file))?)));
     Ok(fs::write(
         directory.join("SHA256SUMS"),
         files.iter().map(line).collect::<Result<String>>()?,

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, bail};
 use serde_json::json;
 
 use self::oci::Image;
-pub(crate) use self::oci::digest;
 use crate::arch::Arch;
+use crate::digest::digest;
 use crate::workspace::Workspace;
 use crate::{binaries, process};
 

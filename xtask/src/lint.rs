@@ -6,6 +6,7 @@ use crate::workspace::Workspace;
 use crate::{crds, fuzz, process, tools};
 
 mod chart;
+mod cycles;
 mod deny;
 mod eslint;
 mod graph;
@@ -20,10 +21,11 @@ pub(crate) struct Args {
 
 type Check = fn(&Workspace) -> Result<()>;
 
-const CHECKS: [(&str, Check); 12] = [
+const CHECKS: [(&str, Check); 13] = [
     ("format", format),
     ("every source file is compiled", modules::check),
     ("dependency layering", graph::check),
+    ("import cycles", cycles::check),
     ("chart and workspace agree", chart::check),
     ("unused dependencies", unused_dependencies),
     ("licenses, bans and sources", deny::check),

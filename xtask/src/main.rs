@@ -20,6 +20,7 @@ mod compat;
 mod conda;
 mod crds;
 mod demo;
+mod digest;
 mod dist;
 mod fuzz;
 mod image;

@@ -9,8 +9,9 @@ use std::{env, fs};
 use anyhow::{Context, Result, ensure};
 
 use crate::arch::Arch;
+use crate::digest::digest;
 use crate::workspace::Workspace;
-use crate::{conda, image, process};
+use crate::{conda, process};
 
 const ZIG: &str = "zig=0.15.2";
 
@@ -51,7 +52,7 @@ impl Toolchain {
                 .with_context(|| format!("install Rust's standard library for {target}"))?;
         }
         // Cargo links again only if the path changes.
-        let name = format!("memmove-{arch}-{:.12}.o", image::digest(MEMMOVE.as_bytes()));
+        let name = format!("memmove-{arch}-{:.12}.o", digest(MEMMOVE.as_bytes()));
         let memmove = workspace.cache().join(name);
         let toolchain = Self { arch, zig, memmove };
         toolchain.compile_memmove(workspace)?;

@@ -1,10 +1,11 @@
 //! `migrate`: converts another load balancer's configuration to FerroLB's, and predicts each Service's address.
 //!
-//! [`source`] collects objects and Helm values, the [`Product`] reads them into a [`config::Config`], [`convert`]
+//! [`collect`] gathers objects and Helm values, the [`Product`] reads them into a [`config::Config`], [`convert`]
 //! writes that as AddressPools and BGP objects, and the controller's allocator runs on the pools.
 
 mod bgp;
 mod cilium;
+mod collect;
 mod config;
 mod convert;
 mod cut_over;
@@ -68,7 +69,7 @@ pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
     let namespace = args.connection.namespace.as_deref();
     let migration = if input.filename.is_empty() {
         let client = Client::connect(&args.connection).await?;
-        let mut source = Source::of_cluster(product, &client, namespace).await?;
+        let mut source = collect::of_cluster(product, &client, namespace).await?;
         let mut migration = Migration::of(product, &mut source)?;
         if let Migrate::Metallb(flags) = command
             && flags.cut_over
@@ -97,7 +98,7 @@ pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
 
 impl Migration {
     fn of_files(product: &Product, paths: &[PathBuf], namespace: Option<&str>) -> Result<Self> {
-        let source = manifests::read(paths).and_then(|files| Source::of_files(product, files, namespace));
+        let source = manifests::read(paths).and_then(|files| collect::of_files(product, files, namespace));
         with_placeholder_fixes(source.and_then(|mut source| Self::of(product, &mut source)))
     }
 

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use ferrolb_core::time::Time;
 
+use crate::source::Role;
+
 /// How long requests in flight have before a planned move.
-pub(crate) const DRAIN: Duration = Duration::from_millis(300);
+const DRAIN: Duration = Role::ControlPlane.handover_delay();
 
 /// How long new connections are held back after that. It covers an offer that times out.
 const HANDOVER: Duration = Duration::from_millis(300);

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use crate::arch::Arch;
+use crate::digest::digest;
 
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -35,14 +35,6 @@ pub(crate) fn write(reference: &str, images: &[Image], path: &Path) -> Result<Ve
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(bytes)
-}
-
-/// The SHA-256 digest in hexadecimal.
-pub(crate) fn digest(bytes: &[u8]) -> String {
-    Sha256::digest(bytes)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
 }
 
 fn build(reference: &str, images: &[Image]) -> Result<Vec<u8>> {

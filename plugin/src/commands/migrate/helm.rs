@@ -13,17 +13,9 @@ use serde_json::Value;
 use self::inputs::{Inputs, data};
 use self::releases::{Layer, Release};
 use super::product::Product;
+use super::source::Values;
 use crate::finding::Finding;
 use crate::manifests::Manifest;
-
-/// The values of one release of a chart.
-#[derive(Debug)]
-pub(super) struct Values {
-    pub(super) origin: Manifest,
-    /// `None` if the input does not name one of the product's charts.
-    pub(super) chart: Option<&'static str>,
-    pub(super) tree: Value,
-}
 
 /// Merges the layers of releases.
 struct Merger<'a> {

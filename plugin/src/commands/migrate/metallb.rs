@@ -16,8 +16,7 @@ use self::formats::{ConfigFile, LegacyPool, PoolSpec, Protocol, ServiceAllocatio
 use self::pool_index::{Announced, PoolIndex};
 use super::config::{Allocation, Config, Definitions, Pool};
 use super::fields;
-use super::product::{Product, Resource, Scope};
-use super::skipped::is_near;
+use super::product::{Product, Resource, Scope, is_near};
 use super::source::Source;
 use crate::finding::Finding;
 use crate::manifests::{Manifest, items, text};

@@ -5,11 +5,8 @@ use serde_json::Value;
 
 use super::config::Config;
 use super::source::Source;
-use super::{cilium, kube_vip, metallb};
 use crate::manifests::Manifest;
 use crate::snapshot::workload::Workload;
-
-pub(super) const ALL: [&Product; 3] = [&metallb::PRODUCT, &kube_vip::PRODUCT, &cilium::PRODUCT];
 
 pub(super) struct Product {
     /// Its name in messages.
@@ -54,4 +51,17 @@ pub(super) enum Scope {
     System,
     /// All namespaces, if the user may list them.
     Optional,
+}
+
+/// Whether the words differ only in case and in two adjacent letters.
+pub(super) fn is_near(word: &str, other: &str) -> bool {
+    let is_same = |(a, b): &(u8, u8)| a.eq_ignore_ascii_case(b);
+    let prefix = word.bytes().zip(other.bytes()).take_while(is_same).count();
+    let suffix = word
+        .bytes()
+        .rev()
+        .zip(other.bytes().rev())
+        .take_while(is_same)
+        .count();
+    word.len().abs_diff(other.len()) < 2 && prefix + suffix + 2 >= word.len().max(other.len())
 }

@@ -2,15 +2,16 @@
 
 use serde_json::Value;
 
-use super::product::{self, Product};
+use super::product::{Product, is_near};
+use super::{cilium, kube_vip, metallb};
 use crate::finding::Finding;
 use crate::manifests::placeholder::Placeholder;
 use crate::manifests::{Manifest, text};
 
+const ALL: [&Product; 3] = [&metallb::PRODUCT, &kube_vip::PRODUCT, &cilium::PRODUCT];
+
 pub(super) fn check(product: &Product, objects: &[Manifest]) -> Vec<Finding> {
-    let others = product::ALL
-        .into_iter()
-        .filter(|other| other.name != product.name);
+    let others = ALL.into_iter().filter(|other| other.name != product.name);
     let mut findings: Vec<_> = others.filter_map(|other| other_product(other, objects)).collect();
     for object in objects {
         findings.extend(
@@ -45,19 +46,6 @@ fn wrong_type(product: &Product, object: &Manifest) -> Option<Finding> {
             product.group
         ))
     })
-}
-
-/// Whether the words differ only in case and in two adjacent letters.
-pub(super) fn is_near(word: &str, other: &str) -> bool {
-    let is_same = |(a, b): &(u8, u8)| a.eq_ignore_ascii_case(b);
-    let prefix = word.bytes().zip(other.bytes()).take_while(is_same).count();
-    let suffix = word
-        .bytes()
-        .rev()
-        .zip(other.bytes().rev())
-        .take_while(is_same)
-        .count();
-    word.len().abs_diff(other.len()) < 2 && prefix + suffix + 2 >= word.len().max(other.len())
 }
 
 /// SOPS can hide an object's kind, or a ConfigMap's text. Secrets have no pools.

@@ -29,7 +29,7 @@ fn convert_all(product: &Product, files: &[(&str, &str)]) -> Result<Migration> {
         }
         Migration::of(
             product,
-            &mut Source::of_files(product, (objects, findings), None)?,
+            &mut collect::of_files(product, (objects, findings), None)?,
         )
     };
     with_placeholder_fixes(run())

@@ -8,8 +8,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use serde_json::{Value, json};
 
 use crate::commands::migrate::config::no_bgp;
-use crate::commands::migrate::helm::Values;
-use crate::commands::migrate::source::Source;
+use crate::commands::migrate::source::{Source, Values};
 use crate::commands::migrate::{fields, settings};
 use crate::finding::Finding;
 use crate::manifests::{Manifest, items, text};

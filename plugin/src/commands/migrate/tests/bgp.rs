@@ -249,7 +249,7 @@ fn a_router_outside_the_nodes_subnets_gets_multihop() {
     for (address, expected) in [("192.0.2.1", Value::Null), ("10.0.0.1", json!(true))] {
         let file = minimal("", &ROUTER.replace("192.0.2.1", address));
         let mut source =
-            Source::of_files(&METALLB, manifests::parse("f", file.as_bytes()).unwrap(), None).unwrap();
+            collect::of_files(&METALLB, manifests::parse("f", file.as_bytes()).unwrap(), None).unwrap();
         source.snapshot.states = snapshot::fixture::reporting(&[snapshot::fixture::state("n1", &[])]).states;
         let migration = Migration::of(&METALLB, &mut source).unwrap();
         assert_eq!(specs(&migration)["r"]["multihop"], expected);
@@ -264,7 +264,7 @@ fn a_router_outside_the_nodes_subnets_gets_multihop() {
 fn across_subnets(peer: &str) -> Migration {
     let file = minimal("", peer) + &resource("BFDProfile", "b", "");
     let mut source =
-        Source::of_files(&METALLB, manifests::parse("f", file.as_bytes()).unwrap(), None).unwrap();
+        collect::of_files(&METALLB, manifests::parse("f", file.as_bytes()).unwrap(), None).unwrap();
     let mut remote = snapshot::fixture::state("n2", &[]);
     remote["network"]["interfaces"][0]["subnets"] = json!(["10.0.0.0/24"]);
     let cluster = snapshot::fixture::reporting(&[snapshot::fixture::state("n1", &[]), remote]);

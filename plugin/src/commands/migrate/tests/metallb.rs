@@ -204,7 +204,7 @@ fn predicts_each_services_address() {
 
 #[test]
 fn refuses_claims_from_an_earlier_trial() {
-    let mut source = Source::of_files(
+    let mut source = collect::of_files(
         &METALLB,
         manifests::parse("f", RESOURCES.as_bytes()).unwrap(),
         None,
@@ -515,7 +515,7 @@ fn config_maps_of_several_namespaces_are_not_merged() {
 #[test]
 fn ignores_a_namespace_flag_that_selects_no_pool() {
     let files = manifests::parse("f", RESOURCES.as_bytes()).unwrap();
-    let mut source = Source::of_files(&METALLB, files, Some("ferrolb-system")).unwrap();
+    let mut source = collect::of_files(&METALLB, files, Some("ferrolb-system")).unwrap();
     let migration = Migration::of(&METALLB, &mut source).unwrap();
     assert_eq!(migration.pools, migrate(RESOURCES).unwrap().pools);
     assert_reports(&migration, &["-n is ignored"]);

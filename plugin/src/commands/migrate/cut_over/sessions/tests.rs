@@ -3,8 +3,8 @@
 use serde_json::{Value, from_value, json};
 
 use super::*;
+use crate::commands::migrate::collect;
 use crate::commands::migrate::metallb::PRODUCT;
-use crate::commands::migrate::source::Source;
 use crate::finding::reasons;
 use crate::manifests;
 use crate::output::plain;
@@ -18,7 +18,7 @@ const WAIT: Wait = Wait {
 fn migration() -> Migration {
     let files = manifests::parse("f", SAMPLE.as_bytes()).unwrap();
     let mut migration =
-        Migration::of(&PRODUCT, &mut Source::of_files(&PRODUCT, files, None).unwrap()).unwrap();
+        Migration::of(&PRODUCT, &mut collect::of_files(&PRODUCT, files, None).unwrap()).unwrap();
     migration.findings.clear();
     migration
 }
