@@ -302,7 +302,7 @@ async fn measure(lab: &Lab, victim: &str, log: &FlowLog, outcome: &Outcome) -> R
         },
         reset: Share {
             count: outcome.resets.len(),
-            total: outcome.resets.len() + outcome.hung.len(),
+            total: outcome.resets.len() + outcome.hung.len() + outcome.hung_on_reused_port,
         },
         last_reset: outcome.resets.iter().max().copied().unwrap_or_default(),
     })
@@ -322,7 +322,7 @@ fn print_outcome(vip: &Vip, owner: &str, outcome: &Outcome) {
     println!(
         "    {} of {} connections to the lost pod were reset within {} ms",
         resets.len(),
-        resets.len() + outcome.hung.len(),
+        resets.len() + outcome.hung.len() + outcome.hung_on_reused_port,
         resets.iter().max().map_or(0, Duration::as_millis)
     );
     println!(

@@ -66,6 +66,8 @@ pub struct Outcome {
     pub resets: Vec<Duration>,
     /// Describes those that timed out instead.
     pub hung: Vec<String>,
+    /// Those that timed out, and whose client port an earlier held connection had. Another node may still track that one.
+    pub hung_on_reused_port: usize,
 }
 
 /// Returns an outcome for every event and flow, in that order.
@@ -87,7 +89,7 @@ pub fn outcomes(events: &[Event], logs: &[FlowLog]) -> Vec<Outcome> {
             let range = position(event)..next.map_or(log.attempts.len(), position);
             outcome.count_attempts(log.attempts.get(range).unwrap_or_default());
             for connection in &log.connections {
-                outcome.count_connection(connection, next.map(|next| next.at));
+                outcome.count_connection(log, connection, next.map(|next| next.at));
             }
             all.push(outcome);
         }
@@ -109,6 +111,7 @@ impl Outcome {
             broken: Vec::new(),
             resets: Vec::new(),
             hung: Vec::new(),
+            hung_on_reused_port: 0,
         }
     }
 
@@ -131,7 +134,7 @@ impl Outcome {
     }
 
     /// A connection that was opened and broke during the event counts too.
-    fn count_connection(&mut self, connection: &Connection, until: Option<Instant>) {
+    fn count_connection(&mut self, log: &FlowLog, connection: &Connection, until: Option<Instant>) {
         let Connection {
             pod, port, opened, ..
         } = connection;
@@ -143,8 +146,14 @@ impl Outcome {
         let is_lost = matches!(&self.event.failure, Some(failure) if failure.node == pod.node);
         let describe =
             |ended: Instant, error| format!("port {port} to {}: {error} after {:.0?}", pod.name, ended - at);
+        let is_reused = || {
+            log.connections
+                .iter()
+                .any(|it| it.port == *port && it.opened < *opened)
+        };
         match connection.ended.filter(|(ended, _)| !is_over(*ended)) {
             Some((ended, Some(ErrorKind::ConnectionReset))) if is_lost => self.resets.push(ended - at),
+            Some((_, Some(ErrorKind::TimedOut))) if is_lost && is_reused() => self.hung_on_reused_port += 1,
             Some((ended, Some(error))) if is_lost => self.hung.push(describe(ended, error)),
             Some((ended, Some(error))) => self.broken.push(describe(ended, error)),
             _ => self.kept += usize::from(!is_lost && *opened < at && connection.confirmed >= at),
@@ -219,17 +228,18 @@ mod tests {
                 outcome: Some(node.map(pod)),
             });
         }
-        for (node, ended) in [
-            ("n1", Some((500, reset))),
-            ("n1", Some((1300, reset))),
-            ("n1", Some((9000, timed_out))),
-            ("n2", Some((1400, reset))),
-            ("n2", None),
+        for (node, port, opened, ended) in [
+            ("n1", 1, 0, Some((500, reset))),
+            ("n1", 1, 600, Some((9000, timed_out))),
+            ("n1", 2, 0, Some((1300, reset))),
+            ("n1", 3, 0, Some((9000, timed_out))),
+            ("n2", 4, 0, Some((1400, reset))),
+            ("n2", 5, 0, None),
         ] {
             log.connections.push(Connection {
                 pod: pod(node),
-                port: 1,
-                opened: at(0),
+                port,
+                opened: at(opened),
                 confirmed: at(ended.map_or(2000, |_| 400)),
                 ended: ended.map(|(millis, error)| (at(millis), Some(error))),
             });
@@ -255,7 +265,7 @@ mod tests {
         assert_eq!(failed.outage, Duration::from_millis(200));
         assert_eq!(failed.resets, [Duration::from_millis(300)]);
         assert_eq!((failed.kept, failed.broken.len(), failed.hung.len()), (1, 1, 1));
-        assert_eq!(failed.damage().len(), 2);
+        assert_eq!((failed.damage().len(), failed.hung_on_reused_port), (2, 1));
     }
 
     #[test]

@@ -80,6 +80,12 @@ impl Events {
                 kept + broken
             );
         }
+        let hung: usize = self
+            .rows
+            .values()
+            .map(|row| row.sum(|it| it.hung_on_reused_port))
+            .sum();
+        println!("\nConnections to a dead node that timed out because their client port was reused: {hung}");
         Ok(())
     }
 

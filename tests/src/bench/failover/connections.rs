@@ -214,7 +214,10 @@ fn print(outcomes: &[Outcome], by_policy: bool, setting: &Setting) -> Result<Vec
             "{name:<42} {p50:>7} {p99:>7} {max:>7} {:>17} {:>15} {:>13} {:>9}",
             format!("{failed} of {}", sum(|o| o.attempts)),
             format!("{kept} of {}", kept + sum(|o| o.broken.len())),
-            format!("{reset} of {}", reset + sum(|o| o.hung.len())),
+            format!(
+                "{reset} of {}",
+                reset + sum(|o| o.hung.len() + o.hung_on_reused_port)
+            ),
             slowest.map_or(0, Duration::as_millis),
         );
         if is_planned && failed > 0 {

@@ -207,6 +207,6 @@ fn report(outcomes: &[Outcome]) {
     println!(
         "{} lost connections were reset and {} were not",
         sum(|outcome| outcome.resets.len()),
-        sum(|outcome| outcome.hung.len()),
+        sum(|outcome| outcome.hung.len() + outcome.hung_on_reused_port),
     );
 }
