@@ -3,7 +3,7 @@
 //! A [`Source`] supplies the VIPs and nodes, and is told the results of the election. [`crate::api`] implements it with
 //! the API server, and [`crate::control_plane`] with flags. No other part of the speaker needs API credentials.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,6 +122,8 @@ pub(crate) struct Members {
     pub(crate) speakers: Speakers,
     /// The interfaces of all live peers, including those that are starting.
     pub(crate) interfaces: BTreeMap<NodeName, Vec<Interface>>,
+    /// The live peers that own any VIP.
+    pub(crate) owners: BTreeSet<NodeName>,
     /// This speaker writes the diagnoses of unowned VIPs.
     pub(crate) is_reporter: bool,
 }
@@ -131,7 +133,14 @@ impl Members {
     pub(crate) fn follow(&mut self, ownership: &Ownership) -> bool {
         let is_known = |(node, is_healthy): (&NodeName, bool)| self.speakers.get(node) == Some(&is_healthy);
         let interfaces = self.interfaces.iter().map(|(node, own)| (node, own.as_slice()));
+        let owners = || {
+            ownership
+                .peer_interfaces()
+                .map(|(node, _)| node)
+                .filter(|node| ownership.is_owner(node))
+        };
         let is_current = self.is_reporter == ownership.is_reporter()
+            && owners().eq(&self.owners)
             && ownership.peer_interfaces().eq(interfaces)
             && ownership.speakers().count() == self.speakers.len()
             && ownership.speakers().all(is_known);
@@ -144,6 +153,7 @@ impl Members {
             self.interfaces = interfaces
                 .map(|(node, own)| (node.clone(), own.to_vec()))
                 .collect();
+            self.owners = owners().cloned().collect();
             self.is_reporter = ownership.is_reporter();
         }
         !is_current

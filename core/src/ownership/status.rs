@@ -171,7 +171,7 @@ impl Ownership {
     }
 
     /// Whether a peer publishes a record for any VIP.
-    pub(crate) fn is_owner(&self, peer: &NodeName) -> bool {
+    pub fn is_owner(&self, peer: &NodeName) -> bool {
         self.peers.get(peer).is_some_and(Peer::is_owner)
     }
 

@@ -61,13 +61,17 @@ enum State {
 pub(super) struct Health {
     state: State,
     is_owner: bool,
+    /// Since the last successful check. An owner stops answering for a moment when a partition heals.
+    was_owner: bool,
     is_stopping: bool,
 }
 
 impl Health {
     pub(super) fn record(&mut self, now: Time, check: Check) {
         match (check, self.state) {
-            (Check::Ready, _) => self.state = State::Healthy { ready_at: now },
+            (Check::Ready, _) => {
+                (self.state, self.was_owner) = (State::Healthy { ready_at: now }, self.is_owner);
+            }
             (Check::Gone, State::Healthy { .. }) => self.advance(now),
             _ => {}
         }
@@ -85,6 +89,7 @@ impl Health {
     /// Call it at [`Self::poll_timeout`] and when ownership changes.
     pub(super) fn update(&mut self, now: Time, is_owner: bool) {
         self.is_owner = is_owner;
+        self.was_owner |= is_owner;
         if self.poll_timeout().is_some_and(|at| at <= now) {
             self.advance(now);
         }
@@ -92,7 +97,7 @@ impl Health {
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         match self.state {
-            State::Healthy { ready_at } if self.is_owner => Some(ready_at + OWNER_TOLERANCE),
+            State::Healthy { ready_at } if self.was_owner => Some(ready_at + OWNER_TOLERANCE),
             State::Healthy { ready_at } => Some(ready_at + STANDBY_TOLERANCE),
             State::Draining { until } | State::HandingOver { until } => Some(until),
             State::Unhealthy => None,
@@ -163,6 +168,18 @@ mod tests {
                 (850, Failing, false)
             ]
         );
+    }
+
+    #[test]
+    fn owner_keeps_its_tolerance_while_it_does_not_answer() {
+        let mut health = Health::default();
+        health.record(Time::ZERO, Check::Ready);
+        health.update(Time::from_millis(200), true);
+        health.update(Time::from_millis(1_500), false);
+        assert!(health.is_healthy());
+        health.record(Time::from_millis(1_750), Check::Ready);
+        health.update(Time::from_millis(2_750), false);
+        assert!(!health.is_healthy());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::reason::MoveReason;
+use ferrolb_core::responder::plan::Announcement;
 use ferrolb_core::time::Time;
 
 /// How long the previous owner may be silent or unhealthy.
@@ -28,10 +29,23 @@ pub(super) enum Presence {
     Healthy,
 }
 
-/// The node that this one took a VIP from.
-#[derive(Clone, Debug)]
+/// The previous owner of one VIP.
+///
+/// A standby remembers it too, because the VIP can move again before that node is back: while it is away, etcd may have no
+/// leader, and the nodes recover in any order.
+#[derive(Debug, Default)]
 pub(super) struct Previous {
-    node: NodeName,
+    node: Option<Node>,
+    is_owner: bool,
+    /// The last epoch at which this node owned the VIP.
+    epoch: u64,
+    /// When a standby forgets the node.
+    standby_until: Time,
+}
+
+#[derive(Debug)]
+struct Node {
+    name: NodeName,
     presence: Presence,
     until: Time,
     /// It lost the VIP only because it was away.
@@ -40,8 +54,80 @@ pub(super) struct Previous {
 }
 
 impl Previous {
+    /// Records this node's announcement, if it answers for the VIP. One can be interrupted, as when a partition heals.
+    pub(super) fn set_announcement(
+        &mut self,
+        now: Time,
+        own: &NodeName,
+        announcement: Option<&Announcement>,
+    ) {
+        let was_owner = std::mem::replace(&mut self.is_owner, announcement.is_some());
+        if was_owner {
+            self.standby_until = now + GRACE + RECOVERY;
+        }
+        self.node.take_if(|_| self.standby_until <= now);
+        if let Some(announcement) = announcement
+            && std::mem::replace(&mut self.epoch, announcement.epoch) != announcement.epoch
+            && !was_owner
+        {
+            let from = announcement.from.as_ref().filter(|from| *from != own);
+            let earlier = self.node.take().filter(|it| it.is_owed && Some(&it.name) != from);
+            self.node = earlier.or_else(|| Node::new(now, from?.clone(), announcement.reason));
+        }
+    }
+
+    /// Records that a peer has disappeared while it owned a VIP.
+    pub(super) fn note_lost_owner(&mut self, now: Time, name: &NodeName) {
+        if !self.is_owner
+            && self
+                .node
+                .as_ref()
+                .is_none_or(|it| !it.is_owed || it.name == *name)
+        {
+            self.node = Node::new(now, name.clone(), MoveReason::NodeDown);
+            self.standby_until = now + GRACE + RECOVERY;
+        }
+    }
+
+    /// Returns the node once this owner should reset its connections. Call it when a presence changes, and at
+    /// [`Self::poll_timeout`].
+    pub(super) fn update(&mut self, now: Time, presence: impl Fn(&NodeName) -> Presence) -> Option<NodeName> {
+        let gone = self.node.take_if(|it| !it.update(now, presence(&it.name)))?;
+        self.is_owner.then_some(gone.name)
+    }
+
+    /// Cancels the return of the VIP, because its clients belong to this node.
+    pub(super) const fn keep_vip(&mut self) {
+        if let Some(node) = &mut self.node {
+            node.is_owed = false;
+        }
+    }
+
+    pub(super) const fn is_owner(&self) -> bool {
+        self.is_owner
+    }
+
+    /// The node to which this owner passes unknown connections, and whether it may not come back.
+    pub(super) fn relay(&self) -> Option<(&NodeName, bool)> {
+        let node = self.node.as_ref().filter(|_| self.is_owner)?;
+        Some((&node.name, node.presence != Presence::Healthy))
+    }
+
+    /// The node to which this owner should return the VIP now.
+    pub(super) fn claimant(&self) -> Option<&NodeName> {
+        let (name, is_in_doubt) = self.relay()?;
+        (self.node.as_ref()?.is_owed && !is_in_doubt).then_some(name)
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        let node = self.node.as_ref()?;
+        (node.presence != Presence::Healthy).then_some(node.until)
+    }
+}
+
+impl Node {
     /// `None` if the node gave the VIP up because it cannot serve, so that its clients should reconnect at once.
-    pub(super) fn new(now: Time, node: NodeName, reason: MoveReason) -> Option<Self> {
+    fn new(now: Time, name: NodeName, reason: MoveReason) -> Option<Self> {
         let (grace, is_owed) = match reason {
             MoveReason::NodeDown | MoveReason::Unowned => (GRACE, true),
             MoveReason::Leave => (RESTART, true),
@@ -49,7 +135,7 @@ impl Previous {
             _ => return None,
         };
         Some(Self {
-            node,
+            name,
             presence: Presence::Unready,
             until: now + grace,
             is_owed,
@@ -57,13 +143,8 @@ impl Previous {
         })
     }
 
-    pub(super) const fn node(&self) -> &NodeName {
-        &self.node
-    }
-
-    /// Returns false once its connections should be reset. Call it when the presence changes, and at
-    /// [`Self::poll_timeout`].
-    pub(super) fn update(&mut self, now: Time, presence: Presence) -> bool {
+    /// Returns whether it is still awaited.
+    fn update(&mut self, now: Time, presence: Presence) -> bool {
         match (std::mem::replace(&mut self.presence, presence), presence) {
             (Presence::Healthy, _) | (_, Presence::Healthy) => self.until = self.until.max(now + GRACE),
             // Only once, so that a program that keeps crashing does not prolong the wait.
@@ -74,30 +155,57 @@ impl Previous {
         }
         now < self.until
     }
-
-    /// Cancels the return of the VIP, because its clients belong to this node.
-    pub(super) const fn keep_vip(&mut self) {
-        self.is_owed = false;
-    }
-
-    pub(super) fn is_in_doubt(&self) -> bool {
-        self.presence != Presence::Healthy
-    }
-
-    /// The node that should get the VIP back now.
-    pub(super) fn claimant(&self) -> Option<&NodeName> {
-        (self.is_owed && !self.is_in_doubt()).then_some(&self.node)
-    }
-
-    pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.is_in_doubt().then_some(self.until)
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use ferrolb_core::net::interface::IfIndex;
+    use ferrolb_core::responder::plan::AnnounceTrigger;
+
     use super::Presence::{Absent, Healthy, Unready};
     use super::*;
+
+    fn at(second: u64) -> Time {
+        Time::from_millis(second * 1_000)
+    }
+
+    /// This node is n3. The announcement has this epoch, previous owner and reason.
+    fn answer(previous: &mut Previous, second: u64, announcement: Option<(u64, &str, MoveReason)>) {
+        let announcement = announcement.map(|(epoch, from, reason)| Announcement {
+            interfaces: [IfIndex(1)].into_iter().collect(),
+            notice: AnnounceTrigger::default(),
+            epoch,
+            reason,
+            from: Some(from.into()),
+        });
+        previous.set_announcement(at(second), &"n3".into(), announcement.as_ref());
+    }
+
+    fn claimant(previous: &mut Previous, second: u64) -> Option<&str> {
+        previous.update(at(second), |_| Healthy);
+        previous.claimant().map(NodeName::as_str)
+    }
+
+    #[test]
+    fn interrupted_announcement_keeps_the_previous_owner() {
+        let (mut previous, taken) = (Previous::default(), Some((2, "n1", MoveReason::NodeDown)));
+        answer(&mut previous, 20, taken);
+        answer(&mut previous, 21, None);
+        assert_eq!(claimant(&mut previous, 21), None);
+        answer(&mut previous, 22, taken);
+        assert_eq!(claimant(&mut previous, 22), Some("n1"));
+    }
+
+    #[test]
+    fn second_move_keeps_the_first_owner_unless_it_is_long_ago_or_gave_the_vip_up() {
+        for (second, from, expected) in [(2, "n2", Some("n1")), (2, "n1", None), (15, "n2", None)] {
+            let mut previous = Previous::default();
+            previous.note_lost_owner(Time::ZERO, &"n1".into());
+            assert_eq!(claimant(&mut previous, 1), None);
+            answer(&mut previous, second, Some((3, from, MoveReason::Ineligible)));
+            assert_eq!(claimant(&mut previous, second), expected, "{second} {from}");
+        }
+    }
 
     #[test]
     fn waits_for_a_node_that_may_come_back() {
@@ -121,13 +229,15 @@ mod tests {
             (Requested, &[(0, Healthy), (40, Absent)], (Some(45), false)),
             (Ineligible, &[(0, Healthy)], (Some(0), false)),
         ] {
-            let mut previous = Previous::new(Time::ZERO, "n1".into(), reason);
+            let mut previous = Previous::default();
+            answer(&mut previous, 0, Some((2, "n1", reason)));
             let reset_at = (0..60).find(|second| {
                 let (_, presence) = changes.iter().rfind(|(at, _)| at <= second).unwrap();
-                previous.take_if(|it| !it.update(Time::from_millis(second * 1_000), *presence));
-                previous.is_none()
+                answer(&mut previous, *second, Some((2, "n1", reason)));
+                previous.update(at(*second), |_| *presence);
+                previous.relay().is_none()
             });
-            let is_returned = previous.is_some_and(|it| it.claimant().is_some());
+            let is_returned = previous.claimant().is_some();
             assert_eq!((reset_at, is_returned), expected, "{reason:?} {changes:?}");
         }
     }

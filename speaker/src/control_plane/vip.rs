@@ -29,10 +29,9 @@ pub(super) struct Vip {
     table: Table,
     firewall: Firewall,
     link: Option<Link>,
-    /// The last epoch at which this node owned it, and whether it still does.
-    epoch: u64,
-    is_owner: bool,
-    previous: Option<Previous>,
+    previous: Previous,
+    /// The peers that owned any VIP when they were last heard.
+    owners: BTreeSet<NodeName>,
     /// The last known address of each peer on the link.
     peers: BTreeMap<NodeName, IpAddr>,
     /// The peers that had it on an interface when they were last heard. It stays there while their program is down.
@@ -61,9 +60,8 @@ impl Vip {
             table: Table::create(address, ports)?,
             firewall: Firewall::open(Family::of(address)).context("opening a netfilter socket")?,
             link: None,
-            epoch: 0,
-            is_owner: false,
-            previous: None,
+            previous: Previous::default(),
+            owners: BTreeSet::new(),
             peers: BTreeMap::new(),
             holders: BTreeSet::new(),
             unmapped: BTreeSet::new(),
@@ -78,11 +76,11 @@ impl Vip {
     }
 
     pub(super) const fn is_owner(&self) -> bool {
-        self.is_owner
+        self.previous.is_owner()
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.previous.as_ref()?.poll_timeout()
+        self.previous.poll_timeout()
     }
 
     pub(super) const fn set_conflicting_host(&mut self, host: Option<MacAddress>) {
@@ -112,15 +110,7 @@ impl Vip {
         node: &NodeName,
         announcement: Option<&Announcement>,
     ) {
-        let was_owner = std::mem::replace(&mut self.is_owner, announcement.is_some());
-        let Some(announcement) = announcement else {
-            self.previous = None;
-            return;
-        };
-        if std::mem::replace(&mut self.epoch, announcement.epoch) != announcement.epoch && !was_owner {
-            let from = announcement.from.clone().filter(|from| from != node);
-            self.previous = from.and_then(|from| Previous::new(now, from, announcement.reason));
-        }
+        self.previous.set_announcement(now, node, announcement);
     }
 
     /// Brings the rules up to date, and returns the faults that do not concern the link.
@@ -131,15 +121,15 @@ impl Vip {
         self.unmapped = own.map(|own| listeners::only_on(vip, own)).unwrap_or_default();
         self.unmapped
             .retain(|port| ports.of_api_server().all(|mapped| mapped != *port));
-        let relay = self.previous.as_ref().map(|previous| Relay {
-            to: self.peers.get(previous.node()).copied(),
-            is_in_doubt: previous.is_in_doubt(),
+        let relay = self.previous.relay().map(|(node, is_in_doubt)| Relay {
+            to: self.peers.get(node).copied(),
+            is_in_doubt,
         });
         let delivery = self.link.clone().map(|link| Delivery {
             vip,
             link,
             ports,
-            is_owner: self.is_owner,
+            is_owner: self.is_owner(),
             phase: context.phase,
             unmapped: self.unmapped.clone(),
             firewall: self.firewall.fingerprint(),
@@ -178,19 +168,21 @@ impl Vip {
             .chain(has_vip.then_some(context.node));
         // A failover does not probe for other hosts, and would cut the unmapped ports off.
         let would_cut_off = !has_vip && !self.unmapped.is_empty() && !self.holders.is_empty();
-        let claimant = self.previous.as_ref().and_then(Previous::claimant);
         Claim {
             node_address: self.node_address(),
             is_served: !self.is_refused && !would_cut_off,
             is_on_interface: has_vip,
             has_unmapped_ports: !self.unmapped.is_empty(),
-            move_to: holders.min().or(claimant).cloned(),
+            move_to: holders.min().or(self.previous.claimant()).cloned(),
         }
     }
 
     fn follow_peers(&mut self, context: Context<'_>) {
         let Members {
-            speakers, interfaces, ..
+            speakers,
+            interfaces,
+            owners,
+            ..
         } = context.members;
         for (node, interfaces) in interfaces {
             let address = self
@@ -202,24 +194,23 @@ impl Vip {
                 false => self.holders.remove(node),
             };
         }
-        if let Some(previous) = &mut self.previous
-            && self.link.as_ref().is_some_and(|link| link.has_vip)
-        {
-            previous.keep_vip();
+        for lost in self.owners.iter().filter(|node| !interfaces.contains_key(*node)) {
+            self.previous.note_lost_owner(context.now, lost);
+        }
+        self.owners.clone_from(owners);
+        if self.link.as_ref().is_some_and(|link| link.has_vip) {
+            self.previous.keep_vip();
         }
         let presence = |node: &NodeName| match speakers.get(node) {
             Some(true) => Presence::Healthy,
             _ if interfaces.contains_key(node) => Presence::Unready,
             _ => Presence::Absent,
         };
-        if let Some(gone) = self
-            .previous
-            .take_if(|it| !it.update(context.now, presence(it.node())))
-        {
+        if let Some(node) = self.previous.update(context.now, presence) {
             tracing::warn!(
                 event = "previous_owner_gone",
                 vip = %self.address,
-                node = %gone.node(),
+                %node,
                 "The previous owner has not recovered; resetting its connections"
             );
         }

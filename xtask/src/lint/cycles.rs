@@ -55,15 +55,21 @@ fn read(file: &Path, source: &Path, module: &[String], imports: &mut Imports) ->
     })
 }
 
+/// The file that contains an item.
+fn file_of<'a>(imports: &'a Imports, path: &[String]) -> Option<&'a Module> {
+    let mut prefixes = (0..=path.len()).rev().filter_map(|length| path.get(..length));
+    prefixes.find_map(|prefix| Some(imports.get_key_value(prefix)?.0))
+}
+
 fn in_cycles(imports: &Imports) -> Vec<String> {
-    let file_of = |path: &Module| {
-        let mut prefixes = (0..=path.len()).rev().filter_map(|length| path.get(..length));
-        prefixes.find_map(|prefix| Some(imports.get_key_value(prefix)?.0))
-    };
     let is_in_cycle = |start: &&Module| {
         let (mut reached, mut pending) = (BTreeSet::new(), vec![*start]);
         while let Some(from) = pending.pop() {
-            let files = imports.get(from).into_iter().flatten().filter_map(file_of);
+            let files = imports
+                .get(from)
+                .into_iter()
+                .flatten()
+                .filter_map(|path| file_of(imports, path));
             let others = files.filter(|to| !to.starts_with(from) && !from.starts_with(to));
             pending.extend(others.filter(|to| reached.insert(*to)));
         }

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use anyhow::{Context, Result};
 use ferrolb_crds::control_plane::NAME;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use super::{NODES, Services, Unit, VIP4, VIP6, VIPS, addresses};
 use crate::lab::app::AppPod;
@@ -200,18 +199,10 @@ impl HaNode {
         Ok(VIPS.into_iter().filter(is_listed).collect())
     }
 
-    /// The rules in the program's nftables tables that do more than match packets.
-    pub fn rules(&self) -> Result<Vec<Value>> {
-        let mut ruleset: Value =
-            serde_json::from_str(&self.netns.exec("nft", &["--json", "list", "ruleset"])?)?;
-        let objects = ruleset.get_mut("nftables").and_then(Value::as_array_mut);
-        let mut objects = std::mem::take(objects.context("nft printed no ruleset")?);
-        objects.retain(|object| {
-            let table = object.pointer("/rule/table").and_then(Value::as_str);
-            let statements = object.pointer("/rule/expr").and_then(Value::as_array);
-            table.is_some_and(|table| table.starts_with(NAME))
-                && statements.is_some_and(|all| all.iter().any(|it| it.get("match").is_none()))
-        });
-        Ok(objects)
+    /// The nftables rules that name a VIP. The JSON of nft 1.0.6 is sometimes corrupt for a table with an owner.
+    pub fn rules(&self) -> Result<Vec<String>> {
+        let ruleset = self.netns.exec("nft", &["list", "ruleset"])?;
+        let names_vip = |line: &&str| VIPS.iter().any(|vip| line.contains(&format!("addr {vip} ")));
+        Ok(ruleset.lines().filter(names_vip).map(str::to_owned).collect())
     }
 }
