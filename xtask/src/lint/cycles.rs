@@ -1,6 +1,7 @@
 //! Finds source files that import each other, directly or through others.
 //!
-//! A file and the modules below it are one component, so imports between those do not count. Nor do tests.
+//! A file and the modules below it are one component, so imports between those do not count. Nor do tests, or
+//! the `deprecated` modules, which must re-export released names from everywhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -126,7 +127,7 @@ impl Reader {
 
 impl Visit<'_> for Reader {
     fn visit_item_mod(&mut self, item: &ItemMod) {
-        if !is_for_tests(&item.attrs) {
+        if !is_for_tests(&item.attrs) && item.ident != "deprecated" {
             self.module.push(item.ident.to_string());
             self.children
                 .extend(item.content.is_none().then(|| self.module.clone()));

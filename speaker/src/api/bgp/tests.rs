@@ -192,7 +192,10 @@ async fn a_missing_crd_or_permission_affects_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn new_sessions_delay_readiness_by_at_most_five_seconds() {
-    let mut fixture = Fixture::new(&mk_script(&mk_peer("port", json!(179))));
+    let own_state = "GET /apis/ferrolb.io/v1alpha1/nodestates/n1";
+    let script =
+        mk_script(&mk_peer("port", json!(179))).whenever(own_state, Answer::Refusal(404, "NotFound"));
+    let mut fixture = Fixture::new(&script);
     fixture.run(4).await;
     assert!(!fixture.readiness.is_ready());
     fixture.run(2).await;

@@ -28,6 +28,8 @@ pub(super) enum Absence {
 pub(super) async fn survive(site: &mut Site<'_>, absence: Absence, duration: Duration) -> Result<()> {
     site.settle(Access::Token, &[]).await?;
     let (lab, owner) = (site.lab, site.first);
+    // The other API servers then fail their checks too while the owner is silent.
+    lab.move_etcd_leader(owner).await?;
     let mut connections = site.hold(lab.nodes()).await?;
     let requests = match absence {
         Absence::Stopped => Some(start_requests(&site.client()?).await?),
