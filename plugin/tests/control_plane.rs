@@ -120,7 +120,7 @@ fn a_takeover_that_would_cut_off_the_kubeconfig_is_refused() {
     }
 
     use_server("https://api.example.org:8443");
-    let [_, steps] = directory.run(take_over, 0);
+    let [_, steps] = directory.run(take_over, 2);
     assert!(steps.contains("If api.example.org resolves"), "{steps}");
     fs::remove_file(directory.0.join("kubeconfig")).unwrap();
     let [_, steps] = directory.run(take_over, 0);

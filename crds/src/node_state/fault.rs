@@ -99,8 +99,9 @@ impl FaultReason {
             ),
             Self::GossipUnstable => (
                 "GossipUnstable",
-                "These peers repeatedly time out, which moves their addresses.",
-                "Look for packet loss, CPU starvation and restarts, or choose a slower speaker.failoverProfile.",
+                "These peers repeatedly time out, which can move their addresses.",
+                "Look for packet loss, CPU starvation and restarts. Only the failover profile auto waits for a stalled \
+                 speaker; balanced suits a network that loses packets.",
             ),
             Self::KernelAnswers => (
                 "KernelAnswers",

@@ -39,6 +39,7 @@ pub enum Field {
 }
 
 impl Field {
+    pub const TCP_SEQUENCE: Self = Self::transport(4, 4);
     pub const TCP_ACKNOWLEDGMENT: Self = Self::transport(8, 4);
     pub const TCP_FLAGS: Self = Self::transport(13, 1);
 

@@ -20,6 +20,7 @@ pub const TCP: u8 = libc::IPPROTO_TCP as u8;
 pub const FIN: u8 = 0x01;
 pub const SYN: u8 = 0x02;
 pub const RST: u8 = 0x04;
+pub const PSH: u8 = 0x08;
 pub const ACK: u8 = 0x10;
 
 /// Bits of [`Field::ConntrackState`].

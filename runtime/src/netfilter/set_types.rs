@@ -85,6 +85,7 @@ fn expression(family: Family, fields: &[Field]) -> Vec<u8> {
         ([Field::Destination], Family::V6) => (PAYLOAD, numbers(&[13, 9])),
         ([Field::SourcePort], _) => (PAYLOAD, numbers(&[11, 1])),
         ([Field::DestinationPort], _) => (PAYLOAD, numbers(&[11, 2])),
+        ([Field::TCP_SEQUENCE], _) => (PAYLOAD, numbers(&[8, 3])),
         ([Field::TCP_ACKNOWLEDGMENT], _) => (PAYLOAD, numbers(&[8, 4])),
         ([Field::Protocol], _) => (META, numbers(&[libc::NFT_META_L4PROTO as u32])),
         ([_integer], _) => (NUMGEN, numbers(&[libc::NFT_NG_RANDOM as u32, 1, 0])),

@@ -25,7 +25,7 @@ use socket2::{Domain, Type};
 
 use super::health::Phase;
 use super::links::Link;
-use super::rules::{ADMITTED, Chain, Delivery, Ports, Relay, Rule, Set, WAITING};
+use super::rules::{ADMITTED, Chain, Delivery, JUST_RELAYED, Ports, RELAYED, Relay, Rule, Set, WAITING};
 
 /// Outlives the process. The kernel translates established connections only while some table has a NAT chain and
 /// some rule uses conntrack, and a node without kube-proxy may have no other.
@@ -46,9 +46,11 @@ const CHAINS: [(Chain, BaseChain); 7] = [
 const PREROUTING: BaseChain = ("prerouting", "nat", PreRouting, -90);
 
 /// Each set with its capacity and timeout. An admission also ends when the firewall's rules change.
-const SETS: [(Set, u32, Duration); 2] = [
+const SETS: [(Set, u32, Duration); 4] = [
     (ADMITTED, 1 << 18, Duration::from_secs(3_600)),
     (WAITING, 1 << 14, Duration::from_secs(60)),
+    (RELAYED, 1 << 12, Duration::from_secs(60)),
+    (JUST_RELAYED, 1 << 12, Duration::from_secs(3)),
 ];
 
 type BaseChain = (&'static str, &'static str, InetHookNumber, i32);
@@ -112,6 +114,7 @@ impl Table {
         let stale = [
             (ADMITTED, old_firewall != firewall),
             (WAITING, old_relay != relay),
+            (RELAYED, old_relay != relay),
         ];
         let stale = stale.into_iter().filter(|(_, is_stale)| *is_stale);
         let mut commands = vec![flush()];

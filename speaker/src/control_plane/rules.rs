@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use ferrolb_runtime::netfilter::program::{
-    ACK, ADD, FIN, Forwarding, Program, RST, STATE_INVALID, STATE_NEW, SYN, TCP,
+    ACK, ADD, FIN, Forwarding, PSH, Program, RST, STATE_INVALID, STATE_NEW, SYN, TCP,
 };
 use ferrolb_runtime::netfilter::{Family, Field, octets};
 use netlink_packet_netfilter::nftables::Operator::{Equal, LessThanEqual, NotEqual};
@@ -38,6 +38,11 @@ pub(super) const WAITING: Set = (
         Field::TCP_ACKNOWLEDGMENT,
     ],
 );
+
+/// The data segments that were passed on to a healthy node, and those of the last seconds.
+pub(super) const RELAYED: Set = ("relayed", SEGMENT);
+pub(super) const JUST_RELAYED: Set = ("just-relayed", SEGMENT);
+const SEGMENT: &[Field] = &[Field::Source, Field::SourcePort, Field::TCP_SEQUENCE];
 
 /// The name and key of a set that rules add to.
 pub(super) type Set = (&'static str, &'static [Field]);
@@ -152,6 +157,9 @@ impl Delivery {
                 rules.extend([(Chain::Forward, own.clone().reset()), (Chain::Local, own.reset())]);
             }
             (true, Some(relay)) => {
+                if !relay.is_in_doubt {
+                    rules.extend(give_up(unknown(self.to_vip())).map(|rule| (Chain::Unknown, rule)));
+                }
                 // Conntrack picks up no connection that is closing.
                 let closing = self.to_vip().has_bit(Field::ConntrackState, STATE_INVALID);
                 let closing = closing.tcp_flags(FIN | RST).compare(NotEqual, &[0]);
@@ -251,7 +259,7 @@ impl Delivery {
             .equals(Field::SourcePort, &port.to_be_bytes())
             .equals(Field::TCP_FLAGS, &[RST | ACK]);
         // Only the reset of a segment without ACK has sequence number 0 (RFC 9293 section 3.10.7.1).
-        discard(rule.equals(Field::transport(4, 4), &[0; 4]))
+        discard(rule.equals(Field::TCP_SEQUENCE, &[0; 4]))
     }
 
     fn on_lan(&self) -> impl Iterator<Item = Program> {
@@ -286,6 +294,18 @@ impl Relay {
             None => rule,
         }
     }
+}
+
+/// A client that retransmits for seconds does not reach the previous owner, as behind a hypervisor's IP filter. Its
+/// segment then goes to this node's kernel, which resets the connection.
+fn give_up(segments: Program) -> [Program; 2] {
+    let data = segments.tcp_flags(PSH).compare(Equal, &[PSH]);
+    let known = data.clone().load(SEGMENT).is_in(RELAYED.0, true);
+    let new = data.load(SEGMENT).is_in(RELAYED.0, false);
+    [
+        accept(known.load(SEGMENT).is_in(JUST_RELAYED.0, false)),
+        add(add(new, JUST_RELAYED), RELAYED),
+    ]
 }
 
 fn mid_stream(rule: Program) -> Program {

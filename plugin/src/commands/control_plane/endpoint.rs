@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use crate::args::ControlPlane;
 use crate::client::Endpoint;
 
-/// Fails if the server is on a port of the address that the flags do not name. Returns a warning if that is unknown.
+/// Fails if the server may be on a port of the address that the flags do not name. Returns a warning without a server.
 pub(super) fn check(flags: &ControlPlane, server: Result<Endpoint>) -> Result<Option<String>> {
     let api_port = flags.api_server_port;
     let Endpoint { origin, url } = match server {
@@ -36,9 +36,7 @@ pub(super) fn check(flags: &ControlPlane, server: Result<Endpoint>) -> Result<Op
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(address) if flags.addresses.contains(&address.to_canonical()) => bail!("{server}, but {problem}"),
         Ok(_) => Ok(None),
-        Err(_) => Ok(Some(format!(
-            "{server}. If {host} resolves to the address, {problem}."
-        ))),
+        Err(_) => bail!("{server}. If {host} resolves to the address, {problem}"),
     }
 }
 
@@ -60,7 +58,7 @@ mod tests {
             ("https://192.0.2.10:8443", " --host-port 8443", "accepted"),
             ("https://192.0.2.11:8443", "", "accepted"),
             ("https://api.example.org:6443", "", "accepted"),
-            ("https://api.example.org:8443", "", "warned"),
+            ("https://api.example.org:8443", "", "refused"),
         ] {
             let (flags, _) = parse(&format!("--address 192.0.2.10,2001:db8::10{more}"));
             let server = Endpoint {

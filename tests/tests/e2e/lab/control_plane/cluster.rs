@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use ferrolb_tests::lab::clock;
 use ferrolb_tests::lab::ha::HaLab;
 
-use self::Hypervisor::{DropsInvalid, Plain};
+use self::Hypervisor::{DropsInvalid, FiltersSources, Plain};
 use self::Situation::*;
 use self::connections::Absence::{self, Killed, Silent, Stalled, Stopped};
 use self::ports::Filter;
@@ -22,14 +22,15 @@ mod site;
 mod take_over;
 
 /// Each row's name is its `Debug` text. Rows that need the same API server flags are adjacent.
-const ROWS: [(Situation, Suite); 27] = [
+const ROWS: [(Situation, Suite); 28] = [
     (Ports(Filter::Firewalld), Suite::Default),
     (Ports(Filter::Ufw), Suite::Default),
     (Away(Silent, 1, Plain), Suite::Default),
     (Away(Silent, 1, DropsInvalid), Suite::Full),
     (Away(Silent, 4, Plain), Suite::Full),
     (Away(Silent, 4, DropsInvalid), Suite::Default),
-    (Away(Stalled, 1, Plain), Suite::Default),
+    (Away(Stalled, 1, Plain), Suite::Full),
+    (Away(Stalled, 1, FiltersSources), Suite::Default),
     (Away(Stalled, 4, DropsInvalid), Suite::Full),
     (Away(Killed, 1, Plain), Suite::Full),
     (Away(Killed, 1, DropsInvalid), Suite::Default),
@@ -111,7 +112,9 @@ async fn check(site: &mut Site<'_>, situation: Situation) -> Result<()> {
     })?;
     match situation {
         Ports(filter) => ports::match_the_filter(site, filter).await,
-        Away(absence, seconds, _) => connections::survive(site, absence, Duration::from_secs(seconds)).await,
+        Away(absence, seconds, hypervisor) => {
+            connections::survive(site, absence, Duration::from_secs(seconds), hypervisor).await
+        }
         Death(_) => connections::are_reset_after_a_death(site).await,
         KubeVip(_) => take_over::from_kube_vip(site).await,
         KeepalivedWithHaproxy => take_over::from_keepalived(site).await,

@@ -7,7 +7,7 @@ use ferrolb_tests::lab::ha::{Mark, VIPS};
 use ferrolb_tests::lab::{as_soon_as, clock};
 use ferrolb_tests::timeouts::FAILOVER;
 
-use super::site::{Access, Site, check_none_failed, start_requests};
+use super::site::{Access, Hypervisor, Site, check_none_failed, start_requests};
 use crate::suite::sized;
 
 /// How soon the clients of a lost owner are reset.
@@ -25,7 +25,12 @@ pub(super) enum Absence {
     Stopped,
 }
 
-pub(super) async fn survive(site: &mut Site<'_>, absence: Absence, duration: Duration) -> Result<()> {
+pub(super) async fn survive(
+    site: &mut Site<'_>,
+    absence: Absence,
+    duration: Duration,
+    hypervisor: Hypervisor,
+) -> Result<()> {
     site.settle(Access::Token, &[]).await?;
     let (lab, owner) = (site.lab, site.first);
     // The other API servers then fail their checks too while the owner is silent.
@@ -44,7 +49,7 @@ pub(super) async fn survive(site: &mut Site<'_>, absence: Absence, duration: Dur
         Absence::Stopped => ensure!(owner.program().stop().await?.success()),
     }
     wait_moved(site).await?;
-    connections.extend(site.hold([]).await?);
+    let interim = site.hold([]).await?;
     if !owner.program().is_started() {
         let (rules, addresses) = (owner.rules()?, owner.vips_on_interfaces()?);
         ensure!(
@@ -61,6 +66,12 @@ pub(super) async fn survive(site: &mut Site<'_>, absence: Absence, duration: Dur
     println!("    n1 has the VIPs back after {:.1?}", returned - fault.began());
     if let Some(requests) = requests {
         check_none_failed(requests, fault).await?;
+    }
+    for connection in interim {
+        match hypervisor {
+            Hypervisor::FiltersSources => _ = connection.wait_reset(returned, RESET_LIMIT).await?,
+            Hypervisor::Plain | Hypervisor::DropsInvalid => connections.push(connection),
+        }
     }
     // A wrong reset would come within the limit, counted from the first move or from the second.
     let until = returned.max(sized(fault.began(), returned) + RESET_LIMIT);

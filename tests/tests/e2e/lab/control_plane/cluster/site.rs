@@ -28,6 +28,8 @@ pub(super) enum Hypervisor {
     Plain,
     /// Like Proxmox's firewall.
     DropsInvalid,
+    /// Like its IP filter, which lets no node send with the client's address.
+    FiltersSources,
 }
 
 pub(super) struct Site<'a> {
@@ -175,6 +177,10 @@ impl<'a> Site<'a> {
             Hypervisor::DropsInvalid => {
                 "flush ruleset; table inet firewall { chain forward { type filter hook forward priority 0; \
                  ct state invalid drop; }; }"
+            }
+            Hypervisor::FiltersSources => {
+                "flush ruleset; table bridge filter { chain forward { type filter hook forward priority 0; \
+                 oifname uplink ip saddr 192.0.2.100 drop; oifname uplink ip6 saddr 2001:db8::100 drop; }; }"
             }
         };
         let mut hypervisors = self.hypervisors.iter();
