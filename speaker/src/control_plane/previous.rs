@@ -71,7 +71,10 @@ impl Previous {
             && !was_owner
         {
             let from = announcement.from.as_ref().filter(|from| *from != own);
-            let earlier = self.node.take().filter(|it| it.is_owed && Some(&it.name) != from);
+            // An owner that has just gone away has the newer connections.
+            let is_away = matches!(announcement.reason, MoveReason::NodeDown | MoveReason::Leave);
+            let earlier = self.node.take().filter(|it| it.is_owed && !is_away);
+            let earlier = earlier.filter(|it| Some(&it.name) != from);
             self.node = earlier.or_else(|| Node::new(now, from?.clone(), announcement.reason));
         }
     }
@@ -197,13 +200,21 @@ mod tests {
     }
 
     #[test]
-    fn second_move_keeps_the_first_owner_unless_it_is_long_ago_or_gave_the_vip_up() {
-        for (second, from, expected) in [(2, "n2", Some("n1")), (2, "n1", None), (15, "n2", None)] {
+    fn second_move_keeps_the_first_owner_only_if_the_second_cannot_serve() {
+        use MoveReason::{Ineligible, Leave, NodeDown};
+        for (second, from, reason, expected) in [
+            (2, "n2", Ineligible, Some("n1")),
+            (2, "n1", Ineligible, None),
+            (15, "n2", Ineligible, None),
+            (2, "n2", Leave, Some("n2")),
+            (2, "n2", NodeDown, Some("n2")),
+        ] {
             let mut previous = Previous::default();
             previous.note_lost_owner(Time::ZERO, &"n1".into());
             assert_eq!(claimant(&mut previous, 1), None);
-            answer(&mut previous, second, Some((3, from, MoveReason::Ineligible)));
-            assert_eq!(claimant(&mut previous, second), expected, "{second} {from}");
+            answer(&mut previous, second, Some((3, from, reason)));
+            let claimant = claimant(&mut previous, second);
+            assert_eq!(claimant, expected, "{second} {from} {reason:?}");
         }
     }
 

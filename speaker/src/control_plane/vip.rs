@@ -184,7 +184,8 @@ impl Vip {
             owners,
             ..
         } = context.members;
-        for (node, interfaces) in interfaces {
+        // A starting peer has not listed its interfaces yet.
+        for (node, interfaces) in interfaces.iter().filter(|(_, all)| !all.is_empty()) {
             let address = self
                 .node_address()
                 .and_then(|own| links::neighbor(interfaces, own, self.address));
