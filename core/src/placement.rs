@@ -2,6 +2,7 @@
 //!
 //! [`crate::ownership`] runs the protocol that applies them.
 
+pub mod address;
 pub mod candidate;
 pub mod cluster_state;
 pub(crate) mod eligibility;

@@ -8,7 +8,7 @@
 //!                  \-> Observations (mailbox) --> Publisher --> this node's NodeState
 //! ```
 //!
-//! `bgp` adapts each snapshot and runs the BGP sessions.
+//! `crate::bgp` adapts each snapshot and runs the BGP sessions.
 //!
 //! During an API server outage it only marks the state as outdated. Announcements are unaffected.
 
@@ -23,7 +23,6 @@ use ferrolb_crds::convert::endpoints;
 use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_crds::{AddressClaim, AddressPool};
 use ferrolb_runtime::client;
-use ferrolb_runtime::error::ApiError;
 use ferrolb_runtime::readiness::{Guard, Readiness};
 use ferrolb_runtime::watch::{Watch, WatchMetrics, follow};
 use futures::future::BoxFuture;
@@ -35,10 +34,9 @@ use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
-mod bgp;
-mod index;
+pub(crate) mod index;
 mod kernel;
 pub mod metrics;
 mod node_state;
@@ -46,9 +44,9 @@ pub(crate) mod status;
 mod writer;
 
 use crate::args::Args;
-use crate::bgp::BgpMetrics;
+use crate::bgp::{Bgp, BgpMetrics, Objects, Sessions};
 use crate::source::{Source, SourcePorts};
-use bgp::{Bgp, Objects, Sessions};
+use crate::wait::until;
 use index::{ApiEvent, ApiIndex, claim_view, pool_view};
 use kernel::KernelView;
 use metrics::WriteMetrics;
@@ -71,13 +69,6 @@ const KERNEL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Time allowed for the final status writes at shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// At shutdown, floating next hops stay this long, until the routers have stopped using them for this node's routes.
-/// The next owner may lack the endpoints of a Service with policy Local.
-pub(crate) const HANDOVER_DELAY: Duration = Duration::from_millis(250);
-
-/// Bounds a slowly streamed response. The client's own timeout covers an unresponsive server.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The advice shown when the CRDs are missing.
 const CRDS_HINT: &str = "install FerroLB's CustomResourceDefinitions (kubectl apply -f charts/ferrolb/crds)";
@@ -286,7 +277,7 @@ impl ApiLoop {
         self.publish_at = None;
         let began = Instant::now();
         let mut cluster = self.index.cluster_state();
-        self.bgp.apply(&mut cluster, &self.index);
+        self.bgp.apply(&mut cluster, self.index.pools());
         self.ports.cluster.put(ApiState {
             facts: cluster,
             named_owners: self.index.named_owners(),
@@ -306,7 +297,10 @@ impl ApiLoop {
             self.check_kernel();
         }
         self.bgp.tick();
-        self.writer.set_conditions(self.bgp.conditions(&self.index));
+        let conditions = self
+            .bgp
+            .conditions(|is_wanted| self.index.with_speaker_conditions(is_wanted));
+        self.writer.set_conditions(conditions);
         let pooled = Arc::clone(&self.ports.pooled.borrow());
         let cluster = Cluster {
             nodes: self.index.nodes(),
@@ -344,20 +338,6 @@ impl ApiLoop {
             "answeredByKernel": self.check_kernel(),
             "bgp": self.bgp.report(),
         })
-    }
-}
-
-async fn with_timeout<T>(call: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
-    match timeout(REQUEST_TIMEOUT, call).await {
-        Ok(answer) => answer.map_err(|error| ApiError::of(&error)),
-        Err(_) => Err(ApiError::timed_out()),
-    }
-}
-
-async fn until(instant: Option<Instant>) {
-    match instant {
-        Some(instant) => sleep_until(instant).await,
-        None => std::future::pending().await,
     }
 }
 

@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use ferrolb_core::membership::{Detection, Keys};
+use ferrolb_core::membership::Keys;
 use ferrolb_core::wire::gossip::{ETHER_TYPE_CONTROL_PLANE, ETHER_TYPE_GOSSIP};
 use ferrolb_runtime::admin;
 use ferrolb_runtime::logging;
@@ -31,6 +31,7 @@ use crate::command_line::CommandLine;
 use crate::frames::Frames;
 use crate::gossip::BoundGossip;
 use crate::key_file::KeyFile;
+use crate::settings::Settings;
 use crate::socket::SocketPool;
 use crate::source::{Role, Source};
 use crate::timer::Timer;
@@ -42,7 +43,7 @@ const API_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Resources opened before privileges are dropped.
 struct Prepared<S> {
-    args: Args,
+    settings: Settings,
     key_file: KeyFile,
     keys: Keys,
     gossip: BoundGossip,
@@ -67,19 +68,16 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 /// As for [`run`].
 pub fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     let CommandLine { args, detection } = command_line;
-    run_source(args, detection, async |args: &Args| {
-        ApiSource::new(args, detection).await
-    })
+    logging::init(&args.log)?;
+    run_source(Settings::new(&args, detection), ApiSource::new(&args, detection))
 }
 
 /// Like [`run`], with any source of cluster state. `open_source` runs before privileges are dropped.
 pub(crate) fn run_source<S: Source>(
-    args: Args,
-    detection: Detection,
-    open_source: impl AsyncFnOnce(&Args) -> anyhow::Result<S>,
+    settings: Settings,
+    open_source: impl Future<Output = anyhow::Result<S>>,
 ) -> anyhow::Result<()> {
-    logging::init(&args.log)?;
-    let prepared = prepare(args, open_source)?;
+    let prepared = prepare(settings, open_source)?;
     // Must precede the first thread, which would keep its privileges.
     let dropped = match S::ROLE {
         Role::Services => privileges::drop_all()?,
@@ -87,7 +85,7 @@ pub(crate) fn run_source<S: Source>(
     };
     tracing::info!(
         event = "starting",
-        node = %prepared.args.node_name,
+        node = %prepared.settings.node,
         version = ferrolb_runtime::VERSION,
         privileges = ?dropped,
         "Starting"
@@ -96,39 +94,27 @@ pub(crate) fn run_source<S: Source>(
     // Descriptors opened from here on register with this runtime.
     let _context = protocol_runtime.enter();
     let shutdown = shutdown::on_signals().context("installing signal handlers")?;
-    protocol_runtime.block_on(start(prepared, detection, shutdown)?)
+    protocol_runtime.block_on(start(prepared, shutdown)?)
 }
 
 fn prepare<S: Source>(
-    args: Args,
-    open_source: impl AsyncFnOnce(&Args) -> anyhow::Result<S>,
+    settings: Settings,
+    open_source: impl Future<Output = anyhow::Result<S>>,
 ) -> anyhow::Result<Prepared<S>> {
-    let advice = match S::ROLE {
-        Role::Services => format!(
-            "it holds the secret that all speakers share, which in Kubernetes is the key \"key\" of the Secret \
-             ferrolb-gossip in the namespace {}",
-            args.client.namespace
-        ),
-        Role::ControlPlane => {
-            "copy the key that `kubectl ferrolb control-plane` created to this path on every \
-                               control plane node, owned by root"
-                .to_owned()
-        }
-    };
-    let (key_file, keys) = KeyFile::read(args.gossip_key_file.clone(), &advice)?;
-    let sockets = SocketPool::open(args.max_interfaces.get(), args.answer_ping)?;
-    let gossip = BoundGossip::bind(args.gossip_bind)?;
+    let (key_file, keys) = KeyFile::read(settings.key_file.clone(), &settings.key_advice)?;
+    let sockets = SocketPool::open(settings.max_interfaces, settings.answers_pings)?;
+    let gossip = BoundGossip::bind(settings.gossip_bind)?;
     // This runtime starts no threads, so it can exist before privileges are dropped. Credentials are read now
     // because they may be readable only by root.
     let api_runtime = runtime()?;
     let (source, admin, metrics) = api_runtime.block_on(async {
-        let admin = admin::bind(args.admin.admin_bind, "--admin-bind").await?;
-        let metrics = bind_metrics(&args).await?;
-        let source = open_source(&args).await?;
+        let admin = admin::bind(settings.admin_bind, "--admin-bind").await?;
+        let metrics = bind_metrics(&settings).await?;
+        let source = open_source.await?;
         anyhow::Ok((source, admin, metrics))
     })?;
     Ok(Prepared {
-        args,
+        settings,
         key_file,
         keys,
         gossip,
@@ -142,12 +128,12 @@ fn prepare<S: Source>(
 
 /// Binds the optional metrics listener. Whether its address is available differs from node to node,
 /// which is no reason to stop announcing. Only a clash with `--admin-bind` is fatal.
-async fn bind_metrics(args: &Args) -> anyhow::Result<Option<TcpListener>> {
-    let Some(address) = args.metrics_bind else {
+async fn bind_metrics(settings: &Settings) -> anyhow::Result<Option<TcpListener>> {
+    let Some(address) = settings.metrics_bind else {
         return Ok(None);
     };
     match admin::bind(address, "--metrics-bind").await {
-        Err(error) if address != args.admin.admin_bind => {
+        Err(error) if address != settings.admin_bind => {
             tracing::error!(event = "metrics_bind_failed", %error, "Running without the metrics listener");
             Ok(None)
         }
@@ -165,11 +151,10 @@ fn runtime() -> anyhow::Result<Runtime> {
 /// Opens the remaining resources and starts the API thread. Returns the future for the protocol thread.
 fn start<S: Source>(
     prepared: Prepared<S>,
-    detection: Detection,
     stopping: Shutdown,
 ) -> anyhow::Result<impl Future<Output = anyhow::Result<()>>> {
     let Prepared {
-        args,
+        settings,
         key_file,
         keys,
         gossip,
@@ -210,7 +195,7 @@ fn start<S: Source>(
         announcer,
         interfaces,
         api,
-    } = connect(&args, detection, parts, source);
+    } = connect(&settings, parts, source);
 
     let (ended, mut api_ended) = oneshot::channel();
     thread::Builder::new()
@@ -229,7 +214,7 @@ fn start<S: Source>(
             "key file",
             async move { match key_file.follow(new_keys).await {} },
         );
-        if let Some(url) = args.proxy_health_url {
+        if let Some(url) = settings.proxy_health_url {
             supervisor.spawn(
                 "proxy health",
                 async move { match url.follow(new_health).await {} },
@@ -293,6 +278,7 @@ fn api_failure(result: Result<anyhow::Result<()>, oneshot::error::RecvError>) ->
 
 #[cfg(test)]
 mod tests {
+    use ferrolb_core::membership::Detection;
     use ferrolb_core::ownership::Timing;
 
     use super::*;
@@ -304,7 +290,8 @@ mod tests {
         let other = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let flag = format!("--metrics-bind={}", other.local_addr().expect("an address"));
         let args = clap::Parser::parse_from(["speaker", "--node-name=n1", "--gossip-key-file=key", &flag]);
-        assert!(bind_metrics(&args).await.expect("no fatal error").is_none());
+        let settings = Settings::new(&args, Detection::default());
+        assert!(bind_metrics(&settings).await.expect("no fatal error").is_none());
     }
 
     #[test]
@@ -313,7 +300,7 @@ mod tests {
         words.find(|word| *word == "terminationGracePeriodSeconds:");
         let seconds = words.next().expect("the chart says how long the kubelet waits");
         let grace = Duration::from_secs(seconds.parse().expect("a number of seconds"));
-        let end = crate::api::HANDOVER_DELAY + Timing::default().drain + API_STOP_TIMEOUT;
+        let end = crate::bgp::HANDOVER_DELAY + Timing::default().drain + API_STOP_TIMEOUT;
         // Twice, because a drain begins late on a node where everything is being stopped.
         assert!(
             grace >= 2 * end,

@@ -1,4 +1,4 @@
-//! The BGP thread: one task per peer, each with its own connection.
+//! The speaker's BGP. `cluster` runs on the API thread and feeds the BGP thread, which has one task and connection per peer.
 //!
 //! ```text
 //!  API thread ------- Snapshot ---------------+
@@ -10,6 +10,7 @@
 //! All channels keep only their latest value, so no other thread ever waits for a router.
 
 mod bfd;
+mod cluster;
 mod connection;
 mod detector;
 mod dial;
@@ -31,6 +32,9 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, LocalSet};
 
 use self::bfd::Bfd;
+#[cfg(test)]
+pub(crate) use self::cluster::HANDOVER_DELAY;
+pub(crate) use self::cluster::{Bgp, Objects, Sessions};
 pub(crate) use self::dial::PROBE_PORT;
 pub(crate) use self::inputs::{Credentials, Inputs, Snapshot, Target};
 pub(crate) use self::metrics::BgpMetrics;

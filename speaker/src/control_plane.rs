@@ -37,7 +37,7 @@ use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::time::Time;
 use ferrolb_crds::control_plane::{Fault, by_family};
 use ferrolb_runtime::readiness::{Guard, Readiness};
-use ferrolb_runtime::{clock, latest};
+use ferrolb_runtime::{clock, latest, logging};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
@@ -45,7 +45,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 pub use self::args::Args;
-use self::cluster::{Claim, Cluster};
+use self::cluster::{Candidacy, Cluster};
 use self::health::Health;
 use self::readyz::{Checker, Outcome};
 use self::status::{Faults, Status};
@@ -68,10 +68,10 @@ const TICK: Duration = Duration::from_millis(500);
 /// # Errors
 /// If startup or a vital task fails. The message tells the operator what to fix.
 pub fn run(args: Args) -> anyhow::Result<()> {
-    let (speaker, detection) = (args.speaker()?, args.failover_profile);
-    app::run_source(speaker, detection, async |speaker: &crate::args::Args| {
-        ControlPlane::open(args, speaker.node_name.clone())
-    })
+    logging::init(&args.log)?;
+    let settings = args.settings()?;
+    let node = settings.node.clone();
+    app::run_source(settings, async { ControlPlane::open(args, node) })
 }
 
 /// The control plane VIPs as the source of cluster state.
@@ -235,11 +235,11 @@ impl Driver {
                 .clone()
                 .map(|refusal| (Fault::ReadinessUnknown, refusal)),
         );
-        let claims = self
+        let candidacies = self
             .vips
             .iter()
-            .map(|(address, vip)| (*address, vip.claim(context)));
-        self.publish(now, &claims.collect(), &faults);
+            .map(|(address, vip)| (*address, vip.candidacy(context)));
+        self.publish(now, &candidacies.collect(), &faults);
         let owned = self.vips.iter().map(|(address, vip)| (*address, vip.is_owner()));
         self.status.update(owned, self.health.is_healthy(), faults);
     }
@@ -263,7 +263,7 @@ impl Driver {
         faults
     }
 
-    fn publish(&mut self, now: Time, claims: &BTreeMap<IpAddr, Claim>, faults: &Faults) {
+    fn publish(&mut self, now: Time, candidacies: &BTreeMap<IpAddr, Candidacy>, faults: &Faults) {
         let has = |wanted: Fault| faults.iter().any(|(fault, _)| *fault == wanted);
         let has_failed = has(Fault::DeliveryFailed);
         let is_unhealthy = has_failed || !self.health.is_healthy();
@@ -274,7 +274,10 @@ impl Driver {
             self.delivery.missing(Fault::DeliveryFailed.message());
         } else if has(Fault::PortNotMapped) {
             self.delivery.missing(Fault::PortNotMapped.message());
-        } else if claims.values().all(|claim| claim.node_address.is_none()) {
+        } else if candidacies
+            .values()
+            .all(|candidacy| candidacy.node_address.is_none())
+        {
             self.delivery.missing(Fault::NoInterface.message());
         } else if has(Fault::AddressOffLink) && self.args.interfaces.is_empty() {
             // Probably a typing error, which a rolling update must not take to every node.
@@ -283,7 +286,7 @@ impl Driver {
             self.delivery.ready();
         }
         let state = ApiState {
-            facts: self.cluster.update(now, claims),
+            facts: self.cluster.update(now, candidacies),
             named_owners: BTreeMap::new(),
         };
         if self.published.as_ref() != Some(&state) {

@@ -1,11 +1,10 @@
 //! Chooses the next hops of a node's routes, and enters floating next hops in the election.
 //!
-//! A floating next hop is elected like a VIP, under a claim that exists only in the speakers' cluster state. The claim
-//! requests a home node, as `ferrolb.io/move-to` does. That spreads the next hops one per node, and returns each to its
-//! node after a failure, with the usual damping.
+//! A floating next hop is elected like a VIP, and requests a home node as `ferrolb.io/move-to` does. That spreads the
+//! next hops one per node, and returns each to its node after a failure, with the usual damping.
 //!
-//! Homes depend only on API objects, so all speakers agree on them. A speaker without these claims refuses the offers
-//! and ignores the records, as it does for any claim that it has not seen.
+//! Homes depend only on API objects, so all speakers agree on them. A speaker that does not know a next hop
+//! refuses its offers and ignores its records, as for any unknown address.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,21 +17,18 @@ use crate::bgp::plan::{Config, NextHops};
 use crate::bgp::routes::Attributes;
 use crate::k8s::node::NodeName;
 use crate::k8s::selector::Selector;
-use crate::k8s::service::{ServiceKey, TrafficPolicy};
 use crate::net::address::Family;
 use crate::net::interface::Interface;
 use crate::net::subnet::is_link_local;
-use crate::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, HolderInfo, NodeInfo};
+use crate::placement::address::Address;
+use crate::placement::cluster_state::{ClusterState, NodeInfo};
 use crate::placement::eligibility::out_of_service;
 use crate::placement::rank::hash;
 
 /// The `MULTI_EXIT_DISC` of a node without a floating next hop. Routes without one count as 0 and are preferred.
 const BACKUP_METRIC: u32 = 100;
 
-/// Starts the pool name of a floating next hop's claim. No object's name contains a colon.
-const POOL_PREFIX: &str = "bgp:";
-
-/// Adds a claim for each floating next hop that has none, and returns these addresses.
+/// Enters each floating next hop that is not a VIP in the election, and returns these addresses.
 pub fn add_claims(config: &Config, cluster: &mut ClusterState) -> BTreeSet<IpAddr> {
     // Routers on one segment can share their next hops.
     let mut groups = BTreeMap::<_, Vec<&Peer>>::new();
@@ -44,27 +40,23 @@ pub fn add_claims(config: &Config, cluster: &mut ClusterState) -> BTreeSet<IpAdd
         let Some(first) = peers.first() else {
             continue;
         };
-        let pool = format!("{POOL_PREFIX}{}", first.name);
         for family in Family::ALL {
             let is_new = |address: &IpAddr| !cluster.claims.contains_key(address);
             let of_family = addresses.iter().copied().filter(|it| Family::of(*it) == family);
             let new: Vec<_> = of_family.filter(is_new).collect();
             let mut homes = homes(&new, config, &peers, cluster);
             for address in new {
-                let claim = claim(&pool, homes.remove(&address));
-                cluster.claims.insert(address, claim.into());
+                let next_hop = Address::NextHop {
+                    peer: first.name.clone(),
+                    node_selectors: node_selectors(&peers),
+                    home: homes.remove(&address),
+                };
+                cluster.insert(address, next_hop);
                 added.insert(address);
             }
         }
-        let advertisement = advertisement(&pool, &peers);
-        cluster.pools.insert(pool, vec![advertisement]);
     }
     added
-}
-
-/// Whether a claim is that of a floating next hop.
-pub(crate) fn is_floating(claim: &ClaimInfo) -> bool {
-    claim.pool.starts_with(POOL_PREFIX)
 }
 
 /// The floating next hops that a node answers for. Those at home come first, because the others will move on.
@@ -162,37 +154,13 @@ fn assign(pairs: &[(u64, IpAddr, &NodeName)], homes: &mut BTreeMap<IpAddr, NodeN
     }
 }
 
-fn claim(pool: &str, home: Option<NodeName>) -> ClaimInfo {
-    ClaimInfo {
-        // Version 0 leaves no tombstone, which would block the address if it is configured again.
-        version: 0,
-        pool: pool.to_owned(),
-        holders: vec![HolderInfo {
-            service: ServiceKey::new("", pool),
-            traffic_policy: TrafficPolicy::Cluster,
-            advertisements: vec![pool.to_owned()],
-        }],
-        detects_conflicts: true,
-        status_epoch: 0,
-        status_owner: None,
-        move_to: home,
-    }
-}
-
 /// Selects the nodes of any of the peers.
-fn advertisement(pool: &str, peers: &[&Peer]) -> Advertisement {
-    let selectors = peers
-        .iter()
-        .flat_map(|peer| match peer.node_selectors.as_slice() {
-            [] => vec![Selector::default()],
-            selectors => selectors.to_vec(),
-        });
-    Advertisement {
-        name: pool.to_owned(),
-        node_selectors: selectors.collect(),
-        interfaces: Vec::new(),
-        preferred_nodes: Vec::new(),
-    }
+fn node_selectors(peers: &[&Peer]) -> Vec<Selector> {
+    let of_peer = |peer: &&Peer| match peer.node_selectors.as_slice() {
+        [] => vec![Selector::default()],
+        selectors => selectors.to_vec(),
+    };
+    peers.iter().flat_map(of_peer).collect()
 }
 
 #[cfg(test)]

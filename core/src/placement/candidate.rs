@@ -9,7 +9,6 @@
 
 use std::net::IpAddr;
 
-use crate::bgp::next_hops;
 use crate::k8s::node::NodeName;
 use crate::net::interface::{IfIndex, Links};
 use crate::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, NodeInfo};
@@ -151,10 +150,9 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         links: Links<'_>,
     ) -> Result<SmallSet<IfIndex>, Withheld> {
         let info = self.cluster.nodes.get(node).ok_or(Withheld::NodeUnknown)?;
-        // A router resolves a next hop only on its own subnet, so the default route cannot stand in.
         let is_usable = |index: &IfIndex| {
             let mut usable = links.usable.iter();
-            !next_hops::is_floating(claim)
+            !claim.needs_subnet()
                 || usable.any(|link| link.index == *index && interfaces::contains(link, vip))
         };
         let allowed: SmallSet<_> = self

@@ -9,11 +9,12 @@ use ferrolb_core::responder::Responder;
 use ferrolb_core::time::Time;
 use ferrolb_runtime::latest;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::announcer::Shared;
 use crate::netlink::Interfaces;
 use crate::socket::{Failure, TakeError};
+use crate::wait::until;
 
 mod installed;
 mod sockets;
@@ -209,14 +210,5 @@ impl Stop {
             TakeError::PoolEmpty => Self::Failed(Failure::NoSocket, error),
             TakeError::Listen(error) => Self::of(error),
         }
-    }
-}
-
-async fn until(at: Option<Instant>) {
-    match at {
-        // Tokio would round the deadline up to the next millisecond.
-        Some(at) if at <= Instant::now() => {}
-        Some(at) => sleep_until(at).await,
-        None => std::future::pending().await,
     }
 }

@@ -13,6 +13,7 @@ use ferrolb_core::net::address::{Family, parse_claim_name};
 use ferrolb_core::net::address_set::AddressSet;
 use ferrolb_core::net::range::AddressRange;
 use ferrolb_core::ownership::NamedOwner;
+use ferrolb_core::placement::address::Address;
 use ferrolb_core::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, NodeInfo};
 use ferrolb_crds::annotation::{REBALANCE, is_set};
 use ferrolb_crds::convert::claim;
@@ -26,7 +27,7 @@ use super::status::Observed;
 
 /// A watch event.
 #[derive(Clone, Debug)]
-pub(super) enum ApiEvent {
+pub(crate) enum ApiEvent {
     Claims(Change<ClaimView>),
     Pools(Change<PoolView>),
     Nodes(Change<NodeInfo>),
@@ -35,7 +36,7 @@ pub(super) enum ApiEvent {
 
 /// The cached fields of a claim.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct ClaimView {
+pub(crate) struct ClaimView {
     /// The address and its requirements; `None` if it must not be announced.
     info: Option<(IpAddr, Arc<ClaimInfo>)>,
     /// Its status, for the writer.
@@ -44,7 +45,7 @@ pub(super) struct ClaimView {
 
 /// The cached fields of a pool.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct PoolView {
+pub(crate) struct PoolView {
     advertisements: Vec<Advertisement>,
     labels: Labels,
     is_rebalanced: bool,
@@ -64,16 +65,16 @@ struct Lists {
 
 /// The effect of a watch event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Absorbed {
+pub(crate) struct Absorbed {
     /// The snapshot may have changed.
-    pub(super) has_changed: bool,
+    pub(crate) has_changed: bool,
     /// Added, changed and deleted claims, with their status.
-    pub(super) claims: Vec<(IpAddr, Option<Arc<Observed>>)>,
+    pub(crate) claims: Vec<(IpAddr, Option<Arc<Observed>>)>,
 }
 
 /// The cache of all watched objects.
 #[derive(Debug, Default)]
-pub(super) struct ApiIndex {
+pub(crate) struct ApiIndex {
     claims: Index<ClaimView>,
     pools: Index<PoolView>,
     nodes: Index<NodeInfo>,
@@ -83,7 +84,7 @@ pub(super) struct ApiIndex {
 }
 
 /// Reduces a claim.
-pub(super) fn claim_view(object: &AddressClaim) -> ClaimView {
+pub(crate) fn claim_view(object: &AddressClaim) -> ClaimView {
     ClaimView {
         info: claim::claim_info(object).map(|(vip, info)| (vip, info.into())),
         observed: Observed::of(object).into(),
@@ -91,7 +92,7 @@ pub(super) fn claim_view(object: &AddressClaim) -> ClaimView {
 }
 
 /// Reduces a pool.
-pub(super) fn pool_view(object: &AddressPool) -> PoolView {
+pub(crate) fn pool_view(object: &AddressPool) -> PoolView {
     PoolView {
         advertisements: advertisements(&object.spec),
         labels: object.metadata.labels.clone().unwrap_or_default(),
@@ -102,7 +103,7 @@ pub(super) fn pool_view(object: &AddressPool) -> PoolView {
 
 impl ApiIndex {
     /// Applies a watch event.
-    pub(super) fn absorb(&mut self, event: ApiEvent) -> Absorbed {
+    pub(crate) fn absorb(&mut self, event: ApiEvent) -> Absorbed {
         let lists = self.lists();
         let mut claims = Vec::new();
         let is_different = match event {
@@ -125,19 +126,19 @@ impl ApiIndex {
     }
 
     /// Whether any claim has traffic policy Local.
-    pub(super) fn needs_slices(&self) -> bool {
+    pub(crate) fn needs_slices(&self) -> bool {
         self.claims
             .iter()
             .any(|(_, view)| view.info.as_ref().is_some_and(|(_, info)| is_local(info)))
     }
 
     /// Drops the cached EndpointSlices after their watch stopped.
-    pub(super) fn forget_slices(&mut self) {
+    pub(crate) fn forget_slices(&mut self) {
         self.slices = Index::new();
     }
 
     /// Builds a snapshot, without the node-local fields.
-    pub(super) fn cluster_state(&mut self) -> ClusterState {
+    pub(crate) fn cluster_state(&mut self) -> ClusterState {
         let lists = self.lists();
         let mut claims: BTreeMap<IpAddr, Arc<ClaimInfo>> = self
             .claims
@@ -156,10 +157,9 @@ impl ApiIndex {
         self.published = claims.keys().copied().collect();
         let services: BTreeSet<&ServiceKey> = claims.values().flat_map(|info| local_services(info)).collect();
         let local_endpoints = nodes_of(&services, self.slices.iter().map(|(_, slice)| slice));
-        ClusterState {
+        let mut state = ClusterState {
             complete: lists.are_complete,
             is_outdated: lists.are_outdated,
-            claims,
             pools: self
                 .pools
                 .iter()
@@ -178,14 +178,16 @@ impl ApiIndex {
                 .collect(),
             local_endpoints,
             are_endpoints_listed: lists.have_endpoints || !self.needs_slices(),
-            interfaces: Vec::new(),
-            away: Vec::new(),
-            is_proxy_unhealthy: false,
+            ..ClusterState::default()
+        };
+        for (vip, claim) in claims {
+            state.insert(vip, Address::Service(claim));
         }
+        state
     }
 
     /// The owner in each claim's status, including claims without holders.
-    pub(super) fn named_owners(&self) -> BTreeMap<IpAddr, NamedOwner> {
+    pub(crate) fn named_owners(&self) -> BTreeMap<IpAddr, NamedOwner> {
         let named = |(key, view): (&ObjectKey, &ClaimView)| {
             Some((parse_claim_name(&key.name)?, view.observed.named_owner()?))
         };
@@ -193,7 +195,7 @@ impl ApiIndex {
     }
 
     /// The addresses of all pools.
-    pub(super) fn pooled(&self) -> AddressSet {
+    pub(crate) fn pooled(&self) -> AddressSet {
         let mut all = AddressSet::default();
         for (_, pool) in self.pools.iter() {
             all.extend(&pool.addresses);
@@ -202,13 +204,13 @@ impl ApiIndex {
     }
 
     /// The name and the labels of each pool, and whether it has `layer2` entries.
-    pub(super) fn pools(&self) -> impl Iterator<Item = (&str, &Labels, bool)> {
+    pub(crate) fn pools(&self) -> impl Iterator<Item = (&str, &Labels, bool)> {
         let pools = self.pools.iter();
         pools.map(|(key, pool)| (key.name.as_str(), &pool.labels, !pool.advertisements.is_empty()))
     }
 
     /// The wanted claims that have no owner, and a condition that a speaker wrote.
-    pub(super) fn with_speaker_conditions(&self, is_wanted: impl Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr> {
+    pub(crate) fn with_speaker_conditions(&self, is_wanted: impl Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr> {
         let views = self.claims.iter().map(|(_, view)| view);
         let found = views.filter(|view| view.observed.has_speaker_conditions());
         let claims = found.filter_map(|view| view.info.as_ref());
@@ -220,7 +222,7 @@ impl ApiIndex {
 
     /// The addresses of the wanted claims that have a holder or a conflict. Node addresses are omitted, because the
     /// kernel is expected to answer for those.
-    pub(super) fn vips(&self, is_wanted: impl Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr> {
+    pub(crate) fn vips(&self, is_wanted: impl Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr> {
         let vips = self.claims.iter().filter_map(|(_, view)| view.info.as_ref());
         let of_nodes: BTreeSet<_> = self.node_addresses().collect();
         vips.filter(|(_, claim)| is_wanted(claim))
@@ -230,12 +232,12 @@ impl ApiIndex {
     }
 
     /// Whether claims, pools and Nodes are listed.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.lists().are_complete
     }
 
     /// The Nodes by name.
-    pub(super) fn nodes(&self) -> BTreeMap<&str, &NodeInfo> {
+    pub(crate) fn nodes(&self) -> BTreeMap<&str, &NodeInfo> {
         self.nodes
             .iter()
             .map(|(key, node)| (key.name.as_str(), node))
@@ -243,7 +245,7 @@ impl ApiIndex {
     }
 
     /// The distinct `interfaces` of all advertisements.
-    pub(super) fn interface_patterns(&self) -> BTreeSet<&[String]> {
+    pub(crate) fn interface_patterns(&self) -> BTreeSet<&[String]> {
         let advertisements = self.pools.iter().flat_map(|(_, pool)| &pool.advertisements);
         advertisements.map(|it| it.interfaces.as_slice()).collect()
     }
@@ -259,7 +261,7 @@ impl ApiIndex {
     }
 
     /// How many objects of each kind are known, for the debug page.
-    pub(super) fn counts(&self) -> [(&'static str, usize); 4] {
+    pub(crate) fn counts(&self) -> [(&'static str, usize); 4] {
         [
             ("addressclaims", self.claims.len()),
             ("addresspools", self.pools.len()),

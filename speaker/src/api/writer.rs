@@ -20,8 +20,8 @@ use tokio::time::Instant;
 
 use super::metrics::WriteMetrics;
 use super::status::Observed;
-use super::{until, with_timeout};
 use crate::source::{Desired, Reports};
+use crate::wait::{until, with_timeout};
 
 /// Maximum patches in flight. The API server handles a few thousand per second in total; 16 write one node's share
 /// of 10,000 moves within 2 s.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrolb_core::membership::{Detection, Keys};
+use ferrolb_core::membership::Keys;
 use ferrolb_crds::control_plane;
 use ferrolb_runtime::admin::{Pages, StateSource};
 use ferrolb_runtime::readiness::Readiness;
@@ -15,14 +15,14 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::announcer::{Announcer, Settings, Watches};
-use crate::args::Args;
+use crate::announcer::{self, Announcer, Watches};
 use crate::mailbox::Mailbox;
 use crate::netlink::Interfaces;
 use crate::protocol::address::Addresses;
 use crate::protocol::guards::ProtocolGuards;
 use crate::protocol::kernel_probes::KernelProbes;
 use crate::protocol::metrics::ProtocolMetrics;
+use crate::settings::Settings;
 use crate::socket::SocketPool;
 use crate::source::{Ask, Role, Source, SourcePorts};
 use crate::timer::Timer;
@@ -64,17 +64,17 @@ pub(super) struct ApiTask {
 }
 
 /// Connects everything. Nothing runs yet.
-pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts, source: S) -> Components {
+pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -> Components {
     let (cluster, reports, observations) = (Mailbox::new(), Mailbox::new(), Mailbox::new());
     let (pooled, pooled_watch) = watch::channel(Arc::default());
     let (interfaces, interfaces_watch) = watch::channel(None);
     let (plan, plan_watch) = watch::channel(Arc::default());
-    let settings = Settings {
-        pacing: args.pacing(),
-        answers_pings: args.answer_ping,
+    let announcing = announcer::Settings {
+        pacing: settings.pacing,
+        answers_pings: settings.answers_pings,
         seed: entropy::random(),
     };
-    let watchdog = Watchdog::new(detection);
+    let watchdog = Watchdog::new(settings.detection);
     let watches = Watches {
         plan: plan_watch,
         interfaces: interfaces_watch.clone(),
@@ -82,7 +82,7 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
         observations: observations.clone(),
     };
     let kernel_probes = KernelProbes::new(&parts.sockets);
-    let announcer = Announcer::new(settings, watchdog.clone(), watches, parts.sockets);
+    let announcer = Announcer::new(announcing, watchdog.clone(), watches, parts.sockets);
 
     let readiness = Readiness::new();
     let mut registry = Registry::default();
@@ -120,16 +120,16 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
     let (ask_protocol, protocol_asks) = mpsc::channel(STATE_REQUESTS);
     let protocol = protocol::Ports {
         keys: parts.keys,
-        detection,
+        detection: settings.detection,
         role: S::ROLE,
         watchdog,
         timer: parts.timer,
         addresses: Addresses {
-            node: args.node_name.clone(),
+            node: settings.node.clone(),
             bound: parts.bound,
-            advertise: args.gossip_advertise,
-            node_ip: args.node_ip,
-            seeds: args.static_seeds(),
+            advertise: settings.gossip_advertise,
+            node_ip: settings.node_ip,
+            seeds: settings.seeds.clone(),
         },
         cluster,
         interfaces: interfaces_watch,
@@ -160,7 +160,7 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
     let full = Pages {
         readiness: Some(readiness),
         registry,
-        state: Some(state_source(args, ask_protocol, ask_api)),
+        state: Some(state_source(settings, ask_protocol, ask_api)),
     };
     let servers = std::iter::once(("admin server", parts.admin, full))
         .chain(parts.metrics.map(|listener| ("metrics server", listener, bare)))
@@ -174,8 +174,8 @@ pub(super) fn connect<S: Source>(args: &Args, detection: Detection, parts: Parts
 }
 
 /// Builds `/debug/state` from the replies of both threads.
-fn state_source(args: &Args, protocol: mpsc::Sender<Ask>, api: mpsc::Sender<Ask>) -> StateSource {
-    let node = args.node_name.clone();
+fn state_source(settings: &Settings, protocol: mpsc::Sender<Ask>, api: mpsc::Sender<Ask>) -> StateSource {
+    let node = settings.node.clone();
     Arc::new(move || {
         let (node, protocol, api) = (node.clone(), protocol.clone(), api.clone());
         Box::pin(async move {

@@ -2,23 +2,21 @@
 
 use std::fs;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::{ArgAction, Parser};
 use ferrolb_core::membership::Detection;
 use ferrolb_core::responder::burst::Pacing;
-use ferrolb_crds::control_plane::{
-    ADMIN_PORT, API_SERVER_PORT, GOSSIP_PORT, KEY_FILE, NAMESPACE, parse_address,
-};
-use ferrolb_runtime::args::{AdminArgs, ClientArgs, LogArgs};
+use ferrolb_crds::control_plane::{ADMIN_PORT, API_SERVER_PORT, GOSSIP_PORT, KEY_FILE, parse_address};
+use ferrolb_runtime::args::{AdminArgs, LogArgs};
 
 use super::rules::Ports;
 use crate::args::Peer;
+use crate::settings::Settings;
 
 /// Ample for one VIP per family.
-const MAX_INTERFACES: NonZeroUsize = NonZeroUsize::new(8).expect("8 is not zero");
+const MAX_INTERFACES: usize = 8;
 
 /// Announces a highly available address for the Kubernetes API server. Run it on every control plane node;
 /// `kubectl ferrolb control-plane` prints the manifest.
@@ -131,14 +129,14 @@ pub struct Args {
         value_name = "PROFILE",
         default_value = "fast"
     )]
-    pub(super) failover_profile: Detection,
+    failover_profile: Detection,
 
     /// Address of an additional listener that serves only /metrics; off by default
     #[arg(long, env = "FERROLB_METRICS_BIND", value_name = "ADDRESS:PORT")]
     metrics_bind: Option<SocketAddr>,
 
     #[command(flatten)]
-    log: LogArgs,
+    pub(super) log: LogArgs,
 
     #[command(flatten)]
     admin: AdminArgs<ADMIN_PORT>,
@@ -154,37 +152,31 @@ impl Args {
     }
 
     /// The settings of the speaker that runs the election and announces.
-    pub(super) fn speaker(&self) -> anyhow::Result<crate::args::Args> {
+    pub(super) fn settings(&self) -> anyhow::Result<Settings> {
         let name = match &self.node_name {
             Some(name) => name.clone(),
             None => fs::read_to_string("/proc/sys/kernel/hostname")
                 .context("cannot read the host name; set --node-name")?,
         };
-        let pacing = Pacing::default();
-        Ok(crate::args::Args {
-            node_name: name.trim().into(),
+        let seeds = self.seeds.iter();
+        Ok(Settings {
+            node: name.trim().into(),
+            detection: self.failover_profile,
             gossip_bind: self.gossip_bind,
             gossip_advertise: None,
             node_ip: None,
-            gossip_key_file: self.gossip_key_file.clone(),
-            seeds: self.seeds.clone(),
-            failover_profile: self.failover_profile.profile(),
+            seeds: seeds.map(|peer| peer.resolve(self.gossip_bind.port())).collect(),
+            key_file: self.gossip_key_file.clone(),
+            key_advice:
+                "copy the key that `kubectl ferrolb control-plane` created to this path on every control \
+                         plane node, owned by root"
+                    .to_owned(),
             proxy_health_url: None,
+            admin_bind: self.admin.admin_bind,
             metrics_bind: self.metrics_bind,
-            burst_rate: pacing.rate,
-            refresh_interval: pacing.refresh.as_secs(),
-            answer_ping: false,
+            pacing: Pacing::default(),
+            answers_pings: false,
             max_interfaces: MAX_INTERFACES,
-            drain_cordoned: false,
-            ignore_exclude_label: false,
-            client: ClientArgs {
-                kubeconfig: None,
-                namespace: NAMESPACE.to_owned(),
-            },
-            log: self.log.clone(),
-            admin: AdminArgs {
-                admin_bind: self.admin.admin_bind,
-            },
         })
     }
 }
@@ -197,10 +189,10 @@ mod tests {
     fn needs_only_an_address_and_avoids_the_speakers_ports() {
         let args = Args::try_parse_from(["control-plane", "--address=192.0.2.10,2001:db8::10"]).unwrap();
         assert_eq!(args.addresses.len(), 2);
-        let speaker = args.speaker().unwrap();
-        assert!(!speaker.node_name.as_str().is_empty() && !speaker.node_name.as_str().ends_with('\n'));
+        let speaker = args.settings().unwrap();
+        assert!(!speaker.node.as_str().is_empty() && !speaker.node.as_str().ends_with('\n'));
         assert_ne!(speaker.gossip_bind.port(), crate::args::GOSSIP_PORT);
-        assert_ne!(speaker.admin.admin_bind.port(), crate::args::ADMIN_PORT);
+        assert_ne!(speaker.admin_bind.port(), crate::args::ADMIN_PORT);
     }
 
     #[test]

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::k8s::selector::{Requirement, Selector};
-use ferrolb_core::k8s::service::{ServiceKey, TrafficPolicy};
-use ferrolb_core::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, HolderInfo, NodeInfo};
+use ferrolb_core::placement::address::Address;
+use ferrolb_core::placement::cluster_state::{Advertisement, ClusterState, NodeInfo};
 use ferrolb_core::time::Time;
 
 use super::Args;
@@ -19,8 +19,6 @@ const DISCOVERY: Duration = Duration::from_secs(2);
 /// then no client has to change nodes.
 const TAKE_OVER_DELAY: Duration = Duration::from_secs(30);
 
-const POOL: &str = "control-plane";
-
 /// The advertisement with this node's `--interface` patterns.
 const CONFIGURED: &str = "configured";
 
@@ -29,7 +27,7 @@ const PEER: &str = "peer";
 
 /// What this node knows about one VIP.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Claim {
+pub(super) struct Candidacy {
     /// `None` without a link.
     pub(super) node_address: Option<IpAddr>,
     /// False if the API server refuses only that address, or if announcing would cut off a peer's unmapped ports.
@@ -70,14 +68,14 @@ impl Cluster {
         self.discovering_until
     }
 
-    pub(super) fn update(&mut self, now: Time, vips: &BTreeMap<IpAddr, Claim>) -> ClusterState {
+    pub(super) fn update(&mut self, now: Time, vips: &BTreeMap<IpAddr, Candidacy>) -> ClusterState {
         // Gossip starts with the first address, which may come long after the process at boot.
         if self.gossip_address.is_none() {
             self.discovering_until = Some(now + DISCOVERY);
         }
         self.discovering_until.take_if(|until| *until <= now);
         // A new address makes the speaker rejoin.
-        let mut addresses = vips.values().filter_map(|claim| claim.node_address);
+        let mut addresses = vips.values().filter_map(|candidacy| candidacy.node_address);
         if !addresses
             .clone()
             .any(|address| Some(address) == self.gossip_address)
@@ -95,49 +93,34 @@ impl Cluster {
             ..NodeInfo::default()
         };
         let peers = self.peers.iter().map(|name| (name.clone(), peer.clone()));
-        let claims = vips
-            .iter()
-            .map(|(vip, claim)| (*vip, self.claim(now, claim).into()));
-        ClusterState {
+        let mut state = ClusterState {
             complete: self.discovering_until.is_none(),
             are_endpoints_listed: true,
-            claims: claims.collect(),
-            pools: [(POOL.to_owned(), self.advertisements())].into(),
             nodes: peers.chain([(self.node.clone(), own)]).collect(),
             ..ClusterState::default()
+        };
+        for (vip, candidacy) in vips {
+            state.insert(*vip, self.address(now, candidacy));
         }
+        state
     }
 
-    fn claim(&self, now: Time, claim: &Claim) -> ClaimInfo {
-        let can_deliver = claim.node_address.is_some() && claim.is_served;
-        let takes_over = |at: Time| claim.is_on_interface || at <= now && !claim.has_unmapped_ports;
-        let advertisements = [PEER].into_iter().chain(can_deliver.then_some(CONFIGURED));
-        ClaimInfo {
-            version: 0,
-            pool: POOL.to_owned(),
-            holders: vec![HolderInfo {
-                service: ServiceKey::new("default", "kubernetes"),
-                traffic_policy: TrafficPolicy::Cluster,
-                advertisements: advertisements.map(str::to_owned).collect(),
-            }],
-            detects_conflicts: !self.take_over_at.is_some_and(takes_over),
-            status_epoch: 0,
-            status_owner: None,
-            move_to: claim.move_to.clone(),
-        }
-    }
-
-    fn advertisements(&self) -> Vec<Advertisement> {
+    fn address(&self, now: Time, candidacy: &Candidacy) -> Address {
         let advertisement = |name: &str, requirements, interfaces| Advertisement {
             name: name.to_owned(),
             node_selectors: vec![Selector { requirements }],
             interfaces,
             preferred_nodes: Vec::new(),
         };
-        vec![
-            advertisement(CONFIGURED, Vec::new(), self.patterns.clone()),
-            advertisement(PEER, vec![Requirement::Exists(PEER.to_owned())], Vec::new()),
-        ]
+        let can_deliver = candidacy.node_address.is_some() && candidacy.is_served;
+        let own = can_deliver.then(|| advertisement(CONFIGURED, Vec::new(), self.patterns.clone()));
+        let peers = advertisement(PEER, vec![Requirement::Exists(PEER.to_owned())], Vec::new());
+        let takes_over = |at: Time| candidacy.is_on_interface || at <= now && !candidacy.has_unmapped_ports;
+        Address::ControlPlane {
+            advertisements: own.into_iter().chain([peers]).collect(),
+            detects_conflicts: !self.take_over_at.is_some_and(takes_over),
+            move_to: candidacy.move_to.clone(),
+        }
     }
 }
 
@@ -155,11 +138,11 @@ mod tests {
         Cluster::new("n1".into(), &args, Time::ZERO)
     }
 
-    fn at(own: Option<&str>) -> Claim {
-        Claim {
+    fn at(own: Option<&str>) -> Candidacy {
+        Candidacy {
             node_address: own.map(ip),
             is_served: true,
-            ..Claim::default()
+            ..Candidacy::default()
         }
     }
 
@@ -215,12 +198,13 @@ mod tests {
             (&["--take-over"], 30, false, false, true),
             (&["--take-over"], 60, false, true, false),
         ] {
-            let claim = Claim {
+            let candidacy = Candidacy {
                 is_on_interface,
                 has_unmapped_ports,
                 ..at(Some("192.0.2.11"))
             };
-            let state = mk_cluster(flags).update(Time::from_millis(seconds * 1_000), &[(vip, claim)].into());
+            let state =
+                mk_cluster(flags).update(Time::from_millis(seconds * 1_000), &[(vip, candidacy)].into());
             assert_eq!(
                 !state.claims[&vip].detects_conflicts, expected,
                 "{flags:?} {seconds}"

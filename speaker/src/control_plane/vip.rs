@@ -1,4 +1,4 @@
-//! One VIP on this node: connects its link, its previous owner and the firewall to its rules and its claim.
+//! One VIP on this node: connects its link, its previous owner and the firewall to its rules and its candidacy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use ferrolb_core::time::Time;
 use ferrolb_crds::control_plane::Fault;
 use ferrolb_runtime::netfilter::Family;
 
-use super::cluster::Claim;
+use super::cluster::Candidacy;
 use super::firewall::Firewall;
 use super::health::Phase;
 use super::links::{self, Link};
@@ -158,7 +158,7 @@ impl Vip {
 
     /// What the election should know. A node whose kernel answers for the VIP is preferred, because clients would
     /// otherwise alternate between it and the owner.
-    pub(super) fn claim(&self, context: Context<'_>) -> Claim {
+    pub(super) fn candidacy(&self, context: Context<'_>) -> Candidacy {
         let has_vip = self.link.as_ref().is_some_and(|link| link.has_vip);
         let is_live = |node: &&NodeName| context.members.interfaces.contains_key(*node);
         let holders = self
@@ -168,7 +168,7 @@ impl Vip {
             .chain(has_vip.then_some(context.node));
         // A failover does not probe for other hosts, and would cut the unmapped ports off.
         let would_cut_off = !has_vip && !self.unmapped.is_empty() && !self.holders.is_empty();
-        Claim {
+        Candidacy {
             node_address: self.node_address(),
             is_served: !self.is_refused && !would_cut_off,
             is_on_interface: has_vip,

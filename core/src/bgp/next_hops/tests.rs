@@ -5,6 +5,7 @@ use crate::bgp::config;
 use crate::k8s::selector::Requirement;
 use crate::net::interface::Links;
 use crate::placement::candidate::EligibilityRules;
+use crate::placement::cluster_state::ClaimInfo;
 use crate::reason::Withheld;
 use crate::simulator::fixtures::{mk_cluster, mk_interface, mk_node, mk_vip as hop};
 
@@ -106,8 +107,9 @@ fn homes_are_nodes_that_advertise_to_a_peer_with_these_next_hops() {
 #[test]
 fn an_existing_claim_is_left_alone() {
     let mut cluster = mk_cluster([mk_node(0)].into_iter(), [hop(0)].into_iter());
+    let before = cluster.claims[&hop(0)].clone();
     assert_eq!(add_claims(&mk_config(2), &mut cluster), BTreeSet::from([hop(1)]));
-    assert!(!is_floating(&cluster.claims[&hop(0)]));
+    assert_eq!(cluster.claims[&hop(0)], before);
 }
 
 #[test]

@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::MAX_BACKOFF;
-use crate::api::with_timeout;
+use crate::wait::with_timeout;
 
 /// As for the controller's `ProxyNotRunning`.
 const EXPIRY: Duration = RENEW_INTERVAL.saturating_mul(3);

@@ -14,7 +14,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::MAX_BACKOFF;
-use crate::api::{CRDS_HINT, with_timeout};
+use crate::api::CRDS_HINT;
+use crate::wait::with_timeout;
 
 /// How often to read an unchanged object, to repair edits and deletions. A watch would reconnect as often.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);

@@ -12,7 +12,10 @@ use ferrolb_runtime::shutdown::{self, ShutdownTrigger};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use ferrolb_core::membership::Detection;
+
 use super::*;
+use crate::args::Args;
 use crate::frames::Frames;
 use crate::gossip::BoundGossip;
 use crate::source::{ApiState, Desired, Reports};
@@ -106,7 +109,11 @@ impl Node {
             shutdown: requested.clone(),
             finish: requested,
         };
-        let components = connect(&args, Detection::default(), parts, FixedSource(sender));
+        let components = connect(
+            &Settings::new(&args, Detection::default()),
+            parts,
+            FixedSource(sender),
+        );
         let interface = Interface {
             index: IfIndex(2),
             name: "eth0".to_owned(),

@@ -29,7 +29,7 @@ const CRDS_HINT: &str =
 /// The usable passwords by key.
 type Passwords = BTreeMap<String, Password>;
 
-pub(in crate::api) struct Objects {
+pub(crate) struct Objects {
     client: Client,
     /// The Secret's namespace.
     namespace: String,
@@ -40,7 +40,7 @@ pub(in crate::api) struct Objects {
 }
 
 impl Objects {
-    pub(in crate::api) const fn new(client: Client, namespace: String, metrics: WatchMetrics) -> Self {
+    pub(crate) const fn new(client: Client, namespace: String, metrics: WatchMetrics) -> Self {
         Self {
             peers: None,
             advertisements: None,

@@ -18,9 +18,9 @@ use kube::Api;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::api::with_timeout;
 use crate::bgp::{Snapshot, Statuses};
 use crate::source::Members;
+use crate::wait::with_timeout;
 
 /// How long to wait for any session, once the speaker has the cluster state.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -18,12 +18,15 @@ use tokio::sync::watch;
 
 use super::startup::Startup;
 use crate::announcer::answering::Answering;
-use crate::api::HANDOVER_DELAY;
 use crate::bgp::{self, BgpMetrics, Inputs, Snapshot, Statuses};
 use crate::netlink::InterfacesWatch;
 use crate::source::{Members, SourcePorts};
 
-pub(in crate::api) struct Sessions {
+/// At shutdown, floating next hops stay this long, until the routers have stopped using them for this node's routes.
+/// The next owner may lack the endpoints of a Service with policy Local.
+pub(crate) const HANDOVER_DELAY: Duration = Duration::from_millis(250);
+
+pub(crate) struct Sessions {
     node: NodeName,
     metrics: BgpMetrics,
     snapshot: watch::Sender<Arc<Snapshot>>,
@@ -40,7 +43,7 @@ pub(in crate::api) struct Sessions {
 }
 
 impl Sessions {
-    pub(in crate::api) fn new(node: NodeName, ports: &SourcePorts, metrics: BgpMetrics) -> Self {
+    pub(crate) fn new(node: NodeName, ports: &SourcePorts, metrics: BgpMetrics) -> Self {
         Self {
             node,
             metrics,

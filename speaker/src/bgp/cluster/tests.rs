@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{timeout, timeout_at};
 
+use super::sessions::HANDOVER_DELAY;
 use super::*;
-use crate::api::HANDOVER_DELAY;
-use crate::api::index::{ApiEvent, claim_view, pool_view};
+use crate::api::index::{ApiEvent, ApiIndex, claim_view, pool_view};
 use crate::bgp::{BgpMetrics, Credentials, Password};
 use crate::mailbox::Mailbox;
 use crate::source::{Desired, SourcePorts};
@@ -155,7 +155,7 @@ impl Fixture {
 
     fn apply(&mut self) -> Vec<String> {
         let mut cluster = self.index.cluster_state();
-        self.bgp.apply(&mut cluster, &self.index);
+        self.bgp.apply(&mut cluster, self.index.pools());
         cluster.claims.keys().map(ToString::to_string).collect()
     }
 
@@ -168,7 +168,7 @@ impl Fixture {
             .collect();
         let services = BTreeMap::from([(web.clone(), hosts)]);
         cluster.local_endpoints.insert(Family::V4, services);
-        self.bgp.apply(&mut cluster, &self.index);
+        self.bgp.apply(&mut cluster, self.index.pools());
         let snapshot = Arc::clone(&self.bgp.sessions.snapshots().borrow());
         let hosts = snapshot.cluster.hosts_in(Family::V4, &web).unwrap();
         hosts.values().copied().collect()
@@ -209,13 +209,20 @@ async fn next_hops_enter_the_election_and_bgp_only_vips_leave_it() {
     assert_eq!(*fixture.ports.handover_delay.borrow(), HANDOVER_DELAY);
     assert_eq!(fixture.bgp.report()[0].advertisements, ["labeled"]);
 
-    assert!(fixture.bgp.conditions(&fixture.index).is_empty());
+    assert!(
+        fixture
+            .bgp
+            .conditions(|is_wanted| fixture.index.with_speaker_conditions(is_wanted))
+            .is_empty()
+    );
     fixture
         .ports
         .members
         .send_modify(|members| members.is_reporter = true);
     assert_eq!(
-        fixture.bgp.conditions(&fixture.index),
+        fixture
+            .bgp
+            .conditions(|is_wanted| fixture.index.with_speaker_conditions(is_wanted)),
         BTreeMap::from([(ip(ROUTED), None)])
     );
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  BGPPeers (, BGPAdvertisements, the Secret) --+--> floating next hops in, BGP-only VIPs out --> election
-//!  ApiIndex ------------------------------------+--> Snapshot --> BGP thread --> Statuses --> NodeState
+//!  Cluster state -------------------------------+--> Snapshot --> BGP thread --> Statuses --> NodeState
 //! ```
 
 mod objects;
@@ -22,6 +22,7 @@ use ferrolb_core::bgp::next_hops;
 use ferrolb_core::bgp::plan::Config;
 use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::ownership::Timing;
 use ferrolb_core::placement::cluster_state::{ClaimInfo, ClusterState};
 use ferrolb_core::placement::fresh_endpoints::FreshEndpoints;
@@ -29,17 +30,21 @@ use ferrolb_crds::node_state::BgpSession;
 use ferrolb_runtime::readiness::Guard;
 use tokio::time::Instant;
 
-pub(super) use self::objects::Objects;
+pub(crate) use self::objects::Objects;
 use self::pools::Pools;
-pub(super) use self::sessions::Sessions;
+#[cfg(test)]
+pub(crate) use self::sessions::HANDOVER_DELAY;
+pub(crate) use self::sessions::Sessions;
 use self::startup::Startup;
 use self::unrouted::Unrouted;
-use super::index::ApiIndex;
-use super::until;
-use crate::bgp::Snapshot;
+use super::Snapshot;
 use crate::source::Reports;
+use crate::wait::until;
 
-pub(super) struct Bgp {
+/// A pool's name and labels, and whether it has `layer2` entries.
+type Pool<'a> = (&'a str, &'a Labels, bool);
+
+pub(crate) struct Bgp {
     node: NodeName,
     objects: Objects,
     pools: Pools,
@@ -55,7 +60,7 @@ pub(super) struct Bgp {
 }
 
 impl Bgp {
-    pub(super) fn new(node: NodeName, objects: Objects, sessions: Sessions, guard: Guard) -> Self {
+    pub(crate) fn new(node: NodeName, objects: Objects, sessions: Sessions, guard: Guard) -> Self {
         let startup = Some(sessions.startup(objects.client(), guard));
         Self {
             node,
@@ -71,7 +76,7 @@ impl Bgp {
     }
 
     /// Runs the watches and timers until [`Self::apply`] is due. Cancel safe.
-    pub(super) async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         tokio::select! {
             () = self.objects.changed() => {}
             () = until(self.pools.next_expiry()) => self.pools.expire(Instant::now()),
@@ -80,7 +85,7 @@ impl Bgp {
     }
 
     /// Passes a new snapshot to the sessions, and turns it into the election's.
-    pub(super) fn apply(&mut self, cluster: &mut ClusterState, index: &ApiIndex) {
+    pub(crate) fn apply<'a>(&mut self, cluster: &mut ClusterState, pools: impl Iterator<Item = Pool<'a>>) {
         if !cluster.complete {
             return;
         }
@@ -88,7 +93,7 @@ impl Bgp {
             tokio::spawn(startup.run());
         }
         let targets = self.objects.targets(cluster.nodes.get(&self.node));
-        let Some(config) = self.config(index) else {
+        let Some(config) = self.config(pools) else {
             return;
         };
         let exclusive = self.pools.without_layer2().filter(|pool| config.advertises(pool));
@@ -117,25 +122,28 @@ impl Bgp {
     }
 
     /// `None` until it is known.
-    fn config(&mut self, index: &ApiIndex) -> Option<Config> {
+    fn config<'a>(&mut self, pools: impl Iterator<Item = Pool<'a>>) -> Option<Config> {
         let mut config = self.objects.config()?;
         if config.peers.is_empty() {
             self.pools = Pools::default();
         } else {
-            self.pools.update(Instant::now(), index.pools());
+            self.pools.update(Instant::now(), pools);
             config.pools = self.pools.labels();
         }
         Some(config)
     }
 
     /// Whether only BGP advertises a VIP, so that it needs no owner.
-    pub(super) fn is_exclusive(&self, claim: &ClaimInfo) -> bool {
+    pub(crate) fn is_exclusive(&self, claim: &ClaimInfo) -> bool {
         !claim.holders.is_empty() && self.exclusive.contains(&claim.pool)
     }
 
     /// The condition that each BGP-only claim should have, or `None` if a speaker's must be removed. That falls to the
     /// speaker that writes the diagnoses of layer 2, or an older one in that role would keep restoring those.
-    pub(super) fn conditions(&mut self, index: &ApiIndex) -> BTreeMap<IpAddr, Option<Arc<Condition>>> {
+    pub(crate) fn conditions(
+        &mut self,
+        with_speaker_conditions: impl FnOnce(&dyn Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr>,
+    ) -> BTreeMap<IpAddr, Option<Arc<Condition>>> {
         let mut unrouted = std::mem::take(&mut self.unrouted);
         let Some(speakers) = self
             .sessions
@@ -144,7 +152,7 @@ impl Bgp {
         else {
             return BTreeMap::new();
         };
-        let outdated = index.with_speaker_conditions(|claim| self.is_exclusive(claim));
+        let outdated = with_speaker_conditions(&|claim| self.is_exclusive(claim));
         let mut conditions = outdated.into_iter().map(|vip| (vip, None)).collect();
         let snapshot = Arc::clone(&self.sessions.snapshots().borrow());
         unrouted.update(&snapshot, &speakers, |claim| self.is_exclusive(claim));
@@ -154,7 +162,7 @@ impl Bgp {
     }
 
     /// Drops the reports about floating next hops, which have no status. The announcer logs their conflicts.
-    pub(super) fn filter_reports(&self, reports: &mut Reports) {
+    pub(crate) fn filter_reports(&self, reports: &mut Reports) {
         for address in &self.next_hops {
             let desired = reports.get_mut(address).and_then(Option::take);
             if let Some(diagnosis) = desired.as_ref().and_then(|desired| desired.diagnosis.as_ref()) {
@@ -170,19 +178,19 @@ impl Bgp {
     }
 
     /// The sessions, for the NodeState and `/debug/state`.
-    pub(super) fn report(&self) -> Vec<BgpSession> {
+    pub(crate) fn report(&self) -> Vec<BgpSession> {
         let mut sessions = self.sessions.report();
         self.objects.report_invalid(&mut sessions);
         sessions
     }
 
     /// Call it periodically, to retry a thread that failed to start.
-    pub(super) fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.sessions.start_if_needed();
     }
 
     /// Waits until the sessions are closed after a shutdown request.
-    pub(super) async fn stopped(self) {
+    pub(crate) async fn stopped(self) {
         self.sessions.stopped().await;
     }
 }
