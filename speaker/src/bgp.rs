@@ -1,4 +1,5 @@
-//! The speaker's BGP. `cluster` runs on the API thread and feeds the BGP thread, which has one task and connection per peer.
+//! Advertises VIPs by BGP. The BGP thread has one task and connection per peer. The `cluster` module runs on the API
+//! thread and sends it snapshots.
 //!
 //! ```text
 //!  API thread ------- Snapshot ---------------+

@@ -140,6 +140,8 @@ impl Bgp {
 
     /// The condition that each BGP-only claim should have, or `None` if a speaker's must be removed. That falls to the
     /// speaker that writes the diagnoses of layer 2, or an older one in that role would keep restoring those.
+    ///
+    /// `with_speaker_conditions` lists the matching claims that have no owner and a condition that a speaker wrote.
     pub(crate) fn conditions(
         &mut self,
         with_speaker_conditions: impl FnOnce(&dyn Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr>,
