@@ -113,11 +113,14 @@ impl Cluster {
             preferred_nodes: Vec::new(),
         };
         let can_deliver = candidacy.node_address.is_some() && candidacy.is_served;
-        let own = can_deliver.then(|| advertisement(CONFIGURED, Vec::new(), self.patterns.clone()));
-        let peers = advertisement(PEER, vec![Requirement::Exists(PEER.to_owned())], Vec::new());
+        let is_peer = || Requirement::Exists(PEER.to_owned());
+        // The patterns stay even if they do not select this node, because they also choose the links for gossip.
+        let requirements = Vec::from_iter((!can_deliver).then(is_peer));
+        let configured = advertisement(CONFIGURED, requirements, self.patterns.clone());
+        let peers = advertisement(PEER, vec![is_peer()], Vec::new());
         let takes_over = |at: Time| candidacy.is_on_interface || at <= now && !candidacy.has_unmapped_ports;
         Address::ControlPlane {
-            advertisements: own.into_iter().chain([peers]).collect(),
+            advertisements: vec![configured, peers],
             detects_conflicts: !self.take_over_at.is_some_and(takes_over),
             move_to: candidacy.move_to.clone(),
         }
@@ -181,9 +184,11 @@ mod tests {
 
     #[test]
     fn only_peers_are_candidates_for_a_vip_that_this_node_cannot_deliver() {
-        let mut cluster = mk_cluster(&[]);
+        let mut cluster = mk_cluster(&["--interface=eth0"]);
         cluster.add_peers(["n2".into()]);
         let state = cluster.update(Time::ZERO, &[(ip("192.0.2.10"), at(None))].into());
+        let mut advertisements = state.pools.values().flatten();
+        assert!(advertisements.any(|it| it.interfaces == ["eth0"]));
         assert!(!is_candidate(&state, "n1", "eth0"));
         assert!(is_candidate(&state, "n2", "eth0"));
     }
