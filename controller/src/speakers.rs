@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use ferrolb_core::reason::Reason;
 use ferrolb_runtime::index::Change;
 use ferrolb_runtime::latest;
 use ferrolb_runtime::lease::Leadership;
@@ -26,7 +27,7 @@ use crate::reconciler::Observer;
 
 /// The topic in `/readyz`, and the reason of the Event.
 const TOPIC: &str = "speakers";
-const REASON: &str = "NoSpeakerPods";
+const REASON: &str = Reason::NoSpeakerPods.as_str();
 
 /// Time allowed for a new DaemonSet to create its pods.
 const GRACE: Duration = Duration::from_secs(10);

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use ferrolb_core::net::address::Family;
 use ferrolb_core::net::subnet::is_link_local;
+use ferrolb_core::reason::Reason;
 
 /// The namespace of the pods, which exists before FerroLB is installed.
 pub const NAMESPACE: &str = "kube-system";
@@ -134,6 +135,11 @@ impl Fault {
 
     /// The stable reason code.
     pub const fn as_str(self) -> &'static str {
+        self.texts().0.as_str()
+    }
+
+    /// The row of the table of reasons.
+    pub const fn reason(self) -> Reason {
         self.texts().0
     }
 
@@ -147,62 +153,21 @@ impl Fault {
         self.texts().2
     }
 
-    const fn texts(self) -> (&'static str, &'static str, &'static str) {
+    const fn texts(self) -> (Reason, &'static str, &'static str) {
+        // The `const` blocks keep the rest of the table out of the speaker.
+        const fn of(reason: Reason) -> (Reason, &'static str, &'static str) {
+            (reason, reason.meaning(), reason.fix())
+        }
         match self {
-            Self::NoInterface => (
-                "NoInterface",
-                "The node has no working interface for the control plane address, so it cannot announce it.",
-                "Check the link and --interface. The interface needs an address of the same IP family, other than the \
-                 control plane address. The pod's log lists the interfaces.",
-            ),
-            Self::AddressOffLink => (
-                "AddressOffLink",
-                "The control plane address is not a host address in a subnet of the node's interface.",
-                "Choose a free address in the nodes' subnet, or route this one to their LAN and pass --interface.",
-            ),
-            Self::AddressConflict => (
-                "AddressConflict",
-                "Another host or program also uses the control plane address.",
-                "To replace kube-vip or keepalived, pass --take-over, then remove that program and the address that it \
-                 left on the interface. Otherwise choose an address that no host or node has, and give all control \
-                 plane nodes the same key.",
-            ),
-            Self::CertificateMismatch => (
-                "CertificateMismatch",
-                "The certificate of the node's API server does not list the control plane address, so clients that \
-                 connect by IP address reject it.",
-                "Add the address to apiServer.certSANs (kubeadm) or tls-san (k3s, RKE2), and renew the certificate.",
-            ),
-            Self::GossipKeyMismatch => (
-                "GossipKeyMismatch",
-                "The node cannot decrypt gossip from another control plane node.",
-                "Copy the same key file to all control plane nodes.",
-            ),
-            Self::DeliveryFailed => (
-                "DeliveryFailed",
-                "The kernel rejected the nftables rules for the control plane address, so other nodes are preferred.",
-                "Check that the kernel has nftables with NAT and reject. The pod's log has the error.",
-            ),
-            Self::ReadinessUnknown => (
-                "ReadinessUnknown",
-                "The node's API server refuses the readiness check, so the address can stay with an API server that \
-                 accepts connections but cannot serve.",
-                "On k3s, RKE2 and Talos, print the manifest with --daemonset, which gives the pods a token. Otherwise \
-                 allow anonymous access to /readyz.",
-            ),
-            Self::ApiServerNotListening => (
-                "ApiServerNotListening",
-                "The node's API server listens on only one IP family, so the node cannot serve the control plane \
-                 address of the other.",
-                "Set the API server's --bind-address to ::, or remove that address from the manifest.",
-            ),
-            Self::PortNotMapped => (
-                "PortNotMapped",
-                "Another program, such as HAProxy, listens on the control plane address itself. Its port would stop \
-                 working when the address leaves the interface.",
-                "If that port leads to the API servers, pass it as --endpoint-port. Otherwise let the program listen \
-                 on all addresses. The pod's log names the port. Keep kube-vip or keepalived running until then.",
-            ),
+            Self::NoInterface => const { of(Reason::ControlPlaneNoInterface) },
+            Self::AddressOffLink => const { of(Reason::AddressOffLink) },
+            Self::AddressConflict => const { of(Reason::ControlPlaneConflict) },
+            Self::CertificateMismatch => const { of(Reason::CertificateMismatch) },
+            Self::GossipKeyMismatch => const { of(Reason::ControlPlaneKeyMismatch) },
+            Self::DeliveryFailed => const { of(Reason::DeliveryFailed) },
+            Self::ReadinessUnknown => const { of(Reason::ReadinessUnknown) },
+            Self::ApiServerNotListening => const { of(Reason::ApiServerNotListening) },
+            Self::PortNotMapped => const { of(Reason::PortNotMapped) },
         }
     }
 }

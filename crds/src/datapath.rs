@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
+use ferrolb_core::reason::Reason;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::ResourceExt;
@@ -22,7 +23,7 @@ pub use self::step::{Cause, Step, StepDown};
 pub const CONDITION: &str = "ferrolb.io/Datapath";
 
 /// The reason of [`CONDITION`] on [`Step::Masquerade`], whatever the [`Cause`].
-pub const MASQUERADED: &str = "Masqueraded";
+pub const MASQUERADED: &str = Reason::Masqueraded.as_str();
 
 /// The label of the proxies' Leases. The annotation with the same key holds the report.
 pub const LEASE_LABEL: &str = "ferrolb.io/datapath-report";

@@ -1,16 +1,17 @@
 //! A problem, with the object that has it and the fix.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::net::IpAddr;
 
+pub(crate) use ferrolb_core::reason::{Reason, Severity};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde::Serialize;
-
-pub(crate) const UNREACHABLE: &str = "NodeUnreachable";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Finding {
     pub(crate) severity: Severity,
-    /// A CamelCase code; that of the condition, if the finding comes from one.
+    /// The code of a [`Reason`], or one that a newer release wrote into the cluster.
     pub(crate) reason: String,
     /// Kind and name.
     pub(crate) object: String,
@@ -20,57 +21,66 @@ pub(crate) struct Finding {
     pub(crate) fix: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(crate) enum Severity {
-    /// Sets exit code 1.
-    Error,
-    Warning,
-    /// Not a problem.
-    Info,
-}
-
 impl Finding {
-    pub(crate) fn error(reason: &str, object: impl Into<String>, message: impl Into<String>) -> Self {
+    /// With the severity and the fix of the table.
+    pub(crate) fn new(reason: Reason, object: impl Display, message: impl Into<String>) -> Self {
         Self {
-            severity: Severity::Error,
-            reason: reason.to_owned(),
-            object: object.into(),
+            fix: Some(reason.fix().to_owned()).filter(|fix| !fix.is_empty()),
+            ..Self::reported(reason.severity(), reason.as_str(), object, message)
+        }
+    }
+
+    /// Passes on a report of the controller or a speaker, which has its own advice.
+    pub(crate) fn reported(
+        severity: Severity,
+        code: &str,
+        object: impl Display,
+        message: impl Into<String>,
+    ) -> Self {
+        Self {
+            severity,
+            reason: code.to_owned(),
+            object: object.to_string(),
             message: message.into(),
             fix: None,
         }
     }
 
-    pub(crate) fn warning(reason: &str, object: impl Into<String>, message: impl Into<String>) -> Self {
-        Self {
-            severity: Severity::Warning,
-            ..Self::error(reason, object, message)
-        }
-    }
-
-    pub(crate) fn info(reason: &str, object: impl Into<String>, message: impl Into<String>) -> Self {
-        Self {
-            severity: Severity::Info,
-            ..Self::error(reason, object, message)
-        }
-    }
-
-    pub(crate) fn of_condition(severity: Severity, object: &str, condition: &Condition) -> Self {
-        Self {
-            severity,
-            ..Self::error(&condition.reason, object, &condition.message)
-        }
+    pub(crate) fn of_condition(severity: Severity, object: impl Display, condition: &Condition) -> Self {
+        Self::reported(severity, &condition.reason, object, &condition.message)
     }
 
     /// A check that could not run.
     pub(crate) fn skipped(check: &str, error: &anyhow::Error) -> Self {
-        Self::warning("CheckSkipped", check, format!("{error:#}"))
+        Self::new(Reason::CheckSkipped, check, format!("{error:#}"))
     }
 
-    pub(crate) fn with_fix(self, fix: impl Into<String>) -> Self {
-        Self {
-            fix: Some(fix.into()),
-            ..self
-        }
+    pub(crate) fn is(&self, reason: Reason) -> bool {
+        self.reason == reason.as_str()
+    }
+
+    /// Replaces the table's severity with an error or a warning.
+    pub(crate) fn error_if(mut self, is_error: bool) -> Self {
+        self.severity = if is_error {
+            Severity::Error
+        } else {
+            Severity::Warning
+        };
+        self
+    }
+
+    pub(crate) fn into_error(self) -> Self {
+        self.error_if(true)
+    }
+
+    pub(crate) fn into_warning(self) -> Self {
+        self.error_if(false)
+    }
+
+    /// Replaces the table's fix with one for this case.
+    pub(crate) fn with_fix(mut self, fix: impl Into<String>) -> Self {
+        self.fix = Some(fix.into());
+        self
     }
 }
 
@@ -79,15 +89,29 @@ impl Finding {
 pub(crate) fn sort(findings: &mut Vec<Finding>) {
     let mut seen = BTreeSet::new();
     findings.retain(|finding| seen.insert(finding.clone()));
-    findings.sort_by_key(|finding| {
-        let rank = match (finding.severity, finding.reason.as_str()) {
-            (Severity::Error, "CrdsMissing" | "NotInstalled" | "NodeUnreachable") | (_, "NodeNotReady") => 0,
-            (_, "CrdOutdated" | "UnknownAnnotation" | "InvalidAnnotation" | "AnnotationIgnored") => 2,
-            (_, "NotInstalled" | "CheckSkipped") => 3,
+    findings.sort_by_cached_key(|finding| {
+        let rank = match (finding.severity, Reason::from_code(&finding.reason)) {
+            (Severity::Error, Some(Reason::CrdsMissing | Reason::NotInstalled | Reason::NodeUnreachable)) => {
+                0
+            }
+            (_, Some(Reason::NodeNotReady)) => 0,
+            (_, Some(Reason::CrdOutdated | Reason::UnknownAnnotation)) => 2,
+            (_, Some(Reason::InvalidAnnotation | Reason::AnnotationIgnored)) => 2,
+            (_, Some(Reason::NotInstalled | Reason::CheckSkipped)) => 3,
             _ => 1,
         };
         (finding.severity, rank)
     });
+}
+
+/// The severity of a code from the cluster. One that is newer than this plugin is a warning.
+pub(crate) fn severity_of(code: &str) -> Severity {
+    Reason::from_code(code).map_or(Severity::Warning, Reason::severity)
+}
+
+/// The fix for an address whose nodes have reasons of their own.
+pub(crate) fn see_nodes(address: IpAddr) -> String {
+    format!("See each node's reason with: kubectl ferrolb explain {address}")
 }
 
 pub(crate) fn has_errors(findings: &[Finding]) -> bool {

@@ -89,7 +89,7 @@ impl Screen {
             let (style, label) = match finding.severity {
                 Severity::Error => (ERROR, "error"),
                 Severity::Warning => (WARNING, "warning"),
-                Severity::Info => (BOLD, "info"),
+                _ => (BOLD, "info"),
             };
             self.text += &format!("{style}{label}{style:#} ");
             self.line(&format!(
@@ -229,7 +229,10 @@ mod tests {
         screen.heading(hostile);
         screen.field("Label", hostile);
         screen.table(&["A"], &[vec![hostile.to_owned()]], 1);
-        screen.findings(&[Finding::error(hostile, hostile, hostile).with_fix(hostile)], 1);
+        screen.findings(
+            &[Finding::reported(Severity::Error, hostile, hostile, hostile).with_fix(hostile)],
+            1,
+        );
         assert_eq!(screen.text.matches(visible).count(), 7, "{}", screen.text);
         assert_eq!(escape_lines("\"\u{9b}\"\nb\n"), "\"\\u{9b}\"\nb\n");
     }

@@ -8,7 +8,7 @@ use ferrolb_core::net::interface::{IfIndex, Interface, Links, MacAddress};
 use ferrolb_core::placement::candidate::EligibilityRules;
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::placement::rank::Preference;
-use ferrolb_core::reason::Withheld;
+use ferrolb_core::reason::Reason;
 use ferrolb_crds::convert::{claim, endpoints, node, pool};
 use ipnet::IpNet;
 
@@ -28,13 +28,6 @@ pub(crate) struct Attachment {
     pub(crate) interfaces: Vec<String>,
     /// Whether it has the address's subnet, or the pool names its interface.
     pub(crate) is_near: bool,
-}
-
-/// Why a node cannot announce an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle {
-    Rule(Withheld),
-    SpeakerDown,
 }
 
 impl<'a> Placement<'a> {
@@ -87,8 +80,8 @@ impl<'a> Placement<'a> {
         &self.cluster
     }
 
-    /// `None` if the node is a candidate.
-    pub(crate) fn obstacle(&self, address: IpAddr, node: &str) -> Option<Obstacle> {
+    /// Why a node cannot announce an address. `None` if it is a candidate.
+    pub(crate) fn obstacle(&self, address: IpAddr, node: &str) -> Option<Reason> {
         let assumed = [Interface {
             index: IfIndex(1),
             name: "lan".to_owned(),
@@ -108,8 +101,8 @@ impl<'a> Placement<'a> {
             ),
         };
         match self.rules(cluster).interfaces_of(address, &node.into(), links) {
-            Err(withheld) => Some(Obstacle::Rule(withheld)),
-            Ok(_) => (!self.is_live(node)).then_some(Obstacle::SpeakerDown),
+            Err(withheld) => Some(withheld.reason()),
+            Ok(_) => (!self.is_live(node)).then_some(Reason::SpeakerDown),
         }
     }
 
@@ -143,39 +136,7 @@ impl<'a> Placement<'a> {
     }
 }
 
-impl Obstacle {
-    pub(crate) const fn code(self) -> &'static str {
-        match self {
-            Self::Rule(withheld) => withheld.as_str(),
-            Self::SpeakerDown => "SpeakerDown",
-        }
-    }
-
-    pub(crate) const fn meaning(self) -> &'static str {
-        let Self::Rule(withheld) = self else {
-            return "The node has no ready speaker pod";
-        };
-        match withheld {
-            Withheld::NoHolder => "No Service has the address",
-            Withheld::NoAdvertisement => {
-                "The pool is missing, or has neither a layer2 entry nor a BGPAdvertisement"
-            }
-            Withheld::NodeNotSelected => "The pool's nodeSelectors do not match the node",
-            Withheld::InvalidSelector => "One of the pool's nodeSelectors is invalid",
-            Withheld::NodeUnknown => "The Node does not exist",
-            Withheld::NodeExcluded => {
-                "The node has the label node.kubernetes.io/exclude-from-external-load-balancers"
-            }
-            Withheld::NodeDrained => "The node is drained. To end that, run kubectl ferrolb undrain",
-            Withheld::NodeNotReady => "The node is NotReady or out of service, so it is only a last resort",
-            Withheld::NetworkUnavailable => "The node has the condition NetworkUnavailable",
-            Withheld::NoInterface => {
-                "No working interface matches the pool's interfaces, or has the address's subnet or a default route"
-            }
-            Withheld::NoLocalEndpoint => "externalTrafficPolicy is Local, and the node has no ready endpoint",
-            Withheld::ProxyUnhealthy => "The node's service proxy is unhealthy, so it is only a last resort",
-            Withheld::OtherNodesAddress => "The address belongs to another node",
-            _ => "The node is not eligible",
-        }
-    }
+/// What an obstacle means for a node, as a clause.
+pub(crate) fn describe(obstacle: Reason) -> &'static str {
+    obstacle.meaning().trim_end_matches('.')
 }

@@ -24,7 +24,7 @@ use kube::{Resource, ResourceExt};
 
 pub(crate) use self::claims::{of_claim, of_subnet};
 pub(crate) use self::installation::{absence, of_installation};
-use crate::finding::{self, Finding, Severity};
+use crate::finding::{self, Finding, Reason, Severity};
 use crate::forecast::{Decision, Forecast};
 use crate::output::list;
 use crate::routing::Routing;
@@ -61,15 +61,10 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
             .into_iter()
             .map(|(_, _, it)| it),
     );
-    findings.extend(ours().flat_map(|(key, service)| {
-        of_traffic(
-            snapshot,
-            key,
-            service,
-            &snapshot::ingress(service),
-            Severity::Warning,
-        )
-    }));
+    for (key, service) in ours() {
+        let addresses = snapshot::ingress(service);
+        findings.extend(of_traffic(snapshot, key, service, &addresses, Severity::Warning));
+    }
     for (name, pool) in &snapshot.pools {
         findings.extend(of_pool(name, pool.status.as_ref()));
     }
@@ -77,8 +72,7 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     findings.extend(snapshot.nodes.values().flat_map(of_keys));
     for it in &snapshot.unreadable {
         let object = format!("{} {}", it.kind, it.metadata.name.as_deref().unwrap_or_default());
-        findings
-            .push(Finding::error("Unreadable", object, &it.error).with_fix("Correct or delete the object."));
+        findings.push(Finding::new(Reason::Unreadable, object, &it.error));
     }
     findings.extend(of_requests(snapshot, services()));
     findings.extend(datapath::check(services()));
@@ -103,10 +97,7 @@ fn of_requests<'a>(
             findings.extend(of_annotations(key, service, &projected));
             // The load balancer of its class may only be slow.
             let foreign = of_class(snapshot, key, service, &projected.request).filter(|_| is_pending);
-            findings.extend(foreign.map(|it| Finding {
-                severity: Severity::Warning,
-                ..it
-            }));
+            findings.extend(foreign.map(Finding::into_warning));
         }
     }
     findings
@@ -126,8 +117,7 @@ pub(crate) fn of_traffic(
         .find(|address| is_assigned && !snapshot.claims.contains_key(address));
     let unclaimed = unclaimed.map(|address| {
         let message = format!("Its address {address} has no AddressClaim, so no node announces it.");
-        Finding::warning("NoOwner", format!("Service {key}"), message)
-            .with_fix("If this lasts, check the controller's pods and logs.")
+        Finding::new(Reason::NoOwner, format!("Service {key}"), message).with_fix(Reason::NotReconciled.fix())
     });
     let found = unclaimed
         .into_iter()
@@ -153,8 +143,11 @@ pub(crate) fn of_class(
         list(&service.spec.as_ref()?.load_balancer_class),
         list(&snapshot.installation.classes().handled)
     );
-    let fix = "Recreate the Service with that class, or change the chart's loadBalancerClasses or handleUnsetClass.";
-    Some(Finding::error("OtherClass", format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::new(
+        Reason::OtherClass,
+        format!("Service {key}"),
+        message,
+    ))
 }
 
 pub(crate) fn is_local(service: &Service) -> bool {
@@ -174,19 +167,16 @@ pub(crate) fn target_port(port: &ServicePort) -> String {
 }
 
 pub(crate) fn of_pool(name: &str, status: Option<&AddressPoolStatus>) -> Vec<Finding> {
+    let object = format!("AddressPool {name}");
     let conditions = status.into_iter().flat_map(|status| &status.conditions);
     let findings = conditions.filter_map(|condition| {
         let severity = match (condition.type_.as_str(), condition.status.as_str()) {
             ("Ready", "False") => Severity::Error,
-            ("Ready", _) if condition.reason != "Valid" => Severity::Warning,
+            ("Ready", _) if condition.reason != Reason::Valid.as_str() => Severity::Warning,
             ("Overlap", "True") => Severity::Warning,
             _ => return None,
         };
-        Some(Finding::of_condition(
-            severity,
-            &format!("AddressPool {name}"),
-            condition,
-        ))
+        Some(Finding::of_condition(severity, &object, condition))
     });
     findings.collect()
 }
@@ -206,16 +196,12 @@ pub(crate) fn of_service(
     }
     let decision = decide();
     if let Some(refusal) = decision.refusal {
-        return Some(Finding::error(refusal.reason.as_str(), object, refusal.message));
+        let code = refusal.reason.as_str();
+        return Some(Finding::reported(Severity::Error, code, object, refusal.message));
     }
-    let message = format!(
-        "The controller has not assigned {} yet.",
-        decision.addresses.first()?
-    );
-    Some(
-        Finding::error("NotReconciled", object, message)
-            .with_fix("If this lasts, check the controller's pods and logs."),
-    )
+    let address = decision.addresses.first()?;
+    let message = format!("The controller has not assigned {address} yet.");
+    Some(Finding::new(Reason::NotReconciled, object, message))
 }
 
 /// `projected` is the Service as the controller reads it.
@@ -226,7 +212,7 @@ pub(crate) fn of_annotations(
 ) -> Vec<Finding> {
     let mut warnings = annotation::check_service(service, projected);
     // `external_ips` has the same finding with more context.
-    warnings.retain(|warning| warning.reason != external_ips::IGNORED);
+    warnings.retain(|warning| warning.reason != Reason::ExternalIPIgnored.as_str());
     ignored(&format!("Service {key}"), warnings)
 }
 
@@ -236,7 +222,7 @@ fn of_keys<K: Resource<DynamicType = ()>>(object: &K) -> Vec<Finding> {
 }
 
 fn ignored(object: &str, warnings: Vec<Warning>) -> Vec<Finding> {
-    let finding = |Warning { reason, message }| Finding::warning(reason, object, message);
+    let finding = |Warning { reason, message }| Finding::reported(Severity::Warning, reason, object, message);
     warnings.into_iter().map(finding).collect()
 }
 

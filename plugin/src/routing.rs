@@ -8,13 +8,12 @@ use ferrolb_core::bgp::routes::Attributes;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address::Family;
 use ferrolb_core::placement::cluster_state::ClusterState;
-use ferrolb_core::reason::{Unannounced, Withheld};
+use ferrolb_core::reason::{Reason, Withheld};
 use ferrolb_crds::node_state::FaultReason;
 use kube::ResourceExt;
 use serde::Serialize;
 
-use crate::finding::UNREACHABLE;
-use crate::placement::{Obstacle, Placement};
+use crate::placement::{Placement, describe};
 use crate::snapshot::Snapshot;
 
 pub(crate) struct Routing<'a> {
@@ -112,35 +111,29 @@ impl<'a> Routing<'a> {
             .is_some_and(|nodes| nodes.contains(node))
     }
 
-    /// The reason code and its meaning, for a node that does not advertise an address.
-    pub(crate) fn obstacle(&self, address: IpAddr, node: &str) -> (&'static str, &'static str) {
+    /// The reason and its meaning, for a node that does not advertise an address.
+    pub(crate) fn obstacle(&self, address: IpAddr, node: &str) -> (Reason, &'static str) {
         let snapshot = self.snapshot;
-        let describe = |obstacle: Obstacle| (obstacle.code(), obstacle.meaning());
         let Some(connected) = snapshot.connected_nodes(address) else {
             return (
-                "Unknown",
+                Reason::Unknown,
                 "The BGP objects or the NodeStates are invalid, or could not be read",
             );
         };
         let planner = Planner::new(&self.config, &self.cluster, &self.speakers);
-        match planner.withheld(address, &node.into()) {
-            Some(Withheld::NodeNotSelected | Withheld::NoAdvertisement) => (
-                Withheld::NodeNotSelected.as_str(),
-                "The address's BGPAdvertisements select no BGPPeer of this node, or not the node itself",
-            ),
-            Some(Withheld::NodeUnknown) => describe(Obstacle::Rule(Withheld::NodeUnknown)),
-            _ if snapshot.health.is_stopped || snapshot.is_speaker_down(node) => {
-                describe(Obstacle::SpeakerDown)
+        let reason = match planner.withheld(address, &node.into()) {
+            Some(Withheld::NodeNotSelected | Withheld::NoAdvertisement) => {
+                let meaning =
+                    "The address's BGPAdvertisements select no BGPPeer of this node, or not the node itself";
+                return (Reason::NodeNotSelected, meaning);
             }
-            _ if !snapshot.is_reachable(node) => {
-                (UNREACHABLE, "The node cannot be reached at its InternalIP")
-            }
-            Some(withheld) if connected.contains(&node) => describe(Obstacle::Rule(withheld)),
-            _ => (
-                Unannounced::NoBGPSession.as_str(),
-                "The node has no established session that carries the address's IP family",
-            ),
-        }
+            Some(Withheld::NodeUnknown) => Reason::NodeUnknown,
+            _ if snapshot.health.is_stopped || snapshot.is_speaker_down(node) => Reason::SpeakerDown,
+            _ if !snapshot.is_reachable(node) => Reason::NodeUnreachable,
+            Some(withheld) if connected.contains(&node) => withheld.reason(),
+            _ => Reason::NoBGPSession,
+        };
+        (reason, describe(reason))
     }
 }
 

@@ -38,22 +38,11 @@ grep -oP '^ +"\K/[a-z/]+(?=" =>)' "$source/runtime/src/admin.rs" > routes.txt
 (
   cd "$source"
   awk -F'"' '/^impl /{split($0, words, " ")} /Self::.* => "[A-Z][A-Za-z0-9]*",/{print words[2], $2}' \
-    core/src/{reason,reason/refused,reason/unannounced,membership/rejected,membership/roster,wire}.rs \
+    core/src/{membership/rejected,membership/roster,wire}.rs \
     runtime/src/error.rs speaker/src/socket.rs
   grep -oP 'Outcome::.* => "\K\w+' controller/src/metrics.rs | sed 's/^/Outcome /'
-  sed -n '/^## Conditions and Events/,/^## /p' "$reference" | grep '^|' |
-    grep -oP '`\K[A-Z]\w+(?=`)' | sed 's/^/Condition /'
   sed -n '/^pub enum Fallback/,/^}/p' crds/src/datapath.rs | grep -oP '^    \K[A-Z]\w+' | sed 's/^/Fallback /'
-  first_column() { # group, page, heading
-    sed -n "/^$3\$/,/^##* /p" "$2" | cut -sd'|' -f2 | grep -oP '`\K[A-Z]\w+(?=`)' | sed "s/^/$1 /"
-  }
-  for heading in Doctor BGP 'Control plane VIP'; do
-    first_column Finding docs/kubectl.md "## $heading"
-  done
-  first_column BgpFailure docs/troubleshooting.md '## A BGP session is down'
-  first_column NodeFault docs/node-state.md '## Faults'
-  first_column Renumbered docs/allocation.md '## Why an address changed'
-  first_column ControlPlaneFault docs/reference.md '### Faults of the control plane VIP'
+  grep -oP '(^\| |^|, )`\K[A-Z]\w+(?=`( \||[,.]))' docs/reasons.md | sed 's/^/Code /'
 ) | sort -u > reasons.txt
 
 # From a running installation.

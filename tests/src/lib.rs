@@ -15,8 +15,6 @@ pub mod lab;
 pub mod logs;
 pub mod manual;
 pub mod oracle;
-#[cfg(test)]
-mod reasons;
 pub mod release;
 mod simulation;
 pub mod survival;

@@ -1,6 +1,7 @@
 //! Explains why a Service is off the direct path. Each text completes "because": the finding, the likely cause and the fix.
 
 use ferrolb_core::net::address::Family;
+use ferrolb_core::reason::Reason;
 use ferrolb_core::util::quote::quote;
 use ferrolb_crds::datapath::{ANNOTATION, Cause, Fallback, StepDown};
 
@@ -116,46 +117,49 @@ pub(super) fn fallback(fallback: &Fallback, family: Family) -> (&'static str, St
             format!("the Service has no ready {family} endpoint"),
         ),
         Fallback::ExternalEndpoint(address) => (
-            "ExternalEndpoint",
+            Reason::ExternalEndpoint.as_str(),
             format!("the endpoint {} is on no node of the cluster", quote(address)),
         ),
         Fallback::ProxyUnreachable(node) => (
-            "ProxyUnreachable",
+            Reason::ProxyUnreachable.as_str(),
             format!(
                 "node {} has an endpoint but answers no {family} probes. Run ferrolb-proxy there, on the same network segment",
                 quote(node)
             ),
         ),
         Fallback::UnsupportedProtocol(name) => (
-            "UnsupportedProtocol",
+            Reason::UnsupportedProtocol.as_str(),
             format!(
                 "a port uses {}. The TCP and UDP ports are still steered",
                 quote(name)
             ),
         ),
         Fallback::InvalidSourceRange(range) => (
-            "InvalidSourceRange",
+            Reason::InvalidSourceRange.as_str(),
             format!(
                 "spec.loadBalancerSourceRanges has {}. Write a CIDR such as 10.0.0.0/8",
                 quote(range)
             ),
         ),
         Fallback::NoNodeAddress => (
-            "NoNodeAddress",
+            Reason::NoNodeAddress.as_str(),
             format!(
                 "the announcing node has no {family} InternalIP on an Ethernet interface. Set the kubelet's --node-ip"
             ),
         ),
-        Fallback::TooManyNodes(limit) => ("TooManyNodes", format!("the cluster has more than {limit} nodes")),
+        Fallback::TooManyNodes(limit) => (
+            Reason::TooManyNodes.as_str(),
+            format!("the cluster has more than {limit} nodes"),
+        ),
         Fallback::EbpfDatapath(name) => (
-            "EbpfDatapath",
+            Reason::EbpfDatapath.as_str(),
             format!(
                 "the interface {} shows that an eBPF datapath may take the packets first",
                 quote(name)
             ),
         ),
         Fallback::RulesRejected(error) => (
-            "RulesRejected",
+            Reason::RulesRejected.as_str(),
             format!(
                 "the kernel rejected the rules with {}. See the log of the announcing node's proxy",
                 quote(error)

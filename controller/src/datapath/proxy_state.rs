@@ -4,6 +4,7 @@
 mod tests;
 
 use ferrolb_core::net::address::Family;
+use ferrolb_core::reason::Reason;
 use ferrolb_crds::datapath::{Details, Fallback, FamilyReport, Report, Step, StepDown};
 use k8s_openapi::api::coordination::v1::Lease;
 
@@ -56,7 +57,7 @@ impl ProxyState {
             None => {}
         }
         if let Some(explanation) = self.other_interface(owner, family, interface) {
-            return Verdict::kube_proxy("OtherInterface", &explanation);
+            return Verdict::kube_proxy(Reason::OtherInterface.as_str(), &explanation);
         }
         match step_down {
             Some(down) => at_step(down),

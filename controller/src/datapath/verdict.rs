@@ -1,13 +1,14 @@
 //! The status, reason and message of the Datapath condition.
 
+use ferrolb_core::reason::Reason;
 use ferrolb_crds::datapath::{CONDITION, Cause, MASQUERADED, Step};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-pub(super) const DIRECT: &str = "Direct";
-pub(super) const DISABLED: &str = "Disabled";
-pub(super) const NO_ENDPOINTS: &str = "NoEndpoints";
-pub(super) const PROXY_NOT_RUNNING: &str = "ProxyNotRunning";
-pub(super) const REPORT_TRUNCATED: &str = "ReportTruncated";
+pub(super) const DIRECT: &str = Reason::Direct.as_str();
+pub(super) const DISABLED: &str = Reason::Disabled.as_str();
+pub(super) const NO_ENDPOINTS: &str = Reason::NoEndpoints.as_str();
+pub(super) const PROXY_NOT_RUNNING: &str = Reason::ProxyNotRunning.as_str();
+pub(super) const REPORT_TRUNCATED: &str = Reason::ReportTruncated.as_str();
 
 /// Where a Service's new connections go. Of a Service's VIPs, the one with the greatest path decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,6 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use ferrolb_core::membership::Keys;
+use ferrolb_core::reason::Reason;
 use ferrolb_runtime::index::Change;
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::shutdown::Shutdown;
@@ -199,13 +200,13 @@ impl Replacement {
     fn warning(&self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Same(_) => Some((
-                "GossipSecretRestored",
+                Reason::GossipSecretRestored.as_str(),
                 "The Secret was deleted, and the controller restored it with the same keys. To rotate the key, \
                  edit the Secret instead of deleting it.",
             )),
             Self::First => None,
             Self::Different => Some((
-                "GossipKeyGenerated",
+                Reason::GossipKeyGenerated.as_str(),
                 "The Secret was missing and no controller knew its keys, so the controller generated a new key. \
                  VIPs may move until every kubelet has delivered it, which takes up to two minutes.",
             )),

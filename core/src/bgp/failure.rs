@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use crate::bgp::routes::MAX_COMMUNITIES;
 use crate::bgp::wire::Code;
 use crate::net::address::Family;
+use crate::reason::Reason;
 use crate::util::quote::quote;
 
 /// Why a session failed, or cannot carry some routes. `Display` gives the message.
@@ -66,86 +67,49 @@ pub enum Failure {
 impl Failure {
     /// The stable reason code, for status, metrics and logs.
     pub const fn reason(&self) -> &'static str {
+        self.texts().0
+    }
+
+    /// The code and the fix. The `const` blocks keep the rest of the table out of the speaker.
+    const fn texts(&self) -> (&'static str, &'static str) {
+        const fn of(reason: Reason) -> (&'static str, &'static str) {
+            (reason.as_str(), reason.fix())
+        }
         match self {
-            Self::WrongLocalAsn { .. } => "WrongLocalASN",
-            Self::WrongPeerAsn { .. } => "WrongPeerASN",
-            Self::ConnectionRefused => "ConnectionRefused",
-            Self::WrongPassword => "WrongPassword",
-            Self::Unreachable(_) => "Unreachable",
-            Self::PasswordMissing(_) => "PasswordMissing",
-            Self::HoldTimerExpired(_) => "HoldTimerExpired",
-            Self::BfdDown => "BfdDown",
-            Self::Notification { .. } => "Notification",
-            Self::ProtocolError(_) => "ProtocolError",
-            Self::ConnectionLost(_) => "ConnectionLost",
-            Self::NoCommonFamily => "NoCommonFamily",
-            Self::NoNextHop(_) => "NoNextHop",
-            Self::TooManyCommunities(..) => "TooManyCommunities",
-            Self::InvalidConfig(_) => "InvalidConfig",
-            Self::SendStalled(_) => "SendStalled",
+            Self::WrongLocalAsn { .. } => const { of(Reason::WrongLocalASN) },
+            Self::WrongPeerAsn { .. } => const { of(Reason::WrongPeerASN) },
+            Self::ConnectionRefused => const { of(Reason::ConnectionRefused) },
+            Self::WrongPassword => const { of(Reason::WrongPassword) },
+            Self::Unreachable(_) => const { of(Reason::Unreachable) },
+            Self::PasswordMissing(_) => const { of(Reason::PasswordMissing) },
+            Self::HoldTimerExpired(_) => const { of(Reason::HoldTimerExpired) },
+            Self::BfdDown => const { of(Reason::BfdDown) },
+            Self::Notification { .. } => const { of(Reason::Notification) },
+            Self::ProtocolError(_) => const { of(Reason::ProtocolError) },
+            Self::ConnectionLost(_) => const { of(Reason::ConnectionLost) },
+            Self::NoCommonFamily => const { of(Reason::NoCommonFamily) },
+            Self::NoNextHop(_) => const { of(Reason::NoNextHop) },
+            Self::TooManyCommunities(..) => const { of(Reason::TooManyCommunities) },
+            Self::InvalidConfig(_) => const { of(Reason::InvalidConfig) },
+            Self::SendStalled(_) => const { of(Reason::SendStalled) },
         }
     }
 
     /// Whether an established session can have the failure with this reason code. The speaker removes it when it ends.
     pub fn is_survivable(reason: &str) -> bool {
         let survivable = [
-            Self::PasswordMissing(String::new()),
-            Self::NoNextHop(Family::V4),
-            Self::TooManyCommunities(IpNet::default(), String::new()),
+            Reason::PasswordMissing,
+            Reason::NoNextHop,
+            Reason::TooManyCommunities,
         ];
-        survivable.iter().any(|it| it.reason() == reason)
+        survivable.map(Reason::as_str).contains(&reason)
     }
 
     /// What the user can do about it.
     pub const fn fix(&self) -> &'static str {
         match self {
-            Self::WrongLocalAsn { .. } => {
-                "Set the BGPPeer's spec.localASN to the AS number that the router expects from this node \
-                 (remote-as in FRR), or change it on the router."
-            }
-            Self::WrongPeerAsn { .. } => "Set the BGPPeer's spec.asn to the router's AS number.",
-            Self::ConnectionRefused => {
-                "Enable BGP on the router and add this node's address as a neighbor. \
-                 `kubectl ferrolb router frr` or `kubectl ferrolb router bird` prints the configuration."
-            }
-            Self::WrongPassword => {
-                "Use the same password on the router and in the Secret ferrolb-bgp, under the BGPPeer's \
-                 spec.passwordKey, or none on both. If they match, allow BGP in the firewall."
-            }
-            Self::Unreachable(_) => {
-                "Check the BGPPeer's spec.address and the node's route to it. Set spec.multihop if the router \
-                 is more than one hop away."
-            }
-            Self::PasswordMissing(_) => {
-                "Add the key to the Secret ferrolb-bgp in FerroLB's namespace, with a password of 1 to 80 bytes, \
-                 or correct the BGPPeer's spec.passwordKey."
-            }
-            Self::HoldTimerExpired(_) => {
-                "Check the router and the link to it. If the router is only slow, raise the BGPPeer's \
-                 spec.holdTimeSeconds."
-            }
-            Self::BfdDown => {
-                "Check the router and the link to it. If both are healthy, raise the intervals in the BGPPeer's \
-                 spec.bfd."
-            }
             Self::Notification { code, subcode, .. } => notification_fix(Code(*code, *subcode)),
-            Self::ProtocolError(_) => {
-                "Check that the BGPPeer's spec.address and spec.port belong to a BGP router, and see its log."
-            }
-            Self::ConnectionLost(_) => "The node reconnects. If this repeats, see the router's log.",
-            Self::NoCommonFamily => {
-                "Activate IPv4 or IPv6 unicast for this neighbor on the router, or change the BGPPeer's \
-                 spec.families."
-            }
-            Self::NoNextHop(_) => {
-                "Give the node an address of that family on its interface to the router, or leave the family \
-                 out of the BGPPeer's spec.families."
-            }
-            Self::TooManyCommunities(..) => {
-                "Shorten spec.communities in the BGPAdvertisements that select the route's pool and this peer."
-            }
-            Self::InvalidConfig(_) => "Correct the field that the message names.",
-            Self::SendStalled(_) => "Check the router's load, and the MTU of the path to it.",
+            _ => self.texts().1,
         }
     }
 }
@@ -162,7 +126,7 @@ const fn notification_fix(code: Code) -> &'static str {
             "Raise the router's prefix limit for this neighbor, or set the BGPAdvertisement's \
              spec.aggregationLength."
         }
-        _ => "The node reconnects. If this repeats, see the router's log.",
+        _ => const { Reason::Notification.fix() },
     }
 }
 

@@ -2,56 +2,37 @@
 
 use std::fmt;
 
-/// Why an allocation failed, as reported in conditions, Events and metrics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Refused {
-    /// The request is not a list of addresses with at most one per family.
-    InvalidAddress,
-    /// `spec.loadBalancerIP` and the annotation request different addresses.
-    ConflictingRequest,
-    /// The requested addresses do not match the Service's IP families.
-    FamilyMismatch,
-    /// Both families are required, and the Service has cluster IPs of one.
-    SingleClusterIp,
-    /// There is no pool at all.
-    NoPool,
-    /// The requested pool does not exist.
-    PoolNotFound,
-    /// No pool has `autoAssign` enabled.
-    NoAutoAssignPool,
-    /// No suitable pool admits the Service's namespace and labels.
-    NotAdmitted,
-    /// No pool contains the requested address.
-    AddressNotInPool,
-    /// The requested address is not in the requested pool, but in another.
-    AddressInOtherPool,
-    /// The two requested or reserved addresses are in different pools.
-    AddressesInTwoPools,
-    /// Another Service holds the requested address or released it recently.
-    AddressInUse,
-    /// The requested address is reserved, but not for this Service.
-    AddressReserved,
-    /// Two addresses of one family are reserved for the Service.
-    SeveralReservations,
-    /// The reserved address is in no pool, or not in the pool that the reservation names.
-    ReservationOutsidePool,
-    /// The Service got its reserved address instead of what it requested.
-    RequestOverridden,
-    /// The holder of the requested address has the same sharing key but is incompatible.
-    SharingRefused,
-    /// Every pool that may serve the Service is exhausted.
-    PoolExhausted,
-    /// The namespace has reached the pool's `maxPerNamespace`.
-    QuotaExceeded,
-    /// Both families are required, and no pool has both.
-    NoDualStackPool,
-    /// An invalid entry prevents allocation from the pool.
-    PoolInvalid,
-    /// The API server rejected the claim (HTTP 403 or 422).
-    ClaimRejected,
-    /// Another client keeps reverting writes to the Service. The address is allocated, but may disappear from
-    /// the status.
-    StatusContested,
+use super::Reason;
+use super::macros::subset;
+
+subset! {
+    /// Why an allocation failed, as reported in conditions, Events and metrics.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    pub enum Refused {
+        InvalidAddress,
+        ConflictingRequest,
+        FamilyMismatch,
+        SingleClusterIp,
+        NoPool,
+        PoolNotFound,
+        NoAutoAssignPool,
+        NotAdmitted,
+        AddressNotInPool,
+        AddressInOtherPool,
+        AddressesInTwoPools,
+        AddressInUse,
+        AddressReserved,
+        SeveralReservations,
+        ReservationOutsidePool,
+        RequestOverridden,
+        SharingRefused,
+        PoolExhausted,
+        QuotaExceeded,
+        NoDualStackPool,
+        PoolInvalid,
+        ClaimRejected,
+        StatusContested,
+    }
 }
 
 /// A reason code and a message that names the pools tried and the fix.
@@ -91,35 +72,6 @@ impl Refused {
         Self::ClaimRejected,
         Self::StatusContested,
     ];
-
-    /// The reason code.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::InvalidAddress => "InvalidAddress",
-            Self::ConflictingRequest => "ConflictingRequest",
-            Self::FamilyMismatch => "FamilyMismatch",
-            Self::SingleClusterIp => "SingleClusterIP",
-            Self::NoPool => "NoPool",
-            Self::PoolNotFound => "PoolNotFound",
-            Self::NoAutoAssignPool => "NoAutoAssignPool",
-            Self::NotAdmitted => "NotAdmitted",
-            Self::AddressNotInPool => "AddressNotInPool",
-            Self::AddressInOtherPool => "AddressInOtherPool",
-            Self::AddressesInTwoPools => "AddressesInTwoPools",
-            Self::AddressInUse => "AddressInUse",
-            Self::AddressReserved => "AddressReserved",
-            Self::SeveralReservations => "SeveralReservations",
-            Self::ReservationOutsidePool => "ReservationOutsidePool",
-            Self::RequestOverridden => "RequestOverridden",
-            Self::SharingRefused => "SharingRefused",
-            Self::PoolExhausted => "PoolExhausted",
-            Self::QuotaExceeded => "QuotaExceeded",
-            Self::NoDualStackPool => "NoDualStackPool",
-            Self::PoolInvalid => "PoolInvalid",
-            Self::ClaimRejected => "ClaimRejected",
-            Self::StatusContested => "StatusContested",
-        }
-    }
 }
 
 impl fmt::Display for Refused {

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use crate::k8s::object::{ResourceVersion, Uid};
 use crate::k8s::selector::Labels;
 use crate::k8s::service::{ServiceKey, ServicePort, TrafficPolicy};
+use crate::reason::Reason;
 use crate::resources::pool::PoolName;
 use crate::time::Timestamp;
 
@@ -145,8 +146,8 @@ impl Conflict {
     /// The reason of the condition.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::ForeignHost => "ForeignHost",
-            Self::InUse => "InUse",
+            Self::ForeignHost => Reason::ForeignHost.as_str(),
+            Self::InUse => Reason::InUse.as_str(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Finds user-written annotations and address requests that have no effect.
 
+use ferrolb_core::reason::Reason;
 use ferrolb_core::resources::request::{Eligibility, Service};
 use ferrolb_core::util::quote::quote;
 use k8s_openapi::api::core::v1 as api;
@@ -31,7 +32,7 @@ pub fn check_service(object: &api::Service, service: &Service) -> Vec<Warning> {
     let mut warnings = check_keys(object);
     let (_, ignored) = requested_addresses(object, &service.status);
     warnings.extend(ignored.map(|message| Warning {
-        reason: "AnnotationIgnored",
+        reason: Reason::AnnotationIgnored.as_str(),
         message,
     }));
     warnings.extend(check_external_ips(object, service));
@@ -52,7 +53,7 @@ fn check_external_ips(object: &api::Service, service: &Service) -> Option<Warnin
         more => format!("{first} and {more} more"),
     };
     Some(Warning {
-        reason: "ExternalIPIgnored",
+        reason: Reason::ExternalIPIgnored.as_str(),
         message: format!(
             "spec.externalIPs: FerroLB does not announce {subject} for this Service. The field is a request only \
              if the address is in a pool and the Service has no address yet. To change the address, use {}",
@@ -69,13 +70,13 @@ fn check_datapath(object: &api::Service) -> Option<Warning> {
     let value = quote(value);
     match Step::pinned(object.annotations()) {
         Some(Step::Masquerade) if is_local => Some(Warning {
-            reason: "AnnotationIgnored",
+            reason: Reason::AnnotationIgnored.as_str(),
             message: format!(
                 "{key}: {value} is ignored, because externalTrafficPolicy Local preserves the client's address. Use policy Cluster, or remove the annotation"
             ),
         }),
         None if !is_boolean => Some(Warning {
-            reason: "InvalidAnnotation",
+            reason: Reason::InvalidAnnotation.as_str(),
             message: format!(
                 "{key}: {value} is treated as \"false\". Use \"true\" or \"false\", or pin a step with \"direct\", \"masquerade\" or \"kube-proxy\""
             ),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ferrolb_core::reason::Reason;
 use ferrolb_core::util::quote::quote;
 
 use super::{
@@ -30,7 +31,7 @@ pub(super) fn check(kind: &str, annotations: &BTreeMap<String, String>) -> Vec<W
             Some(_) | None => return None,
         };
         Some(Warning {
-            reason: "UnknownAnnotation",
+            reason: Reason::UnknownAnnotation.as_str(),
             message: format!(
                 "{key}: {} is ignored because the key is unknown. {advice}",
                 quote(value)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ferrolb_core::reason::Reason;
 use serde::{Deserialize, Serialize};
 
 use super::ANNOTATION;
@@ -75,18 +76,18 @@ impl Cause {
     /// The reason code.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Pinned => "Pinned",
-            Self::TopologyHints => "TopologyHints",
-            Self::NotOnSegment => "NotOnSegment",
-            Self::StatefulFirewall => "StatefulFirewall",
-            Self::SourceFilter => "SourceFilter",
-            Self::OutputFilter => "OutputFilter",
-            Self::ProbesUnavailable => "ProbesUnavailable",
-            Self::ForwardFilter => "ForwardFilter",
-            Self::PodRoute => "PodRoute",
-            Self::NodeRoute => "NodeRoute",
-            Self::ConnectionsFail => "ConnectionsFail",
-            Self::Unknown => "Unknown",
+            Self::Pinned => Reason::Pinned.as_str(),
+            Self::TopologyHints => Reason::TopologyHints.as_str(),
+            Self::NotOnSegment => Reason::NotOnSegment.as_str(),
+            Self::StatefulFirewall => Reason::StatefulFirewall.as_str(),
+            Self::SourceFilter => Reason::SourceFilter.as_str(),
+            Self::OutputFilter => Reason::OutputFilter.as_str(),
+            Self::ProbesUnavailable => Reason::ProbesUnavailable.as_str(),
+            Self::ForwardFilter => Reason::ForwardFilter.as_str(),
+            Self::PodRoute => Reason::PodRoute.as_str(),
+            Self::NodeRoute => Reason::NodeRoute.as_str(),
+            Self::ConnectionsFail => Reason::ConnectionsFail.as_str(),
+            Self::Unknown => Reason::Unknown.as_str(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The faults that a speaker reports about its node.
 
+use ferrolb_core::reason::Reason;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -66,58 +67,21 @@ impl FaultReason {
     }
 
     const fn texts(self) -> (&'static str, &'static str, &'static str) {
+        // The `const` blocks keep the rest of the table out of the speaker.
+        const fn of(reason: Reason) -> (&'static str, &'static str, &'static str) {
+            (reason.as_str(), reason.meaning(), reason.fix())
+        }
         match self {
-            Self::NodeAddressMissing => (
-                "NodeAddressMissing",
-                "No interface has the Node's InternalIP, so other nodes cannot reach this one at it.",
-                "Restore the address, or restart the kubelet with the new one. Give nodes static addresses.",
-            ),
-            Self::InterfaceFailed => (
-                "InterfaceFailed",
-                "The speaker has no packet sockets for these interfaces.",
-                "See interface_failed in its log. If the reason is NoSocket, raise speaker.maxInterfaces.",
-            ),
-            Self::ProxyUnhealthy => (
-                "ProxyUnhealthy",
-                "A health check of the node's service proxy fails, so addresses prefer other nodes.",
-                "Check the proxy's pod. proxy_unhealthy in the speaker's log names the URL.",
-            ),
-            Self::GossipKeyMismatch => (
-                "GossipKeyMismatch",
-                "The speaker cannot decrypt gossip from these peers.",
-                "Give all speakers the same gossip key, or finish its rotation.",
-            ),
-            Self::GossipUnreadable => (
-                "GossipUnreadable",
-                "The speaker cannot decode gossip from these peers.",
-                "Run the same release on all nodes.",
-            ),
-            Self::GossipBlocked => (
-                "GossipBlocked",
-                "The speaker receives no UDP gossip from these peers, and falls back to Ethernet frames.",
-                "Open the gossip port, by default UDP 7979, between all nodes, and check their InternalIPs.",
-            ),
-            Self::GossipUnstable => (
-                "GossipUnstable",
-                "These peers repeatedly time out, which can move their addresses.",
-                "Look for packet loss, CPU starvation and restarts. Only the failover profile auto waits for a stalled \
-                 speaker; balanced suits a network that loses packets.",
-            ),
-            Self::KernelAnswers => (
-                "KernelAnswers",
-                "The kernel answers for the load balancer addresses on these links, regardless of their owner.",
-                "Enable strictARP if kube-proxy runs in IPVS mode. Otherwise remove the addresses from the links.",
-            ),
-            Self::DhcpConflict => (
-                "DhcpConflict",
-                "A DHCP server leased these pool addresses within the last hour.",
-                "Shrink the DHCP range or the pool.",
-            ),
-            Self::BgpSessionDown => (
-                "BGPSessionDown",
-                "The BGP sessions with these peers are down, so their routers send this node no traffic.",
-                "See lastError in the NodeState's bgp list, which names the cause and the fix.",
-            ),
+            Self::NodeAddressMissing => const { of(Reason::NodeAddressMissing) },
+            Self::InterfaceFailed => const { of(Reason::InterfaceFailed) },
+            Self::ProxyUnhealthy => const { of(Reason::ProxyUnhealthy) },
+            Self::GossipKeyMismatch => const { of(Reason::GossipKeyMismatch) },
+            Self::GossipUnreadable => const { of(Reason::GossipUnreadable) },
+            Self::GossipBlocked => const { of(Reason::GossipBlocked) },
+            Self::GossipUnstable => const { of(Reason::GossipUnstable) },
+            Self::KernelAnswers => const { of(Reason::KernelAnswers) },
+            Self::DhcpConflict => const { of(Reason::DhcpConflict) },
+            Self::BgpSessionDown => const { of(Reason::BgpSessionDown) },
         }
     }
 }

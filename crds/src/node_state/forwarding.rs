@@ -1,6 +1,7 @@
 //! The node-wide part of a proxy's report. Exceptions for single Services stay in their conditions.
 
 use ferrolb_core::net::address::Family;
+use ferrolb_core::reason::Reason;
 use k8s_openapi::api::coordination::v1::Lease;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 use crate::datapath::{Details, FamilyReport, Report, Step};
 
 /// The reason for the IP family that a single-stack node lacks.
-const NO_NODE_ADDRESS: &str = "NoNodeAddress";
+const NO_NODE_ADDRESS: &str = Reason::NoNodeAddress.as_str();
 
 /// How the node forwards new connections of one IP family.
 #[derive(JsonSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +52,7 @@ impl Forwarding {
 
     /// The paths of a node whose proxy has stopped.
     pub fn without_proxy() -> Vec<Self> {
-        let path = |family| Self::new(family, Step::KubeProxy, Some("ProxyNotRunning"));
+        let path = |family| Self::new(family, Step::KubeProxy, Some(Reason::ProxyNotRunning.as_str()));
         Family::ALL.map(path).into()
     }
 

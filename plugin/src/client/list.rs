@@ -32,16 +32,28 @@ pub(crate) struct Selector<'a> {
     pub(crate) fields: &'a str,
 }
 
-impl Selector<'_> {
+impl<'a> Selector<'a> {
     pub(crate) const ALL: Self = Self {
         namespace: "",
         labels: "",
         fields: "",
     };
-    pub(crate) const LOAD_BALANCERS: Self = Self {
-        fields: "spec.type=LoadBalancer",
-        ..Self::ALL
-    };
+    pub(crate) const LOAD_BALANCERS: Self = Self::ALL.fields("spec.type=LoadBalancer");
+
+    pub(crate) const fn within(namespace: &'a str) -> Self {
+        Self {
+            namespace,
+            ..Self::ALL
+        }
+    }
+
+    pub(crate) const fn labels(self, labels: &'a str) -> Self {
+        Self { labels, ..self }
+    }
+
+    pub(crate) const fn fields(self, fields: &'a str) -> Self {
+        Self { fields, ..self }
+    }
 }
 
 pub(crate) type Parsed<K> = Result<K, Box<Unreadable>>;
@@ -70,6 +82,14 @@ impl Client {
         K: Resource<DynamicType = ()> + DeserializeOwned,
     {
         Ok(self.list_opt(selector).await?.unwrap_or_default())
+    }
+
+    /// Like [`Self::list`], without the malformed objects.
+    pub(crate) async fn readable<K>(&self, selector: Selector<'_>) -> Result<Vec<K>>
+    where
+        K: Resource<DynamicType = ()> + DeserializeOwned,
+    {
+        Ok(self.list(selector).await?.into_iter().flatten().collect())
     }
 
     /// Parses each object by itself, so that a malformed one does not hide the others.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::client::Client;
-use crate::finding::{Finding, has_errors};
+use crate::finding::{Finding, Reason, has_errors};
 use crate::forecast::{self, Change, Effect, Forecast};
 use crate::manifests::{self, Manifest};
 use crate::output::{Report, Screen, list};
@@ -147,8 +147,11 @@ fn new_interfaces(before: &Snapshot, pool: &AddressPool) -> Option<Finding> {
             "Whether the nodes' interfaces match {} was not checked.",
             list(added)
         );
-        Finding::warning("InterfacesNotChecked", format!("AddressPool {name}"), message)
-            .with_fix("Compare the names with kubectl get nodestates, or with `ip link` on the nodes.")
+        Finding::new(
+            Reason::InterfacesNotChecked,
+            format!("AddressPool {name}"),
+            message,
+        )
     })
 }
 

@@ -21,7 +21,7 @@ use self::nodes::NodeReport;
 use super::status::bgp::SessionReport;
 use super::status::control_plane::ControlPlaneReport;
 use crate::client::Client;
-use crate::finding::{self, Finding, Severity, has_errors};
+use crate::finding::{self, Finding, Reason, Severity, has_errors};
 use crate::forecast::{self, Forecast};
 use crate::output::{Report, Screen, list, short_list};
 use crate::placement::Placement;
@@ -341,13 +341,11 @@ fn unhandled(
     match request.eligibility {
         Eligibility::NotLoadBalancer => {
             let message = format!("Its type is {}.", spec.type_.as_deref().unwrap_or("ClusterIP"));
-            Some(
-                Finding::error("NotLoadBalancer", object, message).with_fix("Set spec.type to LoadBalancer."),
-            )
+            Some(Finding::new(Reason::NotLoadBalancer, object, message))
         }
         Eligibility::ForeignClass => problems::of_class(snapshot, key, service, request),
-        Eligibility::Deleting => Some(Finding::warning(
-            "Deleting",
+        Eligibility::Deleting => Some(Finding::new(
+            Reason::Deleting,
             object,
             "The Service is being deleted.",
         )),

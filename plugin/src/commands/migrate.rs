@@ -40,7 +40,7 @@ use self::product::Product;
 use self::source::Source;
 use crate::args::{Args, Migrate};
 use crate::client::Client;
-use crate::finding::{Finding, Severity, has_errors};
+use crate::finding::{Finding, Reason, Severity, has_errors};
 use crate::forecast::{Change, Effect, Forecast};
 use crate::manifests::placeholder::Placeholder;
 use crate::output::{self, Format, Report, Screen, list};
@@ -174,7 +174,7 @@ fn with_placeholder_fixes(result: Result<Migration>) -> Result<Migration> {
 /// The error for input without a pool. It repeats the findings, which usually have the cause.
 fn nothing_found(product: &Product, source: &Source, mut findings: Vec<Finding>) -> String {
     const MAX_CAUSES: usize = 5;
-    findings.sort_by_key(|it| (it.severity, it.reason == "NotCarriedOver"));
+    findings.sort_by_key(|it| (it.severity, it.is(Reason::NotCarriedOver)));
     let mut sentences = vec![format!("found no {} of {}.", product.pool_kinds, product.title)];
     for finding in findings.iter().take(MAX_CAUSES) {
         sentences.push(format!("{}: {}", finding.object, finding.message));
@@ -206,7 +206,7 @@ fn leftover_claims(product: &Product, snapshot: &Snapshot) -> impl Iterator<Item
             claim.name_any(),
             product.title
         );
-        Finding::error("LeftoverClaim", format!("Address {address}"), message).with_fix(fix)
+        Finding::new(Reason::LeftoverClaim, format!("Address {address}"), message).with_fix(fix)
     })
 }
 
@@ -243,23 +243,24 @@ fn compare(
                     "Make a {} pool that admits the Service contain its address, or correct the Service's request.",
                     product.title
                 );
-                findings.push(Finding::error("AddressChanges", object, message).with_fix(fix));
+                findings.push(Finding::new(Reason::AddressChanges, object, message).with_fix(fix));
             }
             Eligibility::Eligible if pools.len() > 1 && change.cause.is_none() => {
                 let message = format!(
                     "It keeps its addresses of the pools {}, but a new Service gets both families from one pool.",
                     list(pools)
                 );
-                findings
-                    .push(Finding::warning("SplitDualStack", object, message).with_fix("Merge the pools."));
+                findings.push(Finding::new(Reason::SplitDualStack, object, message));
             }
-            Eligibility::Eligible => findings.extend(change.cause.iter().map(|cause| {
-                Finding::warning("RequestNotMet", &object, cause)
-                    .with_fix("Correct the Service's request. Without an address, it would stay pending.")
-            })),
+            Eligibility::Eligible => findings.extend(
+                change
+                    .cause
+                    .iter()
+                    .map(|cause| Finding::new(Reason::RequestNotMet, &object, cause)),
+            ),
             Eligibility::ForeignClass if !pools.is_empty() => {
                 let (message, fix) = other_class(service);
-                findings.push(Finding::error("OtherClass", object, message).with_fix(fix));
+                findings.push(Finding::new(Reason::OtherClass, object, message).with_fix(fix));
             }
             Eligibility::ForeignClass | Eligibility::NotLoadBalancer | Eligibility::Deleting => continue,
         }

@@ -20,9 +20,9 @@ use serde_json::json;
 use super::wait;
 use crate::args::Wait;
 use crate::client::{Client, FIELD_MANAGER};
-use crate::finding::{Finding, has_errors};
+use crate::finding::{Finding, Reason, has_errors, see_nodes};
 use crate::output::{Report, Screen, list};
-use crate::placement::Placement;
+use crate::placement::{Placement, describe};
 use crate::problems;
 use crate::snapshot::target::Target;
 use crate::snapshot::{self, Snapshot};
@@ -71,8 +71,8 @@ pub(super) async fn drain(client: &Client, node: &str, wait: Wait) -> Result<Mov
     }
     for address in BTreeSet::from_iter(kept.iter().chain(&routed)) {
         let message = format!("It stays on {node}, because no other node could serve it.");
-        let finding = Finding::error("LastResort", format!("Address {address}"), message);
-        moves.findings.push(finding.with_fix(explain(*address)));
+        let finding = Finding::new(Reason::LastResort, format!("Address {address}"), message);
+        moves.findings.push(finding.with_fix(see_nodes(*address)));
     }
     moves
         .findings
@@ -101,7 +101,7 @@ pub(super) async fn undrain(client: &Client, node: &str, wait: Wait) -> Result<M
     let mut moves = Moves::between(&before, &after, &pinned, summary);
     if is_cordoned {
         let message = "It stays drained, because it is cordoned and speaker.drainCordoned is set.";
-        let finding = Finding::error("NodeDrained", format!("Node {node}"), message);
+        let finding = Finding::new(Reason::NodeDrained, format!("Node {node}"), message).into_error();
         moves
             .findings
             .push(finding.with_fix(format!("kubectl uncordon {node}")));
@@ -229,22 +229,17 @@ fn movable(snapshot: &Snapshot, target: &Target, node: &str) -> Result<Vec<IpAdd
         );
         if let Some(obstacle) = placement.obstacle(*address, node) {
             bail!(
-                "cannot move {address} to {node} ({}): {}",
-                obstacle.code(),
-                obstacle.meaning()
+                "cannot move {address} to {node} ({obstacle}): {}",
+                describe(obstacle)
             );
         }
     }
     Ok(addresses)
 }
 
-fn explain(address: IpAddr) -> String {
-    format!("See each node's reason with: kubectl ferrolb explain {address}")
-}
-
 fn timeout(address: IpAddr, wait: Wait) -> Finding {
     let message = format!("The handover did not finish within {:?}.", wait.timeout);
-    Finding::error("Timeout", format!("Address {address}"), message).with_fix(explain(address))
+    Finding::new(Reason::Timeout, format!("Address {address}"), message).with_fix(see_nodes(address))
 }
 
 /// Only a new request takes effect at once. An address that was already pinned returns after a hold-down.
@@ -261,8 +256,11 @@ fn late_arrival(before: &Snapshot, address: IpAddr, node: &str, wait: Wait) -> F
          {hold_down:?}, or of up to {restless:?} if it moved recently.",
         wait.timeout
     );
-    let fix = format!("Run this again with --timeout {restless:?}. {}", explain(address));
-    Finding::error("Timeout", format!("Address {address}"), message).with_fix(fix)
+    let fix = format!(
+        "Run this again with --timeout {restless:?}. {}",
+        see_nodes(address)
+    );
+    Finding::new(Reason::Timeout, format!("Address {address}"), message).with_fix(fix)
 }
 
 impl Moves {

@@ -20,7 +20,7 @@ use serde::Serialize;
 use self::plan::Plan;
 use crate::args::{Router, Software};
 use crate::client::Client;
-use crate::finding::{self, Finding};
+use crate::finding::{self, Finding, Reason};
 use crate::output::{self, Format, Report, Screen, list};
 use crate::snapshot::Snapshot;
 use crate::snapshot::health::DEFAULT_NAMESPACE;
@@ -144,8 +144,11 @@ impl Printout {
                 Some(passwords) => password(passwords, key, software)?,
                 None => {
                     let message = "The configuration has the placeholder REPLACE_WITH_PASSWORD.";
-                    let note = Finding::warning("PasswordOmitted", format!("BGPPeer {}", peer.name), message);
-                    findings.push(note.with_fix("Replace it, or add --show-password."));
+                    findings.push(Finding::new(
+                        Reason::PasswordOmitted,
+                        format!("BGPPeer {}", peer.name),
+                        message,
+                    ));
                     "REPLACE_WITH_PASSWORD".to_owned()
                 }
             });

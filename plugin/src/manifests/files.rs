@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 
 use super::parser::{self, MAX_MIB};
 use super::{File, Manifest, Origin};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 
 const MANIFESTS: [&str; 3] = ["yaml", "yml", "json"];
 const TEMPLATES: [&str; 7] = ["gotmpl", "tmpl", "tpl", "tftpl", "j2", "jsonnet", "cue"];
@@ -28,12 +28,12 @@ pub(crate) fn read(paths: &[PathBuf]) -> Result<(Vec<Manifest>, Vec<Finding>)> {
                 continue;
             }
             if file.is_dir() {
-                let finding = Finding::warning("NotRead", name, "Subdirectories are not read.");
+                let finding = Finding::new(Reason::NotRead, name, "Subdirectories are not read.");
                 findings.push(finding.with_fix(
                     "Add it with another -f, or pipe the output of `kubectl kustomize` into -f -.",
                 ));
             } else if file != *path && has_extension(&file, &TEMPLATES) {
-                let finding = Finding::warning("NotRead", name, "Templates are not read.");
+                let finding = Finding::new(Reason::NotRead, name, "Templates are not read.");
                 findings.push(finding.with_fix("Render it, and pipe the result into -f -."));
             } else {
                 let bytes = read_bounded(&file).with_context(|| format!("cannot read {name}"))?;
@@ -110,8 +110,8 @@ pub(crate) fn parse(name: &str, bytes: &[u8]) -> Result<(Vec<Manifest>, Vec<Find
         manifests.push(Manifest { value, origin });
     }
     findings.extend(manifests.iter().filter(|it| it.is_kustomization()).map(|it| {
-        Finding::warning(
-            "NotRead",
+        Finding::new(
+            Reason::NotRead,
             it.describe(),
             "Its resources and patches are not applied.",
         )

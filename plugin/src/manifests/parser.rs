@@ -10,7 +10,7 @@ use serde_saphyr::{DuplicateKeyPolicy, Spanned};
 
 use super::placeholder::Placeholder;
 use super::text;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 
 pub(super) const MAX_MIB: usize = 16;
 
@@ -56,7 +56,7 @@ pub(super) fn objects(name: &str, file: &str) -> Result<(Vec<Object>, Vec<Findin
         }
         findings.extend(node.duplicate.map(|(key, line)| {
             let message = format!("The key {key:?} occurs twice, and its last value is used.");
-            Finding::warning("DuplicateKey", format!("{name}:{line}"), message).with_fix("Remove one.")
+            Finding::new(Reason::DuplicateKey, format!("{name}:{line}"), message)
         }));
         if is_list(&node.value) {
             let mut lines = positions.get(index).into_iter().flat_map(|list| &list.items);

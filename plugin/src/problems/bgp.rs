@@ -15,13 +15,12 @@ use ipnet::IpNet;
 use kube::ResourceExt;
 
 pub(crate) use self::sessions::is_explained;
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason, see_nodes};
 use crate::forecast;
 use crate::output::{list, short_list};
 use crate::routing::Routing;
 use crate::snapshot::Snapshot;
 
-const INVALID: &str = "InvalidConfig";
 const MAX_NAMES: usize = 8;
 
 pub(crate) fn check(snapshot: &Snapshot) -> Vec<Finding> {
@@ -78,9 +77,13 @@ pub(crate) fn of_route(snapshot: &Snapshot, routing: &Routing<'_>, address: IpAd
     }
     let (reason, meaning) = routing.obstacle(address, first);
     let message = format!("No node with an established BGP session advertises it. On {first}: {meaning}.");
-    let fix = format!("See each node's reason with: kubectl ferrolb explain {address}");
+
     let object = super::claims::describe(address, snapshot.claims.get(&address)?);
-    Some(Finding::error(reason, object, message).with_fix(fix))
+    Some(
+        Finding::new(reason, object, message)
+            .into_error()
+            .with_fix(see_nodes(address)),
+    )
 }
 
 /// Hosts resolve the addresses of their own subnet by ARP or NDP, instead of sending to the router.
@@ -110,8 +113,7 @@ pub(crate) fn of_pools(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) ->
         let message = format!(
             "It uses only BGP, but {address} is in the nodes' subnet {lan}. Hosts there send ARP or NDP requests for it, which no node answers."
         );
-        let finding = Finding::warning("BGPPoolInNodeSubnet", format!("AddressPool {name}"), message);
-        Some(finding.with_fix("Give the pool a subnet of its own, or remove layer2: [] to use both."))
+        Some(Finding::new(Reason::BGPPoolInNodeSubnet, format!("AddressPool {name}"), message))
     });
     findings.collect()
 }
@@ -121,17 +123,19 @@ fn of_reading(snapshot: &Snapshot) -> Vec<Finding> {
     let bgp = &snapshot.bgp;
     let unread = bgp.unread.iter().filter(|_| snapshot.sessions().next().is_some());
     let mut findings: Vec<_> = unread
-        .map(|it| Finding::warning("CheckSkipped", "BGP", it))
+        .map(|it| Finding::new(Reason::CheckSkipped, "BGP", it))
         .collect();
     for (kind, invalid) in [
         ("BGPPeer", &bgp.invalid_peers),
         ("BGPAdvertisement", &bgp.invalid_advertisements),
     ] {
-        findings.extend(
-            invalid
-                .iter()
-                .map(|(name, it)| Finding::error(INVALID, format!("{kind} {name}"), it)),
-        );
+        for (name, mistake) in invalid {
+            findings.push(Finding::new(
+                Reason::InvalidConfig,
+                format!("{kind} {name}"),
+                mistake,
+            ));
+        }
     }
     findings
 }
@@ -142,16 +146,11 @@ fn of_peer(snapshot: &Snapshot, peer: &Peer) -> Vec<Finding> {
     let mut advertisements = bgp.advertisements.values();
     if !advertisements.any(|it| it.peers.includes(&peer.name, &peer.labels)) {
         let message = "No valid BGPAdvertisement selects it, so the router gets no route.";
-        let finding = Finding::warning("NoBGPAdvertisement", &object, message);
-        findings.push(finding.with_fix("Create one, or add this peer to the spec.peers of one."));
+        findings.push(Finding::new(Reason::NoBGPAdvertisement, &object, message));
     }
     if snapshot.nodes_of(peer).is_empty() {
-        let finding = Finding::warning(
-            "NoNodeSelected",
-            &object,
-            "It selects no node, so it has no session.",
-        );
-        findings.push(finding.with_fix("Correct spec.nodeSelectors, or label a node."));
+        let message = "It selects no node, so it has no session.";
+        findings.push(Finding::new(Reason::NoNodeSelected, &object, message));
     }
     findings.extend(sessions::missing(snapshot, peer));
     findings.extend(next_hops::check(snapshot, peer));
@@ -178,15 +177,8 @@ fn of_interface(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
         "The datapath does not steer the router's traffic, which arrives on {}. kube-proxy serves it, so connections can break when a node comes or goes.",
         short_list(&unsteered, MAX_NAMES)
     );
-    let fix = "Set spec.address to the router's address in the subnet of the nodes' InternalIP.";
-    (!unsteered.is_empty()).then(|| {
-        Finding::warning(
-            "BGPInterfaceNotSteered",
-            format!("BGPPeer {}", peer.name),
-            message,
-        )
-        .with_fix(fix)
-    })
+    let object = format!("BGPPeer {}", peer.name);
+    (!unsteered.is_empty()).then(|| Finding::new(Reason::BGPInterfaceNotSteered, object, message))
 }
 
 /// Having no peer is an error if that leaves an address unreachable, so that the cause is listed before the symptom.
@@ -197,75 +189,47 @@ fn of_advertisement(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<F
             && snapshot.is_bgp_only(address)
             && !snapshot.is_advertised(address)
     };
-    let mut findings = of_selections(snapshot, advertisement);
-    if snapshot.bgp.peers_of(advertisement).is_empty() && snapshot.claims.keys().copied().any(is_unreachable)
-    {
-        for finding in &mut findings {
-            finding.severity = Severity::Error;
-        }
-    }
-    findings
-}
-
-fn of_selections(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let mut warn = |reason: &str, message: &str, fix: &str| {
-        let object = format!("BGPAdvertisement {}", advertisement.name);
-        findings.push(Finding::warning(reason, object, message).with_fix(fix));
-    };
-    let unreadable = snapshot.unreadable.iter().filter(|it| it.kind == "AddressPool");
-    let pool_names = snapshot
-        .pools
-        .keys()
-        .chain(unreadable.flat_map(|it| &it.metadata.name));
-    let pool_names: BTreeSet<_> = pool_names.map(String::as_str).collect();
     let peers = snapshot.bgp.peers_of(advertisement);
+    let is_error = peers.is_empty() && snapshot.claims.keys().copied().any(is_unreachable);
+    let object = format!("BGPAdvertisement {}", advertisement.name);
+    let finding = |reason, message: &str| Finding::new(reason, &object, message).error_if(is_error);
+    let unreadable = snapshot.unreadable.iter().filter(|it| it.kind == "AddressPool");
+    let unreadable = unreadable.flat_map(|it| &it.metadata.name);
+    let pool_names = snapshot.pools.keys().chain(unreadable).map(String::as_str);
     let mut pools = snapshot.pools.iter();
     let has_pool = pools.any(|(name, it)| advertisement.pools.includes(name, it.labels()));
-    for ([kind, field, not_found, none], selection, known, has_any) in [
+    let mut findings = Vec::new();
+    for ((kind, field, not_found), selection, known, none) in [
         (
-            ["AddressPool", "pool", "AddressPoolNotFound", "NoAddressPool"],
+            ("AddressPool", "pools", Reason::AddressPoolNotFound),
             &advertisement.pools,
-            pool_names,
-            has_pool,
+            pool_names.collect(),
+            (!has_pool).then_some(Reason::NoAddressPool),
         ),
         (
-            ["BGPPeer", "peer", "BGPPeerNotFound", "NoBGPPeer"],
+            ("BGPPeer", "peers", Reason::BGPPeerNotFound),
             &advertisement.peers,
             snapshot.bgp.peer_names(),
-            !peers.is_empty(),
+            peers.is_empty().then_some(Reason::NoBGPPeer),
         ),
     ] {
-        let unknown: Vec<_> = selection
-            .names
-            .iter()
-            .filter(|it| !known.contains(it.as_str()))
-            .collect();
-        if !unknown.is_empty() {
-            warn(
-                not_found,
-                &format!("No {kind} has these names of spec.{field}s: {}.", list(unknown)),
-                &format!(
-                    "Correct the name, or create the {kind}. The cluster has: {}.",
-                    short_list(&Vec::from_iter(known), MAX_NAMES)
-                ),
-            );
-        } else if !has_any {
-            warn(
-                none,
-                &format!("It selects no valid {kind}, so it advertises nothing."),
-                &format!("Create one, or correct spec.{field}Selectors."),
-            );
+        let names = selection.names.iter();
+        let unknown: Vec<_> = names.filter(|it| !known.contains(it.as_str())).collect();
+        if unknown.is_empty() {
+            let message = format!("It selects no valid {kind}, so it advertises nothing.");
+            findings.extend(none.map(|reason| finding(reason, &message)));
+        } else {
+            let message = format!("No {kind} has these names of spec.{field}: {}.", list(unknown));
+            let known = short_list(&Vec::from_iter(known), MAX_NAMES);
+            let fix = format!("Correct the name, or create the {kind}. The cluster has: {known}.");
+            findings.push(finding(not_found, &message).with_fix(fix));
         }
     }
     let connecting = peers.iter().flat_map(|peer| snapshot.nodes_of(peer));
     let nodes: Vec<_> = connecting.filter_map(|name| snapshot.nodes.get(name)).collect();
     if !nodes.is_empty() && !nodes.iter().any(|node| advertisement.selects_node(node.labels())) {
-        warn(
-            "NoNodeSelected",
-            "It selects none of the nodes that connect to its peers, so it advertises nothing.",
-            "Correct spec.nodeSelectors, or label a node.",
-        );
+        let message = "It selects none of the nodes that connect to its peers, so it advertises nothing.";
+        findings.push(finding(Reason::NoNodeSelected, message));
     }
     findings
 }

@@ -10,7 +10,7 @@ use ferrolb_crds::convert::claim::{ANNOUNCED, CONFLICT};
 use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_crds::convert::pool::advertisements;
 
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason, Severity, see_nodes};
 use crate::output::{list, short_list};
 use crate::snapshot::{self, Snapshot, claim_condition};
 
@@ -44,14 +44,11 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
         None if is_held && !has_owner && is_intended => {
             let message = "Its pool has no layer2 entry, and no BGPAdvertisement selects the pool.";
             let fix = "Add the pool to a BGPAdvertisement, or remove layer2: [] from it.";
-            vec![Finding::warning("NoOwner", object, message).with_fix(fix)]
+            vec![Finding::new(Reason::NoOwner, object, message).with_fix(fix)]
         }
         None if is_held && !has_owner => {
-            vec![Finding::warning(
-                "NoOwner",
-                object,
-                "No node announces the address yet.",
-            )]
+            let message = "No node announces the address yet.";
+            vec![Finding::new(Reason::NoOwner, object, message)]
         }
         Some(_) | None => Vec::from_iter(of_owner(snapshot, address, object)),
     }
@@ -76,36 +73,38 @@ fn of_routed(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Opti
         );
         return Some(match condition {
             Some(condition) => Finding::of_condition(Severity::Error, &object, condition),
-            None => Finding::error(reason.as_str(), object, reason.message(address, pool)),
+            None => Finding::reported(
+                Severity::Error,
+                reason.as_str(),
+                object,
+                reason.message(address, pool),
+            ),
         });
     }
     let reason = &condition.filter(|_| !snapshot.is_bgp_only(address))?.reason;
     let message =
         "BGP advertises it, but no node answers ARP or NDP for it, although its pool has a layer2 entry.";
-    let fix = hint(snapshot, claim, reason);
-    let fix =
-        fix.unwrap_or_else(|| format!("See each node's reason with: kubectl ferrolb explain {address}"));
-    Some(Finding::warning(reason, object, message).with_fix(fix))
+    let fix = hint(snapshot, claim, reason).unwrap_or_else(|| see_nodes(address));
+    Some(Finding::reported(Severity::Warning, reason, object, message).with_fix(fix))
 }
 
 /// Adds to a condition's advice what its writer cannot know.
 fn hint(snapshot: &Snapshot, claim: &AddressClaim, reason: &str) -> Option<String> {
     let installation = &snapshot.installation;
-    match reason {
-        "NoInterface" => {
+    match Reason::from_code(reason)? { Reason::NoInterface => {
             let links = snapshot.states.current.values().flat_map(|it| &it.network.interfaces);
             let names: BTreeSet<_> = links.map(|link| &link.name).collect();
             let names = short_list(&Vec::from_iter(&names), MAX_NAMES);
             (!snapshot.states.current.is_empty())
                 .then(|| format!("Choose among the nodes' interfaces, {names}. See kubectl get nodestates"))
         }
-        "NoSpeaker" => installation.speakers().find(|pod| pod.is_ready).map(|pod| {
+        Reason::NoSpeaker => installation.speakers().find(|pod| pod.is_ready).map(|pod| {
             format!(
                 "Speaker pods are ready, but may lack RBAC permissions. helm upgrade restores those. Look for Forbidden in: kubectl -n {} logs {}",
                 pod.namespace, pod.name
             )
         }),
-        "NoLocalEndpoint" => {
+        Reason::NoLocalEndpoint => {
             installation.workload("speaker")?;
             let slices = snapshot.slices.as_ref()?;
             let slices = snapshot::holders(claim).filter_map(|key| slices.get(&key)).flatten();
@@ -132,7 +131,7 @@ fn of_owner(snapshot: &Snapshot, address: IpAddr, object: String) -> Option<Find
     let message = format!("Its owner {owner} {state}, and no other node has taken over.");
     let fix =
         format!("Repair that node, or see what keeps the others from it: kubectl ferrolb explain {address}");
-    Some(Finding::warning("OwnerNotReady", object, message).with_fix(fix))
+    Some(Finding::new(Reason::OwnerNotReady, object, message).with_fix(fix))
 }
 
 /// An owner reports the subnet of its interface that contains the address, if there is one. A BGP route needs none.
@@ -149,8 +148,7 @@ pub(crate) fn of_subnet(snapshot: &Snapshot, address: IpAddr, claim: &AddressCla
         owner.node
     );
     let object = format!("AddressPool {}", claim.spec.pool.as_ref()?);
-    let fix = "Use addresses of the nodes' subnet (see kubectl get nodestates -o wide), unless the router has an on-link route for this range.";
-    Some(Finding::warning("OutsideSubnet", object, message).with_fix(fix))
+    Some(Finding::new(Reason::OutsideSubnet, object, message))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_crds::control_plane::{Fault, GOSSIP_PORT, NAMESPACE};
 use k8s_openapi::api::core::v1::Service;
 
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason, Severity};
 use crate::output::list;
 use crate::snapshot::control_plane::metrics::Metrics;
 use crate::snapshot::control_plane::{ControlPlane, EmptyDaemonSet, Pod, ROLE_LABEL, State};
@@ -18,10 +18,6 @@ use crate::snapshot::{self, Snapshot};
 
 /// The object of findings that concern all pods.
 const ALL_PODS: &str = "Control plane VIP";
-const ADDRESS_IN_USE: &str = "ControlPlaneAddressInUse";
-const POD_MISSING: &str = "ControlPlanePodMissing";
-const POD_NOT_READY: &str = "ControlPlanePodNotReady";
-const METRICS_UNREADABLE: &str = "MetricsUnreadable";
 
 /// The problems of these control plane addresses and of all pods.
 pub(crate) fn check(snapshot: &Snapshot, addresses: &BTreeSet<IpAddr>) -> Vec<Finding> {
@@ -47,8 +43,11 @@ pub(crate) fn check(snapshot: &Snapshot, addresses: &BTreeSet<IpAddr>) -> Vec<Fi
     for node in control_plane.nodes_without_pod(&snapshot.nodes) {
         let message =
             "It is a control plane node without a control plane VIP pod, so it cannot take the address over.";
-        let fix = "Give it the same manifest and key as the other control plane nodes.";
-        findings.push(Finding::warning(POD_MISSING, format!("Node {node}"), message).with_fix(fix));
+        findings.push(Finding::new(
+            Reason::ControlPlanePodMissing,
+            format!("Node {node}"),
+            message,
+        ));
     }
     findings
 }
@@ -69,7 +68,11 @@ pub(crate) fn of_services<'a>(
         let message = format!(
             "It has the control plane address {address}, so it competes with the API server for that traffic."
         );
-        let finding = Finding::error(ADDRESS_IN_USE, format!("Service {key}"), message);
+        let finding = Finding::new(
+            Reason::ControlPlaneAddressInUse,
+            format!("Service {key}"),
+            message,
+        );
         Some(finding.with_fix("Give the Service another address."))
     });
     findings.collect()
@@ -95,7 +98,13 @@ fn of_daemon_set(daemon_set: &EmptyDaemonSet) -> Finding {
         ),
     };
     let message = format!("It has no pods to announce the control plane address: {cause}.");
-    Finding::error(POD_MISSING, format!("DaemonSet {NAMESPACE}/{name}"), message).with_fix(fix)
+    Finding::new(
+        Reason::ControlPlanePodMissing,
+        format!("DaemonSet {NAMESPACE}/{name}"),
+        message,
+    )
+    .into_error()
+    .with_fix(fix)
 }
 
 fn ownership(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
@@ -105,21 +114,27 @@ fn ownership(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
     match control_plane.owners(address).as_deref() {
         Some([_]) => None,
         Some([]) => Some(
-            Finding::error("NoOwner", object, "No node announces this control plane address.").with_fix(fix),
+            Finding::new(
+                Reason::NoOwner,
+                object,
+                "No node announces this control plane address.",
+            )
+            .into_error()
+            .with_fix(fix),
         ),
         Some(owners) => {
             let message = format!(
                 "Several nodes announce this control plane address: {}.",
                 list(owners)
             );
-            Some(Finding::error("SeveralOwners", object, message).with_fix(gossip_fix()))
+            Some(Finding::new(Reason::SeveralOwners, object, message).with_fix(gossip_fix()))
         }
         None => {
             let message = "No node whose state is known announces this control plane address.";
             let is_any_known = control_plane
                 .candidates(address)
                 .any(|pod| pod.metrics().is_some());
-            is_any_known.then(|| Finding::warning("NoOwner", object, message).with_fix(fix))
+            is_any_known.then(|| Finding::new(Reason::NoOwner, object, message).with_fix(fix))
         }
     }
 }
@@ -127,8 +142,11 @@ fn ownership(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
 fn kube_vip(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
     let workloads = list(control_plane.kube_vips.get(&address)?.iter().map(|it| &it.object));
     let message = format!("kube-vip still runs with this control plane address: {workloads}.");
-    let fix = "Remove its static pod manifests or its DaemonSet, or set cp_enable to false. Then delete the address from the nodes' interfaces.";
-    Some(Finding::error("KubeVipRunning", format!("Address {address}"), message).with_fix(fix))
+    Some(Finding::new(
+        Reason::KubeVipRunning,
+        format!("Address {address}"),
+        message,
+    ))
 }
 
 /// kube-vip balances with IPVS, which has no socket that the pods could find.
@@ -146,7 +164,7 @@ fn unmapped_ports(control_plane: &ControlPlane, address: IpAddr) -> Vec<Finding>
              clients are cut off."
         );
         let fix = format!("Print the manifest with --endpoint-port {port}, and install it on all control plane nodes.");
-        Finding::error(Fault::PortNotMapped.as_str(), format!("Address {address}"), message).with_fix(fix)
+        Finding::new(Reason::PortNotMapped, format!("Address {address}"), message).with_fix(fix)
     });
     findings.collect()
 }
@@ -161,7 +179,7 @@ fn node_addresses(snapshot: &Snapshot, address: IpAddr) -> impl Iterator<Item = 
         );
         let fix = "Set the kubelet's --node-ip (node-ip in k3s and RKE2) to the node's own address and restart it, before you \
                    remove the control plane address from the interface.";
-        Finding::error(ADDRESS_IN_USE, format!("Node {name}"), message).with_fix(fix)
+        Finding::new(Reason::ControlPlaneAddressInUse, format!("Node {name}"), message).with_fix(fix)
     })
 }
 
@@ -171,7 +189,7 @@ fn host_firewall(control_plane: &ControlPlane) -> Option<Finding> {
     let message = "Cilium's host firewall does not filter the control plane address, so ports that its policies close are open there.";
     let fix = "Print the manifest with --host-port for each port that the address should serve: 6443 for only the API server, 9345 on RKE2.";
     (control_plane.has_cilium_host_firewall && is_open)
-        .then(|| Finding::warning("NetworkPolicy", ALL_PODS, message).with_fix(fix))
+        .then(|| Finding::new(Reason::NetworkPolicy, ALL_PODS, message).with_fix(fix))
 }
 
 fn disagreement(control_plane: &ControlPlane) -> Option<Finding> {
@@ -186,103 +204,67 @@ fn disagreement(control_plane: &ControlPlane) -> Option<Finding> {
         "The pods have different addresses: {}.",
         parts.collect::<Vec<_>>().join("; ")
     );
-    let finding = Finding::error("AddressesDiffer", ALL_PODS, message);
-    (groups.len() > 1).then(|| finding.with_fix("Give all control plane nodes the same manifest."))
+    (groups.len() > 1).then(|| Finding::new(Reason::AddressesDiffer, ALL_PODS, message))
 }
 
 fn of_state(pod: &Pod) -> Option<Finding> {
-    let Pod {
-        name,
-        node,
-        metrics_port: port,
-        ..
-    } = pod;
-    let describe = format!("See the cause with: kubectl -n {NAMESPACE} describe pod {name}");
-    let (reason, message, fix) = match &pod.state {
+    let (name, node, port) = (&pod.name, &pod.node, pod.metrics_port);
+    let not_ready = |message: String| Finding::new(Reason::ControlPlanePodNotReady, object(pod), message);
+    Some(match &pod.state {
         // A fault explains why the pod is not ready.
         State::Read(metrics) if pod.is_ready || !metrics.faults.is_empty() => return None,
-        State::Read(_) => (
-            POD_NOT_READY,
-            format!("Its pod {name} is not ready."),
-            log_fix(pod),
+        State::Read(_) => not_ready(format!("Its pod {name} is not ready.")).with_fix(log_fix(pod)),
+        State::NotRunning(cause) => not_ready(format!("Its pod {name} is not running: {cause}.")).with_fix(
+            format!("See the cause with: kubectl -n {NAMESPACE} describe pod {name}"),
         ),
-        State::NotRunning(cause) => (
-            POD_NOT_READY,
-            format!("Its pod {name} is not running: {cause}."),
-            describe,
-        ),
-        State::NodeNotReady => (
-            POD_NOT_READY,
-            format!("It is NotReady, so the state of its pod {name} is unknown."),
-            format!("Check that it is up and connected: kubectl describe node {node}"),
-        ),
-        State::Unreadable(cause) => (
-            METRICS_UNREADABLE,
-            format!("The metrics of its pod {name} cannot be read: {cause}."),
-            format!(
+        State::NodeNotReady => {
+            let fix = format!("Check that it is up and connected: kubectl describe node {node}");
+            not_ready(format!(
+                "It is NotReady, so the state of its pod {name} is unknown."
+            ))
+            .with_fix(fix)
+        }
+        State::Unreadable(cause) => {
+            let message = format!("The metrics of its pod {name} cannot be read: {cause}.");
+            let fix = format!(
                 "Check that the node is up, and that its firewall admits TCP {port} from the API servers."
-            ),
-        ),
+            );
+            Finding::new(Reason::MetricsUnreadable, object(pod), message).with_fix(fix)
+        }
         State::Forbidden => {
             let message = "The owner and the faults are unknown, because you may not read the pods' metrics.";
             let fix = format!("Ask for the permission to get pods/proxy in {NAMESPACE}.");
-            return Some(Finding::warning(METRICS_UNREADABLE, ALL_PODS, message).with_fix(fix));
+            Finding::new(Reason::MetricsUnreadable, ALL_PODS, message).with_fix(fix)
         }
-    };
-    Some(Finding::warning(reason, object(pod), message).with_fix(fix))
+    })
 }
 
-fn of_fault(pod: &Pod, metrics: &Metrics, reason: &str) -> Finding {
-    let Some(&fault) = Fault::ALL.iter().find(|fault| fault.as_str() == reason) else {
+fn of_fault(pod: &Pod, metrics: &Metrics, code: &str) -> Finding {
+    let Some(fault) = Fault::ALL.iter().find(|fault| fault.as_str() == code) else {
         let message = format!(
             "Its pod {} reports a fault that is newer than this plugin.",
             pod.name
         );
-        return Finding::warning(reason, object(pod), message).with_fix(log_fix(pod));
+        return Finding::reported(Severity::Warning, code, object(pod), message).with_fix(log_fix(pod));
     };
-    let mut finding = Finding::error(reason, object(pod), fault.message()).with_fix(fault.fix());
-    if fault == Fault::AddressConflict {
-        for conflict in &metrics.conflicts {
-            finding.message += &format!(" {conflict}.");
-        }
+    let mut message = fault.message().to_owned();
+    if *fault == Fault::AddressConflict {
+        message.extend(metrics.conflicts.iter().map(|it| format!(" {it}.")));
     }
-    // Clients may use a DNS name that the certificate lists, a router may have a route to the address, and an API server
-    // of unknown readiness usually serves.
-    if matches!(
-        fault,
-        Fault::CertificateMismatch | Fault::AddressOffLink | Fault::ReadinessUnknown
-    ) {
-        finding.severity = Severity::Warning;
-    }
-    finding
+    Finding::new(fault.reason(), object(pod), message)
 }
 
 fn api_server(pod: &Pod, metrics: &Metrics) -> Option<Finding> {
-    const REASON: &str = "ApiServerUnhealthy";
     // Without an interface, the pod has no address at which to check the API server.
-    if metrics
-        .faults
-        .iter()
-        .any(|reason| reason == Fault::NoInterface.as_str())
-    {
+    if metrics.is_api_server_healthy || metrics.faults.contains(Fault::NoInterface.as_str()) {
         return None;
     }
-    let finding = match (metrics.is_api_server_healthy, metrics.owned.is_empty()) {
-        (true, _) => return None,
-        (false, true) => Finding::warning(
-            REASON,
-            object(pod),
-            "Its API server is unhealthy, so the control plane address avoids this node.",
-        ),
-        (false, false) => Finding::error(
-            REASON,
-            object(pod),
-            "It announces the control plane address, but its API server is unhealthy.",
-        ),
+    let is_owner = !metrics.owned.is_empty();
+    let message = match is_owner {
+        true => "It announces the control plane address, but its API server is unhealthy.",
+        false => "Its API server is unhealthy, so the control plane address avoids this node.",
     };
-    Some(finding.with_fix(
-        "Check the API server and etcd, and that the server listens on the node's address at --api-server-port.",
-    ))
+    Some(Finding::new(Reason::ApiServerUnhealthy, object(pod), message).error_if(is_owner))
 }
 
 /// Expects only the peers that are ready and have just answered.
@@ -297,7 +279,7 @@ fn missing_peers(control_plane: &ControlPlane, pod: &Pod, metrics: &Metrics) -> 
             "Its pod {} hears {} of {expected} running peers, so two nodes may announce the control plane address.",
             pod.name, metrics.peers
         );
-        Finding::error("PeersMissing", object(pod), message).with_fix(gossip_fix())
+        Finding::new(Reason::PeersMissing, object(pod), message).with_fix(gossip_fix())
     })
 }
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use ferrolb_core::k8s::service::ServiceKey;
-use ferrolb_crds::datapath::{CONDITION, Cause, MASQUERADED, Step};
+use ferrolb_crds::datapath::{CONDITION, Step};
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason, Severity, severity_of};
 use crate::output::short_list;
 use crate::snapshot::service_condition;
 
@@ -27,16 +27,16 @@ pub(crate) fn check<'a>(services: impl IntoIterator<Item = (&'a ServiceKey, &'a 
     }
     groups
         .into_iter()
-        .map(|((reason, message), keys)| Finding::warning(reason, name(&keys), message))
+        .map(|((reason, message), keys)| Finding::reported(Severity::Warning, reason, name(&keys), message))
         .collect()
 }
 
 fn is_unwanted(reason: &str, service: &Service) -> bool {
-    match reason {
-        // Other checks report missing endpoints and an invalid annotation.
-        "Direct" | "NoEndpoints" | "Disabled" => false,
-        MASQUERADED => Step::pinned(service.annotations()) != Some(Step::Masquerade),
-        _ => reason != Cause::Pinned.as_str() && reason != Cause::TopologyHints.as_str(),
+    match Reason::from_code(reason) {
+        // Another check reports it.
+        Some(Reason::NoEndpoints) => false,
+        Some(Reason::Masqueraded) => Step::pinned(service.annotations()) != Some(Step::Masquerade),
+        _ => severity_of(reason) != Severity::Info,
     }
 }
 

@@ -10,7 +10,7 @@ use ferrolb_crds::datapath;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason, Severity};
 use crate::output::list;
 use crate::snapshot::{Snapshot, service_condition};
 
@@ -30,10 +30,7 @@ pub(super) fn check(
     };
     let families = || addresses.iter().map(|address| Family::of(*address));
     missing
-        .map(|finding| Finding {
-            severity: idle,
-            ..finding
-        })
+        .map(|finding| finding.error_if(idle == Severity::Error))
         .or_else(|| families().find_map(|family| on_unreachable_nodes(snapshot, key, &slices, family)))
         .or_else(|| {
             addresses
@@ -57,7 +54,7 @@ fn no_endpoints(key: &ServiceKey, service: &Service) -> Finding {
         ),
     };
     let message = "The Service has no ready endpoint, so connections fail.";
-    Finding::error("NoEndpoints", format!("Service {key}"), message).with_fix(fix)
+    Finding::new(Reason::NoEndpoints, format!("Service {key}"), message).with_fix(fix)
 }
 
 fn missing_family(key: &ServiceKey, slices: &[&Slice], address: IpAddr) -> Option<Finding> {
@@ -72,7 +69,7 @@ fn missing_family(key: &ServiceKey, slices: &[&Slice], address: IpAddr) -> Optio
     let message =
         format!("The Service has no ready {family} endpoint, so connections to {address} are refused.");
     let fix = format!("Give the pods {family} addresses, or remove {family} from spec.ipFamilies.");
-    Some(Finding::warning("NoEndpoints", format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::new(Reason::NoEndpoints, format!("Service {key}"), message).with_fix(fix))
 }
 
 /// The datapath avoids an unreachable node. kube-proxy does not, as long as the Node is Ready.
@@ -100,8 +97,11 @@ fn on_unreachable_nodes(
         ),
         (false, true) => return None,
     };
-    let fix = "Repair the nodes, or move the pods to other nodes.";
-    Some(Finding::error("EndpointsUnreachable", format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::new(
+        Reason::EndpointsUnreachable,
+        format!("Service {key}"),
+        message,
+    ))
 }
 
 /// Whether the slice has an IP endpoint on a node, or a ready one outside the cluster.
@@ -139,7 +139,7 @@ fn unresolved_port(key: &ServiceKey, service: &Service, slices: &[&Slice]) -> Op
         "Its port {}/{protocol} has no endpoint, so connections are refused.",
         port.port
     );
-    Some(Finding::error("PortNotFound", format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::new(Reason::PortNotFound, format!("Service {key}"), message).with_fix(fix))
 }
 
 #[cfg(test)]

@@ -13,11 +13,9 @@ use ferrolb_crds::annotation::LOAD_BALANCER_IPS;
 use ferrolb_crds::convert::node::own_addresses;
 use k8s_openapi::api::core::v1::Service;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::forecast;
 use crate::snapshot::{self, Snapshot};
-
-pub(super) const IGNORED: &str = "ExternalIPIgnored";
 
 /// Returns each finding with its Service and its address.
 pub(crate) fn check<'a>(
@@ -65,18 +63,18 @@ fn in_use(snapshot: &Snapshot, key: &ServiceKey, service: &Service, address: IpA
             let message = format!(
                 "{start} {holder}. Both use port {port}/{protocol}, so one gets the other's connections."
             );
-            Finding::error("ExternalIPInUse", object, message).with_fix(format!(
-                "Remove the entry, or give Service {holder} another address."
-            ))
+            Finding::new(Reason::ExternalIPInUse, object, message)
+                .into_error()
+                .with_fix(format!(
+                    "Remove the entry, or give Service {holder} another address."
+                ))
         }
         None => {
             let message = format!(
                 "{start} {}. It is announced only as long as that Service has it.",
                 others.first()?
             );
-            Finding::warning("ExternalIPInUse", object, message).with_fix(
-                "Remove the entry, or let both Services request the address with the same sharing key.",
-            )
+            Finding::new(Reason::ExternalIPInUse, object, message)
         }
     })
 }
@@ -96,14 +94,18 @@ fn unannounced(layout: &Layout, key: &ServiceKey, service: &Service, address: Ip
                 true => format!("Request it with {request}, or remove the entry."),
                 false => format!("Set spec.type to LoadBalancer and add {request}, or remove the entry."),
             };
-            Some(Finding::error(IGNORED, object, message).with_fix(fix))
+            Some(
+                Finding::new(Reason::ExternalIPIgnored, object, message)
+                    .into_error()
+                    .with_fix(fix),
+            )
         }
         None if is_balancer => {
             let message = format!("{start}, because it is in no pool.");
             let fix = format!(
                 "Add it to a pool and request it with {request}, unless your network routes it to a node."
             );
-            Some(Finding::warning(IGNORED, object, message).with_fix(fix))
+            Some(Finding::new(Reason::ExternalIPIgnored, object, message).with_fix(fix))
         }
         None => None,
     }

@@ -11,11 +11,10 @@ use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule, 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::output::list;
 use crate::snapshot::{self, Snapshot};
 
-pub(crate) const SOURCE_NOT_ADMITTED: &str = "SourceNotAdmitted";
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 
 pub(super) fn check(
@@ -62,8 +61,11 @@ fn of_source_ranges(
     }
     let message =
         format!("spec.loadBalancerSourceRanges does not admit {name}, so those connections time out.");
-    let fix = "Add the clients' subnet to spec.loadBalancerSourceRanges, unless that is intended.";
-    Some(Finding::warning(SOURCE_NOT_ADMITTED, format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::new(
+        Reason::SourceNotAdmitted,
+        format!("Service {key}"),
+        message,
+    ))
 }
 
 pub(crate) fn of_client(key: &ServiceKey, service: &Service, client: IpAddr) -> Option<Finding> {
@@ -74,8 +76,11 @@ pub(crate) fn of_client(key: &ServiceKey, service: &Service, client: IpAddr) -> 
 fn of_proxy_name(key: &ServiceKey, service: &Service) -> Option<Finding> {
     let name = service.labels().get(PROXY_NAME)?;
     let message = format!("kube-proxy ignores it, because it has the label {PROXY_NAME}={name}.");
-    let fix = "Remove the label, unless a service proxy of that name runs on the nodes.";
-    Some(Finding::warning("OtherServiceProxy", format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::new(
+        Reason::OtherServiceProxy,
+        format!("Service {key}"),
+        message,
+    ))
 }
 
 /// Only the labels in the Service's selector are known, so a policy that depends on others may or may not apply.
@@ -106,7 +111,7 @@ fn of_policies(snapshot: &Snapshot, key: &ServiceKey, service: &Service) -> Opti
     let fix = format!(
         "Add an ingress rule for port {target}, with an ipBlock for the clients and the nodes, or without `from`."
     );
-    Some(Finding::warning("NetworkPolicy", format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::new(Reason::NetworkPolicy, format!("Service {key}"), message).with_fix(fix))
 }
 
 /// Whether a policy applies to traffic to the pods that have these labels. `None` if their other labels decide.

@@ -1,57 +1,46 @@
 //! Finds the parts of FerroLB that do not run.
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::snapshot::Snapshot;
-use crate::snapshot::health::DEFAULT_NAMESPACE;
+
 use crate::snapshot::installation::Pod;
+use crate::snapshot::workload::Workload;
+
+const INSTALL: &str = "helm install ferrolb CHART -n ferrolb-system --create-namespace";
 
 /// If FerroLB cannot work at all, why. What its objects still report is then stale.
 pub(crate) fn absence(snapshot: &Snapshot) -> Option<Finding> {
-    if snapshot.has_only_control_plane() {
+    let installation = &snapshot.installation;
+    let finding = |reason, message: &str, fix: &str| {
+        Finding::new(reason, "Cluster", message).with_fix(format!("{fix}: {INSTALL}"))
+    };
+    let speakers = installation.workload("speaker").map(|it| &it.namespace);
+    Some(if snapshot.has_only_control_plane() {
         let message = "Only the control plane VIP is installed, so FerroLB gives Services no addresses.";
-        let fix = format!("If Services need them, install the chart: {}", install());
-        return Some(Finding::warning("CrdsMissing", "Cluster", message).with_fix(fix));
-    }
-    if snapshot.lacks_crds {
-        let finding = Finding::error("CrdsMissing", "Cluster", "FerroLB's CRDs are not installed.");
-        return Some(finding.with_fix(format!(
-            "Check the kubectl context, or install FerroLB: {}",
-            install()
-        )));
-    }
-    if let Some(speakers) = snapshot.installation.workload("speaker")
-        && snapshot.terminating.contains(&speakers.namespace)
-    {
-        let message = format!("FerroLB's namespace {} is being deleted.", speakers.namespace);
-        let fix = format!(
-            "Once it is gone, install FerroLB again, and the Services keep their addresses: {}",
-            install()
-        );
-        return Some(Finding::error("NotInstalled", "Cluster", message).with_fix(fix));
-    }
-    snapshot.health.is_stopped.then(|| {
-        let (message, fix) = match snapshot.installation.workload("controller") {
-            Some(controller) => (
-                "FerroLB's speaker DaemonSet is gone, so no node announces any address.",
-                format!(
-                    "Restore it: helm upgrade ferrolb CHART -n {} --reuse-values",
-                    controller.namespace
-                ),
-            ),
-            None => (
-                "FerroLB is not running, so no node announces any address.",
-                format!(
-                    "Install it again, and the Services keep their addresses: {}",
-                    install()
-                ),
-            ),
-        };
-        Finding::error("NotInstalled", "Cluster", message).with_fix(fix)
+        finding(
+            Reason::CrdsMissing,
+            message,
+            "If Services need them, install the chart",
+        )
+        .into_warning()
+    } else if snapshot.lacks_crds {
+        let fix = "Check the kubectl context, or install FerroLB";
+        finding(Reason::CrdsMissing, "FerroLB's CRDs are not installed.", fix)
+    } else if let Some(namespace) = speakers.filter(|it| snapshot.terminating.contains(*it)) {
+        let message = format!("FerroLB's namespace {namespace} is being deleted.");
+        let fix = "Once it is gone, install FerroLB again, and the Services keep their addresses";
+        finding(Reason::NotInstalled, &message, fix)
+    } else if !snapshot.health.is_stopped {
+        return None;
+    } else if let Some(Workload { namespace, .. }) = installation.workload("controller") {
+        let message = "FerroLB's speaker DaemonSet is gone, so no node announces any address.";
+        let fix = format!("Restore it: helm upgrade ferrolb CHART -n {namespace} --reuse-values");
+        Finding::new(Reason::NotInstalled, "Cluster", message).with_fix(fix)
+    } else {
+        let message = "FerroLB is not running, so no node announces any address.";
+        let fix = "Install it again, and the Services keep their addresses";
+        finding(Reason::NotInstalled, message, fix)
     })
-}
-
-fn install() -> String {
-    format!("helm install ferrolb CHART -n {DEFAULT_NAMESPACE} --create-namespace")
 }
 
 pub(crate) fn of_installation(snapshot: &Snapshot) -> Vec<Finding> {
@@ -64,8 +53,12 @@ pub(crate) fn of_installation(snapshot: &Snapshot) -> Vec<Finding> {
         if installation.workload(component).is_none() {
             let message =
                 format!("No workload has the labels of the chart's {component}, so it was not checked.");
-            let fix = format!("Unless it runs without the chart, install it: {}", install());
-            findings.push(Finding::warning("NotInstalled", "Cluster", message).with_fix(fix));
+            let fix = format!("Unless it runs without the chart, install it: {INSTALL}");
+            findings.push(
+                Finding::new(Reason::NotInstalled, "Cluster", message)
+                    .into_warning()
+                    .with_fix(fix),
+            );
         }
     }
     for workload in &installation.workloads {
@@ -104,10 +97,9 @@ pub(crate) fn of_installation(snapshot: &Snapshot) -> Vec<Finding> {
         } else {
             format!("See the cause with: {fix}")
         };
-        if ready == 0 {
-            findings.push(Finding::error("PodsNotReady", workload.to_string(), message).with_fix(fix));
-        } else if ready < desired {
-            findings.push(Finding::warning("PodsNotReady", workload.to_string(), message).with_fix(fix));
+        if ready == 0 || ready < desired {
+            let finding = Finding::new(Reason::PodsNotReady, workload, message);
+            findings.push(finding.error_if(ready == 0).with_fix(fix));
         }
     }
     findings

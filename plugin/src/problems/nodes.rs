@@ -6,19 +6,12 @@ use std::net::IpAddr;
 use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_crds::node_state::{Fault, FaultReason, NodeReport};
 
-use crate::finding::{Finding, Severity, UNREACHABLE};
+use crate::finding::{Finding, Reason, severity_of};
 use crate::output::{list, short_list};
 use crate::snapshot::node_states::{is_rejection, is_unplugged};
 use crate::snapshot::{Snapshot, internal_ips};
 
 const MAX_NAMES: usize = 8;
-
-/// With these, two nodes can answer for one address. With the others, addresses avoid the node or mostly work.
-const ERRORS: [FaultReason; 3] = [
-    FaultReason::GossipKeyMismatch,
-    FaultReason::GossipUnreadable,
-    FaultReason::GossipBlocked,
-];
 
 pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
     let findings = snapshot.nodes.keys().flat_map(|node| of_node(snapshot, node));
@@ -50,48 +43,49 @@ fn pause_grace(node: &str, report: &NodeReport) -> Option<Finding> {
         "It paused at {}, so peers wait longer for it until {}. {}",
         grace.last_pause, grace.until, grace.message
     );
-    Some(Finding::info("PauseGrace", format!("Node {node}"), message))
+    Some(Finding::new(Reason::PauseGrace, format!("Node {node}"), message))
 }
 
 pub(crate) fn unreachable(snapshot: &Snapshot, node: &str) -> Option<Finding> {
+    let finding = |message: String, fix: &str| {
+        Some(Finding::new(Reason::NodeUnreachable, format!("Node {node}"), message).with_fix(fix))
+    };
     let lost = snapshot.lost_addresses(node);
-    let (message, fix) = if lost.is_empty() {
-        let peers: Vec<_> = snapshot.states.silent.get(node)?.iter().collect();
-        let peers = short_list(&peers, MAX_NAMES);
-        let addresses = list(internal_ips(snapshot.nodes.get(node)?));
-        let report = snapshot.states.current.get(node)?;
-        if is_unplugged(snapshot, node, report) {
-            (
-                format!(
-                    "The link with its InternalIP {addresses} is down, and the speakers on {peers} do not hear it."
-                ),
-                "Check its cable, its switch port and the interface.",
-            )
-        } else if report.gossip.heard.is_empty() {
-            (
-                format!(
-                    "It is cut off from the other nodes: its speaker hears none of them, and those on {peers} do not hear it at its InternalIP {addresses}."
-                ),
-                "Check the VLAN of its switch port or virtual machine, and its firewall. The gossip port is UDP 7979 by default.",
-            )
-        } else {
-            (
-                format!(
-                    "The speakers on {peers} no longer hear it at its InternalIP {addresses}, although the Node is still Ready."
-                ),
-                "Check that the node is up and connected, that its speaker runs, and that no firewall blocks it.",
-            )
-        }
+    if !lost.is_empty() {
+        let lost = list(lost);
+        return finding(
+            format!(
+                "It cannot be reached at its InternalIP {lost}, which is on none of its interfaces. The likely cause is a new DHCP lease."
+            ),
+            "Give the node that address again, as a static one. Or set the kubelet's --node-ip to the new address and restart the kubelet.",
+        );
+    }
+    let peers = short_list(snapshot.states.silent.get(node)?, MAX_NAMES);
+    let addresses = list(internal_ips(snapshot.nodes.get(node)?));
+    let report = snapshot.states.current.get(node)?;
+    let (message, fix) = if is_unplugged(snapshot, node, report) {
+        (
+            format!(
+                "The link with its InternalIP {addresses} is down, and the speakers on {peers} do not hear it."
+            ),
+            "Check its cable, its switch port and the interface.",
+        )
+    } else if report.gossip.heard.is_empty() {
+        (
+            format!(
+                "It is cut off from the other nodes: its speaker hears none of them, and those on {peers} do not hear it at its InternalIP {addresses}."
+            ),
+            "Check the VLAN of its switch port or virtual machine, and its firewall. The gossip port is UDP 7979 by default.",
+        )
     } else {
         (
             format!(
-                "It cannot be reached at its InternalIP {}, which is on none of its interfaces. The likely cause is a new DHCP lease.",
-                list(lost)
+                "The speakers on {peers} no longer hear it at its InternalIP {addresses}, although the Node is still Ready."
             ),
-            "Give the node that address again, as a static one. Or set the kubelet's --node-ip to the new address and restart the kubelet.",
+            "Check that the node is up and connected, that its speaker runs, and that no firewall blocks it.",
         )
     };
-    Some(Finding::error(UNREACHABLE, format!("Node {node}"), message).with_fix(fix))
+    finding(message, fix)
 }
 
 /// Only a warning, because other nodes take over. Affected addresses and Services get their own findings.
@@ -99,7 +93,7 @@ fn not_ready(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     let is_ready = node_info(snapshot.nodes.get(node)?, NodeRules::default()).ready;
     let message = "It is NotReady or out of service, so its pods get no traffic.";
     let fix = format!("Check that it is up and connected: kubectl describe node {node}");
-    (!is_ready).then(|| Finding::warning("NodeNotReady", format!("Node {node}"), message).with_fix(fix))
+    (!is_ready).then(|| Finding::new(Reason::NodeNotReady, format!("Node {node}"), message).with_fix(fix))
 }
 
 fn of_fault(snapshot: &Snapshot, node: &str, fault: &Fault) -> Option<Finding> {
@@ -116,11 +110,13 @@ fn of_fault(snapshot: &Snapshot, node: &str, fault: &Fault) -> Option<Finding> {
             short_list(&subjects, MAX_NAMES)
         ),
     };
-    let mut finding = Finding::warning(&fault.reason, format!("Node {node}"), message).with_fix(&fault.fix);
-    if ERRORS.iter().any(|reason| reason.as_str() == fault.reason) {
-        finding.severity = Severity::Error;
-    }
-    Some(finding)
+    let finding = Finding::reported(
+        severity_of(&fault.reason),
+        &fault.reason,
+        format!("Node {node}"),
+        message,
+    );
+    Some(finding.with_fix(&fault.fix))
 }
 
 /// Reports the working speakers that this one does not hear, unless another finding explains that.
@@ -143,8 +139,7 @@ fn missed_peers(snapshot: &Snapshot, node: &str, report: &NodeReport) -> Option<
 
 pub(crate) fn blocked_gossip(node: &str, peers: &str) -> Finding {
     let message = format!("Its speaker receives no gossip from the ready speakers on {peers}.");
-    Finding::error(FaultReason::GossipBlocked.as_str(), format!("Node {node}"), message)
-        .with_fix("Open the gossip port, by default UDP 7979, between all nodes, and check that they reach each other's InternalIPs.")
+    Finding::new(Reason::GossipBlocked, format!("Node {node}"), message)
 }
 
 fn duplicate_addresses(snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
@@ -156,10 +151,15 @@ fn duplicate_addresses(snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
     }
     nodes.into_iter().filter_map(|(address, mut names)| {
         names.dedup();
-        let message = format!("They have the same InternalIP, {address}, so they cannot reach each other's pods.");
-        let fix = "Set each kubelet's --node-ip to the node's address on the LAN, or delete the Node of a machine that is gone.";
-        (names.len() > 1)
-            .then(|| Finding::warning("DuplicateNodeAddress", format!("Nodes {}", list(names)), message).with_fix(fix))
+        let message =
+            format!("They have the same InternalIP, {address}, so they cannot reach each other's pods.");
+        (names.len() > 1).then(|| {
+            Finding::new(
+                Reason::DuplicateNodeAddress,
+                format!("Nodes {}", list(names)),
+                message,
+            )
+        })
     })
 }
 

@@ -12,10 +12,7 @@ use super::workload::{COMPONENT, Workload};
 use crate::client::{Client, Selector, is_forbidden};
 use crate::finding::Finding;
 
-const OURS: Selector<'_> = Selector {
-    labels: "app.kubernetes.io/name=ferrolb",
-    ..Selector::ALL
-};
+const OURS: Selector<'_> = Selector::ALL.labels("app.kubernetes.io/name=ferrolb");
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Installation {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ferrolb_core::net::interface::IfIndex;
+use ferrolb_core::reason::Reason;
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_core::util::small::SmallSet;
 use tokio::sync::watch;
@@ -110,8 +111,8 @@ fn withdrawn_for(plan: &Plan, vip: &IpAddr) -> &'static str {
     match plan.silenced.get(vip) {
         Some(withheld) => withheld.as_str(),
         // The VIP is still planned, so its interface must have gone.
-        None if plan.announcements.contains_key(vip) => "NoInterface",
-        None => "NoClaim",
+        None if plan.announcements.contains_key(vip) => Reason::NoInterface.as_str(),
+        None => Reason::NoClaim.as_str(),
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ferrolb_core::allocator::{KubernetesEvent, Regarding};
 use ferrolb_core::k8s::object::ResourceVersion;
 use ferrolb_core::net::address::claim_name;
+use ferrolb_core::reason::Reason;
 use ferrolb_core::reason::Unannounced;
 use ferrolb_core::resources::claim::Claim;
 use ferrolb_core::resources::request::{Eligibility, Service};
@@ -236,7 +237,8 @@ fn service_write(
         if stored.is_none() || unowned.any(|&(claim, reason)| !view.is_advertised(claim, reason)) {
             return None;
         }
-        let event = (!claims.is_empty()).then(|| event(ANNOUNCED, "All addresses are announced"));
+        let event =
+            (!claims.is_empty()).then(|| event(Reason::Announced.as_str(), "All addresses are announced"));
         (json!({"$patch": "delete", "type": SERVICE_ANNOUNCED}), event)
     };
     let patch = patch(&service.resource_version, &json!([entry]));

@@ -11,11 +11,12 @@ use super::table::address::AddressState;
 use crate::k8s::condition::Condition;
 use crate::k8s::selector::Labels;
 use crate::k8s::service::ServiceKey;
+use crate::reason::Reason;
 use crate::resources::pool::allocation::Applicant;
 use crate::resources::request::Service;
 
-/// A reason code, and the end of the message.
-type Cause = (&'static str, String);
+/// A reason, and the end of the message.
+type Cause = (Reason, String);
 
 impl Ipam {
     /// The condition for a Service that is about to get these addresses, if it loses one of its former ones.
@@ -26,13 +27,13 @@ impl Ipam {
         let is_gained = |address: &IpAddr| after.contains(address) && !before.contains(address);
         let (reason, cause) = match self.table.reserved_for(key).find(is_gained) {
             Some(reserved) => (
-                "AddressReserved",
+                Reason::AddressReserved,
                 format!("{reserved} is reserved for the Service"),
             ),
             None => self.cause_of_loss(&entry.service, lost),
         };
         let message = format!("Changed from {} to {}: {cause}.", join(&before), join(after));
-        Some(Condition::new(true, reason, message))
+        Some(Condition::new(true, reason.as_str(), message))
     }
 
     /// The addresses that the Service had last. If status and record disagree, another client edited one of them,
@@ -58,7 +59,7 @@ impl Ipam {
     fn cause_of_loss(&self, service: &Service, address: IpAddr) -> Cause {
         let Service { key, request, .. } = service;
         let Some(pool) = self.table.layout().pool_of(address) else {
-            return ("AddressNotInPool", format!("no pool contains {address}"));
+            return (Reason::AddressNotInPool, format!("no pool contains {address}"));
         };
         let wants = Requirements::read(request).ok().flatten();
         let no_labels = Labels::new();
@@ -69,14 +70,17 @@ impl Ipam {
         };
         if wants.is_none_or(|wants| !wants.allows(address, pool)) {
             let cause = format!("{address} does not match the requested address, pool or IP families");
-            ("RequestChanged", cause)
+            (Reason::RequestChanged, cause)
         } else if self.conflicted.contains(address) {
             (
-                "AddressConflict",
+                Reason::AddressConflict,
                 format!("a host outside the cluster uses {address}"),
             )
         } else if !self.pools.lets_keep(pool, applicant) {
-            ("NotAdmitted", format!("pool {pool} does not admit the Service"))
+            (
+                Reason::NotAdmitted,
+                format!("pool {pool} does not admit the Service"),
+            )
         } else if let Some(cause) = self.other_use(key, address) {
             cause
         } else if self.table.is_over_quota(pool, key, 1) {
@@ -84,10 +88,10 @@ impl Ipam {
                 "namespace {} has reached its quota in pool {pool}",
                 key.namespace()
             );
-            ("QuotaExceeded", cause)
+            (Reason::QuotaExceeded, cause)
         } else {
             (
-                "PoolChanged",
+                Reason::PoolChanged,
                 format!("pool {pool} cannot supply all of the Service's addresses"),
             )
         }
@@ -98,7 +102,7 @@ impl Ipam {
         let state = self.table.get(address);
         if state.is_some_and(|state| state.is_reserved_for_others(key)) {
             return Some((
-                "AddressReserved",
+                Reason::AddressReserved,
                 format!("{address} is reserved, and not for the Service"),
             ));
         }
@@ -109,15 +113,15 @@ impl Ipam {
             .find(|other| *other != key)
         {
             Some(other) if is_listed => Some((
-                "SharingRefused",
+                Reason::SharingRefused,
                 format!("the Service can no longer share {address} with {other}"),
             )),
-            Some(other) => Some(("AddressInUse", format!("Service {other} has {address}"))),
+            Some(other) => Some((Reason::AddressInUse, format!("Service {other} has {address}"))),
             None => state
                 .filter(|state| !is_listed && !state.is_quarantined_for(key))
                 .map(|_| {
                     (
-                        "AddressInUse",
+                        Reason::AddressInUse,
                         format!("{address} is quarantined after use by another Service"),
                     )
                 }),

@@ -22,6 +22,7 @@ use crate::allocator::ipam::table::address::AddressState;
 use crate::allocator::queue::{Task, WorkQueue};
 use crate::allocator::registry::Registry;
 use crate::k8s::object::Uid;
+use crate::reason::Reason;
 use crate::reason::Refused;
 use crate::resources::claim::{Claim, Holder};
 use crate::time::Time;
@@ -250,8 +251,11 @@ fn check_reverts(cx: &mut Context<'_>, address: IpAddr, reverts: &mut RevertTrac
         && reverts.just_became_contested()
         && let Some(message) = reverts.warning()
     {
-        cx.queue
-            .warn(Regarding::Claim { address }, "ClaimContested", message);
+        cx.queue.warn(
+            Regarding::Claim { address },
+            Reason::ClaimContested.as_str(),
+            message,
+        );
     }
     reverts.blocked_until(now)
 }

@@ -23,6 +23,7 @@ use crate::allocator::queue::{Task, WorkQueue};
 use crate::allocator::registry::Registry;
 use crate::k8s::condition::Condition;
 use crate::k8s::service::ServiceKey;
+use crate::reason::Reason;
 use crate::reason::Refused;
 use crate::resources::request::{Eligibility, Service};
 use crate::time::Time;
@@ -123,8 +124,11 @@ impl ServiceReconciler {
             Outcome::Rejected(message) => {
                 if progress.backoff.on_rejected(now) {
                     let (key, uid) = (key.clone(), patch.uid.clone());
-                    cx.queue
-                        .warn(Regarding::Service { key, uid }, "StatusRejected", message);
+                    cx.queue.warn(
+                        Regarding::Service { key, uid },
+                        Reason::StatusRejected.as_str(),
+                        message,
+                    );
                 }
             }
         }

@@ -8,7 +8,7 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use serde_json::Value;
 
 use crate::client::{Client, Selector};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
 
@@ -99,7 +99,7 @@ impl Source {
             let fix = format!(
                 "Remove the router from {product}, or give FerroLB a second address on each node with spec.sourceAddress."
             );
-            Finding::warning("OtherBGPSpeaker", format!("BGPPeer {}", peer.name), message).with_fix(fix)
+            Finding::new(Reason::OtherBGPSpeaker, format!("BGPPeer {}", peer.name), message).with_fix(fix)
         });
         findings.collect()
     }

@@ -13,7 +13,7 @@ use futures::{StreamExt, stream};
 use serde::Serialize;
 
 use self::dial::{Outcome, dial};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::output::{Screen, list};
 use crate::snapshot::{self, Snapshot};
 
@@ -74,7 +74,7 @@ pub(super) async fn run(snapshot: &Snapshot, namespace: Option<&str>) -> (Vec<Co
     }
     if omitted > 0 {
         let message = format!("Only {MAX_CONNECTIONS} ports were tried, and {omitted} were not.");
-        let finding = Finding::warning("CheckSkipped", "Connections", message);
+        let finding = Finding::new(Reason::CheckSkipped, "Connections", message);
         findings.push(finding.with_fix("Choose a namespace with -n."));
     }
     (connections, findings)

@@ -10,12 +10,9 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 use kube::{CustomResourceExt, ResourceExt};
 
 use crate::client::Client;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::output::list;
 use crate::snapshot::Snapshot;
-
-const FIX: &str =
-    "Run helm upgrade, or: helm show crds CHART | kubectl apply --server-side --force-conflicts -f -";
 
 pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
@@ -34,7 +31,11 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
             let object = format!("CustomResourceDefinition {}", ours.name_any());
             let message =
                 "It is not installed, so speakers cannot report their state. Traffic is not affected.";
-            Some(Finding::warning("CrdsMissing", object, message).with_fix(FIX))
+            Some(
+                Finding::new(Reason::CrdsMissing, object, message)
+                    .into_warning()
+                    .with_fix(Reason::CrdOutdated.fix()),
+            )
         }
     });
     Ok(findings)
@@ -46,7 +47,7 @@ fn compare(ours: &CustomResourceDefinition, installed: &CustomResourceDefinition
     let missing: Vec<_> = ours.difference(&theirs).take(5).collect();
     let message = format!("It is older than this plugin, and lacks: {}.", list(&missing));
     let object = format!("CustomResourceDefinition {}", installed.name_any());
-    (!missing.is_empty()).then(|| Finding::error("CrdOutdated", object, message).with_fix(FIX))
+    (!missing.is_empty()).then(|| Finding::new(Reason::CrdOutdated, object, message))
 }
 
 /// The fields, defaults and printer columns of the API version that this plugin uses.

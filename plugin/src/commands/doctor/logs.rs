@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use ferrolb_crds::node_state::FaultReason;
+
 use futures::{AsyncReadExt, StreamExt, stream};
 use k8s_openapi::api::core::v1 as core;
 use kube::api::LogParams;
@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::client::Client;
-use crate::finding::{Finding, UNREACHABLE};
+use crate::finding::{Finding, Reason};
 use crate::output::list;
 use crate::problems::nodes;
 use crate::snapshot::installation::Pod;
@@ -118,23 +118,15 @@ fn of_logs(snapshot: &Snapshot, mut logs: Vec<(&Pod, Log)>) -> Vec<Finding> {
 /// If the other speakers still receive the node's gossip, only the way to its kubelet may be closed.
 fn silent(snapshot: &Snapshot, node: &str, is_missed: bool) -> Finding {
     let addresses = list(snapshot.nodes.get(node).into_iter().flat_map(internal_ips));
-    let object = format!("Node {node}");
-    let fix = "Check that the node is up and still has that address, and that no firewall blocks it.";
-    let finding = match is_missed {
-        true => {
-            let message = format!(
-                "It cannot be reached at its InternalIP {addresses}: its kubelet does not answer, and other speakers miss its gossip. Connections to its pods may time out."
-            );
-            Finding::error(UNREACHABLE, object, message)
-        }
-        false => {
-            let message = format!(
-                "Its kubelet at {addresses} did not answer within {LOG_TIMEOUT:?}, so its speaker's log was not checked."
-            );
-            Finding::warning(UNREACHABLE, object, message)
-        }
+    let message = match is_missed {
+        true => format!(
+            "It cannot be reached at its InternalIP {addresses}: its kubelet does not answer, and other speakers miss its gossip. Connections to its pods may time out."
+        ),
+        false => format!(
+            "Its kubelet at {addresses} did not answer within {LOG_TIMEOUT:?}, so its speaker's log was not checked."
+        ),
     };
-    finding.with_fix(fix)
+    Finding::new(Reason::NodeUnreachable, format!("Node {node}"), message).error_if(is_missed)
 }
 
 /// `nodes` are those with a ready speaker.
@@ -142,26 +134,19 @@ fn diagnose(node: &str, nodes: &[&str], recent: &str, history: &str) -> Vec<Find
     let object = format!("Node {node}");
     let mut findings = Vec::new();
     if let Some(peer) = last(recent, "gossip_decrypt_failed", "peer") {
-        let finding = Finding::error(
-            FaultReason::GossipKeyMismatch.as_str(),
-            &object,
-            format!("Its speaker cannot decrypt gossip from {peer}."),
-        );
-        findings.push(finding.with_fix("Give all speakers the same gossip key, or finish its rotation."));
+        let message = format!("Its speaker cannot decrypt gossip from {peer}.");
+        findings.push(Finding::new(Reason::GossipKeyMismatch, &object, message));
     } else {
         findings.extend(blocked_gossip(node, nodes, recent, history));
     }
     // These are logged once, so they may have been fixed since.
     if let Some(link) = last(history, "kernel_answers_vip", "link") {
         let message = format!("Its speaker logged that the kernel answers ARP for addresses on {link}.");
-        let fix = "Enable strictARP if kube-proxy runs in IPVS mode. Otherwise remove the addresses from that interface.";
-        findings.push(Finding::warning("KernelAnswers", &object, message).with_fix(fix));
+        findings.push(Finding::new(Reason::KernelAnswers, &object, message));
     }
     if let Some(address) = last(history, "dhcp_conflict", "address") {
         let message = format!("Its speaker logged that a DHCP server leased the pool address {address}.");
-        findings.push(
-            Finding::warning("DhcpConflict", &object, message).with_fix("Shrink the DHCP range or the pool."),
-        );
+        findings.push(Finding::new(Reason::DhcpConflict, &object, message));
     }
     findings
 }
@@ -173,12 +158,13 @@ fn blocked_gossip(node: &str, nodes: &[&str], recent: &str, history: &str) -> Op
         return Some(nodes::blocked_gossip(node, &list(missing)));
     }
     let peer = last(recent, "gossip_udp_blocked", "member").filter(|peer| nodes.contains(&peer.as_str()))?;
-    Some(Finding {
-        message: format!(
-            "Its speaker receives no UDP gossip from {peer}, and falls back to Ethernet frames."
-        ),
-        ..nodes::blocked_gossip(node, &peer)
-    })
+    let message =
+        format!("Its speaker receives no UDP gossip from {peer}, and falls back to Ethernet frames.");
+    Some(Finding::new(
+        Reason::GossipBlocked,
+        format!("Node {node}"),
+        message,
+    ))
 }
 
 /// A field of the last line with this event.
@@ -244,7 +230,7 @@ mod tests {
             let (recent, history) = (recent.to_owned(), history.to_owned());
             let logs = vec![(&pods[1], Log::Silent), (&pods[0], Log::Read { recent, history })];
             let findings = of_logs(&snapshot, logs);
-            assert_eq!(reasons(&findings), [UNREACHABLE]);
+            assert_eq!(reasons(&findings), ["NodeUnreachable"]);
             assert_eq!(
                 (findings[0].object.as_str(), findings[0].severity),
                 ("Node n2", severity)

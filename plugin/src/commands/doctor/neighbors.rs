@@ -10,13 +10,12 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use serde_json::Value;
 
 use crate::client::{Client, Selector};
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason};
 use crate::manifests::{self, text};
 use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
 
 const CILIUM_POOL: &str = "CiliumLoadBalancerIPPool";
-const STOP_IT: &str = "Stop it. To run both, give it a loadBalancerClass of its own.";
 
 pub(super) async fn check_load_balancers(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
     let workloads = Workload::list(client, Selector::ALL).await?;
@@ -47,8 +46,7 @@ fn load_balancers(
         .find(|workload| workload.name.starts_with("svclb-"))
     {
         let message = "k3s ServiceLB is enabled, and overwrites the addresses in Service status.";
-        let finding = Finding::error("ServiceLB", workload.to_string(), message);
-        findings.push(finding.with_fix("Restart every k3s server with --disable servicelb."));
+        findings.push(Finding::new(Reason::ServiceLB, workload.to_string(), message));
     }
     let running = workloads.iter().filter(|workload| workload.is_running());
     let others = running.filter_map(|workload| Some((workload.to_string(), product(workload)?)));
@@ -58,10 +56,10 @@ fn load_balancers(
     let cilium = cilium.map(|pool| (format!("{CILIUM_POOL} {}", pool.name_any()), "Cilium"));
     for (object, product) in others.chain(cilium) {
         let message = format!("{product} also serves LoadBalancer Services that have no class.");
-        let mut finding = Finding::error("OtherLoadBalancer", object, message).with_fix(STOP_IT);
+        let mut finding = Finding::new(Reason::OtherLoadBalancer, object, message);
         // Without a pool, FerroLB leaves Services alone.
         if snapshot.pools.is_empty() {
-            finding.severity = Severity::Warning;
+            finding = finding.into_warning();
             if product == "MetalLB" {
                 finding = finding.with_fix("To replace it, start with: kubectl ferrolb migrate metallb");
             }
@@ -107,16 +105,14 @@ fn unready_kube_proxy(workload: &Workload) -> Option<Finding> {
     let message = format!(
         "{ready} of {desired} pods are ready. A node without kube-proxy may announce an address and not forward its traffic."
     );
-    let fix = "Repair those pods. To move addresses off such nodes, set the chart's speaker.proxyHealthURL.";
-    (ready < desired)
-        .then(|| Finding::warning("KubeProxyNotReady", workload.to_string(), message).with_fix(fix))
+    (ready < desired).then(|| Finding::new(Reason::KubeProxyNotReady, workload.to_string(), message))
 }
 
 fn ipvs(config_map: Option<&ConfigMap>, workload: Option<&Workload>) -> Option<Finding> {
     let message =
         "kube-proxy runs in IPVS mode without strictARP, so every node answers ARP for every address.";
     let finding =
-        |object: String, fix: &str| Finding::error("IpvsWithoutStrictArp", object, message).with_fix(fix);
+        |object: String, fix: &str| Finding::new(Reason::IpvsWithoutStrictArp, object, message).with_fix(fix);
     if let Some(workload) = workload.filter(|workload| workload.flag("proxy-mode") == ["ipvs"]) {
         let fix = "Add --ipvs-strict-arp to kube-proxy's arguments.";
         return (workload.flag("ipvs-strict-arp") != ["true"]).then(|| finding(workload.to_string(), fix));
@@ -134,6 +130,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::finding::Severity;
     use crate::snapshot::fixture::{healthy, workload};
 
     #[test]

@@ -4,7 +4,7 @@ use anyhow::Result;
 use k8s_openapi::api::core::v1::Event;
 
 use crate::client::{Client, Selector};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::snapshot::Snapshot;
 
 pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
@@ -42,6 +42,6 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
         "kubectl label --overwrite namespace {namespace} pod-security.kubernetes.io/enforce=privileged"
     );
     let finding =
-        message.map(|message| Finding::error("PodSecurity", format!("Namespace {namespace}"), message));
+        message.map(|message| Finding::new(Reason::PodSecurity, format!("Namespace {namespace}"), message));
     Ok(Vec::from_iter(finding.map(|finding| finding.with_fix(fix))))
 }

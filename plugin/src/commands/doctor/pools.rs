@@ -4,17 +4,18 @@ use ferrolb_core::net::range::AddressRange;
 use ferrolb_core::resources::request::Eligibility;
 use ferrolb_crds::annotation::ADDRESS_ASSIGNED;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::forecast;
 use crate::snapshot::{self, Snapshot, service_condition};
 
 pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
     if snapshot.pools.is_empty() && !snapshot.lacks_crds {
-        let finding = Finding::warning(
-            "NoPool",
+        let finding = Finding::new(
+            Reason::NoPool,
             "Cluster",
             "There is no AddressPool, so FerroLB assigns no addresses.",
-        );
+        )
+        .into_warning();
         let fix = "Create one with unused addresses of your LAN. Coming from MetalLB, run `kubectl ferrolb migrate metallb` instead.";
         return vec![finding.with_fix(fix)];
     }
@@ -33,7 +34,7 @@ fn control_plane_addresses(snapshot: &Snapshot) -> Vec<Finding> {
             "It contains the control plane VIP {address}, and the controller may give that address to a Service."
         );
         let fix = "Add the address to spec.exclude, or set the chart value controller.watchControlPlane=true.";
-        Some(Finding::error("PoolOverUsedAddresses", object, message).with_fix(fix))
+        Some(Finding::new(Reason::PoolOverUsedAddresses, object, message).with_fix(fix))
     });
     findings.collect()
 }
@@ -71,10 +72,11 @@ fn used_addresses(snapshot: &Snapshot) -> Vec<Finding> {
     for (pool, share) in forecast::layout(snapshot).shares() {
         findings.extend(used.iter().find_map(|(range, what)| {
             let message = format!("It contains {}, {what}.", share.belongs().first_in(*range)?);
-            let finding = Finding::error("PoolOverUsedAddresses", format!("AddressPool {pool}"), message);
-            Some(
-                finding.with_fix("Use a range that nothing else uses, or add the addresses to spec.exclude."),
-            )
+            Some(Finding::new(
+                Reason::PoolOverUsedAddresses,
+                format!("AddressPool {pool}"),
+                message,
+            ))
         }));
     }
     findings

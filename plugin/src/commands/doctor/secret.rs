@@ -1,11 +1,11 @@
 //! Finds a gossip Secret that is missing or was replaced. Only its metadata is requested.
 
 use anyhow::Result;
-use ferrolb_crds::node_state::FaultReason;
+
 use k8s_openapi::api::core::v1::{Event, Secret};
 
 use crate::client::{Client, Selector};
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason};
 use crate::snapshot::Snapshot;
 use crate::snapshot::installation::Installation;
 
@@ -28,7 +28,7 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
     let secrets = client.api::<Secret>().constrain(namespace);
     let (secret, events) = tokio::join!(
         client.find(secrets.get_metadata(name)),
-        events(client, namespace, "reason=FailedMount"),
+        events(client, namespace, "FailedMount"),
     );
     // The kubelet's Events also tell a user who may not read Secrets.
     let reported = failed_mount(installation, &events.unwrap_or_default());
@@ -46,11 +46,11 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
 pub(super) async fn explain_mismatch(client: &Client, snapshot: &Snapshot, findings: &mut [Finding]) {
     let mut mismatches = findings
         .iter_mut()
-        .filter(|it| it.reason == FaultReason::GossipKeyMismatch.as_str())
+        .filter(|it| it.is(Reason::GossipKeyMismatch))
         .peekable();
     if mismatches.peek().is_some()
         && let Some(speakers) = snapshot.installation.workload("speaker")
-        && let Ok(events) = events(client, &speakers.namespace, "reason=GossipKeyGenerated").await
+        && let Ok(events) = events(client, &speakers.namespace, Reason::GossipKeyGenerated.as_str()).await
         && !events.is_empty()
     {
         let fix = "The gossip Secret was deleted, and the controller generated a new key. Wait three minutes for the kubelets to deliver it.";
@@ -58,13 +58,9 @@ pub(super) async fn explain_mismatch(client: &Client, snapshot: &Snapshot, findi
     }
 }
 
-async fn events(client: &Client, namespace: &str, fields: &str) -> Result<Vec<Event>> {
-    let selector = Selector {
-        namespace,
-        fields,
-        ..Selector::ALL
-    };
-    Ok(client.list(selector).await?.into_iter().flatten().collect())
+pub(super) async fn events(client: &Client, namespace: &str, reason: &str) -> Result<Vec<Event>> {
+    let fields = format!("reason={reason}");
+    client.readable(Selector::within(namespace).fields(&fields)).await
 }
 
 /// Events outlast their cause, so only those of a speaker that still waits count.
@@ -106,19 +102,12 @@ fn describe(installation: &Installation, namespace: &str, name: &str, fault: Fau
             .workload("controller")
             .is_some_and(|it| it.ready == 0);
     let blocks = installation.speakers().any(|pod| !pod.is_ready);
-    Finding {
-        severity: if blocks && !is_symptom {
-            Severity::Error
-        } else {
-            Severity::Warning
-        },
-        ..Finding::error(
-            "GossipSecretMissing",
-            format!("Secret {namespace}/{name}"),
-            message,
-        )
-        .with_fix(fix)
-    }
+    let finding = Finding::new(
+        Reason::GossipSecretMissing,
+        format!("Secret {namespace}/{name}"),
+        message,
+    );
+    finding.error_if(blocks && !is_symptom).with_fix(fix)
 }
 
 #[cfg(test)]
@@ -126,6 +115,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::finding::Severity;
     use crate::snapshot::fixture::healthy;
 
     /// The speaker on n3 waits for its volume.

@@ -3,16 +3,18 @@
 use std::net::IpAddr;
 
 use ferrolb_core::net::address::Family;
-use ferrolb_core::reason::Withheld;
+
 use ferrolb_crds::convert::claim::ANNOUNCED;
 use ferrolb_crds::node_state::FaultReason;
 use serde::Serialize;
 
-use crate::finding::UNREACHABLE;
+use crate::finding::Reason;
 use crate::output::list;
-use crate::placement::{Obstacle, Placement};
+use crate::placement::{Placement, describe};
 use crate::routing::Routing;
 use crate::snapshot::{Snapshot, claim_condition};
+
+const ADVERTISES: &str = "Advertises the address by BGP";
 
 #[derive(Debug, Serialize)]
 pub(super) struct NodeReport {
@@ -31,60 +33,61 @@ impl NodeReport {
         node: &str,
     ) -> Self {
         let advertises = routing.advertises(address, node);
-        if snapshot.is_bgp_only(address) {
-            let (role, detail) = match advertises {
-                true => ("Advertiser", "Advertises the address by BGP"),
-                false => routing.obstacle(address, node),
-            };
-            return Self {
-                node: node.to_owned(),
-                role: role.to_owned(),
-                detail: detail.to_owned(),
-            };
-        }
-        let mut report = Self::of_layer2(snapshot, placement, address, node);
-        if advertises {
-            report.detail += ". Advertises the address by BGP";
-        }
-        report
-    }
-
-    fn of_layer2(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str) -> Self {
-        let not_ready = (!placement.cluster_state().is_ready(&node.into()))
-            .then_some(Obstacle::Rule(Withheld::NodeNotReady));
-        let obstacle = placement.obstacle(address, node).or(not_ready);
-        let unannounced = snapshot
-            .claims
-            .get(&address)
-            .and_then(|claim| claim_condition(claim, ANNOUNCED));
-        let is_unreachable = snapshot.is_unreachable(node, Family::of(address));
-        let (role, mut detail) = match (snapshot.owner(address) == Some(node), obstacle, unannounced) {
-            (is_owner, _, _) if is_unreachable => (
-                if is_owner { "Owner" } else { UNREACHABLE },
-                "The node cannot be reached at its InternalIP".to_owned(),
-            ),
-            (true, None, _) => ("Owner", "Answers ARP and NDP".to_owned()),
-            (true, Some(obstacle), _) => ("Owner", obstacle.meaning().to_owned()),
-            (false, Some(obstacle), _) => (obstacle.code(), obstacle.meaning().to_owned()),
-            (false, None, Some(condition)) => (condition.reason.as_str(), "See the error above".to_owned()),
-            (false, None, None) => (
-                "Candidate",
-                describe_candidate(snapshot, placement, address, node),
-            ),
+        let (role, detail) = match (snapshot.is_bgp_only(address), advertises) {
+            (true, true) => ("Advertiser", ADVERTISES.to_owned()),
+            (true, false) => {
+                let (reason, meaning) = routing.obstacle(address, node);
+                (reason.as_str(), meaning.to_owned())
+            }
+            (false, _) => {
+                let (role, mut detail) = of_layer2(snapshot, placement, address, node);
+                detail.extend(advertises.then(|| format!(". {ADVERTISES}")));
+                (role, detail)
+            }
         };
-        let preference = placement.preference(address, node);
-        if preference.is_requested {
-            detail += ". Pinned by ferrolb.io/move-to";
-        }
-        if preference.weight > 0 {
-            detail += &format!(". Preferred with weight {}", preference.weight);
-        }
         Self {
             node: node.to_owned(),
             role: role.to_owned(),
             detail,
         }
     }
+}
+
+fn of_layer2<'a>(
+    snapshot: &'a Snapshot,
+    placement: &Placement<'_>,
+    address: IpAddr,
+    node: &str,
+) -> (&'a str, String) {
+    let is_ready = placement.cluster_state().is_ready(&node.into());
+    let obstacle = match snapshot.is_unreachable(node, Family::of(address)) {
+        true => Some(Reason::NodeUnreachable),
+        false => placement
+            .obstacle(address, node)
+            .or((!is_ready).then_some(Reason::NodeNotReady)),
+    };
+    let claim = snapshot.claims.get(&address);
+    let unannounced = claim.and_then(|claim| claim_condition(claim, ANNOUNCED));
+    let (role, mut detail) = match (snapshot.owner(address) == Some(node), obstacle, unannounced) {
+        (true, _, _) => (
+            "Owner",
+            obstacle.map_or("Answers ARP and NDP", describe).to_owned(),
+        ),
+        (false, Some(obstacle), _) => (obstacle.as_str(), describe(obstacle).to_owned()),
+        (false, None, Some(condition)) => (condition.reason.as_str(), "See the error above".to_owned()),
+        (false, None, None) => (
+            "Candidate",
+            describe_candidate(snapshot, placement, address, node),
+        ),
+    };
+    let preference = placement.preference(address, node);
+    if preference.is_requested {
+        detail += ". Pinned by ferrolb.io/move-to";
+    }
+    if preference.weight > 0 {
+        detail += &format!(". Preferred with weight {}", preference.weight);
+    }
+    (role, detail)
 }
 
 fn describe_candidate(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str) -> String {

@@ -10,14 +10,10 @@ use kube::ResourceExt;
 use serde_json::Value;
 
 use super::config::Password;
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason, Severity};
 use crate::output::list;
 use crate::snapshot::Snapshot;
 use crate::snapshot::health::DEFAULT_NAMESPACE;
-
-/// The reasons of the [`Bgp::steps`].
-pub(super) const SECRET_NEEDED: &str = "SecretNeeded";
-pub(super) const SESSIONS_RESTART: &str = "SessionsRestart";
 
 pub(super) const INTERRUPTION: &str = "From the moment that MetalLB's speakers stop until FerroLB's sessions are up, the routers have no routes to the addresses, and connections that then reach another node may break.";
 
@@ -64,16 +60,18 @@ impl Bgp {
                 "The output has no passwords. FerroLB reads them from these keys: {}.",
                 list(self.passwords.iter().map(|it| &it.key))
             );
-            let finding = Finding::warning(SECRET_NEEDED, format!("Secret {PASSWORDS_SECRET}"), message);
+            let finding = Finding::new(
+                Reason::SecretNeeded,
+                format!("Secret {PASSWORDS_SECRET}"),
+                message,
+            );
             steps.push(finding.with_fix(self.create_secret(snapshot)));
         }
         if !self.peers.is_empty() {
             let message = format!(
                 "A router takes one session per node address, so MetalLB's must end before FerroLB's start. {INTERRUPTION}"
             );
-            steps.push(Finding::warning(SESSIONS_RESTART, "BGP", message).with_fix(
-                "Do not apply the BGPPeers while MetalLB's speakers run. Stop MetalLB's controller and use --cut-over, which prints the remaining steps.",
-            ));
+            steps.push(Finding::new(Reason::SessionsRestart, "BGP", message));
         }
         steps
     }
@@ -98,10 +96,10 @@ impl Bgp {
 /// Reports that the migration continues with layer 2 alone. All errors must be those of BGP.
 pub(super) fn leave_out(findings: &mut Vec<Finding>) {
     errors_to_warnings(findings);
-    findings.retain(|it| it.reason != SESSIONS_RESTART);
+    findings.retain(|it| !it.is(Reason::SessionsRestart));
     let message = "It is left out, so the routers lose their routes when MetalLB's speakers stop. Layer 2 announces the same pools.";
     let fix = "To keep the routes, fix the other warnings about BGP and run this again.";
-    findings.push(Finding::warning("NotCarriedOver", "BGP", message).with_fix(fix));
+    findings.push(Finding::new(Reason::NotCarriedOver, "BGP", message).with_fix(fix));
 }
 
 pub(super) fn errors_to_warnings(findings: &mut [Finding]) {

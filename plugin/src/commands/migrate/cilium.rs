@@ -19,7 +19,7 @@ use super::product::{Product, Resource, Scope};
 use super::ranges::{self, Division};
 use super::requests;
 use super::source::Source;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::{Manifest, items, text};
 use crate::output::list;
 
@@ -160,7 +160,7 @@ fn check_settings(source: &Source, findings: &mut Vec<Finding>) -> bool {
         if is_off && source.objects.iter().any(|it| it.is(GROUP, POLICY)) {
             is_announcing = false;
             let message = format!("L2 announcements are disabled, so each {POLICY} is ignored.");
-            let finding = Finding::warning("Superseded", object.describe(), message);
+            let finding = Finding::new(Reason::Superseded, object.describe(), message);
             findings
                 .push(finding.with_fix("To convert them anyway, pass them with -f, without this object."));
         }
@@ -168,7 +168,7 @@ fn check_settings(source: &Source, findings: &mut Vec<Finding>) -> bool {
             let message = format!(
                 "Cilium's pools serve only Services with a class, because the default IPAM is {ipam}."
             );
-            findings.push(Finding::warning("NotCarriedOver", object.describe(), message).with_fix(
+            findings.push(Finding::new(Reason::NotCarriedOver, object.describe(), message).with_fix(
                 "Add io.cilium/l2-announcer to FerroLB's chart value loadBalancerClasses, and disable handleUnsetClass.",
             ));
         }
@@ -200,8 +200,7 @@ impl Reader {
                 "It overlaps an earlier pool or itself, so Cilium does not allocate from it. Without autoAssign, it keeps: {}.",
                 list(&addresses)
             );
-            findings
-                .push(Finding::warning("Overlap", &origin, message).with_fix("Make the blocks disjoint."));
+            findings.push(Finding::new(Reason::Overlap, &origin, message));
         }
         let (allocation, selects_names) = selectors::allocation(&spec.service_selector);
         if selects_names {
@@ -209,7 +208,11 @@ impl Reader {
                 "FerroLB cannot select Services by {}. They keep their addresses, and the pool gets no autoAssign.",
                 selectors::NAME
             );
-            let finding = Finding::warning("NotCarriedOver", object.describe_at(selectors::NAME), message);
+            let finding = Finding::new(
+                Reason::NotCarriedOver,
+                object.describe_at(selectors::NAME),
+                message,
+            );
             findings.push(finding.with_fix(format!(
                 "Give them the annotation ferrolb.io/address-pool: {name}"
             )));

@@ -9,7 +9,7 @@ use ferrolb_crds::address_pool::{DEFAULT_ADVERTISEMENT, PreferredNodes};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::Value;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 
 /// The CRD's limit. Checking it early keeps the work for N pools and M policies below N × M.
 const MAX_LAYER2: usize = 64;
@@ -101,7 +101,7 @@ impl Pool {
         let name = &self.name;
         let message =
             format!("The pool {name:?} has no {kind}, so its addresses stay unannounced (layer2: []).");
-        Finding::warning("NotAdvertised", &self.origin, message).with_fix(format!(
+        Finding::new(Reason::NotAdvertised, &self.origin, message).with_fix(format!(
             "If it has one elsewhere, add that {kind}. To announce it anyway, remove layer2."
         ))
     }
@@ -110,7 +110,7 @@ impl Pool {
         let name = &self.name;
         let message =
             format!("The pool {name:?} is announced only by BGP, so its addresses would become unreachable.");
-        Finding::error("BgpOnly", &self.origin, message).with_fix(format!(
+        Finding::new(Reason::BgpOnly, &self.origin, message).with_fix(format!(
             "Switch the pool to layer 2 in {title} first, or keep {title} for it under its own loadBalancerClass."
         ))
     }
@@ -150,8 +150,8 @@ pub(super) fn or_all(interfaces: Vec<String>) -> Vec<String> {
 }
 
 pub(super) fn no_bgp(origin: String) -> Finding {
-    Finding::warning(
-        "NotCarriedOver",
+    Finding::new(
+        Reason::NotCarriedOver,
         origin,
         "Its BGP configuration is not converted.",
     )

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::bgp::{Bgp, Converted, leave_out};
 use super::config::{Allocation, BgpObject, Config, Layer2, Pool};
-use crate::finding::{Finding, has_errors};
+use crate::finding::{Finding, Reason, has_errors};
 use crate::manifests::placeholder::Placeholder;
 use crate::snapshot::target::is_name;
 
@@ -72,7 +72,7 @@ fn validated<K: CustomResourceExt + DeserializeOwned, T, E: Display>(
             Ok(config) => converted.push(Converted { manifest, config }),
             Err(message) => {
                 let message = format!("{}.", message.trim_end_matches('.'));
-                findings.push(Finding::error("NotCarriedOver", origin, message));
+                findings.push(Finding::new(Reason::NotCarriedOver, origin, message).into_error());
             }
         }
     }
@@ -105,8 +105,7 @@ fn address_pools(
             let message = format!(
                 "The pool {name:?} is renamed to {valid}, because its name is not valid for an AddressPool."
             );
-            let finding = Finding::warning("PoolRenamed", pool.origin, message);
-            findings.push(finding.with_fix("Update the address-pool annotations that name it."));
+            findings.push(Finding::new(Reason::PoolRenamed, pool.origin, message));
             renamed.insert(name, valid.clone());
             name = valid;
         }

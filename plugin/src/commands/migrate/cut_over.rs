@@ -25,7 +25,7 @@ use super::source::Source;
 use crate::args::Wait;
 use crate::client::{Client, FIELD_MANAGER, parse};
 use crate::commands::wait;
-use crate::finding::{Finding, has_errors};
+use crate::finding::{Finding, Reason, has_errors};
 use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
 use crate::{forecast, manifests, problems};
@@ -90,11 +90,11 @@ pub(super) async fn run(
 fn check_controller(controller: Option<Workload>) -> Option<Finding> {
     let Some(controller) = controller else {
         let message = "No Deployment looks like MetalLB's controller, so it is assumed to be stopped.";
-        return Some(Finding::warning("ControllerNotFound", "Cluster", message));
+        return Some(Finding::new(Reason::ControllerNotFound, "Cluster", message));
     };
     controller.is_running().then(|| {
         let message = "Both controllers would write Service status.";
-        Finding::error("ControllerRunning", controller.to_string(), message).with_fix(format!(
+        Finding::new(Reason::ControllerRunning, controller.to_string(), message).with_fix(format!(
             "kubectl -n {} scale deployment {} --replicas=0",
             controller.namespace, controller.name
         ))
@@ -164,7 +164,7 @@ fn unclaimed<'a>(now: &Snapshot, addresses: impl IntoIterator<Item = &'a IpAddr>
 fn time_out(migration: &mut Migration, addresses: &[IpAddr], what: &str, wait: Wait) {
     migration.findings.extend(addresses.iter().map(|address| {
         let message = format!("{what} within {:?}.", wait.timeout);
-        Finding::error("Timeout", format!("Address {address}"), message)
+        Finding::new(Reason::Timeout, format!("Address {address}"), message)
             .with_fix(format!("See the cause with: kubectl ferrolb explain {address}"))
     }));
     migration.conclusion =

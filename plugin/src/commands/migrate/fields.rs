@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::Manifest;
 use crate::manifests::placeholder::Placeholder;
 
@@ -63,7 +63,7 @@ pub(super) fn unknown<'a>(
             &quoted
         };
         let message = format!("The field {prefix}{shown} is unknown.");
-        Finding::warning("NotCarriedOver", object.describe_at(field), message)
+        Finding::new(Reason::NotCarriedOver, object.describe_at(field), message)
             .with_fix("Check its spelling and indentation, or remove it.")
     })
 }
@@ -76,7 +76,7 @@ pub(super) fn is_empty(value: &Value) -> bool {
 pub(super) fn placeholder(object: &Manifest, part: &Value) -> Option<Finding> {
     object.file()?;
     let message = format!("It has {}, which is used literally.", Placeholder::within(part)?);
-    Some(Finding::warning("Placeholder", object.describe(), message))
+    Some(Finding::new(Reason::Placeholder, object.describe(), message))
 }
 
 /// `field` names the selector in errors, and `pointer` locates it.

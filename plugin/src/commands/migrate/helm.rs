@@ -14,7 +14,7 @@ use self::inputs::{Inputs, data};
 use self::releases::{Layer, Release};
 use super::product::Product;
 use super::source::Values;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::Manifest;
 
 /// Merges the layers of releases.
@@ -86,12 +86,12 @@ impl Merger<'_> {
             if !self.has_pools {
                 return Err(error);
             }
-            let finding = Finding::warning("NotRead", "Helm values", format!("{error:#}."));
+            let finding = Finding::new(Reason::NotRead, "Helm values", format!("{error:#}."));
             findings.push(finding.with_fix("Correct them, or run without -f."));
         }
         findings.extend(unread.into_iter().map(|subject| {
-            Finding::warning(
-                "NotRead",
+            Finding::new(
+                Reason::NotRead,
                 release.origin.describe(),
                 format!("{subject} are not in the input."),
             )

@@ -23,7 +23,7 @@ use super::product::{Product, Resource, Scope};
 use super::ranges::{self, Division};
 use super::requests;
 use super::source::Source;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::output::list;
 
 /// The CRD's limit for `addresses`.
@@ -99,8 +99,7 @@ fn read(source: &Source) -> Result<Config> {
     if ranges.is_empty() && !statics.all.is_empty() {
         let message =
             "No range of its cloud provider was found, so a new Service gets no address automatically.";
-        let fix = "If the provider has a ConfigMap, add it with -f, or pass its namespace with -n.";
-        findings.push(Finding::warning("NoRanges", "kube-vip", message).with_fix(fix));
+        findings.push(Finding::new(Reason::NoRanges, "kube-vip", message));
     }
     let mut pools: Vec<_> = ranges
         .into_iter()
@@ -112,9 +111,7 @@ fn read(source: &Source) -> Result<Config> {
             pool.name,
             list(&pool.addresses)
         );
-        let finding = Finding::warning("StaticAddresses", &pool.origin, message);
-        findings
-            .push(finding.with_fix("From now on, add an address to a pool before a Service requests it."));
+        findings.push(Finding::new(Reason::StaticAddresses, &pool.origin, message));
         pools.push(pool);
     }
     Ok(Config {
@@ -149,9 +146,7 @@ fn divide(all: &mut [Ranges], agents: &Agents, findings: &mut Vec<Finding>) -> D
                 entry.name,
                 list(&entry.ranges)
             );
-            findings.push(
-                Finding::warning("Overlap", &entry.origin, message).with_fix("Make the ranges disjoint."),
-            );
+            findings.push(Finding::new(Reason::Overlap, &entry.origin, message));
         }
     }
     division
@@ -178,7 +173,9 @@ fn pool(entry: Ranges, statics: &AddressSet) -> Option<Pool> {
 
 fn unsupported(key: &ServiceKey, service: &Service, agents: &Agents) -> Vec<Finding> {
     let error = |message: String, fix| {
-        Finding::error("NotCarriedOver", format!("Service {key}"), message).with_fix(fix)
+        Finding::new(Reason::NotCarriedOver, format!("Service {key}"), message)
+            .into_error()
+            .with_fix(fix)
     };
     let mut findings = Vec::new();
     for (annotation, cause) in UNSUPPORTED {

@@ -18,7 +18,7 @@ use super::config::{Allocation, Config, Definitions, Pool};
 use super::fields;
 use super::product::{Product, Resource, Scope, is_near};
 use super::source::Source;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::{Manifest, items, text};
 
 const GROUP: &str = "metallb.io";
@@ -133,8 +133,7 @@ impl<'a> Reader<'a> {
             // A misspelling has its own error.
             kind if PRODUCT.kinds.iter().any(|it| is_near(it, kind)) => {}
             kind => findings.push(
-                Finding::warning(
-                    "NotCarriedOver",
+                Finding::new(Reason::NotCarriedOver,
                     object.describe(),
                     format!("The kind {kind} is unknown."),
                 )
@@ -180,10 +179,7 @@ impl<'a> Reader<'a> {
         }
         if may_be_stale {
             let message = "MetalLB 0.13 reads both kinds of pool, but current versions do not read AddressPools. It is converted without autoAssign.";
-            let finding = Finding::warning("StalePool", object.describe(), message);
-            findings.push(
-                finding.with_fix("Delete it if it is a leftover. Otherwise, make it an IPAddressPool."),
-            );
+            findings.push(Finding::new(Reason::StalePool, object.describe(), message));
             spec.auto_assign = Some(false);
         }
         self.add_legacy(object, metadata.name, spec)
@@ -266,7 +262,7 @@ fn allocation(source: ServiceAllocation) -> Allocation {
 }
 
 fn superseded(object: &Manifest, message: &str) -> Finding {
-    Finding::warning("Superseded", object.describe(), message)
+    Finding::new(Reason::Superseded, object.describe(), message)
         .with_fix("Delete it, or move the pools that are still needed to IPAddressPools.")
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 
 use super::product::Product;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::Manifest;
 use crate::output::list;
 use crate::snapshot::workload::Workload;
@@ -20,7 +20,7 @@ pub(super) fn of_controllers<'a>(
     for controller in controllers {
         if let Some(other) = (product.controlled_namespace)(controller).filter(|it| *it != first) {
             let message = format!("It is another installation, and only the one in {first} is converted.");
-            let finding = Finding::warning("OtherNamespace", controller.to_string(), message);
+            let finding = Finding::new(Reason::OtherNamespace, controller.to_string(), message);
             findings.push(finding.with_fix(format!("To convert this one, pass -n {other}.")));
         }
     }
@@ -41,7 +41,7 @@ pub(super) fn of_files(
             return Ok(Some(asked.to_owned()));
         }
         let message = format!("No pool is in the namespace {asked}, so -n is ignored.");
-        findings.push(Finding::warning("OtherNamespace", "Files", message).with_fix("Correct or omit -n."));
+        findings.push(Finding::new(Reason::OtherNamespace, "Files", message).with_fix("Correct or omit -n."));
     }
     // Older formats beside the current one are usually leftovers.
     let is_current = |it: &&Manifest| product.kinds.contains(&it.kind());
@@ -79,7 +79,7 @@ pub(super) fn drop_others(product: &Product, objects: &mut Vec<Manifest>, namesp
     let report = |object: Manifest| {
         let (title, other) = (product.title, object.namespace());
         let message = format!("It is ignored, because it is in {other} and {title} reads only {namespace}.");
-        Finding::warning("OtherNamespace", object.describe(), message)
+        Finding::new(Reason::OtherNamespace, object.describe(), message)
             .with_fix(format!("If {title} reads {other}, pass that namespace with -n."))
     };
     objects.extract_if(.., is_foreign).map(report).collect()

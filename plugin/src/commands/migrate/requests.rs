@@ -8,7 +8,7 @@ use ferrolb_crds::annotation::{INITIAL_IPS, LOAD_BALANCER_IPS, SHARING_KEY};
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::output::list;
 use crate::snapshot::{self, Snapshot};
 
@@ -78,16 +78,13 @@ fn request(key: &ServiceKey, service: &Service) -> Option<Finding> {
             "Exclude {chosen} from the DHCP server's range, then run: {}",
             kubectl("patch", key, &patch)
         );
-        Some(Finding::error("Dhcp", object, message).with_fix(fix))
+        Some(Finding::new(Reason::Dhcp, object, message).with_fix(fix))
     } else if ipv4 > 1 || current.len() - ipv4 > 1 {
         let message = format!(
             "It uses {}, but FerroLB gives a Service one address of each family.",
             list(current)
         );
-        Some(
-            Finding::error("SeveralAddresses", object, message)
-                .with_fix("Create one Service for each address."),
-        )
+        Some(Finding::new(Reason::SeveralAddresses, object, message))
     } else if is_field_stale
         && requested == current
         && LOAD_BALANCER_IPS.find(service.annotations()).is_none()
@@ -97,7 +94,7 @@ fn request(key: &ServiceKey, service: &Service) -> Option<Finding> {
             list(current),
             field(service)
         );
-        Some(Finding::error("ConflictingRequest", object, message).with_fix(remove_field))
+        Some(Finding::new(Reason::ConflictingRequest, object, message).with_fix(remove_field))
     } else {
         None
     }
@@ -131,14 +128,14 @@ fn sharing(key: &ServiceKey, service: &Service, sharing_keys: &BTreeMap<IpAddr, 
         Some((address, value)) => {
             let message = format!("It shares {address}, which FerroLB allows only with its own sharing key.");
             (
-                Finding::error("SharingKeyMissing", object, message),
+                Finding::new(Reason::SharingKeyMissing, object, message).into_error(),
                 value.as_str(),
             )
         }
         None => {
             let message = "FerroLB does not read Cilium's sharing key.";
             (
-                Finding::warning("SharingKeyMissing", object, message),
+                Finding::new(Reason::SharingKeyMissing, object, message),
                 cilium_sharing_key(service)?,
             )
         }

@@ -6,7 +6,7 @@ use kube::api::ObjectMeta;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::{items, text};
 use crate::output::list;
 use crate::snapshot::Snapshot;
@@ -18,7 +18,7 @@ pub(super) type Setting = (String, String);
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
 pub(super) fn findings(origin: &str, settings: Vec<Setting>) -> impl Iterator<Item = Finding> {
-    let finding = move |(message, fix)| Finding::warning("NotCarriedOver", origin, message).with_fix(fix);
+    let finding = move |(message, fix)| Finding::new(Reason::NotCarriedOver, origin, message).with_fix(fix);
     settings.into_iter().map(finding)
 }
 

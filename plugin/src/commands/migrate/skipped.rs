@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::product::{Product, is_near};
 use super::{cilium, kube_vip, metallb};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::placeholder::Placeholder;
 use crate::manifests::{Manifest, text};
 
@@ -29,7 +29,7 @@ fn other_product(other: &Product, objects: &[Manifest]) -> Option<Finding> {
         "It is {}'s configuration, and is not converted by this command.",
         other.title
     );
-    let finding = Finding::warning("OtherProduct", object.describe(), message);
+    let finding = Finding::new(Reason::OtherProduct, object.describe(), message);
     Some(finding.with_fix(format!("Run `kubectl ferrolb migrate {}`.", other.name)))
 }
 
@@ -41,7 +41,7 @@ fn wrong_type(product: &Product, object: &Manifest) -> Option<Finding> {
     (is_related && !object.is(product.group, intended)).then(|| {
         let api_version = text(&object.value, "/apiVersion");
         let message = format!("The kind {kind} with the apiVersion {api_version:?} does not exist.");
-        Finding::error("UnknownKind", object.describe(), message).with_fix(format!(
+        Finding::new(Reason::UnknownKind, object.describe(), message).with_fix(format!(
             "Use the kind {intended} of the API group {}.",
             product.group
         ))
@@ -51,8 +51,12 @@ fn wrong_type(product: &Product, object: &Manifest) -> Option<Finding> {
 /// SOPS can hide an object's kind, or a ConfigMap's text. Secrets have no pools.
 fn encrypted(object: &Manifest) -> Option<Finding> {
     (object.value.get("sops").is_some_and(Value::is_object) && object.kind() != "Secret").then(|| {
-        Finding::warning("NotRead", object.describe(), "Its encrypted values are not read.")
-            .with_fix(format!("{}.", Placeholder::Encrypted.fix()))
+        Finding::new(
+            Reason::NotRead,
+            object.describe(),
+            "Its encrypted values are not read.",
+        )
+        .with_fix(format!("{}.", Placeholder::Encrypted.fix()))
     })
 }
 
@@ -68,7 +72,7 @@ fn embedded(product: &Product, object: &Manifest) -> Option<Finding> {
         .filter(|(key, _)| *key != "metadata");
     let kind = fields.find_map(|(key, field)| find_kind(product.kinds, key, field))?;
     let message = format!("It contains or patches an object of the kind {kind}, which is not read there.");
-    let finding = Finding::warning("NotRead", object.describe_at(kind), message);
+    let finding = Finding::new(Reason::NotRead, object.describe_at(kind), message);
     Some(finding.with_fix("Pipe the rendered manifests into -f -, or run without -f."))
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::{Manifest, items};
 use crate::snapshot::workload::Workload;
 use crate::snapshot::{self, Snapshot};
@@ -51,10 +51,7 @@ impl Source {
                     "Services without an address in their status: {unknown}. They may have one in the cluster."
                 ),
             };
-            let finding = Finding::warning("AddressesUnknown", "Files", message);
-            findings.push(finding.with_fix(
-                "Run without -f, or add the output of: kubectl get services,namespaces -A -o yaml",
-            ));
+            findings.push(Finding::new(Reason::AddressesUnknown, "Files", message));
         }
         let selects_namespaces =
             |it: &Manifest| !items(&it.value, "/spec/serviceAllocation/namespaceSelectors").is_empty();
@@ -65,8 +62,7 @@ impl Source {
         {
             let message =
                 "A pool selects namespaces, but their labels are unknown, so predictions may be wrong.";
-            let finding = Finding::warning("NamespacesUnknown", "Files", message);
-            findings.push(finding.with_fix("Add the output of: kubectl get namespaces -o yaml"));
+            findings.push(Finding::new(Reason::NamespacesUnknown, "Files", message));
         }
         findings
     }

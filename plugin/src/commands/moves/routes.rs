@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::args::Wait;
 use crate::client::{Client, Selector};
 use crate::commands::wait::PAUSE;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::routing::Routing;
 use crate::snapshot::Snapshot;
 
@@ -45,7 +45,7 @@ pub(super) async fn wait_for_withdrawal(client: &Client, node: &str, wait: Wait)
         }
         if started.elapsed() >= wait.timeout {
             let message = format!("It did not withdraw its BGP routes within {:?}.", wait.timeout);
-            let finding = Finding::error("Timeout", format!("Node {node}"), message);
+            let finding = Finding::new(Reason::Timeout, format!("Node {node}"), message);
             return Ok(Some(
                 finding.with_fix("See its sessions with: kubectl ferrolb status"),
             ));

@@ -7,7 +7,7 @@ use ferrolb_core::bgp::config::PORT;
 use ferrolb_core::net::address::Family;
 
 use super::plan::{Group, Plan, printable};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 
 /// Builds of FRR differ in their limit. Debian's is 256.
 const MIN_PATHS: usize = 64;
@@ -43,12 +43,12 @@ pub(super) fn notes(plan: &Plan<'_>) -> Vec<Finding> {
         let (object, port) = (format!("BGPPeer {}", group.peer.name), group.peer.address.port());
         if port != PORT {
             let message = format!("It uses port {port}, which frr.conf cannot set.");
-            let note = Finding::warning("Port", &object, message);
+            let note = Finding::new(Reason::Port, &object, message);
             notes.push(note.with_fix(format!("Add -p {port} to bgpd_options in /etc/frr/daemons.")));
         }
         if group.peer.bfd.is_some() {
             let message = "It uses BFD, which needs bfdd=yes in /etc/frr/daemons.";
-            notes.push(Finding::info("Bfd", object, message));
+            notes.push(Finding::new(Reason::Bfd, object, message));
         }
     }
     notes

@@ -11,7 +11,7 @@ use ferrolb_crds::convert::node::own_addresses;
 use ipnet::IpNet;
 
 use super::prefixes::{self, Prefix};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::output::{list, short_list};
 use crate::snapshot::target::is_name;
 use crate::snapshot::{Snapshot, internal_ips};
@@ -56,8 +56,7 @@ impl<'a> Plan<'a> {
         for peer in peers {
             plan.add(Group::of(snapshot, peer, plan.groups.len()))?;
         }
-        plan.notes.push(Finding::info(
-            "MultipathHash",
+        plan.notes.push(Finding::new(Reason::MultipathHash,
             "Router",
             "Linux sends all connections of one client to one node, unless the sysctls net.ipv4.fib_multipath_hash_policy and net.ipv6.fib_multipath_hash_policy are 1.",
         ));
@@ -158,8 +157,7 @@ impl<'a> Group<'a> {
         let mut notes = Vec::new();
         if self.prefixes.is_empty() {
             let message = "No pool is advertised to it, so the router will accept no route.";
-            let note = Finding::warning("NothingAdvertised", &object, message);
-            notes.push(note.with_fix("Create a BGPAdvertisement, and run this again."));
+            notes.push(Finding::new(Reason::NothingAdvertised, &object, message));
         }
         if !self.unlisted.is_empty() {
             let message = format!(
@@ -167,11 +165,13 @@ impl<'a> Group<'a> {
                 Family::of(self.peer.address.ip()).as_str(),
                 short_list(&self.unlisted, MAX_NAMES)
             );
-            let note = Finding::warning("NodeAddressUnknown", &object, message);
-            notes.push(note.with_fix("Run this again once their speakers are ready, or add them by hand."));
+            notes.push(Finding::new(Reason::NodeAddressUnknown, &object, message));
         } else if self.neighbors.is_empty() && self.ranges.is_empty() {
-            let note = Finding::warning("NoNodeSelected", &object, "It selects no node.");
-            notes.push(note.with_fix("Correct spec.nodeSelectors, and run this again."));
+            notes.push(Finding::new(
+                Reason::NoNodeSelected,
+                &object,
+                "It selects no node.",
+            ));
         }
         let message = match self.ranges.is_empty() {
             true => "Run this again after adding a node, or changing the advertised pools.".to_owned(),
@@ -180,7 +180,7 @@ impl<'a> Group<'a> {
                 list(&self.ranges)
             ),
         };
-        notes.push(Finding::info("Updates", object, message));
+        notes.push(Finding::new(Reason::Updates, object, message));
         notes
     }
 }

@@ -6,7 +6,7 @@ use ferrolb_core::bgp::config::Peer;
 use ferrolb_core::net::address::Family;
 use ferrolb_crds::convert::node::own_addresses;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::snapshot::Snapshot;
 
 const REPLACE: &str =
@@ -24,7 +24,7 @@ fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Find
     let mut nodes = snapshot.nodes.iter();
     if let Some((node, _)) = nodes.find(|(_, node)| own_addresses(node).contains(&address)) {
         let message = format!("The next hop {address} is an address of the node {node}, so it cannot move.");
-        return Some(Finding::error("NextHopIsNodeAddress", object, message).with_fix(REPLACE));
+        return Some(Finding::new(Reason::NextHopIsNodeAddress, object, message).with_fix(REPLACE));
     }
     // Another finding explains why no speaker has a session.
     let sessions: Vec<_> = snapshot
@@ -45,7 +45,7 @@ fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Find
     if !sessions.iter().any(|(node, _)| may_reach(node)) {
         let message =
             format!("The next hop {address} is in no subnet of the nodes, so the router cannot resolve it.");
-        return Some(Finding::error("NextHopOutsideSubnet", object, message).with_fix(REPLACE));
+        return Some(Finding::new(Reason::NextHopOutsideSubnet, object, message).with_fix(REPLACE));
     }
     let mut answered = sessions.iter().flat_map(|(_, it)| &it.next_hops);
     if answered.any(|it| it.parse() == Ok(address)) || !sessions.iter().any(|(_, it)| it.is_established()) {
@@ -54,7 +54,10 @@ fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Find
     let message = format!(
         "No node answers for the next hop {address}. Another host may use it, or the speakers are still probing for one."
     );
-    Some(Finding::warning("NextHopUnanswered", object, message).with_fix(format!("If this lasts: {REPLACE}")))
+    Some(
+        Finding::new(Reason::NextHopUnanswered, object, message)
+            .with_fix(format!("If this lasts: {REPLACE}")),
+    )
 }
 
 /// Not a problem, because the nodes without a next hop are backups.
@@ -75,13 +78,8 @@ pub(crate) fn too_few(snapshot: &Snapshot) -> Vec<Finding> {
                     family.as_str(),
                     nodes.len()
                 );
-                let finding = Finding::info(
-                    "FewerNextHopsThanNodes",
-                    format!("BGPPeer {}", peer.name),
-                    message,
-                );
-                findings
-                    .push(finding.with_fix("To use all nodes, list one address per node in spec.nextHops."));
+                let object = format!("BGPPeer {}", peer.name);
+                findings.push(Finding::new(Reason::FewerNextHopsThanNodes, object, message));
             }
         }
     }

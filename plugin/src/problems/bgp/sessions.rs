@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 
 use ferrolb_core::bgp::config::Peer;
-use ferrolb_crds::node_state::{BgpSession, Fault, FaultReason, NodeReport};
+use ferrolb_crds::node_state::{BgpSession, Fault, NodeReport};
 
-use super::{INVALID, MAX_NAMES};
-use crate::finding::Finding;
+use super::MAX_NAMES;
+use crate::finding::{Finding, Reason, Severity};
 use crate::output::short_list;
 use crate::snapshot::Snapshot;
-
-const SESSION_DOWN: &str = FaultReason::BgpSessionDown.as_str();
-const NO_NEXT_HOP: &str = "NoNextHop";
 
 /// `is_wanted` chooses peers by name. The report of an unreachable node is a symptom, or stale.
 pub(super) fn check(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> Vec<Finding> {
@@ -20,7 +17,7 @@ pub(super) fn check(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> Ve
         if is_wanted(&session.peer)
             && snapshot.is_reachable(node)
             && let Some(finding) = of_session(session)
-            && !(finding.reason == INVALID && snapshot.bgp.invalid_peers.contains_key(&session.peer))
+            && !(finding.is(Reason::InvalidConfig) && snapshot.bgp.invalid_peers.contains_key(&session.peer))
         {
             nodes.entry(finding).or_default().push(node);
         }
@@ -34,30 +31,33 @@ pub(super) fn check(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> Ve
 
 /// Whether [`check`] has the details of a node's fault.
 pub(crate) fn is_explained(report: &NodeReport, fault: &Fault) -> bool {
-    fault.reason == SESSION_DOWN && report.bgp.iter().any(|it| !it.is_established())
+    fault.reason == Reason::BgpSessionDown.as_str() && report.bgp.iter().any(|it| !it.is_established())
 }
 
 fn of_session(session: &BgpSession) -> Option<Finding> {
     let object = format!("BGPPeer {}", session.peer);
     match (session.is_established(), session.current_error()) {
-        (true, Some(error)) if error.reason == NO_NEXT_HOP => {
-            Some(Finding::warning(&error.reason, object, &error.message).with_fix(&error.fix))
+        (is_up, Some(error)) => {
+            let finding = Finding::reported(Severity::Error, &error.reason, object, &error.message);
+            let is_partial = is_up && finding.is(Reason::NoNextHop);
+            Some(finding.error_if(!is_partial).with_fix(&error.fix))
         }
-        (_, Some(error)) => Some(Finding::error(&error.reason, object, &error.message).with_fix(&error.fix)),
         (false, None) => {
             let message = format!(
                 "The session is in state {}, and has not failed yet.",
                 session.state
             );
-            Some(Finding::warning(SESSION_DOWN, object, message).with_fix("Run this again in a few seconds."))
+            Some(
+                Finding::new(Reason::BgpSessionDown, object, message)
+                    .with_fix("Run this again in a few seconds."),
+            )
         }
         (true, None) => {
             let state = session.bfd.as_ref().filter(|state| *state != "Up")?;
             let message = format!(
                 "BFD is in state {state}, so the router detects a failed node only at the hold time."
             );
-            let fix = "Enable BFD on the router as in kubectl ferrolb router, and allow UDP port 3784. A router on another subnet needs spec.multihop and port 4784.";
-            Some(Finding::warning("BfdNotUp", object, message).with_fix(fix))
+            Some(Finding::new(Reason::BfdNotUp, object, message))
         }
     }
 }
@@ -73,8 +73,11 @@ pub(super) fn missing(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
         "The speakers on {} report no session with it.",
         short_list(&nodes, MAX_NAMES)
     );
-    let fix = "If this lasts, run helm upgrade. The speakers, their RBAC rules or the NodeState CRD may be older than BGP support.";
     (!nodes.is_empty()).then(|| {
-        Finding::warning("BGPSessionMissing", format!("BGPPeer {}", peer.name), message).with_fix(fix)
+        Finding::new(
+            Reason::BGPSessionMissing,
+            format!("BGPPeer {}", peer.name),
+            message,
+        )
     })
 }

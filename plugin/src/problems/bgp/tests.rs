@@ -76,7 +76,12 @@ fn reports_each_failure_once_and_before_its_symptoms() {
         reasons(&findings),
         ["WrongPassword", "WrongPeerASN", "NoBGPSession"]
     );
-    let expected = Finding::error("WrongPassword", "BGPPeer router", "On n1, n3: as reported");
+    let expected = Finding::reported(
+        Severity::Error,
+        "WrongPassword",
+        "BGPPeer router",
+        "On n1, n3: as reported",
+    );
     assert_eq!(findings[0], expected.with_fix("as advised"));
 
     let mut snapshot = routed(&[]);

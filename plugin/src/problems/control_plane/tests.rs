@@ -190,7 +190,7 @@ fn reports_why_a_daemon_set_has_no_pods() {
         snapshot.control_plane.pods.clear();
         snapshot.control_plane.empty_daemon_set = Some(EmptyDaemonSet { name, desired });
         let findings = all(&snapshot, None);
-        assert_eq!(reasons(&findings), [POD_MISSING, "CrdsMissing"]);
+        assert_eq!(reasons(&findings), ["ControlPlanePodMissing", "CrdsMissing"]);
         let severities = [findings[0].severity, findings[1].severity];
         assert_eq!(severities, [Severity::Error, Severity::Warning]);
         assert!(findings[0].message.contains(cause), "{findings:?}");
@@ -231,7 +231,7 @@ fn reports_a_node_that_registered_the_address() {
     let addresses = json!([{"type": "InternalIP", "address": API_VIP}]);
     snapshot.add(&merged(node("n2"), json!({"status": {"addresses": addresses}})));
     let findings = all(&snapshot, None);
-    assert_eq!(reasons(&findings), [ADDRESS_IN_USE, "CrdsMissing"]);
+    assert_eq!(reasons(&findings), ["ControlPlaneAddressInUse", "CrdsMissing"]);
     assert_eq!(findings[0].object, "Node n2");
 }
 

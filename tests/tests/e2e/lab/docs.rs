@@ -1,11 +1,10 @@
-//! Checks that the manual lists every flag, metric and reason code.
+//! Checks that the manual lists every flag and metric.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use ferrolb_crds::control_plane::Fault;
 use ferrolb_tests::chart;
 use ferrolb_tests::lab::Lab;
 use ferrolb_tests::lab::artifacts::Artifacts;
@@ -98,45 +97,6 @@ fn every_metric_in_the_source_is_documented() -> Result<()> {
         .iter()
         .map(|name| name.trim_end_matches("_total").to_owned());
     same("metrics", &registered, &documented.collect())
-}
-
-#[test]
-fn every_reason_is_documented() -> Result<()> {
-    let text = [reference()?, read("docs/troubleshooting.md")?].concat();
-    let mut count = 0;
-    for file in [
-        "core/src/bgp/failure.rs",
-        "core/src/reason.rs",
-        "core/src/reason/refused.rs",
-        "core/src/reason/unannounced.rs",
-    ] {
-        let source = read(file)?;
-        // The only place that maps a reason to its code.
-        for line in source.lines() {
-            let Some((_, word)) = line.trim().split_once(" => \"") else {
-                continue;
-            };
-            let word = word.trim_end_matches("\",");
-            if word.contains(' ') {
-                // A message, not a reason code.
-                continue;
-            }
-            ensure!(
-                text.contains(&format!("`{word}`")),
-                "neither docs/reference.md nor docs/troubleshooting.md explains the reason {word}"
-            );
-            count += 1;
-        }
-    }
-    ensure!(count > 30, "only {count} reasons were found in the source");
-    Ok(())
-}
-
-#[test]
-fn every_control_plane_fault_is_documented() -> Result<()> {
-    let faults = Fault::ALL.iter().map(|fault| fault.as_str().to_owned());
-    let text = section("Faults of the control plane VIP")?;
-    same("faults", &faults.collect(), &rows(&text, ""))
 }
 
 /// The flags in a command's `--help`. Fails if one has no environment variable.

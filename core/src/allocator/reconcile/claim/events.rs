@@ -7,6 +7,7 @@ use crate::allocator::ipam::decide::misplaced::{Misplaced, reservation_pool};
 use crate::allocator::ipam::table::AddressTable;
 use crate::allocator::queue::WorkQueue;
 use crate::allocator::reconcile::Context;
+use crate::reason::Reason;
 use crate::reason::Refused;
 use crate::resources::claim::{Claim, Conflict};
 
@@ -43,7 +44,7 @@ pub(crate) fn report_conflict<'a>(
             let (key, uid) = (holder.service.clone(), holder.uid.clone());
             queue.warn(
                 Regarding::Service { key, uid },
-                "AddressConflict",
+                Reason::AddressConflict.as_str(),
                 message.clone(),
             );
         }

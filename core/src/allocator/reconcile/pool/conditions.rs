@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use super::subnets::Subnets;
 use crate::k8s::condition::Condition;
 use crate::net::address::Family;
+use crate::reason::Reason;
 use crate::resources::pool::allocation::Allocation;
 use crate::resources::pool::layout::PoolAddresses;
 
@@ -13,7 +14,7 @@ use crate::resources::pool::layout::PoolAddresses;
 const MAX_LISTED: usize = 4;
 
 /// The reason of a `Ready` condition that is True but deserves a Warning.
-pub(super) const HOST_BITS_SET: &str = "HostBitsSet";
+pub(super) const HOST_BITS_SET: &str = Reason::HostBitsSet.as_str();
 
 pub(super) fn ready(share: &PoolAddresses, allocation: &Allocation) -> Condition {
     let problems: Vec<String> = share.invalid.iter().map(ToString::to_string).collect();
@@ -23,10 +24,10 @@ pub(super) fn ready(share: &PoolAddresses, allocation: &Allocation) -> Condition
             None if !host_bits.is_empty() => {
                 Condition::new(true, HOST_BITS_SET, join_truncated(host_bits, "; "))
             }
-            None => Condition::new(true, "Valid", "All entries are valid".to_owned()),
+            None => Condition::new(true, Reason::Valid.as_str(), "All entries are valid".to_owned()),
             Some((list, index)) => Condition::new(
                 false,
-                "InvalidSelector",
+                Reason::InvalidSelector.as_str(),
                 format!(
                     "spec.allocation.{list}[{index}]: an operator is unknown, or has too many or too few values. \
                      The selector admits no new Services until it is corrected."
@@ -41,9 +42,9 @@ pub(super) fn ready(share: &PoolAddresses, allocation: &Allocation) -> Condition
     };
     let message = format!("{}. {consequence}.", join_truncated(&problems, "; "));
     let reason = if share.is_unreadable() {
-        "Unreadable"
+        Reason::Unreadable.as_str()
     } else {
-        "InvalidEntry"
+        Reason::InvalidEntry.as_str()
     };
     Condition::new(false, reason, message)
 }
@@ -55,9 +56,9 @@ pub(super) fn overlap(
     subnets: &Subnets,
 ) -> Condition {
     let each = [
-        ("Overlap", overlap_of_pools(share)),
-        ("NodeAddress", overlap_of_nodes(share, nodes)),
-        ("SubnetAddress", overlap_of_subnets(share, subnets)),
+        (Reason::Overlap.as_str(), overlap_of_pools(share)),
+        (Reason::NodeAddress.as_str(), overlap_of_nodes(share, nodes)),
+        (Reason::SubnetAddress.as_str(), overlap_of_subnets(share, subnets)),
     ];
     let found = each
         .into_iter()
@@ -67,12 +68,12 @@ pub(super) fn overlap(
         Some(reason) => Condition::new(true, reason, messages.join(". ")),
         None if nodes.values().flatten().any(|address| share.covers(*address)) => Condition::new(
             false,
-            "NoOverlap",
+            Reason::NoOverlap.as_str(),
             "The pool lists Node addresses. Each is served by its own node, without failover".to_owned(),
         ),
         None => Condition::new(
             false,
-            "NoOverlap",
+            Reason::NoOverlap.as_str(),
             "The pool does not overlap with other pools or Node addresses".to_owned(),
         ),
     }

@@ -11,6 +11,7 @@ use crate::allocator::ipam::service::ServiceEntry;
 use crate::allocator::reconcile::claim::ClaimReconciler;
 use crate::allocator::reconcile::reverts::fields::Fields;
 use crate::k8s::condition::Condition;
+use crate::reason::Reason;
 use crate::reason::{Refusal, Refused};
 use crate::resources::claim::ClaimState;
 use crate::resources::pool::PoolName;
@@ -19,7 +20,7 @@ use crate::time::Timestamp;
 use crate::util::small::SmallMap;
 
 /// The reason of a condition that is True.
-const ASSIGNED: &str = "Assigned";
+const ASSIGNED: &str = Reason::Assigned.as_str();
 
 /// The desired ingress, condition and annotation of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]

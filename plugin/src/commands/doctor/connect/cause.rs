@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Service;
 
 use super::dial::Outcome;
 use super::{Connection, TIMEOUT};
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason, Severity};
 use crate::output::{list, short_list};
 use crate::problems;
 use crate::routing::Routing;
@@ -68,7 +68,7 @@ fn on_node(snapshot: &Snapshot, all: &[Connection]) -> Option<Finding> {
         "This machine is the node {name}, so its connections test neither ARP nor the path from the LAN."
     );
     Some(
-        Finding::warning("CheckSkipped", "Connections", message)
+        Finding::new(Reason::CheckSkipped, "Connections", message)
             .with_fix("Run this on another host of the LAN."),
     )
 }
@@ -83,12 +83,15 @@ impl Failure<'_> {
             ..
         } = self.first;
         let (reason, outcome) = match result {
-            Outcome::NoRoute => ("NoRoute", "found no route".to_owned()),
-            Outcome::HostUnreachable => ("HostUnreachable", "found the host unreachable".to_owned()),
-            Outcome::Timeout => ("ConnectionTimeout", format!("got no answer within {TIMEOUT:?}")),
-            Outcome::Refused => ("ConnectionRefused", "was refused".to_owned()),
+            Outcome::NoRoute => (Reason::NoRoute, "found no route".to_owned()),
+            Outcome::HostUnreachable => (Reason::HostUnreachable, "found the host unreachable".to_owned()),
+            Outcome::Timeout => (
+                Reason::ConnectionTimeout,
+                format!("got no answer within {TIMEOUT:?}"),
+            ),
+            Outcome::Refused => (Reason::PortRefused, "was refused".to_owned()),
             Outcome::LocalError | Outcome::Connected => {
-                ("ConnectionFailed", format!("failed: {}", list(error)))
+                (Reason::ConnectionFailed, format!("failed: {}", list(error)))
             }
         };
         let (cause, fix) = self.cause();
@@ -102,14 +105,8 @@ impl Failure<'_> {
                 .all
                 .iter()
                 .any(|it| it.service == *service && it.result == Outcome::Connected);
-        Finding {
-            severity: if has_other_way {
-                Severity::Warning
-            } else {
-                Severity::Error
-            },
-            ..Finding::error(reason, format!("Service {service}"), message).with_fix(fix)
-        }
+        let finding = Finding::new(reason, format!("Service {service}"), message);
+        finding.error_if(!has_other_way).with_fix(fix)
     }
 
     fn cause(&self) -> Cause {
@@ -202,13 +199,17 @@ impl Failure<'_> {
             found.extend(problems::filters::of_client(key, self.service, source));
         }
         let traffic = problems::of_traffic(snapshot, key, self.service, &[address], Severity::Error);
-        found.extend(traffic.into_iter().filter(|it| match it.reason.as_str() {
-            // It is about the LAN's hosts, and this machine has been checked.
-            problems::filters::SOURCE_NOT_ADMITTED => false,
-            // The owner reports that it cannot reach the pod's node. The others take effect after ARP.
-            "EndpointsUnreachable" => true,
-            _ => outcome != Outcome::HostUnreachable,
-        }));
+        found.extend(
+            traffic
+                .into_iter()
+                .filter(|it| match Reason::from_code(&it.reason) {
+                    // It is about the LAN's hosts, and this machine has been checked.
+                    Some(Reason::SourceNotAdmitted) => false,
+                    // The owner reports that it cannot reach the pod's node. The others take effect after ARP.
+                    Some(Reason::EndpointsUnreachable) => true,
+                    _ => outcome != Outcome::HostUnreachable,
+                }),
+        );
         found.into_iter().next()
     }
 

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use super::Connection;
 use super::dial::Outcome;
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason};
 use crate::snapshot::Snapshot;
 
 /// Linux's ARP table. Other systems have no such file.
@@ -34,17 +34,14 @@ pub(super) fn check(
         if mac == INCOMPLETE || mac == expected || is_owners {
             return None;
         }
-        let message = format!(
-            "This machine resolves it to {mac}, but its owner {} has {expected}. Another host uses the address.",
+        let mut message = format!("This machine resolves it to {mac}, but its owner {} has {expected}. Another host uses the address.",
             owner.node
         );
-        let fix = "Find that MAC address in your router's client list, and change that host's address or exclude the address in the pool.";
-        let mut finding = Finding::error("ForeignHost", format!("Address {address}"), message).with_fix(fix);
-        if tried().all(|it| it.result == Outcome::Connected) {
-            finding.severity = Severity::Warning;
-            finding.message += " Or a Wi-Fi bridge or proxy ARP answers for the owner, which is harmless.";
-        }
-        Some((address, finding))
+
+        let works = tried().all(|it| it.result == Outcome::Connected);
+if works { message += " Or a Wi-Fi bridge or proxy ARP answers for the owner, which is harmless."; }
+let finding = Finding::new(Reason::ForeignHost, format!("Address {address}"), message);
+Some((address, finding.error_if(!works)))
     });
     entries.collect()
 }
@@ -52,7 +49,7 @@ pub(super) fn check(
 /// The warning for a machine without [`TABLE`].
 pub(super) fn skipped() -> Finding {
     let message = format!("The check for another host that uses an address needs Linux's {TABLE}.");
-    Finding::warning("CheckSkipped", "ARP table", message).with_fix(
+    Finding::new(Reason::CheckSkipped, "ARP table", message).with_fix(
         "If a connection fails or reaches the wrong host, compare `arp -a` with status.owner.macAddress in: kubectl get addressclaim ADDRESS -o yaml",
     )
 }
@@ -63,6 +60,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::finding::Severity;
     use crate::snapshot::fixture::{VIP, claim, merged, with};
 
     #[test]

@@ -3,7 +3,7 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::Manifest;
 use crate::manifests::placeholder::Placeholder;
 use crate::output::list;
@@ -34,7 +34,7 @@ pub(super) fn convert(policy: &Manifest, expressions: &[String], findings: &mut 
             let message = format!(
                 "The interface expression {expression:?} cannot be written with * as the only wildcard."
             );
-            let finding = Finding::error("NotCarriedOver", origin(), message);
+            let finding = Finding::new(Reason::NotCarriedOver, origin(), message).into_error();
             findings.push(finding.with_fix("List the interfaces in it, as in ^(eth0|eno1)$."));
             continue;
         };
@@ -43,8 +43,7 @@ pub(super) fn convert(policy: &Manifest, expressions: &[String], findings: &mut 
                 "The interface expression {expression:?} becomes {}, which matches more names.",
                 list(&patterns)
             );
-            let finding = Finding::warning("InterfacesWidened", origin(), message);
-            findings.push(finding.with_fix("Exclude unwanted interfaces in layer2, as in \"!eth9\"."));
+            findings.push(Finding::new(Reason::InterfacesWidened, origin(), message));
         }
         all.extend(patterns);
     }

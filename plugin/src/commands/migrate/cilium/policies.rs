@@ -19,7 +19,7 @@ use crate::commands::migrate::label_index::{LabelIndex, listed_values};
 use crate::commands::migrate::ranges::Division;
 use crate::commands::migrate::requests;
 use crate::commands::migrate::source::Source;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::Manifest;
 use crate::output::list;
 
@@ -86,12 +86,17 @@ pub(super) fn apply(
         let widened =
             |pools| format!("FerroLB announces whole pools, so it applies to all Services of: {pools}.");
         let fix = "Give the Services of spec.serviceSelector a pool with the same selector.";
-        let partial = names(Coverage::Some).map(|it| Finding::error("NotCarriedOver", &origin, widened(it)));
+        let partial = names(Coverage::Some)
+            .map(|it| Finding::new(Reason::NotCarriedOver, &origin, widened(it)).into_error());
         let current =
-            names(Coverage::AllCurrent).map(|it| Finding::warning("NotCarriedOver", &origin, widened(it)));
-        let unused = covered
-            .is_empty()
-            .then(|| Finding::warning("UnusedAdvertisement", &origin, "It selects no Service of a pool."));
+            names(Coverage::AllCurrent).map(|it| Finding::new(Reason::NotCarriedOver, &origin, widened(it)));
+        let unused = covered.is_empty().then(|| {
+            Finding::new(
+                Reason::UnusedAdvertisement,
+                &origin,
+                "It selects no Service of a pool.",
+            )
+        });
         config.findings.extend(
             [partial, current, unused]
                 .into_iter()
@@ -110,13 +115,13 @@ fn read(object: &Manifest, findings: &mut Vec<Finding>) -> Result<Option<(Select
     fields::check_selector(object, "nodeSelector", "/spec/nodeSelector")?;
     if spec.external_ips {
         let message = "FerroLB announces the addresses of LoadBalancer Services, but not externalIPs.";
-        findings.push(Finding::warning("NotCarriedOver", object.describe_at("externalIPs"), message).with_fix(
+        findings.push(Finding::new(Reason::NotCarriedOver, object.describe_at("externalIPs"), message).with_fix(
             "If a Service has spec.externalIPs, add them to a pool and request them with ferrolb.io/load-balancer-ips.",
         ));
     }
     if !spec.load_balancer_ips {
-        let finding = Finding::warning(
-            "UnusedAdvertisement",
+        let finding = Finding::new(
+            Reason::UnusedAdvertisement,
             object.describe(),
             "It does not set loadBalancerIPs.",
         );

@@ -14,9 +14,9 @@ use serde_json::json;
 
 use super::announcers;
 use crate::client::{Client, is_forbidden};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason, see_nodes};
 use crate::output::list;
-use crate::placement::Placement;
+use crate::placement::{self, Placement};
 use crate::snapshot::{self, Snapshot};
 
 /// Tells these pins from the user's, so that a second run can remove those of an interrupted one.
@@ -64,14 +64,8 @@ impl Pins {
         let changed = nodes.iter().filter_map(|(address, node)| {
             let change = change(now, &placement, *address, node)?;
             let message = format!("MetalLB announced it on {node}. {change}");
-            let finding = Finding::warning(
-                "NodeChanged",
-                format!("Address {}", describe(now, *address)),
-                message,
-            );
-            Some(finding.with_fix(format!(
-                "See each node's reason with: kubectl ferrolb explain {address}"
-            )))
+            let object = format!("Address {}", describe(now, *address));
+            Some(Finding::new(Reason::NodeChanged, object, message).with_fix(see_nodes(*address)))
         });
         let unknown = self.addresses.iter().filter(|it| !nodes.contains_key(it));
         let cause = "MetalLB names no node in a ServiceL2Status or a nodeAssigned Event";
@@ -140,7 +134,7 @@ fn change(now: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str
     let owner = now.owner(address)?;
     if owner != node {
         let cause = match placement.obstacle(address, node) {
-            Some(obstacle) => format!("{} ({})", obstacle.meaning(), obstacle.code()),
+            Some(obstacle) => format!("{} ({obstacle})", placement::describe(obstacle)),
             None => format!("The speaker on {node} did not take it"),
         };
         return Some(format!(
@@ -171,7 +165,7 @@ fn unpinned<'a>(now: &Snapshot, addresses: impl Iterator<Item = &'a IpAddr>, cau
         "These addresses may have changed nodes, which breaks their connections: {}. Cause: {cause}.",
         list(&names)
     );
-    (!names.is_empty()).then(|| Finding::warning("NodeNotKept", "Cluster", message))
+    (!names.is_empty()).then(|| Finding::new(Reason::NodeNotKept, "Cluster", message))
 }
 
 fn describe(now: &Snapshot, address: IpAddr) -> String {

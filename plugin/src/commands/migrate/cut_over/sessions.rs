@@ -21,9 +21,9 @@ use super::{apply, time_out, unclaimed};
 use crate::args::Wait;
 use crate::client::{Client, Selector, is_forbidden};
 use crate::commands::migrate::Migration;
-use crate::commands::migrate::bgp::{self, Bgp, INTERRUPTION, SECRET_NEEDED, SESSIONS_RESTART};
+use crate::commands::migrate::bgp::{self, Bgp, INTERRUPTION};
 use crate::commands::wait;
-use crate::finding::{Finding, has_errors};
+use crate::finding::{Finding, Reason, Severity, has_errors};
 use crate::forecast;
 use crate::output::{list, short_list};
 use crate::snapshot::Snapshot;
@@ -82,7 +82,7 @@ impl Sessions {
             let secrets = client.api::<Secret>().constrain(bgp::secret_namespace(snapshot));
             match client.find(secrets.get(PASSWORDS_SECRET)).await {
                 Ok(secret) => {
-                    findings.retain(|it| it.reason != SECRET_NEEDED);
+                    findings.retain(|it| !it.is(Reason::SecretNeeded));
                     findings.extend(missing_passwords(bgp, secret.as_ref(), snapshot));
                 }
                 Err(error) if is_forbidden(&error) => {
@@ -154,7 +154,7 @@ impl Sessions {
                 time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
             }
         }
-        migration.findings.retain(|it| it.reason != SESSIONS_RESTART);
+        migration.findings.retain(|it| !it.is(Reason::SessionsRestart));
         let is_prepared = !has_errors(&migration.findings);
         if !self.report(migration, is_prepared, wait) || !is_prepared {
             return Ok(());
@@ -181,7 +181,7 @@ impl Sessions {
                 findings.extend((self.speakers == Speakers::Absent).then(|| {
                     let message =
                         "No DaemonSet looks like MetalLB's speakers, so they are assumed to be stopped.";
-                    Finding::warning("SpeakersNotFound", "Cluster", message)
+                    Finding::new(Reason::SpeakersNotFound, "Cluster", message)
                 }));
                 if !is_prepared {
                     migration.conclusion = FAILED.to_owned();
@@ -193,7 +193,7 @@ impl Sessions {
                     let message = format!(
                         "MetalLB still holds the sessions, so the BGPPeers were not created. {INTERRUPTION}"
                     );
-                    Finding::error("SpeakersRunning", "BGP", message).with_fix(format!(
+                    Finding::new(Reason::SpeakersRunning, "BGP", message).with_fix(format!(
                         "Stop the speakers, and repeat this command at once: {}",
                         commands.join("; ")
                     ))
@@ -208,7 +208,7 @@ impl Sessions {
                 );
                 let fix = "If a pod's node is down, delete the pod with --force.";
                 (
-                    Some(Finding::error("Timeout", "MetalLB's speakers", message).with_fix(fix)),
+                    Some(Finding::new(Reason::Timeout, "MetalLB's speakers", message).with_fix(fix)),
                     "The BGPPeers were not created, and the routers may have no routes. Fix the errors and run this again.",
                 )
             }
@@ -219,10 +219,12 @@ impl Sessions {
         }
         if !self.existing.is_empty() {
             let message = "FerroLB's BGPPeers already exist, so both products connect to the routers, and the sessions may flap.";
-            findings.push(Finding::error("BothConnect", "BGP", message).with_fix(format!(
-                "Unless you stop the speakers now, run: kubectl delete bgppeers.{GROUP} {}",
-                self.existing.join(" ")
-            )));
+            findings.push(
+                Finding::new(Reason::BothConnect, "BGP", message).with_fix(format!(
+                    "Unless you stop the speakers now, run: kubectl delete bgppeers.{GROUP} {}",
+                    self.existing.join(" ")
+                )),
+            );
         }
         false
     }
@@ -254,7 +256,12 @@ fn missing_passwords(bgp: &Bgp, secret: Option<&Secret>, snapshot: &Snapshot) ->
         ),
         None => ("It does not exist, and the peers need passwords.".to_owned(), ""),
     };
-    let finding = Finding::error(SECRET_NEEDED, format!("Secret {PASSWORDS_SECRET}"), message);
+    let finding = Finding::new(
+        Reason::SecretNeeded,
+        format!("Secret {PASSWORDS_SECRET}"),
+        message,
+    )
+    .into_error();
     Some(finding.with_fix(format!("{first}{}", bgp.create_secret(snapshot))))
 }
 
@@ -312,17 +319,17 @@ fn conclude(snapshot: &Snapshot, routes: &Routes, migration: &mut Migration, wai
             };
             unexplained.retain(|name| *name != session.peer);
             let object = format!("BGPPeer {} on {node}", session.peer);
-            migration
-                .findings
-                .push(Finding::warning(&error.reason, object, &error.message).with_fix(&error.fix));
+            let finding = Finding::reported(Severity::Warning, &error.reason, object, &error.message);
+            migration.findings.push(finding.with_fix(&error.fix));
         }
     }
     migration.findings.extend(unexplained.into_iter().map(|name| {
-        Finding::warning(
-            "NoBGPSession",
+        Finding::new(
+            Reason::NoBGPSession,
             format!("BGPPeer {name}"),
             "No node has a session with it.",
         )
+        .into_warning()
         .with_fix("See the cause with: kubectl ferrolb status")
     }));
     let late = unrouted(snapshot, routes);

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::commands::migrate::config::no_bgp;
 use crate::commands::migrate::source::{Source, Values};
 use crate::commands::migrate::{fields, settings};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::{Manifest, items, text};
 use crate::snapshot::Snapshot;
 use crate::snapshot::workload::is_true;
@@ -71,10 +71,7 @@ impl Agents {
         if agents.classes.is_empty() {
             agents.classes.extend([None, Some(DEFAULT_CLASS.to_owned())]);
             let message = "No kube-vip with svc_enable was found, so its interface and nodes are unknown. Any node announces, on the address's subnet.";
-            let finding = Finding::warning("SettingsUnknown", "kube-vip", message);
-            findings.push(finding.with_fix(
-                "Add its DaemonSet, static Pod or Helm values with -f, or set layer2 in the pools and check that none has the control plane's address.",
-            ));
+            findings.push(Finding::new(Reason::SettingsUnknown, "kube-vip", message));
         }
         agents
     }
@@ -90,8 +87,8 @@ impl Agents {
     fn add(&mut self, agent: &Agent<'_>, snapshot: &Snapshot, findings: &mut Vec<Finding>) {
         let origin = agent.origin.describe();
         if agent.has_indirect_settings() {
-            let finding = Finding::warning(
-                "NotRead",
+            let finding = Finding::new(
+                Reason::NotRead,
                 &origin,
                 "The settings in envFrom, valueFrom and config_file are not read.",
             );
@@ -134,7 +131,7 @@ impl Agents {
                 Err(_) => message.push_str(" That is not an IP address, so check that no pool contains it."),
             }
         }
-        Finding::warning("ControlPlaneAddress", agent.origin.describe(), message)
+        Finding::new(Reason::ControlPlaneAddress, agent.origin.describe(), message)
             .with_fix(agent.take_over(address, self.replacement))
     }
 }
@@ -263,13 +260,17 @@ impl<'a> Agent<'a> {
             return Some(no_bgp(origin));
         }
         let reason = if mode == "bgp_enable" {
-            "BgpOnly"
+            Reason::BgpOnly
         } else {
-            "NotCarriedOver"
+            Reason::NotCarriedOver
         };
         let message =
             format!("It announces by {mode} instead of ARP, so the addresses may become unreachable.");
-        Some(Finding::error(reason, origin, message).with_fix("Switch kube-vip to vip_arp first."))
+        Some(
+            Finding::new(reason, origin, message)
+                .into_error()
+                .with_fix("Switch kube-vip to vip_arp first."),
+        )
     }
 
     fn settings(&self, class: &str, snapshot: &Snapshot) -> Vec<settings::Setting> {

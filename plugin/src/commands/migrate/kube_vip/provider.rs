@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::agents::{self, Agents, DEFAULT_CLASS, Environment, environment};
 use crate::commands::migrate::source::Source;
 use crate::commands::migrate::{fields, ranges, settings};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::{Manifest, items};
 use crate::snapshot::workload::{Workload, is_true};
 
@@ -75,14 +75,17 @@ pub(super) fn read(source: &Source, agents: &Agents, findings: &mut Vec<Finding>
         };
         if let Some(winner) = data.key_for(scope).filter(|it| it != key) {
             let message = format!("It is ignored, because the cloud provider prefers {winner}.");
-            let finding = Finding::warning("Superseded", origin, message);
+            let finding = Finding::new(Reason::Superseded, origin, message);
             findings.push(finding.with_fix("Remove it, or use the same notation in both keys."));
             continue;
         }
         let ranges = data.ranges(key, value)?;
         if ranges.iter().any(|it| it.last() == 0) {
-            let finding = Finding::error("Dhcp", origin, "It selects DHCP, which FerroLB does not support.");
-            findings.push(finding.with_fix("Replace it with addresses outside the DHCP server's range."));
+            findings.push(Finding::new(
+                Reason::Dhcp,
+                origin,
+                "It selects DHCP, which FerroLB does not support.",
+            ));
             continue;
         }
         let interface = [scope, GLOBAL]
@@ -124,7 +127,7 @@ fn select<'a>(source: &'a Source, findings: &mut Vec<Finding>) -> Result<Option<
             Some(name) => {
                 let message =
                     format!("It is ignored, because the cloud provider reads the ConfigMap {name}.");
-                let finding = Finding::warning("Superseded", object.describe(), message);
+                let finding = Finding::new(Reason::Superseded, object.describe(), message);
                 findings
                     .push(finding.with_fix("Delete it, or name it in the provider's KUBEVIP_CONFIG_MAP."));
             }
@@ -242,6 +245,6 @@ impl Data<'_> {
         } else {
             ("The key is unknown.", "Check its spelling, or remove it.")
         };
-        Some(Finding::warning("NotCarriedOver", origin, message).with_fix(fix))
+        Some(Finding::new(Reason::NotCarriedOver, origin, message).with_fix(fix))
     }
 }

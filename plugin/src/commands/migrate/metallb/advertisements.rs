@@ -11,7 +11,7 @@ use super::formats::{AdvertisementSpec, Preference, Protocol};
 use super::pool_index::{Announced, PoolIndex, Selection};
 use crate::commands::migrate::config::{Config, Definitions, Layer2, or_all};
 use crate::commands::migrate::fields;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::Manifest;
 
 #[derive(Default)]
@@ -33,7 +33,12 @@ impl Advertisements {
             .is_some_and(|it| !fields::is_empty(&it))
         {
             let message = "spec.serviceSelectors has no equivalent, so the advertisement applies to all Services of its pools.";
-            let finding = Finding::error("NotCarriedOver", object.describe_at("serviceSelectors"), message);
+            let finding = Finding::new(
+                Reason::NotCarriedOver,
+                object.describe_at("serviceSelectors"),
+                message,
+            )
+            .into_error();
             findings.push(finding.with_fix("Give those Services a pool of their own, and remove the field."));
         }
         findings.extend(fields::unknown(object, "spec.", &spec.rest));
@@ -82,7 +87,7 @@ impl Advertisements {
                         "The pool {:?} is announced only by BGP, but no peer gets its routes.",
                         pool.name
                     );
-                    let finding = Finding::error("BgpOnly", &pool.origin, message);
+                    let finding = Finding::new(Reason::BgpOnly, &pool.origin, message);
                     config
                         .findings
                         .push(finding.with_fix("Add its peers to the input, or correct the advertisement."));

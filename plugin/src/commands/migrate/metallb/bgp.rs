@@ -20,7 +20,7 @@ use crate::commands::migrate::config::{Config, Definitions};
 use crate::commands::migrate::convert::Names;
 use crate::commands::migrate::fields::Rest;
 use crate::commands::migrate::source::Source;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::manifests::{Manifest, text};
 
 pub(super) const FRR_GROUP: &str = "frrk8s.metallb.io";
@@ -92,7 +92,7 @@ impl<'a> Entries<'a> {
         if self.advertisements.is_empty() {
             config.findings.extend(self.peers.iter().map(|peer| {
                 let message = "It is left out, because no pool is advertised by BGP.";
-                Finding::warning("NotCarriedOver", peer.origin(""), message)
+                Finding::new(Reason::NotCarriedOver, peer.origin(""), message)
                     .with_fix("If there is a BGPAdvertisement, add it to the input.")
             }));
             return Routed::new();
@@ -139,7 +139,7 @@ fn raw_frr(object: &Manifest) -> Option<Finding> {
     };
     is_raw.then(|| {
         let message = "Raw FRR configuration cannot be carried over: FerroLB does not run FRR, and installs no received routes.";
-        Finding::error("NotCarriedOver", object.describe(), message)
+        Finding::new(Reason::NotCarriedOver, object.describe(), message).into_error()
             .with_fix("Replace it with BGPPeers and BGPAdvertisements, or delete it.")
     })
 }

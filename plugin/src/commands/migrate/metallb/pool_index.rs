@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use super::formats::Protocol;
 use crate::commands::migrate::config::Config;
 use crate::commands::migrate::label_index::LabelIndex;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 
 /// How a pool is announced.
 pub(super) enum Announced {
@@ -66,7 +66,7 @@ impl<'a> PoolIndex<'a> {
         let missing = missing.map(|name| format!("It names the pool {name:?}, which does not exist."));
         let is_unused = covered.is_empty() && selection.names.is_empty();
         for message in missing.chain(is_unused.then(|| "It selects no pool.".to_owned())) {
-            let finding = Finding::warning("UnusedAdvertisement", &selection.origin, message);
+            let finding = Finding::new(Reason::UnusedAdvertisement, &selection.origin, message);
             findings.push(finding.with_fix("Correct it, or add the pool to the input."));
         }
         covered

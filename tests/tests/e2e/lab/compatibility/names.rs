@@ -7,9 +7,10 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Result;
-use ferrolb_core::reason::{MoveReason, Refused, Unannounced, Withheld};
+use ferrolb_core::reason::{MoveReason, Reason, Refused, Unannounced, Withheld};
 use ferrolb_crds::annotation;
 use ferrolb_crds::control_plane::{self, Fault};
+
 use ferrolb_crds::datapath::{self, Fallback};
 use ferrolb_tests::chart;
 use serde_json::{from_value, json};
@@ -51,9 +52,7 @@ fn annotation_keys_still_exist() -> Result<()> {
 
 #[test]
 fn reason_codes_still_exist() -> Result<()> {
-    let conditions = product_source(&["core", "crds", "runtime", "controller", "speaker"])?;
-    let findings = product_source(&["crds", "plugin"])?;
-    let node_faults = source_under(&chart::source().join("crds/src/node_state/fault.rs"))?;
+    let condition_types = source_under(&chart::source().join("crds/src/convert"))?;
     // Several enums share a code such as Conflict, so each is looked up in the file that spells out its codes.
     let spelled_in = |file: &str, code: &str| {
         let source = source_under(&chart::source().join(file)).expect("the file exists");
@@ -69,18 +68,18 @@ fn reason_codes_still_exist() -> Result<()> {
             "Fallback" => [json!(null), json!("text"), json!(1)]
                 .iter()
                 .any(|detail| from_value::<Fallback>(json!({"reason": code, "detail": detail})).is_ok()),
-            "Finding" => has_literal(&findings, code),
+
             "ControlPlaneFault" => Fault::ALL.iter().any(|fault| fault.as_str() == code),
-            "NodeFault" => has_literal(&node_faults, code),
-            "BgpFailure" => spelled_in("core/src/bgp/failure.rs", code),
+
             "Departure" => spelled_in("core/src/membership/roster.rs", code),
             "DropReason" => spelled_in("core/src/wire.rs", code),
             "Failure" => spelled_in("speaker/src/socket.rs", code),
             "Outcome" => spelled_in("controller/src/metrics.rs", code),
             "Reason" => spelled_in("runtime/src/error.rs", code),
             "Rejected" => spelled_in("core/src/membership/rejected.rs", code),
-            "Unconfirmed" => spelled_in("core/src/reason.rs", code),
-            _ => has_literal(&conditions, code),
+            // The record has two types of conditions among their reasons.
+            "Condition" if has_literal(&condition_types, code) => true,
+            _ => Reason::from_code(code).is_some(),
         }
     })
 }

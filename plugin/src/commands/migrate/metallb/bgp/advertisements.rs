@@ -10,7 +10,7 @@ use super::{Entries, Routed};
 use crate::commands::migrate::config::Config;
 use crate::commands::migrate::convert::object;
 use crate::commands::migrate::metallb::pool_index::{PoolIndex, Selection};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 
 /// Communities by name.
 type Aliases = BTreeMap<String, String>;
@@ -105,7 +105,7 @@ fn has_peer(entry: &Entry<'_>, names: &[String], peers: &[Entry<'_>], found: &mu
         .map(|name| format!("It names the peer {name:?}, which does not exist."));
     let is_unused = names.is_empty() && peers.is_empty();
     for message in missing.chain(is_unused.then(|| "No peer exists.".to_owned())) {
-        let finding = Finding::warning("UnusedAdvertisement", entry.origin(""), message);
+        let finding = Finding::new(Reason::UnusedAdvertisement, entry.origin(""), message);
         found.push(finding.with_fix("Correct it, or add the peer to the input."));
     }
     !known.is_empty() || names.is_empty() && !peers.is_empty()

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::commands::migrate::config::BgpObject;
 use crate::commands::migrate::fields::{self, Rest};
-use crate::finding::{Finding, has_errors};
+use crate::finding::{Finding, Reason, has_errors};
 use crate::manifests::Manifest;
 use crate::snapshot::target::is_name;
 
@@ -80,7 +80,9 @@ impl<'a> Entry<'a> {
     }
 
     pub(super) fn error(&self, field: &str, message: impl Into<String>, fix: &str) -> Finding {
-        Finding::error("NotCarriedOver", self.origin(field), message).with_fix(fix)
+        Finding::new(Reason::NotCarriedOver, self.origin(field), message)
+            .into_error()
+            .with_fix(fix)
     }
 
     pub(super) fn parse<T: DeserializeOwned>(&self, findings: &mut Vec<Finding>) -> Option<T> {

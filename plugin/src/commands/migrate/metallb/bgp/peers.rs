@@ -19,7 +19,7 @@ use crate::commands::migrate::convert::object;
 use crate::commands::migrate::metallb::settings::{self, Version};
 use crate::commands::migrate::metallb::{GROUP, PRODUCT};
 use crate::commands::migrate::source::Source;
-use crate::finding::{Finding, has_errors};
+use crate::finding::{Finding, Reason, has_errors};
 use crate::manifests::text;
 use crate::output::short_list;
 use crate::snapshot::Snapshot;
@@ -138,8 +138,7 @@ impl Context<'_> {
             .or(derived)
             .unwrap_or(DEFAULT_HOLD_SECONDS);
         let mut changed = |field: &str, message: String| {
-            let finding = Finding::warning("TimerChanged", entry.origin(field), message);
-            found.push(finding.with_fix("Check that the router accepts that."));
+            found.push(Finding::new(Reason::TimerChanged, entry.origin(field), message));
         };
         if given == Some(0) {
             changed(
@@ -173,7 +172,7 @@ impl Context<'_> {
             Some(version) => version < SEPARATES_FAMILIES,
             None if self.lacks_session => {
                 let message = "It gets the routes of both IP families, as from MetalLB before 0.15, because one family has no peer of its own.";
-                let finding = Finding::warning("FamiliesAssumed", entry.origin(""), message);
+                let finding = Finding::new(Reason::FamiliesAssumed, entry.origin(""), message);
                 found.push(finding.with_fix(format!(
                     "For a later MetalLB, set families: [{}], or run without -f.",
                     own.as_str()
@@ -214,7 +213,7 @@ impl Context<'_> {
                 "If the router is directly connected, remove multihop.",
             ),
         };
-        found.push(Finding::warning("HopsAssumed", entry.origin(""), message).with_fix(fix));
+        found.push(Finding::new(Reason::HopsAssumed, entry.origin(""), message).with_fix(fix));
         !distant.is_empty()
     }
 
