@@ -14,8 +14,9 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use kube::ResourceExt;
 use kube::api::ApiResource;
 
-use crate::args::{Args, Connection};
+use crate::args::Connection;
 use crate::client::{Client, Selector};
+use crate::commands::Args;
 use crate::output;
 
 const PROGRAM: &str = "kubectl_complete-ferrolb";

@@ -24,7 +24,7 @@ use std::{panic, thread};
 
 use clap::Parser;
 
-use crate::args::Args;
+use crate::commands::Args;
 
 /// As on Linux and macOS. The main thread has only 1 MiB on Windows, and the YAML parser is recursive.
 const STACK_SIZE: usize = 8 << 20;

@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal, Write};
 use anstyle::{AnsiColor, Style};
 use anyhow::Result;
 use serde::Serialize;
+use serde_json::{Value, json};
 use tabwriter::TabWriter;
 
 use crate::finding::{Finding, Severity};
@@ -150,6 +151,15 @@ pub(crate) fn render(report: &impl Report, format: Option<Format>) -> Result<Str
             report.render(&mut screen);
             screen.text
         }
+    })
+}
+
+/// Prints Kubernetes objects as YAML documents, or as a List in JSON.
+pub(crate) fn print_objects(objects: &[&Value], format: Option<Format>) -> Result<()> {
+    let list = || json!({"apiVersion": "v1", "kind": "List", "items": objects});
+    print_data(&match format {
+        Some(Format::Json) => format!("{:#}\n", list()),
+        _ => serde_saphyr::to_string_multiple(objects)?,
     })
 }
 

@@ -212,6 +212,10 @@ impl Snapshot {
         self.lacks_crds && self.installation.workloads.is_empty() && self.control_plane.is_installed()
     }
 
+    pub(crate) fn pool_of(&self, claim: &AddressClaim) -> Option<&AddressPool> {
+        self.pools.get(claim.spec.pool.as_ref()?)
+    }
+
     /// The node that a claim's status names.
     pub(crate) fn owner(&self, address: IpAddr) -> Option<&str> {
         Some(&self.announcement(address)?.node)

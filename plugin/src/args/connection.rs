@@ -81,7 +81,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::Args;
+    use crate::commands::Args;
 
     #[test]
     fn reads_timeouts_as_kubectl_does() {

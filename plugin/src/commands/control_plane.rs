@@ -9,7 +9,6 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail};
 use ferrolb_crds::control_plane::{NAMESPACE, by_family};
-use serde_json::json;
 
 use self::key::Key;
 use self::steps::Steps;
@@ -44,17 +43,11 @@ pub(super) fn run(flags: &ControlPlane, connection: &Connection, format: Option<
         ],
         false => vec![manifest::static_pod(flags, &addresses)],
     };
-    output::print_data(&match (format, objects.as_slice()) {
+    match (format, objects.as_slice()) {
         // The kubelet reads one Pod per file.
-        (Some(Format::Json), [pod]) => format!("{pod:#}\n"),
-        (Some(Format::Json), items) => {
-            format!(
-                "{:#}\n",
-                json!({"apiVersion": "v1", "kind": "List", "items": items})
-            )
-        }
-        _ => serde_saphyr::to_string_multiple(&objects)?,
-    })?;
+        (Some(Format::Json), [pod]) => output::print_data(&format!("{pod:#}\n"))?,
+        _ => output::print_objects(&Vec::from_iter(&objects), format)?,
+    }
     output::print_to_stderr(&Steps::of(flags, &addresses, key.is_new, warning))
 }
 
@@ -89,7 +82,7 @@ fn check_ports(flags: &ControlPlane) -> Result<()> {
 fn parse(line: &str) -> (ControlPlane, Vec<IpAddr>) {
     use clap::Parser;
 
-    use crate::args::{Args, Command};
+    use super::{Args, Command};
 
     let words = ["ferrolb", "control-plane"].into_iter().chain(line.split(' '));
     let Command::ControlPlane(flags) = Args::try_parse_from(words).unwrap().command else {

@@ -2,7 +2,10 @@
 //!
 //! [`collect`] gathers objects and Helm values, the [`Product`] reads them into a [`config::Config`], [`convert`]
 //! writes that as AddressPools and BGP objects, and the controller's allocator runs on the pools.
+//!
+//! The rest of the plugin uses only [`Command`] and [`run`]. The three products are all that it converts.
 
+mod args;
 mod bgp;
 mod cilium;
 mod collect;
@@ -33,12 +36,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+pub(super) use self::args::Command;
 use self::bgp::Bgp;
 use self::product::Product;
 use self::source::Source;
-use crate::args::{Args, Migrate};
+use crate::args::Connection;
 use crate::client::Client;
 use crate::finding::{Finding, Reason, Severity, has_errors};
 use crate::forecast::{Change, Effect, Forecast};
@@ -60,18 +64,18 @@ struct Migration {
 }
 
 /// Prints the objects to standard output and the report to standard error.
-pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
+pub(super) async fn run(command: &Command, connection: &Connection, format: Option<Format>) -> Result<bool> {
     let (product, input) = match command {
-        Migrate::Metallb(flags) => (&metallb::PRODUCT, &flags.input),
-        Migrate::KubeVip(input) => (&kube_vip::PRODUCT, input),
-        Migrate::Cilium(input) => (&cilium::PRODUCT, input),
+        Command::Metallb(flags) => (&metallb::PRODUCT, &flags.input),
+        Command::KubeVip(input) => (&kube_vip::PRODUCT, input),
+        Command::Cilium(input) => (&cilium::PRODUCT, input),
     };
-    let namespace = args.connection.namespace.as_deref();
+    let namespace = connection.namespace.as_deref();
     let migration = if input.filename.is_empty() {
-        let client = Client::connect(&args.connection).await?;
+        let client = Client::connect(connection).await?;
         let mut source = collect::of_cluster(product, &client, namespace).await?;
         let mut migration = Migration::of(product, &mut source)?;
-        if let Migrate::Metallb(flags) = command
+        if let Command::Metallb(flags) = command
             && flags.cut_over
         {
             cut_over::run(&client, source, &mut migration, flags.wait).await?;
@@ -80,19 +84,8 @@ pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
     } else {
         Migration::of_files(product, &input.filename, namespace)?
     };
-    let objects: Vec<Value> = migration
-        .pools
-        .iter()
-        .chain(migration.bgp.manifests())
-        .cloned()
-        .collect();
-    output::print_data(&match args.output {
-        Some(Format::Json) => format!(
-            "{:#}\n",
-            json!({"apiVersion": "v1", "kind": "List", "items": objects})
-        ),
-        Some(Format::Yaml | Format::Wide) | None => serde_saphyr::to_string_multiple(&objects)?,
-    })?;
+    let objects: Vec<_> = migration.pools.iter().chain(migration.bgp.manifests()).collect();
+    output::print_objects(&objects, format)?;
     output::print_to_stderr(&migration)
 }
 

@@ -12,7 +12,7 @@ use ferrolb_crds::convert::bgp as convert;
 use ferrolb_crds::convert::claim::ANNOUNCED;
 use ferrolb_crds::convert::pool::advertisements as layer2_entries;
 use ferrolb_crds::node_state::BgpSession;
-use ferrolb_crds::{AddressClaim, BGPAdvertisement, BGPPeer};
+use ferrolb_crds::{AddressClaim, AddressPool, BGPAdvertisement, BGPPeer};
 use futures::future::join;
 use ipnet::IpNet;
 use kube::ResourceExt;
@@ -75,6 +75,23 @@ impl Bgp {
         names.map(String::as_str).collect()
     }
 
+    /// The advertisements that select a pool.
+    fn selecting(&self, pool: &AddressPool) -> impl Iterator<Item = &Advertisement> {
+        let all = self.advertisements.values();
+        all.filter(|it| it.pools.includes(&pool.name_any(), pool.labels()))
+    }
+
+    /// The peers that are meant to get an address of a pool, each with the advertisement that says so.
+    pub(crate) fn exports(&self, pool: &AddressPool, address: IpAddr) -> Vec<(&Advertisement, &Peer)> {
+        let mut exports = Vec::new();
+        for advertisement in self.selecting(pool) {
+            let peers = self.peers_of(advertisement).into_iter();
+            let peers = peers.filter(|peer| peer.families.contains(&Family::of(address)));
+            exports.extend(peers.map(|peer| (advertisement, peer)));
+        }
+        exports
+    }
+
     pub(crate) fn peers_of(&self, advertisement: &Advertisement) -> Vec<&Peer> {
         let peers = self.peers.values();
         peers
@@ -104,12 +121,8 @@ fn validate<K: ResourceExt, T>(
 impl Snapshot {
     /// The BGPAdvertisements that select a pool.
     pub(crate) fn advertisements_of(&self, pool: &str) -> Vec<&Advertisement> {
-        let Some(object) = self.pools.get(pool) else {
-            return Vec::new();
-        };
-        let all = self.bgp.advertisements.values();
-        all.filter(|it| it.pools.includes(pool, object.labels()))
-            .collect()
+        let pool = self.pools.get(pool).into_iter();
+        pool.flat_map(|pool| self.bgp.selecting(pool)).collect()
     }
 
     /// The BGPAdvertisements that select the pool of an address that a Service holds.
@@ -118,15 +131,11 @@ impl Snapshot {
         pool.map(|pool| self.advertisements_of(pool)).unwrap_or_default()
     }
 
-    /// The peers that are meant to get an address, each with the advertisement that says so.
+    /// [`Bgp::exports`] for an address that a Service holds.
     pub(crate) fn exports(&self, address: IpAddr) -> Vec<(&Advertisement, &Peer)> {
-        let mut exports = Vec::new();
-        for advertisement in self.covering(address) {
-            let peers = self.bgp.peers_of(advertisement).into_iter();
-            let peers = peers.filter(|peer| peer.families.contains(&Family::of(address)));
-            exports.extend(peers.map(|peer| (advertisement, peer)));
-        }
-        exports
+        let pool = self.held(address).and_then(|claim| self.pool_of(claim));
+        pool.map(|pool| self.bgp.exports(pool, address))
+            .unwrap_or_default()
     }
 
     /// Whether the speakers may follow other objects than those of the snapshot, because these could not be listed, or

@@ -1,55 +1,31 @@
 //! The converted BGPPeers and BGPAdvertisements, and the steps that they leave to the user.
 
-use std::net::IpAddr;
-
-use ferrolb_core::bgp::config::{Advertisement, Peer};
-use ferrolb_core::net::address::Family;
-use ferrolb_crds::AddressPool;
 use ferrolb_crds::bgp::PASSWORDS_SECRET;
-use kube::ResourceExt;
+
 use serde_json::Value;
 
 use super::config::Password;
 use crate::finding::{Finding, Reason, Severity};
 use crate::output::list;
-use crate::snapshot::Snapshot;
 use crate::snapshot::health::DEFAULT_NAMESPACE;
+use crate::snapshot::{self, Snapshot};
 
 pub(super) const INTERRUPTION: &str = "From the moment that MetalLB's speakers stop until FerroLB's sessions are up, the routers have no routes to the addresses, and connections that then reach another node may break.";
 
 #[derive(Debug, Default)]
 pub(super) struct Bgp {
-    pub(super) advertisements: Vec<Converted<Advertisement>>,
-    pub(super) peers: Vec<Converted<Peer>>,
+    pub(super) advertisements: Vec<Value>,
+    pub(super) peers: Vec<Value>,
+    /// The same objects as the speakers read them.
+    pub(super) config: snapshot::bgp::Bgp,
     pub(super) passwords: Vec<Password>,
     /// Whether layer 2 announces every pool that BGP advertises. A problem with BGP is then only a warning.
     pub(super) is_optional: bool,
 }
 
-#[derive(Debug)]
-pub(super) struct Converted<T> {
-    pub(super) manifest: Value,
-    pub(super) config: T,
-}
-
 impl Bgp {
     pub(super) fn manifests(&self) -> impl Iterator<Item = &Value> {
-        let advertisements = self.advertisements.iter().map(|it| &it.manifest);
-        advertisements.chain(self.peers.iter().map(|it| &it.manifest))
-    }
-
-    /// The names of the advertisements that send an address of the pool to a peer.
-    pub(super) fn covering(&self, pool: &AddressPool, address: IpAddr) -> Vec<&str> {
-        let has_peer = |advertisement: &Advertisement| {
-            self.peers.iter().map(|it| &it.config).any(|peer| {
-                peer.families.contains(&Family::of(address))
-                    && advertisement.peers.includes(&peer.name, &peer.labels)
-            })
-        };
-        let all = self.advertisements.iter().map(|it| &it.config);
-        all.filter(|it| it.pools.includes(&pool.name_any(), pool.labels()) && has_peer(it))
-            .map(|it| it.name.as_str())
-            .collect()
+        self.advertisements.iter().chain(&self.peers)
     }
 
     /// What the user must know and do before the cut-over.

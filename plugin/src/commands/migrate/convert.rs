@@ -9,10 +9,11 @@ use kube::CustomResourceExt;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::bgp::{Bgp, Converted, leave_out};
+use super::bgp::{Bgp, leave_out};
 use super::config::{Allocation, BgpObject, Config, Layer2, Pool};
 use crate::finding::{Finding, Reason, has_errors};
 use crate::manifests::placeholder::Placeholder;
+use crate::snapshot;
 use crate::snapshot::target::is_name;
 
 /// The limit for names of pools and `layer2` entries.
@@ -37,9 +38,16 @@ pub(super) fn objects(config: Config) -> Result<(Vec<Value>, Bgp, Vec<Finding>)>
         }
     }
     let mut found = bgp.findings;
+    let mut config = snapshot::bgp::Bgp::default();
     let mut bgp = Bgp {
-        advertisements: validated(bgp.advertisements, convert::bgp::advertisement, &mut found)?,
-        peers: validated(bgp.peers, convert::bgp::peer, &mut found)?,
+        advertisements: validated(
+            bgp.advertisements,
+            convert::bgp::advertisement,
+            &mut config.advertisements,
+            &mut found,
+        )?,
+        peers: validated(bgp.peers, convert::bgp::peer, &mut config.peers, &mut found)?,
+        config,
         passwords: bgp.passwords,
         is_optional: bgp.is_optional,
     };
@@ -56,8 +64,9 @@ pub(super) fn objects(config: Config) -> Result<(Vec<Value>, Bgp, Vec<Finding>)>
 fn validated<K: CustomResourceExt + DeserializeOwned, T, E: Display>(
     objects: Vec<BgpObject>,
     validate: impl Fn(&K) -> Result<T, E>,
+    configs: &mut BTreeMap<String, T>,
     findings: &mut Vec<Finding>,
-) -> Result<Vec<Converted<T>>> {
+) -> Result<Vec<Value>> {
     let (crd, kind) = (serde_json::to_value(K::crd())?, K::api_resource().kind);
     let mut converted = Vec::new();
     for BgpObject { origin, name, spec } in objects {
@@ -69,7 +78,10 @@ fn validated<K: CustomResourceExt + DeserializeOwned, T, E: Display>(
             }
         };
         match config {
-            Ok(config) => converted.push(Converted { manifest, config }),
+            Ok(config) => {
+                configs.insert(name, config);
+                converted.push(manifest);
+            }
             Err(message) => {
                 let message = format!("{}.", message.trim_end_matches('.'));
                 findings.push(Finding::new(Reason::NotCarriedOver, origin, message).into_error());

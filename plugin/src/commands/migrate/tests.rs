@@ -7,6 +7,8 @@ mod kube_vip;
 mod metallb;
 mod samples;
 
+use serde_json::json;
+
 use super::cilium::PRODUCT as CILIUM;
 use super::kube_vip::PRODUCT as KUBE_VIP;
 use super::metallb::PRODUCT as METALLB;

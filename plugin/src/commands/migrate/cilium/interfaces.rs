@@ -1,7 +1,7 @@
 //! Converts Cilium's regular expressions for interfaces to FerroLB's patterns, whose only wildcard is `*`.
 
-use std::iter::Peekable;
-use std::str::Chars;
+use regex_syntax::ast::parse::Parser;
+use regex_syntax::ast::{AssertionKind, Ast, ClassPerlKind, Repetition, RepetitionKind};
 
 use crate::finding::{Finding, Reason};
 use crate::manifests::Manifest;
@@ -12,12 +12,10 @@ use crate::output::list;
 const MAX_PATTERNS: usize = 64;
 /// The kernel's limit.
 const MAX_NAME: usize = 15;
-/// Bounds the depth of recursion.
-const MAX_EXPRESSION: usize = 256;
 
 /// Expands alternatives. The results still contain the anchors `^` and `$`.
-struct Parser<'a> {
-    chars: Peekable<Chars<'a>>,
+struct Expansion<'a> {
+    expression: &'a str,
     /// Whether a `*` stands for less than every text.
     is_widened: bool,
 }
@@ -54,16 +52,13 @@ pub(super) fn convert(policy: &Manifest, expressions: &[String], findings: &mut 
 
 /// Patterns that match every name that the expression matches, and whether they match others too.
 fn patterns(expression: &str) -> Option<(Vec<String>, bool)> {
-    let mut parser = Parser {
-        chars: Some(expression)
-            .filter(|it| it.len() <= MAX_EXPRESSION)?
-            .chars()
-            .peekable(),
+    let mut expansion = Expansion {
+        expression,
         is_widened: false,
     };
-    let expanded = parser.alternatives().filter(|_| parser.chars.next().is_none())?;
+    let expanded = expansion.of(&Parser::new().parse(expression).ok()?)?;
     let patterns = expanded.iter().map(|it| anchored(it)).collect::<Option<_>>()?;
-    Some((patterns, parser.is_widened))
+    (expanded.len() <= MAX_PATTERNS).then_some((patterns, expansion.is_widened))
 }
 
 /// Without an anchor, an expression matches anywhere in a name.
@@ -84,83 +79,68 @@ fn anchored(expanded: &str) -> Option<String> {
     Some(pattern).filter(|it| !it.is_empty() && !it.contains(['^', '$']))
 }
 
-impl Parser<'_> {
-    fn alternatives(&mut self) -> Option<Vec<String>> {
-        let mut all = self.sequence()?;
-        while self.chars.next_if_eq(&'|').is_some() {
-            all.extend(self.sequence()?);
-        }
-        Some(all)
-    }
-
-    fn sequence(&mut self) -> Option<Vec<String>> {
-        let mut prefixes = vec![String::new()];
-        while let Some(first) = self.chars.next_if(|it| !"|)".contains(*it)) {
-            let options = self.repetition(first)?;
-            if prefixes.len() * options.len() > MAX_PATTERNS {
-                return None;
+impl Expansion<'_> {
+    fn of(&mut self, ast: &Ast) -> Option<Vec<String>> {
+        let text = self
+            .expression
+            .get(ast.span().start.offset..ast.span().end.offset)?;
+        match ast {
+            Ast::Empty(_) => Some(vec![String::new()]),
+            Ast::Literal(it) if it.c.is_ascii_alphanumeric() || ".-_@".contains(it.c) => {
+                Some(vec![it.c.into()])
             }
-            prefixes = prefixes
+            Ast::Assertion(it) if matches!(it.kind, AssertionKind::StartLine | AssertionKind::EndLine) => {
+                Some(vec![text.to_owned()])
+            }
+            Ast::ClassBracketed(_) => match text.get(1..text.len() - 1)? {
+                class if class.contains(['^', '[']) => None,
+                class if class.chars().all(|it| it.is_ascii_alphanumeric()) => {
+                    Some(class.chars().map(String::from).collect())
+                }
+                _ => self.wildcard(),
+            },
+            Ast::ClassPerl(it) if it.negated == (it.kind == ClassPerlKind::Space) => self.wildcard(),
+            Ast::Dot(_) => self.wildcard(),
+            Ast::Group(it) if it.flags().is_none_or(|flags| flags.items.is_empty()) => self.of(&it.ast),
+            Ast::Repetition(it) => self.repetition(it),
+            Ast::Alternation(it) => it
+                .asts
                 .iter()
-                .flat_map(|it| options.iter().map(move |option| format!("{it}{option}")))
-                .collect();
+                .try_fold(Vec::new(), |all, it| Some([all, self.of(it)?].concat())),
+            Ast::Concat(it) => it.asts.iter().try_fold(vec![String::new()], |prefixes, it| {
+                let options = self
+                    .of(it)
+                    .filter(|it| prefixes.len() * it.len() <= MAX_PATTERNS)?;
+                let joined = prefixes
+                    .iter()
+                    .map(|it| options.iter().map(move |option| format!("{it}{option}")));
+                Some(joined.flatten().collect())
+            }),
+            _ => None,
         }
-        Some(prefixes)
     }
 
-    fn repetition(&mut self, first: char) -> Option<Vec<String>> {
-        if first == '.' && self.chars.next_if(|it| "*+".contains(*it)).is_some() {
+    fn repetition(&mut self, repetition: &Repetition) -> Option<Vec<String>> {
+        let kind = &repetition.op.kind;
+        let is_unbounded = matches!(kind, RepetitionKind::ZeroOrMore | RepetitionKind::OneOrMore);
+        if is_unbounded && matches!(*repetition.ast, Ast::Dot(_)) {
             return Some(vec!["*".to_owned()]);
         }
-        let mut options = self.atom(first)?;
-        let Some(quantifier) = self.chars.next_if(|it| "?+*{".contains(*it)) else {
-            return Some(options);
-        };
-        if quantifier == '?' {
-            options.push(String::new());
-            return Some(options);
-        }
-        if quantifier == '{' {
-            self.chars.find(|it| *it == '}')?;
+        let options = self.of(&repetition.ast)?;
+        if *kind == RepetitionKind::ZeroOrOne {
+            return Some([options, vec![String::new()]].concat());
         }
         // At the open end of an expression, a repetition changes nothing.
-        let is_last = self.chars.peek().is_none();
-        self.is_widened |= !is_last || quantifier == '{';
-        Some(match quantifier {
-            '+' => options.iter().map(|it| format!("{it}*")).collect(),
+        self.is_widened |= !is_unbounded || repetition.span.end.offset < self.expression.len();
+        Some(match kind {
+            RepetitionKind::OneOrMore => options.iter().map(|it| format!("{it}*")).collect(),
             _ => vec!["*".to_owned()],
         })
     }
 
-    fn atom(&mut self, first: char) -> Option<Vec<String>> {
-        let literal = match first {
-            '(' => {
-                if self.chars.next_if_eq(&'?').is_some() {
-                    self.chars.next_if_eq(&':')?;
-                }
-                return self.alternatives().filter(|_| self.chars.next() == Some(')'));
-            }
-            '[' => {
-                let class: String = self.chars.by_ref().take_while(|it| *it != ']').collect();
-                if class.is_empty() || class.contains(['^', '[']) {
-                    return None;
-                }
-                if class.chars().all(|it| it.is_ascii_alphanumeric()) {
-                    return Some(class.chars().map(String::from).collect());
-                }
-                None
-            }
-            '.' => None,
-            '\\' => match self.chars.next()? {
-                'd' | 'w' | 'S' => None,
-                escaped @ ('.' | '-' | '_') => Some(escaped),
-                _ => return None,
-            },
-            _ if first.is_ascii_alphanumeric() || "^$-_@".contains(first) => Some(first),
-            _ => return None,
-        };
-        self.is_widened |= literal.is_none();
-        Some(vec![literal.unwrap_or('*').to_string()])
+    fn wildcard(&mut self) -> Option<Vec<String>> {
+        self.is_widened = true;
+        Some(vec!["*".to_owned()])
     }
 }
 

@@ -93,22 +93,16 @@ impl Sessions {
         }
         let names = peers.into_iter().flatten().map(|it| it.name_any());
         Ok(Self {
-            existing: names
-                .filter(|name| bgp.peers.iter().any(|it| it.config.name == *name))
-                .collect(),
+            existing: names.filter(|name| bgp.config.peers.contains_key(name)).collect(),
             speakers: Speakers::read(client, namespace, wait).await?,
         })
     }
 
     /// Creates the advertisements, and the peers if MetalLB's sessions have ended.
     pub(super) async fn start(&self, client: &Client, bgp: &Bgp) -> Result<()> {
-        for advertisement in &bgp.advertisements {
-            apply(client, &advertisement.manifest, false).await?;
-        }
-        if self.creates_peers() {
-            for peer in &bgp.peers {
-                apply(client, &peer.manifest, false).await?;
-            }
+        let peers = bgp.peers.iter().filter(|_| self.creates_peers());
+        for object in bgp.advertisements.iter().chain(peers) {
+            apply(client, object, false).await?;
         }
         Ok(())
     }
@@ -270,13 +264,9 @@ fn routes(snapshot: &Snapshot, migration: &Migration) -> Routes {
     let layout = forecast::layout(snapshot);
     let route = |address: &IpAddr| {
         let pool = snapshot.pools.get(layout.pool_of(*address)?.as_str())?;
-        let covering = migration.bgp.covering(pool, *address);
-        (!covering.is_empty()).then(|| {
-            (
-                *address,
-                covering.into_iter().map(str::to_owned).collect::<Vec<_>>(),
-            )
-        })
+        let exports = migration.bgp.config.exports(pool, *address);
+        let covering: Vec<_> = exports.iter().map(|(it, _)| it.name.clone()).collect();
+        (!covering.is_empty()).then_some((*address, covering))
     };
     let addresses = migration.services.iter().flat_map(|change| &change.before);
     addresses.filter_map(route).collect()
@@ -306,7 +296,7 @@ fn silent_peers<'a>(snapshot: &Snapshot, bgp: &'a Bgp) -> Vec<&'a str> {
             .flat_map(|(_, all)| all)
             .any(|it| it.peer == name && it.is_established())
     };
-    let names = bgp.peers.iter().map(|it| it.config.name.as_str());
+    let names = bgp.config.peers.keys().map(String::as_str);
     names.filter(|name| !is_up(name)).collect()
 }
 
