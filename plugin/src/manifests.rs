@@ -11,7 +11,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use anyhow::{Result, anyhow};
-use kube::api::{ApiResource, DynamicObject};
+use kube::api::DynamicObject;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -43,13 +43,8 @@ struct File {
 }
 
 impl Manifest {
-    /// Adds the type, which the items of an API list may lack.
-    pub(crate) fn of_cluster(object: &DynamicObject, resource: &ApiResource) -> Self {
-        let types = DynamicObject::new("", resource).types;
-        let value = json!(DynamicObject {
-            types,
-            ..object.clone()
-        });
+    pub(crate) fn of_cluster(object: &DynamicObject) -> Self {
+        let value = json!(object);
         Self { value, origin: None }
     }
 

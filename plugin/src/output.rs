@@ -28,7 +28,9 @@ pub(crate) trait Report: Serialize {
     fn render(&self, screen: &mut Screen);
 
     /// Whether to exit with 0.
-    fn is_success(&self) -> bool;
+    fn is_success(&self) -> bool {
+        true
+    }
 }
 
 /// Text for a terminal.
@@ -218,6 +220,15 @@ pub(crate) fn short_list<T: Display>(items: &[T], limit: usize) -> String {
     match items.len().saturating_sub(limit) {
         0 => shown,
         rest => format!("{shown} and {rest} more"),
+    }
+}
+
+/// Quotes a word for a POSIX shell, if necessary.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=".contains(c);
+    match text.chars().all(is_plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }
 

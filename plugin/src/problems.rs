@@ -18,8 +18,8 @@ use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::resources::request::{self, Eligibility, ServiceRequest};
 use ferrolb_crds::AddressPoolStatus;
 use ferrolb_crds::annotation::{self, ADDRESS_ASSIGNED, SERVICE_ANNOUNCED, Warning};
-use k8s_openapi::api::core::v1::{Service, ServicePort};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use k8s_openapi::api::core::v1::Service;
+
 use kube::{Resource, ResourceExt};
 
 pub(crate) use self::claims::{of_claim, of_subnet};
@@ -148,22 +148,6 @@ pub(crate) fn of_class(
         format!("Service {key}"),
         message,
     ))
-}
-
-pub(crate) fn is_local(service: &Service) -> bool {
-    let policy = service
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.external_traffic_policy.as_deref());
-    policy == Some("Local")
-}
-
-pub(crate) fn target_port(port: &ServicePort) -> String {
-    match &port.target_port {
-        Some(IntOrString::Int(number)) => number.to_string(),
-        Some(IntOrString::String(name)) => name.clone(),
-        None => port.port.to_string(),
-    }
 }
 
 pub(crate) fn of_pool(name: &str, status: Option<&AddressPoolStatus>) -> Vec<Finding> {

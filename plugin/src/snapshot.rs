@@ -7,6 +7,7 @@ pub(crate) mod fixture;
 pub(crate) mod health;
 pub(crate) mod installation;
 pub(crate) mod node_states;
+pub(crate) mod service;
 pub(crate) mod target;
 pub(crate) mod workload;
 
@@ -36,6 +37,7 @@ use self::control_plane::ControlPlane;
 use self::health::Health;
 use self::installation::Installation;
 use self::node_states::NodeStates;
+pub(crate) use self::service::{ingress, service_condition};
 use crate::client::{Client, Parsed, Selector, Unreadable, is_forbidden};
 use crate::finding::Finding;
 
@@ -290,27 +292,6 @@ pub(crate) fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
         .flat_map(|status| status.addresses.iter().flatten());
     let internal = entries.filter(|entry| entry.type_ == "InternalIP");
     internal.filter_map(|entry| entry.address.parse().ok())
-}
-
-/// The addresses in a Service's status, IPv4 first.
-pub(crate) fn ingress(service: &Service) -> Vec<IpAddr> {
-    let balancer = service
-        .status
-        .as_ref()
-        .and_then(|status| status.load_balancer.as_ref());
-    let entries = balancer
-        .into_iter()
-        .flat_map(|balancer| balancer.ingress.iter().flatten());
-    let mut addresses: Vec<IpAddr> = entries
-        .filter_map(|entry| entry.ip.as_ref()?.parse().ok())
-        .collect();
-    addresses.sort_unstable();
-    addresses
-}
-
-pub(crate) fn service_condition<'a>(service: &'a Service, type_: &str) -> Option<&'a Condition> {
-    let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|condition| condition.type_ == type_)
 }
 
 pub(crate) fn claim_condition<'a>(claim: &'a AddressClaim, type_: &str) -> Option<&'a Condition> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
-use kube::api::{Api, ApiResource, DynamicObject, ObjectMeta};
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ObjectMeta};
 use kube::runtime::reflector::{Store, reflector, store::Writer};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Resource, ResourceExt};
@@ -99,6 +99,28 @@ impl Client {
     {
         let objects = self.list_dynamic(&ApiResource::erase::<K>(&()), selector).await?;
         Ok(objects.map(|objects| objects.iter().map(|object| parse(object)).collect()))
+    }
+
+    /// Lists another product's resource in the first of these versions that the API server has.
+    pub(crate) async fn list_foreign(
+        &self,
+        [group, kind]: [&str; 2],
+        versions: &[&str],
+        selector: Selector<'_>,
+    ) -> Result<Vec<DynamicObject>> {
+        for version in versions {
+            let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
+            if let Some(objects) = self.list_dynamic(&resource, selector).await? {
+                // The items of a list may lack their type.
+                let types = DynamicObject::new("", &resource).types;
+                let typed = |object| DynamicObject {
+                    types: types.clone(),
+                    ..Arc::unwrap_or_clone(object)
+                };
+                return Ok(objects.into_iter().map(typed).collect());
+            }
+        }
+        Ok(Vec::new())
     }
 
     /// The objects in key order, or `None` if the API server does not have the resource type.

@@ -86,10 +86,7 @@ async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
 
 /// A Service of any type can list a pool's or the control plane's address in `spec.externalIPs`.
 async fn check_other_services(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
-    let selector = Selector {
-        fields: "spec.type!=LoadBalancer",
-        ..Selector::ALL
-    };
+    let selector = Selector::ALL.fields("spec.type!=LoadBalancer");
     let mut others = Snapshot::default();
     for service in client.list::<Service>(selector).await?.into_iter().flatten() {
         others.add_service(service);

@@ -27,6 +27,7 @@ use crate::output::{Report, Screen, list, short_list};
 use crate::placement::Placement;
 use crate::problems;
 use crate::routing::{Route, Routing};
+use crate::snapshot::service::{external_ips, is_local};
 use crate::snapshot::target::Target;
 use crate::snapshot::{self, Snapshot, service_condition};
 
@@ -35,7 +36,7 @@ const PORTS: usize = 10;
 /// Advertising nodes. The table of nodes has all.
 const NODES: usize = 8;
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Explanation {
     findings: Vec<Finding>,
@@ -119,7 +120,6 @@ impl Explanation {
         finding::sort(&mut findings);
         Some(Self {
             findings,
-            services: Vec::new(),
             addresses: vec![AddressReport {
                 address,
                 pool: None,
@@ -130,7 +130,7 @@ impl Explanation {
                 bgp: None,
             }],
             control_plane: ControlPlaneReport::of(snapshot, &addresses),
-            bgp_sessions: Vec::new(),
+            ..Self::default()
         })
     }
 
@@ -142,10 +142,7 @@ impl Explanation {
         });
         let mut explanation = Self {
             findings: problems::of_installation(snapshot),
-            services: Vec::new(),
-            addresses: Vec::new(),
-            control_plane: None,
-            bgp_sessions: Vec::new(),
+            ..Self::default()
         };
         let reserved = snapshot.control_plane.addresses();
         for (key, service) in services {
@@ -192,11 +189,7 @@ impl Explanation {
     ) {
         let projected = snapshot.installation.classes().project(service);
         let request = &projected.request;
-        let ports = service
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.ports.as_deref())
-            .unwrap_or_default();
+        let ports = snapshot::service::ports(service);
         let addresses = snapshot::ingress(service);
         let families = Family::ALL.into_iter();
         let hosts = families.filter_map(|family| placement.cluster_state().hosts_in(family, key));
@@ -206,23 +199,17 @@ impl Explanation {
         endpoint_nodes.sort();
         endpoint_nodes.dedup();
 
+        let findings = &mut self.findings;
         let reported = problems::of_service(key, service, || Forecast::of(snapshot).decision(key));
-        self.findings
-            .extend(reported.or_else(|| unhandled(snapshot, key, service, request)));
-        self.findings
-            .extend(problems::of_annotations(key, service, &projected));
-        self.findings.extend(problems::of_traffic(
-            snapshot,
-            key,
-            service,
-            &addresses,
-            Severity::Error,
-        ));
-        self.findings.extend(problems::datapath::check([(key, service)]));
+        findings.extend(reported.or_else(|| unhandled(snapshot, key, service, request)));
+        findings.extend(problems::of_annotations(key, service, &projected));
+        let traffic = problems::of_traffic(snapshot, key, service, &addresses, Severity::Error);
+        findings.extend(traffic);
+        findings.extend(problems::datapath::check([(key, service)]));
         let mut unreachable_nodes = Vec::new();
         for node in &endpoint_nodes {
             if let Some(finding) = problems::nodes::unreachable(snapshot, node) {
-                self.findings.push(finding);
+                findings.push(finding);
                 unreachable_nodes.push(node.clone());
             }
         }
@@ -250,27 +237,19 @@ impl Explanation {
         routing: &Routing<'_>,
         address: IpAddr,
     ) {
-        self.findings.extend(problems::bgp::around(snapshot, address));
-        self.findings
-            .extend(problems::bgp::of_route(snapshot, routing, address));
+        let findings = &mut self.findings;
+        findings.extend(problems::bgp::around(snapshot, address));
+        findings.extend(problems::bgp::of_route(snapshot, routing, address));
         let claim = snapshot.claims.get(&address);
-        let in_layout = || {
-            forecast::layout(snapshot)
-                .pool_of(address)
-                .map(ToString::to_string)
-        };
+        let in_layout = || Some(forecast::layout(snapshot).pool_of(address)?.to_string());
         let pool = claim.and_then(|claim| claim.spec.pool.clone()).or_else(in_layout);
         if let Some((name, pool)) = pool.as_ref().and_then(|name| snapshot.pools.get_key_value(name)) {
-            self.findings
-                .extend(problems::of_pool(name, pool.status.as_ref()));
+            findings.extend(problems::of_pool(name, pool.status.as_ref()));
         }
-        self.findings.extend(
-            claim
-                .into_iter()
-                .flat_map(|claim| problems::of_claim(snapshot, address, claim)),
-        );
-        self.findings
-            .extend(claim.and_then(|claim| problems::of_subnet(snapshot, address, claim)));
+        if let Some(claim) = claim {
+            findings.extend(problems::of_claim(snapshot, address, claim));
+            findings.extend(problems::of_subnet(snapshot, address, claim));
+        }
         let state = describe_state(claim, pool.is_some());
         let is_held = claim.is_some_and(|claim| !claim.spec.holders.is_empty());
         let nodes = snapshot.nodes.keys().filter(|_| is_held);
@@ -279,11 +258,9 @@ impl Explanation {
             .collect();
         nodes.sort_by_key(|node| !matches!(node.role.as_str(), "Owner" | "Advertiser"));
         let owner = snapshot.announcement(address);
-        self.findings.extend(
-            owner
-                .into_iter()
-                .flat_map(|owner| problems::nodes::of_node(snapshot, &owner.node)),
-        );
+        if let Some(owner) = owner {
+            findings.extend(problems::nodes::of_node(snapshot, &owner.node));
+        }
         self.addresses.push(AddressReport {
             address,
             pool,
@@ -297,30 +274,20 @@ impl Explanation {
 }
 
 fn describe_state(claim: Option<&AddressClaim>, has_pool: bool) -> String {
-    match claim {
-        None if !has_pool => "In no pool, or excluded from its pool".to_owned(),
-        None => "Not allocated by FerroLB".to_owned(),
-        Some(claim) => {
-            let mut parts: Vec<_> = claim
-                .spec
-                .state
-                .iter()
-                .map(|state| format!("{state:?}"))
-                .collect();
-            if !claim.spec.holders.is_empty() {
-                parts = vec![format!("Allocated to {}", list(snapshot::holders(claim)))];
-            }
-            if claim.spec.reserved {
-                let names = claim
-                    .spec
-                    .reserved_for
-                    .iter()
-                    .map(|it| format!("{}/{}", it.namespace, it.name));
-                parts.push(format!("Reserved for {}", list(names)));
-            }
-            parts.join(". ")
-        }
-    }
+    let claim = match claim {
+        None if has_pool => return "Not allocated by FerroLB".to_owned(),
+        None => return "In no pool, or excluded from its pool".to_owned(),
+        Some(claim) => claim,
+    };
+    let spec = &claim.spec;
+    let mut parts = match spec.holders.is_empty() {
+        true => Vec::from_iter(spec.state.iter().map(|state| format!("{state:?}"))),
+        false => vec![format!("Allocated to {}", list(snapshot::holders(claim)))],
+    };
+    let names = spec.reserved_for.iter();
+    let names = list(names.map(|it| format!("{}/{}", it.namespace, it.name)));
+    parts.extend(spec.reserved.then(|| format!("Reserved for {names}")));
+    parts.join(". ")
 }
 
 fn sessions(snapshot: &Snapshot, addresses: &[IpAddr]) -> Vec<SessionReport> {
@@ -354,12 +321,8 @@ fn unhandled(
 }
 
 fn describe_request(service: &Service, request: &ServiceRequest) -> String {
-    let entries = service
-        .spec
-        .iter()
-        .flat_map(|spec| spec.external_ips.iter().flatten());
     let mut granted = snapshot::ingress(service);
-    granted.retain(|address| entries.clone().any(|entry| entry.parse() == Ok(*address)));
+    granted.retain(|address| external_ips(service).any(|it| it == *address));
     let mut text = match (&request.addresses, &request.pool) {
         (AddressRequest::Exactly(addresses), _) => format!("Exactly {}", list(addresses)),
         (AddressRequest::Invalid(_), _) => "An invalid address".to_owned(),
@@ -388,29 +351,22 @@ fn describe_path(snapshot: &Snapshot, service: &Service) -> String {
         (false, true) => "the node that the router chooses",
         (false, false) => return "None, because FerroLB announces no address of the Service".to_owned(),
     };
-    let endpoints = match problems::is_local(service) {
+    let endpoints = match is_local(service) {
         true => "its own endpoints (externalTrafficPolicy: Local)",
         false => "endpoints on any node",
     };
-    match service_condition(service, datapath::CONDITION) {
-        Some(condition) if condition.reason == datapath::MASQUERADED => format!(
-            "FerroLB's datapath steers from {entry} to the pods' nodes, which masquerade and reply directly. Datapath {}: {}",
-            condition.reason, condition.message
-        ),
-        Some(condition) if condition.status == "Unknown" => {
-            format!("Unknown. Datapath {}: {}", condition.reason, condition.message)
-        }
-        Some(condition) if condition.status == "True" => {
-            format!("FerroLB's datapath steers from {entry} to the pods' nodes, which reply directly")
-        }
-        Some(condition) => {
-            format!(
-                "kube-proxy on {entry} forwards to {endpoints}. Datapath {}: {}",
-                condition.reason, condition.message
-            )
-        }
-        None => format!("kube-proxy on {entry} forwards to {endpoints}"),
-    }
+    let by_kube_proxy = format!("kube-proxy on {entry} forwards to {endpoints}");
+    let Some(condition) = service_condition(service, datapath::CONDITION) else {
+        return by_kube_proxy;
+    };
+    let steered = format!("FerroLB's datapath steers from {entry} to the pods' nodes, which");
+    let path = match condition.status.as_str() {
+        _ if condition.reason == datapath::MASQUERADED => format!("{steered} masquerade and reply directly"),
+        "True" => return format!("{steered} reply directly"),
+        "Unknown" => "Unknown".to_owned(),
+        _ => by_kube_proxy,
+    };
+    format!("{path}. Datapath {}: {}", condition.reason, condition.message)
 }
 
 fn describe_route(route: &Route) -> String {

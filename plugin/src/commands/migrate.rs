@@ -264,11 +264,7 @@ fn compare(
 
 /// A message and its fix.
 fn other_class(service: &Service) -> (String, &'static str) {
-    match service
-        .spec
-        .as_ref()
-        .and_then(|it| it.load_balancer_class.as_deref())
-    {
+    match snapshot::service::class(service) {
         Some(class) => (
             format!("FerroLB does not handle its loadBalancerClass {class}."),
             "Add the class to FerroLB's chart value loadBalancerClasses. With -f, the chart's defaults are assumed.",

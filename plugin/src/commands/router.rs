@@ -172,8 +172,4 @@ impl Report for Printout {
     fn render(&self, screen: &mut Screen) {
         screen.findings(&self.findings, usize::MAX);
     }
-
-    fn is_success(&self) -> bool {
-        true
-    }
 }

@@ -31,7 +31,7 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
     if snapshot.is_bgp_only(address) || !has_owner && snapshot.is_advertised(address) {
         return Vec::from_iter(of_routed(snapshot, address, claim));
     }
-    let pool = claim.spec.pool.as_ref().and_then(|name| snapshot.pools.get(name));
+    let pool = snapshot.pool_of(claim);
     let is_intended = pool.is_some_and(|pool| advertisements(&pool.spec).is_empty());
     match claim_condition(claim, ANNOUNCED) {
         Some(condition) if condition.status == "False" => {

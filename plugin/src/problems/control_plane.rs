@@ -14,6 +14,7 @@ use crate::finding::{Finding, Reason, Severity};
 use crate::output::list;
 use crate::snapshot::control_plane::metrics::Metrics;
 use crate::snapshot::control_plane::{ControlPlane, EmptyDaemonSet, Pod, ROLE_LABEL, State};
+use crate::snapshot::service::external_ips;
 use crate::snapshot::{self, Snapshot};
 
 /// The object of findings that concern all pods.
@@ -58,13 +59,10 @@ pub(crate) fn of_services<'a>(
     services: impl IntoIterator<Item = (&'a ServiceKey, &'a Service)>,
 ) -> Vec<Finding> {
     let findings = services.into_iter().filter_map(|(key, service)| {
-        let external = service
-            .spec
-            .iter()
-            .flat_map(|spec| spec.external_ips.iter().flatten());
-        let mut used = snapshot::ingress(service);
-        used.extend(external.filter_map(|entry| entry.parse::<IpAddr>().ok()));
-        let address = used.into_iter().find(|address| addresses.contains(address))?;
+        let mut used = snapshot::ingress(service)
+            .into_iter()
+            .chain(external_ips(service));
+        let address = used.find(|address| addresses.contains(address))?;
         let message = format!(
             "It has the control plane address {address}, so it competes with the API server for that traffic."
         );

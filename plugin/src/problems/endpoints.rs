@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::finding::{Finding, Reason, Severity};
 use crate::output::list;
+use crate::snapshot::service::is_local;
 use crate::snapshot::{Snapshot, service_condition};
 
 /// `idle` is the severity of missing endpoints, since an application may be scaled to zero on purpose.
@@ -28,15 +29,12 @@ pub(super) fn check(
         true => unresolved_port(key, service, &slices),
         false => Some(no_endpoints(key, service)),
     };
-    let families = || addresses.iter().map(|address| Family::of(*address));
+
+    let mut families = addresses.iter().map(|address| Family::of(*address));
     missing
         .map(|finding| finding.error_if(idle == Severity::Error))
-        .or_else(|| families().find_map(|family| on_unreachable_nodes(snapshot, key, &slices, family)))
-        .or_else(|| {
-            addresses
-                .iter()
-                .find_map(|address| missing_family(key, &slices, *address))
-        })
+        .or_else(|| families.find_map(|family| on_unreachable_nodes(snapshot, key, &slices, family)))
+        .or_else(|| addresses.iter().find_map(|it| missing_family(key, &slices, *it)))
 }
 
 fn no_endpoints(key: &ServiceKey, service: &Service) -> Finding {
@@ -88,7 +86,7 @@ fn on_unreachable_nodes(
     let service = snapshot.services.get(key).filter(|_| !lost.is_empty())?;
     let is_steered = service_condition(service, datapath::CONDITION).is_some_and(|it| it.status == "True");
     let (lost, family) = (list(lost.into_iter().flatten()), family.as_str());
-    let message = match (others.is_empty(), is_steered || super::is_local(service)) {
+    let message = match (others.is_empty(), is_steered || is_local(service)) {
         (true, _) => {
             format!("All its {family} endpoints are on unreachable nodes ({lost}), so connections time out.")
         }

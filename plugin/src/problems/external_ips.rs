@@ -8,13 +8,14 @@ use std::net::IpAddr;
 
 use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::resources::pool::layout::Layout;
-use ferrolb_crds::address_claim::ClaimHolder;
+
 use ferrolb_crds::annotation::LOAD_BALANCER_IPS;
 use ferrolb_crds::convert::node::own_addresses;
 use k8s_openapi::api::core::v1::Service;
 
 use crate::finding::{Finding, Reason};
 use crate::forecast;
+use crate::snapshot::service::{external_ips, ports, protocol};
 use crate::snapshot::{self, Snapshot};
 
 /// Returns each finding with its Service and its address.
@@ -23,20 +24,11 @@ pub(crate) fn check<'a>(
     services: impl IntoIterator<Item = (&'a ServiceKey, &'a Service)>,
 ) -> Vec<(&'a ServiceKey, IpAddr, Finding)> {
     let layout = LazyCell::new(|| forecast::layout(snapshot));
-    let of_nodes = LazyCell::new(|| {
-        snapshot
-            .nodes
-            .values()
-            .flat_map(own_addresses)
-            .collect::<BTreeSet<_>>()
-    });
+    let nodes = snapshot.nodes.values();
+    let of_nodes = LazyCell::new(|| BTreeSet::from_iter(nodes.flat_map(own_addresses)));
     let mut findings = Vec::new();
     for (key, service) in services {
-        let entries = service
-            .spec
-            .iter()
-            .flat_map(|spec| spec.external_ips.iter().flatten());
-        for address in entries.filter_map(|entry| entry.parse::<IpAddr>().ok()) {
+        for address in external_ips(service) {
             if !snapshot::ingress(service).contains(&address) && !of_nodes.contains(&address) {
                 let finding = in_use(snapshot, key, service, address)
                     .or_else(|| unannounced(&layout, key, service, address));
@@ -48,12 +40,11 @@ pub(crate) fn check<'a>(
 }
 
 fn in_use(snapshot: &Snapshot, key: &ServiceKey, service: &Service, address: IpAddr) -> Option<Finding> {
-    let name = |holder: &ClaimHolder| ServiceKey::new(&holder.namespace, &holder.name);
-    let holders = snapshot.claims.get(&address)?.spec.holders.iter();
-    let others: Vec<_> = holders.map(name).filter(|holder| holder != key).collect();
-    let own = ports(service);
+    let holders = snapshot::holders(snapshot.claims.get(&address)?);
+    let others: Vec<_> = holders.filter(|holder| holder != key).collect();
+    let own = port_set(service);
     let shared = others.iter().find_map(|holder| {
-        let theirs = ports(snapshot.services.get(holder)?);
+        let theirs = port_set(snapshot.services.get(holder)?);
         Some((holder, *own.intersection(&theirs).next()?))
     });
     let object = format!("Service {key}");
@@ -111,11 +102,8 @@ fn unannounced(layout: &Layout, key: &ServiceKey, service: &Service, address: Ip
     }
 }
 
-fn ports(service: &Service) -> BTreeSet<(i32, &str)> {
-    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    ports
-        .map(|it| (it.port, it.protocol.as_deref().unwrap_or("TCP")))
-        .collect()
+fn port_set(service: &Service) -> BTreeSet<(i32, &str)> {
+    ports(service).iter().map(|it| (it.port, protocol(it))).collect()
 }
 
 #[cfg(test)]

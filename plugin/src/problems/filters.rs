@@ -13,6 +13,7 @@ use kube::ResourceExt;
 
 use crate::finding::{Finding, Reason};
 use crate::output::list;
+use crate::snapshot::service::{protocol, target_port};
 use crate::snapshot::{self, Snapshot};
 
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
@@ -99,11 +100,7 @@ fn of_policies(snapshot: &Snapshot, key: &ServiceKey, service: &Service) -> Opti
     }
     let mut ports = spec.ports.iter().flatten().filter(|_| !isolating.is_empty());
     let port = ports.find(|port| !rules.iter().any(|rule| may_admit(rule, port)))?;
-    let target = format!(
-        "{}/{}",
-        super::target_port(port),
-        port.protocol.as_deref().unwrap_or("TCP")
-    );
+    let target = format!("{}/{}", target_port(port), protocol(port));
     let message = format!(
         "Its pods are selected by the NetworkPolicy {}, and no rule admits clients outside the cluster to their port {target}.",
         list(isolating)
@@ -146,8 +143,7 @@ fn may_admit(rule: &NetworkPolicyIngressRule, port: &ServicePort) -> bool {
 
 /// A name may stand for any number.
 fn may_cover(admitted: &NetworkPolicyPort, port: &ServicePort) -> bool {
-    let is_same_protocol =
-        admitted.protocol.as_deref().unwrap_or("TCP") == port.protocol.as_deref().unwrap_or("TCP");
+    let is_same_protocol = admitted.protocol.as_deref().unwrap_or("TCP") == protocol(port);
     is_same_protocol
         && match (&admitted.port, &port.target_port) {
             (Some(IntOrString::Int(first)), Some(IntOrString::Int(target))) => {

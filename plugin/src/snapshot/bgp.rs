@@ -248,7 +248,7 @@ impl Snapshot {
 
     /// Whether a `layer2` entry applies to a holder. A missing pool counts as having one, since BGP ignores it too.
     fn has_layer2(&self, claim: &AddressClaim) -> bool {
-        let pool = claim.spec.pool.as_ref().and_then(|name| self.pools.get(name));
+        let pool = self.pool_of(claim);
         pool.is_none_or(|pool| {
             let entries = layer2_entries(&pool.spec);
             let mut names = claim.spec.holders.iter().flat_map(|it| &it.advertisements);

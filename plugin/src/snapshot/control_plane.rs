@@ -23,11 +23,7 @@ use crate::client::{Client, Parsed, Selector, is_forbidden};
 pub(crate) const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
 /// Selects the pods and their DaemonSet.
-const OURS: Selector<'_> = Selector {
-    namespace: NAMESPACE,
-    labels: SELECTOR,
-    ..Selector::ALL
-};
+const OURS: Selector<'_> = Selector::within(NAMESPACE).labels(SELECTOR);
 
 /// Bounds an error message that quotes a response.
 const MAX_CAUSE: usize = 200;
@@ -222,17 +218,9 @@ async fn has_cilium_host_firewall(client: &Client) -> bool {
 
 /// The ports in a flag of the pod, or else in the flag's environment variable.
 fn ports(pod: &core::Pod, flag: &str) -> BTreeSet<u16> {
-    let containers = pod.spec.iter().flat_map(|spec| spec.containers.clone());
-    let workload = Workload::new("Pod", pod.metadata.clone(), containers.collect(), [1; 3]);
-    let mut lists = workload.flag(flag);
-    if lists.is_empty() {
-        lists.extend(workload.variable(&format!("FERROLB_{}", flag.to_uppercase().replace('-', "_"))));
-    }
-    lists
-        .iter()
-        .flat_map(|list| list.split(','))
-        .flat_map(str::parse)
-        .collect()
+    let workload = Workload::of_pod(pod.clone());
+    let lists = workload.setting(flag).into_iter();
+    lists.flat_map(|it| it.split(',')).flat_map(str::parse).collect()
 }
 
 /// A new node is NotReady until it has a network plugin, which pods on the host's network do not need.

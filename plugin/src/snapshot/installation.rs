@@ -92,16 +92,9 @@ impl Installation {
         }
     }
 
-    /// The values of a flag, or else that of its environment variable.
     fn setting(&self, component: &str, flag: &str) -> Vec<&str> {
-        let Some(workload) = self.workload(component) else {
-            return Vec::new();
-        };
-        let mut values = workload.flag(flag);
-        if values.is_empty() {
-            values.extend(workload.variable(&format!("FERROLB_{}", flag.to_uppercase().replace('-', "_"))));
-        }
-        values
+        let workload = self.workload(component);
+        workload.map(|it| it.setting(flag)).unwrap_or_default()
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use anyhow::Result;
 use futures::future::join;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::api::ObjectMeta;
 
 use crate::client::{Client, Selector};
@@ -58,6 +58,11 @@ impl Workload {
             gossip_secret: gossip.and_then(|volume| volume.secret?.secret_name),
             ..Self::new("DaemonSet", object.metadata, pod.containers, pods)
         }
+    }
+
+    pub(crate) fn of_pod(pod: Pod) -> Self {
+        let containers = pod.spec.unwrap_or_default().containers;
+        Self::new("Pod", pod.metadata, containers, [1; 3])
     }
 
     /// `pods` are the numbers of desired, existing and ready pods.
@@ -114,6 +119,15 @@ impl Workload {
                 Some(rest) => values.extend(rest.strip_prefix('=')),
                 None => {}
             }
+        }
+        values
+    }
+
+    /// The values of one of FerroLB's flags, or else that of its environment variable.
+    pub(super) fn setting(&self, flag: &str) -> Vec<&str> {
+        let mut values = self.flag(flag);
+        if values.is_empty() {
+            values.extend(self.variable(&format!("FERROLB_{}", flag.to_uppercase().replace('-', "_"))));
         }
         values
     }

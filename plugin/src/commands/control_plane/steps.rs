@@ -6,7 +6,7 @@ use ferrolb_crds::control_plane::{KEY_FILE, NAME};
 use serde::Serialize;
 
 use crate::args::ControlPlane;
-use crate::output::{Report, Screen, list};
+use crate::output::{Report, Screen, list, shell_word};
 
 /// Each step is a heading and its commands.
 #[derive(Debug, Serialize)]
@@ -141,17 +141,6 @@ fn tls_san(product: &str, addresses: &[IpAddr]) -> String {
     )
 }
 
-/// Quotes a word for a POSIX shell, if necessary.
-fn shell_word(text: &str) -> String {
-    match text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c))
-    {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
-}
-
 impl Report for Steps {
     fn render(&self, screen: &mut Screen) {
         screen.line(&self.key);
@@ -164,10 +153,6 @@ impl Report for Steps {
         if let Some(warning) = &self.warning {
             screen.heading(&format!("Warning: {warning}"));
         }
-    }
-
-    fn is_success(&self) -> bool {
-        true
     }
 }
 

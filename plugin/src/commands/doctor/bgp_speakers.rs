@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Result;
 use kube::ResourceExt;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::api::DynamicObject;
 use serde_json::Value;
 
 use crate::client::{Client, Selector};
@@ -64,13 +64,8 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
     let workloads = Workload::list(client, Selector::ALL).await?;
     let mut findings = Vec::new();
     for source in SOURCES.iter().filter(|it| it.is_running(&workloads)) {
-        for version in source.versions {
-            let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(source.group, version, source.kind));
-            if let Some(objects) = client.list_dynamic(&resource, Selector::ALL).await? {
-                findings.extend(objects.iter().flat_map(|it| source.clashes(snapshot, it)));
-                break;
-            }
-        }
+        let objects = client.list_foreign([source.group, source.kind], source.versions, Selector::ALL);
+        findings.extend(objects.await?.iter().flat_map(|it| source.clashes(snapshot, it)));
     }
     Ok(findings)
 }

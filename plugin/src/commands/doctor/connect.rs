@@ -15,6 +15,7 @@ use serde::Serialize;
 use self::dial::{Outcome, dial};
 use crate::finding::{Finding, Reason};
 use crate::output::{Screen, list};
+use crate::snapshot::service::{ports, protocol};
 use crate::snapshot::{self, Snapshot};
 
 /// Longer than the 3 s after which Linux reports unanswered ARP requests.
@@ -87,12 +88,8 @@ fn targets(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<(ServiceKey, Soc
     let mut targets = Vec::new();
     for (address, claim) in &snapshot.claims {
         for key in snapshot::holders(claim).filter(|key| namespace.is_none_or(|it| it == key.namespace())) {
-            let spec = snapshot
-                .services
-                .get(&key)
-                .and_then(|service| service.spec.as_ref());
-            let ports = spec.into_iter().flat_map(|spec| spec.ports.iter().flatten());
-            let ports = ports.filter(|port| port.protocol.as_deref().is_none_or(|it| it == "TCP"));
+            let service = snapshot.services.get(&key).into_iter();
+            let ports = service.flat_map(ports).filter(|port| protocol(port) == "TCP");
             let ports = ports.filter_map(|port| u16::try_from(port.port).ok()).enumerate();
             targets.extend(ports.map(|(index, port)| (index, key.clone(), SocketAddr::new(*address, port))));
         }

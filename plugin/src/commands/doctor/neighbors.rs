@@ -1,12 +1,10 @@
 //! Finds other programs that assign addresses or answer for them, and a kube-proxy that does not forward.
 
-use std::sync::Arc;
-
 use anyhow::Result;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::api::DynamicObject;
 use serde_json::Value;
 
 use crate::client::{Client, Selector};
@@ -19,23 +17,14 @@ const CILIUM_POOL: &str = "CiliumLoadBalancerIPPool";
 
 pub(super) async fn check_load_balancers(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
     let workloads = Workload::list(client, Selector::ALL).await?;
-    let mut cilium_pools = Vec::new();
-    for version in ["v2", "v2alpha1"] {
-        if cilium_pools.is_empty() {
-            let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("cilium.io", version, CILIUM_POOL));
-            cilium_pools = client
-                .list_dynamic(&resource, Selector::ALL)
-                .await?
-                .unwrap_or_default();
-        }
-    }
-    Ok(load_balancers(snapshot, &workloads, &cilium_pools))
+    let pools = client.list_foreign(["cilium.io", CILIUM_POOL], &["v2", "v2alpha1"], Selector::ALL);
+    Ok(load_balancers(snapshot, &workloads, &pools.await?))
 }
 
 fn load_balancers(
     snapshot: &Snapshot,
     workloads: &[Workload],
-    cilium_pools: &[Arc<DynamicObject>],
+    cilium_pools: &[DynamicObject],
 ) -> Vec<Finding> {
     if !snapshot.installation.classes().handle_unset {
         return Vec::new();
@@ -159,7 +148,7 @@ mod tests {
             assert_eq!(load_balancers(&snapshot, &workloads, &[]), []);
         }
         let cilium = [json!({}), json!({"spec": {"disabled": true}})];
-        let cilium = cilium.map(|pool| Arc::new(serde_json::from_value(pool).unwrap()));
+        let cilium = cilium.map(|pool| serde_json::from_value(pool).unwrap());
         assert_eq!(load_balancers(&healthy(), &[], &cilium).len(), 1);
     }
 

@@ -1,9 +1,9 @@
 //! Finds a Pod Security Standard that rejects the speakers.
 
 use anyhow::Result;
-use k8s_openapi::api::core::v1::Event;
 
-use crate::client::{Client, Selector};
+use super::secret::events;
+use crate::client::Client;
 use crate::finding::{Finding, Reason};
 use crate::snapshot::Snapshot;
 
@@ -21,19 +21,10 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
         None if speakers.existing >= speakers.desired => None,
         // The cluster's default level, as on Talos, shows only in the Events.
         None => {
-            let selector = Selector {
-                namespace,
-                fields: "reason=FailedCreate",
-                ..Selector::ALL
-            };
-            let events = client.list::<Event>(selector).await?.into_iter().flatten();
-            let is_rejected = events
-                .filter(|event| event.involved_object.name.as_ref() == Some(&speakers.name))
-                .any(|event| {
-                    event
-                        .message
-                        .is_some_and(|it| it.contains("violates PodSecurity"))
-                });
+            let events = events(client, namespace, "FailedCreate").await?.into_iter();
+            let own = events.filter(|it| it.involved_object.name.as_ref() == Some(&speakers.name));
+            let mut messages = own.filter_map(|it| it.message);
+            let is_rejected = messages.any(|it| it.contains("violates PodSecurity"));
             is_rejected
                 .then(|| "The cluster's default Pod Security Standard rejects speaker pods.".to_owned())
         }

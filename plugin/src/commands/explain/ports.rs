@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::ServicePort;
 
-use crate::problems::target_port;
+use crate::snapshot::service::{protocol, target_port};
 
 /// The ports by protocol and number.
 pub(super) fn ranges(ports: &[ServicePort]) -> Vec<String> {
@@ -29,10 +29,6 @@ pub(super) fn describe(first: &ServicePort, last: &ServicePort) -> String {
         protocol(first),
         range(target_port)
     )
-}
-
-fn protocol(port: &ServicePort) -> &str {
-    port.protocol.as_deref().unwrap_or("TCP")
 }
 
 #[cfg(test)]

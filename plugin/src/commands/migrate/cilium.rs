@@ -22,6 +22,7 @@ use super::source::Source;
 use crate::finding::{Finding, Reason};
 use crate::manifests::{Manifest, items, text};
 use crate::output::list;
+use crate::snapshot::service::class;
 
 const GROUP: &str = "cilium.io";
 const POOL: &str = "CiliumLoadBalancerIPPool";
@@ -124,11 +125,7 @@ fn read(source: &Source) -> Result<Config> {
 }
 
 fn is_served(service: &Service) -> bool {
-    let class = service
-        .spec
-        .as_ref()
-        .and_then(|it| it.load_balancer_class.as_deref());
-    class.is_none_or(|it| it.starts_with("io.cilium/"))
+    class(service).is_none_or(|it| it.starts_with("io.cilium/"))
 }
 
 /// BGP that advertises only pod CIDRs stays with Cilium.

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use ferrolb_core::k8s::service::ServiceKey;
-use kube::api::{ApiResource, GroupVersionKind};
+
 use serde_json::{Value, json};
 
 use super::product::{Product, Resource, Scope};
@@ -72,7 +72,6 @@ pub(super) fn of_files(
     })
 }
 
-/// Lists the first version that the API server has.
 async fn list_resource(client: &Client, resource: &Resource, namespace: &str) -> Result<Vec<Manifest>> {
     let &Resource(group, kind, versions, scope) = resource;
     let namespace = match scope {
@@ -80,20 +79,8 @@ async fn list_resource(client: &Client, resource: &Resource, namespace: &str) ->
         Scope::Product => namespace,
         Scope::System => "kube-system",
     };
-    let selector = Selector {
-        namespace,
-        ..Selector::ALL
-    };
-    for version in versions {
-        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
-        if let Some(listed) = client.list_dynamic(&resource, selector).await? {
-            return Ok(listed
-                .iter()
-                .map(|it| Manifest::of_cluster(it, &resource))
-                .collect());
-        }
-    }
-    Ok(Vec::new())
+    let listed = client.list_foreign([group, kind], versions, Selector::within(namespace));
+    Ok(listed.await?.iter().map(Manifest::of_cluster).collect())
 }
 
 fn snapshot_of(objects: &[Manifest]) -> Result<Snapshot> {

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 
 use crate::finding::{Finding, Reason};
-use crate::output::list;
+use crate::output::{list, shell_word};
 use crate::snapshot::{self, Snapshot};
 
 const CILIUM_SHARING_KEYS: [&str; 2] = ["lbipam.cilium.io/sharing-key", "io.cilium/lb-ipam-sharing-key"];
@@ -147,14 +147,4 @@ fn sharing(key: &ServiceKey, service: &Service, sharing_keys: &BTreeMap<IpAddr, 
 fn kubectl(verb: &str, service: &ServiceKey, arguments: &str) -> String {
     let (namespace, name) = (shell_word(service.namespace()), shell_word(service.name()));
     format!("kubectl -n {namespace} {verb} service {name} {arguments}")
-}
-
-fn shell_word(text: &str) -> String {
-    if text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "-_./:=".contains(c))
-    {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }

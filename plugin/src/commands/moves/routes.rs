@@ -30,17 +30,10 @@ pub(super) fn has_any(snapshot: &Snapshot, node: &str) -> bool {
 /// Returns a finding if the time is up first.
 pub(super) async fn wait_for_withdrawal(client: &Client, node: &str, wait: Wait) -> Result<Option<Finding>> {
     let (started, fields) = (Instant::now(), format!("metadata.name={node}"));
-    let selector = Selector {
-        fields: &fields,
-        ..Selector::ALL
-    };
+    let selector = Selector::ALL.fields(&fields);
     loop {
-        let states = client.list::<NodeState>(selector).await?;
-        if !states
-            .iter()
-            .flatten()
-            .any(|it| it.spec.bgp.iter().any(has_routes))
-        {
+        let states = client.readable::<NodeState>(selector).await?;
+        if !states.iter().any(|it| it.spec.bgp.iter().any(has_routes)) {
             return Ok(None);
         }
         if started.elapsed() >= wait.timeout {

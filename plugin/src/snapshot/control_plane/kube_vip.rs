@@ -12,11 +12,6 @@ use kube::ResourceExt;
 use crate::client::{Client, Selector};
 use crate::snapshot::workload::{Workload, is_true};
 
-const SYSTEM: Selector<'_> = Selector {
-    namespace: NAMESPACE,
-    ..Selector::ALL
-};
-
 /// A static pod or DaemonSet of kube-vip.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KubeVip {
@@ -28,16 +23,12 @@ pub(crate) struct KubeVip {
 
 /// Ignores a list that fails, because the pods also report a competitor, as `AddressConflict`.
 pub(super) async fn read(client: &Client) -> BTreeMap<IpAddr, Vec<KubeVip>> {
-    let (pods, daemon_sets) = join(
-        client.list::<Pod>(SYSTEM),
-        client.list::<DaemonSet>(Selector::ALL),
-    )
-    .await;
-    let pods = pods.unwrap_or_default().into_iter().flatten();
-    let daemon_sets = daemon_sets.unwrap_or_default().into_iter().flatten();
-    let workloads = pods
-        .filter_map(of_static_pod)
-        .chain(daemon_sets.map(Workload::of_daemon_set));
+    let pods = client.readable::<Pod>(Selector::within(NAMESPACE));
+    let (pods, daemon_sets) = join(pods, client.readable::<DaemonSet>(Selector::ALL)).await;
+    // The pods of a DaemonSet repeat its settings.
+    let is_static = |pod: &Pod| pod.owner_references().iter().all(|owner| owner.kind == "Node");
+    let pods = pods.into_iter().flatten().filter(is_static).map(Workload::of_pod);
+    let workloads = pods.chain(daemon_sets.into_iter().flatten().map(Workload::of_daemon_set));
     let mut found = BTreeMap::<IpAddr, Vec<KubeVip>>::new();
     for workload in workloads {
         for address in addresses(&workload) {
@@ -48,13 +39,6 @@ pub(super) async fn read(client: &Client) -> BTreeMap<IpAddr, Vec<KubeVip>> {
         }
     }
     found
-}
-
-/// The pods of a DaemonSet repeat its settings.
-fn of_static_pod(pod: Pod) -> Option<Workload> {
-    let is_static = pod.owner_references().iter().all(|owner| owner.kind == "Node");
-    let containers = pod.spec.filter(|_| is_static)?.containers;
-    Some(Workload::new("Pod", pod.metadata, containers, [1; 3]))
 }
 
 /// As in kube-vip, a variable overrides its flag.

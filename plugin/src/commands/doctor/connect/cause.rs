@@ -14,6 +14,7 @@ use crate::finding::{Finding, Reason, Severity};
 use crate::output::{list, short_list};
 use crate::problems;
 use crate::routing::Routing;
+use crate::snapshot::service::{ports, protocol, target_port};
 use crate::snapshot::{Snapshot, service_condition};
 
 const MAX_PORTS: usize = 5;
@@ -75,13 +76,7 @@ fn on_node(snapshot: &Snapshot, all: &[Connection]) -> Option<Finding> {
 
 impl Failure<'_> {
     fn finding(&self) -> Finding {
-        let Connection {
-            service,
-            address,
-            result,
-            error,
-            ..
-        } = self.first;
+        let (service, address, result) = (&self.first.service, self.first.address, &self.first.result);
         let (reason, outcome) = match result {
             Outcome::NoRoute => (Reason::NoRoute, "found no route".to_owned()),
             Outcome::HostUnreachable => (Reason::HostUnreachable, "found the host unreachable".to_owned()),
@@ -90,9 +85,10 @@ impl Failure<'_> {
                 format!("got no answer within {TIMEOUT:?}"),
             ),
             Outcome::Refused => (Reason::PortRefused, "was refused".to_owned()),
-            Outcome::LocalError | Outcome::Connected => {
-                (Reason::ConnectionFailed, format!("failed: {}", list(error)))
-            }
+            Outcome::LocalError | Outcome::Connected => (
+                Reason::ConnectionFailed,
+                format!("failed: {}", list(&self.first.error)),
+            ),
         };
         let (cause, fix) = self.cause();
         let message = format!(
@@ -220,14 +216,9 @@ impl Failure<'_> {
     }
 
     fn refused(&self) -> Cause {
-        let ports = self
-            .service
-            .spec
-            .iter()
-            .flat_map(|spec| spec.ports.iter().flatten());
-        let ports = ports.filter(|it| it.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"));
+        let ports = ports(self.service).iter().filter(|it| protocol(it) == "TCP");
         let refused = ports.filter(|it| self.ports.iter().any(|port| i32::from(*port) == it.port));
-        let targets: Vec<_> = refused.map(problems::target_port).collect();
+        let targets: Vec<_> = refused.map(target_port).collect();
         cause(
             &format!(
                 "A host answered. The likely cause is that the pods do not listen on port {}, that a firewall rejects the connection, or that another host uses the address.",

@@ -102,7 +102,7 @@ impl Expansion<'_> {
             Ast::ClassPerl(it) if it.negated == (it.kind == ClassPerlKind::Space) => self.wildcard(),
             Ast::Dot(_) => self.wildcard(),
             Ast::Group(it) if it.flags().is_none_or(|flags| flags.items.is_empty()) => self.of(&it.ast),
-            Ast::Repetition(it) => self.repetition(it),
+            Ast::Repetition(it) if it.greedy => self.repetition(it),
             Ast::Alternation(it) => it
                 .asts
                 .iter()

@@ -8,7 +8,7 @@ use anyhow::Result;
 use ferrolb_core::k8s::service::ServiceKey;
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::api::DynamicObject;
 use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, Selector};
@@ -31,22 +31,16 @@ pub(super) async fn read(
     snapshot: &Snapshot,
     addresses: &[IpAddr],
 ) -> Result<BTreeMap<IpAddr, String>> {
-    let kind = GroupVersionKind::gvk("metallb.io", "v1beta1", "ServiceL2Status");
-    let statuses = client
-        .list_dynamic(&ApiResource::from_gvk(&kind), Selector::ALL)
-        .await?;
-    let reported: Vec<_> = statuses.iter().flatten().filter_map(|it| of_status(it)).collect();
+    let statuses = client.list_foreign(["metallb.io", "ServiceL2Status"], &["v1beta1"], Selector::ALL);
+    let reported: Vec<_> = statuses.await?.iter().filter_map(of_status).collect();
     if !reported.is_empty() {
         return Ok(latest(reported, snapshot, addresses));
     }
-    let selector = Selector {
-        fields: "reason=nodeAssigned,involvedObject.kind=Service",
-        ..Selector::ALL
-    };
+    let selector = Selector::ALL.fields("reason=nodeAssigned,involvedObject.kind=Service");
     let deadline = Instant::now() + EVENT_WAIT;
     loop {
-        let events = client.list::<Event>(selector).await?;
-        let reported = events.into_iter().flatten().filter_map(of_event).collect();
+        let events = client.readable::<Event>(selector).await?;
+        let reported = events.into_iter().filter_map(of_event).collect();
         let nodes = latest(reported, snapshot, addresses);
         if nodes.len() == addresses.len() || Instant::now() >= deadline {
             return Ok(nodes);

@@ -31,24 +31,15 @@ impl Speakers {
     pub(super) async fn read(client: &Client, namespace: &str, wait: Wait) -> Result<Self> {
         let started = Instant::now();
         loop {
-            let listed = client
-                .list::<DaemonSet>(Selector::ALL)
-                .await?
-                .into_iter()
-                .flatten();
-            let daemon_sets: Vec<_> = listed
-                .filter(|it| has_sessions(&Workload::of_daemon_set(it.clone()), namespace))
-                .collect();
+            let mut daemon_sets = client.readable::<DaemonSet>(Selector::ALL).await?;
+            daemon_sets.retain(|it| has_sessions(&Workload::of_daemon_set(it.clone()), namespace));
             let mut namespaces: BTreeSet<_> = daemon_sets.iter().filter_map(ResourceExt::namespace).collect();
             namespaces.insert(namespace.to_owned());
             let mut pods = Vec::new();
             for namespace in &namespaces {
-                let selector = Selector {
-                    namespace,
-                    fields: "status.phase!=Succeeded,status.phase!=Failed",
-                    ..Selector::ALL
-                };
-                pods.extend(client.list::<Pod>(selector).await?.into_iter().flatten());
+                let selector =
+                    Selector::within(namespace).fields("status.phase!=Succeeded,status.phase!=Failed");
+                pods.extend(client.readable::<Pod>(selector).await?);
             }
             let speakers = Self::of(daemon_sets, pods, namespace);
             if !matches!(speakers, Self::Stopping(_)) || started.elapsed() >= wait.timeout {
@@ -73,21 +64,10 @@ impl Speakers {
             }
         }
         // A DaemonSet's status does not tell when its pods have exited. The Deployments of frr-k8s share its image.
-        let pods = pods
-            .into_iter()
-            .filter(|pod| pod.owner_references().iter().all(|it| it.kind != "ReplicaSet"));
-        let pods = pods.map(|pod| {
-            Workload::new(
-                "Pod",
-                pod.metadata,
-                pod.spec.unwrap_or_default().containers,
-                [0; 3],
-            )
-        });
-        remaining.extend(
-            pods.filter(|it| has_sessions(it, namespace))
-                .map(|it| it.to_string()),
-        );
+        let is_daemon = |pod: &Pod| pod.owner_references().iter().all(|it| it.kind != "ReplicaSet");
+        let pods = pods.into_iter().filter(is_daemon).map(Workload::of_pod);
+        let pods = pods.filter(|it| has_sessions(it, namespace));
+        remaining.extend(pods.map(|it| it.to_string()));
         match (commands.is_empty(), remaining.is_empty()) {
             (false, _) => Self::Running(commands),
             (true, false) => Self::Stopping(remaining),

@@ -13,6 +13,7 @@ use crate::commands::migrate::{fields, settings};
 use crate::finding::{Finding, Reason};
 use crate::manifests::{Manifest, items, text};
 use crate::snapshot::Snapshot;
+use crate::snapshot::service::class;
 use crate::snapshot::workload::is_true;
 
 pub(super) const DEFAULT_CLASS: &str = "kube-vip.io/kube-vip-class";
@@ -77,11 +78,7 @@ impl Agents {
     }
 
     pub(super) fn serves(&self, service: &Service) -> bool {
-        let class = service
-            .spec
-            .as_ref()
-            .and_then(|it| it.load_balancer_class.clone());
-        self.classes.contains(&class)
+        self.classes.contains(&class(service).map(str::to_owned))
     }
 
     fn add(&mut self, agent: &Agent<'_>, snapshot: &Snapshot, findings: &mut Vec<Finding>) {
