@@ -218,7 +218,8 @@ mod tests {
     use super::*;
     use crate::finding::reasons;
     use crate::snapshot::fixture::{
-        VIP, claim, condition, healthy, merged, node, pool, service, stopped, unreachable, with,
+        VIP, annotated, claim, condition, conditioned, healthy, merged, node, pool, service, stopped,
+        unreachable, web, with,
     };
 
     #[test]
@@ -265,10 +266,7 @@ mod tests {
             "spec": {"externalIPs": ["192.0.2.205"], "loadBalancerSourceRanges": ["10.0.0.0/8"]},
             "status": {"conditions": conditions},
         });
-        let mut snapshot = unreachable(
-            "n1",
-            &[merged(service("web", Some(VIP)), change), service("new", None)],
-        );
+        let mut snapshot = unreachable("n1", &[web(change), service("new", None)]);
         snapshot.installation.workloads.clear();
         let expected = [
             "NodeUnreachable",
@@ -286,8 +284,10 @@ mod tests {
 
     #[test]
     fn reports_no_stale_condition_once_ferrolb_is_removed() {
-        let stale = json!({"status": {"conditions": [condition(ANNOUNCED, "False", "NoLocalEndpoint")]}});
-        let findings = all(&stopped(&[merged(claim(), stale)]), None);
+        let findings = all(
+            &stopped(&[conditioned(claim(), ANNOUNCED, "False", "NoLocalEndpoint")]),
+            None,
+        );
         assert_eq!(reasons(&findings), ["NotInstalled"]);
         assert_eq!(findings[0].severity, Severity::Error);
         assert!(findings[0].fix.as_ref().unwrap().contains("helm install"));
@@ -355,7 +355,7 @@ mod tests {
             (pool(json!({})), "ferrolb.io/re-balance"),
             (claim(), "ferrolb.io/moveTo"),
         ] {
-            let snapshot = with(&[merged(object, json!({"metadata": {"annotations": {key: "x"}}}))]);
+            let snapshot = with(&[annotated(object, key, "x")]);
             assert_eq!(reasons(&all(&snapshot, None)), ["UnknownAnnotation"], "{key}");
         }
     }

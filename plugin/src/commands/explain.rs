@@ -458,8 +458,8 @@ mod tests {
         advertisement, failed, local, routed, routed_claim, routed_pool, set_sessions,
     };
     use crate::snapshot::fixture::{
-        API_VIP, VIP, claim, condition, healthy, local_claim, merged, node, only_control_plane, pool,
-        reporting, service, state, stopped, unreachable, with, with_control_plane,
+        API_VIP, VIP, annotated, claim, condition, healthy, local_claim, merged, node, only_control_plane,
+        pool, reporting, service, state, stopped, unreachable, with, with_control_plane,
     };
 
     fn explain(snapshot: &Snapshot, target: &str) -> Explanation {
@@ -478,10 +478,7 @@ mod tests {
             roles(&[local_claim()]),
             ["Owner", "NoLocalEndpoint", "NoLocalEndpoint"]
         );
-        let drained = merged(
-            node("n2"),
-            json!({"metadata": {"annotations": {"ferrolb.io/drain": ""}}}),
-        );
+        let drained = annotated(node("n2"), "ferrolb.io/drain", "");
         let down = merged(node("n3"), json!({"status": {"conditions": []}}));
         assert_eq!(roles(&[drained, down]), ["Owner", "NodeDrained", "NodeNotReady"]);
 
@@ -724,10 +721,7 @@ mod tests {
             let nodes = explain(snapshot, "web").addresses.remove(0).nodes;
             nodes.into_iter().map(|node| node.role).collect()
         };
-        let drained = merged(
-            node("n2"),
-            json!({"metadata": {"annotations": {"ferrolb.io/drain": ""}}}),
-        );
+        let drained = annotated(node("n2"), "ferrolb.io/drain", "");
         let selectors = json!([{"matchLabels": {"name": "n1"}}, {"matchLabels": {"name": "n2"}}]);
         let selective = advertisement(json!({"nodeSelectors": selectors, "aggregationLength": 24}));
         assert_eq!(

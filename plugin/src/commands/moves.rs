@@ -315,11 +315,11 @@ mod tests {
 
     use super::*;
     use crate::snapshot::fixture::bgp::{routed, routed_pool};
-    use crate::snapshot::fixture::{VIP, claim, healthy, local_claim, merged, node, slice, with};
+    use crate::snapshot::fixture::{VIP, annotated, claim, healthy, local_claim, merged, node, slice, with};
 
     #[test]
     fn a_drained_node_keeps_only_what_no_other_can_serve() {
-        let drained = merged(node("n1"), json!({"metadata": {"annotations": {DRAIN: "true"}}}));
+        let drained = annotated(node("n1"), DRAIN, "true");
         let kept =
             |more: &[Value]| last_resort(&with(&[std::slice::from_ref(&drained), more].concat()), "n1").len();
         assert_eq!(kept(&[]), 0);
@@ -342,10 +342,7 @@ mod tests {
         let wait = Wait {
             timeout: Duration::from_secs(60),
         };
-        let before = with(&[merged(
-            claim(),
-            json!({"metadata": {"annotations": {MOVE_TO: "n2"}}}),
-        )]);
+        let before = with(&[annotated(claim(), MOVE_TO, "n2")]);
         let late = |node| late_arrival(&before, VIP.parse().unwrap(), node, wait);
         assert!(late("n2").message.contains("hold-down of 10s, or of up to 180s"));
         assert!(late("n2").fix.unwrap().contains("--timeout 180s"));

@@ -153,10 +153,8 @@ pub(crate) fn of_subnet(snapshot: &Snapshot, address: IpAddr, claim: &AddressCla
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-    use crate::snapshot::fixture::{VIP, claim, condition, merged, reporting, state};
+    use crate::snapshot::fixture::{VIP, claim, conditioned, reporting, state};
 
     #[test]
     fn adds_what_the_cluster_shows_to_the_reason_of_an_unannounced_address() {
@@ -169,8 +167,7 @@ mod tests {
         ] {
             let mut snapshot = reporting(&[state("n1", &[])]);
             snapshot.installation.pods = snapshot.installation.pods[speakers].to_vec();
-            let status = json!({"status": {"conditions": [condition(ANNOUNCED, "False", reason)]}});
-            snapshot.add(&merged(claim(), status));
+            snapshot.add(&conditioned(claim(), ANNOUNCED, "False", reason));
             let address = VIP.parse().unwrap();
             let fix = of_claim(&snapshot, address, &snapshot.claims[&address])
                 .remove(0)

@@ -145,14 +145,11 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::snapshot::fixture::{VIP, condition, merged, service, slice, unreachable, with};
+    use crate::snapshot::fixture::{VIP, condition, slice, unreachable, web, with};
     use crate::snapshot::ingress;
 
     fn fix(port: &Value) -> Option<String> {
-        let snapshot = with(&[merged(
-            service("web", Some(VIP)),
-            json!({"spec": {"ports": [port]}}),
-        )]);
+        let snapshot = with(&[web(json!({"spec": {"ports": [port]}}))]);
         let (key, service) = snapshot.services.first_key_value().unwrap();
         check(&snapshot, key, service, &ingress(service), Severity::Error)?.fix
     }
@@ -166,7 +163,7 @@ mod tests {
     #[test]
     fn an_unreachable_node_loses_traffic_unless_the_datapath_has_other_pods() {
         let direct = json!({"status": {"conditions": [condition(datapath::CONDITION, "True", "Direct")]}});
-        let steered = || merged(service("web", Some(VIP)), direct.clone());
+        let steered = || web(direct.clone());
         assert_eq!(message(&unreachable("n3", &[])), "");
         assert_eq!(message(&unreachable("n1", &[steered(), slice("n2")])), "");
         assert!(message(&unreachable("n1", &[steered()])).starts_with("All its IPv4 endpoints"));
@@ -177,7 +174,7 @@ mod tests {
     fn names_an_address_whose_family_has_no_endpoint() {
         let ingress =
             json!({"status": {"loadBalancer": {"ingress": [{"ip": VIP}, {"ip": "2001:db8::200"}]}}});
-        let mut snapshot = with(&[merged(service("web", Some(VIP)), ingress)]);
+        let mut snapshot = with(&[web(ingress)]);
         assert!(message(&snapshot).contains("no ready IPv6 endpoint, so connections to 2001:db8::200"));
         snapshot.slices = None;
         assert_eq!(message(&snapshot), "", "unknown endpoints are not missing ones");

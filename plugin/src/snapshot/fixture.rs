@@ -168,6 +168,33 @@ pub(crate) fn merged(base: Value, change: Value) -> Value {
     }
 }
 
+pub(crate) fn annotated(object: Value, key: &str, value: &str) -> Value {
+    merged(object, json!({"metadata": {"annotations": {key: value}}}))
+}
+
+/// An object whose only condition is this one.
+pub(crate) fn conditioned(object: Value, type_: &str, status: &str, reason: &str) -> Value {
+    let conditions = [condition(type_, status, reason)];
+    merged(object, json!({"status": {"conditions": conditions}}))
+}
+
+/// `default/web` of [`healthy`], with a change.
+pub(crate) fn web(change: Value) -> Value {
+    merged(service("web", Some(VIP)), change)
+}
+
+/// Checks that a text has each part, or lacks one that starts with `!`.
+#[track_caller]
+pub(crate) fn assert_has(text: impl AsRef<str>, parts: &[&str]) {
+    let text = text.as_ref();
+    for part in parts {
+        let is_met = part
+            .strip_prefix('!')
+            .map_or(text.contains(part), |it| !text.contains(it));
+        assert!(is_met, "expected {part:?} in:\n{text}");
+    }
+}
+
 pub(crate) fn node(name: &str) -> Value {
     json!({
         "kind": "Node",

@@ -15,6 +15,7 @@ use super::metallb::PRODUCT as METALLB;
 use super::*;
 use crate::finding::reasons;
 use crate::output::plain;
+use crate::snapshot::fixture::assert_has;
 
 fn convert(product: &Product, file: &str) -> Result<Migration> {
     convert_all(product, &[("f", file)])
@@ -37,42 +38,49 @@ fn convert_all(product: &Product, files: &[(&str, &str)]) -> Result<Migration> {
     with_placeholder_fixes(run())
 }
 
+/// Converts one file, after a change to what was read from it.
+fn convert_in(file: &str, namespace: Option<&str>, change: impl FnOnce(&mut Snapshot)) -> Migration {
+    let files = manifests::parse("f", file.as_bytes()).unwrap();
+    let mut source = collect::of_files(&METALLB, files, namespace).unwrap();
+    change(&mut source.snapshot);
+    Migration::of(&METALLB, &mut source).unwrap()
+}
+
+fn name(object: &Value) -> String {
+    manifests::text(object, "/metadata/name").to_owned()
+}
+
 /// One field of each pool's spec, by the pool's name.
 fn by_pool(migration: &Migration, field: &str) -> Value {
     let pools = migration.pools.iter();
-    Value::Object(
-        pools
-            .map(|it| {
-                (
-                    manifests::text(it, "/metadata/name").to_owned(),
-                    it["spec"][field].clone(),
-                )
-            })
-            .collect(),
-    )
+    pools.map(|it| (name(it), it["spec"][field].clone())).collect()
+}
+
+/// MetalLB's controller with this image tag.
+fn controller(version: &str) -> String {
+    let pod = json!({"containers": [{"image": format!("quay.io/metallb/controller:{version}")}]});
+    let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": {"spec": pod}}});
+    format!("---\n{object}\n")
+}
+
+/// Checks the report on a file. It must have an error unless `is_success`.
+#[track_caller]
+fn assert_outcome(product: &Product, file: &str, is_success: bool, texts: &[&str]) {
+    let migration = convert(product, file).unwrap();
+    assert_reports(&migration, texts);
+    assert_eq!(migration.is_success(), is_success, "{}", plain(&migration));
 }
 
 #[track_caller]
 fn assert_reports(migration: &Migration, texts: &[&str]) {
-    let report = plain(migration);
-    for text in texts {
-        assert!(report.contains(text), "no {text:?} in:\n{report}");
-    }
+    assert_has(plain(migration), texts);
 }
 
 #[track_caller]
 fn assert_keeps_all(migration: &Migration, services: usize) {
-    let effects: Vec<_> = migration
-        .services
-        .iter()
-        .map(|it| (it.effect, it.cause.is_some()))
-        .collect();
-    assert_eq!(
-        effects,
-        vec![(Effect::Unchanged, false); services],
-        "{}",
-        plain(migration)
-    );
+    let is_kept = |it: &Change| it.effect == Effect::Unchanged && it.cause.is_none();
+    let kept: Vec<_> = migration.services.iter().map(is_kept).collect();
+    assert_eq!(kept, vec![true; services], "{}", plain(migration));
     assert!(migration.is_success(), "{}", plain(migration));
 }
 

@@ -58,11 +58,11 @@ mod tests {
 
     use super::*;
     use crate::snapshot::fixture::bgp::{ROUTED_VIP, local, routed, set_sessions};
-    use crate::snapshot::fixture::{healthy, merged, node};
+    use crate::snapshot::fixture::{annotated, healthy, node};
 
     #[test]
     fn a_drained_node_keeps_only_the_routes_that_no_other_can_serve() {
-        let drained = merged(node("n1"), json!({"metadata": {"annotations": {DRAIN: "true"}}}));
+        let drained = annotated(node("n1"), DRAIN, "true");
         let mut snapshot = routed(&[drained]);
         assert!(last_resort(&snapshot, "n1").is_empty());
         local(&mut snapshot);

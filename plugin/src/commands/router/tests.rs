@@ -4,7 +4,7 @@ use super::*;
 use crate::args::Software::{Bird, Frr};
 use crate::finding::reasons;
 use crate::snapshot::fixture::bgp::{advertisement, peer, routed, routed_pool};
-use crate::snapshot::fixture::{healthy, merged, node_at};
+use crate::snapshot::fixture::{assert_has, healthy, merged, node_at};
 
 fn print(snapshot: &Snapshot, software: Software, names: &[&str]) -> Result<Printout> {
     let names: Vec<_> = names.iter().copied().map(str::to_owned).collect();
@@ -171,10 +171,7 @@ fn combines_the_peers_of_one_router() {
     ];
     expect(&dual, Frr, &lines);
     let alone = print(&dual, Bird, &["second"]).unwrap().configuration;
-    assert!(
-        alone.contains("router id 0.0.0.1;") && !alone.contains("192.0.2.1 "),
-        "{alone}"
-    );
+    assert_has(&alone, &["router id 0.0.0.1;", "!192.0.2.1 "]);
     for (snapshot, names, text) in [
         (healthy(), &[][..], "there is no BGPPeer"),
         (dual.clone(), &[], "router, second. Choose one with --peer"),

@@ -10,7 +10,7 @@ use crate::snapshot::bgp::Bgp;
 use crate::snapshot::fixture::bgp::{
     ROUTED_VIP, advertisement, failed, local, peer, routed, routed_claim, routed_pool, set_sessions,
 };
-use crate::snapshot::fixture::{condition, healthy, merged, node, pool, state};
+use crate::snapshot::fixture::{assert_has, condition, healthy, merged, node, pool, state};
 
 fn with_sessions(changes: [Value; 3]) -> Vec<Finding> {
     let mut snapshot = routed(&[]);
@@ -116,11 +116,9 @@ fn names_the_cause_of_a_paused_upgrade_while_the_speaker_runs() {
     let ready = || json!([{"type": "Ready", "status": "True"}]);
     let findings = paused(true, ready());
     assert_eq!(reasons(&findings), ["PasswordMissing", "PodsNotReady"]);
-    assert!(
-        findings[1]
-            .message
-            .contains("speaker-n1 runs, but waits for a BGP session"),
-        "{findings:?}"
+    assert_has(
+        &findings[1].message,
+        &["speaker-n1 runs, but waits for a BGP session"],
     );
 
     for stale in [paused(false, ready()), paused(true, json!([]))] {
@@ -186,10 +184,7 @@ fn warns_of_a_router_on_an_interface_that_the_datapath_does_not_steer() {
     steered.insert("n2".to_owned(), ["eth1".to_owned()].into());
     let findings = all(&snapshot, None);
     assert_eq!(reasons(&findings), ["BGPInterfaceNotSteered"]);
-    assert!(
-        findings[0].message.contains("arrives on eth0 of n2."),
-        "{findings:?}"
-    );
+    assert_has(&findings[0].message, &["arrives on eth0 of n2."]);
 }
 
 #[test]

@@ -308,7 +308,7 @@ mod tests {
     use crate::finding::reasons;
     use crate::snapshot::fixture::bgp::{ROUTED_VIP, failed, routed, set_sessions};
     use crate::snapshot::fixture::{
-        VIP, claim, healthy, merged, node_at, service, stopped, unreachable, with,
+        VIP, assert_has, claim, healthy, merged, node_at, stopped, unreachable, web, with,
     };
 
     const LAN: &str = "192.0.2.100";
@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn prefers_a_cause_that_the_cluster_reports() {
         let ranges = json!({"spec": {"loadBalancerSourceRanges": ["192.0.2.0/28"]}});
-        let restricted = with(&[merged(service("web", Some(VIP)), ranges)]);
+        let restricted = with(&[web(ranges)]);
         let wireless = with(&[merged(
             claim(),
             json!({"status": {"owner": {"interfaces": ["wlan0"]}}}),
@@ -404,10 +404,7 @@ mod tests {
         };
         let mut snapshot = routed(&[]);
         let remote = text(&snapshot, REMOTE, Timeout);
-        assert!(
-            remote.contains("rejects the route") && !remote.contains("bypass"),
-            "{remote}"
-        );
+        assert_has(&remote, &["rejects the route", "!bypass"]);
         assert!(text(&snapshot, LAN, Timeout).contains("replies bypass the router"));
         assert!(text(&snapshot, LAN, Refused).contains("do not listen on port 8080"));
         set_sessions(&mut snapshot, ["Unreachable"; 3].map(failed));

@@ -179,7 +179,7 @@ mod tests {
     use serde_json::{Value, from_value};
 
     use super::*;
-    use crate::snapshot::fixture::{VIP, claim, healthy, local_claim, merged, pool, with};
+    use crate::snapshot::fixture::{VIP, annotated, claim, healthy, local_claim, merged, pool, with};
 
     fn pins(node: Option<&str>) -> Pins {
         let vip = VIP.parse().unwrap();
@@ -223,12 +223,7 @@ mod tests {
 
     #[test]
     fn waits_only_for_a_node_that_can_take_the_address() {
-        let pinned = |claim| {
-            with(&[merged(
-                claim,
-                json!({"metadata": {"annotations": {MOVE_TO: "n2"}}}),
-            )])
-        };
+        let pinned = |claim| with(&[annotated(claim, MOVE_TO, "n2")]);
         assert!(!pins(Some("n2")).have_settled(&pinned(claim())));
         assert!(pins(Some("n2")).have_settled(&pinned(local_claim())));
         assert!(

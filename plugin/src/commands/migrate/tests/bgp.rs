@@ -1,6 +1,7 @@
 //! Tests of MetalLB's BGP configuration.
 
 use super::*;
+use crate::snapshot::fixture::{reporting, state};
 
 const RESOURCES: &str = include_str!("../../../../../tests/samples/metallb/bgp.yaml");
 const ROUTER: &str = "myASN: 64500, peerASN: 64501, peerAddress: 192.0.2.1";
@@ -62,21 +63,10 @@ fn with_peer(more: &str) -> String {
     minimal("", &format!("{ROUTER}, {more}"))
 }
 
-fn controller(version: &str) -> String {
-    let pod = json!({"containers": [{"image": format!("quay.io/metallb/controller:{version}")}]});
-    let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": {"spec": pod}}});
-    format!("---\n{object}\n")
-}
-
 /// The specs of the BGP objects, by name.
 fn specs(migration: &Migration) -> Value {
-    let entry = |it: &Value| {
-        (
-            manifests::text(it, "/metadata/name").to_owned(),
-            it["spec"].clone(),
-        )
-    };
-    Value::Object(migration.bgp.manifests().map(entry).collect())
+    let objects = migration.bgp.manifests();
+    objects.map(|it| (name(it), it["spec"].clone())).collect()
 }
 
 #[test]
@@ -244,60 +234,42 @@ fn families_follow_metallbs_version() {
     }
 }
 
+/// `n1` is on 192.0.2.0/24. `n2`, if it reports, is on 10.0.0.0/24.
 #[test]
-fn a_router_outside_the_nodes_subnets_gets_multihop() {
-    for (address, expected) in [("192.0.2.1", Value::Null), ("10.0.0.1", json!(true))] {
-        let file = minimal("", &ROUTER.replace("192.0.2.1", address));
-        let mut source =
-            collect::of_files(&METALLB, manifests::parse("f", file.as_bytes()).unwrap(), None).unwrap();
-        source.snapshot.states = snapshot::fixture::reporting(&[snapshot::fixture::state("n1", &[])]).states;
-        let migration = Migration::of(&METALLB, &mut source).unwrap();
-        assert_eq!(specs(&migration)["r"]["multihop"], expected);
-        assert_eq!(
-            reasons(&migration.findings).contains(&"HopsAssumed"),
-            expected == true
-        );
-    }
-}
-
-/// Migrates a peer while `n1` is on 192.0.2.0/24, and `n2`, with the label `site: remote`, is on 10.0.0.0/24.
-fn across_subnets(peer: &str) -> Migration {
-    let file = minimal("", peer) + &resource("BFDProfile", "b", "");
-    let mut source =
-        collect::of_files(&METALLB, manifests::parse("f", file.as_bytes()).unwrap(), None).unwrap();
-    let mut remote = snapshot::fixture::state("n2", &[]);
-    remote["network"]["interfaces"][0]["subnets"] = json!(["10.0.0.0/24"]);
-    let cluster = snapshot::fixture::reporting(&[snapshot::fixture::state("n1", &[]), remote]);
-    source.snapshot.states = cluster.states;
-    source.snapshot.nodes = cluster.nodes;
-    let labels = &mut source.snapshot.nodes.get_mut("n2").unwrap().metadata.labels;
-    *labels = Some([("site".to_owned(), "remote".to_owned())].into());
-    Migration::of(&METALLB, &mut source).unwrap()
-}
-
-#[test]
-fn one_distant_node_is_enough_for_multihop_if_the_peer_selects_it() {
-    let migration = across_subnets(ROUTER);
-    assert_eq!(specs(&migration)["r"]["multihop"], json!(true));
-    assert_reports(&migration, &["on no subnet of these nodes: n2"]);
-
-    let local = "nodeSelectors: [{matchExpressions: [{key: site, operator: DoesNotExist}]}]";
-    let migration = across_subnets(&format!("{ROUTER}, {local}"));
-    assert_eq!(specs(&migration)["r"]["address"], json!("192.0.2.1"));
-    assert_eq!(specs(&migration)["r"]["multihop"], Value::Null);
-    assert!(!reasons(&migration.findings).contains(&"HopsAssumed"));
-}
-
-#[test]
-fn bfd_with_a_distant_ibgp_router_gets_multihop() {
-    for (fields, expected) in [
-        ("peerAddress: 10.9.9.9, bfdProfile: b", json!(true)),
-        ("peerAddress: 10.9.9.9", Value::Null),
-        ("peerAddress: 192.0.2.1, bfdProfile: b", Value::Null),
+fn a_router_outside_the_subnets_of_a_selected_node_gets_multihop() {
+    let distant = ROUTER.replace("192.0.2.1", "10.0.0.1");
+    let only_n1 = format!("{ROUTER}, nodeSelectors: [{{matchLabels: {{name: n1}}}}]");
+    let ibgp = |address, more| format!("myASN: 64500, peerASN: 64500, peerAddress: {address}, {more}");
+    let mut n2 = state("n2", &[]);
+    n2["network"]["interfaces"][0]["subnets"] = json!(["10.0.0.0/24"]);
+    let states = [state("n1", &[]), n2];
+    for (peer, nodes, far) in [
+        (ROUTER, 1, None),
+        (&distant, 1, Some("n1.")),
+        (ROUTER, 2, Some("n2.")),
+        (&only_n1, 2, None),
+        (&ibgp("10.9.9.9", "bfdProfile: b"), 2, Some("n1, n2.")),
+        (&ibgp("10.9.9.9", ""), 2, None),
+        (&ibgp("192.0.2.1", "bfdProfile: b"), 2, None),
     ] {
-        let migration = across_subnets(&format!("myASN: 64500, peerASN: 64500, {fields}"));
-        assert!(migration.is_success(), "{}", plain(&migration));
-        assert_eq!(specs(&migration)["r"]["multihop"], expected, "{fields}");
+        let file = minimal("", peer) + &resource("BFDProfile", "b", "");
+        let cluster = reporting(&states[..nodes]);
+        let migration = convert_in(&file, None, |it| {
+            (it.states, it.nodes) = (cluster.states, cluster.nodes);
+        });
+        assert!(migration.is_success() && migration.bgp.peers.len() == 1, "{peer}");
+        assert_eq!(
+            specs(&migration)["r"]["multihop"],
+            json!(far.map(|_| true)),
+            "{peer}"
+        );
+        let text = far.map(|it| {
+            format!("(HopsAssumed): It gets multihop, because * is on no subnet of these nodes: {it}")
+        });
+        assert_reports(
+            &migration,
+            &Vec::from_iter(text.as_deref().unwrap_or("!HopsAssumed").split('*')),
+        );
     }
 }
 
@@ -392,27 +364,27 @@ fn refuses_raw_frr_configuration_but_not_the_generated_one() {
         (extras("router bgp 64500"), true),
         (extras(""), false),
     ] {
-        let migration = migrate(&format!("{}---\n{object}", with_peer("")));
-        assert_eq!(
-            plain(&migration).contains("Raw FRR configuration"),
-            is_refused,
-            "{object}"
+        let text = if is_refused {
+            "Raw FRR configuration"
+        } else {
+            "!Raw FRR"
+        };
+        assert_outcome(
+            &METALLB,
+            &format!("{}---\n{object}", with_peer("")),
+            !is_refused,
+            &[text],
         );
-        assert_eq!(migration.is_success(), !is_refused, "{object}");
     }
 }
 
 #[test]
 fn a_pool_needs_a_peer_and_a_peer_needs_an_advertisement() {
-    let migration = migrate(&minimal("peers: [other]", ROUTER));
-    assert!(!migration.is_success());
-    assert_reports(
-        &migration,
-        &[
-            "IPAddressPool p (BgpOnly)",
-            "the peer \"other\", which does not exist",
-        ],
-    );
+    let texts = [
+        "IPAddressPool p (BgpOnly)",
+        "the peer \"other\", which does not exist",
+    ];
+    assert_outcome(&METALLB, &minimal("peers: [other]", ROUTER), false, &texts);
 
     let migration = migrate(&with_peer("vrf: red").replace("BGPAdvertisement", "L2Advertisement"));
     assert!(migration.is_success());

@@ -136,88 +136,49 @@ fn current_services_decide_which_pools_a_policy_announces() {
 
 #[test]
 fn names_what_it_cannot_convert() {
-    let bgp = resource(
-        "CiliumBGPAdvertisement",
-        "b",
-        "advertisements: [{advertisementType: Service}]",
+    let warns =
+        |more: String, text: &str| assert_outcome(&CILIUM, &format!("{RESOURCES}{more}"), true, &[text]);
+    let fails =
+        |more: String, text: &str| assert_outcome(&CILIUM, &format!("{RESOURCES}{more}"), false, &[text]);
+    for (spec, text) in [
+        ("externalIPs: true", "but not externalIPs"),
+        ("interfaces: ['^eth[0-9]+']", "becomes eth*"),
+        ("interface: [eth0]", "spec.interface: [\"eth0\"] is unknown"),
+    ] {
+        warns(policy("p", spec), text);
+    }
+    fails(
+        policy("p", "interfaces: ['^eth[^0]']"),
+        "\"^eth[^0]\" cannot be written",
     );
+    warns(
+        policy("p", "").replace("true", "false"),
+        "does not set loadBalancerIPs",
+    );
+    fails(policy("p", "").replace("Policy", "policy"), "(UnknownKind)");
+
+    let spec = "advertisements: [{advertisementType: Service}]";
+    let bgp = resource("CiliumBGPAdvertisement", "b", spec);
     let settings =
         |data| format!("---\nkind: ConfigMap\nmetadata: {{name: cilium-config}}\ndata: {{{data}}}\n");
-    let dual_stack = load_balancer(
-        "s",
-        &["198.51.100.1", "2001:db8::1"],
-        json!({"spec": {"ipFamilyPolicy": "RequireDualStack"}}),
-    );
-    let sharing = annotated("lbipam.cilium.io/sharing-key", "it's");
-    for (more, is_success, text) in [
-        (policy("p", "externalIPs: true"), true, "but not externalIPs"),
-        (policy("p", "interfaces: ['^eth[0-9]+']"), true, "becomes eth*"),
-        (
-            policy("p", "interfaces: ['^eth[^0]']"),
-            false,
-            "\"^eth[^0]\" cannot be written",
-        ),
-        (
-            policy("p", "interface: [eth0]"),
-            true,
-            "spec.interface: [\"eth0\"] is unknown",
-        ),
-        (
-            policy("p", "").replace("true", "false"),
-            true,
-            "does not set loadBalancerIPs",
-        ),
-        (
-            policy("p", "").replace("Policy", "policy"),
-            false,
-            "(UnknownKind)",
-        ),
-        (bgp.clone(), true, "CiliumBGPAdvertisement b (NotCarriedOver)"),
-        (bgp + &settings(""), false, "\"lan\" is announced only by BGP"),
-        (
-            "---\nl2announcements: {enabled: false}".to_owned(),
-            true,
-            "L2 announcements are disabled",
-        ),
-        (
-            settings("enable-l2-announcements: 'true', default-lb-service-ipam: none"),
-            true,
-            "disable handleUnsetClass",
-        ),
-        (
-            pool("v6", "blocks: [{cidr: '2001:db8::/120'}]") + &dual_stack,
-            true,
-            "(SplitDualStack)",
-        ),
-        (
-            load_balancer("s", &["198.51.100.1", "198.51.100.2"], json!({})),
-            false,
-            "(SeveralAddresses)",
-        ),
-        (
-            load_balancer("s", &["198.51.100.1"], sharing.clone()),
-            true,
-            r"annotate service s 'ferrolb.io/sharing-key=it'\''s'",
-        ),
-        (
-            load_balancer("s", &["198.51.100.200"], sharing),
-            false,
-            r"annotate service dns 'ferrolb.io/sharing-key=it'\''s'",
-        ),
-        (
-            load_balancer(
-                "s",
-                &["198.51.100.1"],
-                json!({"spec": {"loadBalancerClass": "io.cilium/l2-announcer"}}),
-            ),
-            false,
-            "(OtherClass)",
-        ),
-    ] {
-        let migration = migrate(&format!("{RESOURCES}{more}"));
-        assert_reports(&migration, &[text]);
-        assert_eq!(migration.is_success(), is_success, "{}", plain(&migration));
-    }
+    warns(bgp.clone(), "CiliumBGPAdvertisement b (NotCarriedOver)");
+    fails(bgp + &settings(""), "\"lan\" is announced only by BGP");
+    let disabled = "---\nl2announcements: {enabled: false}";
+    warns(disabled.to_owned(), "L2 announcements are disabled");
+    let by_class = "enable-l2-announcements: 'true', default-lb-service-ipam: none";
+    warns(settings(by_class), "disable handleUnsetClass");
+
+    let service = |addresses: &[&str], spec: Value| load_balancer("s", addresses, json!({"spec": spec}));
+    let (one, ipv6) = ("198.51.100.1", pool("v6", "blocks: [{cidr: '2001:db8::/120'}]"));
+    let dual = json!({"ipFamilyPolicy": "RequireDualStack"});
+    warns(ipv6 + &service(&[one, "2001:db8::1"], dual), "(SplitDualStack)");
+    fails(service(&[one, "198.51.100.2"], json!({})), "(SeveralAddresses)");
+    let class = json!({"loadBalancerClass": "io.cilium/l2-announcer"});
+    fails(service(&[one], class), "(OtherClass)");
+    let sharing = |address| load_balancer("s", &[address], annotated("lbipam.cilium.io/sharing-key", "it's"));
+    let command = |name| format!(r"annotate service {name} 'ferrolb.io/sharing-key=it'\''s'");
+    warns(sharing(one), &command("s"));
+    fails(sharing("198.51.100.200"), &command("dns"));
 }
 
 #[test]

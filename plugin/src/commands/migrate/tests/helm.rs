@@ -53,112 +53,72 @@ fn messages(release: &str, values: &str) -> Vec<String> {
 const CHART: &str = "chart: {spec: {chart: metallb}}";
 const FROM: &str = "valuesFrom: [{kind: ConfigMap, name: v}]";
 
-#[test]
-fn merges_the_values_of_flux() {
-    let secret = object("v1", "Secret", "v", "data: {class: d2lucw==}");
-    let repository = object(
-        "source.toolkit.fluxcd.io/v1",
-        "OCIRepository",
-        "r",
-        "spec: {url: 'oci://example.org/metallb'}",
-    );
-    for release in [
-        flux(&format!("{CHART}, {FROM}")) + &config_map("values.yaml", WINS),
-        config_map("values.yaml", LOSES) + &flux(&format!("{CHART}, {FROM}, values: {WINS}")),
-        flux(&format!(
-            "{CHART}, values: {LOSES}, valuesFrom: [{{kind: Secret, name: v, valuesKey: class, targetPath: loadBalancerClass}}]"
-        )) + &secret,
-        flux(&format!(
-            "chartRef: {{kind: OCIRepository, name: r}}, values: {WINS}"
-        )) + &repository,
-        flux(&format!(
-            "chart: {{spec: {{chart: platform}}}}, values: {{metallb: {WINS}}}"
-        )),
-        config_map("values.yaml", WINS),
-    ] {
-        assert_eq!(
-            messages(&release, ""),
-            ["MetalLB serves the class wins."],
-            "{release}"
-        );
-    }
+/// Checks which values win. In the release, `WINS` and `LOSES` stand for those constants.
+#[track_caller]
+fn wins(release: &str, values: &str) {
+    let release = release.replace("WINS", WINS).replace("LOSES", LOSES);
+    assert_eq!(messages(&release, values), ["MetalLB serves the class wins."]);
 }
 
 #[test]
-fn merges_the_values_of_argo_cd_k3s_kustomize_and_helmfile() {
-    let parameter = "[{name: loadBalancerClass, value: wins}]";
-    let source = |helm: &str| argo_cd(&format!("source: {{chart: metallb, helm: {{{helm}}}}}"));
-    let template = format!(
-        "spec: {{template: {{spec: {{source: {{chart: metallb, helm: {{valuesObject: {WINS}}}}}}}}}}}"
-    );
-    for (release, values) in [
-        (source(&format!("values: '{WINS}'")), ""),
-        (source(&format!("values: '{LOSES}', valuesObject: {WINS}")), ""),
-        (
-            source(&format!("valuesObject: {LOSES}, parameters: {parameter}")),
-            "",
-        ),
-        (
-            argo_cd(
-                "sources: [{ref: git}, {chart: metallb, helm: {valueFiles: [$git/apps/lb/values.yaml]}}]",
-            ),
-            WINS,
-        ),
-        (
-            argo_cd(&format!(
-                "source: {{path: apps/lb, helm: {{valueFiles: [values.yaml], values: '{WINS}'}}}}"
-            )),
-            LOSES,
-        ),
-        (
-            object("argoproj.io/v1alpha1", "ApplicationSet", "lb", &template),
-            "",
-        ),
-        (
-            k3s(
-                "HelmChart",
-                &format!("chart: 'https://example.org/metallb-0.15.2.tgz', valuesContent: '{WINS}'"),
-            ),
-            "",
-        ),
-        (
-            k3s(
-                "HelmChart",
-                &format!("chart: metallb, valuesContent: '{LOSES}', set: {WINS}"),
-            ),
-            "",
-        ),
-        (
-            k3s("HelmChartConfig", &format!("valuesContent: '{WINS}'"))
-                + &k3s("HelmChart", &format!("chart: metallb, valuesContent: '{LOSES}'")),
-            "",
-        ),
-        (k3s("HelmChartConfig", &format!("valuesContent: '{WINS}'")), ""),
-        (
-            format!("helmCharts: [{{name: metallb, valuesFile: values.yaml, valuesInline: {WINS}}}]"),
-            LOSES,
-        ),
-        (
-            format!(
-                "helmCharts: [{{name: metallb, valuesFile: values.yaml, valuesInline: {LOSES}, valuesMerge: merge}}]"
-            ),
-            WINS,
-        ),
-        (
-            format!("releases: [{{chart: repo/metallb, values: [{LOSES}, ../lb/values.yaml]}}]"),
-            WINS,
-        ),
-        (
-            format!("releases: [{{chart: repo/metallb, values: [values.yaml], set: {parameter}}}]"),
-            LOSES,
-        ),
+fn merges_the_values_of_flux() {
+    let of_chart = |more: &str| flux(&format!("{CHART}, {more}"));
+    let stored = |values| config_map("values.yaml", values);
+    wins(&(of_chart(FROM) + &stored(WINS)), "");
+    wins(&(stored(LOSES) + &of_chart(&format!("{FROM}, values: WINS"))), "");
+    wins(&stored(WINS), "");
+    let targeted = "values: LOSES, valuesFrom: [{kind: Secret, name: v, valuesKey: class, targetPath: loadBalancerClass}]";
+    let secret = object("v1", "Secret", "v", "data: {class: d2lucw==}");
+    wins(&(flux(&format!("{CHART}, {targeted}")) + &secret), "");
+    let url = "spec: {url: 'oci://example.org/metallb'}";
+    let repository = object("source.toolkit.fluxcd.io/v1", "OCIRepository", "r", url);
+    let by_reference = flux("chartRef: {kind: OCIRepository, name: r}, values: WINS");
+    wins(&(by_reference + &repository), "");
+    let umbrella = "chart: {spec: {chart: platform}}, values: {metallb: WINS}";
+    wins(&flux(umbrella), "");
+}
+
+#[test]
+fn merges_the_values_of_argo_cd() {
+    for helm in [
+        "values: 'WINS'",
+        "values: 'LOSES', valuesObject: WINS",
+        "valuesObject: LOSES, parameters: [{name: loadBalancerClass, value: wins}]",
     ] {
-        assert_eq!(
-            messages(&release, values),
-            ["MetalLB serves the class wins."],
-            "{release}"
+        wins(
+            &argo_cd(&format!("source: {{chart: metallb, helm: {{{helm}}}}}")),
+            "",
         );
     }
+    let rooted = "sources: [{ref: git}, {chart: metallb, helm: {valueFiles: [$git/apps/lb/values.yaml]}}]";
+    wins(&argo_cd(rooted), WINS);
+    let local = "source: {path: apps/lb, helm: {valueFiles: [values.yaml], values: 'WINS'}}";
+    wins(&argo_cd(local), LOSES);
+    let spec = "spec: {template: {spec: {source: {chart: metallb, helm: {valuesObject: WINS}}}}}";
+    wins(&object("argoproj.io/v1alpha1", "ApplicationSet", "lb", spec), "");
+}
+
+#[test]
+fn merges_the_values_of_k3s_kustomize_and_helmfile() {
+    let (chart, config) = (
+        |spec| k3s("HelmChart", spec),
+        k3s("HelmChartConfig", "valuesContent: 'WINS'"),
+    );
+    for release in [
+        chart("chart: 'https://example.org/metallb-0.15.2.tgz', valuesContent: 'WINS'"),
+        chart("chart: metallb, valuesContent: 'LOSES', set: WINS"),
+        config.clone() + &chart("chart: metallb, valuesContent: 'LOSES'"),
+        config,
+    ] {
+        wins(&release, "");
+    }
+    let kustomize = |more| format!("helmCharts: [{{name: metallb, valuesFile: values.yaml, {more}}}]");
+    wins(&kustomize("valuesInline: WINS"), LOSES);
+    wins(&kustomize("valuesInline: LOSES, valuesMerge: merge"), WINS);
+    let helmfile = |more| format!("releases: [{{chart: repo/metallb, {more}}}]");
+    wins(&helmfile("values: [LOSES, ../lb/values.yaml]"), WINS);
+    let set = "values: [values.yaml], set: [{name: loadBalancerClass, value: wins}]";
+    wins(&helmfile(set), LOSES);
 }
 
 #[test]

@@ -183,84 +183,56 @@ fn reads_the_values_of_both_charts_and_static_pods() {
 
 #[test]
 fn names_what_it_cannot_convert() {
+    let warns = |file: &str, text| assert_outcome(&KUBE_VIP, file, true, &[text]);
+    let fails = |file: &str, text| assert_outcome(&KUBE_VIP, file, false, &[text]);
     let with_key = |entry| {
         RESOURCES.replace(
             "interface-shop: eth1",
             &format!("interface-shop: eth1\n  {entry}"),
         )
     };
-    let with_service = |address, change| RESOURCES.to_owned() + &load_balancer("s", &[address], change);
+    for (entry, text) in [
+        ("search-order: desc", "lowest free address"),
+        ("allow-share-global: 'true'", "ferrolb.io/sharing-key"),
+        ("interface-other: eth2", "interface-other (NotCarriedOver)"),
+        ("rang-a: x", "rang-a (NotCarriedOver)"),
+        ("cidr-shop: 10.0.0.0/30", "range-shop (Superseded)"),
+    ] {
+        warns(&with_key(entry), text);
+    }
+    fails(&with_key("cidr-a: 0.0.0.0/32"), "cidr-a (Dhcp)");
+    let edited = |old, new| RESOURCES.replace(old, new);
+    warns(&edited("kind: ConfigMap", "kind: Configmap"), "(NoRanges)");
+    warns(&edited("value: eth0", "value: '${NIC}'"), "flux envsubst");
+    fails(&edited("vip_arp", "bgp_enable"), "(BgpOnly)");
+    fails(
+        &edited("vip_arp", "vip_routingtable"),
+        "announces by vip_routingtable",
+    );
+    fails(
+        &edited("cp_enable", "lb_class_only"),
+        "serves the class kube-vip.io/kube-vip-class",
+    );
     let mut stale = annotated(IPS, "192.0.2.12");
     stale["spec"] = json!({"loadBalancerIP": "192.0.2.13"});
-    for (file, is_success, text) in [
+    let egress = annotated("kube-vip.io/egress", "true");
+    let patch = r#"kubectl -n default patch service s -p '{"spec":{"loadBalancerIP":null}}'"#;
+    let pinned = r#""kube-vip.io/loadbalancerIPs":"10.0.0.7""#;
+    for (address, change, text) in [
+        ("192.0.2.12", egress, "kube-vip.io/egress has no equivalent"),
         (
-            RESOURCES.replace("kind: ConfigMap", "kind: Configmap"),
-            true,
-            "(NoRanges)",
-        ),
-        (with_key("search-order: desc"), true, "lowest free address"),
-        (
-            with_key("allow-share-global: 'true'"),
-            true,
-            "ferrolb.io/sharing-key",
-        ),
-        (
-            with_key("interface-other: eth2"),
-            true,
-            "interface-other (NotCarriedOver)",
-        ),
-        (with_key("rang-a: x"), true, "rang-a (NotCarriedOver)"),
-        (
-            with_key("cidr-shop: 10.0.0.0/30"),
-            true,
-            "range-shop (Superseded)",
-        ),
-        (with_key("cidr-a: 0.0.0.0/32"), false, "cidr-a (Dhcp)"),
-        (RESOURCES.replace("vip_arp", "bgp_enable"), false, "(BgpOnly)"),
-        (
-            RESOURCES.replace("vip_arp", "vip_routingtable"),
-            false,
-            "announces by vip_routingtable",
-        ),
-        (
-            RESOURCES.replace("value: eth0", "value: '${NIC}'"),
-            true,
-            "flux envsubst",
-        ),
-        (
-            RESOURCES.replace("cp_enable", "lb_class_only"),
-            false,
-            "serves the class kube-vip.io/kube-vip-class",
-        ),
-        (
-            with_service("192.0.2.12", annotated("kube-vip.io/egress", "true")),
-            false,
-            "kube-vip.io/egress has no equivalent",
-        ),
-        (
-            with_service("192.0.2.10", annotated(IPS, "192.0.2.10")),
-            false,
+            "192.0.2.10",
+            annotated(IPS, "192.0.2.10"),
             "with the control plane",
         ),
-        (
-            with_service("10.0.0.7", annotated(IPS, "0.0.0.0")),
-            false,
-            r#""kube-vip.io/loadbalancerIPs":"10.0.0.7""#,
-        ),
-        (
-            with_service("192.0.2.12", stale),
-            false,
-            r#"kubectl -n default patch service s -p '{"spec":{"loadBalancerIP":null}}'"#,
-        ),
-        (
-            with_service("10.0.0.7", json!({})),
-            false,
-            "default/s (AddressChanges)",
-        ),
+        ("10.0.0.7", annotated(IPS, "0.0.0.0"), pinned),
+        ("192.0.2.12", stale, patch),
+        ("10.0.0.7", json!({}), "default/s (AddressChanges)"),
     ] {
-        let migration = migrate(&file);
-        assert_reports(&migration, &[text]);
-        assert_eq!(migration.is_success(), is_success, "{}", plain(&migration));
+        fails(
+            &(RESOURCES.to_owned() + &load_balancer("s", &[address], change)),
+            text,
+        );
     }
 }
 

@@ -168,12 +168,7 @@ fn reports_everything_that_it_drops() {
         (service("a", 80, "198.18.0.7", "loadBalancerIP: nonsense"), true, "a/s80 (RequestNotMet)"),
         (service("a", 80, "198.18.0.7", ""), true, "NamespacesUnknown"),
     ] {
-        let migration = migrate(&(RESOURCES.to_owned() + &more)).unwrap();
-        let report = plain(&migration);
-        assert!(
-            report.contains(text) && migration.is_success() == is_success,
-            "{more}{report}"
-        );
+        assert_outcome(&METALLB, &(RESOURCES.to_owned() + &more), is_success, &[text]);
     }
 }
 
@@ -186,32 +181,27 @@ fn predicts_each_services_address() {
     let effects: Vec<_> = migration.services.iter().map(|change| change.effect).collect();
     assert_eq!(effects, [Effect::Unchanged; 2]);
     assert!(migration.is_success());
-    for (service, reason) in [
-        (service("a", 80, "10.0.0.1", ""), "AddressChanges"),
-        (service("a", 80, "192.0.2.200", ""), "AddressChanges"),
+    for (address, spec, texts) in [
+        ("10.0.0.1", "", &["(AddressChanges)"][..]),
+        ("192.0.2.200", "", &["(AddressChanges)"]),
         (
-            service("a", 80, "198.18.0.7", "loadBalancerClass: metallb"),
-            "OtherClass",
+            "198.18.0.7",
+            "loadBalancerClass: metallb",
+            &["(OtherClass)", "loadBalancerClasses", "!handleUnsetClass"],
         ),
     ] {
-        let migration = migrate(&format!("{RESOURCES}{service}")).unwrap();
-        assert!(
-            !migration.is_success() && migration.findings[0].reason == reason,
-            "{migration:?}"
+        assert_outcome(
+            &METALLB,
+            &(RESOURCES.to_owned() + &service("a", 80, address, spec)),
+            false,
+            texts,
         );
     }
 }
 
 #[test]
 fn refuses_claims_from_an_earlier_trial() {
-    let mut source = collect::of_files(
-        &METALLB,
-        manifests::parse("f", RESOURCES.as_bytes()).unwrap(),
-        None,
-    )
-    .unwrap();
-    source.snapshot.add(&snapshot::fixture::claim());
-    let migration = Migration::of(&METALLB, &mut source).unwrap();
+    let migration = convert_in(RESOURCES, None, |it| it.add(&snapshot::fixture::claim()));
     assert!(!migration.is_success());
     assert_eq!(migration.findings[0].reason, "LeftoverClaim");
 }
@@ -248,15 +238,8 @@ fn names_the_nodes_whose_taints_keep_metallb_away() {
         ("n5", "key: other, effect: PreferNoSchedule"),
         ("n6", "key: node.kubernetes.io/unschedulable, effect: NoSchedule"),
     ] {
-        file.push_str(
-            &[
-                "---\napiVersion: v1\nkind: Node\nmetadata: {name: ",
-                name,
-                "}\nspec: {taints: [{",
-                taint,
-                "}]}\n",
-            ]
-            .concat(),
+        file += &format!(
+            "---\napiVersion: v1\nkind: Node\nmetadata: {{name: {name}}}\nspec: {{taints: [{{{taint}}}]}}\n"
         );
     }
     let report = plain(&migrate(&file).unwrap());
@@ -514,9 +497,7 @@ fn config_maps_of_several_namespaces_are_not_merged() {
 
 #[test]
 fn ignores_a_namespace_flag_that_selects_no_pool() {
-    let files = manifests::parse("f", RESOURCES.as_bytes()).unwrap();
-    let mut source = collect::of_files(&METALLB, files, Some("ferrolb-system")).unwrap();
-    let migration = Migration::of(&METALLB, &mut source).unwrap();
+    let migration = convert_in(RESOURCES, Some("ferrolb-system"), |_| ());
     assert_eq!(migration.pools, migrate(RESOURCES).unwrap().pools);
     assert_reports(&migration, &["-n is ignored"]);
 }
@@ -549,20 +530,7 @@ fn an_address_pool_keeps_auto_assign_under_metallb_0_13() {
         "{protocol: layer2, addresses: [10.0.0.0/28]}",
     );
     for (version, expected) in [("v0.13.12", true), ("v0.16.1", false)] {
-        let pod = json!({"containers": [{"image": format!("quay.io/metallb/controller:{version}")}]});
-        let controller =
-            json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": {"spec": pod}}});
-        let migration = migrate(&format!("{RESOURCES}{former}---\n{controller}")).unwrap();
+        let migration = migrate(&format!("{RESOURCES}{former}{}", controller(version))).unwrap();
         assert_eq!(by_pool(&migration, "autoAssign")["former"], expected, "{version}");
     }
-}
-
-#[test]
-fn the_fix_for_a_class_names_only_the_setting_that_helps() {
-    let service = service("a", 80, "198.18.0.7", "loadBalancerClass: metallb");
-    let report = plain(&migrate(&format!("{RESOURCES}{service}")).unwrap());
-    assert!(
-        report.contains("loadBalancerClasses") && !report.contains("handleUnsetClass"),
-        "{report}"
-    );
 }
