@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal, Write};
 use anstyle::{AnsiColor, Style};
 use anyhow::Result;
 use serde::Serialize;
+use serde_json::{Value, json};
 use tabwriter::TabWriter;
 
 use crate::finding::{Finding, Severity};
@@ -27,7 +28,9 @@ pub(crate) trait Report: Serialize {
     fn render(&self, screen: &mut Screen);
 
     /// Whether to exit with 0.
-    fn is_success(&self) -> bool;
+    fn is_success(&self) -> bool {
+        true
+    }
 }
 
 /// Text for a terminal.
@@ -89,7 +92,7 @@ impl Screen {
             let (style, label) = match finding.severity {
                 Severity::Error => (ERROR, "error"),
                 Severity::Warning => (WARNING, "warning"),
-                Severity::Info => (BOLD, "info"),
+                _ => (BOLD, "info"),
             };
             self.text += &format!("{style}{label}{style:#} ");
             self.line(&format!(
@@ -153,6 +156,15 @@ pub(crate) fn render(report: &impl Report, format: Option<Format>) -> Result<Str
     })
 }
 
+/// Prints Kubernetes objects as YAML documents, or as a List in JSON.
+pub(crate) fn print_objects(objects: &[&Value], format: Option<Format>) -> Result<()> {
+    let list = || json!({"apiVersion": "v1", "kind": "List", "items": objects});
+    print_data(&match format {
+        Some(Format::Json) => format!("{:#}\n", list()),
+        _ => serde_saphyr::to_string_multiple(objects)?,
+    })
+}
+
 /// Prints machine-readable text, which stays exact unless a terminal shows it.
 pub(crate) fn print_data(text: &str) -> Result<()> {
     let mut stdout = io::stdout();
@@ -211,6 +223,15 @@ pub(crate) fn short_list<T: Display>(items: &[T], limit: usize) -> String {
     }
 }
 
+/// Quotes a word for a POSIX shell, if necessary.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=".contains(c);
+    match text.chars().all(is_plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
 /// Renders a report without colors.
 #[cfg(test)]
 pub(crate) fn plain(report: &impl Report) -> String {
@@ -229,7 +250,10 @@ mod tests {
         screen.heading(hostile);
         screen.field("Label", hostile);
         screen.table(&["A"], &[vec![hostile.to_owned()]], 1);
-        screen.findings(&[Finding::error(hostile, hostile, hostile).with_fix(hostile)], 1);
+        screen.findings(
+            &[Finding::reported(Severity::Error, hostile, hostile, hostile).with_fix(hostile)],
+            1,
+        );
         assert_eq!(screen.text.matches(visible).count(), 7, "{}", screen.text);
         assert_eq!(escape_lines("\"\u{9b}\"\nb\n"), "\"\\u{9b}\"\nb\n");
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
-use kube::api::{Api, ApiResource, DynamicObject, ObjectMeta};
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ObjectMeta};
 use kube::runtime::reflector::{Store, reflector, store::Writer};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Resource, ResourceExt};
@@ -32,16 +32,28 @@ pub(crate) struct Selector<'a> {
     pub(crate) fields: &'a str,
 }
 
-impl Selector<'_> {
+impl<'a> Selector<'a> {
     pub(crate) const ALL: Self = Self {
         namespace: "",
         labels: "",
         fields: "",
     };
-    pub(crate) const LOAD_BALANCERS: Self = Self {
-        fields: "spec.type=LoadBalancer",
-        ..Self::ALL
-    };
+    pub(crate) const LOAD_BALANCERS: Self = Self::ALL.fields("spec.type=LoadBalancer");
+
+    pub(crate) const fn within(namespace: &'a str) -> Self {
+        Self {
+            namespace,
+            ..Self::ALL
+        }
+    }
+
+    pub(crate) const fn labels(self, labels: &'a str) -> Self {
+        Self { labels, ..self }
+    }
+
+    pub(crate) const fn fields(self, fields: &'a str) -> Self {
+        Self { fields, ..self }
+    }
 }
 
 pub(crate) type Parsed<K> = Result<K, Box<Unreadable>>;
@@ -72,6 +84,14 @@ impl Client {
         Ok(self.list_opt(selector).await?.unwrap_or_default())
     }
 
+    /// Like [`Self::list`], without the malformed objects.
+    pub(crate) async fn readable<K>(&self, selector: Selector<'_>) -> Result<Vec<K>>
+    where
+        K: Resource<DynamicType = ()> + DeserializeOwned,
+    {
+        Ok(self.list(selector).await?.into_iter().flatten().collect())
+    }
+
     /// Parses each object by itself, so that a malformed one does not hide the others.
     pub(crate) async fn list_opt<K>(&self, selector: Selector<'_>) -> Result<Option<Vec<Parsed<K>>>>
     where
@@ -79,6 +99,28 @@ impl Client {
     {
         let objects = self.list_dynamic(&ApiResource::erase::<K>(&()), selector).await?;
         Ok(objects.map(|objects| objects.iter().map(|object| parse(object)).collect()))
+    }
+
+    /// Lists another product's resource in the first of these versions that the API server has.
+    pub(crate) async fn list_foreign(
+        &self,
+        [group, kind]: [&str; 2],
+        versions: &[&str],
+        selector: Selector<'_>,
+    ) -> Result<Vec<DynamicObject>> {
+        for version in versions {
+            let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
+            if let Some(objects) = self.list_dynamic(&resource, selector).await? {
+                // The items of a list may lack their type.
+                let types = DynamicObject::new("", &resource).types;
+                let typed = |object| DynamicObject {
+                    types: types.clone(),
+                    ..Arc::unwrap_or_clone(object)
+                };
+                return Ok(objects.into_iter().map(typed).collect());
+            }
+        }
+        Ok(Vec::new())
     }
 
     /// The objects in key order, or `None` if the API server does not have the resource type.

@@ -2,7 +2,10 @@
 //!
 //! [`collect`] gathers objects and Helm values, the [`Product`] reads them into a [`config::Config`], [`convert`]
 //! writes that as AddressPools and BGP objects, and the controller's allocator runs on the pools.
+//!
+//! The rest of the plugin uses only [`Command`] and [`run`]. The three products are all that it converts.
 
+mod args;
 mod bgp;
 mod cilium;
 mod collect;
@@ -33,14 +36,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+pub(super) use self::args::Command;
 use self::bgp::Bgp;
 use self::product::Product;
 use self::source::Source;
-use crate::args::{Args, Migrate};
+use crate::args::Connection;
 use crate::client::Client;
-use crate::finding::{Finding, Severity, has_errors};
+use crate::finding::{Finding, Reason, Severity, has_errors};
 use crate::forecast::{Change, Effect, Forecast};
 use crate::manifests::placeholder::Placeholder;
 use crate::output::{self, Format, Report, Screen, list};
@@ -60,18 +64,18 @@ struct Migration {
 }
 
 /// Prints the objects to standard output and the report to standard error.
-pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
+pub(super) async fn run(command: &Command, connection: &Connection, format: Option<Format>) -> Result<bool> {
     let (product, input) = match command {
-        Migrate::Metallb(flags) => (&metallb::PRODUCT, &flags.input),
-        Migrate::KubeVip(input) => (&kube_vip::PRODUCT, input),
-        Migrate::Cilium(input) => (&cilium::PRODUCT, input),
+        Command::Metallb(flags) => (&metallb::PRODUCT, &flags.input),
+        Command::KubeVip(input) => (&kube_vip::PRODUCT, input),
+        Command::Cilium(input) => (&cilium::PRODUCT, input),
     };
-    let namespace = args.connection.namespace.as_deref();
+    let namespace = connection.namespace.as_deref();
     let migration = if input.filename.is_empty() {
-        let client = Client::connect(&args.connection).await?;
+        let client = Client::connect(connection).await?;
         let mut source = collect::of_cluster(product, &client, namespace).await?;
         let mut migration = Migration::of(product, &mut source)?;
-        if let Migrate::Metallb(flags) = command
+        if let Command::Metallb(flags) = command
             && flags.cut_over
         {
             cut_over::run(&client, source, &mut migration, flags.wait).await?;
@@ -80,19 +84,8 @@ pub(super) async fn run(args: &Args, command: &Migrate) -> Result<bool> {
     } else {
         Migration::of_files(product, &input.filename, namespace)?
     };
-    let objects: Vec<Value> = migration
-        .pools
-        .iter()
-        .chain(migration.bgp.manifests())
-        .cloned()
-        .collect();
-    output::print_data(&match args.output {
-        Some(Format::Json) => format!(
-            "{:#}\n",
-            json!({"apiVersion": "v1", "kind": "List", "items": objects})
-        ),
-        Some(Format::Yaml | Format::Wide) | None => serde_saphyr::to_string_multiple(&objects)?,
-    })?;
+    let objects: Vec<_> = migration.pools.iter().chain(migration.bgp.manifests()).collect();
+    output::print_objects(&objects, format)?;
     output::print_to_stderr(&migration)
 }
 
@@ -174,7 +167,7 @@ fn with_placeholder_fixes(result: Result<Migration>) -> Result<Migration> {
 /// The error for input without a pool. It repeats the findings, which usually have the cause.
 fn nothing_found(product: &Product, source: &Source, mut findings: Vec<Finding>) -> String {
     const MAX_CAUSES: usize = 5;
-    findings.sort_by_key(|it| (it.severity, it.reason == "NotCarriedOver"));
+    findings.sort_by_key(|it| (it.severity, it.is(Reason::NotCarriedOver)));
     let mut sentences = vec![format!("found no {} of {}.", product.pool_kinds, product.title)];
     for finding in findings.iter().take(MAX_CAUSES) {
         sentences.push(format!("{}: {}", finding.object, finding.message));
@@ -206,7 +199,7 @@ fn leftover_claims(product: &Product, snapshot: &Snapshot) -> impl Iterator<Item
             claim.name_any(),
             product.title
         );
-        Finding::error("LeftoverClaim", format!("Address {address}"), message).with_fix(fix)
+        Finding::new(Reason::LeftoverClaim, format!("Address {address}"), message).with_fix(fix)
     })
 }
 
@@ -243,23 +236,24 @@ fn compare(
                     "Make a {} pool that admits the Service contain its address, or correct the Service's request.",
                     product.title
                 );
-                findings.push(Finding::error("AddressChanges", object, message).with_fix(fix));
+                findings.push(Finding::new(Reason::AddressChanges, object, message).with_fix(fix));
             }
             Eligibility::Eligible if pools.len() > 1 && change.cause.is_none() => {
                 let message = format!(
                     "It keeps its addresses of the pools {}, but a new Service gets both families from one pool.",
                     list(pools)
                 );
-                findings
-                    .push(Finding::warning("SplitDualStack", object, message).with_fix("Merge the pools."));
+                findings.push(Finding::new(Reason::SplitDualStack, object, message));
             }
-            Eligibility::Eligible => findings.extend(change.cause.iter().map(|cause| {
-                Finding::warning("RequestNotMet", &object, cause)
-                    .with_fix("Correct the Service's request. Without an address, it would stay pending.")
-            })),
+            Eligibility::Eligible => findings.extend(
+                change
+                    .cause
+                    .iter()
+                    .map(|cause| Finding::new(Reason::RequestNotMet, &object, cause)),
+            ),
             Eligibility::ForeignClass if !pools.is_empty() => {
                 let (message, fix) = other_class(service);
-                findings.push(Finding::error("OtherClass", object, message).with_fix(fix));
+                findings.push(Finding::new(Reason::OtherClass, object, message).with_fix(fix));
             }
             Eligibility::ForeignClass | Eligibility::NotLoadBalancer | Eligibility::Deleting => continue,
         }
@@ -270,11 +264,7 @@ fn compare(
 
 /// A message and its fix.
 fn other_class(service: &Service) -> (String, &'static str) {
-    match service
-        .spec
-        .as_ref()
-        .and_then(|it| it.load_balancer_class.as_deref())
-    {
+    match snapshot::service::class(service) {
         Some(class) => (
             format!("FerroLB does not handle its loadBalancerClass {class}."),
             "Add the class to FerroLB's chart value loadBalancerClasses. With -f, the chart's defaults are assumed.",

@@ -10,8 +10,9 @@ use ferrolb_crds::datapath;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason, Severity};
 use crate::output::list;
+use crate::snapshot::service::is_local;
 use crate::snapshot::{Snapshot, service_condition};
 
 /// `idle` is the severity of missing endpoints, since an application may be scaled to zero on purpose.
@@ -28,18 +29,12 @@ pub(super) fn check(
         true => unresolved_port(key, service, &slices),
         false => Some(no_endpoints(key, service)),
     };
-    let families = || addresses.iter().map(|address| Family::of(*address));
+
+    let mut families = addresses.iter().map(|address| Family::of(*address));
     missing
-        .map(|finding| Finding {
-            severity: idle,
-            ..finding
-        })
-        .or_else(|| families().find_map(|family| on_unreachable_nodes(snapshot, key, &slices, family)))
-        .or_else(|| {
-            addresses
-                .iter()
-                .find_map(|address| missing_family(key, &slices, *address))
-        })
+        .map(|finding| finding.error_if(idle == Severity::Error))
+        .or_else(|| families.find_map(|family| on_unreachable_nodes(snapshot, key, &slices, family)))
+        .or_else(|| addresses.iter().find_map(|it| missing_family(key, &slices, *it)))
 }
 
 fn no_endpoints(key: &ServiceKey, service: &Service) -> Finding {
@@ -57,7 +52,7 @@ fn no_endpoints(key: &ServiceKey, service: &Service) -> Finding {
         ),
     };
     let message = "The Service has no ready endpoint, so connections fail.";
-    Finding::error("NoEndpoints", format!("Service {key}"), message).with_fix(fix)
+    Finding::new(Reason::NoEndpoints, format!("Service {key}"), message).with_fix(fix)
 }
 
 fn missing_family(key: &ServiceKey, slices: &[&Slice], address: IpAddr) -> Option<Finding> {
@@ -72,7 +67,7 @@ fn missing_family(key: &ServiceKey, slices: &[&Slice], address: IpAddr) -> Optio
     let message =
         format!("The Service has no ready {family} endpoint, so connections to {address} are refused.");
     let fix = format!("Give the pods {family} addresses, or remove {family} from spec.ipFamilies.");
-    Some(Finding::warning("NoEndpoints", format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::new(Reason::NoEndpoints, format!("Service {key}"), message).with_fix(fix))
 }
 
 /// The datapath avoids an unreachable node. kube-proxy does not, as long as the Node is Ready.
@@ -91,7 +86,7 @@ fn on_unreachable_nodes(
     let service = snapshot.services.get(key).filter(|_| !lost.is_empty())?;
     let is_steered = service_condition(service, datapath::CONDITION).is_some_and(|it| it.status == "True");
     let (lost, family) = (list(lost.into_iter().flatten()), family.as_str());
-    let message = match (others.is_empty(), is_steered || super::is_local(service)) {
+    let message = match (others.is_empty(), is_steered || is_local(service)) {
         (true, _) => {
             format!("All its {family} endpoints are on unreachable nodes ({lost}), so connections time out.")
         }
@@ -100,8 +95,11 @@ fn on_unreachable_nodes(
         ),
         (false, true) => return None,
     };
-    let fix = "Repair the nodes, or move the pods to other nodes.";
-    Some(Finding::error("EndpointsUnreachable", format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::new(
+        Reason::EndpointsUnreachable,
+        format!("Service {key}"),
+        message,
+    ))
 }
 
 /// Whether the slice has an IP endpoint on a node, or a ready one outside the cluster.
@@ -139,7 +137,7 @@ fn unresolved_port(key: &ServiceKey, service: &Service, slices: &[&Slice]) -> Op
         "Its port {}/{protocol} has no endpoint, so connections are refused.",
         port.port
     );
-    Some(Finding::error("PortNotFound", format!("Service {key}"), message).with_fix(fix))
+    Some(Finding::new(Reason::PortNotFound, format!("Service {key}"), message).with_fix(fix))
 }
 
 #[cfg(test)]
@@ -147,14 +145,11 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::snapshot::fixture::{VIP, condition, merged, service, slice, unreachable, with};
+    use crate::snapshot::fixture::{VIP, condition, slice, unreachable, web, with};
     use crate::snapshot::ingress;
 
     fn fix(port: &Value) -> Option<String> {
-        let snapshot = with(&[merged(
-            service("web", Some(VIP)),
-            json!({"spec": {"ports": [port]}}),
-        )]);
+        let snapshot = with(&[web(json!({"spec": {"ports": [port]}}))]);
         let (key, service) = snapshot.services.first_key_value().unwrap();
         check(&snapshot, key, service, &ingress(service), Severity::Error)?.fix
     }
@@ -168,7 +163,7 @@ mod tests {
     #[test]
     fn an_unreachable_node_loses_traffic_unless_the_datapath_has_other_pods() {
         let direct = json!({"status": {"conditions": [condition(datapath::CONDITION, "True", "Direct")]}});
-        let steered = || merged(service("web", Some(VIP)), direct.clone());
+        let steered = || web(direct.clone());
         assert_eq!(message(&unreachable("n3", &[])), "");
         assert_eq!(message(&unreachable("n1", &[steered(), slice("n2")])), "");
         assert!(message(&unreachable("n1", &[steered()])).starts_with("All its IPv4 endpoints"));
@@ -179,7 +174,7 @@ mod tests {
     fn names_an_address_whose_family_has_no_endpoint() {
         let ingress =
             json!({"status": {"loadBalancer": {"ingress": [{"ip": VIP}, {"ip": "2001:db8::200"}]}}});
-        let mut snapshot = with(&[merged(service("web", Some(VIP)), ingress)]);
+        let mut snapshot = with(&[web(ingress)]);
         assert!(message(&snapshot).contains("no ready IPv6 endpoint, so connections to 2001:db8::200"));
         snapshot.slices = None;
         assert_eq!(message(&snapshot), "", "unknown endpoints are not missing ones");

@@ -8,16 +8,15 @@ use std::net::IpAddr;
 
 use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::resources::pool::layout::Layout;
-use ferrolb_crds::address_claim::ClaimHolder;
+
 use ferrolb_crds::annotation::LOAD_BALANCER_IPS;
 use ferrolb_crds::convert::node::own_addresses;
 use k8s_openapi::api::core::v1::Service;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::forecast;
+use crate::snapshot::service::{external_ips, ports, protocol};
 use crate::snapshot::{self, Snapshot};
-
-pub(super) const IGNORED: &str = "ExternalIPIgnored";
 
 /// Returns each finding with its Service and its address.
 pub(crate) fn check<'a>(
@@ -25,20 +24,11 @@ pub(crate) fn check<'a>(
     services: impl IntoIterator<Item = (&'a ServiceKey, &'a Service)>,
 ) -> Vec<(&'a ServiceKey, IpAddr, Finding)> {
     let layout = LazyCell::new(|| forecast::layout(snapshot));
-    let of_nodes = LazyCell::new(|| {
-        snapshot
-            .nodes
-            .values()
-            .flat_map(own_addresses)
-            .collect::<BTreeSet<_>>()
-    });
+    let nodes = snapshot.nodes.values();
+    let of_nodes = LazyCell::new(|| BTreeSet::from_iter(nodes.flat_map(own_addresses)));
     let mut findings = Vec::new();
     for (key, service) in services {
-        let entries = service
-            .spec
-            .iter()
-            .flat_map(|spec| spec.external_ips.iter().flatten());
-        for address in entries.filter_map(|entry| entry.parse::<IpAddr>().ok()) {
+        for address in external_ips(service) {
             if !snapshot::ingress(service).contains(&address) && !of_nodes.contains(&address) {
                 let finding = in_use(snapshot, key, service, address)
                     .or_else(|| unannounced(&layout, key, service, address));
@@ -50,12 +40,11 @@ pub(crate) fn check<'a>(
 }
 
 fn in_use(snapshot: &Snapshot, key: &ServiceKey, service: &Service, address: IpAddr) -> Option<Finding> {
-    let name = |holder: &ClaimHolder| ServiceKey::new(&holder.namespace, &holder.name);
-    let holders = snapshot.claims.get(&address)?.spec.holders.iter();
-    let others: Vec<_> = holders.map(name).filter(|holder| holder != key).collect();
-    let own = ports(service);
+    let holders = snapshot::holders(snapshot.claims.get(&address)?);
+    let others: Vec<_> = holders.filter(|holder| holder != key).collect();
+    let own = port_set(service);
     let shared = others.iter().find_map(|holder| {
-        let theirs = ports(snapshot.services.get(holder)?);
+        let theirs = port_set(snapshot.services.get(holder)?);
         Some((holder, *own.intersection(&theirs).next()?))
     });
     let object = format!("Service {key}");
@@ -65,18 +54,18 @@ fn in_use(snapshot: &Snapshot, key: &ServiceKey, service: &Service, address: IpA
             let message = format!(
                 "{start} {holder}. Both use port {port}/{protocol}, so one gets the other's connections."
             );
-            Finding::error("ExternalIPInUse", object, message).with_fix(format!(
-                "Remove the entry, or give Service {holder} another address."
-            ))
+            Finding::new(Reason::ExternalIPInUse, object, message)
+                .into_error()
+                .with_fix(format!(
+                    "Remove the entry, or give Service {holder} another address."
+                ))
         }
         None => {
             let message = format!(
                 "{start} {}. It is announced only as long as that Service has it.",
                 others.first()?
             );
-            Finding::warning("ExternalIPInUse", object, message).with_fix(
-                "Remove the entry, or let both Services request the address with the same sharing key.",
-            )
+            Finding::new(Reason::ExternalIPInUse, object, message)
         }
     })
 }
@@ -96,24 +85,25 @@ fn unannounced(layout: &Layout, key: &ServiceKey, service: &Service, address: Ip
                 true => format!("Request it with {request}, or remove the entry."),
                 false => format!("Set spec.type to LoadBalancer and add {request}, or remove the entry."),
             };
-            Some(Finding::error(IGNORED, object, message).with_fix(fix))
+            Some(
+                Finding::new(Reason::ExternalIPIgnored, object, message)
+                    .into_error()
+                    .with_fix(fix),
+            )
         }
         None if is_balancer => {
             let message = format!("{start}, because it is in no pool.");
             let fix = format!(
                 "Add it to a pool and request it with {request}, unless your network routes it to a node."
             );
-            Some(Finding::warning(IGNORED, object, message).with_fix(fix))
+            Some(Finding::new(Reason::ExternalIPIgnored, object, message).with_fix(fix))
         }
         None => None,
     }
 }
 
-fn ports(service: &Service) -> BTreeSet<(i32, &str)> {
-    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    ports
-        .map(|it| (it.port, it.protocol.as_deref().unwrap_or("TCP")))
-        .collect()
+fn port_set(service: &Service) -> BTreeSet<(i32, &str)> {
+    ports(service).iter().map(|it| (it.port, protocol(it))).collect()
 }
 
 #[cfg(test)]

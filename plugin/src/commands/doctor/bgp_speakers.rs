@@ -4,11 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Result;
 use kube::ResourceExt;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::api::DynamicObject;
 use serde_json::Value;
 
 use crate::client::{Client, Selector};
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
 
@@ -64,13 +64,8 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
     let workloads = Workload::list(client, Selector::ALL).await?;
     let mut findings = Vec::new();
     for source in SOURCES.iter().filter(|it| it.is_running(&workloads)) {
-        for version in source.versions {
-            let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(source.group, version, source.kind));
-            if let Some(objects) = client.list_dynamic(&resource, Selector::ALL).await? {
-                findings.extend(objects.iter().flat_map(|it| source.clashes(snapshot, it)));
-                break;
-            }
-        }
+        let objects = client.list_foreign([source.group, source.kind], source.versions, Selector::ALL);
+        findings.extend(objects.await?.iter().flat_map(|it| source.clashes(snapshot, it)));
     }
     Ok(findings)
 }
@@ -99,7 +94,7 @@ impl Source {
             let fix = format!(
                 "Remove the router from {product}, or give FerroLB a second address on each node with spec.sourceAddress."
             );
-            Finding::warning("OtherBGPSpeaker", format!("BGPPeer {}", peer.name), message).with_fix(fix)
+            Finding::new(Reason::OtherBGPSpeaker, format!("BGPPeer {}", peer.name), message).with_fix(fix)
         });
         findings.collect()
     }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::args::Wait;
 use crate::client::{Client, Selector};
 use crate::commands::wait::PAUSE;
-use crate::finding::Finding;
+use crate::finding::{Finding, Reason};
 use crate::routing::Routing;
 use crate::snapshot::Snapshot;
 
@@ -30,22 +30,15 @@ pub(super) fn has_any(snapshot: &Snapshot, node: &str) -> bool {
 /// Returns a finding if the time is up first.
 pub(super) async fn wait_for_withdrawal(client: &Client, node: &str, wait: Wait) -> Result<Option<Finding>> {
     let (started, fields) = (Instant::now(), format!("metadata.name={node}"));
-    let selector = Selector {
-        fields: &fields,
-        ..Selector::ALL
-    };
+    let selector = Selector::ALL.fields(&fields);
     loop {
-        let states = client.list::<NodeState>(selector).await?;
-        if !states
-            .iter()
-            .flatten()
-            .any(|it| it.spec.bgp.iter().any(has_routes))
-        {
+        let states = client.readable::<NodeState>(selector).await?;
+        if !states.iter().any(|it| it.spec.bgp.iter().any(has_routes)) {
             return Ok(None);
         }
         if started.elapsed() >= wait.timeout {
             let message = format!("It did not withdraw its BGP routes within {:?}.", wait.timeout);
-            let finding = Finding::error("Timeout", format!("Node {node}"), message);
+            let finding = Finding::new(Reason::Timeout, format!("Node {node}"), message);
             return Ok(Some(
                 finding.with_fix("See its sessions with: kubectl ferrolb status"),
             ));
@@ -65,11 +58,11 @@ mod tests {
 
     use super::*;
     use crate::snapshot::fixture::bgp::{ROUTED_VIP, local, routed, set_sessions};
-    use crate::snapshot::fixture::{healthy, merged, node};
+    use crate::snapshot::fixture::{annotated, healthy, node};
 
     #[test]
     fn a_drained_node_keeps_only_the_routes_that_no_other_can_serve() {
-        let drained = merged(node("n1"), json!({"metadata": {"annotations": {DRAIN: "true"}}}));
+        let drained = annotated(node("n1"), DRAIN, "true");
         let mut snapshot = routed(&[drained]);
         assert!(last_resort(&snapshot, "n1").is_empty());
         local(&mut snapshot);

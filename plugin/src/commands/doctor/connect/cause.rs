@@ -10,10 +10,11 @@ use k8s_openapi::api::core::v1::Service;
 
 use super::dial::Outcome;
 use super::{Connection, TIMEOUT};
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Reason, Severity};
 use crate::output::{list, short_list};
 use crate::problems;
 use crate::routing::Routing;
+use crate::snapshot::service::{ports, protocol, target_port};
 use crate::snapshot::{Snapshot, service_condition};
 
 const MAX_PORTS: usize = 5;
@@ -68,28 +69,26 @@ fn on_node(snapshot: &Snapshot, all: &[Connection]) -> Option<Finding> {
         "This machine is the node {name}, so its connections test neither ARP nor the path from the LAN."
     );
     Some(
-        Finding::warning("CheckSkipped", "Connections", message)
+        Finding::new(Reason::CheckSkipped, "Connections", message)
             .with_fix("Run this on another host of the LAN."),
     )
 }
 
 impl Failure<'_> {
     fn finding(&self) -> Finding {
-        let Connection {
-            service,
-            address,
-            result,
-            error,
-            ..
-        } = self.first;
+        let (service, address, result) = (&self.first.service, self.first.address, &self.first.result);
         let (reason, outcome) = match result {
-            Outcome::NoRoute => ("NoRoute", "found no route".to_owned()),
-            Outcome::HostUnreachable => ("HostUnreachable", "found the host unreachable".to_owned()),
-            Outcome::Timeout => ("ConnectionTimeout", format!("got no answer within {TIMEOUT:?}")),
-            Outcome::Refused => ("ConnectionRefused", "was refused".to_owned()),
-            Outcome::LocalError | Outcome::Connected => {
-                ("ConnectionFailed", format!("failed: {}", list(error)))
-            }
+            Outcome::NoRoute => (Reason::NoRoute, "found no route".to_owned()),
+            Outcome::HostUnreachable => (Reason::HostUnreachable, "found the host unreachable".to_owned()),
+            Outcome::Timeout => (
+                Reason::ConnectionTimeout,
+                format!("got no answer within {TIMEOUT:?}"),
+            ),
+            Outcome::Refused => (Reason::PortRefused, "was refused".to_owned()),
+            Outcome::LocalError | Outcome::Connected => (
+                Reason::ConnectionFailed,
+                format!("failed: {}", list(&self.first.error)),
+            ),
         };
         let (cause, fix) = self.cause();
         let message = format!(
@@ -102,14 +101,8 @@ impl Failure<'_> {
                 .all
                 .iter()
                 .any(|it| it.service == *service && it.result == Outcome::Connected);
-        Finding {
-            severity: if has_other_way {
-                Severity::Warning
-            } else {
-                Severity::Error
-            },
-            ..Finding::error(reason, format!("Service {service}"), message).with_fix(fix)
-        }
+        let finding = Finding::new(reason, format!("Service {service}"), message);
+        finding.error_if(!has_other_way).with_fix(fix)
     }
 
     fn cause(&self) -> Cause {
@@ -202,13 +195,17 @@ impl Failure<'_> {
             found.extend(problems::filters::of_client(key, self.service, source));
         }
         let traffic = problems::of_traffic(snapshot, key, self.service, &[address], Severity::Error);
-        found.extend(traffic.into_iter().filter(|it| match it.reason.as_str() {
-            // It is about the LAN's hosts, and this machine has been checked.
-            problems::filters::SOURCE_NOT_ADMITTED => false,
-            // The owner reports that it cannot reach the pod's node. The others take effect after ARP.
-            "EndpointsUnreachable" => true,
-            _ => outcome != Outcome::HostUnreachable,
-        }));
+        found.extend(
+            traffic
+                .into_iter()
+                .filter(|it| match Reason::from_code(&it.reason) {
+                    // It is about the LAN's hosts, and this machine has been checked.
+                    Some(Reason::SourceNotAdmitted) => false,
+                    // The owner reports that it cannot reach the pod's node. The others take effect after ARP.
+                    Some(Reason::EndpointsUnreachable) => true,
+                    _ => outcome != Outcome::HostUnreachable,
+                }),
+        );
         found.into_iter().next()
     }
 
@@ -219,14 +216,9 @@ impl Failure<'_> {
     }
 
     fn refused(&self) -> Cause {
-        let ports = self
-            .service
-            .spec
-            .iter()
-            .flat_map(|spec| spec.ports.iter().flatten());
-        let ports = ports.filter(|it| it.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"));
+        let ports = ports(self.service).iter().filter(|it| protocol(it) == "TCP");
         let refused = ports.filter(|it| self.ports.iter().any(|port| i32::from(*port) == it.port));
-        let targets: Vec<_> = refused.map(problems::target_port).collect();
+        let targets: Vec<_> = refused.map(target_port).collect();
         cause(
             &format!(
                 "A host answered. The likely cause is that the pods do not listen on port {}, that a firewall rejects the connection, or that another host uses the address.",
@@ -316,7 +308,7 @@ mod tests {
     use crate::finding::reasons;
     use crate::snapshot::fixture::bgp::{ROUTED_VIP, failed, routed, set_sessions};
     use crate::snapshot::fixture::{
-        VIP, claim, healthy, merged, node_at, service, stopped, unreachable, with,
+        VIP, assert_has, claim, healthy, merged, node_at, stopped, unreachable, web, with,
     };
 
     const LAN: &str = "192.0.2.100";
@@ -368,7 +360,7 @@ mod tests {
     #[test]
     fn prefers_a_cause_that_the_cluster_reports() {
         let ranges = json!({"spec": {"loadBalancerSourceRanges": ["192.0.2.0/28"]}});
-        let restricted = with(&[merged(service("web", Some(VIP)), ranges)]);
+        let restricted = with(&[web(ranges)]);
         let wireless = with(&[merged(
             claim(),
             json!({"status": {"owner": {"interfaces": ["wlan0"]}}}),
@@ -412,10 +404,7 @@ mod tests {
         };
         let mut snapshot = routed(&[]);
         let remote = text(&snapshot, REMOTE, Timeout);
-        assert!(
-            remote.contains("rejects the route") && !remote.contains("bypass"),
-            "{remote}"
-        );
+        assert_has(&remote, &["rejects the route", "!bypass"]);
         assert!(text(&snapshot, LAN, Timeout).contains("replies bypass the router"));
         assert!(text(&snapshot, LAN, Refused).contains("do not listen on port 8080"));
         set_sessions(&mut snapshot, ["Unreachable"; 3].map(failed));

@@ -21,9 +21,9 @@ use super::{apply, time_out, unclaimed};
 use crate::args::Wait;
 use crate::client::{Client, Selector, is_forbidden};
 use crate::commands::migrate::Migration;
-use crate::commands::migrate::bgp::{self, Bgp, INTERRUPTION, SECRET_NEEDED, SESSIONS_RESTART};
+use crate::commands::migrate::bgp::{self, Bgp, INTERRUPTION};
 use crate::commands::wait;
-use crate::finding::{Finding, has_errors};
+use crate::finding::{Finding, Reason, Severity, has_errors};
 use crate::forecast;
 use crate::output::{list, short_list};
 use crate::snapshot::Snapshot;
@@ -82,7 +82,7 @@ impl Sessions {
             let secrets = client.api::<Secret>().constrain(bgp::secret_namespace(snapshot));
             match client.find(secrets.get(PASSWORDS_SECRET)).await {
                 Ok(secret) => {
-                    findings.retain(|it| it.reason != SECRET_NEEDED);
+                    findings.retain(|it| !it.is(Reason::SecretNeeded));
                     findings.extend(missing_passwords(bgp, secret.as_ref(), snapshot));
                 }
                 Err(error) if is_forbidden(&error) => {
@@ -93,22 +93,16 @@ impl Sessions {
         }
         let names = peers.into_iter().flatten().map(|it| it.name_any());
         Ok(Self {
-            existing: names
-                .filter(|name| bgp.peers.iter().any(|it| it.config.name == *name))
-                .collect(),
+            existing: names.filter(|name| bgp.config.peers.contains_key(name)).collect(),
             speakers: Speakers::read(client, namespace, wait).await?,
         })
     }
 
     /// Creates the advertisements, and the peers if MetalLB's sessions have ended.
     pub(super) async fn start(&self, client: &Client, bgp: &Bgp) -> Result<()> {
-        for advertisement in &bgp.advertisements {
-            apply(client, &advertisement.manifest, false).await?;
-        }
-        if self.creates_peers() {
-            for peer in &bgp.peers {
-                apply(client, &peer.manifest, false).await?;
-            }
+        let peers = bgp.peers.iter().filter(|_| self.creates_peers());
+        for object in bgp.advertisements.iter().chain(peers) {
+            apply(client, object, false).await?;
         }
         Ok(())
     }
@@ -154,7 +148,7 @@ impl Sessions {
                 time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
             }
         }
-        migration.findings.retain(|it| it.reason != SESSIONS_RESTART);
+        migration.findings.retain(|it| !it.is(Reason::SessionsRestart));
         let is_prepared = !has_errors(&migration.findings);
         if !self.report(migration, is_prepared, wait) || !is_prepared {
             return Ok(());
@@ -181,7 +175,7 @@ impl Sessions {
                 findings.extend((self.speakers == Speakers::Absent).then(|| {
                     let message =
                         "No DaemonSet looks like MetalLB's speakers, so they are assumed to be stopped.";
-                    Finding::warning("SpeakersNotFound", "Cluster", message)
+                    Finding::new(Reason::SpeakersNotFound, "Cluster", message)
                 }));
                 if !is_prepared {
                     migration.conclusion = FAILED.to_owned();
@@ -193,7 +187,7 @@ impl Sessions {
                     let message = format!(
                         "MetalLB still holds the sessions, so the BGPPeers were not created. {INTERRUPTION}"
                     );
-                    Finding::error("SpeakersRunning", "BGP", message).with_fix(format!(
+                    Finding::new(Reason::SpeakersRunning, "BGP", message).with_fix(format!(
                         "Stop the speakers, and repeat this command at once: {}",
                         commands.join("; ")
                     ))
@@ -208,7 +202,7 @@ impl Sessions {
                 );
                 let fix = "If a pod's node is down, delete the pod with --force.";
                 (
-                    Some(Finding::error("Timeout", "MetalLB's speakers", message).with_fix(fix)),
+                    Some(Finding::new(Reason::Timeout, "MetalLB's speakers", message).with_fix(fix)),
                     "The BGPPeers were not created, and the routers may have no routes. Fix the errors and run this again.",
                 )
             }
@@ -219,10 +213,12 @@ impl Sessions {
         }
         if !self.existing.is_empty() {
             let message = "FerroLB's BGPPeers already exist, so both products connect to the routers, and the sessions may flap.";
-            findings.push(Finding::error("BothConnect", "BGP", message).with_fix(format!(
-                "Unless you stop the speakers now, run: kubectl delete bgppeers.{GROUP} {}",
-                self.existing.join(" ")
-            )));
+            findings.push(
+                Finding::new(Reason::BothConnect, "BGP", message).with_fix(format!(
+                    "Unless you stop the speakers now, run: kubectl delete bgppeers.{GROUP} {}",
+                    self.existing.join(" ")
+                )),
+            );
         }
         false
     }
@@ -254,7 +250,12 @@ fn missing_passwords(bgp: &Bgp, secret: Option<&Secret>, snapshot: &Snapshot) ->
         ),
         None => ("It does not exist, and the peers need passwords.".to_owned(), ""),
     };
-    let finding = Finding::error(SECRET_NEEDED, format!("Secret {PASSWORDS_SECRET}"), message);
+    let finding = Finding::new(
+        Reason::SecretNeeded,
+        format!("Secret {PASSWORDS_SECRET}"),
+        message,
+    )
+    .into_error();
     Some(finding.with_fix(format!("{first}{}", bgp.create_secret(snapshot))))
 }
 
@@ -263,13 +264,9 @@ fn routes(snapshot: &Snapshot, migration: &Migration) -> Routes {
     let layout = forecast::layout(snapshot);
     let route = |address: &IpAddr| {
         let pool = snapshot.pools.get(layout.pool_of(*address)?.as_str())?;
-        let covering = migration.bgp.covering(pool, *address);
-        (!covering.is_empty()).then(|| {
-            (
-                *address,
-                covering.into_iter().map(str::to_owned).collect::<Vec<_>>(),
-            )
-        })
+        let exports = migration.bgp.config.exports(pool, *address);
+        let covering: Vec<_> = exports.iter().map(|(it, _)| it.name.clone()).collect();
+        (!covering.is_empty()).then_some((*address, covering))
     };
     let addresses = migration.services.iter().flat_map(|change| &change.before);
     addresses.filter_map(route).collect()
@@ -299,7 +296,7 @@ fn silent_peers<'a>(snapshot: &Snapshot, bgp: &'a Bgp) -> Vec<&'a str> {
             .flat_map(|(_, all)| all)
             .any(|it| it.peer == name && it.is_established())
     };
-    let names = bgp.peers.iter().map(|it| it.config.name.as_str());
+    let names = bgp.config.peers.keys().map(String::as_str);
     names.filter(|name| !is_up(name)).collect()
 }
 
@@ -312,17 +309,17 @@ fn conclude(snapshot: &Snapshot, routes: &Routes, migration: &mut Migration, wai
             };
             unexplained.retain(|name| *name != session.peer);
             let object = format!("BGPPeer {} on {node}", session.peer);
-            migration
-                .findings
-                .push(Finding::warning(&error.reason, object, &error.message).with_fix(&error.fix));
+            let finding = Finding::reported(Severity::Warning, &error.reason, object, &error.message);
+            migration.findings.push(finding.with_fix(&error.fix));
         }
     }
     migration.findings.extend(unexplained.into_iter().map(|name| {
-        Finding::warning(
-            "NoBGPSession",
+        Finding::new(
+            Reason::NoBGPSession,
             format!("BGPPeer {name}"),
             "No node has a session with it.",
         )
+        .into_warning()
         .with_fix("See the cause with: kubectl ferrolb status")
     }));
     let late = unrouted(snapshot, routes);
