@@ -9,15 +9,16 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use self::debian::Programs;
 pub(crate) use self::kubernetes::Kubernetes;
-use self::packages::{Apt, NEIGHBORS};
-use self::unpacked::{ARPING, CONTAINERD, NODE_SERVICES, PROMETHEUS, REGISTRY, ROUTERS, SSH_SERVER};
+use self::packages::Apt;
 use crate::arch::Arch;
 use crate::binaries::{self, Profile};
 use crate::release::Release;
 use crate::workspace::Workspace;
 use crate::{conda, image, preflight, process};
 
+pub(crate) mod debian;
 mod go;
 mod guests;
 mod images;
@@ -53,21 +54,29 @@ impl<'a> Artifacts<'a> {
         link(&kctools, &directory.join("kctools"))?;
         link(&testapp, &directory.join("testapp"))?;
 
-        let _lock = workspace.lock_cache()?;
+        let lock = workspace.lock_cache()?;
         images::pack_testapp(&testapp, &images)?;
         write_tools(&directory.join("bin"))?;
-        let mut apt = Apt::default();
-        packages::ensure(&mut apt)?;
-        link(
-            &CONTAINERD.ensure(workspace, &mut apt)?,
-            &directory.join(CONTAINERD.name),
-        )?;
-        Ok(Self {
+        drop(lock);
+        let mut artifacts = Self {
             workspace,
             profile,
             directory,
-            apt,
-        })
+            apt: Apt::default(),
+        };
+        artifacts.add(&debian::LAB)?;
+        Ok(artifacts)
+    }
+
+    /// Installs or unpacks programs from Debian.
+    pub(crate) fn add(&mut self, programs: &Programs) -> Result<()> {
+        let _lock = self.workspace.lock_cache()?;
+        packages::ensure_these(&mut self.apt, programs.installed)?;
+        for packages in programs.unpacked {
+            let root = packages.ensure(self.workspace, &mut self.apt)?;
+            link(&root, &self.directory.join(packages.name))?;
+        }
+        Ok(())
     }
 
     /// Adds the shipped binaries, which must be built already, and their images.
@@ -90,48 +99,11 @@ impl<'a> Artifacts<'a> {
         }
     }
 
-    /// Adds the third-party programs that share a LAN or a node with speakers in tests.
-    pub(crate) fn add_neighbors(&mut self) -> Result<()> {
-        let _lock = self.workspace.lock_cache()?;
-        packages::ensure_these(&mut self.apt, &NEIGHBORS)?;
-        for packages in [ARPING, NODE_SERVICES] {
-            let root = packages.ensure(self.workspace, &mut self.apt)?;
-            link(&root, &self.directory.join(packages.name))?;
-        }
-        Ok(())
-    }
-
-    /// Adds FRR and BIRD.
-    pub(crate) fn add_routers(&mut self) -> Result<()> {
-        let _lock = self.workspace.lock_cache()?;
-        let routers = ROUTERS.ensure(self.workspace, &mut self.apt)?;
-        link(&routers, &self.directory.join(ROUTERS.name))
-    }
-
-    /// Adds an image registry and the tool that pushes to it.
-    pub(crate) fn add_registry(&mut self) -> Result<()> {
-        let _lock = self.workspace.lock_cache()?;
-        packages::ensure_these(&mut self.apt, &[("skopeo", "skopeo")])?;
-        let registry = REGISTRY.ensure(self.workspace, &mut self.apt)?;
-        link(&registry, &self.directory.join(REGISTRY.name))
-    }
-
-    /// Adds ssh, and sshd and sudo for the nodes.
-    pub(crate) fn add_ssh(&mut self) -> Result<()> {
-        let _lock = self.workspace.lock_cache()?;
-        packages::ensure_these(
-            &mut self.apt,
-            &[("/usr/bin/ssh", "openssh-client"), ("script", "bsdutils")],
-        )?;
-        let server = SSH_SERVER.ensure(self.workspace, &mut self.apt)?;
-        link(&server, &self.directory.join(SSH_SERVER.name))
-    }
-
     /// Adds QEMU, a kernel for each architecture, and a quick build of FerroLB for the foreign one.
     pub(crate) fn add_guests(&mut self) -> Result<()> {
+        self.add(&debian::QEMU)?;
         for arch in Arch::ALL {
             let lock = self.workspace.lock_cache()?;
-            packages::ensure_these(&mut self.apt, &guests::PROGRAMS)?;
             let guest = guests::ensure(self.workspace, arch)?;
             link(&guest, &self.directory.join(format!("guest-{arch}")))?;
             if arch != Arch::HOST {
@@ -143,25 +115,12 @@ impl<'a> Artifacts<'a> {
         Ok(())
     }
 
-    /// Adds Prometheus and promtool.
-    pub(crate) fn add_prometheus(&mut self) -> Result<()> {
-        let _lock = self.workspace.lock_cache()?;
-        let prometheus = PROMETHEUS.ensure(self.workspace, &mut self.apt)?;
-        link(&prometheus, &self.directory.join(PROMETHEUS.name))
-    }
-
     /// Adds the kubectl plugin, which must be built in the lab profile, and its completion.
     pub(crate) fn add_plugin(&self) -> Result<()> {
         let built = Profile::Lab.directory(self.workspace).join(binaries::PLUGIN);
         [binaries::PLUGIN, "kubectl_complete-ferrolb"]
             .iter()
             .try_for_each(|name| link(&built, &self.directory.join("bin").join(name)))
-    }
-
-    /// Installs the browser for the test of `kubectl ferrolb ui`.
-    pub(crate) fn add_browser(&mut self) -> Result<()> {
-        let _lock = self.workspace.lock_cache()?;
-        packages::ensure_these(&mut self.apt, &[("chromedriver", "chromium-driver")])
     }
 
     /// Builds and adds the allocator benchmark.
@@ -196,11 +155,8 @@ impl<'a> Artifacts<'a> {
             return Ok(());
         }
         let programs = conda::install(self.workspace, &["traefik=3.7.1", "coredns=1.8.4"])?;
+        self.add(&debian::EXAMPLE_CLIENTS)?;
         let _lock = self.workspace.lock_cache()?;
-        packages::ensure_these(
-            &mut self.apt,
-            &[("dig", "bind9-dnsutils"), ("openssl", "openssl")],
-        )?;
         images::pack_examples(
             &self.workspace.root().join("examples"),
             &programs,

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use anyhow::Result;
 use clap::ValueEnum;
 
-use crate::artifacts::{Artifacts, Kubernetes};
+use crate::artifacts::{Artifacts, Kubernetes, debian};
 use crate::binaries::{self, Profile};
 use crate::lab;
 use crate::workspace::Workspace;
@@ -69,10 +69,10 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     artifacts.add_product()?;
     match args.benchmark {
         // keepalived is the baseline.
-        Benchmark::Failover | Benchmark::ControlPlane => artifacts.add_neighbors()?,
+        Benchmark::Failover | Benchmark::ControlPlane => artifacts.add(&debian::NEIGHBORS)?,
         Benchmark::Allocate => artifacts.add_allocations()?,
         Benchmark::Bgp => {
-            artifacts.add_routers()?;
+            artifacts.add(&debian::ROUTERS)?;
             // It prints the routers' configuration.
             binaries::build_lab(workspace, &[binaries::PLUGIN])?;
             artifacts.add_plugin()?;

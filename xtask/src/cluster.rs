@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use anyhow::Result;
 use clap::Subcommand;
 
-use crate::artifacts::{Artifacts, Kubernetes};
+use crate::artifacts::{Artifacts, Kubernetes, debian};
 use crate::binaries::Profile;
 use crate::lab;
 use crate::workspace::Workspace;
@@ -70,11 +70,11 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
             let mut artifacts = Artifacts::prepare(workspace, kubernetes, Profile::Lab)?;
             if *registry {
                 arguments.push("--registry".into());
-                artifacts.add_registry()?;
+                artifacts.add(&debian::REGISTRY)?;
             }
             if *ssh {
                 arguments.push("--ssh".into());
-                artifacts.add_ssh()?;
+                artifacts.add(&debian::SSH)?;
             }
             lab::run(workspace, Some(&artifacts), &arguments)
         }

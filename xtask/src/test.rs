@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use self::tier::Tier;
-use crate::artifacts::{Artifacts, Kubernetes};
+use crate::artifacts::{Artifacts, Kubernetes, debian};
 use crate::binaries::{self, Profile};
 use crate::release::Release;
 use crate::workspace::Workspace;
@@ -84,11 +84,11 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
         Profile::Lab
     };
     let mut artifacts = Artifacts::prepare(workspace, &args.kubernetes, profile)?;
-    artifacts.add_neighbors()?;
-    artifacts.add_routers()?;
-    artifacts.add_registry()?;
-    artifacts.add_ssh()?;
-    artifacts.add_prometheus()?;
+    artifacts.add(&debian::NEIGHBORS)?;
+    artifacts.add(&debian::ROUTERS)?;
+    artifacts.add(&debian::REGISTRY)?;
+    artifacts.add(&debian::SSH)?;
+    artifacts.add(&debian::PROMETHEUS)?;
     if full {
         // First, because they fail in a shallow clone.
         for release in Release::all()? {
@@ -96,7 +96,7 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
         }
         artifacts.add_version_matrix()?;
         artifacts.add_example_images()?;
-        artifacts.add_browser()?;
+        artifacts.add(&debian::BROWSER)?;
     }
     if full || args.ignores_default_filter() {
         artifacts.add_kubeadm_images()?;

@@ -11,14 +11,6 @@ use crate::arch::Arch;
 use crate::process;
 use crate::workspace::Workspace;
 
-/// The programs that the VM tests need on the host, and their packages.
-pub(super) const PROGRAMS: [(&str, &str); 4] = [
-    ("qemu-system-x86_64", "qemu-system-x86"),
-    ("qemu-system-aarch64", "qemu-system-arm"),
-    ("depmod", "kmod"),
-    ("ipset", "ipset"),
-];
-
 /// Returns a cached directory with `vmlinuz`, `lib/modules` and `bin/busybox`.
 pub(super) fn ensure(workspace: &Workspace, arch: Arch) -> Result<PathBuf> {
     let directory = workspace.cache().join(format!("guest-{arch}"));

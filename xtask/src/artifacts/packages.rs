@@ -7,39 +7,10 @@ use anyhow::{Result, bail};
 
 use crate::{preflight, process};
 
-/// Required programs, by name or absolute path, and their packages. curl and tcpdump are for interactive use.
-const PROGRAMS: [(&str, &str); 11] = [
-    ("ip", "iproute2"),
-    ("nsenter", "util-linux"),
-    ("nft", "nftables"),
-    ("iptables", "iptables"),
-    ("conntrack", "conntrack"),
-    ("ethtool", "ethtool"),
-    ("runc", "runc"),
-    ("dpkg-deb", "dpkg"),
-    ("/usr/lib/cni/ptp", "containernetworking-plugins"),
-    ("curl", "curl"),
-    ("tcpdump", "tcpdump"),
-];
-
-/// Third-party programs for the interoperability tests.
-pub(super) const NEIGHBORS: [(&str, &str); 5] = [
-    ("ndisc6", "ndisc6"),
-    ("keepalived", "keepalived"),
-    ("dnsmasq", "dnsmasq-base"),
-    ("busybox", "busybox"),
-    ("ping", "iputils-ping"),
-];
-
 /// apt, whose package lists are fetched at most once a run.
 #[derive(Default)]
 pub(crate) struct Apt {
     is_updated: bool,
-}
-
-/// Installs the packages of all programs that are missing.
-pub(crate) fn ensure(apt: &mut Apt) -> Result<()> {
-    ensure_these(apt, &PROGRAMS)
 }
 
 /// Installs the package of each listed program that is missing.

@@ -14,84 +14,29 @@ use crate::workspace::Workspace;
 pub(super) struct Unpacked {
     /// The directory name.
     pub(super) name: &'static str,
-    /// The arguments of each `apt-get` call.
-    fetch: &'static [&'static [&'static str]],
+    /// Packages that are fetched without their dependencies.
+    pub(super) alone: &'static [&'static str],
+    /// Packages that are fetched with the dependencies that the host lacks.
+    pub(super) with_libraries: &'static [&'static str],
 }
 
-/// Installing it would start a system service, but each lab node runs its own instance.
-pub(super) const CONTAINERD: Unpacked = Unpacked {
-    name: "containerd",
-    fetch: &[&["download", "containerd"]],
-};
-
-/// Installing it would start a system service.
-pub(super) const REGISTRY: Unpacked = Unpacked {
-    name: "docker-registry",
-    fetch: &[&["download", "docker-registry"]],
-};
-
-/// Installing it would start a system service. The pattern also covers releases where promtool has its own package.
-pub(super) const PROMETHEUS: Unpacked = Unpacked {
-    name: "prometheus",
-    fetch: &[&["download", "^(prometheus|promtool)$"]],
-};
-
-/// Installing them would start a system service and change who may become root. Includes any missing libraries.
-pub(super) const SSH_SERVER: Unpacked = Unpacked {
-    name: "ssh-server",
-    fetch: &[&[
-        "install",
-        "--download-only",
-        "--reinstall",
-        "--no-install-recommends",
-        "--yes",
-        "openssh-server",
-        "sudo",
-    ]],
-};
-
-/// FRR and BIRD 2. Installing them would start system services and add users. Includes any missing libraries.
-pub(super) const ROUTERS: Unpacked = Unpacked {
-    name: "routers",
-    fetch: &[&[
-        "install",
-        "--download-only",
-        "--reinstall",
-        "--no-install-recommends",
-        "--yes",
-        "frr",
-        "bird2",
-    ]],
-};
-
-/// Programs that share a node with the control plane VIP. Installing them would start system services, and a
-/// firewall on the host. Includes any missing libraries.
-pub(super) const NODE_SERVICES: Unpacked = Unpacked {
-    name: "node-services",
-    fetch: &[&[
-        "install",
-        "--download-only",
-        "--reinstall",
-        "--no-install-recommends",
-        "--yes",
-        "dbus-daemon",
-        "firewalld",
-        "haproxy",
-        "ufw",
-    ]],
-};
-
-/// Two conflicting packages: iputils provides `usr/bin/arping`, and Thomas Habets' version `usr/sbin/arping`, along
-/// with any missing libraries.
-pub(super) const ARPING: Unpacked = Unpacked {
-    name: "arping",
-    fetch: &[
-        &["download", "iputils-arping"],
-        &["install", "--download-only", "--reinstall", "--yes", "arping"],
-    ],
-};
-
 impl Unpacked {
+    pub(super) const fn alone(name: &'static str, packages: &'static [&'static str]) -> Self {
+        Self {
+            name,
+            alone: packages,
+            with_libraries: &[],
+        }
+    }
+
+    pub(super) const fn with_libraries(name: &'static str, packages: &'static [&'static str]) -> Self {
+        Self {
+            name,
+            alone: &[],
+            with_libraries: packages,
+        }
+    }
+
     /// Returns the directory, which holds `usr/bin` and the like.
     pub(super) fn ensure(&self, workspace: &Workspace, apt: &mut Apt) -> Result<PathBuf> {
         let directory = workspace.cache().join(self.name);
@@ -106,9 +51,15 @@ impl Unpacked {
         apt.update(&[self.name])?;
         let title = format!("unpacking {} into the cache (ten seconds)", self.name);
         process::step(&title, || {
-            for arguments in self.fetch {
-                fetch(arguments, &work)?;
-            }
+            fetch(&["download"], self.alone, &work)?;
+            let install = [
+                "install",
+                "--download-only",
+                "--reinstall",
+                "--no-install-recommends",
+                "--yes",
+            ];
+            fetch(&install, self.with_libraries, &work)?;
             unpack_all(&work)?;
             fs::rename(&work, &directory).with_context(|| format!("cannot create {}", directory.display()))
         })?;
@@ -117,13 +68,17 @@ impl Unpacked {
 }
 
 /// Downloads packages into `directory`.
-fn fetch(arguments: &[&str], directory: &Path) -> Result<()> {
+fn fetch(arguments: &[&str], packages: &[&str], directory: &Path) -> Result<()> {
+    if packages.is_empty() {
+        return Ok(());
+    }
     let mut command = Command::new("apt-get");
     command
         // apt's unprivileged user cannot access a cache in a home directory.
         .args(["-qq", "-o", "APT::Sandbox::User=root", "-o"])
         .arg(format!("Dir::Cache::archives={}", directory.display()))
         .args(arguments)
+        .args(packages)
         .current_dir(directory)
         .stdout(Stdio::null());
     process::run(&mut command)
