@@ -4,17 +4,16 @@
 //! prerequisites. On SIGTERM the reconciler finishes its in-flight requests, and only then is the Lease
 //! released.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ferrolb_core::allocator::Options;
 use ferrolb_crds::annotation::{check_keys, check_service};
-use ferrolb_crds::convert::claim::{self, NamedClaim};
-use ferrolb_crds::convert::{node, pool, service};
+use ferrolb_crds::convert::claim::NamedClaim;
 use ferrolb_crds::{AddressPool, control_plane};
 use ferrolb_runtime::admin::{self, Pages, StateSource};
 use ferrolb_runtime::lease::{self, Elector, Leadership};
+use ferrolb_runtime::parsed::Unreadable;
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::shutdown::{self, Shutdown, ShutdownTrigger};
 use ferrolb_runtime::supervisor::Supervisor;
@@ -23,7 +22,7 @@ use ferrolb_runtime::{VERSION, client, clock};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Service};
 use kube::api::Api;
 use kube::core::PartialObjectMeta;
-use kube::{Client, ResourceExt};
+use kube::{Client, Resource, ResourceExt};
 use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -38,10 +37,9 @@ use crate::events::{self, EventQueue};
 use crate::executor::Executor;
 use crate::gossip_secret::Keeper;
 use crate::metrics::Metrics;
-use crate::project::{Classes, partial_claim, unreadable_pool};
-use crate::reconciler::{
-    HintedInput, INBOX, Input, Observer, PodChange, Reconciler, StateRequest, UnannouncedReporter,
-};
+use crate::project::Classes;
+use crate::reconciler::update::{CachedClaim, CachedNode, CachedPool, CachedService, Update};
+use crate::reconciler::{INBOX, PodChange, Reconciler, StateRequest, UnannouncedReporter};
 use crate::speakers::Speakers;
 
 /// The Lease's name.
@@ -112,14 +110,9 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     let (inputs, inbox) = mpsc::channel(INBOX);
     let (questions, state_requests) = mpsc::channel(1);
     let classes = Classes {
-        handled: args
-            .load_balancer_classes
-            .iter()
-            .cloned()
-            .collect::<BTreeSet<_>>(),
+        handled: args.load_balancer_classes.iter().cloned().collect(),
         handle_unset: args.handle_unset_class,
     };
-    let observer = Observer::default();
     let datapath = DatapathReporter {
         client: client.clone(),
         namespace: args.client.namespace.clone(),
@@ -128,20 +121,16 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
         is_enabled: args.datapath,
         leftovers: Leftovers::default(),
     };
-    watch_objects(
-        &mut supervisor,
-        &client,
-        &classes,
-        &WatchContext {
-            readiness: &readiness,
-            metrics: &watch_metrics,
-            observer: &observer,
-            leftovers: &datapath.leftovers,
-            inputs,
-            leadership: &leadership,
-            events: &events,
-        },
-    );
+    let mut watches = Watches {
+        supervisor: &mut supervisor,
+        client: &client,
+        readiness: &readiness,
+        metrics: &watch_metrics,
+        inputs: &inputs,
+        leadership: &leadership,
+        events: &events,
+    };
+    watches.start(classes.clone(), datapath.leftovers.clone());
     let pods = watch_control_plane.then(|| watch_pods(&mut supervisor, &client, &watch_metrics));
     let bgp = watch_bgp(&mut supervisor, &client, &args, &watch_metrics);
     let keeper = Keeper {
@@ -167,7 +156,7 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
         metrics,
     };
     let announce_timeout = Duration::from_secs(args.announce_timeout);
-    let reporter = UnannouncedReporter::new(client.clone(), observer.clone(), announce_timeout);
+    let reporter = UnannouncedReporter::new(client.clone(), announce_timeout);
     let reconciler_task = spawn_stoppable(&mut supervisor, "reconciler", |stop| {
         forever(reconciler.run_with(Some(reporter), pods, Some(bgp), stop))
     });
@@ -184,7 +173,7 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     };
     supervisor.spawn(
         "watch of the speakers' DaemonSet",
-        forever(speakers.run_with(observer, args.expect_daemonset)),
+        forever(speakers.run_with(inputs, args.expect_daemonset)),
     );
     let pages = Pages {
         readiness: Some(readiness),
@@ -204,150 +193,81 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The dependencies shared by all watches.
-struct WatchContext<'a> {
+/// Starts the watches that allocation and readiness wait for.
+struct Watches<'a> {
+    supervisor: &'a mut Supervisor,
+    client: &'a Client,
     readiness: &'a Readiness,
     metrics: &'a WatchMetrics,
-    observer: &'a Observer,
-    leftovers: &'a Leftovers,
-    inputs: mpsc::Sender<HintedInput>,
+    inputs: &'a mpsc::Sender<Update>,
     leadership: &'a Leadership,
     events: &'a EventQueue,
 }
 
-impl WatchContext<'_> {
+impl Watches<'_> {
+    fn start(&mut self, classes: Classes, leftovers: Leftovers) {
+        let watch = self.watch("list of Services").fields("spec.type=LoadBalancer");
+        let reporter = self.reporter();
+        let wrap = reporter.clone().pruning(Update::Service);
+        let project = move |object: Service| {
+            leftovers.check(&object);
+            let cached = CachedService::new(&object, &classes);
+            reporter.set(&object, check_service(&object, &cached.known.service));
+            cached
+        };
+        let task = follow(watch, project, wrap, self.inputs.clone());
+        self.supervisor.spawn("watch of Services", forever(task));
+
+        let watch = self.watch("list of Namespaces");
+        let project = |object: Namespace| object.metadata.labels.unwrap_or_default();
+        let task = follow(watch, project, Update::Namespace, self.inputs.clone());
+        self.supervisor.spawn("watch of Namespaces", forever(task));
+
+        let watch = self.watch("list of Nodes");
+        let reporter = self.reporter();
+        let wrap = reporter.clone().pruning(Update::Node);
+        let project = move |object: Node| {
+            reporter.set(&object, check_keys(&object));
+            CachedNode::new(&object)
+        };
+        let task = follow(watch, project, wrap, self.inputs.clone());
+        self.supervisor.spawn("watch of Nodes", forever(task));
+
+        let watch = self.watch("list of AddressPools").when_unknown(NOT_INSTALLED);
+        let reporter = self.reporter();
+        let wrap = reporter.clone().pruning(Update::Pool);
+        let project = move |object: AddressPool| {
+            reporter.set(&object, check_keys(&object));
+            CachedPool::new(&object)
+        };
+        let partly = |object: &Unreadable| Some(CachedPool::unreadable(object));
+        let task = follow_partly(watch, project, partly, wrap, self.inputs.clone());
+        self.supervisor.spawn("watch of AddressPools", forever(task));
+
+        let watch = self.watch("list of AddressClaims").when_unknown(NOT_INSTALLED);
+        let reporter = self.reporter();
+        let wrap = reporter.clone().pruning(Update::Claim);
+        let project = move |NamedClaim(object)| {
+            reporter.set(&object, check_keys(&object));
+            CachedClaim::new(&object)
+        };
+        let partly = |object: &Unreadable| Some(CachedClaim::unreadable(object));
+        let task = follow_partly(watch, project, partly, wrap, self.inputs.clone());
+        self.supervisor.spawn("watch of AddressClaims", forever(task));
+    }
+
+    fn watch<K: Resource<DynamicType = ()>>(&self, prerequisite: &'static str) -> Watch<K> {
+        let guard = self.readiness.guard(prerequisite);
+        Watch::new(Api::all(self.client.clone()), guard, self.metrics)
+    }
+
     /// Starts the task that reports annotation warnings for one kind.
-    fn reporter(&self, supervisor: &mut Supervisor) -> Reporter {
+    fn reporter(&mut self) -> Reporter {
         let reporter = Reporter::default();
         let task = reporter.clone().run(self.leadership.clone(), self.events.clone());
-        supervisor.spawn("annotation warnings", forever(task));
+        self.supervisor.spawn("annotation warnings", forever(task));
         reporter
     }
-}
-
-fn watch_objects(
-    supervisor: &mut Supervisor,
-    client: &Client,
-    classes: &Classes,
-    context: &WatchContext<'_>,
-) {
-    let WatchContext {
-        readiness,
-        metrics,
-        inputs,
-        ..
-    } = context;
-    let services = Watch::new(
-        Api::all(client.clone()),
-        readiness.guard("list of Services"),
-        metrics,
-    )
-    .fields("spec.type=LoadBalancer");
-    let classes = classes.clone();
-    let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(HintedInput::Service);
-    let (observer, pruner) = (context.observer.clone(), context.observer.clone());
-    let wrap = move |change| wrap(pruner.prune_services(change));
-    let leftovers = context.leftovers.clone();
-    let project = move |object: Service| {
-        leftovers.check(&object);
-        observer.service(&object);
-        let known = classes.know(&object);
-        reporter.set(&object, check_service(&object, &known.service));
-        let hints = service::hints(&object, &known.service);
-        (known, (!hints.is_empty()).then_some(hints))
-    };
-    supervisor.spawn(
-        "watch of Services",
-        forever(follow(services, project, wrap, inputs.clone())),
-    );
-
-    let namespaces = Watch::new(
-        Api::all(client.clone()),
-        readiness.guard("list of Namespaces"),
-        metrics,
-    );
-    let project = |object: Namespace| object.metadata.labels.unwrap_or_default();
-    supervisor.spawn(
-        "watch of Namespaces",
-        forever(follow(
-            namespaces,
-            project,
-            |it| Input::Namespace(it).into(),
-            inputs.clone(),
-        )),
-    );
-
-    let nodes = Watch::new(
-        Api::all(client.clone()),
-        readiness.guard("list of Nodes"),
-        metrics,
-    );
-    let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(|it| HintedInput::from(Input::Node(it)));
-    let (observer, pruner) = (context.observer.clone(), context.observer.clone());
-    let wrap = move |change| wrap(pruner.prune_nodes(change));
-    let project = move |object: Node| {
-        observer.node(&object);
-        reporter.set(&object, check_keys(&object));
-        node::own_addresses(&object)
-    };
-    supervisor.spawn(
-        "watch of Nodes",
-        forever(follow(nodes, project, wrap, inputs.clone())),
-    );
-
-    let pools = Watch::new(
-        Api::all(client.clone()),
-        readiness.guard("list of AddressPools"),
-        metrics,
-    )
-    .when_unknown(NOT_INSTALLED);
-    let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(|it| HintedInput::from(Input::Pool(it)));
-    let (observer, pruner) = (context.observer.clone(), context.observer.clone());
-    let wrap = move |change| wrap(pruner.prune_pools(change));
-    let project = move |object: AddressPool| {
-        observer.pool(&object);
-        reporter.set(&object, check_keys(&object));
-        pool::pool(&object)
-    };
-    supervisor.spawn(
-        "watch of AddressPools",
-        forever(follow_partly(
-            pools,
-            project,
-            |unreadable| Some(unreadable_pool(unreadable)),
-            wrap,
-            inputs.clone(),
-        )),
-    );
-
-    let claims = Watch::new(
-        Api::all(client.clone()),
-        readiness.guard("list of AddressClaims"),
-        metrics,
-    )
-    .when_unknown(NOT_INSTALLED);
-    let reporter = context.reporter(supervisor);
-    let wrap = reporter.clone().pruning(HintedInput::Claim);
-    let (observer, pruner) = (context.observer.clone(), context.observer.clone());
-    let wrap = move |change| wrap(pruner.prune_claims(change));
-    let project = move |object: NamedClaim| {
-        observer.claim(&object.0);
-        reporter.set(&object.0, check_keys(&object.0));
-        (claim::claim(&object.0), claim::restored_at(&object.0))
-    };
-    supervisor.spawn(
-        "watch of AddressClaims",
-        forever(follow_partly(
-            claims,
-            project,
-            |unreadable| Some((partial_claim(unreadable), None)),
-            wrap,
-            inputs.clone(),
-        )),
-    );
 }
 
 /// Watches the metadata of the pods that announce the control plane VIP.

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ferrolb_core::bgp::config::Selection;
-use ferrolb_crds::bgp::BGPAdvertisementSpec;
+use ferrolb_crds::bgp::{BGPAdvertisementSpec, BGPPeerSpec};
 use ferrolb_crds::convert::selector::selector;
 use ferrolb_crds::node_state::BgpSession;
-use ferrolb_crds::{BGPAdvertisement, BGPPeer, NodeState};
+use ferrolb_crds::{BGPAdvertisement, BGPPeer, NodeState, convert};
 use ferrolb_runtime::index::{Change, Index};
 use ferrolb_runtime::parsed::Parsed;
 use ferrolb_runtime::readiness::Readiness;
@@ -73,10 +73,10 @@ impl BgpWatches {
         let kind = ApiResource::erase::<BGPPeer>(&());
         let watch = self.custom(&kind).optional();
         let forward = async {
-            let (mut peers, mut others) = (Index::<Vec<IpAddr>>::new(), JoinSet::new());
+            let (mut peers, mut others) = (Index::<BTreeSet<IpAddr>>::new(), JoinSet::new());
             while let Some(change) = changes.recv().await {
                 peers.absorb(change);
-                let addresses = all_addresses(&peers);
+                let addresses: BTreeSet<IpAddr> = peers.iter().flat_map(|(_, it)| it).copied().collect();
                 if addresses.is_empty() {
                     others.shutdown().await;
                 } else if others.is_empty() {
@@ -134,18 +134,17 @@ impl BgpWatches {
     }
 }
 
-fn all_addresses(peers: &Index<Vec<IpAddr>>) -> BTreeSet<IpAddr> {
-    peers
-        .iter()
-        .flat_map(|(_, addresses)| addresses)
-        .copied()
-        .collect()
-}
-
-/// The router's address and the next hops, even of a peer that is invalid otherwise.
-fn peer_addresses(peer: &DynamicObject) -> Vec<IpAddr> {
-    let texts = items(peer, "/spec/nextHops").chain(peer.data.pointer("/spec/address"));
-    texts.filter_map(|text| text.as_str()?.parse().ok()).collect()
+/// Reads only the two fields that hold addresses, so that a peer counts even if it fails to parse.
+fn peer_addresses(object: &DynamicObject) -> BTreeSet<IpAddr> {
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    let mut peer = BGPPeer::new("", BGPPeerSpec::default());
+    peer.spec.next_hops = items(object, "/spec/nextHops").filter_map(text).collect();
+    peer.spec.address = object
+        .data
+        .pointer("/spec/address")
+        .and_then(text)
+        .unwrap_or_default();
+    convert::bgp::peer_addresses(&peer)
 }
 
 /// Ignores mistakes in other fields, because the speakers then keep the last valid version.

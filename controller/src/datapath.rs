@@ -16,7 +16,7 @@ use ferrolb_runtime::lease::{Leadership, Term};
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::watch::{Watch, WatchMetrics, follow};
 use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::Patch;
 use kube::{Api, Client};
 use tokio::sync::{Notify, mpsc};
@@ -26,6 +26,7 @@ use tracing::warn;
 use self::conditions::{Conditions, Event};
 use crate::events::EventQueue;
 use crate::executor::params;
+use crate::project::condition;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const WRITES_PER_INTERVAL: usize = 50;
@@ -121,14 +122,4 @@ impl DatapathReporter {
             }
         }
     }
-}
-
-fn condition<'a>(service: &'a Service, type_: &str) -> Option<&'a Condition> {
-    service
-        .status
-        .as_ref()?
-        .conditions
-        .iter()
-        .flatten()
-        .find(|condition| condition.type_ == type_)
 }

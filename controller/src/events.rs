@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
+use crate::metrics::add;
 use crate::patch::FIELD_MANAGER;
 
 /// Leaves headroom when 1,000 Services are allocated at once.
@@ -64,18 +65,12 @@ pub struct Publisher {
 /// Creates the queue and its publisher, and registers their metrics.
 pub fn channel(instance: String, registry: &mut Registry) -> (EventQueue, Publisher) {
     let (sender, receiver) = mpsc::channel(QUEUE);
-    let dropped = Counter::default();
-    registry.register(
+    let dropped = add(
+        registry,
         "events_dropped",
         "Events dropped because the queue was full",
-        dropped.clone(),
     );
-    let failed = Counter::default();
-    registry.register(
-        "events_failed",
-        "Events that could not be written",
-        failed.clone(),
-    );
+    let failed = add(registry, "events_failed", "Events that could not be written");
     let events = EventQueue {
         queue: sender,
         dropped,

@@ -8,7 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use prometheus_client::registry::Registry;
+use prometheus_client::registry::{Metric, Registry};
 
 /// The controller's metrics. Clones share them.
 #[derive(Clone, Debug)]
@@ -52,78 +52,47 @@ struct PoolLabels {
 impl Metrics {
     /// Creates and registers the metrics.
     pub fn register(registry: &mut Registry) -> Self {
-        let metrics = Self {
-            leading: Gauge::default(),
-            calls: Family::default(),
-            // 1 ms to 16 s.
-            call_seconds: Family::new_with_constructor(|| {
-                Histogram::new(exponential_buckets(0.001, 2.0, 15))
-            }),
-            in_flight: Gauge::default(),
-            services: Gauge::default(),
-            waiting: Gauge::default(),
-            refused: Family::default(),
-            unannounced: Family::default(),
-            addresses: Gauge::default(),
-            pool_addresses: Family::default(),
-            gossip_secret_deletions: Counter::default(),
-        };
-        registry.register(
-            "leading",
-            "1 while this replica is the leader",
-            metrics.leading.clone(),
-        );
-        registry.register(
-            "calls",
-            "Calls to the API server, by call and outcome",
-            metrics.calls.clone(),
-        );
-        registry.register(
-            "call_seconds",
-            "Duration of API calls, by call",
-            metrics.call_seconds.clone(),
-        );
-        registry.register(
-            "calls_under_way",
-            "In-flight API calls",
-            metrics.in_flight.clone(),
-        );
-        registry.register(
-            "services",
-            "Known Services of type LoadBalancer",
-            metrics.services.clone(),
-        );
-        registry.register(
-            "services_waiting",
-            "Services waiting for an address",
-            metrics.waiting.clone(),
-        );
-        registry.register(
-            "services_refused",
-            "Services whose request is not satisfied, by condition reason",
-            metrics.refused.clone(),
-        );
-        registry.register(
-            "addresses",
-            "Addresses that are in use, quarantined or being released",
-            metrics.addresses.clone(),
-        );
-        registry.register(
-            "pool_addresses",
-            "Address counts from the pool's status, by family and state",
-            metrics.pool_addresses.clone(),
-        );
-        registry.register(
-            "unannounced_addresses",
-            "Allocated addresses that no node announces, by reason",
-            metrics.unannounced.clone(),
-        );
-        registry.register(
-            "gossip_secret_deletions",
-            "Deletions of the gossip Secret that this replica has seen",
-            metrics.gossip_secret_deletions.clone(),
-        );
-        metrics
+        // 1 ms to 16 s.
+        let buckets: fn() -> Histogram = || Histogram::new(exponential_buckets(0.001, 2.0, 15));
+        let durations = Family::new_with_constructor(buckets);
+        Self {
+            leading: add(registry, "leading", "1 while this replica is the leader"),
+            calls: add(registry, "calls", "Calls to the API server, by call and outcome"),
+            call_seconds: add_as(
+                registry,
+                "call_seconds",
+                "Duration of API calls, by call",
+                durations,
+            ),
+            in_flight: add(registry, "calls_under_way", "In-flight API calls"),
+            services: add(registry, "services", "Known Services of type LoadBalancer"),
+            waiting: add(registry, "services_waiting", "Services waiting for an address"),
+            refused: add(
+                registry,
+                "services_refused",
+                "Services whose request is not satisfied, by condition reason",
+            ),
+            addresses: add(
+                registry,
+                "addresses",
+                "Addresses that are in use, quarantined or being released",
+            ),
+            pool_addresses: add(
+                registry,
+                "pool_addresses",
+                "Address counts from the pool's status, by family and state",
+            ),
+            unannounced: add(
+                registry,
+                "unannounced_addresses",
+                "Allocated addresses that no node announces, by reason",
+            ),
+            gossip_secret_deletions: add(
+                registry,
+                "gossip_secret_deletions",
+                "Deletions of the gossip Secret that this replica has seen",
+            ),
+        }
     }
 
     pub(crate) fn gossip_secret_deleted(&self) {
@@ -154,44 +123,44 @@ impl Metrics {
     }
 
     pub(crate) fn sizes(&self, sizes: &Sizes) {
-        let Sizes {
-            services,
-            waiting,
-            refused,
-            addresses,
-            calls,
-        } = sizes;
         let set = |gauge: &Gauge, value: usize| {
             gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         };
-        set(&self.services, *services);
-        set(&self.waiting, *waiting);
-        set(&self.addresses, *addresses);
-        set(&self.in_flight, *calls);
+        set(&self.services, sizes.services);
+        set(&self.waiting, sizes.waiting);
+        set(&self.addresses, sizes.addresses);
+        set(&self.in_flight, sizes.calls);
         for reason in Refused::ALL {
             let labels = ReasonLabels {
                 reason: reason.as_str(),
             };
-            let count = refused.get(&reason).copied().unwrap_or_default();
+            let count = sizes.refused.get(&reason).copied().unwrap_or_default();
             set(&self.refused.get_or_create(&labels), count);
         }
     }
 
     pub(crate) fn pool(&self, pool: &Pool) {
         let Some(status) = &pool.status else { return };
-        each_pool_series(&pool.name, |labels, family, state| {
-            let capacity = if family == "IPv4" { status.v4 } else { status.v6 };
-            self.pool_addresses
-                .get_or_create(labels)
-                .set(count(capacity, state));
-        });
+        for (labels, count) in pool_series(&pool.name, status.v4, status.v6) {
+            self.pool_addresses.get_or_create(&labels).set(count);
+        }
     }
 
     pub(crate) fn remove_pool(&self, name: &PoolName) {
-        each_pool_series(name, |labels, _, _| {
-            self.pool_addresses.remove(labels);
-        });
+        for (labels, _) in pool_series(name, Capacity::default(), Capacity::default()) {
+            self.pool_addresses.remove(&labels);
+        }
     }
+}
+
+/// Registers a new metric, and returns a handle to it.
+pub(crate) fn add<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+    add_as(registry, name, help, M::default())
+}
+
+fn add_as<M: Metric + Clone>(registry: &mut Registry, name: &str, help: &str, metric: M) -> M {
+    registry.register(name, help, metric.clone());
+    metric
 }
 
 /// The stable name of a call, for metrics and `/debug/state`.
@@ -220,32 +189,19 @@ fn outcome_name(outcome: &Outcome) -> &'static str {
     }
 }
 
-fn each_pool_series(name: &PoolName, mut visit: impl FnMut(&PoolLabels, &str, &str)) {
-    for family in ["IPv4", "IPv6"] {
-        for state in ["total", "assigned", "reserved", "quarantined", "available"] {
-            let labels = PoolLabels {
-                pool: name.to_string(),
-                family,
-                state,
-            };
-            visit(&labels, family, state);
+fn pool_series(name: &PoolName, v4: Capacity, v6: Capacity) -> Vec<(PoolLabels, i64)> {
+    let mut series = Vec::new();
+    for (family, capacity) in [("IPv4", v4), ("IPv6", v6)] {
+        for (state, count) in [
+            ("total", capacity.total),
+            ("assigned", capacity.assigned),
+            ("reserved", capacity.reserved),
+            ("quarantined", capacity.quarantined),
+            ("available", capacity.available),
+        ] {
+            let pool = name.to_string();
+            series.push((PoolLabels { pool, family, state }, count));
         }
     }
-}
-
-fn count(capacity: Capacity, state: &str) -> i64 {
-    let Capacity {
-        total,
-        assigned,
-        reserved,
-        quarantined,
-        available,
-    } = capacity;
-    match state {
-        "total" => total,
-        "assigned" => assigned,
-        "reserved" => reserved,
-        "quarantined" => quarantined,
-        _ => available,
-    }
+    series
 }

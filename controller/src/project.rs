@@ -9,6 +9,8 @@ use ferrolb_crds::convert;
 use ferrolb_crds::convert::claim::NamedClaim;
 pub use ferrolb_crds::convert::service::{Classes, KnownService};
 use ferrolb_runtime::parsed::{Parsed, Unreadable};
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 /// Projects a pool, even if it failed to parse.
 pub(crate) fn pool(object: &Parsed<AddressPool>) -> Pool {
@@ -35,6 +37,12 @@ pub(crate) fn claim(object: &Parsed<NamedClaim>) -> Option<Claim> {
 /// Projects a claim that failed to parse.
 pub(crate) fn partial_claim(unreadable: &Unreadable) -> Option<Claim> {
     convert::claim::partial(&unreadable.metadata, &unreadable.raw)
+}
+
+/// A Service's condition of the given type.
+pub(crate) fn condition<'a>(service: &'a Service, type_: &str) -> Option<&'a Condition> {
+    let conditions = service.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|condition| condition.type_ == type_)
 }
 
 #[cfg(test)]

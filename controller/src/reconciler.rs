@@ -9,11 +9,11 @@ mod bgp;
 mod cache;
 mod classes;
 mod control_plane;
-mod hints;
 mod list_wait;
 mod reporting;
 mod state;
 mod unannounced;
+pub(crate) mod update;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -35,14 +35,13 @@ use tracing::{info, warn};
 
 use self::bgp::BgpCache;
 use self::cache::Cache;
-pub use self::cache::Input;
 use self::classes::IgnoredClasses;
 use self::control_plane::ControlPlaneVips;
 pub(crate) use self::control_plane::PodChange;
-pub(crate) use self::hints::HintedInput;
-use self::hints::Hints;
 use self::reporting::report;
-pub(crate) use self::unannounced::{Observer, UnannouncedReporter};
+pub(crate) use self::unannounced::UnannouncedReporter;
+pub use self::update::Input;
+use self::update::Update;
 use crate::bgp::BgpChange;
 use crate::events::EventQueue;
 use crate::executor::Executor;
@@ -91,7 +90,6 @@ pub struct Reconciler<I = Input> {
 struct Worker {
     options: Options,
     cache: Cache,
-    hints: Hints,
     control_plane: ControlPlaneVips,
     leader: Option<Leader>,
     executor: Executor,
@@ -128,7 +126,7 @@ impl<I> Reconciler<I> {
         mut bgp: Option<mpsc::Receiver<BgpChange>>,
         stop: Shutdown,
     ) where
-        I: Into<HintedInput>,
+        I: Into<Update>,
     {
         let (mut inbox, mut questions, mut leadership) = (self.inbox, self.questions, self.leadership);
         let mut worker = Worker {
@@ -137,7 +135,6 @@ impl<I> Reconciler<I> {
                 bgp: BgpCache::new(bgp.is_some()),
                 ..Cache::default()
             },
-            hints: Hints::default(),
             control_plane: ControlPlaneVips::new(pods.is_some()),
             leader: None,
             executor: self.executor,
@@ -202,17 +199,16 @@ impl Worker {
             leader.allocator.set_bgp_addresses(self.cache.bgp.addresses());
             let now = now();
             for event in self.cache.replay() {
-                self.hints.apply(&mut leader.allocator, event, now);
+                self.cache.apply(&mut leader.allocator, event, now);
             }
             leader
         });
         self.sync();
     }
 
-    fn absorb(&mut self, input: HintedInput) {
-        let input = self.hints.absorb(input);
-        let is_list_of_claims = matches!(input, Input::Claim(Change::Reset { .. }));
-        let events = self.cache.absorb(input);
+    fn absorb(&mut self, update: Update) {
+        let is_list_of_claims = matches!(update, Update::Claim(Change::Reset { .. }));
+        let events = self.cache.absorb(update);
         for event in &events {
             match event {
                 Event::PoolApplied(pool) => self.metrics.pool(pool),
@@ -235,7 +231,7 @@ impl Worker {
         if let Some(leader) = &mut self.leader {
             let now = now();
             for event in events {
-                self.hints.apply(&mut leader.allocator, event, now);
+                self.cache.apply(&mut leader.allocator, event, now);
             }
             if is_list_of_claims {
                 leader.remove_missing_claims(&self.cache, now);
@@ -393,7 +389,7 @@ impl Leader {
     /// After a relist, removes claims that the allocator created but the cache never saw: they were deleted
     /// while the watch was down.
     fn remove_missing_claims(&mut self, cache: &Cache, now: Now) {
-        let is_missed = |address: &IpAddr| !cache.has_claim(*address);
+        let is_missed = |address: &IpAddr| cache.claim(*address).is_none();
         let missed: Vec<IpAddr> = self.allocator.claims().filter(is_missed).collect();
         for address in missed {
             let deleted = Event::ClaimDeleted { address, uid: None };

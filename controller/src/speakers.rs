@@ -22,7 +22,7 @@ use tracing::{info, warn};
 use crate::SPEAKER_LABELS;
 use crate::events::{EventQueue, Report};
 use crate::executor::CALL_TIMEOUT;
-use crate::reconciler::Observer;
+use crate::reconciler::update::Update;
 
 /// The topic in `/readyz`, and the reason of the Event.
 const TOPIC: &str = "speakers";
@@ -74,11 +74,11 @@ struct Missing {
 impl Speakers {
     /// Runs until dropped. A missing RBAC permission is only logged.
     pub async fn run(self) {
-        self.run_with(Observer::default(), false).await;
+        self.run_with(mpsc::channel(1).0, false).await;
     }
 
-    /// Like [`Self::run`], and tells the observer whether any speaker pod is ready.
-    pub(crate) async fn run_with(self, observer: Observer, is_expected: bool) {
+    /// Like [`Self::run`], and tells the reconciler whether any speaker pod is ready.
+    pub(crate) async fn run_with(self, updates: mpsc::Sender<Update>, is_expected: bool) {
         let (sender, mut changes) = mpsc::channel(8);
         let kind = ApiResource::erase::<DaemonSet>(&());
         let daemon_sets = Api::namespaced_with(self.client.clone(), &self.namespace, &kind);
@@ -94,7 +94,9 @@ impl Speakers {
                 tokio::select! {
                     change = changes.recv() => match change {
                         Some(change) => {
-                            observer.speakers_down(all_down(&mut daemon_sets, &change, is_expected));
+                            let is_down = all_down(&mut daemon_sets, &change, is_expected);
+                            // The reconciler stops first at shutdown.
+                            let _ = updates.send(Update::SpeakersDown(is_down)).await;
                             monitor.apply(change, Instant::now());
                         }
                         None => return,

@@ -14,11 +14,12 @@ use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use serde_json::{Value, json};
 
+use super::explanation;
 use super::history::{History, Severity};
 use super::proxy_state::{Owner, ProxyState};
 use super::verdict::{PROXY_NOT_RUNNING, Path, Verdict};
-use super::{condition, explanation};
 use crate::events::Report;
+use crate::project::condition;
 
 /// Allows one missed renewal.
 const STALE_AFTER: Duration = RENEW_INTERVAL.saturating_mul(3);

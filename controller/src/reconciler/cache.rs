@@ -1,85 +1,73 @@
 //! Caches the watched objects and translates their changes into allocator events.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use ferrolb_core::allocator::Event;
+use ferrolb_core::allocator::{Allocator, Event};
 use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::net::address::{claim_name, parse_claim_name};
-use ferrolb_core::resources::claim::Claim;
-use ferrolb_core::resources::pool::Pool;
 use ferrolb_core::resources::request::{Eligibility, Service};
+use ferrolb_core::time::Now;
 use ferrolb_runtime::index::{Change, Difference, Index, ObjectKey};
 
 use super::bgp::BgpCache;
-use crate::project::KnownService;
-
-/// A change from one of the watches.
-#[derive(Debug)]
-pub enum Input {
-    /// A Service changed.
-    Service(Change<KnownService>),
-    /// A namespace's labels changed.
-    Namespace(Change<Labels>),
-    /// A Node's addresses changed.
-    Node(Change<BTreeSet<IpAddr>>),
-    /// A pool changed.
-    Pool(Change<Pool>),
-    /// A claim changed. `None` is a claim whose name is not an address.
-    Claim(Change<Option<Claim>>),
-}
+use super::update::{CachedClaim, CachedNode, CachedPool, CachedService, Update};
 
 /// The latest projection of every watched object. A standby maintains it too.
 #[derive(Debug, Default)]
 pub(super) struct Cache {
-    pub(super) services: Index<KnownService>,
+    pub(super) services: Index<CachedService>,
     pub(super) namespaces: Index<Labels>,
-    pub(super) nodes: Index<BTreeSet<IpAddr>>,
-    pub(super) pools: Index<Pool>,
-    pub(super) claims: Index<Option<Claim>>,
+    pub(super) nodes: Index<CachedNode>,
+    pub(super) pools: Index<CachedPool>,
+    pub(super) claims: Index<Option<CachedClaim>>,
     pub(super) bgp: BgpCache,
+    /// Whether speaker DaemonSets exist and have no ready pod; `None` while that is unknown.
+    pub(super) speakers_down: Option<bool>,
 }
+
+/// Gives the allocator's event for an object's previous and current value, if it needs one.
+type Translate<V> = fn(&ObjectKey, Option<V>, Option<&V>) -> Option<Event>;
 
 impl Cache {
     /// Applies a change and returns the resulting allocator events.
-    pub(super) fn absorb(&mut self, input: Input) -> Vec<Event> {
-        match input {
-            Input::Service(change) => {
-                let different = self.services.absorb(change);
-                different
-                    .into_iter()
-                    .map(|Difference { key, .. }| service_event(&self.services, &key))
-                    .collect()
+    pub(super) fn absorb(&mut self, update: Update) -> Vec<Event> {
+        match update {
+            Update::Service(change) => absorb(&mut self.services, change, service_event),
+            Update::Namespace(change) => absorb(&mut self.namespaces, change, namespace_event),
+            Update::Node(change) => absorb(&mut self.nodes, change, node_event),
+            Update::Pool(change) => absorb(&mut self.pools, change, pool_event),
+            Update::Claim(change) => absorb(&mut self.claims, change, claim_event),
+            Update::SpeakersDown(is_down) => {
+                self.speakers_down = is_down;
+                Vec::new()
             }
-            Input::Namespace(change) => {
-                let different = self.namespaces.absorb(change);
-                different
-                    .into_iter()
-                    .map(|Difference { key, .. }| namespace_event(&self.namespaces, key))
-                    .collect()
+        }
+    }
+
+    /// The events that replay the whole cache into a new allocator.
+    pub(super) fn replay(&self) -> impl Iterator<Item = Event> {
+        replay(&self.namespaces, namespace_event)
+            .chain(replay(&self.nodes, node_event))
+            .chain(replay(&self.pools, pool_event))
+            .chain(replay(&self.claims, claim_event))
+            .chain(replay(&self.services, service_event))
+    }
+
+    /// Applies an event about the cached version of an object, with what [`Event`] has no field for.
+    pub(super) fn apply(&self, allocator: &mut Allocator, event: Event, now: Now) {
+        match event {
+            Event::ServiceApplied(service) => {
+                let hints = self.service(&service.key).and_then(|it| it.hints.as_deref());
+                allocator.apply_hinted_service(service, hints.cloned().unwrap_or_default());
             }
-            Input::Node(change) => {
-                let different = self.nodes.absorb(change);
-                different
-                    .into_iter()
-                    .map(|Difference { key, .. }| node_event(&self.nodes, key))
-                    .collect()
+            Event::ClaimApplied(claim) => {
+                match self.claim(claim.spec.address).and_then(|it| it.restored_at) {
+                    Some(created) => allocator.apply_restored_claim(claim, created, now),
+                    None => allocator.apply(Event::ClaimApplied(claim), now),
+                }
             }
-            Input::Pool(change) => {
-                let different = self.pools.absorb(change);
-                different
-                    .into_iter()
-                    .map(|Difference { key, .. }| pool_event(&self.pools, &key))
-                    .collect()
-            }
-            Input::Claim(change) => {
-                let different = self.claims.absorb(change);
-                different
-                    .into_iter()
-                    .filter_map(|difference| claim_event(&self.claims, &difference))
-                    .collect()
-            }
+            event => allocator.apply(event, now),
         }
     }
 
@@ -94,82 +82,73 @@ impl Cache {
 
     /// The Service's class, if the Service is ignored because of it.
     pub(super) fn foreign_class(&self, service: &Service) -> Option<Option<&String>> {
-        let key = ObjectKey::namespaced(service.key.namespace(), service.key.name());
         let is_foreign = service.request.eligibility == Eligibility::ForeignClass;
-        let known = self.services.get(&key).filter(|_| is_foreign)?;
-        Some(known.class.as_ref())
+        let cached = self.service(&service.key).filter(|_| is_foreign)?;
+        Some(cached.known.class.as_ref())
     }
 
-    /// Whether the address has a cached claim.
-    pub(super) fn has_claim(&self, address: IpAddr) -> bool {
+    pub(super) fn claim(&self, address: IpAddr) -> Option<&CachedClaim> {
         let key = ObjectKey::cluster(claim_name(address));
-        self.claims.get(&key).is_some_and(Option::is_some)
+        self.claims.get(&key)?.as_ref()
     }
 
-    /// The events that replay the whole cache into a new allocator.
-    pub(super) fn replay(&self) -> impl Iterator<Item = Event> {
-        let pools = self
-            .pools
-            .iter()
-            .map(|(_, pool)| Event::PoolApplied(pool.clone()));
-        let namespaces = self
-            .namespaces
-            .iter()
-            .map(|(key, labels)| Event::NamespaceApplied(key.name.clone(), labels.clone()));
-        let nodes = self
-            .nodes
-            .iter()
-            .map(|(key, addresses)| Event::NodeApplied(key.name.clone(), addresses.clone()));
-        let claims = self
-            .claims
-            .iter()
-            .filter_map(|(_, claim)| claim.clone().map(Event::ClaimApplied));
-        let services = self
-            .services
-            .iter()
-            .map(|(_, known)| Event::ServiceApplied(known.service.clone()));
-        namespaces.chain(nodes).chain(pools).chain(claims).chain(services)
+    fn service(&self, key: &ServiceKey) -> Option<&CachedService> {
+        let key = ObjectKey::namespaced(key.namespace(), key.name());
+        self.services.get(&key)
     }
 }
 
-fn service_event(services: &Index<KnownService>, key: &ObjectKey) -> Event {
-    services.get(key).map_or_else(
-        || Event::ServiceDeleted(ServiceKey::new(key.namespace.clone(), key.name.clone())),
-        |known| Event::ServiceApplied(known.service.clone()),
-    )
+fn absorb<V: PartialEq>(index: &mut Index<V>, change: Change<V>, translate: Translate<V>) -> Vec<Event> {
+    let differences = index.absorb(change).into_iter();
+    let event = |Difference { key, before }| translate(&key, before, index.get(&key));
+    differences.filter_map(event).collect()
 }
 
-fn namespace_event(namespaces: &Index<Labels>, key: ObjectKey) -> Event {
-    match namespaces.get(&key) {
-        Some(labels) => Event::NamespaceApplied(key.name, labels.clone()),
-        None => Event::NamespaceDeleted(key.name),
+fn replay<V: PartialEq>(index: &Index<V>, translate: Translate<V>) -> impl Iterator<Item = Event> {
+    let objects = index.iter();
+    objects.filter_map(move |(key, value)| translate(key, None, Some(value)))
+}
+
+fn service_event(key: &ObjectKey, _: Option<CachedService>, now: Option<&CachedService>) -> Option<Event> {
+    Some(match now {
+        Some(cached) => Event::ServiceApplied(cached.known.service.clone()),
+        None => Event::ServiceDeleted(ServiceKey::new(key.namespace.clone(), key.name.clone())),
+    })
+}
+
+fn namespace_event(key: &ObjectKey, _: Option<Labels>, now: Option<&Labels>) -> Option<Event> {
+    Some(match now {
+        Some(labels) => Event::NamespaceApplied(key.name.clone(), labels.clone()),
+        None => Event::NamespaceDeleted(key.name.clone()),
+    })
+}
+
+/// A change of readiness does not concern the allocator.
+fn node_event(key: &ObjectKey, before: Option<CachedNode>, now: Option<&CachedNode>) -> Option<Event> {
+    match now {
+        Some(node) if before.is_some_and(|before| before.addresses == node.addresses) => None,
+        Some(node) => Some(Event::NodeApplied(key.name.clone(), node.addresses.clone())),
+        None => Some(Event::NodeDeleted(key.name.clone())),
     }
 }
 
-fn node_event(nodes: &Index<BTreeSet<IpAddr>>, key: ObjectKey) -> Event {
-    match nodes.get(&key) {
-        Some(addresses) => Event::NodeApplied(key.name, addresses.clone()),
-        None => Event::NodeDeleted(key.name),
-    }
+fn pool_event(key: &ObjectKey, _: Option<CachedPool>, now: Option<&CachedPool>) -> Option<Event> {
+    Some(match now {
+        Some(cached) => Event::PoolApplied(cached.pool.clone()),
+        None => Event::PoolDeleted(key.name.as_str().into()),
+    })
 }
 
-fn pool_event(pools: &Index<Pool>, key: &ObjectKey) -> Event {
-    pools.get(key).map_or_else(
-        || Event::PoolDeleted(key.name.as_str().into()),
-        |pool| Event::PoolApplied(pool.clone()),
-    )
-}
-
-fn claim_event(claims: &Index<Option<Claim>>, difference: &Difference<Option<Claim>>) -> Option<Event> {
-    if let Some(Some(claim)) = claims.get(&difference.key) {
-        return Some(Event::ClaimApplied(claim.clone()));
-    }
-    Some(Event::ClaimDeleted {
-        address: parse_claim_name(&difference.key.name)?,
-        uid: difference
-            .before
-            .as_ref()?
-            .as_ref()
-            .map(|claim| claim.uid.clone()),
+fn claim_event(
+    key: &ObjectKey,
+    before: Option<Option<CachedClaim>>,
+    now: Option<&Option<CachedClaim>>,
+) -> Option<Event> {
+    Some(match now {
+        Some(Some(cached)) => Event::ClaimApplied(cached.claim.clone()),
+        Some(None) | None => Event::ClaimDeleted {
+            address: parse_claim_name(&key.name)?,
+            uid: before?.map(|cached| cached.claim.uid),
+        },
     })
 }

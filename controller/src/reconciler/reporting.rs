@@ -3,7 +3,6 @@
 use ferrolb_core::allocator::{KubernetesEvent, Regarding};
 use ferrolb_core::net::address::claim_name;
 use ferrolb_crds::{GROUP, VERSION};
-use ferrolb_runtime::index::ObjectKey;
 use k8s_openapi::api::core::v1::ObjectReference;
 use tracing::{info, warn};
 
@@ -70,12 +69,8 @@ fn reference(cache: &Cache, regarding: &Regarding) -> ObjectReference {
         },
         Regarding::Pool { name, uid } => ours("AddressPool", name.to_string(), Some(uid.as_str().to_owned())),
         Regarding::Claim { address } => {
-            let name = claim_name(*address);
-            let known = cache.claims.get(&ObjectKey::cluster(name.as_str()));
-            let uid = known
-                .and_then(|claim| claim.as_ref())
-                .map(|claim| claim.uid.as_str().to_owned());
-            ours("AddressClaim", name, uid)
+            let uid = cache.claim(*address).map(|it| it.claim.uid.as_str().to_owned());
+            ours("AddressClaim", claim_name(*address), uid)
         }
     }
 }

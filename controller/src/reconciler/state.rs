@@ -17,14 +17,14 @@ pub(super) fn page(
     allocator: Option<&Allocator>,
     calls: &[&'static str],
 ) -> Value {
-    let services = cache.services.iter().map(|(_, known)| known);
+    let services = cache.services.iter().map(|(_, cached)| &cached.known);
     json!({
         "leading": allocator.is_some(),
         "listed": cache.is_listed(),
         "services": cache.services.len(),
         "classes": by_class(classes, services),
-        "pools": cache.pools.iter().map(|(_, pool)| pool_line(pool)).collect::<Vec<_>>(),
-        "claims": cache.claims.iter().filter_map(|(_, claim)| claim.as_ref()).map(claim_line).collect::<Vec<_>>(),
+        "pools": cache.pools.iter().map(|(_, it)| pool_line(&it.pool)).collect::<Vec<_>>(),
+        "claims": cache.claims.iter().filter_map(|(_, it)| Some(claim_line(&it.as_ref()?.claim))).collect::<Vec<_>>(),
         "controlPlaneVips": control_plane.addresses().collect::<Vec<_>>(),
         "bgpAddresses": cache.bgp.addresses(),
         "decisions": allocator.map(decisions),
@@ -51,17 +51,13 @@ fn claim_line(claim: &Claim) -> Value {
 }
 
 fn decisions(allocator: &Allocator) -> Vec<Value> {
-    let line = |(key, addresses, refusal): (
-        &ferrolb_core::k8s::service::ServiceKey,
-        Vec<std::net::IpAddr>,
-        Option<&ferrolb_core::reason::Refusal>,
-    )| {
+    let lines = allocator.decisions().map(|(key, addresses, refusal)| {
         json!({
             "service": key.to_string(),
             "addresses": addresses,
             "refused": refusal.map(|refusal| refusal.reason.as_str()),
             "message": refusal.map(|refusal| refusal.message.as_str()),
         })
-    };
-    allocator.decisions().map(line).collect()
+    });
+    lines.collect()
 }

@@ -5,7 +5,6 @@
 //! cost neither writes nor memory.
 
 mod monitor;
-mod observed;
 mod view;
 
 use std::time::Duration;
@@ -24,7 +23,6 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use self::monitor::{Monitor, Write};
-pub(crate) use self::observed::Observer;
 use super::cache::Cache;
 use crate::executor::{CALL_TIMEOUT, params};
 use crate::metrics::Metrics;
@@ -35,17 +33,15 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Runs the [`Monitor`] and sends its writes, one batch at a time.
 pub(crate) struct UnannouncedReporter {
     client: Client,
-    observer: Observer,
     monitor: Monitor,
     due: Time,
     writes: JoinSet<Option<KubernetesEvent>>,
 }
 
 impl UnannouncedReporter {
-    pub(crate) fn new(client: Client, observer: Observer, timeout: Duration) -> Self {
+    pub(crate) fn new(client: Client, timeout: Duration) -> Self {
         Self {
             client,
-            observer,
             monitor: Monitor::new(timeout),
             due: Time::ZERO,
             writes: JoinSet::new(),
@@ -64,7 +60,7 @@ impl UnannouncedReporter {
         if now.time < self.due || !self.writes.is_empty() || !term.is_certain() {
             return;
         }
-        let plan = self.monitor.plan(cache, &self.observer.read(), now);
+        let plan = self.monitor.plan(cache, now);
         metrics.unannounced(&plan.reasons);
         if plan.writes.is_empty() {
             self.due = now.time + INTERVAL;

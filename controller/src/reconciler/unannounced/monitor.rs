@@ -18,9 +18,9 @@ use ferrolb_runtime::index::ObjectKey;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::{Value, json};
 
-use super::observed::Observed;
 use super::view::View;
 use crate::reconciler::cache::Cache;
+use crate::reconciler::update::CachedClaim;
 
 /// Maximum writes per plan.
 const BATCH: usize = 16;
@@ -77,8 +77,8 @@ impl Monitor {
         *self = Self::new(self.timeout);
     }
 
-    pub(super) fn plan(&mut self, cache: &Cache, observed: &Observed, now: Now) -> Plan {
-        let (mut plan, view) = (Plan::default(), View::new(cache, observed));
+    pub(super) fn plan(&mut self, cache: &Cache, now: Now) -> Plan {
+        let (mut plan, view) = (Plan::default(), View::new(cache));
         let previous = std::mem::take(&mut self.suspects);
         self.attempts
             .retain(|_, attempt| now.time < attempt.retry_at + MAX_BACKOFF);
@@ -87,10 +87,11 @@ impl Monitor {
                 self.progress = now.time;
             }
         }
-        let mut services = BTreeSet::new();
-        services.extend(observed.services.keys().cloned());
-        for (key, claim) in cache.claims.iter() {
-            let Some(claim) = claim else { continue };
+        let marked = cache.services.iter().filter(|(_, it)| it.announced.is_some());
+        let mut services: BTreeSet<ObjectKey> = marked.map(|(key, _)| key.clone()).collect();
+        for (key, cached) in cache.claims.iter() {
+            let Some(cached) = cached else { continue };
+            let claim = &cached.claim;
             let stored = view.stored_reason(key);
             let mut wanted = view.current_reason(claim, stored);
             if let Some(reason) = wanted.filter(|_| wanted != stored) {
@@ -106,12 +107,12 @@ impl Monitor {
                 services.extend(holders.map(|key| ObjectKey::namespaced(key.namespace(), key.name())));
             }
             if wanted != stored && self.admit(&plan, key, wanted, now.time) {
-                plan.writes.push(claim_write(key, claim, wanted, observed, now));
+                plan.writes.push(claim_write(key, cached, wanted, now));
             }
         }
         for key in &services {
             if plan.writes.len() < BATCH
-                && let Some(known) = cache.services.get(key)
+                && let Some(known) = cache.services.get(key).map(|cached| &cached.known)
                 && known.service.request.eligibility == Eligibility::Eligible
                 && let Some((reason, write)) = service_write(key, &known.service, &view, now)
                 && self.admit(&plan, key, reason, now.time)
@@ -168,14 +169,8 @@ impl Monitor {
     }
 }
 
-fn claim_write(
-    key: &ObjectKey,
-    claim: &Claim,
-    reason: Option<Unannounced>,
-    observed: &Observed,
-    now: Now,
-) -> Write {
-    let mut conditions = observed.claims.get(key).cloned().unwrap_or_default();
+fn claim_write(key: &ObjectKey, cached: &CachedClaim, reason: Option<Unannounced>, now: Now) -> Write {
+    let (claim, mut conditions) = (&cached.claim, cached.conditions.clone());
     conditions.retain(|condition| condition.type_ != ANNOUNCED);
     conditions.extend(reason.map(|reason| condition(ANNOUNCED, reason, message(claim, reason), now)));
     Write {
@@ -206,7 +201,7 @@ fn service_write(
         applies.then_some((claim, stored?))
     });
     let reason = failures.clone().map(|(_, reason)| reason).min();
-    let stored = view.observed.services.get(key).and_then(|all| all.first());
+    let stored = view.cache.services.get(key)?.announced.as_deref();
     let event = |code: &str, message: &str| KubernetesEvent {
         regarding: Regarding::Service {
             key: service.key.clone(),

@@ -3,31 +3,28 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::net::address::{Family, claim_name};
 use ferrolb_core::reason::Unannounced;
 use ferrolb_core::resources::claim::{Claim, ClaimState};
 use ferrolb_crds::convert::claim::ANNOUNCED;
 use ferrolb_runtime::index::ObjectKey;
 
-use super::observed::Observed;
 use crate::reconciler::bgp::Coverage;
 use crate::reconciler::cache::Cache;
 
 /// The cluster at the time of one plan.
 pub(super) struct View<'a> {
     pub(super) cache: &'a Cache,
-    pub(super) observed: &'a Observed,
     /// By IP family and pool. Omits what is uncovered.
     coverage: BTreeMap<(Family, &'a str), Coverage>,
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(cache: &'a Cache, observed: &'a Observed) -> Self {
-        let (mut coverage, unlabeled) = (BTreeMap::new(), Labels::new());
-        let is_node_ready = |node: &ObjectKey| observed.node_readiness.get(node) == Some(&true);
-        for (key, _) in cache.pools.iter() {
-            let labels = observed.pool_labels.get(key).unwrap_or(&unlabeled);
+    pub(super) fn new(cache: &'a Cache) -> Self {
+        let mut coverage = BTreeMap::new();
+        let is_node_ready = |node: &ObjectKey| cache.nodes.get(node).is_some_and(|node| node.is_ready);
+        for (key, pool) in cache.pools.iter() {
+            let labels = &pool.labels;
             for address in [
                 IpAddr::V4(Ipv4Addr::UNSPECIFIED),
                 IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -38,15 +35,11 @@ impl<'a> View<'a> {
                 }
             }
         }
-        Self {
-            cache,
-            observed,
-            coverage,
-        }
+        Self { cache, coverage }
     }
 
     pub(super) fn stored_reason(&self, claim: &ObjectKey) -> Option<Unannounced> {
-        let mut conditions = self.observed.claims.get(claim)?.iter();
+        let mut conditions = self.cache.claims.get(claim)?.as_ref()?.conditions.iter();
         let found =
             conditions.find(|condition| condition.type_ == ANNOUNCED && condition.status != "True")?;
         Some(Unannounced::from_code(&found.reason))
@@ -60,7 +53,7 @@ impl<'a> View<'a> {
         if claim.has_owner {
             // Any live speaker removes a dead owner, so the name can be stale only if all speakers are down.
             let was_down = stored == Some(Unannounced::NoSpeakerReady);
-            let is_down = self.observed.speakers_down.unwrap_or(was_down);
+            let is_down = self.cache.speakers_down.unwrap_or(was_down);
             return is_down.then_some(Unannounced::NoSpeakerReady);
         }
         if claim.is_in_use_elsewhere() {
@@ -93,7 +86,10 @@ impl<'a> View<'a> {
     /// The claim of an address and its stored reason.
     pub(super) fn lookup(&self, address: IpAddr) -> Option<(&'a Claim, Option<Unannounced>)> {
         let key = ObjectKey::cluster(claim_name(address));
-        Some((self.cache.claims.get(&key)?.as_ref()?, self.stored_reason(&key)))
+        Some((
+            &self.cache.claims.get(&key)?.as_ref()?.claim,
+            self.stored_reason(&key),
+        ))
     }
 
     /// Whether a speaker has written an owner or a cause.

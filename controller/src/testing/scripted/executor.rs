@@ -172,6 +172,15 @@ async fn ask(index: usize) -> (Outcome, Recorded) {
     play(call, &line, Answer::Object(answer)).await
 }
 
+/// The result of a call that gets this object as its response.
+async fn stored(index: usize, answer: Value) -> Stored {
+    let (call, line, _) = mk_calls().swap_remove(index);
+    match play(call, &line, Answer::Object(answer)).await {
+        (Outcome::Done(stored), _) => *stored,
+        (outcome, _) => panic!("{outcome:?}"),
+    }
+}
+
 #[tokio::test]
 async fn every_call_succeeds_with_one_request() {
     for index in 0..mk_calls().len() {
@@ -343,12 +352,8 @@ async fn delete_blocked_by_finalizer_returns_the_claim() {
     let mut claim = mk_claim();
     claim["metadata"]["finalizers"] = json!(["example.com/wait"]);
     claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-    let (call, line, _) = mk_calls().swap_remove(2);
-    let (outcome, _) = play(call, &line, Answer::Object(claim)).await;
-    let Outcome::Done(stored) = outcome else {
-        panic!("{outcome:?}");
-    };
-    assert!(matches!(*stored, Stored::Claim(_)), "{stored:?}");
+    let stored = stored(2, claim).await;
+    assert!(matches!(stored, Stored::Claim(_)), "{stored:?}");
 }
 
 #[tokio::test]
@@ -357,12 +362,8 @@ async fn partially_parses_claim_from_older_schema() {
     claim["spec"]["holders"][0]["ports"] = json!("80");
     claim["spec"]["state"] = "Lent".into();
     for index in [1, 3] {
-        let (call, line, _) = mk_calls().swap_remove(index);
-        let (outcome, _) = play(call, &line, Answer::Object(claim.clone())).await;
-        let Outcome::Done(stored) = outcome else {
-            panic!("{outcome:?}");
-        };
-        let Stored::Claim(read) = *stored else {
+        let stored = stored(index, claim.clone()).await;
+        let Stored::Claim(read) = stored else {
             panic!("{stored:?}");
         };
         let holder = &read.spec.holders[0];
@@ -375,12 +376,8 @@ async fn partially_parses_claim_from_older_schema() {
 async fn reads_misnamed_claim_with_address_from_name() {
     let mut claim = mk_claim();
     claim["spec"]["address"] = "192.0.2.9".into();
-    let (call, line, _) = mk_calls().swap_remove(3);
-    let (outcome, _) = play(call, &line, Answer::Object(claim)).await;
-    let Outcome::Done(stored) = outcome else {
-        panic!("{outcome:?}");
-    };
-    let Stored::Claim(read) = *stored else {
+    let stored = stored(3, claim).await;
+    let Stored::Claim(read) = stored else {
         panic!("{stored:?}");
     };
     assert_eq!(read.spec, mk_spec());
@@ -388,13 +385,10 @@ async fn reads_misnamed_claim_with_address_from_name() {
 
 #[tokio::test]
 async fn patches_status_of_unreadable_pool() {
-    let (call, line, mut pool) = mk_calls().swap_remove(6);
+    let (_, _, mut pool) = mk_calls().swap_remove(6);
     pool["spec"]["addresses"] = 7.into();
-    let (outcome, _) = play(call, &line, Answer::Object(pool)).await;
-    let Outcome::Done(stored) = outcome else {
-        panic!("{outcome:?}");
-    };
-    let Stored::Pool(read) = *stored else {
+    let stored = stored(6, pool).await;
+    let Stored::Pool(read) = stored else {
         panic!("{stored:?}");
     };
     let problem = read.unreadable.expect("why");

@@ -1,9 +1,8 @@
 //! Tests the reconciler's API calls and their order. Runs in real time, because it reads the system clock.
 
-mod bgp;
-mod control_plane;
 mod fixture;
 mod leadership;
+mod optional_lists;
 
 use std::time::Duration;
 

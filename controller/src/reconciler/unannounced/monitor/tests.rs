@@ -3,11 +3,10 @@
 mod bgp;
 
 use ferrolb_core::time::Timestamp;
-use ferrolb_crds::convert::claim;
 
 use super::*;
 use crate::project::Classes;
-use crate::reconciler::Observer;
+use crate::reconciler::update::CachedService;
 
 const VIP: &str = "192.0.2.1";
 const NOTHING: [&str; 0] = [];
@@ -16,7 +15,6 @@ const NOTHING: [&str; 0] = [];
 #[derive(Default)]
 struct Cluster {
     cache: Cache,
-    observer: Observer,
     monitor: Monitor,
     statuses: BTreeMap<String, Value>,
     second: u32,
@@ -54,10 +52,9 @@ impl Cluster {
             "status": status,
         });
         let object = serde_json::from_value(object).unwrap();
-        self.observer.claim(&object);
         self.cache
             .claims
-            .apply(ObjectKey::cluster(address), claim::claim(&object));
+            .apply(ObjectKey::cluster(address), CachedClaim::new(&object));
         self.statuses.insert(address.to_owned(), status);
     }
 
@@ -66,15 +63,15 @@ impl Cluster {
             "metadata": {"namespace": "default", "name": "web"}, "spec": {"type": "LoadBalancer"},
             "status": {"loadBalancer": {"ingress": [{"ip": VIP}]}, "conditions": conditions},
         });
-        let object = serde_json::from_value(object).unwrap();
+        let object: k8s_openapi::api::core::v1::Service = serde_json::from_value(object).unwrap();
         let classes = Classes {
             handled: BTreeSet::new(),
             handle_unset: true,
         };
-        self.observer.service(&object);
-        self.cache
-            .services
-            .apply(ObjectKey::of(&object.metadata), classes.know(&object));
+        self.cache.services.apply(
+            ObjectKey::of(&object.metadata),
+            CachedService::new(&object, &classes),
+        );
     }
 
     /// Plans once a second, applies the writes, and returns a line for each.
@@ -87,7 +84,7 @@ impl Cluster {
                 time,
                 wall: Timestamp(self.second.into()),
             };
-            let plan = self.monitor.plan(&self.cache, &self.observer.read(), now);
+            let plan = self.monitor.plan(&self.cache, now);
             self.reasons = plan.reasons;
             for Write { object, patch, event } in plan.writes {
                 let mut conditions = patch["status"]["conditions"].as_array().unwrap().clone();
@@ -132,7 +129,7 @@ fn allocation_and_failover_cost_no_write_and_leave_no_state() {
         cluster.set_claim(VIP, status);
         assert_eq!(cluster.run(10), NOTHING);
     }
-    assert!(cluster.monitor.suspects.is_empty() && cluster.observer.read().claims.is_empty());
+    assert!(cluster.monitor.suspects.is_empty());
 }
 
 #[test]
@@ -183,7 +180,7 @@ fn api_outage_restarts_the_timeout() {
 #[test]
 fn doubts_the_owner_while_no_speaker_is_ready() {
     let mut cluster = Cluster::new(owned());
-    cluster.observer.speakers_down(Some(true));
+    cluster.cache.speakers_down = Some(true);
     assert_eq!(cluster.run(5), NOTHING);
     assert_eq!(
         cluster.run(2),
@@ -192,9 +189,9 @@ fn doubts_the_owner_while_no_speaker_is_ready() {
             "web [NoSpeakerReady] NoSpeakerReady"
         ]
     );
-    cluster.observer.speakers_down(None);
+    cluster.cache.speakers_down = None;
     assert_eq!(cluster.run(60), NOTHING);
-    cluster.observer.speakers_down(Some(false));
+    cluster.cache.speakers_down = Some(false);
     assert_eq!(cluster.run(60), ["192.0.2.1 []", "web [] Announced"]);
 }
 

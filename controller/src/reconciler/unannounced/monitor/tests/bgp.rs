@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::{Cluster, NOTHING, VIP, owned, reported};
 use crate::bgp::{BgpChange, PodState, Report};
 use crate::reconciler::bgp::BgpCache;
+use crate::reconciler::update::{CachedNode, CachedPool};
 
 const DOWN: [&str; 2] = ["192.0.2.1 [NoBGPSession]", "web [NoBGPSession] NoBGPSession"];
 const RECOVERED: [&str; 2] = ["192.0.2.1 []", "web [] Announced"];
@@ -45,10 +46,9 @@ impl Cluster {
             "metadata": {"name": "home", "labels": {"routed": routed}}, "spec": {"addresses": [VIP]},
         });
         let object: AddressPool = serde_json::from_value(object).unwrap();
-        self.observer.pool(&object);
         self.cache
             .pools
-            .apply(ObjectKey::cluster("home"), convert::pool::pool(&object));
+            .apply(ObjectKey::cluster("home"), CachedPool::new(&object));
     }
 
     fn add_peer(&mut self) {
@@ -140,7 +140,8 @@ fn a_speaker_that_is_unready_for_one_session_serves_the_others_while_it_runs() {
         let mut cluster = Cluster::advertising(&[], json!({}));
         let conditions = json!([{"type": "Ready", "status": node_ready}]);
         let node = json!({"metadata": {"name": "n1"}, "status": {"conditions": conditions}});
-        cluster.observer.node(&serde_json::from_value(node).unwrap());
+        let node = CachedNode::new(&serde_json::from_value(node).unwrap());
+        cluster.cache.nodes.apply(ObjectKey::cluster("n1"), node);
         cluster.set_report(Some("speaker"), "IPv4", lacks_session);
         cluster
             .cache

@@ -1,0 +1,172 @@
+//! What the watches send to the reconciler: each object, reduced to what the allocator and the reports read.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ferrolb_core::k8s::selector::Labels;
+use ferrolb_core::resources::claim::Claim;
+use ferrolb_core::resources::hints::ServiceHints;
+use ferrolb_core::resources::pool::Pool;
+use ferrolb_core::time::Timestamp;
+use ferrolb_crds::annotation::SERVICE_ANNOUNCED;
+use ferrolb_crds::convert::node::{NodeRules, node_info};
+use ferrolb_crds::convert::{claim, pool, service};
+use ferrolb_crds::{AddressClaim, AddressPool};
+use ferrolb_runtime::index::Change;
+use ferrolb_runtime::parsed::Unreadable;
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt;
+
+use crate::project::{self, Classes, KnownService};
+
+/// A change from one of the watches.
+#[derive(Debug)]
+pub enum Input {
+    /// A Service changed.
+    Service(Change<KnownService>),
+    /// A namespace's labels changed.
+    Namespace(Change<Labels>),
+    /// A Node's addresses changed.
+    Node(Change<BTreeSet<IpAddr>>),
+    /// A pool changed.
+    Pool(Change<Pool>),
+    /// A claim changed. `None` is a claim whose name is not an address.
+    Claim(Change<Option<Claim>>),
+}
+
+/// An [`Input`] with what its public types have no field for.
+pub(crate) enum Update {
+    Service(Change<CachedService>),
+    Namespace(Change<Labels>),
+    Node(Change<CachedNode>),
+    Pool(Change<CachedPool>),
+    Claim(Change<Option<CachedClaim>>),
+    SpeakersDown(Option<bool>),
+}
+
+/// The optional parts are boxed, because most Services have neither.
+#[derive(Debug, PartialEq)]
+pub(crate) struct CachedService {
+    pub(crate) known: KnownService,
+    pub(super) hints: Option<Box<ServiceHints>>,
+    pub(super) announced: Option<Box<Condition>>,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct CachedNode {
+    pub(super) addresses: BTreeSet<IpAddr>,
+    /// The pods of a failed Node still look running.
+    pub(super) is_ready: bool,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct CachedPool {
+    pub(super) pool: Pool,
+    /// BGPAdvertisements select pools by label.
+    pub(super) labels: Labels,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct CachedClaim {
+    pub(super) claim: Claim,
+    pub(super) restored_at: Option<Timestamp>,
+    /// All of them, because a merge patch replaces the list.
+    pub(super) conditions: Vec<Condition>,
+}
+
+impl CachedService {
+    pub(crate) fn new(object: &Service, classes: &Classes) -> Self {
+        let known = classes.know(object);
+        let hints = service::hints(object, &known.service);
+        let announced = project::condition(object, SERVICE_ANNOUNCED);
+        Self {
+            known,
+            hints: (!hints.is_empty()).then(|| Box::new(hints)),
+            announced: announced.cloned().map(Box::new),
+        }
+    }
+}
+
+impl CachedNode {
+    pub(crate) fn new(object: &Node) -> Self {
+        let info = node_info(object, NodeRules::default());
+        Self {
+            addresses: info.addresses,
+            is_ready: info.ready,
+        }
+    }
+}
+
+impl CachedPool {
+    pub(crate) fn new(object: &AddressPool) -> Self {
+        let (pool, labels) = (pool::pool(object), object.labels().clone());
+        Self { pool, labels }
+    }
+
+    pub(crate) fn unreadable(object: &Unreadable) -> Self {
+        let pool = project::unreadable_pool(object);
+        let labels = object.metadata.labels.clone().unwrap_or_default();
+        Self { pool, labels }
+    }
+}
+
+impl CachedClaim {
+    pub(crate) fn new(object: &AddressClaim) -> Option<Self> {
+        let conditions = object.status.as_ref().map(|status| status.conditions.clone());
+        Some(Self {
+            claim: claim::claim(object)?,
+            restored_at: claim::restored_at(object),
+            conditions: conditions.unwrap_or_default(),
+        })
+    }
+
+    pub(crate) fn unreadable(object: &Unreadable) -> Option<Self> {
+        let conditions = object.raw.pointer("/status/conditions").cloned();
+        Some(Self {
+            claim: project::partial_claim(object)?,
+            restored_at: None,
+            conditions: serde_json::from_value(conditions.unwrap_or_default()).unwrap_or_default(),
+        })
+    }
+}
+
+impl From<Input> for Update {
+    fn from(input: Input) -> Self {
+        match input {
+            Input::Service(change) => Self::Service(map(change, |known| CachedService {
+                known,
+                hints: None,
+                announced: None,
+            })),
+            Input::Namespace(change) => Self::Namespace(change),
+            Input::Node(change) => Self::Node(map(change, |addresses| CachedNode {
+                addresses,
+                is_ready: false,
+            })),
+            Input::Pool(change) => Self::Pool(map(change, |pool| CachedPool {
+                pool,
+                labels: Labels::new(),
+            })),
+            Input::Claim(change) => Self::Claim(map(change, |claim| {
+                claim.map(|claim| CachedClaim {
+                    claim,
+                    restored_at: None,
+                    conditions: Vec::new(),
+                })
+            })),
+        }
+    }
+}
+
+fn map<V, W>(change: Change<V>, convert: impl Fn(V) -> W) -> Change<W> {
+    match change {
+        Change::Apply(key, value) => Change::Apply(key, convert(value)),
+        Change::Delete(key) => Change::Delete(key),
+        Change::Reset { objects, unreadable } => Change::Reset {
+            objects: objects.into_iter().map(|(key, it)| (key, convert(it))).collect(),
+            unreadable,
+        },
+        Change::Following(is_following) => Change::Following(is_following),
+    }
+}
