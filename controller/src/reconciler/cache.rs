@@ -152,3 +152,43 @@ fn claim_event(
         },
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use ferrolb_crds::convert::claim::NamedClaim;
+    use ferrolb_runtime::parsed::Parsed;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_node_causes_an_event_only_if_its_addresses_change() {
+        let mut cache = Cache::default();
+        for (host, is_ready, events) in [(1, true, 1), (1, false, 0), (2, false, 1)] {
+            let addresses = [IpAddr::from([192, 0, 2, host])].into();
+            let change = Change::Apply(ObjectKey::cluster("n1"), CachedNode { addresses, is_ready });
+            assert_eq!(
+                cache.absorb(Update::Node(change)).len(),
+                events,
+                "{host} {is_ready}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_malformed_claim_keeps_its_conditions() {
+        let conditions = json!([{
+            "type": "Conflict", "status": "True", "reason": "InUse", "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z",
+        }]);
+        let object =
+            json!({"metadata": {"name": "192.0.2.1"}, "spec": 7, "status": {"conditions": conditions}});
+        let Ok(Parsed::<NamedClaim>::Unreadable(object)) = serde_json::from_value(object) else {
+            panic!("the spec is valid");
+        };
+        assert_eq!(
+            json!(CachedClaim::unreadable(&object).unwrap().conditions),
+            conditions
+        );
+    }
+}
