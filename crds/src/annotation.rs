@@ -136,40 +136,30 @@ pub type Wish = AnnotationKeys;
 mod tests {
     use super::*;
 
-    fn mk_annotations(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
-        pairs
-            .iter()
-            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
-            .collect()
-    }
-
     #[test]
-    fn ferrolb_key_takes_precedence() {
-        let annotations = mk_annotations(&[
-            ("metallb.io/address-pool", "theirs"),
-            ("ferrolb.io/address-pool", " ours "),
-        ]);
-        assert_eq!(
-            ADDRESS_POOL.find(&annotations),
-            Some(("ferrolb.io/address-pool", "ours"))
-        );
-    }
-
-    #[test]
-    fn reads_both_metallb_prefixes() {
-        for key in [
+    fn finds_the_first_key_that_is_not_blank() {
+        let (ours, theirs) = ("ferrolb.io/address-pool", "metallb.io/address-pool");
+        let (new, old) = (
             "metallb.io/allow-shared-ip",
             "metallb.universe.tf/allow-shared-ip",
+        );
+        for (keys, pairs, expected) in [
+            (
+                ADDRESS_POOL,
+                vec![(theirs, "a"), (ours, " b ")],
+                Some((ours, "b")),
+            ),
+            (SHARING_KEY, vec![(new, "k")], Some((new, "k"))),
+            (SHARING_KEY, vec![(old, "k")], Some((old, "k"))),
+            (
+                LOAD_BALANCER_IPS,
+                vec![("ferrolb.io/load-balancer-ips", "  ")],
+                None,
+            ),
         ] {
-            let annotations = mk_annotations(&[(key, "k")]);
-            assert_eq!(SHARING_KEY.find(&annotations), Some((key, "k")));
+            let annotations = pairs.iter().map(|&(key, value)| (key.into(), value.into()));
+            assert_eq!(keys.find(&annotations.collect()), expected, "{pairs:?}");
         }
-    }
-
-    #[test]
-    fn ignores_blank_values() {
-        let annotations = mk_annotations(&[("ferrolb.io/load-balancer-ips", "  ")]);
-        assert_eq!(LOAD_BALANCER_IPS.find(&annotations), None);
     }
 
     #[test]

@@ -77,24 +77,20 @@ mod tests {
     use crate::shutdown::channel;
 
     #[tokio::test]
-    async fn error_names_exited_task() {
-        let (_trigger, shutdown) = channel();
-        let mut supervisor = Supervisor::new();
-        supervisor.spawn("watch services", async { Ok(()) });
-        let error = supervisor.run(&shutdown).await.expect_err("must end");
-        assert_eq!(
-            error.to_string(),
-            "the task \"watch services\" exited unexpectedly; this is a bug in FerroLB"
-        );
-    }
-
-    #[tokio::test]
-    async fn error_includes_cause_of_failed_task() {
-        let (_trigger, shutdown) = channel();
-        let mut supervisor = Supervisor::new();
-        supervisor.spawn("lease", async { Err(anyhow::anyhow!("inner").context("outer")) });
-        let error = supervisor.run(&shutdown).await.expect_err("must end");
-        assert_eq!(error.to_string(), "the task \"lease\" failed: outer: inner");
+    async fn error_names_the_task_and_the_cause() {
+        for (result, expected) in [
+            (Ok(()), "exited unexpectedly; this is a bug in FerroLB"),
+            (
+                Err(anyhow::anyhow!("inner").context("outer")),
+                "failed: outer: inner",
+            ),
+        ] {
+            let (_trigger, shutdown) = channel();
+            let mut supervisor = Supervisor::new();
+            supervisor.spawn("lease", async { result });
+            let error = supervisor.run(&shutdown).await.expect_err("must end");
+            assert_eq!(error.to_string(), format!("the task \"lease\" {expected}"));
+        }
     }
 
     #[tokio::test]

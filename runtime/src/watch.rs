@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use self::connection::Connection;
+use self::health::Health;
 pub use self::health::WatchMetrics;
-use self::health::{Health, Verb};
 use crate::error::{ApiError, Reason};
 use crate::index::{Change, ObjectKey};
 use crate::parsed::{Parsed, Unreadable};
@@ -249,7 +249,7 @@ where
             }
             Event::Apply(object) => {
                 if let Parsed::Whole(_) = object {
-                    self.health.event(Verb::Apply);
+                    self.health.event("apply");
                 }
                 let entry = self.project(object);
                 self.health.unreadable(self.unreadable.len());
@@ -260,7 +260,7 @@ where
             Event::Delete(object) => {
                 let key = ObjectKey::of(object.meta());
                 self.unreadable.remove(&key);
-                self.health.event(Verb::Delete);
+                self.health.event("delete");
                 self.health.unreadable(self.unreadable.len());
                 self.send(Change::Delete(key)).await?;
             }

@@ -142,11 +142,7 @@ pub fn api_status(status: &PoolStatus) -> AddressPoolStatus {
         }),
         conditions: conditions
             .into_iter()
-            .filter_map(|(type_, condition)| {
-                condition
-                    .as_ref()
-                    .map(|condition| api_condition(type_, condition))
-            })
+            .filter_map(|(type_, condition)| Some(api_condition(type_, condition.as_ref()?)))
             .collect(),
     }
 }
@@ -162,36 +158,22 @@ fn pool_status(status: &AddressPoolStatus) -> Option<PoolStatus> {
 }
 
 fn capacity(stored: FamilyCapacity) -> Capacity {
-    let FamilyCapacity {
-        total,
-        assigned,
-        reserved,
-        quarantined,
-        available,
-    } = stored;
     Capacity {
-        total,
-        assigned,
-        reserved,
-        quarantined,
-        available,
+        total: stored.total,
+        assigned: stored.assigned,
+        reserved: stored.reserved,
+        quarantined: stored.quarantined,
+        available: stored.available,
     }
 }
 
 fn api_capacity(counted: Capacity) -> FamilyCapacity {
-    let Capacity {
-        total,
-        assigned,
-        reserved,
-        quarantined,
-        available,
-    } = counted;
     FamilyCapacity {
-        total,
-        assigned,
-        reserved,
-        quarantined,
-        available,
+        total: counted.total,
+        assigned: counted.assigned,
+        reserved: counted.reserved,
+        quarantined: counted.quarantined,
+        available: counted.available,
     }
 }
 

@@ -36,17 +36,10 @@ pub struct WatchMetrics {
     unreadable: Family<KindLabels, Gauge>,
 }
 
-/// What happened to an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Verb {
-    Apply,
-    Delete,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct EventLabels {
     kind: String,
-    verb: Verb,
+    verb: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -124,7 +117,7 @@ impl Health {
         &self.kind
     }
 
-    pub(super) fn event(&self, verb: Verb) {
+    pub(super) fn event(&self, verb: &'static str) {
         let kind = self.kind.clone();
         self.metrics
             .events
@@ -209,16 +202,6 @@ impl Health {
             outage.logged.pop_front();
         }
         outage.logged.push_back(error);
-    }
-}
-
-impl EncodeLabelValue for Verb {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let word = match self {
-            Self::Apply => "apply",
-            Self::Delete => "delete",
-        };
-        word.encode(encoder)
     }
 }
 

@@ -164,36 +164,23 @@ fn names_each_mistake_in_the_other_fields_of_a_peer() {
 #[test]
 fn names_each_mistake_in_an_advertisement() {
     let invalid = json!([{"matchExpressions": [{"key": "zone", "operator": "in", "values": ["a"]}]}]);
-    for (spec, expected) in [
+    let communities = json!(["1:1", "70000:1"]);
+    for (field, value, problem) in [
+        ("aggregationLength", &json!(33), " 33 is out of range"),
+        ("aggregationLengthV6", &json!(0), " 0 is out of range"),
         (
-            json!({"aggregationLength": 33}),
-            "aggregationLength 33 is out of range",
+            "communities",
+            &communities,
+            "[1] \"70000:1\" has a number above 65535",
         ),
-        (
-            json!({"aggregationLengthV6": 0}),
-            "aggregationLengthV6 0 is out of range",
-        ),
-        (
-            json!({"communities": ["1:1", "70000:1"]}),
-            "communities[1] \"70000:1\" has a number above 65535",
-        ),
-        (
-            json!({"poolSelectors": invalid}),
-            "poolSelectors[0] has an invalid",
-        ),
-        (
-            json!({"peerSelectors": invalid}),
-            "peerSelectors[0] has an invalid",
-        ),
-        (
-            json!({"nodeSelectors": invalid}),
-            "nodeSelectors[0] has an invalid",
-        ),
+        ("poolSelectors", &invalid, "[0] has an invalid"),
+        ("peerSelectors", &invalid, "[0] has an invalid"),
+        ("nodeSelectors", &invalid, "[0] has an invalid"),
     ] {
-        let message = advertisement(&mk_advertisement(&spec))
-            .expect_err(expected)
+        let message = advertisement(&mk_advertisement(&json!({field: value})))
+            .expect_err(field)
             .to_string();
-        let expected = format!("BGPAdvertisement \"all\": spec.{expected}");
+        let expected = format!("BGPAdvertisement \"all\": spec.{field}{problem}");
         assert!(message.starts_with(&expected), "{message}");
     }
 }

@@ -147,22 +147,12 @@ mod tests {
     }
 
     #[test]
-    fn ignores_releasing_and_quarantined_claims() {
-        assert_eq!(claim_info(&mk_claim("Releasing")), None);
-        assert_eq!(claim_info(&mk_claim("Quarantined")), None);
-    }
-
-    #[test]
-    fn ignores_claim_without_holders() {
-        let mut claim = mk_claim("Held");
-        claim.spec.holders.clear();
-        assert_eq!(claim_info(&claim), None);
-    }
-
-    #[test]
-    fn ignores_claim_with_mismatched_name() {
-        let mut claim = mk_claim("Held");
-        claim.metadata.name = Some("192.0.2.201".to_owned());
-        assert_eq!(claim_info(&claim), None);
+    fn ignores_released_vacant_and_misnamed_claims() {
+        let (mut vacant, mut misnamed) = (mk_claim("Held"), mk_claim("Held"));
+        vacant.spec.holders.clear();
+        misnamed.metadata.name = Some("192.0.2.201".to_owned());
+        for claim in [mk_claim("Releasing"), mk_claim("Quarantined"), vacant, misnamed] {
+            assert_eq!(claim_info(&claim), None, "{claim:?}");
+        }
     }
 }

@@ -66,56 +66,32 @@ pub fn new_claim(spec: &core::ClaimSpec) -> AddressClaim {
 
 /// Converts a claim spec to its API form.
 pub fn api_spec(spec: &core::ClaimSpec) -> AddressClaimSpec {
-    let core::ClaimSpec {
-        address,
-        reserved,
-        reserved_for,
-        pool,
-        state,
-        state_since,
-        held_by,
-        last_holder,
-        detects_conflicts,
-        holders,
-    } = spec;
     AddressClaimSpec {
-        address: address.to_string(),
-        reserved: *reserved,
-        reserved_for: reserved_for.iter().cloned().map(Into::into).collect(),
-        pool: pool.as_ref().map(ToString::to_string),
-        state: state.map(api_state),
-        state_since: state_since.map(api_time),
-        held_by: held_by.clone(),
-        last_holder: last_holder.clone().map(Into::into),
-        conflict_detection: detects_conflicts.then_some(ConflictDetection::Probe),
-        holders: holders.iter().map(api_holder).collect(),
+        address: spec.address.to_string(),
+        reserved: spec.reserved,
+        reserved_for: spec.reserved_for.iter().cloned().map(Into::into).collect(),
+        pool: spec.pool.as_ref().map(ToString::to_string),
+        state: spec.state.map(api_state),
+        state_since: spec.state_since.map(api_time),
+        held_by: spec.held_by.clone(),
+        last_holder: spec.last_holder.clone().map(Into::into),
+        conflict_detection: spec.detects_conflicts.then_some(ConflictDetection::Probe),
+        holders: spec.holders.iter().map(api_holder).collect(),
     }
 }
 
 pub(super) fn core_spec(address: IpAddr, spec: &AddressClaimSpec) -> core::ClaimSpec {
-    let AddressClaimSpec {
-        address: _,
-        reserved,
-        reserved_for,
-        pool,
-        state,
-        state_since,
-        held_by,
-        last_holder,
-        conflict_detection,
-        holders,
-    } = spec;
     core::ClaimSpec {
         address,
-        reserved: *reserved,
-        reserved_for: reserved_for.iter().map(Into::into).collect(),
-        pool: pool.as_deref().map(Into::into),
-        state: state.map(core_state),
-        state_since: state_since.as_ref().map(timestamp),
-        held_by: held_by.clone(),
-        last_holder: last_holder.as_ref().map(Into::into),
-        detects_conflicts: *conflict_detection == Some(ConflictDetection::Probe),
-        holders: holders.iter().map(core_holder).collect(),
+        reserved: spec.reserved,
+        reserved_for: spec.reserved_for.iter().map(Into::into).collect(),
+        pool: spec.pool.as_deref().map(Into::into),
+        state: spec.state.map(core_state),
+        state_since: spec.state_since.as_ref().map(timestamp),
+        held_by: spec.held_by.clone(),
+        last_holder: spec.last_holder.as_ref().map(Into::into),
+        detects_conflicts: spec.conflict_detection == Some(ConflictDetection::Probe),
+        holders: spec.holders.iter().map(core_holder).collect(),
     }
 }
 
@@ -136,24 +112,15 @@ fn core_holder(holder: &ClaimHolder) -> core::Holder {
 }
 
 fn api_holder(holder: &core::Holder) -> ClaimHolder {
-    let core::Holder {
-        service,
-        uid,
-        ports,
-        traffic_policy,
-        sharing_key,
-        selector,
-        advertisements,
-    } = holder;
     ClaimHolder {
-        namespace: service.namespace().to_string(),
-        name: service.name().to_string(),
-        uid: uid.as_str().to_owned(),
-        ports: ports.iter().copied().map(Into::into).collect(),
-        external_traffic_policy: (*traffic_policy).into(),
-        sharing_key: sharing_key.clone(),
-        selector: selector.clone(),
-        advertisements: advertisements.to_vec(),
+        namespace: holder.service.namespace().to_string(),
+        name: holder.service.name().to_string(),
+        uid: holder.uid.as_str().to_owned(),
+        ports: holder.ports.iter().copied().map(Into::into).collect(),
+        external_traffic_policy: holder.traffic_policy.into(),
+        sharing_key: holder.sharing_key.clone(),
+        selector: holder.selector.clone(),
+        advertisements: holder.advertisements.to_vec(),
     }
 }
 

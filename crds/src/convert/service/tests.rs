@@ -85,43 +85,30 @@ fn projects_fields_needed_for_allocation() {
 }
 
 #[test]
-fn class_determines_eligibility() {
-    let of = |classes: &Classes, class: &Value| {
-        let spec = json!({"type": "LoadBalancer", "loadBalancerClass": class});
-        classes
-            .project(&mk_object(&spec, &json!({}), &json!({})))
-            .request
-            .eligibility
-    };
-    let ours = mk_classes();
-    assert_eq!(of(&ours, &json!(null)), Eligibility::Eligible);
-    assert_eq!(of(&ours, &json!("ferrolb.io/layer2")), Eligibility::Eligible);
-    assert_eq!(of(&ours, &json!("other/lb")), Eligibility::ForeignClass);
-    let strict = Classes {
-        handle_unset: false,
-        ..mk_classes()
-    };
-    assert_eq!(of(&strict, &json!(null)), Eligibility::ForeignClass);
-}
-
-#[test]
-fn distinguishes_other_types_from_deleted_services() {
-    assert_eq!(
-        project(&json!({"type": "ClusterIP"})).eligibility,
-        Eligibility::NotLoadBalancer
-    );
-    assert_eq!(project(&json!({})).eligibility, Eligibility::NotLoadBalancer);
-    let mut object = mk_object(&json!({"type": "LoadBalancer"}), &json!({}), &json!({}));
-    object.metadata.deletion_timestamp = object.metadata.creation_timestamp.clone();
-    assert_eq!(
-        mk_classes().project(&object).request.eligibility,
-        Eligibility::Deleting
-    );
-    object.spec.get_or_insert_default().load_balancer_class = Some("other/lb".to_owned());
-    assert_eq!(
-        mk_classes().project(&object).request.eligibility,
-        Eligibility::ForeignClass
-    );
+fn type_class_and_deletion_determine_eligibility() {
+    use Eligibility::{Deleting, Eligible, ForeignClass, NotLoadBalancer};
+    let balancer = Some("LoadBalancer");
+    for (type_, class, handle_unset, is_deleted, expected) in [
+        (balancer, None, true, false, Eligible),
+        (balancer, Some("ferrolb.io/layer2"), true, false, Eligible),
+        (balancer, Some("other/lb"), true, false, ForeignClass),
+        (balancer, None, false, false, ForeignClass),
+        (Some("ClusterIP"), None, true, false, NotLoadBalancer),
+        (None, None, true, false, NotLoadBalancer),
+        (balancer, None, true, true, Deleting),
+        (balancer, Some("other/lb"), true, true, ForeignClass),
+    ] {
+        let spec = json!({"type": type_, "loadBalancerClass": class});
+        let mut object = mk_object(&spec, &json!({}), &json!({}));
+        object.metadata.deletion_timestamp =
+            object.metadata.creation_timestamp.clone().filter(|_| is_deleted);
+        let classes = Classes {
+            handle_unset,
+            ..mk_classes()
+        };
+        let found = classes.project(&object).request.eligibility;
+        assert_eq!(found, expected, "{spec} {handle_unset} {is_deleted}");
+    }
 }
 
 #[test]
@@ -141,39 +128,24 @@ fn preserves_invalid_address_request() {
 
 #[test]
 fn recognizes_own_ingress_only_on_exact_match() {
-    let of = |entry: Value| {
-        let object = mk_object(
-            &json!({}),
-            &json!({"loadBalancer": {"ingress": [entry]}}),
-            &json!({}),
-        );
-        mk_classes().project(&object).status.ingress[0].clone()
-    };
-    let address = Some("192.0.2.7".parse().expect("ip"));
-    assert_eq!(
-        of(json!({"ip": "192.0.2.7", "ipMode": "VIP"})),
-        Ingress {
+    let (ip, ports) = ("192.0.2.7", json!([{"port": 80, "protocol": "TCP"}]));
+    let address = Some(ip.parse().expect("ip"));
+    for (entry, address, is_ours) in [
+        (json!({"ip": ip, "ipMode": "VIP"}), address, true),
+        (json!({"ip": ip, "ipMode": "Proxy"}), address, false),
+        (json!({"ip": ip}), address, false),
+        (
+            json!({"ip": ip, "ipMode": "VIP", "hostname": "x"}),
             address,
-            is_ours: true
-        }
-    );
-    let others = [
-        json!({"ip": "192.0.2.7", "ipMode": "Proxy"}),
-        json!({"ip": "192.0.2.7"}),
-        json!({"ip": "192.0.2.7", "ipMode": "VIP", "hostname": "x"}),
-        json!({"ip": "192.0.2.7", "ipMode": "VIP", "ports": [{"port": 80, "protocol": "TCP"}]}),
-    ];
-    for entry in others {
-        assert_eq!(
-            of(entry.clone()),
-            Ingress {
-                address,
-                is_ours: false
-            },
-            "{entry}"
-        );
+            false,
+        ),
+        (json!({"ip": ip, "ipMode": "VIP", "ports": ports}), address, false),
+        (json!({"hostname": "x"}), None, false),
+    ] {
+        let status = json!({"loadBalancer": {"ingress": [entry]}});
+        let service = mk_classes().project(&mk_object(&json!({}), &status, &json!({})));
+        assert_eq!(service.status.ingress, [Ingress { address, is_ours }], "{entry}");
     }
-    assert_eq!(of(json!({"hostname": "x"})), Ingress::default());
 }
 
 #[test]

@@ -64,12 +64,16 @@ fn mk_lease(version: &str, holder: &str, renewed: &str) -> Value {
 const AT_FIRST: &str = "2026-01-01T00:00:00.000000Z";
 const LATER: &str = "2026-01-01T00:00:01.000000Z";
 
-#[tokio::test]
-async fn creates_renews_and_releases_lease() {
-    let script = Script::new()
+/// Finds no Lease, and creates it.
+fn acquiring() -> Script {
+    Script::new()
         .then(GET_LEASE, Answer::Refusal(404, "NotFound"))
         .then(CREATE_LEASE, Answer::Object(mk_lease("1", "us", AT_FIRST)))
-        .then(RENEW, Answer::Object(mk_lease("2", "us", LATER)));
+}
+
+#[tokio::test]
+async fn creates_renews_and_releases_lease() {
+    let script = acquiring().then(RENEW, Answer::Object(mk_lease("2", "us", LATER)));
     let mut fixture = Fixture::new(script);
     let term = fixture.wait(true).await.expect("a term");
     assert!(term.is_certain());
@@ -106,10 +110,7 @@ async fn stands_by_after_losing_creation_race() {
 
 #[tokio::test]
 async fn steps_down_before_expiry_when_renewal_hangs() {
-    let script = Script::new()
-        .then(GET_LEASE, Answer::Refusal(404, "NotFound"))
-        .then(CREATE_LEASE, Answer::Object(mk_lease("1", "us", AT_FIRST)))
-        .then(RENEW, Answer::Silence);
+    let script = acquiring().then(RENEW, Answer::Silence);
     let mut fixture = Fixture::new(script);
     let began = clock::boottime();
     let term = fixture.wait(true).await.expect("a term");
@@ -124,9 +125,7 @@ async fn steps_down_before_expiry_when_renewal_hangs() {
 
 #[tokio::test]
 async fn reacquires_lost_lease_after_it_expires() {
-    let script = Script::new()
-        .then(GET_LEASE, Answer::Refusal(404, "NotFound"))
-        .then(CREATE_LEASE, Answer::Object(mk_lease("1", "us", AT_FIRST)))
+    let script = acquiring()
         .then(RENEW, Answer::Refusal(409, "Conflict"))
         // The other replica never renews.
         .whenever(GET_LEASE, Answer::Object(mk_lease("5", "others", LATER)))
@@ -172,9 +171,7 @@ async fn keeps_lease_through_transient_errors() {
         Answer::Garbage,
     ];
     let cases = failures.map(|refusal| async move {
-        let script = Script::new()
-            .then(GET_LEASE, Answer::Refusal(404, "NotFound"))
-            .then(CREATE_LEASE, Answer::Object(mk_lease("1", "us", AT_FIRST)))
+        let script = acquiring()
             .then(RENEW, refusal.clone())
             // The write may have taken effect, so a read precedes the retry.
             .then(GET_LEASE, Answer::Object(mk_lease("2", "us", LATER)))
