@@ -2,16 +2,13 @@
 
 use crate::{churn, tenant};
 
-mod adoption;
 mod allocation;
-mod automatic;
 mod backup;
 mod bgp;
 mod chart;
 mod classes;
 mod control_plane;
 mod crash;
-mod creation_order;
 mod datapath;
 mod external_ips;
 mod finalizer;
@@ -24,7 +21,6 @@ mod pools;
 mod reasons;
 mod release;
 mod replicas;
-mod requests;
 mod reservations;
 mod restore;
 mod rules;

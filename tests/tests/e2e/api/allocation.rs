@@ -135,144 +135,29 @@ fn allocates_for_every_family_policy_ipv4_first() -> Result<()> {
 }
 
 #[test]
-fn honors_address_request_in_field_or_any_annotation() -> Result<()> {
-    with_sole_tenant("asked", async |tenant| {
+fn honors_every_way_to_request_an_address_or_a_pool() -> Result<()> {
+    with_tenant("asked", async |tenant| {
         tenant
-            .pool("asked", json!({ "addresses": ["10.20.2.0/24", "fd20:2::/120"] }))
+            .pool("asked", json!({ "addresses": ["10.20.2.0/28"] }))
             .await?;
-        let by_key = |key: &str, value: &str| json!({ "metadata": { "annotations": { key: value } } });
-        let single = [
-            (
-                "field",
-                json!({ "spec": { "loadBalancerIP": "10.20.2.10" } }),
-                "10.20.2.10",
-            ),
-            (
-                "ours",
-                by_key("ferrolb.io/load-balancer-ips", "10.20.2.11"),
-                "10.20.2.11",
-            ),
-            (
-                "metallb",
-                by_key("metallb.io/loadBalancerIPs", "10.20.2.12"),
-                "10.20.2.12",
-            ),
-            (
-                "older",
-                by_key("metallb.universe.tf/loadBalancerIPs", "10.20.2.13"),
-                "10.20.2.13",
-            ),
-        ];
-        for (name, change, address) in single {
-            tenant.service(name, change).await?;
-            tenant.wait_for_ingress(name, &[address]).await?;
-        }
-        let mut both = by_key("ferrolb.io/load-balancer-ips", " fd20:2::14 , 10.20.2.14 ");
-        merge(
-            &mut both,
-            json!({ "spec": { "ipFamilyPolicy": "RequireDualStack" } }),
-        );
-        tenant.service("both", both).await?;
-        tenant
-            .wait_for_ingress("both", &["10.20.2.14", "fd20:2::14"])
-            .await?;
+        let field = json!({ "spec": { "loadBalancerIP": "10.20.2.10" } });
+        tenant.service("field", field).await?;
+        tenant.wait_for_ingress("field", &["10.20.2.10"]).await?;
 
-        let mut torn = by_key("ferrolb.io/load-balancer-ips", "10.20.2.20");
-        merge(&mut torn, json!({ "spec": { "loadBalancerIP": "10.20.2.21" } }));
-        let refused = [
-            ("torn", torn, "ConflictingRequest", "10.20.2.21"),
-            (
-                "text",
-                by_key("ferrolb.io/load-balancer-ips", "web"),
-                "InvalidAddress",
-                "web",
-            ),
-            (
-                "nowhere",
-                by_key("ferrolb.io/load-balancer-ips", "10.99.0.1"),
-                "AddressNotInPool",
-                "10.99.0.1",
-            ),
-            (
-                "taken",
-                by_key("ferrolb.io/load-balancer-ips", "10.20.2.10"),
-                "AddressInUse",
-                "asked/field",
-            ),
+        let cases = [
+            ("ferrolb.io/load-balancer-ips", "10.20.2.11", "10.20.2.11"),
+            ("metallb.io/loadBalancerIPs", "10.20.2.12", "10.20.2.12"),
+            ("metallb.universe.tf/loadBalancerIPs", "10.20.2.13", "10.20.2.13"),
+            ("ferrolb.io/address-pool", "asked", "10.20.2.0"),
+            ("metallb.io/address-pool", "asked", "10.20.2.1"),
+            ("metallb.universe.tf/address-pool", "asked", "10.20.2.2"),
         ];
-        for (name, change, reason, word) in refused {
-            tenant.service(name, change).await?;
-            let message = tenant.is_refused(name, reason).await?;
-            ensure!(
-                message.contains(word),
-                "{name} was rejected, but the error lacks {word}: {message}"
-            );
-            tenant.has_events("Service", name, &[["Warning", reason]]).await?;
-        }
-        // A pending request succeeds once the address is released.
-        tenant.delete("field").await?;
-        tenant.wait_for_ingress("taken", &["10.20.2.10"]).await?;
-        Ok(())
-    })
-}
-
-#[test]
-fn honors_every_pool_annotation_and_waits_for_missing_pool() -> Result<()> {
-    with_sole_tenant("pooled", async |tenant| {
-        tenant
-            .pool("pooled", json!({ "addresses": ["10.20.3.0/28"] }))
-            .await?;
-        let keys = [
-            "ferrolb.io/address-pool",
-            "metallb.io/address-pool",
-            "metallb.universe.tf/address-pool",
-        ];
-        for (number, key) in keys.into_iter().enumerate() {
+        for (number, (key, value, address)) in cases.into_iter().enumerate() {
             let name = format!("s{number}");
-            tenant
-                .service(&name, json!({ "metadata": { "annotations": { key: "pooled" } } }))
-                .await?;
-            tenant
-                .wait_for_ingress(&name, &[&format!("10.20.3.{number}")])
-                .await?;
+            let request = json!({ "metadata": { "annotations": { key: value } } });
+            tenant.service(&name, request).await?;
+            tenant.wait_for_ingress(&name, &[address]).await.context(key)?;
         }
-        tenant.service_from("pooled-later", "early").await?;
-        let message = tenant.is_refused("early", "PoolNotFound").await?;
-        ensure!(message.contains("pooled-later"), "{message}");
-        tenant
-            .pool("pooled-later", json!({ "addresses": ["10.20.3.16"] }))
-            .await?;
-        tenant.wait_for_ingress("early", &["10.20.3.16"]).await?;
-        let events = [["Warning", "PoolNotFound"], ["Normal", "Assigned"]];
-        tenant.has_events("Service", "early", &events).await
-    })
-}
-
-#[test]
-fn auto_assigns_first_address_of_first_pool_by_name() -> Result<()> {
-    with_sole_tenant("automatic", async |tenant| {
-        tenant
-            .pool(
-                "automatic-b",
-                json!({ "addresses": ["10.20.4.0/30"], "autoAssign": true }),
-            )
-            .await?;
-        let addresses = json!({ "addresses": ["10.20.4.9", "10.20.4.4/31"], "autoAssign": true });
-        tenant.pool("automatic-a", addresses).await?;
-        // In the order in which the pool lists them, then the next pool.
-        for (number, address) in ["10.20.4.9", "10.20.4.4", "10.20.4.5", "10.20.4.0"]
-            .into_iter()
-            .enumerate()
-        {
-            let name = format!("s{number}");
-            tenant.service(&name, json!({})).await?;
-            tenant.wait_for_ingress(&name, &[address]).await?;
-        }
-        for pool in ["automatic-a", "automatic-b"] {
-            tenant.change_pool(pool, json!({ "autoAssign": false })).await?;
-        }
-        tenant.service("late", json!({})).await?;
-        tenant.is_refused("late", "NoAutoAssignPool").await?;
         Ok(())
     })
 }

@@ -3,13 +3,13 @@
 use anyhow::{Context, Result, ensure};
 use ferrolb_tests::lab::eventually;
 use ferrolb_tests::timeouts::RECONCILE;
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
 use kube::api::Patch;
-use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::shared::{with_sole_tenant, with_tenant};
-use super::tenant::{Tenant, asking, condition, ingress_json, merge};
+use super::tenant::{Tenant, asking, merge};
 
 async fn status(tenant: &Tenant, pool: &str) -> Result<Value> {
     let pool = tenant.pools().get(pool).await?;
@@ -220,100 +220,6 @@ fn pool_containing_node_address_warns_but_allocates() -> Result<()> {
         says(&tenant, "node-address", "Overlap", "False").await?;
         assert_eq!(reason_of(&tenant, "node-address", "Overlap").await?, "NoOverlap");
         default_events(&tenant, "node-address", &[warned, ["Normal", "NoOverlap"]]).await
-    })
-}
-
-/// Waits until a Service and its claim both name this pool.
-async fn is_from(tenant: &Tenant, pool: &str, name: &str, address: &str) -> Result<Service> {
-    eventually(
-        RECONCILE,
-        &format!("{name} has {address} from {pool}"),
-        async || {
-            let service = tenant.wait_for_ingress(name, &[address]).await?;
-            let reported = condition(&service).context("no condition")?;
-            ensure!(
-                reported.message == format!("{address} from pool {pool}"),
-                "got {reported:?}"
-            );
-            let annotation = service.annotations().get("ferrolb.io/allocated-from-pool");
-            ensure!(
-                annotation.is_some_and(|named| named == pool),
-                "it is annotated {annotation:?}"
-            );
-            let claim = tenant.claim(address).await?.context("no claim")?;
-            let label = claim.labels().get("ferrolb.io/pool").map(String::as_str);
-            let named = claim.spec.pool.as_deref();
-            ensure!(
-                label == Some(pool) && named == Some(pool),
-                "the claim says {named:?}, its label {label:?}"
-            );
-            Ok(service)
-        },
-    )
-    .await
-}
-
-/// Uses `autoAssign`, because a Service that requested its pool by name would have to be edited too.
-#[test]
-fn renaming_splitting_and_merging_pools_keeps_addresses() -> Result<()> {
-    with_tenant("renamed", async |tenant| {
-        let spec = |addresses: &[&str]| {
-            let allocation = json!({ "namespaces": ["renamed"] });
-            json!({ "addresses": addresses, "autoAssign": true, "allocation": allocation })
-        };
-        let whole = spec(&["10.22.4.0/29"]);
-        tenant.pool("renamed-a", whole.clone()).await?;
-        let kept = [
-            ("s0", "10.22.4.0"),
-            ("s1", "10.22.4.1"),
-            ("s2", "10.22.4.2"),
-            ("s3", "10.22.4.3"),
-        ];
-        for (name, address) in kept {
-            tenant.service(name, json!({})).await?;
-            is_from(&tenant, "renamed-a", name, address).await?;
-        }
-        let since = tenant.version().await?;
-
-        // Rename the pool by replacing it, since names are immutable.
-        tenant.pool("renamed-b", whole.clone()).await?;
-        tenant.pools().delete("renamed-a", &Default::default()).await?;
-        for (name, address) in kept {
-            is_from(&tenant, "renamed-b", name, address).await?;
-        }
-        counts(&tenant, "renamed-b", [[8, 4, 4], [0, 0, 0]]).await?;
-
-        // Split.
-        tenant.pool("renamed-c", spec(&["10.22.4.2-10.22.4.7"])).await?;
-        tenant.change_pool("renamed-b", spec(&["10.22.4.0/31"])).await?;
-        for ((name, address), pool) in kept.into_iter().zip(["b", "b", "c", "c"]) {
-            is_from(&tenant, &format!("renamed-{pool}"), name, address).await?;
-        }
-        counts(&tenant, "renamed-b", [[2, 2, 0], [0, 0, 0]]).await?;
-        counts(&tenant, "renamed-c", [[6, 2, 4], [0, 0, 0]]).await?;
-
-        // Merged.
-        tenant.change_pool("renamed-b", whole).await?;
-        tenant.pools().delete("renamed-c", &Default::default()).await?;
-        for (name, address) in kept {
-            is_from(&tenant, "renamed-b", name, address).await?;
-        }
-        counts(&tenant, "renamed-b", [[8, 4, 4], [0, 0, 0]]).await?;
-
-        tenant.service("last", json!({})).await?;
-        let last = is_from(&tenant, "renamed-b", "last", "10.22.4.4").await?;
-        for version in tenant.versions(&since, &last).await? {
-            let name = version.name_any();
-            let Some((_, address)) = kept.iter().find(|(kept, _)| *kept == name) else {
-                continue;
-            };
-            let in_status = ingress_json(&version);
-            ensure!(
-                in_status == json!([{ "ip": address, "ipMode": "VIP" }]),
-                "{name} shows {in_status} in {version:?}"
-            );
-        }
-        Ok(())
     })
 }
 

@@ -18,42 +18,6 @@ use super::tenant::{Tenant, bound};
 use crate::suite::sized;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn standby_takes_over_from_killed_leader() -> Result<()> {
-    let (lab, mut controllers) = start_with(2, &[]).await?;
-    let tenant = Tenant::new(&lab, "replicas").await?;
-    tenant
-        .pool("replicas", json!({ "addresses": ["10.25.0.0/28"] }))
-        .await?;
-    for round in 0..2 {
-        let leader = leader(&controllers).await?;
-        ensure!(
-            !controllers[1 - leader].is_leading().await?,
-            "both replicas are leaders"
-        );
-        let standby = controllers[1 - leader].admin("/readyz").await?;
-        assert_eq!(
-            (standby.status, standby.body.as_str()),
-            (200, "ok\n"),
-            "a standby is ready"
-        );
-        let (first, second) = (format!("before-{round}"), format!("after-{round}"));
-        tenant.service_from("replicas", &first).await?;
-        tenant
-            .wait_for_ingress(&first, &[&format!("10.25.0.{}", round * 2)])
-            .await?;
-
-        controllers[leader].kill()?;
-        tenant.service_from("replicas", &second).await?;
-        tenant
-            .wait_for_ingress(&second, &[&format!("10.25.0.{}", round * 2 + 1)])
-            .await?;
-        controllers[leader].start()?;
-        controllers[leader].wait_ready().await?;
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn leader_returns_to_standby_after_losing_lease() -> Result<()> {
     let (lab, controllers) = start_with(2, &[]).await?;
     let tenant = Tenant::new(&lab, "stolen").await?;

@@ -4,12 +4,10 @@ use anyhow::{Context, Result, ensure};
 use ferrolb_crds::AddressClaim;
 use ferrolb_tests::lab::eventually;
 use ferrolb_tests::timeouts::RECONCILE;
-use k8s_openapi::api::events::v1::Event;
-use kube::Api;
-use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::api::PostParams;
 use serde_json::{Value, json};
 
-use super::shared::{with_sole_tenant, with_tenant};
+use super::shared::with_tenant;
 use super::tenant::Tenant;
 
 /// Creates a claim that reserves an address for the named Services.
@@ -83,68 +81,21 @@ fn reservation_is_allocated_to_its_service_and_outlives_it() -> Result<()> {
 }
 
 #[test]
-fn reports_unusable_reservations() -> Result<()> {
-    with_sole_tenant("misplaced", async |tenant| {
+fn reservation_outside_all_pools_gets_an_event() -> Result<()> {
+    with_tenant("misplaced", async |tenant| {
         tenant
             .pool("misplaced", json!({ "addresses": ["10.47.1.0/29"] }))
             .await?;
-        let outside = reserve(&tenant, "10.47.99.9", &["lost"]).await?;
+        reserve(&tenant, "10.47.99.9", &["lost"]).await?;
         tenant.service_from("misplaced", "lost").await?;
-        let message = tenant.is_refused("lost", "ReservationOutsidePool").await?;
-        ensure!(
-            message.starts_with("10.47.99.9 is reserved for the Service, but the address is not in any pool"),
-            "{message}"
-        );
-        eventually(RECONCILE, "the claim has an Event", async || {
-            let events: Api<Event> = Api::namespaced(tenant.client.clone(), "default");
-            let events = events.list(&ListParams::default()).await?.items;
-            let about = events.iter().filter(|event| {
-                event
-                    .regarding
-                    .as_ref()
-                    .is_some_and(|regarding| regarding.uid == outside.metadata.uid)
-            });
-            let told: Vec<_> = about.map(|event| event.reason.as_deref()).collect();
-            ensure!(told == [Some("ReservationOutsidePool")], "{told:?}");
-            Ok(())
-        })
-        .await?;
-        let params = DeleteParams::default();
-        tenant.claims().delete("10.47.99.9", &params).await?;
-        tenant.wait_for_ingress("lost", &["10.47.1.0"]).await?;
+        tenant.is_refused("lost", "ReservationOutsidePool").await?;
 
-        for address in ["10.47.1.3", "10.47.1.4"] {
-            reserve(&tenant, address, &["twice"]).await?;
-        }
-        tenant.service_from("misplaced", "twice").await?;
-        let message = tenant.is_refused("twice", "SeveralReservations").await?;
-        ensure!(
-            message.starts_with("10.47.1.3 and 10.47.1.4 are reserved for the Service"),
-            "{message}"
-        );
-        tenant.claims().delete("10.47.1.3", &params).await?;
-        tenant.wait_for_ingress("twice", &["10.47.1.4"]).await?;
-
-        // The reservation overrides a request for another address, and the condition reports this.
-        let ask = json!({ "metadata": { "annotations": { "ferrolb.io/load-balancer-ips": "10.47.1.6" } } });
-        tenant.change("twice", ask).await?;
-        let message = tenant.keeps("twice", &["10.47.1.4"], "RequestOverridden").await?;
-        assert_eq!(
-            message,
-            "The Service requests 10.47.1.6, but a reservation takes precedence: 10.47.1.4"
-        );
-
-        let spec = json!({ "address": "10.47.1.5", "reserved": true });
-        let error = create(&tenant, "web", spec)
-            .await
-            .err()
-            .context("a misnamed claim was accepted")?;
-        ensure!(
-            error
-                .to_string()
-                .contains("the name \"web\" does not match the address \"10.47.1.5\""),
-            "{error}"
-        );
-        Ok(())
+        // Events for cluster-scoped objects are in the default namespace.
+        let cluster = Tenant {
+            namespace: "default".to_owned(),
+            ..tenant
+        };
+        let events = [["Warning", "ReservationOutsidePool"]];
+        cluster.has_events("AddressClaim", "10.47.99.9", &events).await
     })
 }

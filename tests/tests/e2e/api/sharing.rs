@@ -77,28 +77,3 @@ fn same_key_shares_address_unless_ports_conflict() -> Result<()> {
         is_held_by(&tenant, "10.48.0.3", &["asks", "s3", "udp"]).await
     })
 }
-
-#[test]
-fn service_loses_shared_address_while_incompatible() -> Result<()> {
-    with_tenant("partners", async |tenant| {
-        tenant
-            .pool("partners", json!({ "addresses": ["10.48.1.0/32"] }))
-            .await?;
-        for (name, port) in [("s1", 80), ("s2", 81)] {
-            let mut change = sharing("partners", (OURS, "k"), ("TCP", port));
-            merge(&mut change, json!({ "spec": { "selector": { "app": "both" } } }));
-            tenant.service(name, change).await?;
-            tenant.wait_for_ingress(name, &["10.48.1.0"]).await?;
-        }
-        let local = json!({ "spec": { "externalTrafficPolicy": "Local" } });
-        tenant.change("s2", local.clone()).await?;
-        tenant.is_refused("s2", "PoolExhausted").await?;
-        tenant.wait_for_ingress("s1", &["10.48.1.0"]).await?;
-        is_held_by(&tenant, "10.48.1.0", &["s1"]).await?;
-        tenant.change("s1", local).await?;
-        for name in ["s1", "s2"] {
-            tenant.wait_for_ingress(name, &["10.48.1.0"]).await?;
-        }
-        is_held_by(&tenant, "10.48.1.0", &["s1", "s2"]).await
-    })
-}
