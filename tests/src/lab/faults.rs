@@ -45,14 +45,6 @@ impl Lab {
         }
     }
 
-    /// Drops all frames in one direction for each `(from, to)` pair.
-    pub fn lose_from_to(&self, pairs: &[(&str, &str)]) -> Result<()> {
-        let rules = pairs
-            .iter()
-            .map(|(from, to)| format!("iifname {from} oifname {to} drop"));
-        self.set_drop_rules(&rules.collect::<Vec<_>>())
-    }
-
     /// Drops all frames to these nodes. They can still send.
     pub fn deafen(&self, nodes: &[&str]) -> Result<()> {
         for node in nodes {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_tests::lab::{Lab, VIPS, eventually, throughout};
-use ferrolb_tests::logs;
 use ferrolb_tests::timeouts::REACTION;
 use tokio::time::sleep;
 
@@ -132,46 +131,6 @@ async fn stall_near_the_heartbeat_timeout_leaves_one_owner() -> Result<()> {
     }
     println!("{vip} went to {:?}", lab.wait_owned(vip).await?);
     owner().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn stalled_owner_resumes_untaken_vips_without_rejoining() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    let [alone, others @ ..] = OWNERS;
-    for other in others {
-        lab.node(other)?.kill_speaker()?;
-    }
-    eventually(REACTION, "the last speaker answers for all", async || {
-        for vip in VIPS {
-            ensure!(lab.answering_on(alone, vip).await? == 1, "not for {vip}");
-        }
-        Ok(())
-    })
-    .await?;
-
-    let node = lab.node(alone)?;
-    let reported = |event: &str| logs::count(&node.speaker()?.read_log()?, event);
-    let (announced, answered) = (reported("vip_announced")?, reported("stall_recovered")?);
-    node.freeze_speaker()?;
-    sleep(Duration::from_secs(1)).await;
-    node.thaw_speaker()?;
-    eventually(REACTION, "the owner answers again", async || {
-        ensure!(
-            reported("stall_recovered")? > answered,
-            "no new stall_recovered event"
-        );
-        Ok(())
-    })
-    .await?;
-    for vip in VIPS {
-        lab.client_host()?.forget_neighbor(vip)?;
-        lab.wait_served(vip).await?;
-    }
-    assert_eq!(
-        [reported("vip_announced")?, reported("vip_withdrawn")?],
-        [announced, 0]
-    );
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

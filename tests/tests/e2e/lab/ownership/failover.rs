@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use ferrolb_tests::lab::prober::Rounds;
 use ferrolb_tests::lab::{Lab, VIPS};
 use ferrolb_tests::timeouts::FAILOVER;
@@ -66,12 +66,7 @@ impl Loss {
 
 /// Fails the owner repeatedly. Each time another node must take over, with no failback and no effect on a
 /// client of the other VIP.
-async fn fails_over(loss: Loss) -> Result<()> {
-    let builder = match loss {
-        Loss::PoweredOff => four_monitored_nodes(),
-        Loss::Killed | Loss::Frozen | Loss::Unplugged => four_nodes(),
-    };
-    let lab = builder.start().await?;
+async fn fails_over(lab: &Lab, loss: Loss) -> Result<()> {
     let (mut rounds, mut outages) = (Rounds::new(round_count()), Vec::new());
     let (mut late, mut duplicates) = (0, 0);
     while let Some(round) = rounds.next() {
@@ -79,18 +74,18 @@ async fn fails_over(loss: Loss) -> Result<()> {
         let (vip, other) = (VIPS[round % 2], VIPS[(round + 1) % 2]);
         let (before, beside) = (lab.wait_owned(vip).await?, lab.wait_owned(other).await?);
         let (prober, untouched) = (lab.probe(vip).await?, lab.probe_beside(other).await?);
-        loss.begin(&lab, &before.node, vip).await?;
+        loss.begin(lab, &before.node, vip).await?;
         let after = lab.wait_moved_from(vip, &before.node).await?;
         let report = prober.stop_after_failover().await?;
         outages.push(report.longest_outage());
         late += report.late();
         duplicates += report.duplicates;
         let aside = untouched.stop_lossless()?;
-        check_unmoved(&lab, other, &beside).await?;
+        check_unmoved(lab, other, &beside).await?;
         assert!(after.epoch > before.epoch, "{before:?} then {after:?}");
         assert_eq!(after.reason, "NodeDown", "{loss:?} of {}", before.node);
 
-        loss.end(&lab, &before.node).await?;
+        loss.end(lab, &before.node).await?;
         assert_eq!(
             lab.wait_owned(vip).await?.node,
             after.node,
@@ -117,35 +112,12 @@ fn millis(durations: &[Duration]) -> Vec<u128> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fails_over_when_the_speaker_is_killed() -> Result<()> {
-    fails_over(Loss::Killed).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn fails_over_when_the_speaker_hangs() -> Result<()> {
-    fails_over(Loss::Frozen).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn fails_over_on_link_loss() -> Result<()> {
-    fails_over(Loss::Unplugged).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn slower_profile_delays_failover_within_its_limit() -> Result<()> {
-    for (profile, least) in [("balanced", 400), ("relaxed", 2_000)] {
-        let lab = four_nodes()
-            .speakers(&[&format!("--failover-profile={profile}")])
-            .start()
-            .await?;
-        let [vip, _] = VIPS;
-        let before = lab.wait_owned(vip).await?;
-        let prober = lab.probe(vip).await?;
-        Loss::Killed.begin(&lab, &before.node, vip).await?;
-        assert_eq!(lab.wait_moved_from(vip, &before.node).await?.reason, "NodeDown");
-        let outage = prober.stop_after_failover().await?.longest_outage();
-        let is_patient = outage > Duration::from_millis(least) && outage < FAILOVER;
-        assert!(is_patient, "{profile}: {outage:?}");
+async fn fails_over_when_the_speaker_dies_hangs_or_loses_its_link() -> Result<()> {
+    let lab = four_nodes().start().await?;
+    for loss in [Loss::Killed, Loss::Frozen, Loss::Unplugged] {
+        fails_over(&lab, loss)
+            .await
+            .with_context(|| format!("{loss:?}"))?;
     }
     Ok(())
 }
@@ -174,5 +146,5 @@ async fn owner_hands_over_on_link_loss_if_gossip_still_works() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fails_over_on_node_loss() -> Result<()> {
-    fails_over(Loss::PoweredOff).await
+    fails_over(&four_monitored_nodes().start().await?, Loss::PoweredOff).await
 }

@@ -55,15 +55,14 @@ impl Cause {
 }
 
 /// Repeats a handover while a client sends 1,000 datagrams a second. Clients of both VIPs must see no loss.
-async fn loses_nothing(cause: Cause) -> Result<()> {
-    let lab = four_nodes().start().await?;
+async fn loses_nothing(lab: &Lab, cause: Cause) -> Result<()> {
     let (mut rounds, mut sent, mut late) = (Rounds::new(round_count()), 0, 0);
     while let Some(round) = rounds.next() {
         lab.separate().await?;
         let (vip, other) = (VIPS[round % 2], VIPS[(round + 1) % 2]);
         let (before, beside) = (lab.wait_owned(vip).await?, lab.wait_owned(other).await?);
         let (prober, untouched) = (lab.probe(vip).await?, lab.probe_beside(other).await?);
-        cause.begin(&lab, &before.node).await?;
+        cause.begin(lab, &before.node).await?;
         let after = lab.wait_moved_from(vip, &before.node).await?;
         prober.wait_for_answers(AFTERWARDS, FAILOVER).await?;
         let report = prober.stop()?;
@@ -95,10 +94,10 @@ async fn loses_nothing(cause: Cause) -> Result<()> {
         )
         .await?;
         let aside = untouched.stop_lossless()?;
-        check_unmoved(&lab, other, &beside).await?;
+        check_unmoved(lab, other, &beside).await?;
         assert_eq!(after.reason, cause.reason());
         assert!(OWNERS.contains(&after.node.as_str()), "{after:?}");
-        cause.end(&lab, &before.node).await?;
+        cause.end(lab, &before.node).await?;
         lab.wait_candidate(&before.node).await?;
         assert_eq!(
             lab.wait_owned(vip).await?,
@@ -112,8 +111,10 @@ async fn loses_nothing(cause: Cause) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn graceful_shutdown_is_lossless() -> Result<()> {
-    loses_nothing(Cause::Terminated).await
+async fn shutdown_and_exclusion_are_lossless() -> Result<()> {
+    let lab = four_nodes().start().await?;
+    loses_nothing(&lab, Cause::Terminated).await?;
+    loses_nothing(&lab, Cause::Excluded).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -175,9 +176,4 @@ async fn no_datagram_is_lost_when_the_owners_proxy_hangs() -> Result<()> {
     lab.node(&after.node)?.restart_proxy(downtime).await?;
     assert_eq!(lab.wait_owned(vip).await?, after, "a proxy restart moves nothing");
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn no_datagram_is_lost_when_the_owners_node_is_excluded() -> Result<()> {
-    loses_nothing(Cause::Excluded).await
 }

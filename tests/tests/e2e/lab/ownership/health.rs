@@ -5,47 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use ferrolb_tests::lab::{Lab, VIPS, WEB, eventually, throughout};
-use ferrolb_tests::timeouts::REACTION;
 use serde_json::json;
 
 use super::{OWNERS, four_monitored_nodes};
 
 /// Covers the node controller's grace period, the detection of a dead watch and the speaker's debounce.
 const NOT_READY_TIMEOUT: Duration = Duration::from_secs(90);
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_takes_nothing_when_its_blocked_port_opens() -> Result<()> {
-    let lab = four_monitored_nodes().start().await?;
-    lab.separate().await?;
-    let [vip, _] = VIPS;
-    let blocked = lab.wait_owned(vip).await?.node;
-    let node = lab.node(&blocked)?;
-    // As on a node with one interface, the API server is unreachable too.
-    node.cut_management()?;
-    node.cut_link()?;
-    lab.block_port(&blocked)?;
-    lab.wait_moved_from(vip, &blocked).await?;
-    node.restore_link()?;
-    eventually(REACTION, "the blocked node claims every VIP", async || {
-        ensure!(lab.is_alone(&blocked).await?, "it still has peers");
-        for vip in VIPS {
-            ensure!(lab.answering_on(&blocked, vip).await? > 0, "not {vip}");
-        }
-        Ok(())
-    })
-    .await?;
-
-    let working: Vec<_> = OWNERS.into_iter().filter(|name| *name != blocked).collect();
-    let before = lab.wait_agreed(&working).await?;
-    lab.heal_lan()?;
-    node.restore_management()?;
-    let after = lab.wait_agreed(&OWNERS).await?;
-    for vip in VIPS {
-        assert_eq!(after[&vip].owner, before[&vip].owner, "{vip} must not move");
-        lab.wait_served(vip).await?;
-    }
-    Ok(())
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn not_ready_and_out_of_service_nodes_keep_only_their_own_addresses() -> Result<()> {

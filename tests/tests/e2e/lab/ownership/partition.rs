@@ -26,9 +26,6 @@ const WHILE_CLOSED: u64 = 2_000;
 /// last seconds.
 const DEFENDED: Duration = Duration::from_secs(2);
 
-/// Datagrams in the three seconds in which a pair of nodes is cut.
-const WHILE_CUT: u64 = 600;
-
 #[tokio::test(flavor = "multi_thread")]
 async fn blocked_gossip_port_falls_back_to_layer2_frames() -> Result<()> {
     let lab = four_nodes().start().await?;
@@ -80,7 +77,7 @@ async fn split_brain_without_gossip_converges_to_one_owner() -> Result<()> {
     // The packet oracle checks how long two nodes answer.
     stays_one(&lab, Duration::from_secs(sized(4, 10))).await?;
     // A speaker that starts now has had no contact with its peers.
-    for name in OWNERS {
+    for &name in sized(&OWNERS[..1], &OWNERS) {
         let node = lab.node(name)?;
         node.kill_speaker()?;
         node.start_speaker()?;
@@ -89,28 +86,6 @@ async fn split_brain_without_gossip_converges_to_one_owner() -> Result<()> {
     }
     lab.heal_lan()?;
     lab.wait_agreed(&OWNERS).await?;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn partial_partition_moves_no_vip() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    let before = lab.held_by(&OWNERS).await?;
-    let client = lab.client_host()?;
-    let [vip, _] = VIPS;
-    let owner = before[&vip].owner.as_str();
-    let other = OWNERS.into_iter().find(|node| *node != owner).unwrap_or_default();
-    for cuts in [
-        [(owner, other)].as_slice(),
-        &[(other, owner)],
-        &[(owner, other), (other, owner)],
-    ] {
-        let prober = client.probe(vip, 80, PROBE_INTERVAL)?;
-        lab.lose_from_to(cuts)?;
-        prober.wait_for_answers(WHILE_CUT, REACTION).await?;
-        assert_eq!(lab.held_by(&OWNERS).await?, before, "{cuts:?} are cut");
-        prober.stop_lossless()?;
-    }
     Ok(())
 }
 

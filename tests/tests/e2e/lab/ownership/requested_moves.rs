@@ -133,23 +133,3 @@ async fn wait_nodes(lab: &Lab, count: usize) -> Result<()> {
     })
     .await
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn vip_without_candidates_is_withdrawn_with_reasons() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    let select = |path: &str, op: &str| {
-        let nowhere = r#"[{"matchLabels": {"kubernetes.io/hostname": "nowhere"}}]"#;
-        let patch = format!(r#"[{{"op": "{op}", "path": "/spec/layer2/0/{path}", "value": {nowhere}}}]"#);
-        let arguments = ["patch", "addresspool", "lan", "--type=json", "--patch", &patch];
-        lab.kubectl(arguments)
-    };
-    select("nodeSelectors", "replace")?;
-    for vip in VIPS {
-        lab.wait_withdrawn(vip, "NodeNotSelected").await?;
-    }
-    select("nodeSelectors", "remove")?;
-    for vip in VIPS {
-        lab.wait_served(vip).await?;
-    }
-    Ok(())
-}

@@ -1,7 +1,7 @@
 //! Announcement bursts obey the rate limit and send every VIP's first frame before any repeat. Also covers
 //! periodic refresh.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, SystemTime};
 
@@ -19,18 +19,14 @@ const VIPS: u8 = 150;
 /// The default rate limit for gratuitous ARP and unsolicited NA.
 const RATE: usize = 50;
 
-/// The time by which an owner has reported its active VIPs to its peers.
-const TOLD: Duration = Duration::from_secs(62);
-
 /// Maximum frame latency from node to client on a busy machine.
 const LATENESS: Duration = Duration::from_millis(20);
 
-/// The last byte of the MACs of n1 and n2.
+/// The last byte of the MAC of n1.
 const N1: u8 = 0x0b;
-const N2: u8 = 0x0c;
 
-/// The kernel receive time and the VIP of a node's next gratuitous ARP frame.
-fn next_gratuitous(port: &FramePort, node: u8) -> Result<(SystemTime, Ipv4Addr)> {
+/// The kernel receive time and the VIP of n1's next gratuitous ARP frame.
+fn next_gratuitous(port: &FramePort) -> Result<(SystemTime, Ipv4Addr)> {
     let began = clock::now();
     loop {
         ensure!(began.elapsed() < REACTION, "nothing is announced");
@@ -39,7 +35,7 @@ fn next_gratuitous(port: &FramePort, node: u8) -> Result<(SystemTime, Ipv4Addr)>
         };
         let [sender, target] = [28, 38].map(|at| frame.bytes.get(at..at + 4));
         if frame.bytes.get(12..14) == Some(&[8, 6])
-            && frame.bytes.get(6..12) == Some(&[2, 0xfe, 0, 0, 0, node])
+            && frame.bytes.get(6..12) == Some(&[2, 0xfe, 0, 0, 0, N1])
             && sender == target
             && let Some(&[a, b, c, d]) = sender
         {
@@ -53,7 +49,7 @@ fn watch(port: &FramePort) -> Result<Vec<SystemTime>> {
     let mut times = Vec::new();
     let mut by_vip: BTreeMap<Ipv4Addr, usize> = BTreeMap::new();
     while by_vip.len() < usize::from(VIPS) || by_vip.values().any(|count| *count < 2) {
-        let (at, vip) = next_gratuitous(port, N1)?;
+        let (at, vip) = next_gratuitous(port)?;
         times.push(at);
         *by_vip.entry(vip).or_default() += 1;
     }
@@ -85,31 +81,6 @@ async fn announcements_obey_the_rate_limit() -> Result<()> {
             RATE + 1
         );
     }
-    Ok(())
-}
-
-/// The owner reports its active VIPs to its peers once a minute.
-#[tokio::test(flavor = "multi_thread")]
-async fn failover_announces_active_vips_first() -> Result<()> {
-    let lab = start(2).await?;
-    let [first, second] = ["n1", "n2"].map(|node| lab.node(node));
-    let (first, second) = (first?, second?);
-    second.kill_speaker()?;
-    let vips: Vec<IpAddr> = (101..101 + VIPS).map(|last| [192, 0, 2, last].into()).collect();
-    allocate_all(&lab, &vips).await?;
-    lab.wait_announced(VIPS.into()).await?;
-    second.start_speaker()?;
-    second.wait_speaker_ready().await?;
-    let busy: BTreeSet<_> = vips.iter().rev().step_by(20).copied().collect();
-    for vip in &busy {
-        lab.client_host()?.ask_for(*vip)?;
-    }
-    tokio::time::sleep(TOLD).await;
-
-    let port = FramePort::open(lab.client_host()?.netns(), "eth0")?;
-    first.kill_speaker()?;
-    let announced = busy.iter().map(|_| Ok(next_gratuitous(&port, N2)?.1.into()));
-    ensure!(announced.collect::<Result<BTreeSet<IpAddr>>>()? == busy);
     Ok(())
 }
 

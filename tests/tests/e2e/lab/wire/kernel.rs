@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{VIP4, VIP6, allocate, resolves_to, start};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_linux_client_resolves_and_verifies_a_vip() -> Result<()> {
+async fn linux_host_resolves_verifies_and_detects_a_vip_as_duplicate() -> Result<()> {
     let lab = start(1).await?;
     let mac = lab.node("n1")?.lan().mac();
     let client = lab.client_host()?;
@@ -29,15 +29,7 @@ async fn a_linux_client_resolves_and_verifies_a_vip() -> Result<()> {
         })
         .await?;
     }
-    Ok(())
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn linux_host_detects_a_vip_as_duplicate() -> Result<()> {
-    let lab = start(1).await?;
-    allocate(&lab, "lan", VIP6).await?;
-    resolves_to(&lab, VIP6, &lab.node("n1")?.lan().mac()).await?;
-    let client = lab.client_host()?;
     client.netns().sysctl(&[
         ("net/ipv6/conf/all/accept_dad", "1"),
         ("net/ipv6/conf/eth0/accept_dad", "1"),

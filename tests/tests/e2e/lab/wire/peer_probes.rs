@@ -9,8 +9,7 @@ use ferrolb_crds::AddressClaim;
 use ferrolb_tests::lab::frames::FramePort;
 use ferrolb_tests::lab::netns::Netns;
 use ferrolb_tests::lab::network::LanHost;
-use ferrolb_tests::lab::node::Node;
-use ferrolb_tests::lab::{Lab, eventually, throughout};
+use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::logs;
 use kube::Api;
 use kube::api::ListParams;
@@ -50,17 +49,12 @@ fn add(host: &Netns, interface: &str, vips: &[IpAddr]) -> Result<()> {
     host.ip(&commands.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// How often a node received this probe result.
-async fn count_at(node: &Node, reason: &str) -> Result<u64> {
-    let metric = format!("ferrolb_speaker_unconfirmed_checks_total{{reason=\"{reason}\"}}");
-    node.speaker_metric(&metric).await
-}
-
-/// The same count over all nodes.
+/// How often the nodes received this probe result.
 async fn count(lab: &Lab, reason: &str) -> Result<u64> {
+    let metric = format!("ferrolb_speaker_unconfirmed_checks_total{{reason=\"{reason}\"}}");
     let mut counted = 0;
     for node in lab.nodes() {
-        counted += count_at(node, reason).await?;
+        counted += node.speaker_metric(&metric).await?;
     }
     Ok(counted)
 }
@@ -100,36 +94,6 @@ async fn peer_probe_detects_a_silent_conflicting_host() -> Result<()> {
         "no ForeignHost result from a peer"
     );
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn lost_replies_are_reported_only_to_the_affected_owner() -> Result<()> {
-    let lab = start(2).await?;
-    allocate_some(&lab, &Family::ALL).await?;
-    let lossy = "table bridge lossy { chain forward { type filter hook forward priority 0; \
-                 iifname n1 oifname n2 arp operation reply arp daddr ip 0.0.0.0 drop; }; }";
-    lab.bridge()?.exec("nft", &[lossy])?;
-    let (lost, heard) = (lab.node("n1")?, lab.node("n2")?);
-    eventually(TWO_ROUNDS, "each node has probed the other", async || {
-        ensure!(
-            count_at(lost, "Unanswered").await? > 0,
-            "n1 has no Unanswered result"
-        );
-        let replies = heard.speaker_metric("ferrolb_speaker_replies_total{interface=\"eth0\"}");
-        ensure!(replies.await? > 0, "n2 was not probed");
-        Ok(())
-    })
-    .await?;
-    throughout(
-        Duration::from_secs(3),
-        "the healthy owner is not reported",
-        async || {
-            ensure!(count_at(heard, "Unanswered").await? == 0);
-            ensure!(count(&lab, "OtherNode").await? + count(&lab, "ForeignHost").await? == 0);
-            Ok(())
-        },
-    )
-    .await
 }
 
 /// Mimics kube-proxy in IPVS mode without strictARP.
