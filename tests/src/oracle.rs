@@ -22,8 +22,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
 
+use crate::lab::clock;
 use crate::lab::netns::Netns;
-use crate::lab::{clock, lean};
 
 mod capture;
 mod frame;
@@ -183,11 +183,6 @@ impl Oracle {
             seen: &seen,
             histories: &histories?,
             served: &self.served.lock().clone(),
-            overlap: if lean::is_requested() {
-                rules::OVERLAP_UNDER_LOAD
-            } else {
-                rules::OVERLAP
-            },
         };
         let (checked, violations) = case.check();
         Ok(if violations.is_empty() {

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::agent::POD_ADDRESSES;
 use super::artifacts::Artifacts;
 use super::home::Home;
+use super::lean;
 use super::netns::Netns;
 use super::network::NodeAddresses;
 use super::process::{Launch, Process};
@@ -85,7 +86,7 @@ impl AppPod {
             ])
             .env("POD_NAME", self.name())
             .env("NODE_NAME", self.node.name());
-        self.running = Some((pod, launch.start(home)?));
+        self.running = Some((pod, lean::prioritize(launch).start(home)?));
         Ok(())
     }
 

@@ -1,7 +1,7 @@
-//! Trims the control plane of labs that run no pods.
+//! Saves and distributes CPU time in the default test suite.
 //!
 //! The default test suite starts over 100 control planes, and spends most of its CPU time on that. The demo, the
-//! benchmarks and `cargo xtask test --full` use stock ones.
+//! benchmarks and `cargo xtask test --full` use stock ones, and normal priorities.
 
 use super::process::Launch;
 
@@ -31,4 +31,11 @@ pub(super) fn trim(component: Launch) -> Launch {
         _ => &[],
     };
     component.args(flags).env("GOGC", "400").env("GOMAXPROCS", "1")
+}
+
+/// Lets a process on the path of a time limit run as if its node had CPUs of its own. The default suite saturates the
+/// machine with unoptimized code, which would otherwise delay the process for hundreds of milliseconds.
+pub(super) fn prioritize(mut launch: Launch) -> Launch {
+    launch.has_priority = is_requested();
+    launch
 }

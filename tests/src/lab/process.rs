@@ -29,6 +29,8 @@ pub struct Launch {
     pub arguments: Vec<OsString>,
     /// Variables added to the inherited environment.
     pub environment: Vec<(String, OsString)>,
+    /// Whether it gets a CPU before the control planes and the other tests. Ignored in a guest.
+    pub has_priority: bool,
 }
 
 /// A running process. Dropping it kills it.
@@ -48,6 +50,7 @@ impl Launch {
             program: program.into(),
             arguments: Vec::new(),
             environment: Vec::new(),
+            has_priority: false,
         }
     }
 
@@ -104,7 +107,12 @@ impl Launch {
             command.args(variables.map(|(name, value)| format!("{name}={}", value.display())));
             command.arg(&self.program);
         } else {
-            command = Command::new(&self.program);
+            if self.has_priority {
+                command = Command::new("nice");
+                command.arg("--adjustment=-20").arg(&self.program);
+            } else {
+                command = Command::new(&self.program);
+            }
             // A test's random seed has the same name as the speaker's seed address.
             command.env_remove("FERROLB_SEED").envs(variables);
         }

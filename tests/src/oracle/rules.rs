@@ -24,7 +24,6 @@ use super::stalls::Stalls;
 mod overlap;
 mod violation;
 
-pub(super) use overlap::{OVERLAP, OVERLAP_UNDER_LOAD};
 use overlap::{overlaps, rejoin_time};
 pub use violation::Violation;
 
@@ -60,8 +59,6 @@ pub(super) struct Case<'a> {
     pub(super) histories: &'a [History],
     /// VIPs that a client reached.
     pub(super) served: &'a BTreeSet<IpAddr>,
-    /// How long a VIP may have two owners without a fault.
-    pub(super) overlap: Duration,
 }
 
 /// One port's frames, indexed by address and multicast group.
@@ -79,7 +76,6 @@ impl Case<'_> {
             seen,
             histories,
             served,
-            overlap,
         } = *self;
         let mut violations = Vec::new();
         let mut checked = Coverage {
@@ -100,7 +96,7 @@ impl Case<'_> {
         let rejoin_time = rejoin_time(histories.len());
         for (index, one) in histories.iter().enumerate() {
             for other in histories.iter().skip(index + 1) {
-                overlaps((one, other), overlap, rejoin_time, seen.until, &mut violations);
+                overlaps((one, other), rejoin_time, seen.until, &mut violations);
             }
         }
         let unseen = served.iter().filter(|vip| !checked.answers.contains_key(*vip));

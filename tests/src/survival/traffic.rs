@@ -17,7 +17,7 @@ use super::log::{Attempt, Connection, Flow, FlowLog, Pod};
 use super::session::request;
 use super::{GRACE, RECOVERY};
 use crate::lab::host::{Host, Served};
-use crate::lab::{as_soon_as, clock, lean};
+use crate::lab::{as_soon_as, clock};
 use crate::timeouts::SETTLING;
 
 const PORT: u16 = 80;
@@ -250,12 +250,7 @@ impl Client {
     async fn connect(&self) -> Result<(TcpStream, Arc<Pod>), ErrorKind> {
         let started = clock::now();
         let mut stream = within(ATTEMPT_TIMEOUT, TcpStream::connect(self.server)).await?;
-        // The kernel completes a handshake at once, but on the default suite's saturated CPUs the server can be slow.
-        let limit = if lean::is_requested() {
-            REQUEST_TIMEOUT
-        } else {
-            ATTEMPT_TIMEOUT.saturating_sub(started.elapsed())
-        };
+        let limit = ATTEMPT_TIMEOUT.saturating_sub(started.elapsed());
         let pod = within(limit, async {
             SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
             let served = request(&mut stream).await?;

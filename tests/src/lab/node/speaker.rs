@@ -9,6 +9,7 @@ use parking_lot::MappedMutexGuard;
 
 use super::{Node, NodeKind};
 use crate::lab::kube_proxy::ProxyMode;
+use crate::lab::lean;
 use crate::lab::process::{Launch, Process};
 use crate::oracle::{Cause, NodeEvent};
 
@@ -18,6 +19,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 impl Node {
     /// Starts the speaker, now and at every later boot.
     pub(crate) fn launch_speaker(&self, launch: Launch) -> Result<()> {
+        let launch = lean::prioritize(launch);
         let mut state = self.state.lock();
         let running = state.running.as_mut();
         let running = running.with_context(|| format!("{} is powered off", self.name()))?;

@@ -3,16 +3,11 @@
 use std::time::Duration;
 
 use super::super::history::History;
-use super::super::stalls::MIN_DETECTED;
 use super::super::{Cause, Instant};
 use super::{Violation, seconds};
 
 /// The maximum overlap of two owners that can reach each other.
-pub(crate) const OVERLAP: Duration = Duration::from_millis(50);
-
-/// The same on saturated CPUs. A handover overlaps until both speakers have been scheduled, and a speaker reports only
-/// stalls longer than this.
-pub(crate) const OVERLAP_UNDER_LOAD: Duration = MIN_DETECTED;
+const OVERLAP: Duration = Duration::from_millis(50);
 
 /// The time for peers that marked each other down to reconnect after a repair (G2), in small and large clusters.
 const REJOIN_TIMES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
@@ -43,7 +38,6 @@ pub(super) fn rejoin_time(members: usize) -> Duration {
 /// Finds the VIPs that two nodes owned together for too long.
 pub(super) fn overlaps(
     (one, other): (&History, &History),
-    limit: Duration,
     rejoin_time: Duration,
     until: Instant,
     violations: &mut Vec<Violation>,
@@ -66,7 +60,7 @@ pub(super) fn overlaps(
             let [one_is, other_is] = [one, other].map(|history| excused(history, rejoin_time, begin, until));
             let excused = one_is.chain(other_is);
             let lasted = longest_unexcused(from, to, excused);
-            if lasted > limit {
+            if lasted > OVERLAP {
                 violations.push(Violation::Overlap {
                     vip,
                     nodes: [one.watched.node.clone(), other.watched.node.clone()],

@@ -126,7 +126,6 @@ fn verdict(frames: &[Frame], histories: &[History]) -> Vec<Violation> {
         seen: &seen(frames),
         histories,
         served: &BTreeSet::new(),
-        overlap: OVERLAP,
     };
     case.check().1
 }
@@ -149,7 +148,6 @@ fn accepts_and_counts_a_valid_trace() {
         seen: &seen(&valid_frames()),
         histories: &valid_histories(),
         served: &BTreeSet::from([VIP4, VIP6].map(|vip| vip.parse().expect("an address"))),
-        overlap: OVERLAP,
     };
     let (checked, violations) = case.check();
     assert_eq!(violations, []);
@@ -176,7 +174,6 @@ fn fails_without_frames_for_a_served_vip() {
             seen: &seen(&frames),
             histories: &histories,
             served: &served,
-            overlap: OVERLAP,
         };
         let found: Vec<_> = case.check().1.iter().map(ToString::to_string).collect();
         let text = "a client reached 192.0.2.200, but no frame from its owner was captured";
@@ -194,7 +191,6 @@ fn fails_if_frames_were_dropped() {
         seen: &seen,
         histories: &valid_histories(),
         served: &BTreeSet::new(),
-        overlap: OVERLAP,
     };
     assert_eq!(case.check().1, [Violation::Dropped { frames: 3 }]);
 }

@@ -18,7 +18,6 @@ use super::requests::Requests;
 use super::row::{Change, Expected, Onset, Row};
 use super::scan::{DEAD_PORT, scan};
 use super::site::{NODES, Site, Wiring};
-use crate::suite::sized;
 
 /// How long an obstacle that appears later may make requests fail.
 const MAX_COST: Duration = Duration::from_secs(15);
@@ -155,10 +154,7 @@ impl<'a> Trial<'a> {
         reached?;
         if let Some(persistent) = persistent {
             let lost = persistent
-                .lost(sized(
-                    SETTLING,
-                    MAX_COST.saturating_sub(onset.elapsed()).max(WORKS_WITHIN),
-                ))
+                .lost(MAX_COST.saturating_sub(onset.elapsed()).max(WORKS_WITHIN))
                 .await;
             self.note("UDP sessions that began during the obstacle", none(&lost));
         }
@@ -213,7 +209,7 @@ impl<'a> Trial<'a> {
         self.line.cost = format!("{:.1} s", cost.unwrap_or_default().as_secs_f64());
         self.note("kube-proxy fails on this network", twin.check_served());
         let problem = match (self.row.onset, cost) {
-            (Onset::Later, Some(cost)) if cost > sized(Duration::MAX, MAX_COST) => Some(format!(
+            (Onset::Later, Some(cost)) if cost > MAX_COST => Some(format!(
                 "requests failed for {cost:.1?}; the limit is {MAX_COST:?}"
             )),
             (Onset::Later, _) => None,
