@@ -39,16 +39,6 @@ pub fn documented_install() -> Result<Vec<String>> {
     Ok(line.split_whitespace().skip(1).map(str::to_owned).collect())
 }
 
-/// The manual's example pool.
-pub fn documented_pool() -> Result<String> {
-    let text = installation_page()?;
-    let begin = "kubectl apply -f - <<< '";
-    let pool = text.split(begin).nth(1).and_then(|rest| rest.split('\'').next());
-    Ok(pool
-        .with_context(|| format!("installation.md has no {begin}"))?
-        .to_owned())
-}
-
 /// Extracts the commands, which may span lines, from the notes in helm's output.
 pub fn notes_commands(printed: &str) -> Result<Vec<String>> {
     let (_, notes) = printed

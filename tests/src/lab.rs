@@ -57,6 +57,7 @@ pub mod node;
 pub mod node_init;
 mod node_states;
 pub mod objects;
+pub mod owner_fault;
 mod owners;
 mod pod_node;
 pub mod prober;

@@ -14,7 +14,6 @@ use clap::ValueEnum;
 use serde_json::json;
 
 mod connections;
-mod fault;
 mod idle;
 mod keepalived;
 mod moves;
@@ -22,8 +21,8 @@ mod replay_flood;
 mod summary;
 
 use self::connections::Setting;
-use self::fault::Fault;
 use self::summary::{Round, Summary};
+use crate::lab::owner_fault::Fault;
 use crate::lab::prober::ProberOptions;
 use crate::lab::{Lab, eventually};
 

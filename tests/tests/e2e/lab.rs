@@ -23,7 +23,6 @@ mod start;
 mod steering;
 mod subnets;
 mod survival;
-mod traffic;
 mod unannounced;
 mod vm;
 mod wire;

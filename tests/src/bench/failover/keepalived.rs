@@ -9,9 +9,9 @@ use serde_json::json;
 mod router;
 
 use self::router::Router;
-use super::fault::Fault;
 use super::summary::{Round, Summary};
 use super::{SERVICE, STEADY_REPLIES, TIMEOUT};
+use crate::lab::owner_fault::Fault;
 use crate::lab::prober::ProberOptions;
 use crate::lab::{Lab, eventually};
 

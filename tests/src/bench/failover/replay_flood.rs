@@ -4,11 +4,11 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result};
 
-use super::fault::Fault;
 use super::summary::{Round, Summary};
 use crate::bench::percentile;
 use crate::lab::Lab;
 use crate::lab::node::Node;
+use crate::lab::owner_fault::Fault;
 use crate::lab::replay::Recording;
 
 /// The maximum relative increase of the p50 outage.

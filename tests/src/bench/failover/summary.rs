@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::fault::Fault;
 use crate::bench::percentile;
+use crate::lab::owner_fault::Fault;
 use crate::lab::prober::ProbeReport;
 
 /// Outage budgets: p50, p99 and maximum.

@@ -8,7 +8,7 @@ use ferrolb_tests::lab::{Lab, eventually, http};
 use ferrolb_tests::timeouts::REACTION;
 use serde_json::Value;
 
-use super::start::start_beside;
+use super::start::{start_beside, wait_missing};
 
 /// An advertised address and port that peers could not guess.
 const ELSEWHERE: &str = "[2001:db8::12]:17979";
@@ -101,21 +101,6 @@ async fn metrics_alone_are_at(lab: &Lab, server: SocketAddr) -> Result<()> {
         ensure!(page.status == 404, "{page:?}");
     }
     Ok(())
-}
-
-/// Waits until a speaker is not ready and reports a line with these words.
-async fn wait_missing(lab: &Lab, node: &str, words: &[&str]) -> Result<()> {
-    eventually(REACTION, &format!("{node} misses {words:?}"), async || {
-        let page = lab.node(node)?.speaker_admin("/readyz").await?;
-        let mut lines = page.body.lines();
-        let line = lines.find(|line| words.iter().all(|word| line.contains(word)));
-        ensure!(
-            page.status == 503 && line.is_some(),
-            "unexpected response: {page:?}"
-        );
-        Ok(())
-    })
-    .await
 }
 
 /// Collects every line that a speaker reports until it is ready. Some appear for only two seconds.

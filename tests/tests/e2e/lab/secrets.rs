@@ -82,6 +82,14 @@ async fn secret_rotation_keeps_members_and_ignores_an_invalid_secret() -> Result
     eventually(REACTION, "its peers refuse it", async || {
         let refused = decrypt_failures(lab.node("n2")?).await?;
         ensure!(refused > 0, "n2 has refused nothing");
+        let log = lab.node("n2")?.speaker()?.read_log()?;
+        let lines = logs::select(&log, "gossip_decrypt_failed")?;
+        let line = lines.first().context("no gossip_decrypt_failed event")?;
+        let peer = node.lan().ipv4().to_string();
+        ensure!(
+            logs::mentions(line, "peer", &peer) && logs::mentions(line, "message", "secret"),
+            "unexpected log line: {line}"
+        );
         Ok(())
     })
     .await?;

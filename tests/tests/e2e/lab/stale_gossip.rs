@@ -1,4 +1,4 @@
-//! Stale state from earlier speaker instances: a generation from a clock that was ahead, and replayed gossip.
+//! A speaker rejoins although an earlier instance took its generation from a clock that was ahead.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,25 +13,17 @@ use ferrolb_core::k8s::node::Boot;
 use ferrolb_core::membership::{Config, FailoverProfile, Keys, MAX_DATAGRAM, Membership, Output, Peer};
 use ferrolb_core::time::Time;
 use ferrolb_tests::lab::product::GOSSIP_PORT;
-use ferrolb_tests::lab::replay::Recording;
-use ferrolb_tests::lab::{Lab, clock, eventually, throughout};
+use ferrolb_tests::lab::{Lab, clock, eventually};
 use ferrolb_tests::logs;
 use ferrolb_tests::timeouts::REACTION;
 
-use super::ownership::{OWNERS, four_nodes};
+use super::ownership::four_nodes;
 
 /// The generation of an instance whose clock was thousands of years ahead.
 const FUTURE: Boot = Boot(u64::MAX / 2);
 
-/// Members that left or were marked down.
-const DEPARTURES: &str = "ferrolb_speaker_member_departures_total";
-
 /// How often an idle instance runs its timers.
 const TICK: Duration = Duration::from_millis(5);
-
-/// Replay duration and rate: enough to repeat every captured packet many times.
-const PLAYED: Duration = Duration::from_secs(5);
-const PER_SECOND: u32 = 1_000;
 
 /// Takes part in gossip temporarily, then stops without a leave message.
 fn run_gossip(config: Config, seeds: BTreeSet<SocketAddr>, is_over: &AtomicBool) -> Result<()> {
@@ -119,50 +111,5 @@ async fn speaker_rejoins_after_its_clock_was_ahead() -> Result<()> {
         logs::count(&log, "boot_superseded")? > 0,
         "no boot_superseded event: {log}"
     );
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn replayed_gossip_is_ignored_after_all_speakers_restart() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    let [lost, present @ ..] = OWNERS;
-    let recording = Recording::of(lab.bridge()?, lost)?;
-    for node in lab.nodes() {
-        node.kill_speaker()?;
-    }
-    // The captured speaker stays down, so its packets could pass for the first ones of a new member.
-    for node in lab.nodes().iter().filter(|node| node.name() != lost) {
-        node.start_speaker()?;
-    }
-    let mut departures = Vec::new();
-    for name in present {
-        let node = lab.node(name)?;
-        node.wait_speaker_ready().await?;
-        departures.push(node.speaker_metric(DEPARTURES).await?);
-    }
-    let before = lab.wait_agreed(&present).await?;
-    let addresses = present.iter().map(|name| Ok(lab.node(name)?.lan().ipv4()));
-    let addresses = addresses.collect::<Result<_>>()?;
-    let replay = recording.replay(&lab.router()?, addresses, PER_SECOND);
-    throughout(PLAYED, "nothing changes", async || {
-        let held = lab.held_by(&present).await?;
-        ensure!(held == before, "{before:?} became {held:?}");
-        for name in present {
-            let boot = known_boot(&lab, name, lost).await?;
-            ensure!(boot.is_none(), "{name} believes that {lost} is back");
-        }
-        Ok(())
-    })
-    .await?;
-    replay.stop()?;
-    for (name, before) in present.into_iter().zip(departures) {
-        let node = lab.node(name)?;
-        let departures = node.speaker_metric(DEPARTURES).await?;
-        ensure!(departures == before, "{name} has lost a member");
-        let refused = node
-            .speaker_metric("ferrolb_speaker_gossip_rejected_total")
-            .await?;
-        ensure!(refused > 100, "{name} has refused only {refused} datagrams");
-    }
     Ok(())
 }

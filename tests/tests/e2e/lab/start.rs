@@ -8,7 +8,6 @@ use ferrolb_tests::lab::artifacts::Artifacts;
 use ferrolb_tests::lab::process::{Launch, Process};
 use ferrolb_tests::lab::product::{GOSSIP_PORT, NAMESPACE};
 use ferrolb_tests::lab::{Lab, eventually, http};
-use ferrolb_tests::logs;
 use ferrolb_tests::timeouts::REACTION;
 use socket2::{Domain, Socket, Type};
 
@@ -107,22 +106,15 @@ pub(super) fn start_beside(
         .start(home)
 }
 
-/// A speaker's readiness status and its unmet conditions.
-async fn readiness(lab: &Lab) -> Result<(u16, String)> {
-    let answer = lab.node("n1")?.speaker_admin("/readyz").await?;
-    Ok((answer.status, answer.body))
-}
-
-/// Waits until a speaker is not ready for this reason.
-async fn wait_missing(lab: &Lab, words: &[&str]) -> Result<()> {
-    eventually(REACTION, &format!("/readyz names {words:?}"), async || {
-        let (status, body) = readiness(lab).await?;
-        let line = body
-            .lines()
-            .find(|line| words.iter().all(|word| line.contains(word)));
+/// Waits until a speaker is not ready and reports a line with these words.
+pub(super) async fn wait_missing(lab: &Lab, node: &str, words: &[&str]) -> Result<()> {
+    eventually(REACTION, &format!("{node} misses {words:?}"), async || {
+        let page = lab.node(node)?.speaker_admin("/readyz").await?;
+        let mut lines = page.body.lines();
+        let line = lines.find(|line| words.iter().all(|word| line.contains(word)));
         ensure!(
-            status == 503 && line.is_some(),
-            "unexpected response {status}: {body}"
+            page.status == 503 && line.is_some(),
+            "unexpected response: {page:?}"
         );
         Ok(())
     })
@@ -290,7 +282,7 @@ async fn speaker_reports_and_waits_for_missing_prerequisites() -> Result<()> {
     let lab = Lab::builder().bare_nodes(1).start().await?;
     lab.launch_speakers(&[])?;
     for kind in ["AddressClaims", "AddressPools"] {
-        wait_missing(&lab, &[&format!("list of {kind}"), "kubectl apply", "crds"]).await?;
+        wait_missing(&lab, "n1", &[&format!("list of {kind}"), "kubectl apply", "crds"]).await?;
     }
     lab.install_crds().await?;
     let node = lab.node("n1")?;
@@ -299,30 +291,7 @@ async fn speaker_reports_and_waits_for_missing_prerequisites() -> Result<()> {
     lab.api_server().stop()?;
     node.term_speaker().await?;
     node.start_speaker()?;
-    wait_missing(&lab, &["list of Nodes", "the API server cannot be reached"]).await?;
+    wait_missing(&lab, "n1", &["list of Nodes", "the API server cannot be reached"]).await?;
     lab.api_server().start().await?;
     node.wait_speaker_ready().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_speaker_with_another_secret_is_reported_by_its_peers() -> Result<()> {
-    let lab = Lab::builder().bare_nodes(2).speakers(&[]).start().await?;
-    lab.node("n2")?.term_speaker().await?;
-    let other = lab.home().path("another-key");
-    std::fs::write(&other, "a secret of another cluster, long enough\n")?;
-    let flag = ("--gossip-key-file", other.display().to_string());
-    let wrong_key = start_beside(&lab, "n2", "wrong-key", &[flag], &[])?;
-    eventually(REACTION, "n1 reports the unauthenticated peer", async || {
-        wrong_key.check_running()?;
-        let log = lab.node("n1")?.speaker()?.read_log()?;
-        let address = lab.node("n2")?.lan().ipv4().to_string();
-        let lines = logs::select(&log, "gossip_decrypt_failed")?;
-        let line = lines.first().context("no gossip_decrypt_failed event")?;
-        ensure!(
-            logs::mentions(line, "peer", &address) && logs::mentions(line, "message", "secret"),
-            "unexpected log line: {line}"
-        );
-        Ok(())
-    })
-    .await
 }

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use anyhow::Result;
 use nix::sys::signal::Signal;
 
-use super::super::fault::Fault;
 use super::VIPS;
 use crate::lab::Lab;
 use crate::lab::keepalived::{Daemon, virtual_routers};
 use crate::lab::node::Node;
+use crate::lab::owner_fault::Fault;
 
 /// A node with a VRRP daemon.
 pub(super) struct Router<'a> {

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use ferrolb_core::net::address::claim_name;
 use ferrolb_crds::AddressClaim;
 use ferrolb_tests::lab::claims::claim;
+use ferrolb_tests::lab::kube_proxy::ProxyMode;
 use ferrolb_tests::lab::{Lab, VIPS, WEB, eventually, throughout};
 use ferrolb_tests::timeouts::REACTION;
 use kube::Api;
@@ -25,10 +26,11 @@ const WITHDRAWAL: Duration = Duration::from_secs(5);
 const LOCAL: &str = "local";
 
 /// Like [`super::four_nodes`], but the test writes the claims.
-async fn start_without_controller() -> Result<Lab> {
+async fn start_without_controller(proxy: ProxyMode) -> Result<Lab> {
     let lab = Lab::builder()
         .process_nodes(4)
         .keep_nodes_ready()
+        .proxy(proxy)
         .candidates(&OWNERS)
         .start()
         .await?;
@@ -114,7 +116,7 @@ async fn wait_slice_watches(lab: &Lab, expected: u64) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_and_deleted_claims_are_withdrawn() -> Result<()> {
-    let lab = start_without_controller().await?;
+    let lab = start_without_controller(ProxyMode::Nftables).await?;
     let [released, deleted] = VIPS;
     let epoch = lab.owned(released).await?.epoch;
     set_state(&lab, released, "Releasing").await?;
@@ -136,9 +138,10 @@ async fn released_and_deleted_claims_are_withdrawn() -> Result<()> {
     Ok(())
 }
 
+/// Runs kube-proxy in iptables mode. `local.rs` covers the policy with nftables.
 #[tokio::test(flavor = "multi_thread")]
 async fn policy_local_selects_a_node_with_an_endpoint() -> Result<()> {
-    let lab = start_without_controller().await?;
+    let lab = start_without_controller(ProxyMode::Iptables).await?;
     let vips: [IpAddr; 2] = ["192.0.2.210".parse()?, "2001:db8::210".parse()?];
     let clients: [IpAddr; 2] = ["192.0.2.100".parse()?, "2001:db8::100".parse()?];
     let [first, second, _] = OWNERS;

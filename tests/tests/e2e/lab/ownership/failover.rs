@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use ferrolb_tests::lab::owner_fault::Fault;
 use ferrolb_tests::lab::prober::Rounds;
 use ferrolb_tests::lab::{Lab, VIPS};
 use ferrolb_tests::timeouts::FAILOVER;
@@ -13,60 +14,31 @@ use super::{check_unmoved, four_monitored_nodes, four_nodes, round_count};
 /// Time limit for a handover after link loss, in a profile where failure detection takes 3.5 s.
 const AT_ONCE: Duration = Duration::from_secs(2);
 
-/// A fault that can be applied to an owner and repaired.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Loss {
-    Killed,
-    Frozen,
-    Unplugged,
-    PoweredOff,
+/// Applies a fault to the owner of a VIP.
+pub(super) async fn inject(lab: &Lab, fault: Fault, owner: &str, vip: IpAddr) -> Result<()> {
+    fault.inject(lab.node(owner)?).await?;
+    if fault.keeps_forwarding() {
+        lab.client_host()?.forget_neighbor(vip)?;
+    }
+    Ok(())
 }
 
-impl Loss {
-    pub(super) async fn begin(self, lab: &Lab, node: &str, vip: IpAddr) -> Result<()> {
-        let node = lab.node(node)?;
-        match self {
-            Self::Killed => {
-                node.kill_speaker()?;
-                // The node keeps forwarding, so only a client that must resolve the VIP sees the failure.
-                lab.client_host()?.forget_neighbor(vip)
-            }
-            Self::Frozen => {
-                node.freeze_speaker()?;
-                lab.client_host()?.forget_neighbor(vip)
-            }
-            Self::Unplugged => node.cut_link(),
-            Self::PoweredOff => node.power_off().await,
-        }
+/// Reverts a fault. The packet oracle checks that a resumed owner sends no further reply.
+async fn recover(lab: &Lab, fault: Fault, name: &str) -> Result<()> {
+    let node = lab.node(name)?;
+    fault.repair(node)?;
+    if fault == Fault::NodeGone {
+        lab.wait_nodes_ready(&[name.to_owned()], true).await?;
+        node.wait_forwards(&VIPS).await?;
     }
-
-    /// Reverts the fault.
-    pub(super) fn repair(self, lab: &Lab, name: &str) -> Result<()> {
-        let node = lab.node(name)?;
-        match self {
-            Self::Killed => node.start_speaker(),
-            // The packet oracle checks that the old owner sends no further reply.
-            Self::Frozen => node.thaw_speaker(),
-            Self::Unplugged => node.restore_link(),
-            Self::PoweredOff => node.boot(),
-        }
-    }
-
-    async fn end(self, lab: &Lab, name: &str) -> Result<()> {
-        self.repair(lab, name)?;
-        if matches!(self, Self::PoweredOff) {
-            lab.wait_nodes_ready(&[name.to_owned()], true).await?;
-            lab.node(name)?.wait_forwards(&VIPS).await?;
-        }
-        lab.node(name)?.wait_speaker_ready().await?;
-        // The node must rejoin, because the next round may need it as the successor.
-        lab.wait_candidate(name).await
-    }
+    node.wait_speaker_ready().await?;
+    // The node must rejoin, because the next round may need it as the successor.
+    lab.wait_candidate(name).await
 }
 
 /// Fails the owner repeatedly. Each time another node must take over, with no failback and no effect on a
 /// client of the other VIP.
-async fn fails_over(lab: &Lab, loss: Loss) -> Result<()> {
+async fn fails_over(lab: &Lab, fault: Fault) -> Result<()> {
     let (mut rounds, mut outages) = (Rounds::new(round_count()), Vec::new());
     let (mut late, mut duplicates) = (0, 0);
     while let Some(round) = rounds.next() {
@@ -74,7 +46,7 @@ async fn fails_over(lab: &Lab, loss: Loss) -> Result<()> {
         let (vip, other) = (VIPS[round % 2], VIPS[(round + 1) % 2]);
         let (before, beside) = (lab.wait_owned(vip).await?, lab.wait_owned(other).await?);
         let (prober, untouched) = (lab.probe(vip).await?, lab.probe_beside(other).await?);
-        loss.begin(lab, &before.node, vip).await?;
+        inject(lab, fault, &before.node, vip).await?;
         let after = lab.wait_moved_from(vip, &before.node).await?;
         let report = prober.stop_after_failover().await?;
         outages.push(report.longest_outage());
@@ -83,9 +55,9 @@ async fn fails_over(lab: &Lab, loss: Loss) -> Result<()> {
         let aside = untouched.stop_lossless()?;
         check_unmoved(lab, other, &beside).await?;
         assert!(after.epoch > before.epoch, "{before:?} then {after:?}");
-        assert_eq!(after.reason, "NodeDown", "{loss:?} of {}", before.node);
+        assert_eq!(after.reason, "NodeDown", "{fault:?} of {}", before.node);
 
-        loss.end(lab, &before.node).await?;
+        recover(lab, fault, &before.node).await?;
         assert_eq!(
             lab.wait_owned(vip).await?.node,
             after.node,
@@ -95,7 +67,7 @@ async fn fails_over(lab: &Lab, loss: Loss) -> Result<()> {
     }
     outages.sort();
     println!(
-        "{loss:?}: {rounds}: outages in ms: {:?}; {late} late replies, {duplicates} twice",
+        "{fault:?}: {rounds}: outages in ms: {:?}; {late} late replies, {duplicates} twice",
         millis(&outages)
     );
     assert!(
@@ -114,10 +86,10 @@ fn millis(durations: &[Duration]) -> Vec<u128> {
 #[tokio::test(flavor = "multi_thread")]
 async fn fails_over_when_the_speaker_dies_hangs_or_loses_its_link() -> Result<()> {
     let lab = four_nodes().start().await?;
-    for loss in [Loss::Killed, Loss::Frozen, Loss::Unplugged] {
-        fails_over(&lab, loss)
+    for fault in [Fault::Killed, Fault::Frozen, Fault::LinkDown] {
+        fails_over(&lab, fault)
             .await
-            .with_context(|| format!("{loss:?}"))?;
+            .with_context(|| format!("{fault:?}"))?;
     }
     Ok(())
 }
@@ -146,5 +118,5 @@ async fn owner_hands_over_on_link_loss_if_gossip_still_works() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fails_over_on_node_loss() -> Result<()> {
-    fails_over(&four_monitored_nodes().start().await?, Loss::PoweredOff).await
+    fails_over(&four_monitored_nodes().start().await?, Fault::NodeGone).await
 }

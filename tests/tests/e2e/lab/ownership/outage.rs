@@ -223,7 +223,7 @@ async fn wait_held(lab: &Lab, nodes: &[&str], vips: &[IpAddr]) -> Result<BTreeMa
 }
 
 /// Waits until the VIPs of the victim are owned by survivors, with all others where they were.
-async fn wait_moved(
+pub(super) async fn wait_moved(
     lab: &Lab,
     survivors: &[&str],
     before: &BTreeMap<IpAddr, Held>,

@@ -6,21 +6,18 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use ferrolb_tests::lab::owner_fault::Fault;
 use ferrolb_tests::lab::{Lab, VIPS, clock, eventually};
-use ferrolb_tests::timeouts::{FAILOVER, REACTION};
+use ferrolb_tests::timeouts::REACTION;
 use tokio::time::sleep;
 
-use super::failover::Loss;
+use super::failover::inject;
+use super::outage::wait_moved;
 use super::{OWNERS, acquisitions, four_monitored_nodes};
 use crate::churn::number;
 
 /// The faults applied to an owner: a graceful shutdown or a failure.
-const EVENTS: [Option<Loss>; 4] = [
-    None,
-    Some(Loss::Killed),
-    Some(Loss::Frozen),
-    Some(Loss::Unplugged),
-];
+const FAULTS: [Fault; 4] = [Fault::Leaves, Fault::Killed, Fault::Frozen, Fault::LinkDown];
 
 /// The longest that a speaker hangs.
 const HANGS: Duration = Duration::from_secs(60);
@@ -32,11 +29,11 @@ async fn speakers_fail_and_rejoin_during_api_outage() -> Result<()> {
     lab.api_server().stop()?;
     let began = clock::now();
     let mut rounds = 0;
-    while rounds < EVENTS.len() || began.elapsed() < lasting {
-        let vip = VIPS[rounds / EVENTS.len() % 2];
+    while rounds < FAULTS.len() || began.elapsed() < lasting {
+        let vip = VIPS[rounds / FAULTS.len() % 2];
         // Each hang is longer than the last, while time remains.
         let away = (began.elapsed() / 4).min(HANGS);
-        happens(&lab, EVENTS[rounds % EVENTS.len()], vip, away)
+        happens(&lab, FAULTS[rounds % FAULTS.len()], vip, away)
             .await
             .with_context(|| format!("round {rounds}, after {:?}", began.elapsed()))?;
         rounds += 1;
@@ -69,7 +66,7 @@ async fn speakers_fail_and_rejoin_during_api_outage() -> Result<()> {
 }
 
 /// Removes and restores the owner. The VIP must move once, without packet loss if the shutdown is graceful.
-async fn happens(lab: &Lab, loss: Option<Loss>, vip: IpAddr, away: Duration) -> Result<()> {
+async fn happens(lab: &Lab, fault: Fault, vip: IpAddr, away: Duration) -> Result<()> {
     let all = lab.held_by(&OWNERS).await?;
     let before = all
         .get(&vip)
@@ -79,44 +76,21 @@ async fn happens(lab: &Lab, loss: Option<Loss>, vip: IpAddr, away: Duration) -> 
     let victim = lab.node(&before)?;
     let others: Vec<_> = OWNERS.into_iter().filter(|node| *node != before).collect();
     let prober = lab.probe(vip).await?;
-    match loss {
-        None => victim.term_speaker().await?,
-        Some(loss) => loss.begin(lab, &before, vip).await?,
-    }
-    let after = eventually(
-        FAILOVER,
-        &format!("exactly the VIPs of {before} have moved"),
-        async || {
-            let now = lab.held_by(&others).await?;
-            for (vip, was) in &all {
-                let is = now.get(vip).with_context(|| format!("{vip} is forgotten"))?;
-                let is_right = if was.owner == before {
-                    is.owner != before
-                } else {
-                    is == was
-                };
-                ensure!(is_right, "{vip} went from {was:?} to {is:?}");
-            }
-            Ok(now)
-        },
-    )
-    .await?;
+    inject(lab, fault, &before, vip).await?;
+    let after = wait_moved(lab, &others, &all, &before).await?;
     let outage = prober.stop_after_failover().await?.longest_outage();
     ensure!(
-        outage.is_zero() == loss.is_none(),
-        "{loss:?} of {before} cost {outage:?}"
+        outage.is_zero() == (fault == Fault::Leaves),
+        "{fault:?} of {before} cost {outage:?}"
     );
-    if matches!(loss, Some(Loss::Frozen)) {
+    if fault == Fault::Frozen {
         sleep(away).await;
     }
-    match loss {
-        None => victim.start_speaker()?,
-        Some(loss) => loss.repair(lab, &before)?,
-    }
+    fault.repair(victim)?;
     // The speaker's initial lists cannot complete, so it never reports ready.
     lab.wait_candidate(&before).await?;
     let now = lab.wait_agreed(&OWNERS).await?;
     ensure!(now == after, "{after:?} became {now:?} when {before} came back");
-    println!("{loss:?} of {before}: {outage:?}");
+    println!("{fault:?} of {before}: {outage:?}");
     Ok(())
 }

@@ -3,11 +3,11 @@
 use anyhow::Result;
 use clap::ValueEnum;
 
-use crate::lab::node::Node;
+use super::node::Node;
 
 /// A fault on the owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Fault {
+pub enum Fault {
     /// Kill the speaker with SIGKILL.
     Killed,
     /// Suspend the speaker with SIGSTOP.
@@ -21,7 +21,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    pub(super) const fn as_str(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Killed => "killed",
             Self::Frozen => "frozen",
@@ -32,16 +32,17 @@ impl Fault {
     }
 
     /// Whether the node still forwards, so that the fault affects only clients that must resolve the VIP.
-    pub(super) const fn keeps_forwarding(self) -> bool {
+    pub const fn keeps_forwarding(self) -> bool {
         matches!(self, Self::Killed | Self::Frozen)
     }
 
     /// The speakers' profile. The default would wait for a node that still forwards.
-    pub(super) const fn profile(self) -> &'static str {
+    pub(crate) const fn profile(self) -> &'static str {
         if self.keeps_forwarding() { "fast" } else { "auto" }
     }
 
-    pub(super) async fn inject(self, node: &Node) -> Result<()> {
+    /// Applies the fault.
+    pub async fn inject(self, node: &Node) -> Result<()> {
         match self {
             Self::Killed => node.kill_speaker(),
             Self::Frozen => node.freeze_speaker(),
@@ -51,7 +52,8 @@ impl Fault {
         }
     }
 
-    pub(super) fn repair(self, node: &Node) -> Result<()> {
+    /// Reverts the fault, without waiting for the node to recover.
+    pub fn repair(self, node: &Node) -> Result<()> {
         match self {
             Self::Killed | Self::Leaves => node.start_speaker(),
             Self::Frozen => node.thaw_speaker(),
