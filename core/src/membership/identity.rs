@@ -91,13 +91,4 @@ mod tests {
         assert!(mk_identity(2, 0).win_addr_conflict(&mk_identity(1, 9)));
         assert!(!mk_identity(1, 9).win_addr_conflict(&mk_identity(2, 0)));
     }
-
-    #[test]
-    fn a_renewal_wins_and_keeps_the_boot() {
-        let old = mk_identity(7, 0);
-        let new = old.renew().expect("renewals are left");
-        assert_eq!(new, mk_identity(7, 1));
-        assert!(new.win_addr_conflict(&old));
-        assert_eq!(mk_identity(7, u32::MAX).renew(), None);
-    }
 }

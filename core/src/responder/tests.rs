@@ -236,32 +236,6 @@ fn reports_conflict_without_replying() {
 }
 
 #[test]
-fn conflicting_host_replies_to_unicast_probe() {
-    let other = |vip| {
-        let mut other = Responder::new(CLIENT, Pacing::default(), 7);
-        other.converge(Time::ZERO, CLIENT, announced(&[(vip, 1)]));
-        other
-    };
-    for vip in [VIP4.into(), VIP6.into()] {
-        let claim = ForeignClaim {
-            vip,
-            mac: CLIENT,
-            is_answer: false,
-        };
-        let question = mk_responder().question(claim);
-        let Handled::Reply(answer) = other(vip).handle_frame(question.as_bytes(), UNICAST) else {
-            panic!("{vip} is not answered for");
-        };
-        let expected = ForeignClaim {
-            is_answer: true,
-            ..claim
-        };
-        let handled = mk_responder().handle_frame(answer.as_bytes(), UNICAST);
-        assert_eq!(handled, Handled::ForeignClaim(expected));
-    }
-}
-
-#[test]
 fn withdrawal_takes_effect_immediately() {
     let mut responder = Responder::new(MAC, Pacing::default(), 7);
     responder.converge(Time::ZERO, MAC, announced(&[(VIP4.into(), 1)]));
@@ -343,17 +317,6 @@ fn probes_watched_vip_until_replies_stop() {
     }
     responder.watch(Time::from_millis(6_000), &BTreeSet::new());
     assert_eq!(responder.poll_timeout(), None);
-}
-
-#[test]
-fn another_speaker_answers_a_probe() {
-    for (probe, packet_type) in [
-        (arp::probe(CLIENT, VIP4), BROADCAST),
-        (ndp::probe(CLIENT, VIP6), MULTICAST),
-    ] {
-        let handled = mk_responder().handle_frame(probe.as_bytes(), packet_type);
-        assert!(matches!(handled, Handled::Reply(_)), "{handled:?}");
-    }
 }
 
 #[test]

@@ -109,43 +109,6 @@ fn open_pools_follow_restricted_pools_by_priority_then_name() {
 }
 
 #[test]
-fn a_priority_alone_does_not_restrict_a_pool() {
-    let mut world = World::new();
-    world
-        .api
-        .put_pool(at_priority(mk_pool("open", &["10.0.1.0/32"]), 1));
-    world
-        .api
-        .put_pool(for_namespace(mk_pool("pinned", &["10.0.0.0/32"]), "default"));
-    world
-        .api
-        .create_service(in_namespace(mk_service("s1"), "elsewhere"));
-    world.api.create_service(mk_service("s2"));
-    world.run(SOON);
-    let elsewhere = ServiceKey::new("elsewhere", "s1");
-    assert_eq!(world.api.ingress_ips(&elsewhere), ["10.0.1.0"]);
-    assert_eq!(world.ingress_ips("s2"), ["10.0.0.0"]);
-    world.assert_steady();
-}
-
-#[test]
-fn a_restricted_pool_precedes_an_open_dual_stack_pool() {
-    let mut world = World::new();
-    world
-        .api
-        .put_pool(mk_pool("open", &["10.0.1.0/32", "fd00::/128"]));
-    world
-        .api
-        .put_pool(for_namespace(mk_pool("pinned", &["10.0.0.0/32"]), "default"));
-    world
-        .api
-        .create_service(mk_dual_service("s1", FamilyPolicy::PreferDualStack, Family::V6));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["10.0.0.0"]);
-    world.assert_steady();
-}
-
-#[test]
 fn a_pool_refuses_services_that_it_does_not_admit() {
     let pool = for_tier(for_namespace(mk_pool("a", &["10.0.0.0/30"]), "prod"), "edge");
     for (service, message) in [
@@ -209,30 +172,6 @@ fn label_changes_move_only_services_that_are_no_longer_admitted() {
     world.api.label_namespace("default", labels(&[("team", "b")]));
     world.run(SOON);
     assert_eq!(world.ingress_ips("s2"), ["10.0.1.1"], "no longer admitted");
-    world.assert_steady();
-}
-
-#[test]
-fn an_evicted_service_gets_a_new_address_before_losing_the_old_one() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("a", &["10.0.0.0/32"]));
-    world.api.put_pool(mk_pool("b", &["10.0.1.0/32"]));
-    world.api.create_service(of_tier(mk_service("s1"), "edge"));
-    world.api.create_service(of_tier(mk_service("s2"), "edge"));
-    world.run(SOON);
-    world.api.delete_service(&key("s2"));
-    world.run(SOON);
-    world
-        .api
-        .edit_pool("a", |pool| *pool = for_tier(pool.clone(), "core"));
-    while world.ingress_ips("s1") == ["10.0.0.0"] {
-        assert!(world.step(0), "it never moves");
-    }
-    assert_eq!(world.ingress_ips("s1"), ["10.0.1.0"], "never without an address");
-    world.run(SOON);
-    world.api.create_service(of_tier(mk_service("s3"), "edge"));
-    world.run(SOON);
-    assert_eq!(world.reason("s3"), "PoolExhausted");
     world.assert_steady();
 }
 

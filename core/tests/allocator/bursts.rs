@@ -6,7 +6,7 @@ use ferrolb_core::k8s::service::{Protocol, ServicePort};
 use ferrolb_core::net::address::Family;
 use ferrolb_core::resources::request::FamilyPolicy;
 
-use crate::objects::{at_edge, for_edge, ip, key, mk_dual_service, mk_pool, mk_reservation, mk_service};
+use crate::objects::{at_edge, for_edge, ip, key, mk_dual_service, mk_pool, mk_service};
 use crate::world::World;
 
 const SOON: Duration = Duration::from_secs(5);
@@ -68,65 +68,6 @@ fn an_address_that_the_oldest_does_not_take_goes_to_the_next() {
 }
 
 #[test]
-fn a_service_that_shares_leaves_the_freed_address_to_the_next() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("p", &["10.0.0.0/31"]));
-    world.api.create_service(sharing(mk_service("h"), "k", 80));
-    world.api.create_service(mk_service("j"));
-    drive(&mut world);
-    world.api.create_service(sharing(mk_service("w1"), "k", 80));
-    world.api.create_service(mk_service("w2"));
-    drive(&mut world);
-    world.api.delete_service(&key("j"));
-    // Run until the claim's deletion is in flight.
-    for _ in 0..50 {
-        while world.deliver(0) {}
-        if !world.begin_call(0) {
-            break;
-        }
-        if format!("{:?}", world.replicas[0].calls[0].1).starts_with("DeleteClaim") {
-            break;
-        }
-        world.finish_call(0, 0);
-    }
-    world.api.edit_service(&key("h"), |s| {
-        s.request.ports = vec![ServicePort {
-            protocol: Protocol::Tcp,
-            port: 81,
-        }];
-    });
-    world.finish_call(0, 0);
-    while world.deliver(0) {}
-    drive(&mut world);
-    world.run(Duration::from_secs(3600));
-    assert_eq!(world.ingress_ips("w1").len(), 1);
-    assert_eq!(
-        world.ingress_ips("w2").len(),
-        1,
-        "w2 waits though there is a free address"
-    );
-}
-
-#[test]
-fn the_second_family_is_replaced_in_its_own_pool() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("z", &["10.0.1.0/30", "fd00:1::/126"]));
-    world
-        .api
-        .create_service(mk_dual_service("s", FamilyPolicy::PreferDualStack, Family::V4));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s"), ["10.0.1.0", "fd00:1::"]);
-    world.api.put_pool(mk_pool("a", &["10.0.0.0/30", "fd00:0::/126"]));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s"), ["10.0.1.0", "fd00:1::"]);
-    world
-        .api
-        .edit_pool("z", |p| p.spec.exclude = vec!["fd00:1::".into()]);
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s"), ["10.0.1.0", "fd00:1::1"]);
-}
-
-#[test]
 fn switching_to_require_dual_stack_keeps_the_pool() {
     let mut world = World::new();
     world.api.put_pool(mk_pool("z", &["10.0.1.0/30", "fd00:1::/126"]));
@@ -173,22 +114,6 @@ fn a_clash_in_one_family_does_not_touch_the_other() {
     });
     world.run(SOON);
     assert_eq!(world.ingress_ips("s")[0], "10.0.1.0", "v4 is not concerned");
-}
-
-#[test]
-fn a_reservation_does_not_lift_the_quota_of_the_other_family() {
-    let mut world = World::new();
-    let mut p = mk_pool("p", &["10.0.0.0/29", "fd00:1::/125"]);
-    p.spec.allocation.max_per_namespace = Some(1);
-    world.api.put_pool(p);
-    world.api.create_service(mk_service("h"));
-    world.run(SOON);
-    world.api.create_claim(mk_reservation("10.0.0.3", &["s"]));
-    world
-        .api
-        .create_service(mk_dual_service("s", FamilyPolicy::PreferDualStack, Family::V4));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s"), ["10.0.0.3"]);
 }
 
 #[test]

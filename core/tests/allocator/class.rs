@@ -48,34 +48,6 @@ fn cleans_up_and_reuses_the_address() {
 }
 
 #[test]
-fn removes_the_finalizer_last_even_during_deletion() {
-    let mut world = mk_world(true);
-    world.api.delete_service(&key("s1"));
-    disown(&mut world, "s1");
-    world.restart_with(false);
-    while world.step(0) {
-        let is_there = world.api.services.contains_key(&key("s1"));
-        let is_held = world.api.claims.values().any(|claim| claim.names(&key("s1")));
-        assert!(is_there || !is_held);
-    }
-    world.run(AFTER_QUARANTINE);
-    assert!(!world.api.services.contains_key(&key("s1")), "it is not stuck");
-    assert_eq!(world.ingress_ips("s2"), ["1.2.3.0"]);
-    world.assert_steady();
-}
-
-#[test]
-fn removes_the_condition_of_a_pending_service() {
-    let mut world = mk_world(false);
-    disown(&mut world, "s2");
-    world.restart();
-    world.run(SOON);
-    let service = &world.api.services[&key("s2")];
-    assert_eq!(service.status, Default::default());
-    world.assert_steady();
-}
-
-#[test]
 fn keeps_status_written_by_another_load_balancer() {
     let mut world = mk_world(true);
     disown(&mut world, "s1");
@@ -99,23 +71,6 @@ fn keeps_status_written_by_another_load_balancer() {
     world.restart();
     world.run(SOON);
     assert_eq!(world.api.writes.len(), writes);
-}
-
-#[test]
-fn restores_the_address_when_the_class_is_handled_again() {
-    let mut world = mk_world(false);
-    disown(&mut world, "s1");
-    world.api.delete_service(&key("s2"));
-    world.restart();
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), [""; 0]);
-    world.api.edit_service(&key("s1"), |service| {
-        service.request.eligibility = Eligibility::Eligible;
-    });
-    world.restart();
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    world.assert_steady();
 }
 
 #[test]

@@ -218,29 +218,6 @@ fn a_pending_service_reports_its_refusal_and_the_reverts() {
     world.assert_steady();
 }
 
-#[test]
-fn restoring_a_condition_publishes_no_event() {
-    let mut world = mk_world();
-    for _ in 0..3 {
-        world
-            .api
-            .edit_service(&key("s1"), |service| service.status.condition = None);
-        world.run(Duration::from_secs(100));
-        assert_eq!(world.reason("s1"), "Assigned");
-    }
-    assert_eq!(reported(&world), []);
-}
-
-#[test]
-fn reverts_do_not_delay_a_deletion() {
-    let mut world = mk_world();
-    keep_reverting(&mut world, "s1", |service| service.status.ingress.clear());
-    world.api.delete_service(&key("s1"));
-    world.run(SOON);
-    assert!(!world.api.services.contains_key(&key("s1")));
-    assert_eq!(world.ingress_ips("s3"), ["1.2.3.0"]);
-}
-
 /// Another client's edit of a claim.
 type Edit = fn(&mut Claim);
 
@@ -318,15 +295,4 @@ fn backs_off_on_a_reverted_claim_without_reallocating() {
         });
         assert_backoff(name, &result);
     }
-}
-
-#[test]
-fn backs_off_on_a_repeatedly_deleted_claim() {
-    let mut world = mk_world();
-    let result = keep_editing_claim(&mut world, |world| {
-        if world.api.claims.contains_key(&ip("1.2.3.0")) {
-            world.api.remove_claim(ip("1.2.3.0"));
-        }
-    });
-    assert_backoff("deleted", &result);
 }

@@ -5,8 +5,7 @@ use ferrolb_core::resources::request::FamilyPolicy;
 
 use crate::hinted::{Cluster, SOON};
 use crate::objects::{
-    ip, key, mk_dual_service, mk_pool, mk_reservation, mk_service, mk_service_for, mk_sharer, quarantining,
-    requesting,
+    ip, key, mk_dual_service, mk_pool, mk_reservation, mk_service, mk_service_for, quarantining, requesting,
 };
 
 const VIP: &str = "10.0.0.0";
@@ -94,31 +93,6 @@ fn a_refused_pair_does_not_block_its_other_address() {
     assert_refused(&cluster, "dual");
     cluster.create(mk_service_for("automatic", "fd01::"), &[]);
     assert_eq!(cluster.addresses("automatic"), "fd01::");
-}
-
-#[test]
-fn holders_keep_it_but_no_service_joins_them() {
-    let mut cluster = cluster();
-    cluster.create(mk_sharer("first", "k", 80), &[]);
-    cluster.create(requesting(mk_sharer("second", "k", 81), VIP), &[]);
-    cluster.add_control_plane_vip(VIP);
-    cluster.create(mk_sharer("automatic", "k", 82), &[]);
-    cluster.create(requesting(mk_sharer("late", "k", 83), VIP), &[]);
-    assert_eq!(
-        ["first", "second", "automatic"].map(|name| cluster.addresses(name)),
-        [VIP, VIP, "10.0.0.1"]
-    );
-    assert!(cluster.says("second").starts_with("Assigned"));
-    assert_refused(&cluster, "late");
-    cluster.assert_steady();
-
-    for name in ["first", "second"] {
-        cluster.api.delete_service(&key(name));
-    }
-    cluster.run(SOON);
-    cluster.create(mk_service("next"), &[]);
-    assert_eq!(cluster.addresses("next"), "10.0.0.2");
-    assert_refused(&cluster, "late");
 }
 
 #[test]

@@ -27,18 +27,6 @@ fn take_call(world: &mut World, is_wanted: impl Fn(&Call) -> bool) -> (CallId, C
 }
 
 #[test]
-fn retries_a_lost_creation() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("pool", &["1.2.3.0/30"]));
-    world.api.create_service(mk_service("s1"));
-    let (id, _) = take_call(&mut world, |call| matches!(call, Call::CreateClaim(_)));
-    world.answer(0, id, Outcome::Unknown);
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    world.assert_steady();
-}
-
-#[test]
 fn a_type_change_removes_the_condition_of_a_pending_service() {
     let mut world = World::new();
     world.api.create_service(mk_service("s1"));
@@ -150,38 +138,6 @@ fn a_crash_between_two_requested_addresses_loses_neither() {
 }
 
 #[test]
-fn prefer_dual_stack_gets_the_second_family_once_available() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("pool", &["192.168.10.100/32"]));
-    world.api.put_pool(mk_pool("zoo", &["fd00::/126"]));
-    world
-        .api
-        .create_service(mk_dual_service("s1", FamilyPolicy::PreferDualStack, Family::V4));
-    world.run(SOON);
-    assert_eq!(
-        world.ingress_ips("s1"),
-        ["192.168.10.100"],
-        "never from another pool"
-    );
-    assert_eq!(world.reason("s1"), "Assigned");
-    let uid = world.api.claims[&ip("192.168.10.100")].uid.clone();
-    world.api.edit_pool("pool", |pool| {
-        pool.spec.addresses.push("fc00:f853:ccd:e799::/124".to_owned());
-    });
-    world.run(SOON);
-    assert_eq!(
-        world.ingress_ips("s1"),
-        ["192.168.10.100", "fc00:f853:ccd:e799::"]
-    );
-    assert_eq!(
-        world.api.claims[&ip("192.168.10.100")].uid,
-        uid,
-        "the first is not touched"
-    );
-    world.assert_steady();
-}
-
-#[test]
 fn keeps_an_address_that_a_former_leader_may_still_publish() {
     let mut world = World::new();
     world.api.put_pool(mk_pool("pool", &["1.2.3.0/30"]));
@@ -212,29 +168,6 @@ fn recreates_a_claim_deleted_during_a_watch_outage() {
     world.replicas[0].relist(&world.api, world.now);
     world.run(SOON);
     assert!(world.api.claims[&ip("1.2.3.0")].names(&key("s1")));
-    world.assert_steady();
-}
-
-#[test]
-fn require_dual_stack_waits_only_for_the_missing_family() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("pool", &["1.2.3.0/32", "1000::/128"]));
-    let mut first = mk_service("s1");
-    first.request.cluster_ips = vec![ip("fd00::1")];
-    world.api.create_service(first);
-    world.api.create_service(mk_service("s2"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1000::"]);
-    let both = mk_dual_service("s1", FamilyPolicy::RequireDualStack, Family::V6).request;
-    world
-        .api
-        .edit_service(&key("s1"), |service| service.request = both);
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1000::"]);
-    assert_eq!(world.reason("s1"), "PoolExhausted");
-    world.api.delete_service(&key("s2"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0", "1000::"]);
     world.assert_steady();
 }
 

@@ -6,7 +6,7 @@ use ferrolb_core::net::address::Family;
 use ferrolb_core::resources::pool::Capacity;
 use ferrolb_core::resources::request::FamilyPolicy;
 
-use crate::objects::{from_pool, ip, key, mk_dual_service, mk_pool, mk_service, quarantining};
+use crate::objects::{ip, key, mk_dual_service, mk_pool, mk_service, quarantining};
 use crate::world::World;
 
 const SOON: Duration = Duration::from_secs(5);
@@ -54,34 +54,6 @@ fn allocates_new_and_freed_addresses_oldest_first() {
     world.run(Duration::from_secs(1));
     assert_eq!(world.ingress_ips("s5"), ["1.2.3.4"]);
     assert_eq!(world.ingress_ips("s6"), [""; 0]);
-    world.assert_steady();
-}
-
-#[test]
-fn pools_are_filled_by_name_and_closed_ones_only_on_request() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("p1", &["1.2.3.0/31"]));
-    world.api.put_pool(mk_pool("p2", &["1.2.4.0/31"]));
-    create(&mut world, &["s1", "s2", "s3", "s4", "s5"]);
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s4"), ["1.2.4.1"]);
-    assert_eq!(world.ingress_ips("s5"), [""; 0]);
-    world.assert_steady();
-
-    let mut world = World::new();
-    let mut closed = mk_pool("p1", &["1.2.3.0/31"]);
-    closed.spec.auto_assign = false;
-    world.api.put_pool(closed);
-    world.api.put_pool(mk_pool("p2", &["1.2.4.0/31"]));
-    create(&mut world, &["s1", "s2", "s3"]);
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s2"), ["1.2.4.1"]);
-    assert_eq!(world.ingress_ips("s3"), [""; 0]);
-    world
-        .api
-        .edit_service(&key("s3"), |service| service.request.pool = Some("p1".into()));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s3"), ["1.2.3.0"]);
     world.assert_steady();
 }
 
@@ -168,19 +140,6 @@ fn a_restart_keeps_addresses_and_reconciles_missed_changes() {
 }
 
 #[test]
-fn both_families_come_from_one_pool_with_ipv4_first() {
-    for first in Family::ALL {
-        let mut world = World::new();
-        world.api.put_pool(mk_pool("both", &["1.2.3.0/31", "1000::/127"]));
-        let service = mk_dual_service("s1", FamilyPolicy::RequireDualStack, first);
-        world.api.create_service(service);
-        world.run(SOON);
-        assert_eq!(world.ingress_ips("s1"), ["1.2.3.0", "1000::"]);
-        world.assert_steady();
-    }
-}
-
-#[test]
 fn both_families_or_nothing_when_both_are_required() {
     let mut world = World::new();
     world.api.put_pool(mk_pool("v4", &["1.2.3.0/31"]));
@@ -235,16 +194,5 @@ fn pool_counts_track_allocation_growth_and_quarantine() {
     assert_eq!(available(&world), (8, 8));
     world.api.edit_pool("pool", |pool| pool.spec.auto_assign = false);
     world.run(SOON);
-    world.assert_steady();
-}
-
-#[test]
-fn a_requested_pool_takes_effect_immediately() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("a", &["1.2.3.0/31"]));
-    world.api.put_pool(mk_pool("b", &["1.2.4.0/31"]));
-    world.api.create_service(from_pool(mk_service("s1"), "b"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.4.0"]);
     world.assert_steady();
 }

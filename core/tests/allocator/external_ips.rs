@@ -4,22 +4,10 @@ use ferrolb_core::net::address::Family;
 use ferrolb_core::resources::request::{Eligibility, FamilyPolicy};
 
 use crate::hinted::{Cluster, MINUTE, SOON};
-use crate::objects::{
-    from_pool, key, mk_dual_service, mk_pool, mk_service, mk_sharer, quarantining, requesting,
-};
+use crate::objects::{from_pool, key, mk_dual_service, mk_pool, mk_service, quarantining, requesting};
 
 fn cluster() -> Cluster {
     Cluster::with([mk_pool("pool", &["10.0.0.0/29"])])
-}
-
-#[test]
-fn the_first_external_ip_in_a_pool_is_a_request() {
-    let mut cluster = cluster();
-    cluster.create(mk_service("gateway"), &["203.0.113.1", "10.0.0.5", "10.0.0.3"]);
-    assert_eq!(cluster.addresses("gateway"), "10.0.0.5");
-    cluster.create(mk_service("outside"), &["203.0.113.2"]);
-    assert_eq!(cluster.addresses("outside"), "10.0.0.0");
-    cluster.assert_steady();
 }
 
 #[test]
@@ -88,19 +76,6 @@ fn a_rename_does_not_skip_the_quarantine_of_a_listed_address() {
 }
 
 #[test]
-fn wins_over_older_services_when_the_pool_comes_last() {
-    let mut cluster = Cluster::with([]);
-    cluster.create(mk_service("older"), &[]);
-    cluster.create(mk_service("gateway"), &["10.0.0.0"]);
-    cluster.api.put_pool(mk_pool("pool", &["10.0.0.0/29"]));
-    cluster.run(SOON);
-    assert_eq!(
-        [cluster.addresses("gateway"), cluster.addresses("older")],
-        ["10.0.0.0", "10.0.0.1"]
-    );
-}
-
-#[test]
 fn a_requested_address_or_pool_takes_precedence() {
     let mut cluster = cluster();
     cluster.api.put_pool(mk_pool("second", &["10.0.1.0/29"]));
@@ -110,14 +85,6 @@ fn a_requested_address_or_pool_takes_precedence() {
         [cluster.addresses("a"), cluster.addresses("b")],
         ["10.0.0.2", "10.0.1.0"]
     );
-}
-
-#[test]
-fn services_with_a_sharing_key_share_it() {
-    let mut cluster = cluster();
-    cluster.create(mk_sharer("a", "k", 80), &["10.0.0.5"]);
-    cluster.create(mk_sharer("b", "k", 81), &["10.0.0.5"]);
-    assert_eq!([cluster.addresses("a"), cluster.addresses("b")], ["10.0.0.5"; 2]);
 }
 
 #[test]

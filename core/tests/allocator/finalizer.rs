@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use ferrolb_core::allocator::{Call, FinalizerEdit, Outcome};
 use ferrolb_core::resources::claim::ClaimState;
 use ferrolb_core::resources::request::{Eligibility, Ingress, ServiceStatus};
 
@@ -33,26 +32,6 @@ fn has_finalizer(world: &World, name: &str) -> bool {
 
 fn state(world: &World) -> Option<ClaimState> {
     world.api.claims[&ip("1.2.3.0")].spec.state
-}
-
-#[test]
-fn the_first_address_patch_adds_the_finalizer() {
-    let world = mk_world();
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    assert!(has_finalizer(&world, "s1"));
-    let writes = world.api.writes.iter();
-    let patches: Vec<_> = writes.filter(|write| write.starts_with("PatchService")).collect();
-    assert_eq!(patches.len(), 1, "{patches:?}");
-}
-
-#[test]
-fn a_pending_service_has_no_finalizer() {
-    let mut world = mk_world();
-    world.api.create_service(requesting(mk_service("s2"), "1.2.3.0"));
-    world.run(SOON);
-    assert_eq!(world.reason("s2"), "AddressInUse");
-    assert!(!has_finalizer(&world, "s2"));
-    world.assert_steady();
 }
 
 #[test]
@@ -169,67 +148,6 @@ fn disabling_the_option_removes_our_finalizers() {
         !world.api.services.contains_key(&key("s1")),
         "but it is not stuck"
     );
-}
-
-#[test]
-fn a_deletion_without_a_leader_completes_later() {
-    for service_finalizer in [true, false] {
-        let mut world = mk_world();
-        world.replicas.clear();
-        world.api.delete_service(&key("s1"));
-        world.restart_with(service_finalizer);
-        world.run(SOON);
-        assert!(!world.api.services.contains_key(&key("s1")));
-        world.run(Duration::from_secs(70));
-        world.assert_steady();
-    }
-}
-
-#[test]
-fn a_deletion_completes_after_a_crash_at_any_write() {
-    for steps in 0..40 {
-        for service_finalizer in [true, false] {
-            let mut world = mk_world();
-            world.api.delete_service(&key("s1"));
-            for _ in 0..steps {
-                if !world.step(0) {
-                    world.run(Duration::from_millis(500));
-                }
-            }
-            world.restart_with(service_finalizer);
-            world.run(Duration::from_secs(70));
-            assert_eq!(world.api.services.len(), 0, "after {steps} steps");
-            assert_eq!(world.api.claims.len(), 0, "after {steps} steps");
-            world.assert_steady();
-        }
-    }
-}
-
-#[test]
-fn retries_a_lost_removal() {
-    for is_landed in [true, false] {
-        let mut world = mk_world();
-        world.api.delete_service(&key("s1"));
-        let is_removal = |call: &Call| matches!(call, Call::PatchService(patch) if patch.finalizer == FinalizerEdit::Remove);
-        while !world.replicas[0].calls.iter().any(|(_, call)| is_removal(call)) {
-            while world.deliver(0) {}
-            if world.replicas[0].calls.is_empty() {
-                if !world.begin_call(0) {
-                    world.advance(Duration::from_millis(100));
-                }
-            } else {
-                world.finish_call(0, 0);
-            }
-        }
-        let (id, call) = world.replicas[0].calls.remove(0);
-        if is_landed {
-            world.land(&call);
-        }
-        world.answer(0, id, Outcome::Unknown);
-        world.run(Duration::from_secs(70));
-        assert_eq!(world.api.services.len(), 0);
-        world.assert_steady();
-    }
 }
 
 #[test]

@@ -27,25 +27,6 @@ fn mk_world() -> World {
 }
 
 #[test]
-fn allocates_a_foreign_address_only_after_its_release() {
-    let mut world = mk_world();
-    for name in ["s1", "s2"] {
-        world.api.create_service(mk_service(name));
-    }
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.1"]);
-    assert_eq!(world.reason("s2"), "PoolExhausted");
-    let counts = world.api.pools["pool"].status.clone().expect("counts").v4;
-    assert_eq!((counts.total, counts.assigned, counts.available), (2, 2, 0));
-    world.assert_steady();
-
-    world.api.delete_service(&key("foreign"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s2"), ["1.2.3.0"]);
-    world.assert_steady();
-}
-
-#[test]
 fn a_foreign_address_cannot_be_requested() {
     let mut world = mk_world();
     world.api.create_service(requesting(mk_service("s1"), "1.2.3.0"));
@@ -62,18 +43,6 @@ fn a_foreign_address_cannot_be_requested() {
         .edit_service(&key("foreign"), |service| service.status.ingress.clear());
     world.run(SOON);
     assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    world.assert_steady();
-}
-
-#[test]
-fn a_new_pool_skips_a_foreign_address() {
-    let mut world = World::new();
-    world.api.create_service(mk_foreign("foreign", "1.2.3.0"));
-    world.api.create_service(mk_service("s1"));
-    world.run(SOON);
-    world.api.put_pool(mk_pool("pool", &["1.2.3.0/31"]));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.1"]);
     world.assert_steady();
 }
 

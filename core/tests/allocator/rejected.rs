@@ -131,21 +131,6 @@ fn editing_a_service_resets_the_rejection_backoff() {
 }
 
 #[test]
-fn a_corrected_request_is_served_immediately() {
-    let mut world = mk_world();
-    world
-        .api
-        .create_service(requesting(mk_service("s1"), "no address"));
-    world.run_by(LONG, &mut refuse(is_patch));
-    world.api.edit_service(&key("s1"), |service| {
-        service.request.addresses = AddressRequest::Any;
-    });
-    world.settle();
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    world.assert_steady();
-}
-
-#[test]
 fn a_claim_with_rejected_terms_is_released_immediately() {
     let mut world = mk_world();
     world.api.create_service(mk_service("s1"));

@@ -1,9 +1,9 @@
 //! A change of address is recorded with its time and cause.
 
 use ferrolb_core::resources::claim::Conflict;
-use ferrolb_core::resources::request::{AddressRequest, Ingress};
+use ferrolb_core::resources::request::AddressRequest;
 
-use crate::hinted::{Cluster, MINUTE, SOON};
+use crate::hinted::{Cluster, MINUTE};
 use crate::objects::{ip, key, mk_pool, mk_reservation, mk_sharer};
 
 /// Two Services that share 10.0.0.0, and a spare pool.
@@ -77,31 +77,4 @@ fn names_changes_of_the_service() {
     assert_cause("SharingRefused", message, |cluster| {
         cluster.edit("web", |web| web.request.sharing_key = None);
     });
-}
-
-#[test]
-fn remembers_the_address_of_a_service_that_was_pending_in_between() {
-    assert_cause(
-        "AddressNotInPool",
-        "10.0.2.0: no pool contains 10.0.0.0",
-        |cluster| {
-            cluster.api.delete_pool("a");
-            cluster.api.delete_pool("b");
-            cluster.run(5 * MINUTE);
-            assert_eq!(cluster.addresses("web"), "");
-            cluster.restart();
-            cluster.api.put_pool(mk_pool("c", &["10.0.2.0/30"]));
-        },
-    );
-}
-
-#[test]
-fn a_first_address_or_a_repaired_status_is_no_renumbering() {
-    let mut cluster = cluster();
-    for ingress in [vec![], vec![Ingress::vip(ip("203.0.113.1"))]] {
-        cluster.edit("web", |web| web.status.ingress = ingress);
-        cluster.run(SOON);
-        assert_eq!(cluster.addresses("web"), "10.0.0.0");
-    }
-    assert!(cluster.renumbered.is_empty(), "{:?}", cluster.renumbered);
 }

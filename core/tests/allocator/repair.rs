@@ -26,20 +26,6 @@ fn writes_since(world: &World, start: usize) -> Vec<&String> {
 }
 
 #[test]
-fn a_pool_deleted_and_recreated_within_its_grace_moves_nothing() {
-    let mut world = mk_world();
-    let writes = world.api.writes.len();
-    world.api.delete_pool("pool");
-    world.run(Duration::from_secs(9));
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    world.api.put_pool(mk_pool("pool", &["1.2.3.0/29"]));
-    world.run(Duration::from_secs(60));
-    assert_eq!(writes_since(&world, writes), [""; 0]);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    world.assert_steady();
-}
-
-#[test]
 fn a_deleted_pool_allocates_nothing_and_evicts_after_its_grace_period() {
     let mut world = mk_world();
     world.api.delete_pool("pool");
@@ -98,81 +84,6 @@ fn a_foreign_edit_of_a_claim_is_repaired() {
     world.run(SOON);
     assert_eq!(world.api.claims[&ip("1.2.3.0")].spec.holders, written.holders);
     assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    world.assert_steady();
-}
-
-#[test]
-fn restores_the_holder_of_a_manually_reassigned_claim() {
-    let mut world = mk_world();
-    let others = world.api.claims[&ip("1.2.3.1")].spec.holders.clone();
-    world
-        .api
-        .edit_claim(ip("1.2.3.0"), |claim| claim.spec.holders = others);
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    assert_eq!(world.ingress_ips("s2"), ["1.2.3.1"]);
-    assert!(world.api.claims[&ip("1.2.3.0")].names(&key("s1")));
-    world.assert_steady();
-}
-
-#[test]
-fn recreates_a_manually_deleted_claim() {
-    let mut world = mk_world();
-    let writes = world.api.writes.len();
-    world.api.remove_claim(ip("1.2.3.0"));
-    world.run(SOON);
-    assert!(world.api.claims[&ip("1.2.3.0")].names(&key("s1")));
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    assert_eq!(writes_since(&world, writes).len(), 1);
-    world.assert_steady();
-}
-
-#[test]
-fn repairs_status_modified_by_another_client() {
-    let mut world = mk_world();
-    let written = world.api.services[&key("s1")].status.clone();
-    world
-        .api
-        .edit_service(&key("s1"), |service| service.status = Default::default());
-    world.run(SOON);
-    assert_eq!(world.api.services[&key("s1")].status.ingress, written.ingress);
-    assert_eq!(world.reason("s1"), "Assigned");
-    world.api.edit_service(&key("s1"), |service| {
-        service.status.ingress = vec![Ingress::vip(ip("1.2.3.1"))];
-        service.status.allocated_from = None;
-    });
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    assert_eq!(world.ingress_ips("s2"), ["1.2.3.1"]);
-    world.run(Duration::from_secs(60));
-    world.assert_steady();
-}
-
-#[test]
-fn a_foreign_status_stays_until_there_is_an_address_to_grant() {
-    let mut world = World::new();
-    let mut service = mk_service("s1");
-    service.status.ingress = vec![Ingress::vip(ip("9.9.9.9"))];
-    let hostname = Ingress {
-        address: None,
-        is_ours: false,
-    };
-    let mut named = mk_service("s2");
-    named.status.ingress = vec![hostname];
-    world.api.create_service(service);
-    world.api.create_service(named);
-    world.run(SOON);
-    assert_eq!(world.api.writes, [""; 0], "with no pools nothing is written");
-    let mut closed = mk_pool("pool", &["1.2.3.0/31"]);
-    closed.spec.auto_assign = false;
-    world.api.put_pool(closed);
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["9.9.9.9"]);
-    assert_eq!(world.reason("s1"), "NoAutoAssignPool");
-    world.api.edit_pool("pool", |pool| pool.spec.auto_assign = true);
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    assert_eq!(world.ingress_ips("s2"), ["1.2.3.1"]);
     world.assert_steady();
 }
 

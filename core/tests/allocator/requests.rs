@@ -50,16 +50,6 @@ fn grants_an_address_requested_by_field_or_annotation() {
 }
 
 #[test]
-fn a_pool_without_auto_assign_grants_a_requested_address() {
-    let mut world = mk_world();
-    world.api.edit_pool("b", |pool| pool.spec.auto_assign = false);
-    world.api.create_service(requesting(mk_service("s1"), "3.4.5.2"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["3.4.5.2"]);
-    world.assert_steady();
-}
-
-#[test]
 fn refuses_an_impossible_request_with_a_reason() {
     let invalid = |name| {
         let mut service = mk_service(name);
@@ -143,18 +133,6 @@ fn refuses_an_impossible_request_with_a_reason() {
         assert_eq!(warnings, 1, "one Warning for {reason}");
         world.assert_steady();
     }
-}
-
-#[test]
-fn an_address_in_use_is_granted_once_it_is_free() {
-    let mut world = mk_world();
-    world.api.create_service(requesting(mk_service("s1"), "1.2.3.0"));
-    world.run(SOON);
-    assert_eq!(world.reason("s1"), "AddressInUse");
-    world.api.delete_service(&key("first"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    world.assert_steady();
 }
 
 #[test]

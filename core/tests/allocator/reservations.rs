@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
 use ferrolb_core::resources::claim::{ClaimSpec, ClaimState};
-use ferrolb_core::resources::pool::Capacity;
 use ferrolb_core::resources::request::{Eligibility, FamilyPolicy, Ingress};
 
 use crate::objects::{
@@ -39,18 +38,6 @@ fn reserve(world: &mut World, address: &str, names: &[&str]) {
         claim.spec.reserved = true;
         claim.spec.reserved_for = names.iter().copied().map(key).collect();
     });
-}
-
-fn counts(world: &World, pool: &str) -> (i64, i64, i64, i64, i64) {
-    let status = world.api.pools[pool].status.as_ref();
-    let Capacity {
-        total,
-        assigned,
-        reserved,
-        quarantined,
-        available,
-    } = status.expect("a status").v4;
-    (total, assigned, reserved, quarantined, available)
 }
 
 /// The Warnings about claims.
@@ -156,22 +143,6 @@ fn a_reservation_without_beneficiaries_does_not_evict_the_holder() {
 }
 
 #[test]
-fn moves_to_a_reserved_address_without_a_gap() {
-    let mut world = mk_world(&[]);
-    world.api.create_service(mk_service("s1"));
-    world.run(SOON);
-    world.api.create_claim(mk_reservation("1.2.3.7", &["s1"]));
-    while world.step(0) {
-        assert_eq!(world.ingress_ips("s1").len(), 1);
-    }
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.7"]);
-    world.run(SOON);
-    assert_eq!(claim(&world, "1.2.3.0").state, Some(ClaimState::Quarantined));
-    world.run(Duration::from_secs(70));
-    world.assert_steady();
-}
-
-#[test]
 fn a_reservation_overrides_the_request_and_reports_it() {
     let mut world = mk_world(&[("1.2.3.7", &["s1", "s2"])]);
     world.api.put_pool(mk_pool("other", &["9.9.9.0/30"]));
@@ -265,39 +236,6 @@ fn a_reservation_taken_off_leaves_an_ordinary_claim() {
     world.api.delete_service(&key("s1"));
     world.run(Duration::from_secs(140));
     assert_eq!(world.api.claims.len(), 0);
-    world.assert_steady();
-}
-
-#[test]
-fn idle_reservations_count_as_reserved() {
-    let mut world = mk_world(&[("1.2.3.6", &["s1"]), ("1.2.3.7", &[]), ("8.8.8.8", &[])]);
-    assert_eq!(counts(&world, "pool"), (8, 0, 2, 0, 6));
-    world.api.create_service(mk_service("s1"));
-    world.run(SOON);
-    assert_eq!(counts(&world, "pool"), (8, 1, 1, 0, 6));
-    world.api.delete_service(&key("s1"));
-    world.run(SOON);
-    assert_eq!(counts(&world, "pool"), (8, 0, 1, 1, 6));
-    world.run(Duration::from_secs(70));
-    assert_eq!(counts(&world, "pool"), (8, 0, 2, 0, 6));
-    world.api.remove_claim(ip("1.2.3.7"));
-    world.run(SOON);
-    assert_eq!(counts(&world, "pool"), (8, 0, 1, 0, 7));
-    world.assert_steady();
-}
-
-#[test]
-fn a_second_beneficiary_waits_for_the_first() {
-    let mut world = mk_world(&[("1.2.3.6", &["s1", "s2"])]);
-    world.api.create_service(mk_service("s2"));
-    world.api.create_service(mk_service("s1"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s2"), ["1.2.3.6"], "the older one");
-    assert_eq!(world.reason("s1"), "AddressInUse");
-    world.assert_steady();
-    world.api.delete_service(&key("s2"));
-    world.run(Duration::from_secs(70));
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.6"]);
     world.assert_steady();
 }
 

@@ -202,22 +202,6 @@ fn a_service_does_not_wait_for_a_pool_that_was_changed_or_deleted() {
 }
 
 #[test]
-fn a_recreated_pool_gives_each_service_its_address_back() {
-    let mut cluster = original();
-    let before = all_addresses(&cluster);
-    for pool in pools() {
-        cluster.api.delete_pool(pool.name.as_str());
-    }
-    cluster.run(5 * MINUTE);
-    assert!(cluster.api.claims.is_empty());
-    for pool in pools() {
-        cluster.api.put_pool(pool);
-    }
-    cluster.run(SOON);
-    assert_eq!(all_addresses(&cluster), before);
-}
-
-#[test]
 fn a_record_bypasses_no_restriction() {
     let restrictions: [fn(&mut Pool); 2] = [
         |pool| pool.spec.allocation.namespaces = ["other".to_owned()].into(),

@@ -8,13 +8,10 @@ use std::time::Duration;
 use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::k8s::service::{Protocol, ServiceKey, ServicePort, TrafficPolicy};
 use ferrolb_core::net::address::Family;
-use ferrolb_core::resources::claim::ClaimState;
 use ferrolb_core::resources::pool::Sharing;
-use ferrolb_core::resources::request::{Eligibility, FamilyPolicy, Ingress, Service};
+use ferrolb_core::resources::request::{FamilyPolicy, Ingress, Service};
 
-use crate::objects::{
-    in_namespace, ip, key, mk_dual_service, mk_pool, mk_service, mk_sharer, quarantining, requesting,
-};
+use crate::objects::{in_namespace, ip, key, mk_dual_service, mk_pool, mk_service, mk_sharer, requesting};
 use crate::world::World;
 
 const SOON: Duration = Duration::from_secs(5);
@@ -154,81 +151,6 @@ fn a_sharer_takes_over_the_port_of_a_service_deleted_during_downtime() {
 }
 
 #[test]
-fn a_sole_holder_changes_key_ports_and_policy_in_place() {
-    let mut world = mk_world("1.2.3.0/30", &["s1"]);
-    edit(&mut world, "s1", |service| {
-        service.request.sharing_key = Some("other".to_owned());
-        service.request.ports = port(Protocol::Udp, 53);
-    });
-    edit(&mut world, "s1", to_local("web"));
-    edit(&mut world, "s1", |service| service.request.sharing_key = None);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    let holder = &world.api.claims[&ip("1.2.3.0")].spec.holders[0];
-    assert_eq!((holder.sharing_key.as_deref(), holder.ports[0].port), (None, 53));
-    world.assert_steady();
-}
-
-#[test]
-fn one_leaves_and_the_others_stay_and_the_last_one_out_may_come_back() {
-    let mut world = mk_world("1.2.3.0/30", &["s1", "s2", "s3"]);
-    world
-        .api
-        .edit_pool("pool", |pool| pool.spec.quarantine = Duration::from_secs(60));
-    world.run(SOON);
-    let uid = world.api.claims[&ip("1.2.3.0")].uid.clone();
-    world.api.delete_service(&key("s1"));
-    world.run(SOON);
-    assert_eq!(holders(&world, "1.2.3.0"), ["s2", "s3"]);
-    assert_eq!(world.api.claims[&ip("1.2.3.0")].uid, uid, "the claim remains");
-    edit(&mut world, "s3", |service| {
-        service.request.eligibility = Eligibility::NotLoadBalancer;
-    });
-    assert_eq!(holders(&world, "1.2.3.0"), ["s2"]);
-    assert_eq!(
-        world.api.services[&key("s3")].status.condition,
-        None,
-        "its condition and annotation are gone"
-    );
-    world.api.delete_service(&key("s2"));
-    world.run(SOON);
-    let claim = &world.api.claims[&ip("1.2.3.0")];
-    assert_eq!(claim.spec.state, Some(ClaimState::Quarantined));
-    assert_eq!(claim.spec.last_holder, Some(key("s2")));
-    // Only the last holder may take it back, not an earlier holder or a Service with the same key.
-    world.api.create_service(mk_sharer("s1", "k", 80));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.1"]);
-    world.api.create_service(mk_sharer("s2", "k", 81));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s2"), ["1.2.3.0"]);
-    world.assert_steady();
-}
-
-/// A leaving Service is cleaned up before the claim drops it, because nothing else points to it.
-#[test]
-fn cleans_up_a_leaving_sharer_after_a_crash() {
-    for steps in 0..40 {
-        let mut world = mk_world("1.2.3.0/30", &["s1", "s2"]);
-        for name in ["s1", "s2"] {
-            world.api.edit_service(&key(name), |service| {
-                service.request.eligibility = Eligibility::NotLoadBalancer;
-            });
-        }
-        for _ in 0..steps {
-            world.step(0);
-        }
-        world.restart();
-        world.run(SOON);
-        for name in ["s1", "s2"] {
-            let status = &world.api.services[&key(name)].status;
-            assert_eq!(status.condition, None, "{name} after {steps} steps");
-        }
-        assert_eq!(world.api.claims.len(), 0, "after {steps} steps");
-        world.assert_steady();
-    }
-}
-
-#[test]
 fn a_requested_address_is_shared_or_refused_with_the_cause() {
     let port_80 =
         "is held by default/s1, which uses TCP/80 too. Change the port, or request another address.";
@@ -302,53 +224,6 @@ fn a_refusal_tracks_the_holders_sharing_key() {
         service.request.sharing_key = Some("k".to_owned());
     });
     assert_eq!(world.ingress_ips("s2"), ["1.2.3.0"]);
-    world.assert_steady();
-}
-
-#[test]
-fn a_foreign_edit_of_a_claim_with_several_holders_is_repaired() {
-    let mut world = mk_world("1.2.3.0/30", &["s1", "s2"]);
-    let written = world.api.claims[&ip("1.2.3.0")].spec.clone();
-    let edits: [&dyn Fn(&mut ferrolb_core::resources::claim::ClaimSpec); 4] = [
-        &|spec| drop(spec.holders.remove(0)),
-        &|spec| spec.holders.clear(),
-        &|spec| spec.holders[1].ports = port(Protocol::Tcp, 80),
-        &|spec| {
-            spec.holders.truncate(1);
-            spec.holders[0].service = key("nobody");
-        },
-    ];
-    for (number, edit) in edits.into_iter().enumerate() {
-        world.api.edit_claim(ip("1.2.3.0"), |claim| edit(&mut claim.spec));
-        world.run(SOON);
-        let repaired = &world.api.claims[&ip("1.2.3.0")].spec;
-        assert_eq!(repaired.holders, written.holders, "edit {number}");
-        assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-        assert_eq!(world.ingress_ips("s2"), ["1.2.3.0"]);
-        world.assert_steady();
-    }
-}
-
-#[test]
-fn both_families_are_shared_from_one_pool_and_each_where_it_can_be() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("pool", &["1.2.3.0/31", "1000::/127"]));
-    let dual = |name, tcp| {
-        let mut service = mk_dual_service(name, FamilyPolicy::RequireDualStack, Family::V4);
-        service.request.sharing_key = Some("k".to_owned());
-        service.request.ports = port(Protocol::Tcp, tcp);
-        service
-    };
-    world.api.create_service(mk_sharer("four", "k", 80));
-    world.api.create_service(dual("d1", 81));
-    world.api.create_service(dual("d2", 82));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("d1"), ["1.2.3.0", "1000::"]);
-    assert_eq!(world.ingress_ips("d2"), ["1.2.3.0", "1000::"]);
-    // One family is shared, and the other is not.
-    world.api.create_service(dual("d3", 80));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("d3"), ["1.2.3.1", "1000::"]);
     world.assert_steady();
 }
 

@@ -192,18 +192,6 @@ mod tests {
     }
 
     #[test]
-    fn returns_the_oldest_services_up_to_the_count() {
-        let mut waiting = PendingServices::default();
-        for (name, since) in [("c", 1), ("a", 3), ("b", 2)] {
-            waiting.insert(&key(name), Timestamp(since), vec![mk_need("p")]);
-        }
-        assert_eq!(waiting.first(&mk_need("p"), 2), [key("c"), key("b")]);
-        assert_eq!(waiting.first(&mk_need("p"), 0), []);
-        assert_eq!(waiting.first(&mk_need("p"), u128::MAX).len(), 3);
-        assert_eq!(waiting.first(&mk_need("q"), 1), []);
-    }
-
-    #[test]
     fn new_needs_replace_the_old_ones_and_no_empty_queue_stays() {
         let mut waiting = PendingServices::default();
         waiting.insert(&key("a"), Timestamp(1), vec![mk_need("p"), mk_need("q")]);

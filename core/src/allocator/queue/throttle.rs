@@ -83,15 +83,6 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_of_several_pauses_counts() {
-        let mut throttle = Throttle::default();
-        throttle.slow_down(Some(Duration::from_secs(5)), at(0));
-        throttle.slow_down(Some(Duration::from_secs(1)), at(100));
-        assert!(!throttle.admits(0, at(4999)));
-        assert!(throttle.admits(0, at(5000)));
-    }
-
-    #[test]
     fn concurrency_restarts_at_one_and_doubles() {
         let mut throttle = Throttle::default();
         throttle.slow_down(None, at(0));

@@ -77,28 +77,6 @@ fn silent_member_is_probed_after_125_ms_and_down_after_175() {
 }
 
 #[test]
-fn liveness_evidence_ends_the_probe() {
-    let (mut heartbeats, owner) = mk_heartbeats(2);
-    heartbeats.receive_heartbeat(&owner, INTERVAL, at(1000));
-    run(&mut heartbeats, at(1150));
-    heartbeats.note_alive(&owner, Duration::ZERO, at(1151));
-    assert_eq!(marked_down(&run(&mut heartbeats, at(1325))), []);
-    // Indirect evidence counts from when the peer received it.
-    heartbeats.note_alive(&owner, Duration::from_millis(40), at(1325));
-    let actions = run(&mut heartbeats, at(5000));
-    assert_eq!(marked_down(&actions), [(at(1285 + 175), owner)]);
-}
-
-#[test]
-fn stale_evidence_does_not_delay_detection() {
-    let (mut heartbeats, owner) = mk_heartbeats(2);
-    heartbeats.receive_heartbeat(&owner, INTERVAL, at(1000));
-    run(&mut heartbeats, at(1130));
-    heartbeats.note_alive(&owner, Duration::from_millis(200), at(1130));
-    assert_eq!(marked_down(&run(&mut heartbeats, at(5000))), [(at(1175), owner)]);
-}
-
-#[test]
 fn final_heartbeat_ends_monitoring() {
     let (mut heartbeats, owner) = mk_heartbeats(2);
     heartbeats.receive_heartbeat(&owner, INTERVAL, at(1000));

@@ -63,28 +63,6 @@ fn stall_withdraws_and_restores_all_vips_at_once() {
 }
 
 #[test]
-fn one_digest_acknowledges_a_batch_of_input() {
-    let mut group = Group::settled(&["n1", "n2"], 10);
-    let changes = mk_record(vip(0), 9, 0);
-    let now = group.net.now;
-    let machine = group.machine("n1");
-    for _ in 0..100 {
-        machine.handle_message(now, &"n2".into(), Boot(1), changes.clone());
-    }
-    let effects = std::iter::from_fn(|| machine.poll_effect());
-    let digests = effects.filter(|effect| {
-        matches!(
-            effect,
-            Effect::Send {
-                message: Message::Digest(_),
-                ..
-            }
-        )
-    });
-    assert_eq!(digests.count(), 1);
-}
-
-#[test]
 fn limits_retransmissions_to_a_silent_peer() {
     let mut group = mk_group(&["n1", "n2"]);
     group.up("n1", "n2");

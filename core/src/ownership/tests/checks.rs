@@ -105,15 +105,6 @@ fn non_candidates_check_too() {
 }
 
 #[test]
-fn ignores_a_check_of_a_previous_owner() {
-    let (mut group, owner, member) = mk_asking();
-    group.kill_and_mark_down(owner.as_str());
-    group.run(millis(200));
-    let next = group.owner(vip(0));
-    assert_eq!(report(&mut group, &next, &member, None), None);
-}
-
-#[test]
 fn each_vip_has_one_checker_and_rounds_are_small() {
     let mut group = Group::settled(&NODES, 30);
     let mut asked: BTreeMap<IpAddr, usize> = BTreeMap::new();

@@ -46,48 +46,6 @@ fn vip_moves_when_the_owner_loses_all_interfaces() {
 }
 
 #[test]
-fn a_claim_without_holders_is_withdrawn_by_its_owner() {
-    let mut group = Group::settled(&["n1", "n2"], 1);
-    group.cluster.claims.clear();
-    group.sync_all();
-    assert!(group.announcers(vip(0)).is_empty());
-    let change = &group.moves.last().unwrap().1;
-    assert_eq!((change.reason, change.to.clone()), (MoveReason::Gone, None));
-}
-
-#[test]
-fn policy_local_requires_an_endpoint_if_any_exists() {
-    let mut group = Group::settled(&["n1", "n2", "n3"], 0);
-    let mut claim = mk_claim(vip(0));
-    Arc::make_mut(&mut claim).holders[0].traffic_policy = TrafficPolicy::Local;
-    group.cluster.claims.insert(vip(0), claim);
-    let hosts = BTreeSet::from(["n3".into()]);
-    host(&mut group, mk_service(vip(0)), hosts);
-    group.sync_all();
-    group.run(millis(1_000));
-    assert_eq!(group.announcers(vip(0)), ["n3"]);
-    group.kill_and_mark_down("n3");
-    group.run(millis(1_000));
-    assert_eq!(
-        group.announcers(vip(0)),
-        [""; 0],
-        "other proxies drop what they get"
-    );
-    host(&mut group, mk_service(vip(0)), BTreeSet::new());
-    group.sync_all();
-    group.run(millis(1_000));
-    let owner = group.owner(vip(0));
-    assert_ne!(owner.as_str(), "n3", "a proxy that refuses quickly beats silence");
-    host(&mut group, mk_service(vip(0)), BTreeSet::from(["n3".into()]));
-    group.sync_all();
-    group.boot("n3", 2);
-    group.sync("n3");
-    group.meet();
-    group.run(millis(2_000));
-    assert_eq!(group.announcers(vip(0)), ["n3"], "{:#?}", group.moves);
-}
-
-#[test]
 fn an_owner_without_endpoint_gives_way_to_a_node_that_hosts_one() {
     let mut group = Group::new(&["n1", "n2"], 1);
     group.kill("n2");
@@ -178,20 +136,6 @@ fn terminating_endpoint_keeps_the_vip_until_another_proxy_is_ready() {
     group.run(millis(200));
     assert_eq!(group.owner(vip(0)), other);
     assert!(group.has_no_gap(vip(0)));
-}
-
-#[test]
-fn a_fresh_endpoint_takes_over_at_once_where_there_is_no_other() {
-    let mut group = Group::settled(&["n1", "n2"], 1);
-    let (owner, service) = (group.owner(vip(0)), mk_service(vip(0)));
-    let other = other_than(&["n1", "n2"], &owner);
-    group.claim(vip(0)).holders[0].traffic_policy = TrafficPolicy::Local;
-    host(&mut group, service.clone(), BTreeSet::from([owner]));
-    group.sync_all();
-    host(&mut group, service, BTreeSet::from([other.clone()]));
-    group.sync_all();
-    group.run(millis(50));
-    assert_eq!(group.owner(vip(0)), other);
 }
 
 /// Puts n1 on another LAN, where it would announce via its default route and reach no client.

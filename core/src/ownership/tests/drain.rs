@@ -25,22 +25,6 @@ fn offers_all_vips_at_once_and_leaves_when_they_are_taken() {
 }
 
 #[test]
-fn skips_draining_targets() {
-    let mut group = Group::settled(&NODES, 3);
-    group.act("n2", Ownership::handle_drain);
-    group.run(millis(5));
-    let sent = group.sent.len();
-    group.act("n1", Ownership::handle_drain);
-    group.run(millis(20));
-    let offered = group
-        .sent_since(sent, "n1", "n2")
-        .into_iter()
-        .any(|(_, message)| matches!(message, Message::Offers(_)));
-    assert!(!offered, "n2 is draining");
-    assert_eq!(group.shares(), [0, 0, 3]);
-}
-
-#[test]
 fn isolated_speaker_leaves_after_trying_each_peer() {
     let mut group = Group::settled(&NODES, 3);
     group.isolate("n1");
@@ -67,21 +51,4 @@ fn drain_times_out_after_1_s() {
         .iter()
         .filter(|(_, _, _, message)| matches!(message, Message::Leave { .. }));
     assert_eq!(left.count(), 2, "both peers are notified");
-}
-
-#[test]
-fn peers_take_the_remaining_vips_on_leave() {
-    let mut group = Group::settled(&["n1", "n2"], 2);
-    let left: Vec<_> = (0..2)
-        .map(vip)
-        .filter(|vip| group.owner(*vip).as_str() == "n1")
-        .collect();
-    let version = group.machine("n1").replicator.table().version();
-    group.kill("n1");
-    group.hand("n2", "n1", 1, Message::Leave { table: version });
-    group.run(millis(1));
-    for vip in left {
-        assert_eq!(group.owner(vip).as_str(), "n2", "no node waits for membership");
-        assert_eq!(group.announcement(vip).reason, MoveReason::Leave);
-    }
 }

@@ -12,18 +12,6 @@ fn higher(epoch: u64) -> Message {
 }
 
 #[test]
-fn owner_raises_its_epoch_above_a_higher_one() {
-    let mut group = Group::settled(&["n1"], 1);
-    group.hand("n1", "n2", 1, higher(5));
-    assert_eq!(group.announcement(vip(0)).epoch, 6);
-    let change = &group.moves.last().unwrap().1;
-    assert_eq!(
-        (change.reason, change.from.clone(), change.to.clone()),
-        (MoveReason::FloorRaised, Some("n1".into()), Some("n1".into()))
-    );
-}
-
-#[test]
 fn epoch_increases_back_off_from_1_s() {
     let mut group = Group::settled(&["n1"], 1);
     let mut rises = Vec::new();

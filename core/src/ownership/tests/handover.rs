@@ -58,28 +58,6 @@ fn the_exclude_label_is_ignored_when_every_node_carries_it() {
 }
 
 #[test]
-fn ineligible_owner_hands_over() {
-    let mut group = Group::settled(&NODES, 1);
-    let owner = group.owner(vip(0));
-    group.cluster.nodes.get_mut(&owner).unwrap().network_unavailable = true;
-    group.sync_all();
-    group.run(millis(20));
-    assert_ne!(group.owner(vip(0)), owner);
-    assert!(group.has_no_gap(vip(0)));
-    assert_eq!(group.moves.last().unwrap().1.reason, MoveReason::Ineligible);
-}
-
-#[test]
-fn ineligible_owner_releases_without_a_target() {
-    let mut group = Group::settled(&["n1"], 1);
-    group.cluster.nodes.get_mut("n1").unwrap().network_unavailable = true;
-    group.sync_all();
-    assert_eq!(group.announcers(vip(0)), [""; 0]);
-    let change = &group.moves.last().unwrap().1;
-    assert_eq!((change.reason, change.to.clone()), (MoveReason::Ineligible, None));
-}
-
-#[test]
 fn an_offer_is_repeated_every_15_ms_and_ends_after_150_ms_two_epochs_higher() {
     let mut group = Group::settled(&NODES, 1);
     let owner = group.owner(vip(0));

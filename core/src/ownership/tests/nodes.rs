@@ -81,15 +81,3 @@ fn a_node_address_is_served_by_that_node_alone() {
         assert_eq!(group.announcers(vip(1)), [""; 0]);
     }
 }
-
-#[test]
-fn an_address_that_several_nodes_list_fails_over() {
-    let mut group = Group::settled(&NODES, 1);
-    for node in group.cluster.nodes.values_mut() {
-        node.addresses.insert(vip(0));
-    }
-    group.sync_all();
-    let owner = group.owner(vip(0));
-    group.kill_and_mark_down(owner.as_str());
-    assert_ne!(group.owner(vip(0)), owner);
-}

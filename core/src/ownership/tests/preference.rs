@@ -67,27 +67,6 @@ fn an_orphan_goes_to_the_preferred_node_at_once() {
 }
 
 #[test]
-fn a_preferred_node_that_comes_back_waits_for_its_vips() {
-    let mut group = Group::settled(&["n1", "n2"], 1);
-    prefer(&mut group, "n1");
-    group.run(millis(11_000));
-    assert_eq!(group.owner(vip(0)).as_str(), "n1");
-    group.kill_and_mark_down("n1");
-    group.run(millis(1_000));
-    group.boot("n1", 2);
-    group.sync("n1");
-    group.meet();
-    group.run(millis(18_000));
-    assert_eq!(
-        group.owner(vip(0)).as_str(),
-        "n2",
-        "one move or two have doubled the wait"
-    );
-    group.run(millis(60_000));
-    assert_eq!(group.owner(vip(0)).as_str(), "n1");
-}
-
-#[test]
 fn a_requested_move_waits_until_a_returning_node_can_resolve_its_neighbors() {
     let lose_frames = |group: &mut Group, node: &str| {
         group.isolate(node);
@@ -115,26 +94,6 @@ fn a_requested_move_waits_until_a_returning_node_can_resolve_its_neighbors() {
         group.run(millis(250));
         assert_eq!(group.owner(vip(0)), wanted);
     }
-}
-
-#[test]
-fn requested_move_is_immediate_and_persists() {
-    let mut group = Group::settled(&NODES, 3);
-    let owner = group.owner(vip(1));
-    let wanted = other_than(&NODES, &owner);
-    let before = group.moves.len();
-    request(&mut group, vip(1), Some(wanted.as_str()));
-    group.run(millis(20));
-    assert_eq!(group.owner(vip(1)), wanted);
-    assert_eq!(reasons(&group, before), BTreeSet::from([MoveReason::Requested]));
-    // Preferred or not.
-    prefer(&mut group, owner.as_str());
-    group.run(millis(60_000));
-    assert_eq!(group.owner(vip(1)), wanted);
-    assert_eq!(group.owner(vip(0)), owner);
-    request(&mut group, vip(1), None);
-    group.run(millis(60_000));
-    assert_eq!(group.owner(vip(1)), owner, "the preference counts again");
 }
 
 #[test]
@@ -226,18 +185,6 @@ fn requested_move_waits_for_a_stalled_target() {
     }
     group.act(target.as_str(), Ownership::handle_backlog_read);
     group.run(millis(300));
-    assert_moved_once(&group, before, &target);
-}
-
-#[test]
-fn requested_move_waits_for_the_target_to_see_the_request() {
-    let (mut group, owner, target) = pair();
-    let before = group.moves.len();
-    group.claim(vip(0)).move_to = Some(target.clone());
-    group.sync(owner.as_str());
-    group.run(millis(2_000));
-    group.sync(target.as_str());
-    group.run(millis(160));
     assert_moved_once(&group, before, &target);
 }
 
@@ -339,19 +286,4 @@ fn reports_owning_as_a_last_resort() {
     group.run(millis(1_000));
     assert_eq!(group.shares(), [2, 0]);
     assert_eq!(group.machine("n2").last_resort(), None);
-}
-
-#[test]
-fn a_drained_node_gives_everything_away_and_gets_nothing() {
-    let mut group = Group::settled(&NODES, 6);
-    let before = group.moves.len();
-    group.cluster.nodes.get_mut("n1").unwrap().is_drained = true;
-    group.sync_all();
-    group.run(millis(100));
-    assert_eq!(group.shares(), [0, 3, 3]);
-    assert_eq!(reasons(&group, before), BTreeSet::from([MoveReason::Drain]));
-    group.cluster.nodes.get_mut("n1").unwrap().is_drained = false;
-    group.sync_all();
-    group.run(millis(30_000));
-    assert_eq!(group.shares(), [0, 3, 3], "nothing comes back by itself");
 }

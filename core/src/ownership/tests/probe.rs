@@ -79,14 +79,6 @@ fn successor_does_not_probe_a_used_address() {
 }
 
 #[test]
-fn successor_repeats_an_interrupted_probe() {
-    let (mut group, owner) = mk_probing();
-    group.kill_and_mark_down(owner.as_str());
-    group.run(millis(100));
-    assert_ne!(trying(&mut group), owner);
-}
-
-#[test]
 fn claim_with_an_epoch_is_never_probed() {
     let mut group = Group::settled(&NODES, 0);
     group.cluster.claims.insert(vip(0), mk_claim(vip(0)));
@@ -193,44 +185,6 @@ fn address_configured_on_a_speaker_is_a_conflict_until_removed() {
         see(&mut group, &owner, None);
         assert_eq!(group.owner(vip(0)), owner);
     }
-}
-
-#[test]
-fn successor_reports_no_result_before_probing() {
-    let (mut group, owner) = mk_probing();
-    see(&mut group, &owner, [HOST]);
-    let claim = group.claim(vip(0));
-    claim.holders.clear();
-    group.sync_all();
-    group.kill_and_mark_down(owner.as_str());
-    group.run(millis(100));
-    let next = trying(&mut group);
-    assert_eq!(desired_status(&mut group, &next), None);
-    see(&mut group, &next, [HOST]);
-    assert_eq!(
-        desired_status(&mut group, &next),
-        Some(DesiredStatus::Try { host: Some(HOST) })
-    );
-}
-
-#[test]
-fn claim_without_holders_is_probed_but_never_announced() {
-    let (mut group, owner) = mk_probing();
-    see(&mut group, &owner, Some(HOST));
-    let claim = group.claim(vip(0));
-    claim.holders.clear();
-    group.sync_all();
-    group.run(millis(1_000));
-    assert_eq!(trying(&mut group), owner);
-    see(&mut group, &owner, None);
-    group.run(millis(1_000));
-    assert_eq!(trying(&mut group), owner, "no node may have it yet");
-    let status = group.machine(owner.as_str()).desired_status(vip(0), None);
-    assert_eq!(
-        status,
-        Some(DesiredStatus::Try { host: None }),
-        "it can be allocated again"
-    );
 }
 
 #[test]

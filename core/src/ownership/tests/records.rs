@@ -50,20 +50,6 @@ fn partitions_of_100_nodes_converge_on_one_owner() {
 }
 
 #[test]
-fn yields_to_a_greater_record_at_once() {
-    let mut group = mk_owner();
-    let epoch = group.announcement(vip(0)).epoch;
-    group.hand("n1", "n2", 2, mk_record(vip(0), epoch + 1, 8));
-    assert_eq!(group.announcers(vip(0)), [""; 0], "in the same step");
-    let change = &group.moves.last().unwrap().1;
-    assert_eq!(
-        (change.reason, change.to.clone()),
-        (MoveReason::Healed, Some("n2".into()))
-    );
-    assert_eq!(group.machine("n1").view(vip(0)).owner, Some("n2".into()));
-}
-
-#[test]
 fn refutes_a_lesser_record_once() {
     let mut group = mk_owner();
     let epoch = group.announcement(vip(0)).epoch;

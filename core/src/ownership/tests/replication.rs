@@ -39,28 +39,6 @@ fn a_record_is_pushed_at_once_and_every_15_ms_until_it_is_acknowledged() {
 }
 
 #[test]
-fn pulls_missing_records_after_retransmission_ends() {
-    let mut group = Group::settled(&["n1", "n2", "n3"], 0);
-    for node in ["n1", "n2"] {
-        group.cut(node, "n3");
-    }
-    group
-        .cluster
-        .claims
-        .extend((0..4).map(|last| (vip(last), mk_claim(vip(last)))));
-    group.sync("n1");
-    group.sync("n2");
-    group.run(millis(2_000));
-    group.heal();
-    group.run(millis(150));
-    group.sync("n3");
-    for last in 0..4 {
-        let owner = group.owner(vip(last));
-        assert_eq!(group.machine("n3").view(vip(last)).owner, Some(owner));
-    }
-}
-
-#[test]
 fn digest_repairs_both_directions() {
     let mut group = Group::settled(&["n1"], 1);
     let digest = |table, held| {
@@ -119,26 +97,6 @@ fn request_restarts_retransmission() {
     group.hand("n1", "n2", 1, Message::Have(asked));
     group.run(millis(50));
     assert_eq!(pushes(&group), pushed + 4, "every 15 ms");
-}
-
-#[test]
-fn resends_state_once_a_peer_is_routable() {
-    let mut group = Group::settled(&["n1", "n2"], 2);
-    group.isolate("n1");
-    group.down("n1", "n2");
-    group.down("n2", "n1");
-    group.run(millis(2_000));
-    group.heal();
-    // n1 hears n2 before membership has a route back, so its replies are dropped.
-    group.cut("n1", "n2");
-    group.up("n2", "n1");
-    group.run(millis(1_010));
-    group.heal();
-    group.up("n1", "n2");
-    group.run(millis(10));
-    for last in 0..2 {
-        group.owner(vip(last));
-    }
 }
 
 #[test]

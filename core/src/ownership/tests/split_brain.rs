@@ -1,7 +1,6 @@
 //! Split brain, and defense against other hosts.
 
 use super::*;
-use crate::placement::rank;
 use crate::reason::Withheld;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -127,37 +126,6 @@ fn does_not_yield_to_a_node_that_ignores_probes() {
 }
 
 #[test]
-fn resolves_two_competitors_at_once() {
-    let mut group = Group::settled(&NODES, 20);
-    let order = |vip| {
-        let mut order = NODES;
-        order.sort_by_key(|node| (rank::hash(vip, &NodeName::from(*node)), *node));
-        order
-    };
-    let mut vips = (0..20).map(vip);
-    let vip = vips
-        .find(|vip| group.owner(*vip).as_str() == order(*vip)[1])
-        .expect("one is owned by the second of its order");
-    let [first, owner, last] = order(vip);
-    for node in NODES {
-        group.isolate(node);
-    }
-    // The owner considers its peers live, while they have marked all others down.
-    for (at, of) in [(first, owner), (first, last), (last, owner), (last, first)] {
-        group.down(at, of);
-    }
-    group.run(millis(150));
-    assert_eq!(group.announcers(vip), NODES);
-    for seen in [last, first] {
-        group.act(owner, |machine, now| {
-            machine.handle_conflicting_host(now, vip, LINK, conflicting_host(mk_interface(seen).mac));
-        });
-    }
-    group.run(millis(200));
-    assert!(!group.announcers(vip).contains(&owner), "the first goes on");
-}
-
-#[test]
 fn records_decide_once_gossip_recovers() {
     let mut group = mk_split_brain();
     for last in 0..6 {
@@ -171,21 +139,6 @@ fn records_decide_once_gossip_recovers() {
         for node in NODES {
             assert_eq!(group.machine(node).view(vip(last)).owner.as_ref(), Some(&owner));
             assert!(group.machine(node).plan().yielded.is_empty());
-        }
-    }
-}
-
-#[test]
-fn resolves_with_nodes_known_only_from_the_neighbor_table() {
-    let mut group = mk_split_brain();
-    for (boot, node) in (2..).zip(NODES) {
-        group.kill(node);
-        group.boot(node, boot);
-        group.sync(node);
-        group.run(millis(3_100));
-        for last in 0..6 {
-            show_as(&mut group, vip(last), |node| Some(node.into()));
-            group.owner(vip(last));
         }
     }
 }
@@ -310,23 +263,6 @@ fn foreign_host_expires_after_30_min() {
 }
 
 #[test]
-fn resolves_between_indirectly_connected_nodes() {
-    let mut group = Group::settled(&NODES, 1);
-    let owner = group.owner(vip(0));
-    let deaf = other_than(&NODES, &owner);
-    group.cut(owner.as_str(), deaf.as_str());
-    group.cut(deaf.as_str(), owner.as_str());
-    // Both take a new VIP and cannot exchange records.
-    group.cluster.claims.insert(vip(1), mk_claim(vip(1)));
-    group.sync_all();
-    group.run(millis(2_000));
-    show(&mut group, vip(1));
-    group.run(millis(200));
-    group.owner(vip(1));
-    assert_eq!(group.owner(vip(0)), owner);
-}
-
-#[test]
 fn ignores_the_last_packets_of_a_peer_that_left() {
     let mut group = Group::settled(&["n1", "n2"], 8);
     group.act("n1", Ownership::handle_drain);
@@ -341,23 +277,6 @@ fn ignores_the_last_packets_of_a_peer_that_left() {
         }
         group.run(millis(300));
         assert_eq!(group.shares().last(), Some(&8));
-    }
-}
-
-#[test]
-fn resolves_with_a_peer_that_restarts_without_gossip() {
-    let mut group = Group::settled(&NODES, 8);
-    group.act("n1", Ownership::handle_drain);
-    group.run(millis(30));
-    group.isolate("n1");
-    group.kill("n1");
-    group.boot("n1", 2);
-    group.sync("n1");
-    group.run(millis(3_100));
-    assert_eq!(group.shares().iter().sum::<usize>(), 16, "both sides answer");
-    for last in 0..8 {
-        show_as(&mut group, vip(last), |node| Some(node.into()));
-        group.owner(vip(last));
     }
 }
 

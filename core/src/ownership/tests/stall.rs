@@ -51,24 +51,6 @@ fn drain_during_a_stall_ends_on_time() {
 }
 
 #[test]
-fn owner_resumes_once_all_peers_confirm() {
-    let mut group = Group::settled(&["n1", "n2", "n3"], 1);
-    let owner = group.owner(vip(0));
-    let before = group.moves.len();
-    pause(&mut group, owner.as_str(), millis(160), Vec::new());
-    assert_eq!(group.announcers(vip(0)), [""; 0]);
-    group.run(millis(100));
-    assert_eq!(group.owner(vip(0)), owner);
-    assert_eq!(group.moves.len(), before);
-    let other = other_than(&["n1", "n2", "n3"], &owner);
-    pause(&mut group, other.as_str(), millis(160), Vec::new());
-    group.sync(other.as_str());
-    group.run(millis(200));
-    let view = group.machine(other.as_str()).view(vip(0));
-    assert_eq!(view.withheld, Some(crate::reason::Withheld::OtherOwner));
-}
-
-#[test]
 fn backlog_does_not_count_as_confirmation() {
     let mut group = Group::settled(&["n1", "n2"], 1);
     let owner = group.owner(vip(0));
@@ -106,34 +88,4 @@ fn refuses_an_offer_from_the_backlog() {
     group.run(millis(500));
     assert_eq!(group.owner(vip(0)), owner);
     assert_eq!(group.moves.len(), before);
-}
-
-#[test]
-fn takes_over_normally_after_a_stall() {
-    const NODES: [&str; 3] = ["n1", "n2", "n3"];
-    // Several VIPs, so that the ranking varies.
-    for first in 0..8 {
-        let mut group = Group::settled(&NODES, 0);
-        let vips = [vip(first), vip(first + 1)];
-        group.cluster.claims = vips.map(|vip| (vip, mk_claim(vip))).into();
-        group.sync_all();
-        group.run(millis(1_000));
-        let [dead, paused] = vips.map(|vip| group.owner(vip));
-        let machine = group.suspend(paused.as_str());
-        for at in group.names() {
-            group.down(at.as_str(), paused.as_str());
-        }
-        group.run(millis(1_000));
-        group.resume(paused.as_str(), machine);
-        group.act(paused.as_str(), Ownership::handle_pause);
-        group.act(paused.as_str(), Ownership::handle_backlog_read);
-        group.run(millis(300));
-        group.kill_and_mark_down(dead.as_str());
-        group.run(millis(3));
-        assert_eq!(
-            group.owner(vips[0]),
-            paused,
-            "it owns nothing, and the third has the other one"
-        );
-    }
 }

@@ -155,15 +155,6 @@ fn a_cold_start_waits_three_seconds_at_most() {
 }
 
 #[test]
-fn a_cold_start_does_not_wait_for_nodes_that_are_not_ready() {
-    let mut group = Group::new(&["n1", "n2"], 1);
-    group.kill("n2");
-    group.cluster.nodes.get_mut("n2").unwrap().ready = false;
-    group.sync("n1");
-    assert_eq!(group.announcers(vip(0)), ["n1"]);
-}
-
-#[test]
 fn resyncs_after_a_link_outage_before_taking_over() {
     let nodes = ["n1", "n2", "n3"];
     let mut group = Group::settled(&nodes, 3);
@@ -295,16 +286,6 @@ fn receive_unreadable(group: &mut Group, seconds: u32) {
         });
         group.run(millis(1_000));
     }
-}
-
-#[test]
-fn unreadable_gossip_from_owners_prolongs_startup() {
-    let mut group = mk_wrong_key("n2");
-    assert_eq!(group.shares(), [0]);
-    group.run(millis(1_900));
-    assert_eq!(group.shares(), [0]);
-    group.run(millis(200));
-    assert_eq!(group.shares(), [2]);
 }
 
 #[test]

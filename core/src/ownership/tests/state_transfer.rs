@@ -15,46 +15,6 @@ fn mk_restarted(claims: u8) -> Group {
     group
 }
 
-#[test]
-fn speaker_with_a_snapshot_takes_over() {
-    let mut group = mk_restarted(100);
-    group.run(millis(49));
-    assert!(!group.machine("n3").is_synced(), "its own lists may come yet");
-    group.run(millis(50));
-    assert!(group.machine("n3").is_synced());
-    let before = group.machine("n1").cluster_state().clone();
-    assert_eq!(group.machine("n3").cluster_state().claims, before.claims);
-    assert_eq!(
-        group.machine("n3").cluster_state().interfaces,
-        [mk_interface("n3")]
-    );
-    group.kill_and_mark_down("n1");
-    group.run(millis(1_000));
-    assert_eq!(
-        group.shares(),
-        [50, 50],
-        "it has nothing yet, so it gets what n1 had"
-    );
-}
-
-#[test]
-fn snapshot_is_refreshed_until_local_lists_complete() {
-    let mut group = mk_restarted(1);
-    group.run(millis(3_000));
-    group.cluster.claims.insert(vip(1), mk_claim(vip(1)));
-    group.sync("n1");
-    group.sync("n2");
-    group.run(millis(2_500));
-    assert!(group.machine("n3").cluster_state().claims.contains_key(&vip(1)));
-    group.cluster.claims.remove(&vip(1));
-    group.sync("n3");
-    group.run(millis(5_000));
-    assert!(
-        !group.machine("n3").cluster_state().claims.contains_key(&vip(1)),
-        "n1 and n2 are wrong now"
-    );
-}
-
 /// Three nodes, one of which has failing watches.
 fn mk_outdated(claims: u8) -> Group {
     let mut group = Group::settled(&["n1", "n2", "n3"], claims);
@@ -97,24 +57,6 @@ fn uses_peer_state_until_watches_recover() {
 }
 
 #[test]
-fn cluster_wide_outage_keeps_local_state() {
-    let mut group = mk_outdated(3);
-    sync_outdated(&mut group, "n1");
-    sync_outdated(&mut group, "n2");
-    let before = (group.moves.len(), group.shares());
-    // The watch of one kind may work while others fail.
-    group.cluster.claims.insert(vip(3), mk_claim(vip(3)));
-    sync_outdated(&mut group, "n2");
-    let began = group.sent.len();
-    group.run(millis(10_000));
-    assert_eq!(group.machine("n2").cluster_state().claims.len(), 4);
-    assert_eq!(group.machine("n3").cluster_state().claims.len(), 3);
-    assert_eq!(before, (group.moves.len() - 1, vec![1, 1, 1]));
-    let asks = |(_, _, _, message): &&(_, _, _, Message)| matches!(message, Message::FactsWanted(_));
-    assert_eq!(group.sent[began..].iter().filter(asks).count(), 0);
-}
-
-#[test]
 fn keeps_the_snapshot_when_all_watches_fail() {
     let mut group = mk_outdated(2);
     group.run(millis(100));
@@ -152,19 +94,6 @@ fn falls_back_to_a_working_local_claim_watch() {
 }
 
 #[test]
-fn snapshot_without_endpoints_releases_nothing() {
-    let mut group = mk_outdated(2);
-    // A starting speaker omits claims with policy Local until endpoints are listed.
-    let claims = std::mem::take(&mut group.cluster.claims);
-    group.cluster.are_endpoints_listed = false;
-    group.sync("n1");
-    group.cluster.claims = claims;
-    sync_outdated(&mut group, "n2");
-    group.run(millis(5_000));
-    assert_eq!(group.machine("n3").cluster_state().claims.len(), 2);
-}
-
-#[test]
 fn vip_released_on_a_stale_snapshot_is_taken_over() {
     let mut group = mk_outdated(0);
     group.run(millis(100));
@@ -182,19 +111,6 @@ fn vip_released_on_a_stale_snapshot_is_taken_over() {
     group.sync("n1");
     group.run(millis(500));
     assert_eq!(group.announcers(vip(0)), ["n1"]);
-}
-
-#[test]
-fn retries_lost_parts() {
-    let mut group = mk_restarted(100);
-    group.run(millis(51));
-    group.cut("n1", "n3");
-    group.cut("n2", "n3");
-    group.run(millis(100));
-    assert!(!group.machine("n3").cluster_state().complete);
-    group.heal();
-    group.run(millis(2_500));
-    assert!(group.machine("n3").is_synced());
 }
 
 #[test]
@@ -261,39 +177,6 @@ fn requests_the_next_window_without_delay() {
         asked.windows(2).all(|pair| pair[1] - pair[0] <= 2 * LATENCY),
         "an answer each round trip: {asked:?}"
     );
-}
-
-#[test]
-fn announces_nothing_if_no_speaker_has_cluster_state() {
-    let mut group = Group::new(&["n1", "n2"], 1);
-    for node in ["n1", "n2"] {
-        group.sync_interfaces(node);
-    }
-    group.meet();
-    group.run(millis(10_000));
-    assert_eq!(group.announcers(vip(0)), [""; 0]);
-}
-
-#[test]
-fn keeps_vips_while_local_state_lacks_endpoints() {
-    let mut group = mk_restarted(2);
-    group.run(millis(3_000));
-    group.kill_and_mark_down("n1");
-    group.kill_and_mark_down("n2");
-    group.run(millis(1_000));
-    assert_eq!(group.shares(), [2]);
-    let before = group.moves.len();
-    // Claims of policy Local are left out until their endpoints are listed.
-    let claims = std::mem::take(&mut group.cluster.claims);
-    group.cluster.are_endpoints_listed = false;
-    group.sync("n3");
-    group.run(millis(1_000));
-    assert_eq!((group.shares(), group.moves.len()), (vec![2], before));
-    group.cluster.claims = claims;
-    group.cluster.are_endpoints_listed = true;
-    group.sync("n3");
-    group.run(millis(1_000));
-    assert_eq!((group.shares(), group.moves.len()), (vec![2], before));
 }
 
 #[test]

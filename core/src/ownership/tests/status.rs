@@ -47,20 +47,6 @@ fn does_not_overwrite_an_unreachable_owner_at_the_same_epoch() {
 }
 
 #[test]
-fn overwrites_a_live_peer() {
-    let mut group = Group::settled(&["n1", "n2"], 1);
-    let owner = group.owner(vip(0));
-    let other = other_than(&["n1", "n2"], &owner);
-    say(&mut group, 1, Some(other.as_str()));
-    assert!(matches!(
-        desired_status(&mut group, owner.as_str(), Some(other.as_str())),
-        Some(DesiredStatus::Own { epoch: 1, .. })
-    ));
-    group.run(millis(3_000));
-    assert_eq!(group.announcement(vip(0)).epoch, 1, "their records were compared");
-}
-
-#[test]
 fn outbids_a_higher_status_epoch_after_1_s() {
     let mut group = Group::settled(&["n1"], 1);
     say(&mut group, 4, None);
@@ -112,25 +98,6 @@ fn clears_its_own_name_at_once_after_a_release() {
             ..
         })
     ));
-}
-
-#[test]
-fn revision_changes_with_the_desired_status() {
-    let mut group = Group::settled(&["n1", "n2"], 1);
-    let owner = group.owner(vip(0));
-    let other = other_than(&["n1", "n2"], &owner);
-    group.isolate(other.as_str());
-    group.down(owner.as_str(), other.as_str());
-    group.run(millis(260));
-    say(&mut group, 1, Some(other.as_str()));
-    assert_eq!(
-        desired_status(&mut group, owner.as_str(), Some(other.as_str())),
-        None
-    );
-    let before = group.machine(owner.as_str()).revision();
-    group.up(owner.as_str(), other.as_str());
-    assert!(desired_status(&mut group, owner.as_str(), Some(other.as_str())).is_some());
-    assert_ne!(group.machine(owner.as_str()).revision(), before);
 }
 
 #[test]

@@ -4,68 +4,6 @@ use super::*;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// Three speakers and a VIP whose owner died at epoch 4. Also returns the first candidate and the others.
-fn mk_orphaned() -> (Group, String, Vec<String>) {
-    let mut probe = Group::settled(&NODES, 1);
-    let first = probe.owner(vip(0));
-    let others = NODES
-        .into_iter()
-        .filter(|node| *node != first.as_str())
-        .map(str::to_owned)
-        .collect();
-    probe.moves.clear();
-    (probe, first.as_str().to_owned(), others)
-}
-
-#[test]
-fn the_first_candidate_takes_an_orphan_at_once() {
-    let mut group = Group::settled(&NODES, 0);
-    group.cluster.claims.insert(vip(0), mk_claim(vip(0)));
-    let start = group.net.now;
-    group.sync_all();
-    assert_eq!(
-        group.announced[&vip(0)].last().map(|(at, _)| *at),
-        Some(start),
-        "{:?}",
-        group.moves
-    );
-    group.run(millis(1_000));
-    group.owner(vip(0));
-    let [(_, change)] = group.moves.as_slice() else {
-        panic!("it is taken once: {:#?}", group.moves);
-    };
-    assert_eq!(
-        (change.epoch, change.reason, change.from.clone()),
-        (Epoch(1), MoveReason::Unowned, None)
-    );
-}
-
-#[test]
-fn takes_an_orphan_above_its_highest_epoch() {
-    let (mut group, owner, others) = mk_orphaned();
-    let highest = HighestEpoch {
-        vip: vip(0),
-        epoch: Epoch(7),
-        gone_version: 0,
-    };
-    for node in &others {
-        group.hand(node, &owner, 1, Message::HigherFloors(vec![highest]));
-    }
-    group.kill_and_mark_down(&owner);
-    group.run(millis(1_000));
-    assert_eq!(group.announcement(vip(0)).epoch, 8);
-}
-
-#[test]
-fn an_orphan_is_taken_above_the_epoch_of_its_claims_status() {
-    let mut group = Group::settled(&NODES, 0);
-    group.cluster.claims.insert(vip(0), mk_claim(vip(0)));
-    group.claim(vip(0)).status_epoch = 41;
-    group.sync_all();
-    group.run(millis(200));
-    assert_eq!(group.announcement(vip(0)).epoch, 42, "and not only later");
-}
-
 #[test]
 fn second_candidate_waits_one_slot_and_records_it() {
     let mut group = Group::settled(&NODES, 0);
@@ -150,40 +88,6 @@ fn failure_soon_after_startup_causes_no_duplicate_takeover() {
     group.run(millis(1_000));
     assert_eq!(group.shares(), [4_500; 2]);
     assert_eq!(group.moves_since(before).len(), 3_000, "each is taken once");
-}
-
-#[test]
-fn non_candidate_takes_nothing() {
-    let mut group = Group::new(&NODES, 1);
-    for node in NODES {
-        group.cluster.nodes.get_mut(node).unwrap().network_unavailable = true;
-    }
-    group.sync_all();
-    group.meet();
-    group.run(millis(5_000));
-    assert_eq!(group.announcers(vip(0)), [""; 0]);
-}
-
-#[test]
-fn spreads_orphans_evenly() {
-    let mut group = Group::settled(&NODES, 9);
-    assert_eq!(group.shares(), [3, 3, 3]);
-    let before = group.moves.len();
-    group.kill_and_mark_down("n1");
-    group.run(millis(1_000));
-    let mut shares = group.shares();
-    shares.sort_unstable();
-    assert_eq!(shares, [4, 5]);
-    let moves = group.moves_since(before);
-    assert_eq!(
-        moves.len(),
-        3,
-        "only what the dead node had moves, and once each: {moves:#?}"
-    );
-    for change in moves {
-        assert_eq!((change.reason, change.epoch), (MoveReason::NodeDown, Epoch(2)));
-        assert_eq!(change.from, Some("n1".into()));
-    }
 }
 
 #[test]

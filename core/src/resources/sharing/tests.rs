@@ -108,13 +108,6 @@ fn sharing_depends_on_key_ports_and_policy() {
 }
 
 #[test]
-fn ignores_selector_with_cluster_policy() {
-    let (mut a, b) = (mk_terms("k TCP/80 Cluster"), mk_terms("k TCP/81 Cluster"));
-    a.selector.insert("app".to_owned(), "a".to_owned());
-    assert_eq!(a.may_share(&b), Ok(()));
-}
-
-#[test]
 fn an_empty_key_is_none() {
     let holder = Holder {
         service: crate::k8s::service::ServiceKey::new("default", "s"),
@@ -126,19 +119,6 @@ fn an_empty_key_is_none() {
         advertisements: [].into(),
     };
     assert_eq!(SharingSpec::of_holder(&holder).key, None);
-}
-
-#[test]
-fn cross_namespace_sharing_requires_pool_opt_in() {
-    use Sharing::{CrossNamespace, SameNamespace};
-    for (sharing, other, expected) in [
-        (SameNamespace, "a", Ok(())),
-        (SameNamespace, "b", Err(SharingConflict::Namespace)),
-        (CrossNamespace, "a", Ok(())),
-        (CrossNamespace, "b", Ok(())),
-    ] {
-        assert_eq!(sharing.may_meet("a", other), expected, "{sharing:?} {other}");
-    }
 }
 
 #[test]

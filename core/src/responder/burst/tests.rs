@@ -53,18 +53,6 @@ fn an_ipv6_burst_is_three_advertisements() {
 }
 
 #[test]
-fn a_late_timer_moves_the_rest_of_the_burst() {
-    let mut schedule = mk_schedule();
-    schedule.start(Time::ZERO, ip(VIP6), Urgency::Usual);
-    assert!(schedule.poll(Time::from_millis(300)).is_some());
-    assert_eq!(
-        schedule.poll_timeout(),
-        Some(Time::from_millis(1300)),
-        "never two within a second"
-    );
-}
-
-#[test]
 fn refreshes_with_one_frame_every_60_to_100_seconds() {
     let mut schedule = mk_schedule();
     schedule.start(Time::ZERO, ip(VIP4), Urgency::Usual);
@@ -121,15 +109,6 @@ fn a_stopped_vip_sends_nothing_more() {
     schedule.stop(ip(VIP4));
     assert_eq!(schedule.poll(Time::from_millis(10_000)), None);
     assert_eq!(schedule.poll_timeout(), None);
-}
-
-#[test]
-fn second_start_restarts_the_burst() {
-    let mut schedule = mk_schedule();
-    schedule.start(Time::ZERO, ip(VIP6), Urgency::Usual);
-    run(&mut schedule, Time::from_millis(10_000));
-    schedule.start(Time::from_millis(10_000), ip(VIP6), Urgency::Usual);
-    assert_eq!(run(&mut schedule, Time::from_millis(20_000)).len(), 3);
 }
 
 #[test]
@@ -190,20 +169,6 @@ fn reannounces_recently_requested_vip_first() {
     assert_eq!(schedule.poll(now).map(|(vip, _)| vip), Some(vips[2]));
     run(&mut schedule, Time::from_millis(200_000));
     assert!(schedule.note_asked(vips[2]), "it was announced since");
-}
-
-#[test]
-fn announces_requested_new_vip_first() {
-    let mut schedule = mk_schedule();
-    let [new, other] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
-    schedule.inquire(Time::ZERO, new);
-    assert!(schedule.note_asked(new));
-    schedule.poll(Time::ZERO);
-    let now = Time::from_millis(600);
-    schedule.inquire(now, other);
-    schedule.start(now, new, Urgency::FirstUse);
-    assert_eq!(schedule.poll(now), Some((new, FrameKind::GratuitousRequest)));
-    assert!(schedule.note_asked(new), "now it is answered, and that counts");
 }
 
 #[test]

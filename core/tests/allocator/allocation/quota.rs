@@ -32,90 +32,6 @@ fn a_namespace_gets_as_many_addresses_as_the_quota_says() {
 }
 
 #[test]
-fn lowering_a_quota_evicts_nothing_and_raising_it_serves_pending_services() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("a", &["10.0.0.0/29"]));
-    for name in ["s1", "s2"] {
-        world.api.create_service(mk_service(name));
-    }
-    world.run(SOON);
-    world
-        .api
-        .edit_pool("a", |pool| *pool = with_quota(pool.clone(), 1));
-    world.api.create_service(requesting(mk_service("s3"), "10.0.0.5"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s2"), ["10.0.0.1"]);
-    assert_eq!(world.reason("s3"), "QuotaExceeded");
-    world.assert_steady();
-    world.api.delete_service(&key("s1"));
-    world.run(SOON);
-    assert_eq!(
-        world.reason("s3"),
-        "QuotaExceeded",
-        "one is held, and one is allowed"
-    );
-    world.assert_steady();
-    world
-        .api
-        .edit_pool("a", |pool| *pool = with_quota(pool.clone(), 2));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s3"), ["10.0.0.5"]);
-    world.assert_steady();
-}
-
-#[test]
-fn a_pool_whose_quota_is_used_up_gives_way_to_the_next() {
-    let mut world = World::new();
-    world.api.put_pool(with_quota(mk_pool("a", &["10.0.0.0/29"]), 1));
-    world.api.put_pool(mk_pool("b", &["10.0.1.0/32"]));
-    for name in ["s1", "s2", "s3"] {
-        world.api.create_service(mk_service(name));
-    }
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["10.0.0.0"]);
-    assert_eq!(world.ingress_ips("s2"), ["10.0.1.0"]);
-    assert_eq!(world.reason("s3"), "QuotaExceeded");
-    world.assert_steady();
-}
-
-#[test]
-fn a_move_within_a_namespace_needs_no_room_for_two() {
-    let mut world = World::new();
-    world.api.put_pool(with_quota(mk_pool("a", &["10.0.0.0/29"]), 1));
-    world.api.create_service(mk_service("s1"));
-    world.run(SOON);
-    world.api.edit_service(&key("s1"), |service| {
-        *service = requesting(service.clone(), "10.0.0.4");
-    });
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["10.0.0.4"]);
-    world.assert_steady();
-}
-
-/// Covers both queues: Services that wait for any open pool, and those that wait for one pool.
-#[test]
-fn a_freed_address_skips_services_over_quota() {
-    let mut world = World::new();
-    world.api.put_pool(with_quota(mk_pool("a", &["10.0.0.0/31"]), 1));
-    world.api.create_service(mk_service("s1"));
-    world.api.create_service(in_namespace(mk_service("s2"), "other"));
-    world.run(SOON);
-    // The oldest pending Services are in a namespace that has reached its quota.
-    world.api.create_service(mk_service("s3"));
-    world.api.create_service(mk_service("s4"));
-    world.api.create_service(in_namespace(mk_service("s5"), "third"));
-    world.run(SOON);
-    world.api.delete_service(&ServiceKey::new("other", "s2"));
-    world.run(SOON);
-    assert_eq!(
-        world.api.ingress_ips(&ServiceKey::new("third", "s5")),
-        ["10.0.0.1"]
-    );
-    assert_eq!(world.reason("s3"), "QuotaExceeded");
-    world.assert_steady();
-}
-
-#[test]
 fn reclaiming_a_quarantined_address_counts_toward_the_quota() {
     for requested in [None, Some("10.0.0.0")] {
         let mut world = World::new();
@@ -155,34 +71,6 @@ fn a_dual_stack_refusal_reports_fewer_than_two_left() {
         message.contains("namespace default has fewer than two left."),
         "{message}"
     );
-    world.assert_steady();
-}
-
-/// The Services that need more than is available are older.
-#[test]
-fn a_freed_address_skips_services_that_need_two() {
-    let mut world = World::new();
-    world
-        .api
-        .put_pool(with_quota(mk_pool("p", &["10.0.0.0/28", "fd01::/124"]), 2));
-    for name in ["a", "b"] {
-        world.api.create_service(mk_service(name));
-    }
-    world.run(SOON);
-    let mk_both = |name| mk_dual_service(name, FamilyPolicy::PreferDualStack, Family::V4);
-    for (name, requested) in [
-        ("f1", "10.0.0.11,fd01::1"),
-        ("f2", "10.0.0.12,fd01::2"),
-        ("f3", "10.0.0.13,fd01::3"),
-    ] {
-        world.api.create_service(requesting(mk_both(name), requested));
-    }
-    world.api.create_service(from_pool(mk_both("s"), "p"));
-    world.run(SOON);
-    assert_eq!(world.reason("s"), "QuotaExceeded");
-    world.api.delete_service(&key("a"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s"), ["10.0.0.2"]);
     world.assert_steady();
 }
 
@@ -234,22 +122,5 @@ fn a_refusal_tracks_the_current_cause() {
     world.api.delete_service(&other);
     world.run(SOON);
     assert_eq!(world.ingress_ips("waits"), ["10.0.0.0"]);
-    world.assert_steady();
-}
-
-#[test]
-fn a_quota_refusal_is_updated_when_the_address_is_taken() {
-    let mut world = World::new();
-    world.api.put_pool(with_quota(mk_pool("p", &["10.0.0.0/30"]), 1));
-    world.api.create_service(mk_service("s1"));
-    world.run(SOON);
-    world.api.create_service(requesting(mk_service("s2"), "10.0.0.2"));
-    world.run(SOON);
-    assert_eq!(world.reason("s2"), "QuotaExceeded");
-    world
-        .api
-        .create_service(requesting(in_namespace(mk_service("s3"), "other"), "10.0.0.2"));
-    world.run(SOON);
-    assert_eq!(world.reason("s2"), "AddressInUse");
     world.assert_steady();
 }

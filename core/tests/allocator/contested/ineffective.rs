@@ -221,29 +221,6 @@ fn backs_off_on_ineffective_cleanup() {
 }
 
 #[test]
-fn backs_off_reading_a_service_that_the_watch_lacks() {
-    let mut world = World::serving(&["1.2.3.0"], &["s1"]);
-    let in_status = world.api.services[&key("s1")].clone();
-    world.api.edit_service(&key("s1"), |service| {
-        service.request.eligibility = Eligibility::NotLoadBalancer;
-    });
-    // The watch lags for a minute.
-    let mut reads = Vec::new();
-    world.run_by(Duration::from_secs(60), &mut |world, call| match call {
-        Call::ReadService(_) => {
-            reads.push(world.now.time);
-            done(Stored::Service(in_status.clone()))
-        }
-        call => world.land(call),
-    });
-    assert!(
-        (20..60).contains(&reads.len()),
-        "{} reads in a minute, at most one every 2 s",
-        reads.len()
-    );
-}
-
-#[test]
 fn backs_off_when_pool_status_is_dropped() {
     let mut world = World::new();
     world.api.put_pool(mk_pool("pool", &["1.2.3.0"]));

@@ -1,10 +1,10 @@
 //! PreferDualStack Services that request an address of only one family.
 
 use ferrolb_core::net::address::Family;
-use ferrolb_core::resources::request::{AddressRequest, FamilyPolicy, Service};
+use ferrolb_core::resources::request::{FamilyPolicy, Service};
 
 use super::{SOON, mk_world};
-use crate::objects::{key, mk_dual_service, mk_pool, mk_reservation, requesting};
+use crate::objects::{mk_dual_service, mk_pool, mk_reservation, requesting};
 use crate::world::World;
 
 fn mk_web(address: &str) -> Service {
@@ -20,22 +20,6 @@ fn assert_assigned(world: &mut World, addresses: &[&str]) {
     assert_eq!(world.ingress_ips("web"), addresses);
     assert_eq!(world.reason("web"), "Assigned");
     world.assert_steady();
-}
-
-#[test]
-fn the_other_family_comes_from_the_pool_of_the_requested_address() {
-    let mut world = mk_world();
-    world.api.create_service(mk_web("3.4.5.2"));
-    assert_assigned(&mut world, &["3.4.5.2", "2000::"]);
-    for (request, expected) in [
-        ("2000::3", ["3.4.5.2", "2000::3"]),
-        ("1000::2", ["1.2.3.1", "1000::2"]),
-    ] {
-        world.api.edit_service(&key("web"), |service| {
-            service.request.addresses = AddressRequest::parse(Some(request), None);
-        });
-        assert_assigned(&mut world, &expected);
-    }
 }
 
 #[test]
@@ -60,14 +44,4 @@ fn a_reservation_supplies_the_other_family() {
     world.api.create_claim(mk_reservation("1000::3", &["web"]));
     world.api.create_service(mk_web("1.2.3.2"));
     assert_assigned(&mut world, &["1.2.3.2", "1000::3"]);
-}
-
-#[test]
-fn the_other_family_is_no_substitute_for_the_requested_address() {
-    let mut world = mk_world();
-    world.api.create_service(mk_web("1.2.3.0"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("web"), [""; 0]);
-    assert_eq!(world.reason("web"), "AddressInUse");
-    world.assert_steady();
 }

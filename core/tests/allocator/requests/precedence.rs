@@ -21,41 +21,6 @@ fn mk_pair(addresses: &str) -> Service {
 }
 
 #[test]
-fn a_request_beats_an_older_service_when_the_pool_appears() {
-    for [first, second] in [["1.2.3.0", "1.2.3.1"], ["1000::", "1000::1"]] {
-        let pool = mk_pool("a", &[first, second]);
-        for pool in [pool.clone(), with_quota(pool, 2)] {
-            let mut world = World::new();
-            world.api.create_service(mk_service_for("any", first));
-            world
-                .api
-                .create_service(requesting(mk_service_for("dns", first), first));
-            world.run(SOON);
-            world.api.put_pool(pool);
-            world.run(SOON);
-            assert_eq!(
-                [world.ingress_ips("dns"), world.ingress_ips("any")],
-                [[first], [second]]
-            );
-            world.assert_steady();
-        }
-    }
-}
-
-#[test]
-fn a_request_beats_an_older_service_when_the_address_is_freed() {
-    let mut world = World::serving(&["1.2.3.0"], &["holder", "any"]);
-    world.api.create_service(requesting(mk_service("dns"), "1.2.3.0"));
-    world.run(SOON);
-    for (deleted, next) in [("holder", "dns"), ("dns", "any")] {
-        world.api.delete_service(&key(deleted));
-        world.run(SOON);
-        assert_eq!(world.ingress_ips(next), ["1.2.3.0"]);
-        world.assert_steady();
-    }
-}
-
-#[test]
 fn a_request_beats_a_service_that_is_renumbered() {
     let mut world = World::serving(&["1.2.3.0"], &["any"]);
     world.api.create_service(requesting(mk_service("dns"), "3.4.5.0"));

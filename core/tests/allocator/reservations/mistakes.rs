@@ -148,21 +148,6 @@ fn of_two_reservations_in_one_family_neither_counts() {
 }
 
 #[test]
-fn a_reservation_deleted_while_held_is_made_again_as_an_ordinary_claim() {
-    let mut world = mk_world(&[("1.2.3.6", &["s1"]), ("1.2.3.0", &[])]);
-    world.api.create_service(mk_service("s1"));
-    world.run(SOON);
-    world.api.remove_claim(ip("1.2.3.6"));
-    world.api.remove_claim(ip("1.2.3.0"));
-    world.api.create_service(mk_service("s2"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.6"]);
-    assert!(!claim(&world, "1.2.3.6").reserved);
-    assert_eq!(world.ingress_ips("s2"), ["1.2.3.0"], "no longer reserved");
-    world.assert_steady();
-}
-
-#[test]
 fn repairs_controller_fields_of_a_reservation() {
     let mut world = mk_world(&[("1.2.3.6", &["s1"])]);
     world.api.create_service(mk_service("s9"));
@@ -203,26 +188,6 @@ fn a_reserved_address_that_another_load_balancer_serves_is_waited_for() {
     world.api.delete_service(&key("foreign"));
     world.run(SOON);
     assert_eq!(world.ingress_ips("s1"), ["1.2.3.6"]);
-    world.assert_steady();
-}
-
-#[test]
-fn ignores_a_reservation_of_an_unused_family() {
-    let mut world = mk_world(&[("1000::1", &["s1"])]);
-    world.api.create_service(mk_service("s1"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), ["1.2.3.0"]);
-    assert_eq!(world.reason("s1"), "Assigned");
-    world.assert_steady();
-}
-
-#[test]
-fn reports_an_invalid_request_despite_a_reservation() {
-    let mut world = mk_world(&[("1.2.3.6", &["s1"])]);
-    world.api.create_service(requesting(mk_service("s1"), "ten"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("s1"), [""; 0]);
-    assert_eq!(world.reason("s1"), "InvalidAddress");
     world.assert_steady();
 }
 

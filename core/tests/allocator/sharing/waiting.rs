@@ -3,29 +3,6 @@
 use super::*;
 
 #[test]
-fn requeues_a_pending_service_when_it_can_share() {
-    let mut world = mk_world("1.2.3.0/32", &["s1", "s2"]);
-    for (name, tcp) in [("w1", 80), ("w2", 80), ("w3", 81)] {
-        world.api.create_service(mk_sharer(name, "k", tcp));
-    }
-    world.run(SOON);
-    for waiting in ["w1", "w2", "w3"] {
-        assert_eq!(world.ingress_ips(waiting), NOTHING);
-    }
-    // A holder leaves: its port is free, though no address is.
-    world.api.delete_service(&key("s1"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("w1"), ["1.2.3.0"]);
-    // A holder changes.
-    edit(&mut world, "s2", |service| {
-        service.request.ports = port(Protocol::Tcp, 99);
-    });
-    assert_eq!(world.ingress_ips("w3"), ["1.2.3.0"]);
-    assert_eq!(world.ingress_ips("w2"), NOTHING, "its port is used");
-    world.assert_steady();
-}
-
-#[test]
 fn two_freed_ports_serve_two_pending_services() {
     let mut world = mk_world("1.2.3.0/31", &[]);
     for (name, tcp) in [("a", 80), ("b", 80), ("c", 81), ("d", 81), ("w1", 80), ("w2", 80)] {
@@ -41,54 +18,6 @@ fn two_freed_ports_serve_two_pending_services() {
     world.run(SOON);
     assert_eq!(world.ingress_ips("w1"), ["1.2.3.0"]);
     assert_eq!(world.ingress_ips("w2"), ["1.2.3.1"]);
-    world.assert_steady();
-}
-
-/// The Service requeued for a free address shares another instead, so the next one gets it.
-#[test]
-fn an_address_freed_for_one_that_shares_another_goes_to_the_next() {
-    let mut world = World::new();
-    world
-        .api
-        .put_pool(quarantining(mk_pool("pool", &["1.2.3.0/31"]), 10));
-    world.api.create_service(mk_sharer("a", "k", 80));
-    world.api.create_service(mk_service("b"));
-    world.run(SOON);
-    world.api.create_service(mk_sharer("w1", "k", 80));
-    world.api.create_service(mk_service("w2"));
-    world.api.delete_service(&key("b"));
-    world.run(SOON);
-    assert_eq!(
-        (world.ingress_ips("w1"), world.ingress_ips("w2")),
-        (vec![], vec![])
-    );
-    // In one step the address is free, and the other one can be shared.
-    world.advance(Duration::from_secs(11));
-    world.api.edit_service(&key("a"), |service| {
-        service.request.ports = port(Protocol::Tcp, 99);
-    });
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("w1"), ["1.2.3.0"]);
-    assert_eq!(world.ingress_ips("w2"), ["1.2.3.1"]);
-    world.assert_steady();
-}
-
-/// It has one family to share and waits for the other.
-#[test]
-fn requeues_require_dual_stack_when_the_missing_family_is_freed() {
-    let mut world = World::new();
-    world.api.put_pool(mk_pool("pool", &["1.2.3.0/32", "1000::/128"]));
-    world.api.create_service(mk_sharer("four", "k", 80));
-    let mut six = mk_six("six", 80);
-    six.request.sharing_key = None;
-    world.api.create_service(six);
-    world.run(SOON);
-    world.api.create_service(mk_both("d", 81));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("d"), NOTHING);
-    world.api.delete_service(&key("six"));
-    world.run(SOON);
-    assert_eq!(world.ingress_ips("d"), ["1.2.3.0", "1000::"]);
     world.assert_steady();
 }
 

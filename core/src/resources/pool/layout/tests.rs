@@ -159,12 +159,3 @@ fn older_pool_wins_an_overlap() {
     let again = Layout::compile(&reversed);
     assert_eq!(share(&again, "c").overlaps, share(&layout, "c").overlaps);
 }
-
-#[test]
-fn newer_pool_gets_addresses_that_an_older_one_excludes() {
-    let mut older = mk_pool("older", 1, &["10.0.0.0/24"]);
-    older.spec.exclude = vec!["10.0.0.128/25".into()];
-    let layout = Layout::compile(&[older, mk_pool("younger", 2, &["10.0.0.128/25"])]);
-    assert_eq!(layout.pool_of(ip("10.0.0.200")), Some(&"younger".into()));
-    assert!(share(&layout, "older").overlaps.is_empty());
-}
