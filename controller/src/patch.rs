@@ -1,5 +1,8 @@
 //! Builds patch bodies. Each has a resource version or UID precondition and sets only the controller's
 //! fields.
+//!
+//! A Service's annotations and finalizer are patched through `services/status`, so the controller needs no permission
+//! that could change a spec. The address record is part of the same patch, and costs no further write.
 
 use ferrolb_core::allocator::{FinalizerEdit, PoolPatch, ServicePatch};
 use ferrolb_core::k8s::condition::Condition;

@@ -10,6 +10,23 @@
 //! Every valid request for an announced VIP gets exactly one reply, including unicast requests, ARP probes
 //! and duplicate address detection. Replies, this node's own frames, and frames for other hosts or VLANs get
 //! none.
+//!
+//! # Deviations from the RFCs
+//!
+//! Most of them shorten a failover or the wait for a new Service.
+//!
+//! - RFC 5227 section 2.1, RFC 4862 section 5.4.2: probes start without a random delay, because only one node probes,
+//!   and take 600 ms. They are not repeated in a failover or when a link returns, because clients are waiting. Peers do
+//!   check announced VIPs periodically.
+//! - RFC 5227 section 2.3: there are five announcements instead of two. A lost one is costly, and Linux locks a cache
+//!   entry for 1 s.
+//! - RFC 5227 section 2.4: giving up a VIP resets no connections, because they belong to the service proxy.
+//! - RFC 4861 section 7.2.4: a solicitation without a source option is answered at the frame's source MAC, because the
+//!   kernel has the neighbor cache.
+//! - RFC 4861 section 7.2.6: unsolicited advertisements are refreshed indefinitely, because switch entries expire.
+//! - RFC 7527 section 4: probes carry no nonce. This node's own frames are recognized by their MAC address.
+//! - RFC 9131 section 6.1.2: a new address is advertised to all nodes and with Override, because another node may just
+//!   have owned it.
 
 pub mod burst;
 mod counters;

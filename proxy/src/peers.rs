@@ -2,6 +2,12 @@
 //!
 //! A node's nftables rules answer probes, not its proxy. An answer therefore shows that the node forwards
 //! packets, even while its proxy and speaker restart or get no CPU time.
+//!
+//! The speaker's membership would not do, because a node whose speaker is dead still serves its connections.
+//!
+//! A node without rules refuses probes, and a dead one is silent. Only the first leaves its Services to kube-proxy,
+//! which would keep sending connections to the second. A node that has never answered may have a firewall and no proxy,
+//! and counts as lacking one after two minutes.
 
 mod link;
 mod liveness;

@@ -5,6 +5,8 @@
 //! drop-all filter again and is reused.
 //!
 //! BPF filters select frames in the kernel, and `ferrolb_core::responder` interprets them.
+//!
+//! There is no XDP responder, because attaching one to a new interface needs a capability that the speaker drops.
 
 use std::io;
 use std::sync::Arc;

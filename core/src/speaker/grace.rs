@@ -11,6 +11,9 @@
 //!
 //! A VM's clock may not show a pause, so peers report one: the node was marked down with a silent kernel, and returned
 //! without having restarted.
+//!
+//! A peer reports a pause only if another member answered while it probed, or if it has no other peer. Neither side
+//! counts a silence during which its own link changed.
 
 mod kernel;
 mod notice;

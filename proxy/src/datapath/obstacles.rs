@@ -2,6 +2,10 @@
 //!
 //! A flow without a reply only raises a suspicion, because a port scan or a one-way protocol looks the same. Trials
 //! with the client's address decide.
+//!
+//! A trial has one probe per step: from the client's address, the same but masqueraded, and from a peer's address. The
+//! first that gets a reply names the step. If none does, the pod is at fault and nothing changes. A trial cannot see
+//! beyond the node, so a client whose handshakes keep failing also causes a step down, for a limited time.
 
 mod failures;
 mod trial;

@@ -1,4 +1,8 @@
 //! Decides from probes whether the network between this node and each peer carries steered traffic.
+//!
+//! A round is a SYN and then an ACK to a port of a VIP. Like steered traffic, they have a foreign source, are untracked
+//! in the output hook, and show a firewall one direction only. If only the SYN returns, the cause is a stateful
+//! firewall. If it does not, the cause is a source filter or an eBPF datapath.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

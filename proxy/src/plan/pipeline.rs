@@ -2,6 +2,14 @@
 //!
 //! A packet cannot loop, whatever the nodes believe about each other: each hop either advances its phase or,
 //! during a search, leads to a node with a higher address.
+//!
+//! A search visits all nodes, not only those with endpoints. Nodes can disagree about endpoints, and a connection that
+//! kube-proxy set up is on a former owner. A stale ESTABLISHED entry ends a search without a reset, and stays because
+//! it looks like that of an idle connection.
+//!
+//! The nodes remember a UDP flow's first datagram for 3 s. From the second on, its node sends each peer a copy every 10
+//! s, and the peers remember the session for 60 s. Only such sessions wait for a silent node. New flows, such as DNS
+//! queries, avoid it at once.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -7,6 +7,9 @@
 //! ```
 //!
 //! All requests run in tasks of their own, and none of them affects readiness.
+//!
+//! Only the speaker writes the object, and copies the forwarding path from the proxy's Lease. One pod then tells
+//! whether all of it is current, and no section outlives a disabled datapath.
 
 mod collector;
 mod faults;

@@ -3,6 +3,9 @@
 //! A failover never waits for a probe: peers remember that the VIP was used, and so does the epoch in its claim's
 //! status. An address that another host uses is not announced until that host is gone. If its Service gets a different
 //! address, the claim stays without holders, only so that probing continues.
+//!
+//! The owner probes after taking the VIP, so that no other speaker takes it meanwhile. The claim requests the probe
+//! rather than the pool, because only the controller knows whether the Service already had the address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -3,6 +3,8 @@
 //! They cannot compare records, so the node with the lower rank hash keeps answering. The other yields that link until
 //! the winner stops answering, and keeps its record so that its own peers do not take over. A node that announces a VIP
 //! but ignores probes is never yielded to: it cannot hear clients either, as on a unidirectional fiber.
+//!
+//! A Node without a speaker that announces the VIP looks like such an owner, and may be yielded to.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

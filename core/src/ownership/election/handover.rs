@@ -4,7 +4,8 @@
 //! Rebalancing happens only on request: a node that joins or returns takes no VIP from a live owner.
 //!
 //! A failed offer is voided, which takes the VIP back from a target that accepted late. A move that the user requested
-//! has no other target to try, so its offer stays open long enough for a busy node.
+//! has no other target to try, so its offer stays open long enough for a busy node. Any offer expires only on a timer,
+//! after the driver has read its sockets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -5,6 +5,10 @@
 //! temporarily demotes the records that it created alone. Peers compare records as usual, so they need no new data.
 //!
 //! Two nodes cannot tell which of them was isolated. Each raises its epochs instead, by more if it has better evidence.
+//!
+//! A node concludes that it was isolated if no client resolved a VIP meanwhile, and it either lost several peers at
+//! once, or started or regained its link after it last heard one. If both sides of a partition have several nodes, the
+//! last takeover wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

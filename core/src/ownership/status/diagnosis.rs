@@ -1,4 +1,7 @@
 //! Explains why no node can announce a VIP. Reads [`Ownership`] and has no effect on it.
+//!
+//! A dead owner must first be cleared from the claim's status. If it dies while gossip is partitioned, the diagnosis
+//! can therefore be ten minutes late.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

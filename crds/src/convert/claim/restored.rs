@@ -1,4 +1,7 @@
 //! Recognizes a claim that was recreated from a backup.
+//!
+//! The evidence is in `managedFields`. A missing Service alone could also mean a deletion while no leader ran, and the
+//! controller's clock may differ from the API server's.
 
 use ferrolb_core::time::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;

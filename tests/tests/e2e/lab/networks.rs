@@ -1,6 +1,9 @@
 //! Wherever kube-proxy serves a Service, the datapath serves it too.
 //!
 //! Each row of [`table`] is tried on a steered Service and, at the same time, on a twin that is left to kube-proxy.
+//!
+//! No request may fail, except for 15 s after an obstacle appears while the Service is steered. The pods must see the
+//! source address of the expected step, the reports must name the cause, and the Service must step up after the undo.
 
 mod reports;
 mod requests;
