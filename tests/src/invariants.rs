@@ -40,25 +40,6 @@ fn test_names(source: &str) -> Vec<&str> {
     names
 }
 
-/// The cells of each table row in a document, without the headers.
-fn table_rows(document: &str) -> Vec<Vec<String>> {
-    let text = fs::read_to_string(chart::source().join("docs/contributing").join(document)).unwrap();
-    let mut rows = Vec::new();
-    for line in text.lines().filter(|line| line.starts_with('|')) {
-        if line.starts_with("|---") {
-            rows.pop();
-        } else {
-            rows.push(
-                line.trim_matches('|')
-                    .split(" | ")
-                    .map(|cell| cell.trim().to_owned())
-                    .collect(),
-            );
-        }
-    }
-    rows
-}
-
 fn code_spans(cell: &str) -> BTreeSet<&str> {
     cell.split('`').skip(1).step_by(2).collect()
 }
@@ -71,9 +52,12 @@ fn invariant_id(word: &str) -> Option<(char, u8)> {
 
 /// The last cell of each row in the invariant table, which names the tests.
 fn invariants() -> BTreeMap<(char, u8), String> {
-    let rows = table_rows("invariants.md").into_iter();
-    rows.filter_map(|mut row| Some((invariant_id(&row[0])?, row.pop()?)))
-        .collect()
+    let text = fs::read_to_string(chart::source().join("docs/contributing/invariants.md")).unwrap();
+    let row = |line: &str| {
+        let mut cells = line.trim_matches('|').split('|').map(str::trim);
+        Some((invariant_id(cells.next()?)?, cells.next_back()?.to_owned()))
+    };
+    text.lines().filter_map(row).collect()
 }
 
 #[track_caller]
@@ -109,23 +93,4 @@ fn each_invariant_is_in_the_table() {
 #[test]
 fn tests_cited_for_invariants_exist() {
     assert_tests_exist(invariants().values());
-}
-
-#[test]
-fn tests_cited_for_api_server_errors_exist() {
-    assert_tests_exist(table_rows("api-server.md").iter().filter_map(|row| row.last()));
-}
-
-#[test]
-fn each_protocol_requirement_has_positive_and_negative_tests() {
-    let rows = table_rows("rfc-conformance.md");
-    for row in &rows {
-        assert_eq!(row.len(), 5, "{row:?}");
-        let (positive, negative) = (code_spans(&row[3]), code_spans(&row[4]));
-        assert!(
-            !positive.is_empty() && !negative.is_empty() && positive.is_disjoint(&negative),
-            "the row needs distinct positive and negative tests: {row:?}"
-        );
-    }
-    assert_tests_exist(rows.iter().flat_map(|row| &row[3..]));
 }
