@@ -1,4 +1,4 @@
-# Publishes a tag such as v0.2.0 under the repository's owner. See docs/contributing/releasing.md.
+# Publishes a tag vVERSION under the repository's owner. See docs/contributing/releasing.md.
 # Only `publish` can write, and it compiles nothing, so no build script sees its token.
 name: release
 on:
