@@ -5,7 +5,9 @@ image:
   repository: ghcr.io/ferrolb
   # Image tag. Defaults to the chart's appVersion.
   tag: ""
+  # Pull policy of all images.
   pullPolicy: IfNotPresent
+# Registry credentials.
 imagePullSecrets: []
 
 # Handle Services whose spec.loadBalancerClass is in this list.
@@ -17,18 +19,18 @@ handleUnsetClass: true
 # Services.
 serviceFinalizer: false
 
-# One of error, warn, info, debug or trace, or a filter such as "info,ferrolb_speaker=debug".
+# Log level: error, warn, info, debug or trace, or a filter such as "info,ferrolb_speaker=debug".
 logLevel: info
-# Either text or json.
+# Log format: text or json.
 logFormat: json
 
 gossip:
   # Name of a Secret in the release namespace whose "key" entry holds the gossip key (at least 32 characters).
   # If empty, the controller creates ferrolb-gossip with a random key.
   existingSecret: ""
-  # UDP port. While it changes, old and new speakers may not find each other.
+  # UDP port of the gossip. While it changes, old and new speakers may not find each other.
   port: 7979
-  # Address to listen on, IPv6 in brackets. "$(FERROLB_NODE_IP)" is the node's own IPv4 address.
+  # Address to listen on for gossip, IPv6 in brackets. "$(FERROLB_NODE_IP)" is the node's own IPv4 address.
   bindAddress: "[::]"
   # Address at which peers reach a speaker, as "$(VARIABLE)" from speaker.extraEnv. Defaults to the InternalIP.
   advertiseAddress: ""
@@ -42,12 +44,13 @@ crds:
 networkPolicy:
   # Limit the controller to serving its admin port and calling the API server.
   enabled: false
+  # Ports that the controller may connect to.
   apiServerPorts: [443, 6443]
   # NetworkPolicy peers that may reach the admin port. Empty allows all.
   metricsFrom: []
 
 monitoring:
-  # Labels for the objects below. kube-prometheus-stack selects by "release: ITS_RELEASE_NAME".
+  # Labels for the monitoring objects. kube-prometheus-stack selects by "release: ITS_RELEASE_NAME".
   labels: {}
   podMonitor:
     # Create PodMonitors for the Prometheus Operator: one for this release, and one for any ferrolb-control-plane pods
@@ -63,8 +66,9 @@ monitoring:
   dashboard:
     # Create a ConfigMap with files/dashboard.json for Grafana's dashboard sidecar.
     enabled: false
-    # Defaults to the release namespace.
+    # Namespace of that ConfigMap. Defaults to the release namespace.
     namespace: ""
+    # Annotations of that ConfigMap.
     annotations: {}
 
 # Let OpenShift assign user IDs, and create SecurityContextConstraints. Implied if Helm detects OpenShift.
@@ -76,18 +80,19 @@ openshift: false
 #     addresses: ["192.168.1.200-192.168.1.240", "2001:db8::/120"]
 addressPools: []
 
-# BGPPeers and BGPAdvertisements to create, in the same form. If the installed release has no BGP, upgrade first.
+# BGPPeers to create, in the same form. If the installed release has no BGP, upgrade first.
 #   bgpPeers:
 #   - {name: router, address: 192.168.1.1, asn: 64512, localASN: 64513}
+bgpPeers: []
+# BGPAdvertisements to create, in the same form.
 #   bgpAdvertisements:
 #   - {name: home, pools: [home]}
-bgpPeers: []
 bgpAdvertisements: []
 
 controller:
   # One replica is the leader; the others are standbys with warm caches.
   replicas: 2
-  # A standby takes over after this long. The leader writes its Lease four times as often, so use 15 or more
+  # Seconds until a standby replaces a dead leader. The leader writes its Lease four times as often, so use 15 or more
   # if etcd runs on an SD card.
   leaseDurationSeconds: 4
   # Watch the ferrolb-control-plane pods, so that no Service gets a control plane VIP. This creates a Role and a

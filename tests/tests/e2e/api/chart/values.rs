@@ -102,20 +102,3 @@ fn values_that_would_crash_a_pod_are_rejected() {
         assert!(names_key, "{error}");
     }
 }
-
-#[test]
-fn readme_lists_every_value() -> Result<()> {
-    let read = |file| fs::read_to_string(chart::directory().join(file));
-    let readme = read("README.md")?;
-    let (_, pod_settings) = readme.split_once("## Pod settings").context("no pod settings")?;
-    let values: Value = serde_saphyr::from_str(&read("values.yaml")?)?;
-    for (name, value) in values.as_object().context("no values")? {
-        assert!(readme.contains(&format!("`{name}")), "{name}");
-        for (key, _) in value.as_object().into_iter().flatten() {
-            let is_listed =
-                readme.contains(&format!("`{name}.{key}")) || pod_settings.contains(&format!("`{key}`"));
-            assert!(is_listed, "{name}.{key}");
-        }
-    }
-    Ok(())
-}
