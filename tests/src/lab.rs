@@ -89,6 +89,7 @@ pub struct LabBuilder {
     guest: Option<(Arch, ProxyMode)>,
     omits_product_images: bool,
     keeps_nodes_ready: bool,
+    runs_workload_controllers: bool,
     setup: Setup,
 }
 
@@ -164,6 +165,13 @@ impl LabBuilder {
         self
     }
 
+    /// Lets Deployments and DaemonSets have pods and a status without pod nodes. The pods stay Pending.
+    #[must_use]
+    pub fn workload_controllers(mut self) -> Self {
+        self.runs_workload_controllers = true;
+        self
+    }
+
     /// Starts the lab and waits until its nodes and FerroLB's programs are ready.
     pub async fn start(self) -> Result<Lab> {
         self.start_with(Artifacts::from_env()?).await
@@ -175,6 +183,16 @@ impl LabBuilder {
         let (home, reaper) = create_home(&artifacts)?;
         let started = self.start_in(home.clone(), artifacts, reaper).await;
         started.with_context(|| format!("lab {} did not start", home.id().as_str()))
+    }
+
+    fn manager_flags(&self) -> Vec<String> {
+        // By default a dead node is noticed in 9 s instead of 50.
+        let grace_period = if self.keeps_nodes_ready { "1h" } else { "8s" };
+        let mut flags = vec![format!("--node-monitor-grace-period={grace_period}")];
+        if self.runs_workload_controllers && lean::is_requested() {
+            flags.push(lean::WORKLOAD_CONTROLLERS.to_owned());
+        }
+        flags
     }
 
     async fn start_in(self, home: Home, artifacts: Artifacts, reaper: Reaper) -> Result<Lab> {
@@ -216,10 +234,8 @@ impl LabBuilder {
         if self.kind == NodeKind::Pods {
             lab.power_on(&addresses, self.guest)?;
         }
-        // By default a dead node is noticed in 9 s instead of 50.
-        let grace_period = if self.keeps_nodes_ready { "1h" } else { "8s" };
         lab.control_plane
-            .start(&lab.home, &lab.artifacts, self.kind, grace_period)
+            .start(&lab.home, &lab.artifacts, self.kind, &self.manager_flags())
             .await?;
         Lab::create_node_objects(&lab.client, &addresses).await?;
         if self.kind == NodeKind::Bare || (self.kind == NodeKind::Processes && self.keeps_nodes_ready) {

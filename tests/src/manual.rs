@@ -3,19 +3,21 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 
 use crate::chart;
 
 /// The path and text of every page.
 fn pages() -> Result<Vec<(PathBuf, String)>> {
-    let mut pages = Vec::new();
-    for directory in [".", "docs", "docs/contributing", "charts/ferrolb", "examples"] {
-        for entry in fs::read_dir(chart::source().join(directory))? {
+    let (mut pages, mut directories) = (Vec::new(), vec![chart::source()]);
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory)? {
             let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == "md") {
                 let text = fs::read_to_string(&path)?;
                 pages.push((path, text));
+            } else if path.is_dir() && !path.ends_with("target") && !path.ends_with(".git") {
+                directories.push(path);
             }
         }
     }
@@ -26,11 +28,32 @@ fn pages() -> Result<Vec<(PathBuf, String)>> {
 pub fn yaml_examples() -> Result<Vec<(PathBuf, String)>> {
     let mut examples = Vec::new();
     for (path, text) in pages()? {
-        let blocks = text.split("```").skip(1).step_by(2);
-        let blocks = blocks.filter_map(|block| block.strip_prefix("yaml\n"));
-        examples.extend(blocks.map(|block| (path.clone(), block.to_owned())));
+        examples.extend(blocks(&text, "yaml").map(|block| (path.clone(), block)));
     }
     Ok(examples)
+}
+
+/// The `sh` code blocks between a heading of a page in `docs/` and the next heading. Fails unless there are exactly
+/// `N`, so that a new block does not go untested.
+pub fn commands<const N: usize>(page: &str, heading: &str) -> Result<[String; N]> {
+    let text = format!(
+        "\n{}",
+        fs::read_to_string(chart::source().join("docs").join(page))?
+    );
+    let title = format!("{heading}\n");
+    let mut sections = text
+        .split("\n#")
+        .map(|section| section.trim_start_matches(['#', ' ']));
+    let section = sections.find(|section| section.starts_with(&title));
+    let found: Vec<_> = blocks(section.unwrap_or_default(), "sh").collect();
+    found
+        .try_into()
+        .map_err(|found| anyhow!("{page} must have {N} blocks under {heading:?}, not {found:#?}"))
+}
+
+fn blocks(text: &str, language: &str) -> impl Iterator<Item = String> {
+    let blocks = text.split("```").skip(1).step_by(2);
+    blocks.filter_map(move |block| Some(block.strip_prefix(language)?.strip_prefix('\n')?.to_owned()))
 }
 
 #[cfg(test)]
@@ -66,7 +89,8 @@ mod tests {
                 assert!(target.exists(), "{}: no file for {link}", page.display());
                 if !fragment.is_empty() {
                     let text = fs::read_to_string(target).unwrap();
-                    let mut headings = text.lines().filter(|line| line.starts_with('#'));
+                    let prose = text.split("```").step_by(2);
+                    let mut headings = prose.flat_map(str::lines).filter(|line| line.starts_with('#'));
                     let found = headings.any(|heading| anchor(heading) == fragment);
                     assert!(found, "{}: no heading for {link}", page.display());
                 }

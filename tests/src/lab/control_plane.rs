@@ -81,7 +81,7 @@ impl ControlPlane {
         home: &Home,
         artifacts: &Artifacts,
         kind: NodeKind,
-        node_grace_period: &str,
+        manager_flags: &[String],
     ) -> Result<()> {
         // The controller manager exits if the API server has not created its bootstrap roles yet.
         self.api_server.wait_ready().await?;
@@ -90,7 +90,7 @@ impl ControlPlane {
             return Ok(());
         }
         let kc = |component: &str| component_of(artifacts, &self.netns, component, kind);
-        let manager = controller_manager(kc("kube-controller-manager"), home, node_grace_period);
+        let manager = controller_manager(kc("kube-controller-manager"), home).args(manager_flags);
         self.others.push(manager.start(home)?);
         if kind == NodeKind::Pods {
             self.others
@@ -306,7 +306,7 @@ pub(super) fn api_server(launch: Launch, home: &Home, address: Ipv4Addr) -> Laun
         ])
 }
 
-fn controller_manager(launch: Launch, home: &Home, node_grace_period: &str) -> Launch {
+fn controller_manager(launch: Launch, home: &Home) -> Launch {
     let file = |flag: &str, name: &str| format!("--{flag}={}", home.pki(name).display());
     launch
         .args(kubeconfig_flags("controller-manager", home))
@@ -325,7 +325,6 @@ fn controller_manager(launch: Launch, home: &Home, node_grace_period: &str) -> L
             "--node-cidr-mask-size-ipv6=64",
             &format!("--cluster-cidr={POD_NETWORKS}"),
             &format!("--service-cluster-ip-range={SERVICE_NETWORKS}"),
-            &format!("--node-monitor-grace-period={node_grace_period}"),
             "--node-monitor-period=1s",
             // The default of 20 QPS adds 4.5 s to startup.
             "--kube-api-qps=500",

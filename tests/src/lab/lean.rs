@@ -18,6 +18,9 @@ const CONTROLLER_MANAGER: [&str; 2] = [
     "--secure-port=0",
 ];
 
+/// Adds to the list in [`CONTROLLER_MANAGER`].
+pub(super) const WORKLOAD_CONTROLLERS: &str = "--controllers=daemonset,deployment,replicaset";
+
 /// Whether `cargo xtask test` asked for lean control planes.
 pub(crate) fn is_requested() -> bool {
     std::env::var_os("FERROLB_LAB_LEAN").is_some()

@@ -23,3 +23,4 @@ mod shell;
 mod suite;
 mod tenant;
 mod transcript;
+mod workloads;

@@ -1,5 +1,6 @@
 //! Runs `kubectl ferrolb`.
 
+use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -77,6 +78,18 @@ impl Plugin {
             stdout: String::from_utf8(done.stdout)?,
             stderr: String::from_utf8(done.stderr)?,
         })
+    }
+
+    /// Runs a block of the manual in the home directory. As in a terminal, only the block's own `&&` stops it at an
+    /// error.
+    pub(crate) fn paste(&self, block: &str) -> Result<Ran> {
+        fs::create_dir_all(&self.home)?;
+        self.run_tool("/bin/bash", ["-c", &format!("cd\n{block}")], "")
+    }
+
+    /// A path in the home directory.
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        self.home.join(name)
     }
 
     /// Checks the exit code and the output of a command without input.

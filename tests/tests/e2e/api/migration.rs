@@ -1,18 +1,21 @@
 //! The documented migration from kube-vip, from Cilium and from MetalLB with BGP. None of them runs: the tests
-//! create their objects, and the Service status that they leave.
+//! create their objects, and the Service status that they leave. The commands come from the manual.
+
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_crds::node_state::NodeReport;
 use ferrolb_crds::{BGPPeer, NodeState};
-use ferrolb_tests::chart;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::timeouts::RECONCILE;
+use ferrolb_tests::{chart, manual};
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 use serde_json::{Value, json};
 
 use crate::plugin::Plugin;
 use crate::tenant::Tenant;
+use crate::workloads;
 
 /// The product, and the namespace, name and address of each Service in its sample.
 const SAMPLES: [(&str, &[[&str; 3]]); 2] = [
@@ -36,7 +39,8 @@ const SAMPLES: [(&str, &[[&str; 3]]); 2] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn services_of_kube_vip_and_cilium_keep_their_addresses() -> Result<()> {
-    let lab = Lab::builder().crds().start().await?;
+    let lab = Lab::builder().crds().workload_controllers().start().await?;
+    workloads::install_ferrolb(&lab)?;
     let plugin = Plugin::of(&lab);
     let (home, shop) = (
         Tenant::new(&lab, "default").await?,
@@ -56,7 +60,7 @@ async fn services_of_kube_vip_and_cilium_keep_their_addresses() -> Result<()> {
 
     for (product, services) in SAMPLES {
         let path = chart::source().join(format!("tests/samples/{product}/resources.yaml"));
-        let sample = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+        let sample = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         eventually(RECONCILE, "the CRDs are served", async || lab.apply(&sample)).await?;
         for [namespace, name, address] in services {
             let status = json!({"loadBalancer": {"ingress": [{"ip": address}]}});
@@ -73,7 +77,15 @@ async fn services_of_kube_vip_and_cilium_keep_their_addresses() -> Result<()> {
             offline.stdout
         );
 
-        lab.apply(&pools)?;
+        match product {
+            "kube-vip" => cut_over_from_kube_vip(&lab).await?,
+            _ => cut_over_from_cilium(&lab).await?,
+        }
+        assert_eq!(fs::read_to_string(plugin.file("pools.yaml"))?, pools);
+        assert_eq!(
+            workloads::replicas(&lab, chart::NAMESPACE, "ferrolb-controller").await?,
+            2
+        );
         let controllers = lab.start_controller(1, &["--leader-elect=false"]).await?;
         for [namespace, name, address] in services {
             tenant(namespace).claim_is(address, "Held").await?;
@@ -88,12 +100,72 @@ async fn services_of_kube_vip_and_cilium_keep_their_addresses() -> Result<()> {
     Ok(())
 }
 
+async fn cut_over_from_kube_vip(lab: &Lab) -> Result<()> {
+    let provider = "kube-vip-cloud-provider";
+    let pod = json!({"containers": [{"name": provider, "image": format!("kube-vip/{provider}")}]});
+    workloads::create(lab, "Deployment", ["kube-system", provider], "name", &pod)?;
+    let [cut_over] = manual::commands("migration.md", "kube-vip")?;
+    // The last command is `status`, which reports that FerroLB's pods do not run here.
+    Plugin::of(lab)
+        .paste(&cut_over)?
+        .expect(1, &["successfully rolled out", "(PodsNotReady)"])?;
+    assert_eq!(workloads::replicas(lab, "kube-system", provider).await?, 0);
+    let variables = lab.kubectl([
+        "-n",
+        "kube-system",
+        "set",
+        "env",
+        "daemonset/kube-vip-ds",
+        "--list",
+    ])?;
+    ensure!(variables.contains("svc_enable=false"), "{variables}");
+    Ok(())
+}
+
+async fn cut_over_from_cilium(lab: &Lab) -> Result<()> {
+    let (plugin, operator) = (Plugin::of(lab), "cilium-operator");
+    let pod = json!({"containers": [{"name": operator, "image": "cilium/operator-generic"}]});
+    workloads::create(lab, "Deployment", ["kube-system", operator], "name", &pod)?;
+    let [cut_over, finish] = manual::commands("migration.md", "Cilium")?;
+    let remaining = || {
+        lab.kubectl([
+            "get",
+            "ciliumloadbalancerippools,ciliuml2announcementpolicies",
+            "-o",
+            "name",
+        ])
+    };
+    let objects = remaining()?;
+
+    plugin.paste(&cut_over)?.expect(0, &[])?;
+    assert_eq!(workloads::replicas(lab, "kube-system", operator).await?, 0);
+    plugin.paste(&finish)?.expect(0, &[])?;
+    assert_eq!(workloads::replicas(lab, "kube-system", operator).await?, 2);
+    assert_eq!(remaining()?.trim(), "");
+    plugin
+        .paste("kubectl create -f cilium-backup.yaml")?
+        .expect(0, &[])?;
+    assert_eq!(remaining()?, objects, "the backup is incomplete");
+    Ok(())
+}
+
 /// The router is imitated by the NodeState that a speaker with a session would write.
 #[tokio::test(flavor = "multi_thread")]
 async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
-    let lab = Lab::builder().crds().keep_nodes_ready().start().await?;
+    let lab = Lab::builder()
+        .crds()
+        .keep_nodes_ready()
+        .workload_controllers()
+        .start()
+        .await?;
     let plugin = Plugin::of(&lab);
+    let [prepare, finish] = manual::commands("migration.md", "BGP")?;
     let sample = install_metallb_with_bgp(&lab).await?;
+    let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+    lab.apply(
+        &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": ready}).to_string(),
+    )?;
+    workloads::create_metallb(&lab, &json!({}))?;
     let objects = plugin
         .expect("migrate metallb", 0, &["keep their address: 1; that do not: 0"])?
         .stdout;
@@ -104,8 +176,9 @@ async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
     }
 
     let _controllers = lab.start_controller(1, &["--leader-elect=false"]).await?;
-    let cut_over = "migrate metallb --cut-over --timeout 1s";
-    let refused = plugin.expect(cut_over, 1, &["(SecretNeeded)", "Nothing was changed"])?;
+    let refused = plugin
+        .paste(&prepare)?
+        .expect(1, &["(SecretNeeded)", "Nothing was changed"])?;
     let command = refused
         .stderr
         .lines()
@@ -125,13 +198,14 @@ async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
     assert_eq!(passwords["core"].0, b"stored-hunter2");
 
     let peers = Api::<BGPPeer>::all(lab.client());
-    let prepared = plugin.expect(
-        cut_over,
-        1,
-        &["did not stop within 1s: Pod metallb-system/speaker"],
-    )?;
+    let prepared = plugin.paste(&prepare)?.expect(1, &["(SpeakersRunning)"])?;
     ensure!(
-        !format!("{objects}{refused:?}{prepared:?}").contains("hunter2"),
+        workloads::metallb_speakers_run(&lab).await?,
+        "the first block stopped MetalLB's speakers"
+    );
+    let printed = fs::read_to_string(plugin.file("ferrolb.yaml"))?;
+    ensure!(
+        !format!("{objects}{printed}{refused:?}{prepared:?}").contains("hunter2"),
         "a password was printed"
     );
     ensure!(
@@ -143,19 +217,23 @@ async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
         .claim_is("198.51.100.7", "Held")
         .await?;
 
-    lab.kubectl(["-n", "metallb-system", "delete", "pod", "speaker"])?;
-    plugin.expect(cut_over, 1, &["No FerroLB speaker advertised it by BGP"])?;
-    assert_eq!(peers.get("edge").await?.spec.hold_time_seconds, Some(90));
-
     let session = |peer| json!({"peer": peer, "address": "", "state": "Established", "routes": 1, "families": ["IPv4"], "advertisements": ["public"]});
     let mut state = json!(NodeState::new("n1", NodeReport::default()));
     state["bgp"] = json!([session("edge"), session("core")]);
-    let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
-    lab.apply(
-        &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": ready}).to_string(),
-    )?;
     lab.apply(&state.to_string())?;
-    plugin.expect("migrate metallb --cut-over", 0, &["now advertises by BGP: 1"])?;
+    lab.kubectl(["-n", "metallb-system", "delete", "pod", "speaker"])?;
+    plugin.paste(&finish)?.expect(0, &["now advertises by BGP: 1"])?;
+    assert_eq!(peers.get("edge").await?.spec.hold_time_seconds, Some(90));
+
+    let cut_over = "migrate metallb --cut-over --timeout 1s";
+    lab.kubectl(["delete", "nodestate", "n1"])?;
+    plugin.expect(cut_over, 1, &["No FerroLB speaker advertised it by BGP"])?;
+    lab.apply(&speaker_pod().to_string())?;
+    plugin.expect(
+        cut_over,
+        1,
+        &["did not stop within 1s: Pod metallb-system/speaker"],
+    )?;
     Ok(())
 }
 
@@ -211,7 +289,7 @@ async fn install_metallb_with_bgp(lab: &Lab) -> Result<String> {
     }
     lab.create_namespace("metallb-system").await?;
     lab.create_namespace(chart::NAMESPACE).await?;
-    let sample = std::fs::read_to_string(chart::source().join("tests/samples/metallb/bgp.yaml"))?;
+    let sample = fs::read_to_string(chart::source().join("tests/samples/metallb/bgp.yaml"))?;
     let manifests = format!("{sample}---\n{}\n", speaker_pod());
     eventually(RECONCILE, "MetalLB's CRDs are served", async || {
         lab.apply(&manifests)

@@ -1,9 +1,10 @@
 //! The documented migration from MetalLB and back, under traffic.
 //!
 //! MetalLB itself does not run. The test creates its objects and the Service status that it leaves, and a thread on
-//! each node answers ARP as its speakers do.
+//! each node answers ARP as its speakers do. The commands come from the manual.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,13 +15,13 @@ use anyhow::{Context, Result, ensure};
 use ferrolb_core::net::interface::MacAddress;
 use ferrolb_core::wire::arp::{self, ArpPacket, Operation};
 use ferrolb_crds::annotation::MOVE_TO;
-use ferrolb_tests::chart;
 use ferrolb_tests::lab::frames::FramePort;
 use ferrolb_tests::lab::objects::ingress;
 use ferrolb_tests::lab::prober::ProberOptions;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::survival::{Held, Protocol};
 use ferrolb_tests::timeouts::RECONCILE;
+use ferrolb_tests::{chart, manual};
 use futures::{TryStreamExt, stream};
 use k8s_openapi::api::core::v1::Service;
 use kube::api::ListParams;
@@ -30,6 +31,7 @@ use serde_json::{Value, json};
 use crate::plugin::Plugin;
 use crate::suite::sized;
 use crate::tenant::Tenant;
+use crate::workloads;
 
 /// In the pool `shop`, which is created after the `autoAssign` pool `lan`.
 const WEB: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 207);
@@ -40,8 +42,17 @@ const CONNECTED: [&str; 4] = ["s4", "s5", "s6", "s7"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
-    let lab = Lab::builder().process_nodes(2).keep_nodes_ready().start().await?;
+    let lab = Lab::builder()
+        .process_nodes(2)
+        .keep_nodes_ready()
+        .workload_controllers()
+        .start()
+        .await?;
     let plugin = Plugin::of(&lab);
+    let [convert, cut_over_block] = manual::commands("quick-start.md", "With MetalLB")?;
+    let [convert_again] = manual::commands("migration.md", "Migration")?;
+    let [convert_files] = manual::commands("migration.md", "Reading files")?;
+    let [go_back] = manual::commands("migration.md", "Go back to MetalLB")?;
     let count = sized(20, 200);
     let addresses = install_metallb(&lab, count).await?;
     let announced: Vec<_> = addresses
@@ -75,11 +86,15 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         "BGPPeer router (NotCarriedOver)",
         kept.as_str(),
     ];
-    let pools = plugin.expect("migrate metallb", 0, &report)?.stdout;
-    let offline = plugin
-        .run("migrate metallb --kubeconfig /nonexistent -f -", &sample()?)?
-        .expect(0, &[])?;
-    assert_eq!(offline.stdout, pools, "files and cluster give the same pools");
+    plugin.paste(&convert)?.expect(0, &report)?;
+    let pools = fs::read_to_string(plugin.file("pools.yaml"))?;
+    fs::create_dir(plugin.file("metallb"))?;
+    fs::write(plugin.file("metallb/resources.yaml"), sample()?)?;
+    for block in [convert_again, convert_files] {
+        fs::remove_file(plugin.file("pools.yaml"))?;
+        plugin.paste(&block)?.expect(0, &[])?;
+        assert_eq!(fs::read_to_string(plugin.file("pools.yaml"))?, pools, "{block}");
+    }
 
     let tenant = Tenant::new(&lab, "default").await?;
     let since = tenant.version().await?;
@@ -91,6 +106,26 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         1,
         &["scale deployment controller --replicas=0", "Nothing was changed"],
     )?;
+    let set_selectors = |selectors: Value| {
+        let patch = json!({"spec": {"serviceSelectors": selectors}}).to_string();
+        lab.kubectl([
+            "-n",
+            "metallb-system",
+            "patch",
+            "l2advertisement/by-name",
+            "--type=merge",
+            "-p",
+            &patch,
+        ])
+    };
+    set_selectors(json!([{"matchLabels": {"tier": "edge"}}]))?;
+    let refusal = ["serviceSelectors has no equivalent", "Nothing was changed"];
+    plugin.paste(&cut_over_block)?.expect(1, &refusal)?;
+    ensure!(
+        workloads::metallb_speakers_run(&lab).await?,
+        "a refused cut-over stopped MetalLB's speakers"
+    );
+    is_served().await?;
     ensure!(
         tenant
             .pools()
@@ -106,19 +141,13 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         "FerroLB wrote a status before the cut-over"
     );
 
-    lab.kubectl([
-        "-n",
-        "metallb-system",
-        "scale",
-        "deployment",
-        "controller",
-        "--replicas=0",
-    ])?;
+    set_selectors(Value::Null)?;
     let done = format!("now announces: {}. Stop MetalLB's speakers", announced.len());
-    let cut_over = eventually(RECONCILE, "the cut-over succeeds", async || {
-        plugin.expect("migrate metallb --cut-over", 0, &[&done])
-    })
-    .await?;
+    let cut_over = plugin.paste(&cut_over_block)?.expect(0, &[&done])?;
+    ensure!(
+        !workloads::metallb_speakers_run(&lab).await?,
+        "MetalLB's speakers still run"
+    );
     is_served().await?;
     drop(speakers);
     is_served().await?;
@@ -171,21 +200,27 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         );
     }
 
+    // No pod can run here. The test does to the processes what the block does to the workloads, and leaves the
+    // DaemonSet no node to wait for.
+    workloads::install_ferrolb(&lab)?;
+    lab.kubectl(["label", "nodes", "--all", "metallb-"])?;
     let speakers = Speakers::start(&lab, &announced)?;
     is_served().await?;
     drop(controllers);
     for node in lab.nodes() {
         node.term_speaker().await?;
     }
-    lab.kubectl([
-        "delete",
-        "crd",
-        "addresspools.ferrolb.io",
-        "addressclaims.ferrolb.io",
-        "bgpadvertisements.ferrolb.io",
-        "bgppeers.ferrolb.io",
-        "nodestates.ferrolb.io",
-    ])?;
+    plugin.paste(&go_back)?.expect(0, &[])?;
+    ensure!(
+        workloads::metallb_speakers_run(&lab).await?,
+        "MetalLB's speakers are still stopped"
+    );
+    assert_eq!(
+        workloads::replicas(&lab, "metallb-system", "controller").await?,
+        1
+    );
+    let crds = lab.kubectl(["get", "crds", "-o", "name"])?;
+    ensure!(!crds.contains("ferrolb.io"), "{crds}");
     is_served().await?;
     let traffic = prober.stop()?;
     drop(speakers);
@@ -242,7 +277,7 @@ async fn connect(lab: &Lab, vips: &[IpAddr]) -> Result<Held> {
 }
 
 fn sample() -> Result<String> {
-    Ok(std::fs::read_to_string(
+    Ok(fs::read_to_string(
         chart::source().join("tests/samples/metallb/resources.yaml"),
     )?)
 }
@@ -256,16 +291,9 @@ async fn install_metallb(lab: &Lab, count: usize) -> Result<BTreeMap<String, Ipv
         crd("BGPPeer", "v1beta2"),
         crd("ServiceL2Status", "v1beta1"),
     ];
-    let labels = json!({"app": "metallb"});
-    let pod = json!({"containers": [{"name": "controller", "image": "metallb/controller"}], "nodeSelector": {"no": "node"}});
-    let controller = json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "controller", "namespace": "metallb-system"},
-        "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}},
-    });
-    lab.apply(
-        &json!({"apiVersion": "v1", "kind": "List", "items": ([&crds[..], &[controller]].concat())})
-            .to_string(),
-    )?;
+    lab.apply(&json!({"apiVersion": "v1", "kind": "List", "items": crds}).to_string())?;
+    lab.kubectl(["label", "nodes", "--all", "metallb=yes"])?;
+    workloads::create_metallb(lab, &json!({"metallb": "yes"}))?;
     eventually(RECONCILE, "MetalLB's CRDs are served", async || {
         lab.apply(&sample()?)
     })
