@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 
 use crate::workspace::Workspace;
-use crate::{crds, fuzz, process, tools};
+use crate::{crds, docs, fuzz, process, tools};
 
 mod chart;
 mod cycles;
@@ -21,12 +21,13 @@ pub(crate) struct Args {
 
 type Check = fn(&Workspace) -> Result<()>;
 
-const CHECKS: [(&str, Check); 13] = [
+const CHECKS: [(&str, Check); 14] = [
     ("format", format),
     ("every source file is compiled", modules::check),
     ("dependency layering", graph::check),
     ("import cycles", cycles::check),
     ("chart and workspace agree", chart::check),
+    ("every page is in the site", docs::check),
     ("unused dependencies", unused_dependencies),
     ("licenses, bans and sources", deny::check),
     ("eslint", eslint::check),
@@ -34,7 +35,7 @@ const CHECKS: [(&str, Check); 13] = [
     ("each crate alone", alone),
     ("fuzzers", fuzz::check),
     ("generated CRDs", crds::check),
-    ("docs", docs),
+    ("docs", rustdoc),
 ];
 
 /// Runs the command.
@@ -112,7 +113,7 @@ fn alone(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-fn docs(workspace: &Workspace) -> Result<()> {
+fn rustdoc(workspace: &Workspace) -> Result<()> {
     let arguments = [
         "doc",
         "--quiet",

@@ -22,6 +22,7 @@ mod crds;
 mod demo;
 mod digest;
 mod dist;
+mod docs;
 mod fuzz;
 mod image;
 mod install;
@@ -57,6 +58,7 @@ enum Command {
     Test(test::Args),
     Lint(lint::Args),
     Crds(crds::Args),
+    Docs(docs::Args),
     Bench(bench::Args),
     Fuzz(fuzz::Args),
     Ci(ci::Args),
@@ -86,6 +88,7 @@ fn run(cli: Cli) -> Result<()> {
         Command::Test(args) => test::run(&workspace, &args),
         Command::Lint(args) => lint::run(&workspace, &args),
         Command::Crds(args) => crds::run(&workspace, &args),
+        Command::Docs(args) => docs::run(&workspace, &args),
         Command::Bench(args) => bench::run(&workspace, &args),
         Command::Fuzz(args) => fuzz::run(&workspace, &args),
         Command::Ci(args) => ci::run(&workspace, &args),
@@ -117,6 +120,7 @@ mod tests {
             "test",
             "lint",
             "crds",
+            "docs",
             "bench",
             "fuzz",
             "ci",

@@ -1,4 +1,4 @@
-//! Cargo plugins at pinned versions, installed into the cache on first use.
+//! Cargo plugins and other tools at pinned versions, installed into the cache on first use.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::workspace::Workspace;
 use crate::{conda, process};
 
-/// A plugin whose crate, conda-forge package and binary have the same name.
+/// A tool whose crate, conda-forge package and binary have the same name.
 pub(crate) struct Tool {
     name: &'static str,
     version: &'static str,
@@ -23,6 +23,12 @@ pub(crate) const DENY: Tool = Tool {
 pub(crate) const MACHETE: Tool = Tool {
     name: "cargo-machete",
     version: "0.9.1",
+    on_conda_forge: true,
+};
+
+pub(crate) const MDBOOK: Tool = Tool {
+    name: "mdbook",
+    version: "0.5.2",
     on_conda_forge: true,
 };
 

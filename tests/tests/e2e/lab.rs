@@ -18,6 +18,7 @@ mod plugin_ui;
 mod scale;
 mod secrets;
 mod sharing;
+mod site;
 mod stale_gossip;
 mod start;
 mod steering;

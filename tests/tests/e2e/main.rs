@@ -14,6 +14,7 @@
 )]
 
 mod api;
+mod browser;
 mod churn;
 mod cluster;
 mod exit;

@@ -75,7 +75,7 @@ pub(crate) const PROMETHEUS: Programs = Programs {
     unpacked: &[Unpacked::alone("prometheus", &["^(prometheus|promtool)$"])],
 };
 
-/// For the test of `kubectl ferrolb ui`.
+/// For the tests of `kubectl ferrolb ui` and the documentation site.
 pub(crate) const BROWSER: Programs = Programs {
     installed: &[("chromedriver", "chromium-driver")],
     unpacked: &[],

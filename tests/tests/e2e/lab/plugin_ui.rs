@@ -2,19 +2,16 @@
 //!
 //! The plugin and the browser run in a node's network namespace, which has no route to the internet.
 
-use std::process::Command;
-
 use anyhow::{Context, Result, ensure};
-use ferrolb_tests::lab::netns::Netns;
-use ferrolb_tests::lab::process::{Launch, Process};
+use ferrolb_tests::lab::process::Launch;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::timeouts::RECONCILE;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use crate::browser::Browser;
 use crate::plugin::Plugin;
 use crate::tenant::{Tenant, asking};
 
-const DRIVER: &str = "http://127.0.0.1:9515";
 const MARKUP: &str = "<img src=x><b>pool</b>";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,7 +61,7 @@ async fn the_page_follows_a_failover() -> Result<()> {
     );
 
     let browser = Browser::start(&lab, &netns).await?;
-    browser.send("url", &json!({"url": url}))?;
+    browser.open(&url)?;
     browser.shows("[data-node=n2]", "default/web").await?;
     browser.shows("#pools", "5 of 16 IPv4").await?;
     lab.node("n2")?.kill_speaker()?;
@@ -98,103 +95,4 @@ async fn the_page_follows_a_failover() -> Result<()> {
 
     ui.kill()?;
     browser.shows("#state", "Not up to date").await
-}
-
-/// A WebDriver session. The lab ends its processes.
-struct Browser {
-    netns: Netns,
-    session: String,
-    _driver: Process,
-}
-
-impl Browser {
-    async fn start(lab: &Lab, netns: &Netns) -> Result<Self> {
-        let driver = Launch::new("chromedriver", netns, "chromedriver").args(["--port=9515"]);
-        let driver = driver.env("HOME", lab.home().path("browser")).start(lab.home())?;
-        let status = format!("{DRIVER}/status");
-        eventually(RECONCILE, "chromedriver listens", async || {
-            netns.exec("curl", &["-sf", &status])
-        })
-        .await?;
-        let args = [
-            "--headless",
-            // Labs run as root, where Chromium's sandbox is unavailable.
-            "--no-sandbox",
-            "--disable-gpu",
-            "--disable-background-networking",
-            "--disable-component-update",
-            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-            "--window-size=1200,760",
-            &format!("--user-data-dir={}", lab.home().path("browser").display()),
-        ];
-        let capabilities = json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {"args": args}}}});
-        let session = request(netns, &format!("{DRIVER}/session"), Some(&capabilities))?;
-        Ok(Self {
-            netns: netns.clone(),
-            session: format!(
-                "{DRIVER}/session/{}",
-                session["sessionId"].as_str().context("no session")?
-            ),
-            _driver: driver,
-        })
-    }
-
-    fn send(&self, command: &str, body: &Value) -> Result<Value> {
-        request(&self.netns, &format!("{}/{command}", self.session), Some(body))
-    }
-
-    fn evaluate(&self, expression: &str) -> Result<Value> {
-        self.send(
-            "execute/sync",
-            &json!({"script": format!("return {expression}"), "args": []}),
-        )
-    }
-
-    async fn shows(&self, selector: &str, text: &str) -> Result<()> {
-        eventually(RECONCILE, &format!("{selector} shows {text}"), async || {
-            let output = self.evaluate(&format!("document.querySelector({selector:?}).innerText"))?;
-            ensure!(
-                output.as_str().is_some_and(|output| output.contains(text)),
-                "it shows {output}"
-            );
-            Ok(())
-        })
-        .await
-    }
-
-    fn click(&self, selector: &str) -> Result<()> {
-        let found = self.send("element", &json!({"using": "css selector", "value": selector}))?;
-        let id = found
-            .as_object()
-            .and_then(|fields| fields.values().next()?.as_str());
-        self.send(
-            &format!("element/{}/click", id.context("no element")?),
-            &json!({}),
-        )?;
-        Ok(())
-    }
-
-    /// Saves a screenshot in a color scheme, and returns the page's background color.
-    fn screenshot(&self, lab: &Lab, scheme: &str, name: &str) -> Result<Value> {
-        let features = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
-        self.send(
-            "goog/cdp/execute",
-            &json!({"cmd": "Emulation.setEmulatedMedia", "params": features}),
-        )?;
-        let encoded = request(&self.netns, &format!("{}/screenshot", self.session), None)?;
-        let path = lab.home().path("screenshot.base64");
-        std::fs::write(&path, encoded.as_str().context("no image")?)?;
-        let image = Command::new("base64").arg("--decode").arg(path).output()?;
-        std::fs::write(lab.home().logs().join(format!("{name}.png")), image.stdout)?;
-        self.evaluate("getComputedStyle(document.body).backgroundColor")
-    }
-}
-
-fn request(netns: &Netns, url: &str, body: Option<&Value>) -> Result<Value> {
-    let body = body.map(Value::to_string);
-    let mut arguments = vec!["-sS", "--max-time", "180", url];
-    arguments.extend(body.iter().flat_map(|body| ["--json", body]));
-    let mut response: Value = serde_json::from_str(&netns.exec("curl", &arguments)?)?;
-    ensure!(response["value"].get("error").is_none(), "{url}: {response}");
-    Ok(response["value"].take())
 }
