@@ -14,6 +14,7 @@
 )]
 
 mod api;
+mod browser;
 mod churn;
 mod cluster;
 mod exit;
@@ -23,3 +24,4 @@ mod shell;
 mod suite;
 mod tenant;
 mod transcript;
+mod workloads;
