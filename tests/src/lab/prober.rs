@@ -18,6 +18,7 @@ use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::RcvBufForce;
 use nix::sys::time::TimeSpec;
+use parking_lot::Mutex;
 
 mod report;
 mod rounds;
@@ -56,7 +57,7 @@ pub struct Prober {
     thread: Option<JoinHandle<Result<ProbeReport>>>,
 }
 
-/// The thread's own state.
+/// The state of the sending threads.
 struct Run {
     socket: UdpSocket,
     target: SocketAddr,
@@ -64,6 +65,8 @@ struct Run {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
     began: Instant,
+    due: Instant,
+    end: Option<Instant>,
     report: ProbeReport,
 }
 
@@ -99,6 +102,8 @@ impl Prober {
             stop: Arc::clone(&stop),
             answered: Arc::clone(&answered),
             began,
+            due: began,
+            end: None,
             report: ProbeReport {
                 started: clock::wall_clock(),
                 probes: Vec::new(),
@@ -201,27 +206,43 @@ impl Drop for Prober {
 }
 
 impl Run {
-    fn probe(mut self) -> Result<ProbeReport> {
-        set_realtime_priority();
-        let mut due = self.began;
-        let mut end: Option<Instant> = None;
-        loop {
-            let now = clock::now();
-            if end.is_none() && self.stop.load(Ordering::Relaxed) {
-                end = Some(now + LINGER);
-                self.report.asked_for = now - self.began;
+    /// Sends from whichever of two CPUs wakes first, because a hypervisor can take one away for 100 ms.
+    fn probe(self) -> Result<ProbeReport> {
+        let socket = self.socket.try_clone()?;
+        let run = Mutex::new(self);
+        let take_turns = |cpu| {
+            claim_cpu(cpu);
+            let step = || run.lock().step();
+            while let Some(time) = step()? {
+                wait(&socket, time)?;
             }
-            if end.is_some_and(|end| now >= end) {
-                return Ok(self.report);
-            }
-            if end.is_none() && now >= due {
-                self.send(now);
-                // Skip missed ticks, because catching up in a burst would change the measurement.
-                due = (due + self.options.interval).max(now);
-            }
-            self.wait(end.unwrap_or(due).saturating_duration_since(now))?;
-            self.receive()?;
+            anyhow::Ok(())
+        };
+        std::thread::scope(|scope| {
+            let second = scope.spawn(|| take_turns("1"));
+            take_turns("0")?;
+            second.join().map_err(|_| anyhow!("a prober's thread panicked"))?
+        })?;
+        Ok(run.into_inner().report)
+    }
+
+    /// Returns the time until the next step, or `None` at the end.
+    fn step(&mut self) -> Result<Option<Duration>> {
+        self.receive()?;
+        let now = clock::now();
+        if self.end.is_none() && self.stop.load(Ordering::Relaxed) {
+            self.end = Some(now + LINGER);
+            self.report.asked_for = now - self.began;
         }
+        if let Some(end) = self.end {
+            return Ok(end.checked_duration_since(now));
+        }
+        if now >= self.due {
+            self.send(now);
+            // Skip missed ticks, because catching up in a burst would change the measurement.
+            self.due = (self.due + self.options.interval).max(now);
+        }
+        Ok(Some(self.due.saturating_duration_since(now)))
     }
 
     fn send(&mut self, now: Instant) {
@@ -232,15 +253,6 @@ impl Run {
         });
         // A failed send (no route, no neighbor) counts as a loss.
         let _ = self.socket.send_to(&number.to_be_bytes(), self.target);
-    }
-
-    /// Waits until the socket is readable. `poll` has only millisecond resolution.
-    fn wait(&self, time: Duration) -> Result<()> {
-        let mut descriptors = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
-        match ppoll(&mut descriptors, Some(TimeSpec::from_duration(time)), None) {
-            Ok(_) | Err(nix::errno::Errno::EINTR) => Ok(()),
-            Err(error) => Err(error).context("a prober cannot wait"),
-        }
     }
 
     fn receive(&mut self) -> Result<()> {
@@ -278,10 +290,20 @@ impl Run {
     }
 }
 
-/// Gives this thread real-time priority, so that the programs under test cannot delay it. If that is not permitted,
-/// [`ProbeReport::check_send_rate`] detects any effect.
-fn set_realtime_priority() {
+/// Waits until the socket is readable. `poll` has only millisecond resolution.
+fn wait(socket: &UdpSocket, time: Duration) -> Result<()> {
+    let mut descriptors = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
+    match ppoll(&mut descriptors, Some(TimeSpec::from_duration(time)), None) {
+        Ok(_) | Err(nix::errno::Errno::EINTR) => Ok(()),
+        Err(error) => Err(error).context("a prober cannot wait"),
+    }
+}
+
+/// Pins this thread and gives it real-time priority, so that the programs under test cannot delay it. If that is not
+/// permitted, [`ProbeReport::check_send_rate`] detects any effect.
+fn claim_cpu(cpu: &str) {
     let thread = nix::unistd::gettid().to_string();
+    let _ = Command::new("taskset").args(["-cp", cpu, &thread]).output();
     let _ = Command::new("chrt")
         .args(["--fifo", "--pid", "1", &thread])
         .output();
