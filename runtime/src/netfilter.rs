@@ -1,6 +1,7 @@
 //! A netfilter netlink socket, and the encoders for nftables rules, sets and raw packets. The kernel handles a request
 //! within the system call, so nothing here waits.
 
+pub mod conntrack;
 mod field;
 pub mod packet;
 pub mod program;

@@ -10,9 +10,10 @@ use ferrolb_core::net::interface::IfIndex;
 use ferrolb_crds::control_plane::NAME;
 use ferrolb_runtime::netfilter::packet::Packet;
 use ferrolb_runtime::netfilter::program::{Forwarding, Program, RST, STATE_NEW, TCP};
-use ferrolb_runtime::netfilter::{Family, Field, Socket, set_types};
+use ferrolb_runtime::netfilter::{Family, Field, Socket, conntrack, set_types};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterMessageInner::NfTables;
+use netlink_packet_netfilter::conntrack::Status;
 use netlink_packet_netfilter::nftables::InetHookNumber::{
     self, Forward, LocalIn, LocalOut, PostRouting, PreRouting,
 };
@@ -22,6 +23,7 @@ use netlink_packet_netfilter::nftables::{
     TableFlags, TableMessage,
 };
 use socket2::{Domain, Type};
+use tokio::task::spawn_blocking;
 
 use super::health::Phase;
 use super::links::Link;
@@ -126,6 +128,11 @@ impl Table {
                 .filter_map(new_rule),
         );
         self.commit(commands)?;
+        let is_owner = |it: &Option<Delivery>| it.as_ref().is_some_and(|it| it.is_owner);
+        if is_owner(&delivery) && !is_owner(&self.installed) {
+            let vip = self.vip;
+            spawn_blocking(move || forget_untranslated(vip));
+        }
         self.installed = delivery;
         abandoned
             .into_iter()
@@ -213,6 +220,19 @@ impl Table {
             .into_iter()
             .map(|(message, flags)| (NfTables(message), flags));
         self.socket.batch(messages).map_err(|failure| failure.error)
+    }
+}
+
+/// Deletes the conntrack entries of packets that arrived while this node did not deliver the VIP. Only a flow's first
+/// packet is translated, so they would misroute every retransmission, and any later connection from the same port.
+fn forget_untranslated(vip: IpAddr) {
+    let is_stale = |entry: &conntrack::Entry| {
+        entry.server.ip() == vip
+            && entry.endpoint == entry.server
+            && !entry.status.contains(Status::SeenReply)
+    };
+    if let Err(error) = conntrack::delete(Family::of(vip), is_stale) {
+        tracing::warn!(event = "conntrack_cleanup_failed", %error, "Failed to delete stale conntrack entries");
     }
 }
 

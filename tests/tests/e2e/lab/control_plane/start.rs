@@ -1,11 +1,12 @@
-//! Errors for bad flags and missing prerequisites.
+//! Errors for bad flags and missing prerequisites, and what a starting program finds on its node.
 
 use std::fs;
+use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
 use ferrolb_crds::control_plane::Fault;
 use ferrolb_tests::lab::eventually;
-use ferrolb_tests::lab::ha::{HaLab, VIP4};
+use ferrolb_tests::lab::ha::{HaLab, VIP4, VIPS};
 use ferrolb_tests::timeouts::REACTION;
 
 use super::check_fault;
@@ -51,6 +52,37 @@ async fn exits_with_an_error_that_names_the_cause() -> Result<()> {
         for word in words {
             ensure!(log.contains(word), "{flag}: the error lacks {word:?}: {log}");
         }
+    }
+    Ok(())
+}
+
+/// A client with a stale neighbor entry repeats its SYN to a node that is about to become the owner.
+#[tokio::test(flavor = "multi_thread")]
+async fn serves_a_connection_whose_first_packet_came_before_the_rules() -> Result<()> {
+    let lab = HaLab::create()?;
+    let (node, client) = (&lab.nodes()[0], lab.client_host());
+    let _server = node.start_server(8080)?;
+    let tracking = "table inet track { chain all { type nat hook prerouting priority 0; ct state new; }; }";
+    node.netns().exec("nft", &[tracking])?;
+    let mut connections = Vec::new();
+    for vip in VIPS {
+        client.set_neighbor(vip, &node.lan().mac())?;
+        // The node must pass the packet on, and not reject it.
+        node.netns()
+            .ip(&[&format!("neigh add {vip} lladdr 02:00:00:00:00:99 dev eth0")])?;
+        let netns = client.netns().clone();
+        let connect = move || netns.run(|| Ok(TcpStream::connect_timeout(&(vip, 8080).into(), REACTION)?));
+        connections.push(tokio::task::spawn_blocking(connect));
+    }
+    eventually(REACTION, "the node tracks both connections", async || {
+        let table = node.netns().exec("cat", &["/proc/net/nf_conntrack"])?;
+        ensure!(table.matches("SYN_SENT").count() == VIPS.len(), "{table}");
+        Ok(())
+    })
+    .await?;
+    node.start_program(&[])?;
+    for connection in connections {
+        connection.await??;
     }
     Ok(())
 }

@@ -1,0 +1,104 @@
+//! Decodes and deletes conntrack entries.
+
+use std::io;
+use std::net::SocketAddr;
+
+use netlink_packet_core::{NLM_F_DUMP, Nla as _};
+use netlink_packet_netfilter::NetfilterMessageInner::Conntrack as Request;
+use netlink_packet_netfilter::conntrack::{
+    ConntrackAttribute as Attribute, ConntrackMessage as Message, IPTuple, ProtoInfo, ProtoInfoTCP,
+    ProtoTuple, Protocol, Status, Tuple,
+};
+
+use super::{Family, Socket};
+
+/// Tells an entry from a later one with the same tuple.
+const CTA_ID: u16 = 12;
+
+/// The entry of a flow with ports.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Entry {
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The source of the first packet.
+    pub client: SocketAddr,
+    /// Its destination.
+    pub server: SocketAddr,
+    /// That destination after translation.
+    pub endpoint: SocketAddr,
+    /// The status bits.
+    pub status: Status,
+    /// A value of `enum tcp_conntrack`.
+    pub tcp_state: Option<u8>,
+}
+
+/// Deletes the matching entries. It reads the whole table, which can be slow.
+pub fn delete(family: Family, matches: impl Fn(&Entry) -> bool) -> io::Result<()> {
+    let socket = Socket::open(family.into())?;
+    let mut selected = Vec::new();
+    let dumped = socket.request(Request(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
+        if let Request(Message::New(mut attributes)) = reply
+            && Entry::parse(&attributes).is_some_and(|entry| matches(&entry))
+        {
+            attributes.retain(|found| matches!(found, Attribute::CtaTupleOrig(_)) || found.kind() == CTA_ID);
+            selected.push(attributes);
+        }
+    });
+    for attributes in selected {
+        match socket.request(Request(Message::Delete(attributes)), 0, drop) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => result?,
+        }
+    }
+    dumped
+}
+
+impl Entry {
+    /// `None` for a flow without ports.
+    pub fn parse(attributes: &[Attribute]) -> Option<Self> {
+        let (mut original, mut reply, mut status, mut tcp_state) = (None, None, Status::empty(), None);
+        for attribute in attributes {
+            match attribute {
+                Attribute::CtaTupleOrig(tuple) => original = parse(tuple),
+                Attribute::CtaTupleReply(tuple) => reply = parse(tuple),
+                Attribute::CtaStatus(found) => status = *found,
+                Attribute::CtaProtoInfo(info) => {
+                    if let [ProtoInfo::TCP(tcp)] = info.as_slice()
+                        && let [ProtoInfoTCP::State(state), ..] = tcp.as_slice()
+                    {
+                        tcp_state = Some(*state);
+                    }
+                }
+                _ => {}
+            }
+        }
+        let ((protocol, client, server), (_, endpoint, _)) = (original?, reply?);
+        Some(Self {
+            protocol,
+            client,
+            server,
+            endpoint,
+            status,
+            tcp_state,
+        })
+    }
+}
+
+/// Returns protocol, source and destination, which the kernel always emits in this order.
+fn parse(tuple: &[Tuple]) -> Option<(Protocol, SocketAddr, SocketAddr)> {
+    use IPTuple::{DestinationAddress, SourceAddress};
+    use ProtoTuple::{DestinationPort, SourcePort};
+
+    if let [Tuple::Ip(addresses), Tuple::Proto(ports), ..] = tuple
+        && let [SourceAddress(source), DestinationAddress(destination)] = addresses.as_slice()
+        && let [
+            ProtoTuple::Protocol(protocol),
+            SourcePort(from),
+            DestinationPort(to),
+        ] = ports.as_slice()
+    {
+        return Some((*protocol, (*source, *from).into(), (*destination, *to).into()));
+    }
+    None
+}
