@@ -29,8 +29,8 @@ use crate::wire::Frame;
 mod grace;
 mod output;
 
-pub use grace::PAUSE_MEMORY;
 use grace::{Grace, Notice};
+pub use grace::{PAUSE_MEMORY, Routing};
 pub use output::{Event, Output};
 
 /// Maximum datagrams per turn, so that a flood cannot starve the timers.
@@ -142,6 +142,22 @@ impl Speaker {
     /// Replaces the Services that the datapath steers. Their VIPs are taken over without a grace period.
     pub fn set_protection(&mut self, protection: Arc<Protection>) {
         self.grace.set_protection(protection);
+    }
+
+    /// Replaces the state of this speaker's BGP sessions; `None` without BGP.
+    pub fn set_routing(&mut self, now: Time, routing: Option<Routing>) {
+        self.grace.set_routing(now, routing);
+        self.update_heartbeats(now);
+    }
+
+    /// The MED for this node's BGP routes, which is lower than any failed peer's. `None` beside an older release.
+    pub fn route_metric(&self) -> Option<u32> {
+        self.grace.metric()
+    }
+
+    /// The nodes, including this one, that have reported that none of their BGP sessions is up.
+    pub fn without_session(&self) -> impl Iterator<Item = &NodeName> {
+        self.grace.without_session(self.ownership.node())
     }
 
     /// Restores a pause of this node that began `age` ago, which [`Self::poll_pause`] gave to an earlier boot.
@@ -303,8 +319,7 @@ impl Speaker {
                 }
                 self.plan_revision = revision;
                 self.plan = Arc::clone(self.ownership.plan());
-                self.membership
-                    .set_owner(!self.plan.announcements.is_empty(), clock());
+                self.update_heartbeats(clock());
                 Step::ApplyPlan
             }
             Step::ApplyPlan => {
@@ -320,6 +335,12 @@ impl Speaker {
             }
             Step::Idle => Step::Idle,
         }
+    }
+
+    /// Peers watch a node closely while it draws traffic.
+    fn update_heartbeats(&mut self, now: Time) {
+        let draws_traffic = !self.plan.announcements.is_empty() || self.grace.has_routes();
+        self.membership.set_owner(draws_traffic, now);
     }
 
     fn route_membership(&mut self, clock: &impl Fn() -> Time, output: membership::Output) {

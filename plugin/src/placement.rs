@@ -63,7 +63,11 @@ impl<'a> Placement<'a> {
         }
         let slices = snapshot.slices.iter().flatten().flat_map(|(_, slices)| slices);
         let slices: Vec<_> = slices.map(endpoints::Slice::info).collect();
-        cluster.local_endpoints = endpoints::nodes_of(&snapshot.services.keys().collect(), slices.iter());
+        cluster.local_endpoints = endpoints::serving_nodes(
+            &snapshot.services.keys().collect(),
+            &Vec::from_iter(&slices),
+            &cluster.nodes.keys(),
+        );
         let mut unrestricted = cluster.clone();
         for advertisement in unrestricted.pools.values_mut().flatten() {
             advertisement.interfaces.clear();

@@ -6,6 +6,7 @@
 //!  protocol thread -- Members, Answering, ----+--> peer task <--> router
 //!                     Interfaces                       |
 //!  API thread <------ Statuses ------------------------+
+//!  protocol thread <- Routing -------------------------+
 //! ```
 //!
 //! All channels keep only their latest value, so no other thread ever waits for a router.
@@ -77,7 +78,9 @@ async fn run(mut inputs: Inputs, statuses: watch::Sender<Statuses>, metrics: Bgp
     }
     let bfd = Bfd::new();
     let (mut tasks, mut running) = (JoinSet::new(), BTreeSet::new());
+    let mut status_changes = statuses.subscribe();
     while !stopping.is_requested() {
+        inputs.publish_routing(&statuses.borrow().clone());
         let names: Vec<_> = inputs
             .snapshot
             .borrow_and_update()
@@ -96,6 +99,8 @@ async fn run(mut inputs: Inputs, statuses: watch::Sender<Statuses>, metrics: Bgp
         tokio::select! {
             () = stopping.requested() => {}
             () = latest::changed(&mut inputs.snapshot) => {}
+            () = latest::changed(&mut inputs.protection) => {}
+            () = latest::changed(&mut status_changes) => {}
             Some(ended) = tasks.join_next() => {
                 // No task is aborted, so an error is a panic.
                 running.remove(&ended.unwrap_or_else(|error| panic::resume_unwind(error.into_panic())));

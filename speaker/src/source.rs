@@ -13,11 +13,12 @@ use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address_set::AddressSet;
 use ferrolb_core::net::interface::{Interface, MacAddress};
-use ferrolb_core::ownership::{NamedOwner, Ownership, Timing};
+use ferrolb_core::ownership::{NamedOwner, Timing};
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::placement::protection::Protection;
 use ferrolb_core::reason::MoveReason;
 use ferrolb_core::responder::plan::Plan;
+use ferrolb_core::speaker::{Routing, Speaker};
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::shutdown::Shutdown;
 use futures::future::BoxFuture;
@@ -98,6 +99,8 @@ pub(crate) struct SourcePorts {
     pub(crate) is_unhealthy: watch::Sender<bool>,
     /// The Services that the datapath steers.
     pub(crate) protection: watch::Sender<Arc<Protection>>,
+    /// The state of the BGP sessions, if there are any.
+    pub(crate) routing: watch::Sender<Option<Routing>>,
     /// The protocol thread sets it when peers report a pause of this node, and the source when it has stored a later one.
     pub(crate) last_pause: watch::Sender<Option<Timestamp>>,
     /// Requested by a signal.
@@ -126,11 +129,23 @@ pub(crate) struct Members {
     pub(crate) owners: BTreeSet<NodeName>,
     /// This speaker writes the diagnoses of unowned VIPs.
     pub(crate) is_reporter: bool,
+    /// The MED for BGP routes.
+    pub(crate) metric: Option<u32>,
+    /// The nodes whose BGP sessions are all down.
+    pub(crate) without_session: Vec<NodeName>,
 }
 
 impl Members {
+    /// The speakers whose routes can reach a router.
+    pub(crate) fn connected(&self) -> Speakers {
+        let mut speakers = self.speakers.clone();
+        speakers.retain(|node, _| !self.without_session.contains(node));
+        speakers
+    }
+
     /// Returns whether anything changed. This runs at every turn, so it allocates only then.
-    pub(crate) fn follow(&mut self, ownership: &Ownership) -> bool {
+    pub(crate) fn follow(&mut self, speaker: &Speaker) -> bool {
+        let ownership = speaker.ownership();
         let is_known = |(node, is_healthy): (&NodeName, bool)| self.speakers.get(node) == Some(&is_healthy);
         let interfaces = self.interfaces.iter().map(|(node, own)| (node, own.as_slice()));
         let owners = || {
@@ -140,6 +155,8 @@ impl Members {
                 .filter(|node| ownership.is_owner(node))
         };
         let is_current = self.is_reporter == ownership.is_reporter()
+            && self.metric == speaker.route_metric()
+            && speaker.without_session().eq(&self.without_session)
             && owners().eq(&self.owners)
             && ownership.peer_interfaces().eq(interfaces)
             && ownership.speakers().count() == self.speakers.len()
@@ -155,6 +172,8 @@ impl Members {
                 .collect();
             self.owners = owners().cloned().collect();
             self.is_reporter = ownership.is_reporter();
+            self.metric = speaker.route_metric();
+            self.without_session = speaker.without_session().cloned().collect();
         }
         !is_current
     }

@@ -108,6 +108,12 @@ spec:
                   type: string
                 maxItems: 2
                 type: array
+              gracefulRestart:
+                description: >-
+                  Whether the router may keep a node's routes for 30 s after its speaker stops.
+                  Defaults to true.
+                nullable: true
+                type: boolean
               holdTimeSeconds:
                 description: Seconds of silence after which the session ends. Defaults to 9.
                 format: int32
@@ -133,8 +139,16 @@ spec:
                 x-kubernetes-validations:
                 - message: "23456 is reserved as AS_TRANS: write the four-byte AS number itself"
                   rule: self != 23456
+              medFailover:
+                description: >-
+                  Whether routes carry a MED, which the surviving nodes lower when one fails.
+                  Defaults to true. Turn it off for anycast beside other advertisers in the nodes' AS.
+                nullable: true
+                type: boolean
               multihop:
-                description: Whether a router in another AS may be more than one hop away.
+                description: >-
+                  Forces multihop BFD. By default, it is used if the router is outside the node's
+                  subnets.
                 type: boolean
               nextHops:
                 description: >-

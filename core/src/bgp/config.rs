@@ -40,7 +40,7 @@ pub struct Peer {
     pub node_selectors: Vec<Selector>,
     /// The key of the TCP MD5 password in the passwords Secret.
     pub password_key: Option<String>,
-    /// Whether an eBGP router may be more than one hop away.
+    /// Whether BFD is multihop even if the router is in a subnet of the node.
     pub is_multihop: bool,
     /// The IP families to advertise; never empty.
     pub families: BTreeSet<Family>,
@@ -48,6 +48,10 @@ pub struct Peer {
     pub next_hops: BTreeSet<IpAddr>,
     /// BFD, if enabled.
     pub bfd: Option<Bfd>,
+    /// Whether routes carry the MED by which the surviving nodes replace a failed one.
+    pub has_med_failover: bool,
+    /// Whether to offer graceful restart.
+    pub has_graceful_restart: bool,
 }
 
 /// The settings of a BFD session.
@@ -117,6 +121,8 @@ impl Peer {
             families: BTreeSet::from([Family::V4, Family::V6]),
             next_hops: BTreeSet::new(),
             bfd: None,
+            has_med_failover: true,
+            has_graceful_restart: true,
         }
     }
 

@@ -126,6 +126,10 @@ const fn notification_fix(code: Code) -> &'static str {
             "Raise the router's prefix limit for this neighbor, or set the BGPAdvertisement's \
              spec.aggregationLength."
         }
+        // FRR 9.1 and later send this if IPv6 is negotiated on an interface without an IPv6 address.
+        Code(6, 0) => {
+            "Read the router's log. If its interface has no IPv6 address, set the BGPPeer's spec.families to [IPv4]."
+        }
         _ => const { Reason::Notification.fix() },
     }
 }

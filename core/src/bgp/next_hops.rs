@@ -77,10 +77,8 @@ pub fn answered(
 /// An address that the Node lists is preferred, since it is not temporary. A single address may belong to a VIP.
 pub fn own_addresses(local: IpAddr, interfaces: &[Interface], node: Option<&NodeInfo>) -> Vec<IpAddr> {
     let is_listed = |address: IpAddr| node.is_some_and(|node| node.addresses.contains(&address));
-    let other = interfaces
+    let other = addresses_beside(local, interfaces)
         .iter()
-        .filter(|link| link.addresses.iter().any(|net| net.addr() == local))
-        .flat_map(|link| &link.addresses)
         .filter(|net| Family::of(net.addr()) != Family::of(local) && !is_link_local(net.addr()))
         .min_by_key(|net| Reverse((is_listed(net.addr()), net.prefix_len() < net.max_prefix_len())));
     std::iter::once(local).chain(other.map(IpNet::addr)).collect()
@@ -98,6 +96,43 @@ pub fn select(peer: &Peer, floating: &[IpAddr], own: &[IpAddr]) -> NextHops {
         Some((family, attributes))
     };
     Family::ALL.into_iter().filter_map(select).collect()
+}
+
+/// Adds the speakers' common metric to the families without floating next hops, and the link-local address of an
+/// IPv6 next hop that is the node's own.
+pub fn complete(next_hops: &mut NextHops, peer: &Peer, metric: Option<u32>, interfaces: &[Interface]) {
+    for (family, attributes) in next_hops {
+        if peer.has_med_failover && peer.next_hops.iter().all(|it| Family::of(*it) != *family) {
+            attributes.metric = metric;
+        }
+        let own = addresses_beside(attributes.next_hop, interfaces);
+        if *family == Family::V6
+            && !peer.is_multihop
+            && own.iter().any(|net| net.contains(&peer.address.ip()))
+        {
+            attributes.link_local = own.iter().find_map(|net| match net.addr() {
+                IpAddr::V6(address) => address.is_unicast_link_local().then_some(address),
+                IpAddr::V4(_) => None,
+            });
+        }
+    }
+}
+
+/// Whether other routers lie between a router and the interface that has the address `local`. An interface with only
+/// single addresses reaches its neighbors by routes, so it does not show that.
+pub fn is_multihop(peer: &Peer, local: IpAddr, interfaces: &[Interface]) -> bool {
+    let own = addresses_beside(local, interfaces);
+    let has_subnet = own
+        .iter()
+        .any(|net| net.addr() == local && net.prefix_len() < net.max_prefix_len());
+    peer.is_multihop || (has_subnet && !own.iter().any(|net| net.contains(&peer.address.ip())))
+}
+
+/// The addresses of the interface that has this one.
+fn addresses_beside(address: IpAddr, interfaces: &[Interface]) -> &[IpNet] {
+    let mut all = interfaces.iter().map(|link| link.addresses.as_slice());
+    let found = all.find(|own| own.iter().any(|net| net.addr() == address));
+    found.unwrap_or_default()
 }
 
 /// The default BGP identifier: the node's own IPv4 address, or else a hash of its name (RFC 6286).

@@ -153,6 +153,7 @@ impl<'a> Planner<'a> {
 
     /// Removes the routes that the router also gets from another running speaker. Peers with the same address are one
     /// router.
+    #[deprecated(note = "set `Attributes::is_last_resort`; the other speaker may have no session")]
     pub fn remove_redundant(&self, node: &NodeName, peer: &Peer, routes: &mut Routes) {
         let is_same_router = |to: &Peer| to.address.ip() == peer.address.ip();
         for vip in self.vips() {

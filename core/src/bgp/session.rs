@@ -118,6 +118,7 @@ impl Settings {
                 router_id: peer.router_id.unwrap_or(router_id),
                 families: peer.families.clone(),
                 has_four_octet_as: true,
+                has_graceful_restart: peer.has_graceful_restart,
             },
             peer_asn: peer.asn,
             keepalive: peer.keepalive,

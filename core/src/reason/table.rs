@@ -229,7 +229,7 @@ reasons! {
         PasswordMissing: Error, "No usable password was found.",
             "Add one of 1 to 80 bytes to the Secret ferrolb-bgp in FerroLB's namespace, or correct the BGPPeer's spec.passwordKey.";
         Unreachable: Error, "The router answers on neither BGP's port nor port 9.",
-            "Check the BGPPeer's spec.address and the node's route to it. Set spec.multihop for a distant router.";
+            "Check spec.address and the route to it. A firewall such as OPNsense also hides a stopped BGP daemon or a wrong password.";
         HoldTimerExpired: Error, "The router fell silent.",
             "Check the router and the link, or raise the BGPPeer's spec.holdTimeSeconds.";
         BfdDown: Error, "The router's BFD packets stopped.",

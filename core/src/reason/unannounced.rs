@@ -65,7 +65,7 @@ impl Unannounced {
                 "externalTrafficPolicy is Local, and no node that could announce it has a ready endpoint"
             }
             Self::NoInterface => "no eligible node has a matching interface that is up",
-            Self::SpeakerDown => "no eligible node has a reachable speaker",
+            Self::SpeakerDown => "no eligible node has a reachable speaker or, with BGP, a session",
             Self::InvalidSelector => "a selector in the pool's spec.layer2[].nodeSelectors is invalid",
             Self::NoEligibleNode => "no node is eligible",
             Self::NodeNotSelected => "the pool's spec.layer2[].nodeSelectors match no node",

@@ -14,8 +14,11 @@
 //!
 //! A peer reports a pause only if another member answered while it probed, or if it has no other peer. Neither side
 //! counts a silence during which its own link changed.
+//!
+//! The same waits apply before the speakers lower their BGP metric below that of a failed peer.
 
 mod kernel;
+mod metric;
 mod notice;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,6 +27,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::kernel::{KernelProbe, Target};
+pub use self::metric::Routing;
+use self::metric::{Own, PeerRoutes, Report};
 pub(super) use self::notice::{EXTENSION, Notice};
 use crate::k8s::node::{Boot, NodeName};
 use crate::membership::{Departure, Membership};
@@ -54,6 +59,18 @@ const SAME_PAUSE: Duration = Duration::from_secs(5);
 /// The delays before each repetition of an unacknowledged notice. They end, because older releases never acknowledge.
 const RESEND_MILLIS: [u64; 5] = [50, 200, 800, 3_200, 12_800];
 
+/// A peer that has sent no notice after this many copies, which take 1 s, is of an older release.
+const LEGACY_COPIES: usize = 4;
+
+/// How long a router may keep the routes of a failed peer of an older release. It is RFC 4271's hold time.
+const LEGACY_ROUTES: Duration = Duration::from_secs(90);
+
+/// Peers that fail closer together than this may only be cut off from this node.
+const TOGETHER: Duration = Duration::from_secs(1);
+
+/// A peer that was heard this recently is still there. It is two heartbeat intervals.
+const JUST_HEARD: Duration = Duration::from_millis(100);
+
 /// The peers that are pinged to tell a silent node from a fault of this node's own connection.
 const WITNESSES: usize = 2;
 
@@ -70,6 +87,7 @@ pub(super) struct Grace {
     /// The age of a pause that the driver has yet to store.
     new_pause: Option<Duration>,
     protection: Arc<Protection>,
+    routes: Own,
     /// The last version given to a notice.
     version: u32,
     peers: BTreeMap<NodeName, Peer>,
@@ -102,6 +120,11 @@ struct Peer {
     silent_since: Option<Time>,
     /// The start of a pause, until the peer has acknowledged it.
     paused_at: Option<Time>,
+    has_sent_notice: bool,
+    report: Option<Report>,
+    routes: PeerRoutes,
+    /// While it is down, its routes do not affect the metric before this time.
+    routes_stand_until: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -129,6 +152,29 @@ impl Grace {
 
     pub(super) fn set_protection(&mut self, protection: Arc<Protection>) {
         self.protection = protection;
+    }
+
+    pub(super) fn set_routing(&mut self, now: Time, routing: Option<Routing>) {
+        let before = self.routes.report();
+        self.routes.routing = routing;
+        if self.routes.report() != before {
+            self.notify_all(now);
+        }
+    }
+
+    pub(super) fn has_routes(&self) -> bool {
+        self.routes.routing.is_some_and(|it| it.has_routes)
+    }
+
+    pub(super) fn metric(&self) -> Option<u32> {
+        let has_legacy_peer = self.peers.values().any(|peer| peer.routes.is_legacy);
+        (!has_legacy_peer).then_some(self.routes.metric)
+    }
+
+    pub(super) fn without_session<'a>(&'a self, own: &'a NodeName) -> impl Iterator<Item = &'a NodeName> {
+        let reports = self.peers.iter().map(|(node, peer)| (node, peer.report));
+        let reports = reports.chain([(own, self.routes.report())]);
+        reports.filter_map(|(node, report)| (!report?.has_session).then_some(node))
     }
 
     /// Records a pause of this node that began `age` ago.
@@ -182,6 +228,7 @@ impl Grace {
                 is_up: peer.is_up,
                 probe: peer.probe.take(),
                 wait: peer.wait,
+                routes: peer.routes.after(peer.report),
                 ..Peer::default()
             };
         }
@@ -192,13 +239,15 @@ impl Grace {
 
     pub(super) fn handle_up(&mut self, now: Time, node: &NodeName, boot: Boot, ownership: &mut Ownership) {
         self.note_contact(now, node, boot, ownership);
+        let sends_notices = self.sends_notices();
         let Some(peer) = self.peers.get_mut(node) else {
             return;
         };
         (peer.is_up, peer.down_at, peer.probe) = (true, None, None);
+        peer.routes_stand_until = None;
         let is_pause = |since: &Time| now < *since + LONGEST_PAUSE && self.links_changed_at < *since;
         peer.paused_at = peer.silent_since.take().filter(is_pause).or(peer.paused_at);
-        if self.is_enabled || peer.paused_at.is_some() {
+        if sends_notices || peer.paused_at.is_some() {
             self.version += 1;
             peer.notify(now, self.version);
         }
@@ -212,17 +261,32 @@ impl Grace {
         membership: &Membership,
         ownership: &mut Ownership,
     ) {
-        let had_other_peers = self.peers.iter().any(|(other, peer)| {
-            other != node && (peer.is_up || peer.down_at.is_some_and(|at| now < at + LONGEST_PAUSE))
-        });
+        let had_others_within = |time: Duration| {
+            let mut others = self.peers.iter().filter(|(other, _)| *other != node);
+            others.any(|(_, peer)| peer.is_up || peer.down_at.is_some_and(|at| now < at + time))
+        };
+        let had_other_peers = had_others_within(LONGEST_PAUSE);
+        // A node that is cut off would outbid its peers, and draw all flows for a moment when it returns.
+        let may_be_cut_off = self.is_enabled
+            && (had_others_within(TOGETHER) || self.remembers_pause_until.is_some())
+            && !membership.has_heard_member_after(Time::ZERO + (now - Time::ZERO).saturating_sub(JUST_HEARD));
         let Some(peer) = self.peers.get_mut(node) else {
             return;
         };
         peer.is_up = false;
-        if departure == Departure::Left || boot < peer.boot {
+        if boot < peer.boot {
             return;
         }
-        peer.down_at = Some(now);
+        if departure == Departure::Left {
+            // It has withdrawn its routes, or made them a last resort.
+            peer.routes = PeerRoutes::default();
+            return;
+        }
+        (peer.down_at, peer.routes) = (Some(now), peer.routes.after(peer.report));
+        peer.routes_stand_until = match peer.routes.is_legacy {
+            true => Some(now + LEGACY_ROUTES),
+            false => may_be_cut_off.then(|| now + PAUSE_GRACE),
+        };
         // If no other peer was heard either, this node or the switch was at fault.
         let is_witnessed = |since: &Time| !had_other_peers || membership.has_heard_member_after(*since);
         let unanswered = peer.probe.as_ref().filter(|probe| !probe.is_answered());
@@ -242,6 +306,7 @@ impl Grace {
         let Some(peer) = self.peers.get_mut(from).filter(|peer| peer.boot == boot) else {
             return;
         };
+        (peer.has_sent_notice, peer.routes.is_legacy) = (true, false);
         if notice.to != own_boot {
             return;
         }
@@ -259,7 +324,10 @@ impl Grace {
         if version <= peer.received {
             return;
         }
-        (peer.received, peer.periods) = (version, notice.periods);
+        (peer.received, peer.periods, peer.report) = (version, notice.periods, notice.report);
+        if let Some(report) = notice.report {
+            self.lower_metric(now, report.metric);
+        }
         let Some(age) = notice.paused_ms_ago.map(|it| Duration::from_millis(it.into())) else {
             return;
         };
@@ -311,7 +379,19 @@ impl Grace {
                 }
             }
             peer.end_wait_if_due(now, node, ownership);
-            if let Some(notice) = peer.poll_notice(now, || self.periods()) {
+        }
+        let is_protected = self.routes.routing.is_some_and(|it| it.is_protected);
+        let failed = peers
+            .values_mut()
+            .filter_map(|peer| peer.poll_failed_metric(now, is_protected));
+        let failed = failed.min();
+        self.peers = peers;
+        if let Some(metric) = failed {
+            self.lower_metric(now, metric.saturating_sub(1));
+        }
+        let mut peers = std::mem::take(&mut self.peers);
+        for (node, peer) in &mut peers {
+            if let Some(notice) = peer.poll_notice(now, || (self.periods(), self.routes.report())) {
                 // This fails while the peer is down, and `handle_up` then starts over.
                 membership.send(node, &notice.encode());
             }
@@ -326,6 +406,7 @@ impl Grace {
                 notice,
                 peer.probe.as_ref().map(KernelProbe::due),
                 peer.wait_ends_at(),
+                peer.routes_stand_until,
             ]
         });
         deadlines.flatten().chain(self.remembers_pause_until).min()
@@ -344,20 +425,28 @@ impl Grace {
         }
     }
 
+    fn lower_metric(&mut self, now: Time, metric: u32) {
+        if self.routes.lower_to(metric) {
+            self.notify_all(now);
+        }
+    }
+
+    const fn sends_notices(&self) -> bool {
+        self.is_enabled || self.routes.routing.is_some()
+    }
+
     fn notify_all(&mut self, now: Time) {
         self.version += 1;
-        for peer in self
-            .peers
-            .values_mut()
-            .filter(|peer| self.is_enabled && peer.is_up)
-        {
-            peer.notify(now, self.version);
+        if self.sends_notices() {
+            for peer in self.peers.values_mut().filter(|peer| peer.is_up) {
+                peer.notify(now, self.version);
+            }
         }
     }
 }
 
 impl Peer {
-    /// Starts a wait if the peer owns VIPs. One that fails again before it has them back gets no more time.
+    /// Starts a wait if the peer has VIPs or routes. One that fails again before it has them back gets no more time.
     fn start_wait(
         &mut self,
         now: Time,
@@ -365,7 +454,7 @@ impl Peer {
         protection: &Arc<Protection>,
         ownership: &mut Ownership,
     ) {
-        if ownership.is_owner(node) {
+        if ownership.is_owner(node) || self.report.is_some_and(|it| it.has_routes) {
             let after = |millis: u16| now + Duration::from_millis(millis.into());
             self.wait = Some(Wait {
                 if_alive: after(self.periods.stall_ms),
@@ -393,6 +482,15 @@ impl Peer {
         }
     }
 
+    /// The metric of its routes, once they should no longer be used.
+    fn poll_failed_metric(&mut self, now: Time, is_protected: bool) -> Option<u32> {
+        if self.routes_stand_until.take_if(|until| *until <= now).is_some() {
+            self.routes.is_legacy = false;
+        }
+        let is_due = is_protected || (self.wait.is_none() && self.routes_stand_until.is_none());
+        self.routes.metric.filter(|_| self.down_at.is_some() && is_due)
+    }
+
     const fn notify(&mut self, now: Time, version: u32) {
         self.unacknowledged = Some(Delivery {
             version,
@@ -401,7 +499,7 @@ impl Peer {
         });
     }
 
-    fn poll_notice(&mut self, now: Time, periods: impl FnOnce() -> Periods) -> Option<Notice> {
+    fn poll_notice(&mut self, now: Time, own: impl FnOnce() -> (Periods, Option<Report>)) -> Option<Notice> {
         let delivery = self.unacknowledged.as_mut();
         let due = delivery.filter(|it| it.next.is_some_and(|at| at <= now));
         let version = due.map(|delivery| {
@@ -410,11 +508,15 @@ impl Peer {
             delivery.copies += 1;
             delivery.version
         });
-        (std::mem::take(&mut self.owes_ack) || version.is_some()).then(|| Notice {
+        let is_ignored = self.unacknowledged.is_some_and(|it| it.copies >= LEGACY_COPIES);
+        self.routes.is_legacy |= is_ignored && self.is_up && !self.has_sent_notice;
+        let (periods, report) = (std::mem::take(&mut self.owes_ack) || version.is_some()).then(own)?;
+        Some(Notice {
             to: self.boot,
             ack: self.received,
             version,
-            periods: periods(),
+            periods,
+            report,
             paused_ms_ago: self
                 .paused_at
                 .and_then(|at| (now - at).as_millis().try_into().ok()),

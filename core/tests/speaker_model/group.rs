@@ -14,7 +14,7 @@ use ferrolb_core::ownership::{DesiredStatus, NamedOwner};
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::placement::protection::Protection;
 use ferrolb_core::responder::plan::Plan;
-use ferrolb_core::speaker::{Event, Output, Speaker};
+use ferrolb_core::speaker::{Event, Output, Routing, Speaker};
 use ferrolb_core::time::Time;
 use ferrolb_core::wire::arp::{self, ArpPacket};
 use ferrolb_core::wire::ethernet::EthernetFrame;
@@ -33,6 +33,8 @@ pub(crate) struct Group {
     /// When each node last paused, as its NodeState would have it.
     pub(crate) pauses: BTreeMap<usize, Time>,
     pub(crate) protection: Arc<Protection>,
+    /// The BGP sessions of every node.
+    pub(crate) routing: Option<Routing>,
     size: usize,
     /// Each node's failover profile.
     detections: Vec<Detection>,
@@ -62,6 +64,7 @@ impl Group {
             dead: BTreeSet::new(),
             pauses: BTreeMap::new(),
             protection: Arc::default(),
+            routing: None,
             size,
             detections: detections.iter().copied().cycle().take(size).collect(),
             seed,
@@ -193,6 +196,20 @@ impl Group {
         })
     }
 
+    /// Deletes all claims, so that the speakers own nothing.
+    pub(crate) fn remove_vips(&mut self) {
+        self.cluster.claims.clear();
+        (0..self.size).for_each(|index| self.update_cluster_state(index));
+    }
+
+    /// The MED of each running speaker's routes.
+    pub(crate) fn metrics(&self) -> BTreeMap<usize, Option<u32>> {
+        let nodes = self.nodes.iter();
+        nodes
+            .map(|(index, node)| (*index, node.speaker.route_metric()))
+            .collect()
+    }
+
     /// Checks that every speaker owns exactly one VIP.
     pub(crate) fn check_shares(&self) -> Result<()> {
         for (index, node) in &self.nodes {
@@ -228,6 +245,7 @@ impl Group {
         }
         node.last_turn = now;
         node.speaker.set_protection(Arc::clone(&self.protection));
+        node.speaker.set_routing(now, self.routing);
         node.speaker.begin_turn();
         self.execute(index)?;
         self.answer_kernel_probes(index);

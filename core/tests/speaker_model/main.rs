@@ -13,6 +13,7 @@ mod group;
 mod handovers;
 mod histories;
 mod interruptions;
+mod metric;
 
 use core_src::simulator;
 

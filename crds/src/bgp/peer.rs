@@ -108,13 +108,22 @@ pub struct BGPPeerSpec {
     #[schemars(range(min = 1, max = 21845), extend("format" = "int32"))]
     pub keepalive_seconds: Option<u16>,
 
-    /// Whether a router in another AS may be more than one hop away.
+    /// Forces multihop BFD. By default, it is used if the router is outside the node's subnets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub multihop: bool,
 
     /// Enables BFD, with which the router detects a failed node before the hold time ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bfd: Option<BfdSettings>,
+
+    /// Whether routes carry a MED, which the surviving nodes lower when one fails. Defaults to true. Turn it off for
+    /// anycast beside other advertisers in the nodes' AS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub med_failover: Option<bool>,
+
+    /// Whether the router may keep a node's routes for 30 s after its speaker stops. Defaults to true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub graceful_restart: Option<bool>,
 }
 
 /// An IP family.

@@ -48,6 +48,8 @@ pub struct SliceInfo {
     service: Option<ServiceKey>,
     family: Option<Family>,
     hosts: Hosts,
+    /// It has a ready endpoint on no node.
+    has_nodeless: bool,
 }
 
 impl From<EndpointSlice> for Slice {
@@ -100,6 +102,7 @@ impl Slice {
             service: self.service.clone(),
             family: self.family,
             hosts,
+            has_nodeless: self.endpoints.iter().any(|it| it.is_ready && it.node.is_none()),
         }
     }
 }
@@ -136,6 +139,24 @@ pub fn nodes_of<'a>(
             for (node, hosting) in &slice.hosts {
                 note(hosts, node.clone(), *hosting);
             }
+        }
+    }
+    nodes
+}
+
+/// Like [`nodes_of`], but if a Service's only ready endpoints are on no node, every node counts as having one. Cilium's
+/// Gateways have such a placeholder, and are served on all nodes.
+pub fn serving_nodes<'a>(
+    services: &BTreeSet<&ServiceKey>,
+    slices: &[&SliceInfo],
+    all: &(impl Iterator<Item = &'a NodeName> + Clone),
+) -> BTreeMap<Family, BTreeMap<ServiceKey, Hosts>> {
+    let mut nodes = nodes_of(services, slices.iter().copied());
+    for slice in slices.iter().filter(|slice| slice.has_nodeless) {
+        let key = slice.family.zip(slice.service.as_ref());
+        let hosts = key.and_then(|(family, service)| nodes.get_mut(&family)?.get_mut(service));
+        if let Some(hosts) = hosts.filter(|hosts| hosts.is_empty()) {
+            hosts.extend(all.clone().map(|node| (node.clone(), EndpointState::Ready)));
         }
     }
     nodes
@@ -229,6 +250,22 @@ mod tests {
         let expected = BTreeMap::from([(web.clone(), Hosts::from(hosts))]);
         let expected = BTreeMap::from([(Family::V4, expected)]);
         assert_eq!(nodes_of(&BTreeSet::from([&web]), slices.iter()), expected);
+    }
+
+    #[test]
+    fn a_ready_endpoint_on_no_node_counts_for_all_unless_a_node_has_one() {
+        let (web, all) = (
+            ServiceKey::new("default", "web"),
+            ["n1", "n2"].map(NodeName::from),
+        );
+        for (endpoints, expected) in [
+            (json!([{}]), &all[..]),
+            (json!([{"conditions": {"ready": false}}]), &[]),
+            (json!([{}, {"nodeName": "n2"}]), &all[1..]),
+        ] {
+            let nodes = serving_nodes(&[&web].into(), &[&mk_slice("web", &endpoints)], &all.iter());
+            assert!(nodes[&Family::V4][&web].keys().eq(expected), "{endpoints}");
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use ferrolb_core::placement::address::Address;
 use ferrolb_core::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, NodeInfo};
 use ferrolb_crds::annotation::{REBALANCE, is_set};
 use ferrolb_crds::convert::claim;
-use ferrolb_crds::convert::endpoints::{SliceInfo, nodes_of};
+use ferrolb_crds::convert::endpoints::{SliceInfo, serving_nodes};
 use ferrolb_crds::convert::pool::advertisements;
 use ferrolb_crds::entry::AddressEntry;
 use ferrolb_crds::{AddressClaim, AddressPool, AddressPoolSpec};
@@ -156,7 +156,6 @@ impl ApiIndex {
         }
         self.published = claims.keys().copied().collect();
         let services: BTreeSet<&ServiceKey> = claims.values().flat_map(|info| local_services(info)).collect();
-        let local_endpoints = nodes_of(&services, self.slices.iter().map(|(_, slice)| slice));
         let mut state = ClusterState {
             complete: lists.are_complete,
             is_outdated: lists.are_outdated,
@@ -176,10 +175,11 @@ impl ApiIndex {
                 .iter()
                 .map(|(key, node)| (key.name.as_str().into(), node.clone()))
                 .collect(),
-            local_endpoints,
             are_endpoints_listed: lists.have_endpoints || !self.needs_slices(),
             ..ClusterState::default()
         };
+        let slices = Vec::from_iter(self.slices.iter().map(|(_, slice)| slice));
+        state.local_endpoints = serving_nodes(&services, &slices, &state.nodes.keys());
         for (vip, claim) in claims {
             state.insert(vip, Address::Service(claim));
         }

@@ -97,9 +97,11 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
     let (ask_api, api_asks) = mpsc::channel(STATE_REQUESTS);
     let members = watch::Sender::default();
     let (protection, protection_watch) = watch::channel(Arc::default());
+    let (routing, routing_watch) = watch::channel(None);
     let last_pause = watch::Sender::default();
     let ports = SourcePorts {
         protection,
+        routing,
         last_pause: last_pause.clone(),
         cluster: cluster.clone(),
         pooled,
@@ -141,6 +143,7 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         is_proxy_unhealthy,
         kernel_probes,
         protection: protection_watch,
+        routing: routing_watch,
         last_pause,
         reports,
         observations,

@@ -1,5 +1,6 @@
 //! Runs a [`Session`] on one TCP connection, and keeps its routes current.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -39,6 +40,8 @@ pub(super) struct Connection<'a> {
     /// The peer's latest version, and the credentials of this connection.
     target: Target,
     router_id: Ipv4Addr,
+    /// The families that had a next hop at the start. Some routers end a session that offers IPv6 on a link without it.
+    offered: BTreeSet<Family>,
     session: Session,
     detector: Detector<'a>,
     inputs: &'a mut Inputs,
@@ -71,12 +74,19 @@ impl<'a> Connection<'a> {
         bfd: &'a Bfd,
     ) -> Self {
         let router_id = next_hops::router_id(&inputs.own_addresses(local), &inputs.node);
+        let mut offered = BTreeSet::from_iter(inputs.next_hops(&target.peer, local).into_keys());
+        offered.extend(target.peer.next_hops.iter().copied().map(Family::of));
+        let mut peer = target.peer.clone();
+        if !peer.families.is_disjoint(&offered) {
+            peer.families = &peer.families & &offered;
+        }
         Self {
             stream,
             local,
             router_id,
-            session: Session::new(Settings::new(&target.peer, router_id), now()),
-            detector: Detector::new(bfd, local),
+            session: Session::new(Settings::new(&peer, router_id), now()),
+            detector: Detector::new(bfd, local, inputs.is_multihop(&peer, local)),
+            offered: peer.families,
             target,
             inputs,
             reporter,
@@ -205,6 +215,14 @@ impl<'a> Connection<'a> {
         let next_hops = self.inputs.next_hops(&peer, self.local);
         if change == Change::Anything || next_hops != self.next_hops {
             let plan = self.inputs.plan(&peer, &next_hops);
+            if plan
+                .routes
+                .keys()
+                .any(|it| !self.offered.contains(&Family::of(it.addr())))
+            {
+                // The router keeps the routes until the next session, which offers the new family.
+                return Some(Close::Restart);
+            }
             self.session.set_routes(plan.routes.into());
             self.without_next_hop = plan.without_next_hop.into_iter().collect();
             self.oversized = plan.oversized;
@@ -224,7 +242,10 @@ impl<'a> Connection<'a> {
             bfd: self.target.peer.bfd.map(|_| self.detector.state()),
             failure: None,
         });
-        let unreachable = self.without_next_hop.iter().find(|it| negotiated.contains(*it));
+        let unreachable = self
+            .without_next_hop
+            .iter()
+            .find(|it| negotiated.contains(*it) || !self.offered.contains(*it));
         let missing = self.missing_key.clone().map(Failure::PasswordMissing);
         let fault = self.oversized.clone().or(missing);
         self.reporter

@@ -17,6 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Detector<'a> {
     bfd: &'a Bfd,
     local: IpAddr,
+    is_multihop: bool,
     phase: Phase,
 }
 
@@ -32,10 +33,11 @@ enum Phase {
 }
 
 impl<'a> Detector<'a> {
-    pub(super) const fn new(bfd: &'a Bfd, local: IpAddr) -> Self {
+    pub(super) const fn new(bfd: &'a Bfd, local: IpAddr, is_multihop: bool) -> Self {
         Self {
             bfd,
             local,
+            is_multihop,
             phase: Phase::Off,
         }
     }
@@ -59,7 +61,7 @@ impl<'a> Detector<'a> {
     fn start(&self, peer: &Peer, settings: config::Bfd) -> Phase {
         match self
             .bfd
-            .start(peer.address.ip(), self.local, peer.is_multihop, settings)
+            .start(peer.address.ip(), self.local, self.is_multihop, settings)
         {
             Ok(handle) => Phase::Running {
                 state: handle.state(),

@@ -16,6 +16,9 @@ use crate::socket::sys;
 /// The discard service. Any answer from it, usually a refusal, shows that the router is up.
 pub(crate) const PROBE_PORT: u16 = 9;
 
+/// Reaches a distant router, and satisfies one with TTL security (RFC 5082).
+const TTL: u32 = 255;
+
 /// Each allows for one retransmitted SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -98,14 +101,12 @@ fn new_socket(peer: &Peer) -> io::Result<Socket> {
         Type::STREAM.nonblocking(),
         None,
     )?;
-    let ttl = if peer.is_multihop || peer.is_internal() {
-        255
-    } else {
-        1
-    };
     match peer.address {
-        SocketAddr::V4(_) => socket.set_ttl_v4(ttl)?,
-        SocketAddr::V6(_) => socket.set_unicast_hops_v6(ttl)?,
+        SocketAddr::V4(_) => socket.set_ttl_v4(TTL)?,
+        SocketAddr::V6(_) => {
+            socket.set_unicast_hops_v6(TTL)?;
+            sys::avoid_temporary_source(&socket)?;
+        }
     }
     socket.set_tcp_nodelay(true)?;
     socket.set_send_buffer_size(BUFFER_BYTES)?;
@@ -188,15 +189,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_single_hop_ebgp_has_a_ttl_of_one() {
+    async fn connects_from_the_source_address_with_the_highest_ttl() {
         let (router, mut peer) = bind(Ipv4Addr::LOCALHOST.into());
         router.listen(4).unwrap();
         peer.source_address = Some([127, 0, 0, 2].into());
-        for (asn, is_multihop, ttl) in [(64512, false, 1), (64512, true, 255), (64513, false, 255)] {
-            (peer.asn, peer.is_multihop) = (asn, is_multihop);
-            let Connected { stream, local } = connect(&peer, None, peer.address.port()).await.unwrap();
-            assert_eq!(SockRef::from(&stream).ttl_v4().unwrap(), ttl);
-            assert_eq!(Some(local), peer.source_address);
-        }
+        let Connected { stream, local } = connect(&peer, None, peer.address.port()).await.unwrap();
+        assert_eq!(SockRef::from(&stream).ttl_v4().unwrap(), 255);
+        assert_eq!(Some(local), peer.source_address);
     }
 }

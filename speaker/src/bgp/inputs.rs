@@ -8,12 +8,15 @@ use ferrolb_core::bgp::config::Peer;
 use ferrolb_core::bgp::next_hops;
 use ferrolb_core::bgp::plan::{Config, NextHops, Plan, Planner};
 use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::net::address::Family;
 use ferrolb_core::placement::cluster_state::ClusterState;
+use ferrolb_core::placement::protection::Protection;
+use ferrolb_core::speaker::Routing;
 use ferrolb_runtime::latest;
 use ferrolb_runtime::shutdown::Shutdown;
 use tokio::sync::watch;
 
-use super::Password;
+use super::{Password, Statuses};
 use crate::announcer::answering::Answering;
 use crate::netlink::InterfacesWatch;
 use crate::source::Members;
@@ -54,6 +57,9 @@ pub(crate) struct Inputs {
     pub(crate) members: watch::Receiver<Members>,
     pub(crate) interfaces: InterfacesWatch,
     pub(crate) answering: watch::Receiver<Answering>,
+    pub(crate) protection: watch::Receiver<Arc<Protection>>,
+    /// For the protocol thread, which tells the other speakers.
+    pub(crate) routing: watch::Sender<Option<Routing>>,
     pub(crate) stopping: Shutdown,
     /// The router's port at which to check whether it is up.
     pub(crate) probe_port: u16,
@@ -109,27 +115,64 @@ impl Inputs {
     pub(super) fn next_hops(&self, peer: &Peer, local: IpAddr) -> NextHops {
         let is_answered = |address: &IpAddr| self.answering.borrow().contains_key(address);
         let floating = next_hops::answered(peer, &self.node, &self.snapshot.borrow().cluster, is_answered);
-        next_hops::select(peer, &floating, &self.own_addresses(local))
+        self.next_hops_from(peer, &floating, local)
+    }
+
+    fn next_hops_from(&self, peer: &Peer, floating: &[IpAddr], local: IpAddr) -> NextHops {
+        let mut selected = next_hops::select(peer, floating, &self.own_addresses(local));
+        let interfaces = self.interfaces.borrow().clone().unwrap_or_default();
+        next_hops::complete(
+            &mut selected,
+            peer,
+            self.members.borrow().metric,
+            &interfaces.usable,
+        );
+        selected
+    }
+
+    pub(super) fn is_multihop(&self, peer: &Peer, local: IpAddr) -> bool {
+        let interfaces = self.interfaces.borrow().clone().unwrap_or_default();
+        next_hops::is_multihop(peer, local, &interfaces.usable)
+    }
+
+    pub(super) fn publish_routing(&self, statuses: &Statuses) {
+        let (snapshot, protection) = (
+            Arc::clone(&self.snapshot.borrow()),
+            self.protection.borrow().clone(),
+        );
+        let mut routing = Routing::default();
+        routing.has_session = statuses.values().any(super::status::Status::is_established);
+        routing.has_routes = statuses.values().any(|status| status.routes > 0);
+        routing.is_protected = snapshot.cluster.claims.iter().all(|(vip, claim)| {
+            let mut holders = claim.holders.iter();
+            holders.all(|it| protection.steers(Family::of(*vip), &it.service))
+                || !snapshot.config.advertises(&claim.pool)
+        });
+        let routing = (!snapshot.targets.is_empty()).then_some(routing);
+        self.routing
+            .send_if_modified(|known| std::mem::replace(known, routing) != routing);
     }
 
     pub(super) fn plan(&self, peer: &Peer, next_hops: &NextHops) -> Plan {
-        self.with_planner(|planner| planner.plan(&self.node, peer, next_hops))
-    }
-
-    /// The routes for the router to keep while this speaker restarts. Its floating next hops move to other nodes.
-    pub(super) fn final_plan(&self, peer: &Peer, local: IpAddr) -> Plan {
-        let next_hops = next_hops::select(peer, &[], &self.own_addresses(local));
-        self.with_planner(|planner| {
-            let mut plan = planner.plan(&self.node, peer, &next_hops);
-            planner.remove_redundant(&self.node, peer, &mut plan.routes);
-            plan
-        })
-    }
-
-    /// Copies the inputs first, because a borrowed value blocks its sender.
-    fn with_planner(&self, plan: impl FnOnce(&Planner<'_>) -> Plan) -> Plan {
+        // The inputs are copied first, because a borrowed value blocks its sender.
         let snapshot = Arc::clone(&self.snapshot.borrow());
-        let speakers = self.members.borrow().speakers.clone();
-        plan(&Planner::new(&snapshot.config, &snapshot.cluster, &speakers))
+        let members = self.members.borrow().clone();
+        // A node without a session cannot stand in for this one.
+        let mut speakers = members.connected();
+        speakers.extend(
+            members
+                .speakers
+                .into_iter()
+                .filter(|(node, _)| *node == self.node),
+        );
+        Planner::new(&snapshot.config, &snapshot.cluster, &speakers).plan(&self.node, peer, next_hops)
+    }
+
+    /// The routes for the router to keep while this speaker restarts, in case it has no others. The floating next hops
+    /// move to other nodes.
+    pub(super) fn final_plan(&self, peer: &Peer, local: IpAddr) -> Plan {
+        let mut next_hops = self.next_hops_from(peer, &[], local);
+        next_hops.values_mut().for_each(|it| it.is_last_resort = true);
+        self.plan(peer, &next_hops)
     }
 }

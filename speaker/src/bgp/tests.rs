@@ -103,6 +103,8 @@ impl Speaker {
             members: members.subscribe(),
             interfaces: watch::channel(Some(Arc::default())).1,
             answering: answering.subscribe(),
+            protection: watch::channel(Arc::default()).1,
+            routing: watch::Sender::default(),
             stopping,
             probe_port: probed.local_addr().unwrap().port(),
         };
@@ -220,6 +222,8 @@ async fn only_a_change_of_its_own_settings_ends_a_session() {
     let speaker = Speaker::new(mk_snapshot(&[&router], 2)).await;
     let mut link = router.establish(0).await;
     link.until(|link| link.has_end_of_rib).await;
+    speaker.members.send_modify(|members| members.metric = Some(7));
+    link.until(|link| uses(link, OWN, Some(7))).await;
     speaker.edit(|snapshot| snapshot.config.peers[0].next_hops = [FLOATING.into()].into());
     link.until(|link| uses(link, OWN, Some(100))).await;
     speaker.answer_for(FLOATING);
@@ -240,14 +244,10 @@ async fn only_a_change_of_its_own_settings_ends_a_session() {
 }
 
 #[tokio::test]
-async fn shutdown_leaves_the_router_the_routes_that_no_other_node_serves() {
+async fn shutdown_leaves_the_router_its_routes_as_a_last_resort() {
     let mut router = Router::new("router").await;
     router.peer.next_hops.insert(FLOATING.into());
-    let mut snapshot = mk_snapshot(&[&router], 2);
-    snapshot
-        .cluster
-        .claims
-        .insert(vip(1).into(), mk_claim(TrafficPolicy::Local));
+    let snapshot = mk_snapshot(&[&router], 2);
     let mut speaker = Speaker::new(snapshot).await;
     speaker.answer_for(FLOATING);
     let mut link = router.establish(0).await;
@@ -259,9 +259,26 @@ async fn shutdown_leaves_the_router_the_routes_that_no_other_node_serves() {
         next_hop: OWN,
         metric: Some(100),
         community: None,
+        is_incomplete: true,
     };
-    assert_eq!(link.routes, BTreeMap::from([(vip(1), kept)]));
+    assert_eq!(link.routes, BTreeMap::from([(vip(0), kept), (vip(1), kept)]));
     within(&mut speaker.thread).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_unhealthy_node_advertises_while_the_healthy_one_has_no_session() {
+    let router = Router::new("router").await;
+    let speaker = Speaker::new(mk_snapshot(&[&router], 1)).await;
+    let mut link = router.establish(0).await;
+    link.until(|link| link.routes.len() == 1).await;
+    speaker
+        .members
+        .send_modify(|members| _ = members.speakers.insert("n1".into(), false));
+    link.until(|link| link.routes.is_empty()).await;
+    speaker
+        .members
+        .send_modify(|members| members.without_session.push("n2".into()));
+    link.until(|link| link.routes.len() == 1).await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use ferrolb_core::net::interface::{IfIndex, Interface, MacAddress};
 use ferrolb_core::placement::interfaces::is_excluded;
 use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{
     InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage,
 };
@@ -51,12 +51,19 @@ pub(super) fn reduce(
             user.port_macs.push(mac);
         }
     }
-    let mut away = BTreeSet::new();
+    let (mut away, mut obsolete) = (BTreeSet::new(), BTreeSet::new());
     for address in addresses {
         let index = IfIndex(address.header.index);
         let Some(subnet) = subnet(&address) else {
             continue;
         };
+        if address
+            .header
+            .flags
+            .intersects(AddressHeaderFlags::Deprecated | AddressHeaderFlags::Dadfailed)
+        {
+            obsolete.insert(subnet);
+        }
         if let Some(interface) = by_index.get_mut(&index) {
             interface.addresses.push(subnet);
         } else if links_away.contains(&index) && subnet.prefix_len() < subnet.max_prefix_len() {
@@ -72,8 +79,11 @@ pub(super) fn reduce(
     }
     let mut usable: Vec<_> = by_index.into_values().collect();
     for interface in &mut usable {
-        // The kernel's order depends on history. Sort, so that equivalent lists compare equal.
-        interface.addresses.sort();
+        // The kernel's order depends on history. Sort, so that equivalent lists compare equal. Deprecated and
+        // duplicate addresses go last, so that they become no BGP next hop.
+        interface
+            .addresses
+            .sort_by_key(|net| (obsolete.contains(net), *net));
         interface.default_routes.sort();
     }
     Interfaces {

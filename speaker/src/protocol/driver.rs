@@ -87,6 +87,7 @@ enum Wake {
     ClusterState(ApiState),
     Interfaces,
     Proxy,
+    Routing,
     ObservedHosts(ObservedHosts),
     Ask(Ask),
     Shutdown,
@@ -129,6 +130,7 @@ impl<'a> Driver<'a> {
     pub(super) async fn run(mut self) -> End {
         self.inputs.update_health(now());
         self.update_cluster_state();
+        self.ports.routing.mark_changed();
         loop {
             if self.inputs.update_health(now()) {
                 self.update_cluster_state();
@@ -159,6 +161,10 @@ impl<'a> Driver<'a> {
                 Wake::Proxy => {
                     let is_unhealthy = *self.ports.is_proxy_unhealthy.borrow_and_update();
                     self.inputs.set_proxy_health(is_unhealthy);
+                }
+                Wake::Routing => {
+                    let routing = *self.ports.routing.borrow_and_update();
+                    self.speaker.set_routing(now(), routing);
                 }
                 Wake::ObservedHosts(observed_hosts) => self.handle_observed_hosts(observed_hosts).await,
                 Wake::Ask(ask) => {
@@ -196,6 +202,7 @@ impl<'a> Driver<'a> {
             unserved,
             observed_hosts,
             is_proxy_unhealthy,
+            routing,
             state_requests,
             shutdown,
             timer,
@@ -211,6 +218,7 @@ impl<'a> Driver<'a> {
             Ok(()) = interfaces.changed() => Wake::Interfaces,
             Ok(()) = unserved.changed() => Wake::Interfaces,
             Ok(()) = is_proxy_unhealthy.changed() => Wake::Proxy,
+            Ok(()) = routing.changed() => Wake::Routing,
             seen = observed_hosts.take() => Wake::ObservedHosts(seen),
             Some(ask) = state_requests.recv() => Wake::Ask(ask),
             () = timer.until(deadline) => Wake::Turn,
@@ -359,7 +367,7 @@ impl<'a> Driver<'a> {
         if self.ports.members.receiver_count() > 0 && ownership.is_synced() {
             self.ports
                 .members
-                .send_if_modified(|members| members.follow(ownership));
+                .send_if_modified(|members| members.follow(&self.speaker));
         }
     }
 

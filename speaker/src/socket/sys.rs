@@ -98,16 +98,26 @@ pub(crate) fn set_md5_key(socket: &Socket, host: IpAddr, key: &[u8]) -> io::Resu
     };
     let used = signature.key.get_mut(..key.len());
     used.ok_or(io::ErrorKind::InvalidInput)?.copy_from_slice(key);
-    // SAFETY: the pointer and the length are those of a whole `Signature` that outlives the call.
-    check(unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_MD5SIG,
-            (&raw const signature).cast(),
-            mem::size_of::<Signature>() as libc::socklen_t,
-        )
-    })
+    set_option(socket, libc::IPPROTO_TCP, libc::TCP_MD5SIG, &signature)
+}
+
+/// Makes an IPv6 socket prefer a stable source address to a temporary one (RFC 5014).
+pub(crate) fn avoid_temporary_source(socket: &Socket) -> io::Result<()> {
+    set_option(
+        socket,
+        libc::IPPROTO_IPV6,
+        libc::IPV6_ADDR_PREFERENCES,
+        &libc::IPV6_PREFER_SRC_PUBLIC,
+    )
+}
+
+fn set_option<T>(socket: &Socket, level: libc::c_int, name: libc::c_int, value: &T) -> io::Result<()> {
+    let (pointer, length) = (
+        std::ptr::from_ref(value).cast(),
+        mem::size_of::<T>() as libc::socklen_t,
+    );
+    // SAFETY: the pointer and the length are those of a whole value that outlives the call.
+    check(unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, pointer, length) })
 }
 
 /// Registers a socket with the current runtime. Returns the socket on failure.

@@ -164,6 +164,40 @@ fn own_address_is_a_backup_only_in_a_family_with_floating_next_hops() {
 }
 
 #[test]
+fn the_common_metric_and_the_link_local_address_depend_on_the_peer() {
+    type Edit = fn(&mut Peer);
+    let (own, mut link) = ([ip("192.0.2.1"), ip("2001:db8::1")], mk_interface(0));
+    link.addresses = ["192.0.2.1/24", "2001:db8::1/64", "fe80::1/64"]
+        .map(|it| it.parse().unwrap())
+        .into();
+    let links = [link];
+    // The metrics of IPv4 and IPv6, and whether the router is on the link.
+    let cases: [(Edit, _, _); 5] = [
+        (|_| {}, [Some(7), Some(7)], true),
+        (|it| it.has_med_failover = false, [None, None], true),
+        (|it| it.next_hops = [hop(0)].into(), [Some(100), Some(7)], true),
+        (|it| it.is_multihop = true, [Some(7), Some(7)], false),
+        (
+            |it| it.address.set_ip(ip("198.51.100.1")),
+            [Some(7), Some(7)],
+            false,
+        ),
+    ];
+    for (edit, metrics, is_on_link) in cases {
+        let mut peer = mk_config(0).peers.remove(0);
+        edit(&mut peer);
+        let mut selected = select(&peer, &[], &own);
+        complete(&mut selected, &peer, Some(7), &links);
+        assert_eq!(Family::ALL.map(|family| selected[&family].metric), metrics);
+        assert_eq!(
+            selected[&Family::V6].link_local,
+            "fe80::1".parse().ok().filter(|_| is_on_link)
+        );
+        assert_eq!(is_multihop(&peer, own[0], &links), !is_on_link);
+    }
+}
+
+#[test]
 fn the_other_family_uses_an_address_of_the_sessions_interface() {
     let (local, mut links) = (ip("192.0.2.1"), [mk_interface(0), mk_interface(1)]);
     links[1].addresses.push("2001:db8:1::1/64".parse().unwrap());

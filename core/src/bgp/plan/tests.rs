@@ -272,6 +272,7 @@ fn reports_a_family_without_a_next_hop_only_if_it_has_vips() {
 }
 
 #[test]
+#[expect(deprecated, reason = "a released function")]
 fn a_stopping_speaker_keeps_the_routes_that_no_other_node_advertises() {
     let cases: [(Edit, &[&str]); 8] = [
         (|_| {}, &[]),

@@ -31,6 +31,8 @@ pub(crate) struct Open {
     pub(crate) router_id: Ipv4Addr,
     pub(crate) families: BTreeSet<Family>,
     pub(crate) has_four_octet_as: bool,
+    /// It is only offered, because the speaker keeps no routes of the router.
+    pub(crate) has_graceful_restart: bool,
 }
 
 impl Open {
@@ -55,6 +57,7 @@ impl Open {
             router_id: Ipv4Addr::from(reader.read_u32_be()?),
             families: BTreeSet::new(),
             has_four_octet_as: false,
+            has_graceful_restart: false,
         };
         if matches!(open.hold_seconds, 1 | 2) {
             let what = format!("an OPEN with a hold time of {} s", open.hold_seconds);
@@ -83,7 +86,7 @@ impl Open {
         Ok(open)
     }
 
-    /// Appends the message. It also offers route refresh and graceful restart.
+    /// Appends the message. It also offers route refresh.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         // Forwarding does not depend on the speaker, so it is always preserved. The Restart State bit stays clear:
         // the speaker never waits for the router's routes, and a restarting router should wait for the speaker's.
@@ -95,7 +98,9 @@ impl Open {
         let restart = GracefulRestartCapability::new(false, false, RESTART_SECONDS, preserved);
         let mut capabilities: Vec<_> = self.families.iter().copied().map(multiprotocol).collect();
         capabilities.push(BgpCapability::RouteRefresh);
-        capabilities.push(BgpCapability::GracefulRestartCapability(restart));
+        if self.has_graceful_restart {
+            capabilities.push(BgpCapability::GracefulRestartCapability(restart));
+        }
         if self.has_four_octet_as {
             capabilities.push(BgpCapability::FourOctetAs(FourOctetAsCapability::new(self.asn)));
         }

@@ -83,7 +83,7 @@ impl Encoder {
             IpAddr::V6(address) => {
                 let reach = MpReach::Ipv6Unicast {
                     next_hop_global: address,
-                    next_hop_local: None,
+                    next_hop_local: attributes.link_local,
                     nlri: v6,
                 };
                 (None, Some(reach))
@@ -91,7 +91,13 @@ impl Encoder {
         };
         let (path, as4_path) = self.paths();
         let metric = attributes.metric.map(MultiExitDiscriminator::new);
-        let preference = attributes.local_preference.unwrap_or(DEFAULT_LOCAL_PREFERENCE);
+        let (origin, preference) = match attributes.is_last_resort {
+            true => (Origin::Incomplete, 0),
+            false => (
+                Origin::IGP,
+                attributes.local_preference.unwrap_or(DEFAULT_LOCAL_PREFERENCE),
+            ),
+        };
         let preference = self.path.is_none().then_some(LocalPreference::new(preference));
         let (mut standard, mut large) = (Vec::new(), Vec::new());
         for community in &attributes.communities {
@@ -102,7 +108,7 @@ impl Encoder {
         }
         let values = [
             reach.map(Value::MpReach),
-            Some(Value::Origin(Origin::IGP)),
+            Some(Value::Origin(origin)),
             Some(Value::AsPath(path)),
             next_hop.map(Value::NextHop),
             metric.map(Value::MultiExitDiscriminator),

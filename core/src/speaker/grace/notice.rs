@@ -9,7 +9,7 @@ use crate::ownership::Extension;
 /// The extension's ID.
 pub(in crate::speaker) const EXTENSION: u32 = 1;
 
-/// A speaker's grace periods, and what it knows of the receiver.
+/// A speaker's grace periods and BGP metric, and what it knows of the receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::speaker) struct Notice {
     /// The receiver's boot, to which `ack` and `paused_ms_ago` refer.
@@ -21,6 +21,8 @@ pub(in crate::speaker) struct Notice {
     pub(super) periods: super::Periods,
     /// The age of a pause of the receiver that the sender observed.
     pub(super) paused_ms_ago: Option<u32>,
+    /// `None` if the sender runs no BGP.
+    pub(super) report: Option<super::Report>,
 }
 
 wire_types! {
@@ -30,7 +32,9 @@ wire_types! {
         version: Option<u32>,
         periods: Periods,
         paused_ms_ago: Option<u32>,
+        report: Option<Report>,
     }
+    struct Report for super::Report { metric: u32, has_session: bool, has_routes: bool }
     struct Periods for super::Periods { stall_ms: u16, pause_ms: u16, targets: Vec<Target> }
     struct Target for super::Target { address: IpAddr, mac: [u8; 6] }
 }
@@ -49,7 +53,7 @@ impl Notice {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Periods, Target};
+    use super::super::{Periods, Report, Target};
     use super::{Boot, Extension, Notice};
     use crate::codec::golden::assert_golden;
     use crate::net::interface::MacAddress;
@@ -66,6 +70,7 @@ mod tests {
             version: None,
             periods: Periods::default(),
             paused_ms_ago: None,
+            report: None,
         };
         let full = Notice {
             version: Some(3),
@@ -75,6 +80,11 @@ mod tests {
                 targets: vec![target("192.0.2.1"), target("2001:db8::1")],
             },
             paused_ms_ago: Some(1_000),
+            report: Some(Report {
+                metric: 300,
+                has_session: true,
+                has_routes: false,
+            }),
             ..ack
         };
         assert_golden("grace", [("ack", ack.encode()), ("full", full.encode())]);

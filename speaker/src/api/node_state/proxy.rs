@@ -62,7 +62,7 @@ impl ProxyReport {
     }
 }
 
-/// The Services that the proxy steers directly or with masquerading.
+/// The Services that the proxy steers directly or with masquerading, and those without connections to lose.
 fn protection(lease: &Lease) -> Protection {
     let (report, details) = (
         Report::from_lease(lease),
@@ -78,7 +78,7 @@ fn protection(lease: &Lease) -> Protection {
         let is_steered = |service: &str| {
             matches!(
                 fallbacks.get(service),
-                None | Some(Fallback::UnsupportedProtocol(_))
+                None | Some(Fallback::UnsupportedProtocol(_) | Fallback::NoEndpoints)
             ) && details
                 .step_down(service)
                 .is_none_or(|down| down.step < Step::KubeProxy)

@@ -9,6 +9,8 @@ use ferrolb_core::bgp::next_hops;
 use ferrolb_core::bgp::plan::Speakers;
 use ferrolb_core::bgp::session::State;
 use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::placement::protection::Protection;
+use ferrolb_core::speaker::Routing;
 use ferrolb_crds::node_state::BgpSession;
 use ferrolb_runtime::readiness::Guard;
 use ferrolb_runtime::shutdown::Shutdown;
@@ -39,6 +41,8 @@ pub(crate) struct Sessions {
     handover_delay: watch::Sender<Duration>,
     interfaces: InterfacesWatch,
     answering: watch::Receiver<Answering>,
+    protection: watch::Receiver<Arc<Protection>>,
+    routing: watch::Sender<Option<Routing>>,
     stopping: Shutdown,
 }
 
@@ -55,6 +59,8 @@ impl Sessions {
             handover_delay: ports.handover_delay.clone(),
             interfaces: ports.interfaces.clone(),
             answering: ports.answering.clone(),
+            protection: ports.protection.subscribe(),
+            routing: ports.routing.clone(),
             stopping: ports.stopping.clone(),
         }
     }
@@ -81,6 +87,8 @@ impl Sessions {
             members: self.members.subscribe(),
             interfaces: self.interfaces.clone(),
             answering: self.answering.clone(),
+            protection: self.protection.clone(),
+            routing: self.routing.clone(),
             stopping: self.stopping.clone(),
             probe_port: bgp::PROBE_PORT,
         };
@@ -104,10 +112,10 @@ impl Sessions {
         self.snapshot.subscribe()
     }
 
-    /// The running speakers, if this one writes diagnoses.
+    /// The speakers with a session, if this one writes diagnoses.
     pub(super) fn speakers_if_reporter(&self) -> Option<Speakers> {
         let members = self.subscription.as_ref()?.borrow();
-        members.is_reporter.then(|| members.speakers.clone())
+        members.is_reporter.then(|| members.connected())
     }
 
     pub(super) fn report(&self) -> Vec<BgpSession> {

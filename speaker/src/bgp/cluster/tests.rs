@@ -118,6 +118,7 @@ impl Fixture {
         stop.request();
         let ports = SourcePorts {
             protection: watch::Sender::default(),
+            routing: watch::Sender::default(),
             last_pause: watch::Sender::default(),
             cluster: Mailbox::new(),
             pooled: watch::Sender::default(),

@@ -38,6 +38,7 @@ pub(super) struct Route {
     pub(super) next_hop: [u8; 4],
     pub(super) metric: Option<u32>,
     pub(super) community: Option<u32>,
+    pub(super) is_incomplete: bool,
 }
 
 pub(super) fn message(kind: u8, body: &[u8]) -> Vec<u8> {
@@ -127,6 +128,7 @@ impl Link {
             };
             let word = value.first_chunk::<4>().copied();
             match *kind {
+                1 => route.is_incomplete = value == [2],
                 3 => route.next_hop = word.unwrap(),
                 4 => route.metric = word.map(u32::from_be_bytes),
                 8 => route.community = word.map(u32::from_be_bytes),
