@@ -53,6 +53,8 @@ pub(crate) trait Backend {
 pub(crate) struct Network {
     /// Those with an address of the family.
     pub(crate) interfaces: Vec<Interface>,
+    /// The node's address on its default route.
+    pub(crate) default_source: Option<IpAddr>,
     pub(crate) is_tracking_loose: bool,
     pub(crate) has_ipvs: bool,
     /// An interface of a network plugin that may take packets before netfilter.

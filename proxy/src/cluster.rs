@@ -1,6 +1,7 @@
 //! The cluster's state, and the Service ports that follow from it.
 
 mod resolve;
+mod routed;
 #[cfg(test)]
 mod tests;
 pub(crate) mod view;
@@ -27,6 +28,8 @@ pub(crate) enum Event {
     Service(Change<view::Service>),
     Slice(Change<view::Slice>),
     Report(Change<Option<Details>>),
+    Router(Change<Option<IpAddr>>),
+    Aggregation(Change<view::Aggregation>),
 }
 
 #[derive(Default)]
@@ -36,6 +39,8 @@ pub(crate) struct Cluster {
     services: Index<view::Service>,
     slices: Index<view::Slice>,
     reports: Index<Option<Details>>,
+    routers: Index<Option<IpAddr>>,
+    aggregations: Index<view::Aggregation>,
 }
 
 /// A Node with an address in one IP family.
@@ -80,6 +85,8 @@ impl Cluster {
             Event::Claim(change) => !self.claims.absorb(change).is_empty(),
             Event::Service(change) => !self.services.absorb(change).is_empty(),
             Event::Report(change) => !self.reports.absorb(change).is_empty(),
+            Event::Router(change) => !self.routers.absorb(change).is_empty(),
+            Event::Aggregation(change) => !self.aggregations.absorb(change).is_empty(),
             Event::Slice(change) => self.slices.absorb(change).iter().any(|difference| {
                 let mut versions = difference.before.iter().chain(self.slices.get(&difference.key));
                 versions.any(|slice| self.services.get(&slice.service).is_some())

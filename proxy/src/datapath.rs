@@ -183,7 +183,11 @@ impl<B: Backend> Datapath<B> {
         let endpoints = LocalEndpoints::new(host.address, &ports);
         self.monitor.choose_servers(&ports);
         self.release_unreachable(&mut ports, &peers, &decisions);
+        let mut routed = cluster.routed(&host, self.network.default_source);
+        // What blocks the packets between nodes would block those to the router.
+        routed.router.take_if(|_| decisions.details.all.is_some());
         let steering = Steering {
+            routed: &routed,
             host: &host,
             peers: &peers,
             mirrors: &mirrors(&members, &peers),
@@ -351,7 +355,8 @@ impl<B: Backend> Datapath<B> {
         match found {
             Err(reason) => self.turn_off(reason),
             Ok(host) => {
-                let has_moved = host::addresses(&host, &before) != host::addresses(&host, &self.network);
+                let has_moved = host::addresses(&host, &before) != host::addresses(&host, &self.network)
+                    || before.default_source != self.network.default_source;
                 let has_changed = self.host.replace(host) != self.host;
                 if has_changed {
                     self.listen();

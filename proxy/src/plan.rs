@@ -9,6 +9,7 @@ mod pipeline;
 pub(crate) mod probes;
 #[cfg(test)]
 mod properties;
+mod routed;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use ferrolb_crds::datapath::Step;
 
 pub(crate) use self::buckets::node_id;
 use self::buckets::{Groups, Weights};
-use crate::peers::PeerState;
+use crate::peers::{PeerState, Peers};
 use crate::ruleset::Statement::{
     AllowFragments, BucketHas, Dnat, DnatToSlot, Forward, ForwardToBucket, OneIn, Pin, Pinned, SourceIn,
     Verdict,
@@ -33,6 +34,7 @@ pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
     } = steering;
     let mut planner = Planner {
         node: host.address,
+        peers,
         forwarding,
         ruleset: Ruleset::EMPTY,
         groups: Groups::default(),
@@ -57,6 +59,7 @@ pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
         }
     }
     ruleset.chains.extend(pipeline::chains(steering, forwarding));
+    routed::add(&mut ruleset, host, steering.routed);
     ruleset
 }
 
@@ -69,14 +72,15 @@ pub(crate) fn ingress() -> Ruleset {
     }
 }
 
-struct Planner {
+struct Planner<'a> {
     node: IpAddr,
+    peers: &'a Peers,
     forwarding: Forwarding,
     ruleset: Ruleset,
     groups: Groups,
 }
 
-impl Planner {
+impl Planner<'_> {
     fn add(&mut self, port: &ServicePort) {
         let frontend = port.frontend;
         self.ruleset
@@ -132,6 +136,12 @@ impl Planner {
         let mut weights = Weights::new();
         for endpoint in port.usable() {
             *weights.entry(endpoint.node).or_default() += 1;
+        }
+        // A search assigns other flows on its last node, wherever they arrived.
+        let is_assigned_on_arrival = port.frontend.protocol == Protocol::Tcp && port.affinity.is_none();
+        if port.arrives_at_endpoints && is_assigned_on_arrival && weights.contains_key(&self.node) {
+            weights.retain(|node, _| *node == self.node || self.peers.get(node) == Some(&PeerState::Up));
+            weights = buckets::keep_own_share(self.node, &weights);
         }
         let peers: Vec<IpAddr> = weights
             .keys()

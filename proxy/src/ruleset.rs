@@ -94,6 +94,8 @@ pub(crate) enum Phase {
     Return = 199,
     /// A copy of a datagram, which only tells the receiver that its session exists.
     Mirror = 171,
+    /// A packet of a client on the LAN, on its way to the router. It comes back as any client's.
+    ToRouter = 63,
 }
 
 impl Phase {
@@ -127,11 +129,18 @@ pub(crate) enum Statement {
     Proto(Protocol),
     Tcp(TcpFlags),
     SourceIn(IpNet),
+    DestinationIn(IpNet),
     FromVip,
+    /// The source is in [`Set::Routed`].
+    FromRouted,
+    /// The flow's destination is translated.
+    Translated,
     /// The destination before DNAT was a VIP.
     OriginallyToVip,
     /// The index of the output interface.
     LeavesBy(u32),
+    /// The output interface has this lease.
+    LeavesWith(RuleLease),
     HasMark(u32),
     /// This node has a conntrack entry for the flow.
     Tracked,
@@ -229,6 +238,7 @@ pub(crate) enum Chain {
     AfterSteering,
     Translate,
     AfterInput,
+    Forward,
     RawOutput,
     BeforeIpvs,
     AfterIpvs,
@@ -238,6 +248,7 @@ pub(crate) enum Chain {
     Probed,
     Bounce,
     Answer,
+    FromLan,
     Known,
     Mirror,
     Reply,
@@ -263,6 +274,10 @@ pub(crate) enum Set {
     /// The index of each steered interface.
     RuleLease(RuleLease),
     Vips,
+    /// The VIPs that arrive through a router.
+    Routed,
+    /// The clients on the LAN that the router may have redirected to this node.
+    Redirected,
     Frontends,
     /// Frontends whose new flows can go to an endpoint on this node.
     Hosted,
@@ -303,10 +318,12 @@ pub(crate) enum Set {
 }
 
 impl Set {
-    const STEERING: [Self; 20] = [
+    const STEERING: [Self; 22] = [
         Self::RuleLease(RuleLease::New),
         Self::RuleLease(RuleLease::Established),
         Self::Vips,
+        Self::Routed,
+        Self::Redirected,
         Self::Frontends,
         Self::Hosted,
         Self::Masqueraded,
@@ -328,11 +345,11 @@ impl Set {
 
     /// Whether its elements are part of the ruleset. Those of the other sets follow the traffic and expire.
     pub(crate) const fn is_planned(self) -> bool {
-        use Set::{Attempts, Entries, Flows, Mirrored, Pins, Results, Retries, Strays, Targets};
+        use Set::{Attempts, Entries, Flows, Mirrored, Pins, Redirected, Results, Retries, Strays, Targets};
 
         !matches!(
             self,
-            Pins | Flows | Mirrored | Entries | Attempts | Retries | Strays | Targets | Results
+            Pins | Flows | Mirrored | Entries | Attempts | Retries | Strays | Redirected | Targets | Results
         )
     }
 }
@@ -379,6 +396,8 @@ impl fmt::Display for Chain {
             Self::Answer => f.write_str("answer"),
             Self::AfterSteering => f.write_str("after-steering"),
             Self::Mirror => f.write_str("mirror"),
+            Self::Forward => f.write_str("routed-back"),
+            Self::FromLan => f.write_str("from-lan"),
             Self::Known => f.write_str("known"),
             Self::Reply => f.write_str("replies"),
             Self::Datagram => f.write_str("datagram"),
@@ -410,6 +429,8 @@ impl fmt::Display for Set {
         f.write_str(match self {
             Self::RuleLease(RuleLease::New) => "lease-new",
             Self::RuleLease(RuleLease::Established) => "lease-established",
+            Self::Routed => "routed",
+            Self::Redirected => "redirected",
             Self::Vips => "vips",
             Self::Frontends => "frontends",
             Self::Hosted => "hosted",

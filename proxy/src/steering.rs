@@ -1,8 +1,10 @@
 //! Describes what one node should do with the traffic of one IP family, in terms of no particular back end.
 
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::Step;
 use ipnet::IpNet;
 
@@ -15,6 +17,17 @@ pub(crate) struct Steering<'a> {
     /// The peers to tell about UDP sessions. An older proxy would deliver the copied datagram.
     pub(crate) mirrors: &'a [IpAddr],
     pub(crate) ports: &'a [ServicePort],
+    pub(crate) routed: &'a Routed,
+}
+
+/// The VIPs outside the node's subnets, in a cluster with BGP.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Routed {
+    pub(crate) vips: BTreeSet<IpAddr>,
+    /// The shorter prefixes that the router may send to this node.
+    pub(crate) aggregates: BTreeSet<IpNet>,
+    /// The router through which clients on the LAN reach them, or an address behind it.
+    pub(crate) router: Option<IpAddr>,
 }
 
 /// The node that steers.
@@ -54,6 +67,8 @@ pub(crate) struct ServicePort {
     pub(crate) step: Step,
     /// The timeout of ClientIP affinity.
     pub(crate) affinity: Option<Duration>,
+    /// A router spreads the flows over the nodes that have endpoints.
+    pub(crate) arrives_at_endpoints: bool,
     /// The allowed clients; all if empty.
     pub(crate) sources: Vec<IpNet>,
     /// If empty, new flows are left to kube-proxy.
@@ -98,6 +113,14 @@ pub(crate) enum RuleLease {
     New = 1,
     /// Enables steering of established TCP connections.
     Established = 2,
+}
+
+/// An address that no host has: the dummy address of RFC 7600, or one of the discard prefix of RFC 6666.
+pub(crate) const fn foreign_address(family: Family) -> IpAddr {
+    match family {
+        Family::V4 => IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)),
+        Family::V6 => IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1)),
+    }
 }
 
 impl RuleLease {

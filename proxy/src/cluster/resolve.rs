@@ -59,7 +59,7 @@ impl Cluster {
             let Some(service) = service.filter(|service| service.uid == holder.uid) else {
                 continue;
             };
-            let (ports, fallback) = resolver.ports(holder, service);
+            let (ports, fallback) = resolver.ports(holder, service, self.is_multipath(holder));
             let first = resolved.ports.len();
             resolved
                 .ports
@@ -115,7 +115,12 @@ impl<'a> Resolver<'a> {
         self.slices.get(service).into_iter().flatten().copied()
     }
 
-    fn ports(&self, holder: &view::Holder, service: &view::Service) -> (Vec<ServicePort>, Option<Fallback>) {
+    fn ports(
+        &self,
+        holder: &view::Holder,
+        service: &view::Service,
+        is_multipath: bool,
+    ) -> (Vec<ServicePort>, Option<Fallback>) {
         if !service.is_enabled {
             return (Vec::new(), Some(Fallback::Disabled));
         }
@@ -137,6 +142,7 @@ impl<'a> Resolver<'a> {
                 },
                 step: Step::Direct,
                 affinity: service.affinity,
+                arrives_at_endpoints: is_multipath && service.is_local,
                 sources: sources.copied().collect(),
                 endpoints: self.endpoints(&holder.service, port, &mut fallback),
             });

@@ -15,6 +15,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use kube::ResourceExt;
+use kube::api::DynamicObject;
 
 use crate::steering::Protocol;
 
@@ -37,7 +38,12 @@ pub(crate) struct Holder {
     pub(super) service: ObjectKey,
     pub(super) uid: String,
     pub(super) ports: Vec<(Protocol, u16)>,
+    /// A node answers ARP or NDP for the VIP.
+    pub(super) has_owner: bool,
 }
+
+/// A BGPAdvertisement's prefix lengths for IPv4 and IPv6.
+pub(crate) type Aggregation = (Option<u8>, Option<u8>);
 
 #[derive(PartialEq)]
 pub(crate) struct Service {
@@ -129,7 +135,7 @@ pub(crate) fn report(lease: Lease) -> Option<Details> {
 }
 
 pub(crate) fn holders(claim: AddressClaim) -> Vec<Holder> {
-    let Some((vip, _)) = claim_info(&claim) else {
+    let Some((vip, info)) = claim_info(&claim) else {
         return Vec::new();
     };
     let port = |port: &ClaimPort| match port.protocol {
@@ -141,9 +147,27 @@ pub(crate) fn holders(claim: AddressClaim) -> Vec<Holder> {
         vip,
         service: ObjectKey::namespaced(holder.namespace, holder.name),
         uid: holder.uid,
+        has_owner: info.status_owner.is_some(),
         ports: holder.ports.iter().filter_map(port).collect(),
     };
     claim.spec.holders.into_iter().map(holder).collect()
+}
+
+pub(crate) fn router(peer: &DynamicObject) -> Option<IpAddr> {
+    peer.data.pointer("/spec/address")?.as_str()?.parse().ok()
+}
+
+pub(crate) fn aggregation(advertisement: &DynamicObject) -> Aggregation {
+    let length = |field| {
+        advertisement
+            .data
+            .get("spec")?
+            .get(field)?
+            .as_u64()?
+            .try_into()
+            .ok()
+    };
+    (length("aggregationLength"), length("aggregationLengthV6"))
 }
 
 pub(crate) fn service(service: core::Service) -> Service {

@@ -1,8 +1,10 @@
 //! Starts the proxy's watches.
 
 use ferrolb_crds::datapath::LEASE_LABEL;
+use ferrolb_crds::{BGPAdvertisement, BGPPeer};
 use ferrolb_runtime::readiness::Readiness;
-use ferrolb_runtime::watch::{Watch, WatchMetrics, follow};
+use ferrolb_runtime::watch::{Watch, WatchMetrics, follow, follow_dynamic};
+use kube::api::ApiResource;
 use kube::{Api, Client};
 use tokio::sync::mpsc;
 
@@ -34,6 +36,31 @@ pub(crate) fn start(
     let slices = Watch::new(Api::all(client.clone()), guard("list of EndpointSlices"), metrics)
         .labels("!service.kubernetes.io/headless");
     tokio::spawn(follow(slices, view::slice, Event::Slice, sink.clone()));
+
+    // Older manifests have neither these CRDs nor the permissions.
+    let bgp = |kind| {
+        let optional = Readiness::new().guard("list of BGP objects");
+        Watch::new(Api::all_with(client.clone(), kind), optional, metrics).optional()
+    };
+    let (peer, advertisement) = (
+        ApiResource::erase::<BGPPeer>(&()),
+        ApiResource::erase::<BGPAdvertisement>(&()),
+    );
+    let (peers, advertisements) = (bgp(&peer), bgp(&advertisement));
+    tokio::spawn(follow_dynamic(
+        peers,
+        peer,
+        view::router,
+        Event::Router,
+        sink.clone(),
+    ));
+    tokio::spawn(follow_dynamic(
+        advertisements,
+        advertisement,
+        view::aggregation,
+        Event::Aggregation,
+        sink.clone(),
+    ));
 
     // Without the peers' reports, the proxy still steers.
     let optional = Readiness::new().guard("list of Leases");

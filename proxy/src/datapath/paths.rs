@@ -5,18 +5,15 @@
 //! firewall. If it does not, the cause is a source filter or an eBPF datapath.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::Cause;
 
 use crate::backend::SendError;
 use crate::probe::{Checkpoint, Ids, Probe, ProbeKind, Results};
-use crate::steering::Protocol;
-
-/// Addresses that no host has: the dummy address of RFC 7600, and one of the discard prefix of RFC 6666.
-const FOREIGN_V4: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
-const FOREIGN_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1);
+use crate::steering::{Protocol, foreign_address};
 
 /// The interval between rounds on a path whose state is not in doubt. Other paths are probed at every tick.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -131,10 +128,7 @@ impl Paths {
                 error: None,
             });
             path.due = now + INTERVAL;
-            let source = target.own_source.unwrap_or(match via {
-                IpAddr::V4(_) => FOREIGN_V4.into(),
-                IpAddr::V6(_) => FOREIGN_V6.into(),
-            });
+            let source = target.own_source.unwrap_or(foreign_address(Family::of(*via)));
             let server = servers.get(path.server % servers.len().max(1)).copied();
             let server = server.filter(|_| target.own_source.is_none());
             let destination = server.unwrap_or(SocketAddr::new(*via, probe_port));

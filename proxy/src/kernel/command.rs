@@ -3,7 +3,9 @@
 use ferrolb_core::net::address::Family;
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterMessageInner;
-use netlink_packet_netfilter::nftables::InetHookNumber::{LocalIn, LocalOut, PostRouting, PreRouting};
+use netlink_packet_netfilter::nftables::InetHookNumber::{
+    Forward, LocalIn, LocalOut, PostRouting, PreRouting,
+};
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DevHookNumber, Hook, HookNumber, ListAttribute, NfTablesMessage as Message,
     RuleAttribute, RuleMessage, SetAttribute, SetElementList, SetElementMessage, SetMessage, TableAttribute,
@@ -115,6 +117,7 @@ impl Scope {
             Chain::AfterSteering => ("filter", inet(PreRouting), -140),
             Chain::Translate => ("nat", inet(PreRouting), -101),
             Chain::AfterInput => ("filter", inet(LocalIn), 99),
+            Chain::Forward => ("filter", inet(Forward), -10),
             Chain::RawOutput => ("filter", inet(LocalOut), -310),
             Chain::BeforeIpvs => ("filter", inet(LocalOut), -101),
             Chain::AfterIpvs => ("filter", inet(LocalOut), -97),

@@ -1,7 +1,7 @@
 //! Reads the node's interfaces and settings.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::{fs, io};
 
 use ferrolb_core::net::address::Family;
@@ -11,7 +11,7 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 
 use crate::backend::Network;
-use crate::steering::Interface;
+use crate::steering::{Interface, foreign_address};
 
 /// Created by Cilium, and by Calico in eBPF mode.
 const EBPF_INTERFACES: [&str; 2] = ["cilium_host", "bpfin.cali"];
@@ -49,12 +49,24 @@ pub(super) fn discover(family: Family) -> io::Result<Network> {
             .into_values()
             .filter(|link| !link.addresses.is_empty())
             .collect(),
+        default_source: default_source(family).ok(),
         is_tracking_loose: !fs::read_to_string(TCP_LOOSE).is_ok_and(|value| value.trim() == "0"),
         has_ipvs: fs::exists(IPVS).unwrap_or(true),
         ebpf_interface: names
             .find(|name| EBPF_INTERFACES.contains(&name.as_str()))
             .cloned(),
     })
+}
+
+/// Connecting a UDP socket looks the route up, and sends nothing.
+fn default_source(family: Family) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind(if family == Family::V4 {
+        "0.0.0.0:0"
+    } else {
+        "[::]:0"
+    })?;
+    socket.connect((foreign_address(family), 9))?;
+    Ok(socket.local_addr()?.ip())
 }
 
 fn is_ethernet(flags: InterfaceFlags) -> bool {

@@ -24,6 +24,9 @@ const FLOW_TIMEOUT: Duration = Duration::from_secs(60);
 
 const MIRROR_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Longer than hosts remember an ICMP redirect.
+const REDIRECT_TIMEOUT: Duration = Duration::from_secs(3_600);
+
 const MAX_SAMPLES: u32 = 4096;
 
 /// Long enough for a busy proxy to read a sample, or the result of a probe.
@@ -64,7 +67,8 @@ pub(super) const fn pin_fields(id: u32) -> [Field; 2] {
 pub(super) const fn key_fields(set: Set) -> &'static [Field] {
     match set {
         Set::RuleLease(_) | Set::Strays => &[Field::Interface],
-        Set::Vips => &[Field::Destination],
+        Set::Vips | Set::Routed => &[Field::Destination],
+        Set::Redirected => &[Field::Source],
         Set::Frontends
         | Set::Hosted
         | Set::Masqueraded
@@ -108,10 +112,13 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
         ]
     };
     let mut attributes = match set {
-        Set::Vips | Set::Frontends | Set::Hosted | Set::Masqueraded | Set::Fallbacks => Vec::new(),
+        Set::Vips | Set::Routed | Set::Frontends | Set::Hosted | Set::Masqueraded | Set::Fallbacks => {
+            Vec::new()
+        }
         Set::RuleLease(lease) => vec![Flags(SetFlags::Timeout), timeout(lease.duration())],
         Set::Pins => vec![dynamic(), size(MAX_PINS)],
         Set::Flows => vec![dynamic(), size(MAX_FLOWS), timeout(FLOW_TIMEOUT)],
+        Set::Redirected => vec![dynamic(), size(MAX_FLOWS), timeout(REDIRECT_TIMEOUT)],
         Set::Mirrored | Set::Entries => vec![dynamic(), size(MAX_FLOWS), timeout(MIRROR_INTERVAL)],
         Set::Attempts | Set::Retries | Set::Strays | Set::Results => {
             vec![dynamic(), size(MAX_SAMPLES), timeout(SAMPLE_TIMEOUT)]

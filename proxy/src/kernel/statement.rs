@@ -26,6 +26,7 @@ const DONT_FRAGMENT: u16 = 0x4000;
 const UDP_CHECKSUM_OFFSET: u32 = 6;
 
 const STATUS_CONFIRMED: u32 = 1 << 3;
+const STATUS_DNAT: u32 = 1 << 5;
 
 /// Must be the same on all nodes.
 const HASH_SEED: u32 = 0xfe22_01b0;
@@ -48,7 +49,13 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::Ttl(ref range) => rule.within(Field::Ttl, &[*range.start()], &[*range.end()]),
         Statement::Proto(protocol) => rule.protocol(protocol as u8),
         Statement::Tcp(flags) => tcp(rule, flags),
-        Statement::SourceIn(range) => source_in(rule, range),
+        Statement::SourceIn(range) => in_range(rule, Field::Source, range),
+        Statement::DestinationIn(range) => in_range(rule, Field::Destination, range),
+        Statement::FromRouted => rule.load(&[Field::Source]).lookup(Set::Routed, None),
+        Statement::Translated => rule.has_bit(Field::ConntrackStatus, STATUS_DNAT),
+        Statement::LeavesWith(lease) => rule
+            .load(&[Field::OutputInterface])
+            .lookup(Set::RuleLease(lease), None),
         Statement::FromVip => rule.load(&[Field::Source]).lookup(Set::Vips, None),
         Statement::OriginallyToVip => rule.load(&[Field::OriginalDestination]).lookup(Set::Vips, None),
         Statement::LeavesBy(index) => rule.equals(Field::OutputInterface, &index.to_ne_bytes()),
@@ -107,8 +114,8 @@ fn tcp(rule: Program, flags: TcpFlags) -> Program {
     }
 }
 
-fn source_in(rule: Program, range: IpNet) -> Program {
-    rule.masked(Field::Source, &octets(range.netmask()))
+fn in_range(rule: Program, field: Field, range: IpNet) -> Program {
+    rule.masked(field, &octets(range.netmask()))
         .compare(Equal, &octets(range.network()))
 }
 

@@ -53,6 +53,29 @@ impl Groups {
     }
 }
 
+/// The weights for a node that gets as many flows as each of the others. It keeps what its endpoints' share allows, and
+/// passes the rest to the nodes whose share is larger than what they get.
+pub(super) fn keep_own_share(own: IpAddr, weights: &Weights) -> Weights {
+    // In these units, each node gets `arriving`.
+    let (arriving, nodes) = (weights.values().sum::<u32>(), weights.len() as u64);
+    let (arriving, share) = (u64::from(arriving), |weight: &u32| u64::from(*weight) * nodes);
+    let room = |weight: &u32| share(weight).saturating_sub(arriving);
+    let kept = weights.get(&own).map_or(0, share).min(arriving);
+    let all_room = weights.values().map(room).sum::<u64>().max(1);
+    let parts = weights.iter().map(|(node, weight)| {
+        let part = if *node == own {
+            kept * all_room
+        } else {
+            (arriving - kept) * room(weight)
+        };
+        (
+            *node,
+            (part * u64::from(BUCKETS)).div_ceil(arriving * all_room) as u32,
+        )
+    });
+    parts.filter(|(_, buckets)| *buckets > 0).collect()
+}
+
 /// Gives each unassigned bucket to its best-ranked node that has not reached its share. Without that bound,
 /// shares would be off by 30 % and more.
 fn fill(table: &mut BTreeMap<u32, IpAddr>, weights: &Weights) {

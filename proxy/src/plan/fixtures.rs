@@ -63,6 +63,7 @@ pub(crate) fn port(family: Family, service: usize, pods: &[usize]) -> ServicePor
         },
         step: Step::Direct,
         affinity: None,
+        arrives_at_endpoints: false,
         sources: Vec::new(),
         endpoints: nodes.enumerate().map(endpoint).collect(),
     }

@@ -39,6 +39,7 @@ pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Cha
         peers,
         mirrors,
         ports,
+        ..
     } = steering;
     let searched = || {
         peers
@@ -277,8 +278,8 @@ fn translate(host: &Host) -> Vec<Rule> {
 /// Selects first replies. A firewall's reset belongs to no tracked flow, unlike a pod's.
 fn postrouting() -> Vec<Rule> {
     vec![
-        vec![Tcp(TcpFlags::SynOrReset), Tracked, FromVip, goto(Chain::Reply)],
-        vec![UDP, FromVip, goto(Chain::Reply)],
+        vec![Tcp(TcpFlags::SynOrReset), Tracked, FromVip, jump(Chain::Reply)],
+        vec![UDP, FromVip, jump(Chain::Reply)],
     ]
 }
 
@@ -293,7 +294,11 @@ fn reply(host: &Host) -> Vec<Rule> {
 /// A forwarded packet passes the output hook, where kube-proxy's IPVS service would capture it.
 fn hide_from_ipvs() -> Vec<Rule> {
     let toggle = |ttls| vec![Untracked, Ttl(ttls), In(Set::Vips), TogglePort];
-    vec![toggle(Hashed.onward()), toggle(Mirror.only())]
+    vec![
+        toggle(Hashed.onward()),
+        toggle(Mirror.only()),
+        toggle(Phase::ToRouter.only()),
+    ]
 }
 
 fn is_alone(peers: &Peers) -> bool {

@@ -20,6 +20,7 @@ struct View {
     states: Vec<PeerState>,
     pods: Vec<usize>,
     has_affinity: bool,
+    arrives_at_endpoints: bool,
     step: Step,
     forwarding: Forwarding,
 }
@@ -44,15 +45,24 @@ fn views() -> impl Strategy<Value = Vec<View>> {
     );
     let steps = select(&[Step::Direct, Step::Direct, Step::Masquerade, Step::KubeProxy][..]);
     let forwarding = select(&[Forwarding::Dup, Forwarding::Tee][..]);
-    let view = (states, vec(0..3_usize, NODES), any::<bool>(), steps, forwarding);
+    let view = (
+        states,
+        vec(0..3_usize, NODES),
+        any::<[bool; 2]>(),
+        steps,
+        forwarding,
+    );
     vec(
-        view.prop_map(|(states, pods, has_affinity, step, forwarding)| View {
-            states,
-            pods,
-            has_affinity,
-            step,
-            forwarding,
-        }),
+        view.prop_map(
+            |(states, pods, [has_affinity, arrives_at_endpoints], step, forwarding)| View {
+                states,
+                pods,
+                has_affinity,
+                arrives_at_endpoints,
+                step,
+                forwarding,
+            },
+        ),
         NODES,
     )
 }
@@ -63,6 +73,7 @@ fn agreed(states: &[PeerState], pods: &[usize]) -> Vec<View> {
             states: states.into(),
             pods: pods.into(),
             has_affinity: false,
+            arrives_at_endpoints: false,
             step: Step::Direct,
             forwarding: Forwarding::Dup,
         };
@@ -78,13 +89,14 @@ fn rulesets(views: &[View]) -> BTreeMap<IpAddr, Ruleset> {
     let ruleset = |(number, view): (usize, &View)| {
         let mut port = fixtures::port(V4, 0, &view.pods);
         port.affinity = view.has_affinity.then_some(Duration::from_secs(60));
-        port.step = view.step;
+        (port.step, port.arrives_at_endpoints) = (view.step, view.arrives_at_endpoints);
         let mut udp = port.clone();
         udp.frontend.protocol = Protocol::Udp;
         let steering = Steering {
             host: &fixtures::host(V4, number),
             peers: &fixtures::peers(V4, number, &view.states),
             mirrors: &[],
+            routed: &crate::steering::Routed::default(),
             ports: &[port, udp],
         };
         (node(number), plan(steering, view.forwarding))
@@ -267,6 +279,21 @@ proptest! {
         let nodes = rulesets(&agreed(&[Up; NODES], &pods));
         prop_assert!(one_clients_packets().all(|packet| follow(&nodes, node(owner), packet).1 <= 1));
         check_shares(&nodes, owner, &pods, one_clients_packets())?;
+    }
+
+    #[test]
+    fn routed_flows_move_on_only_to_even_out_the_shares(pods in vec(1..6_usize, NODES)) {
+        let mut views = agreed(&[Up; NODES], &pods);
+        views.iter_mut().for_each(|view| view.arrives_at_endpoints = true);
+        let homes = Vec::from_iter((0..NODES).map(|entry| dispositions(&views, entry, Kind::Syn)));
+        let arriving = f64::from(BUCKETS);
+        for (number, own) in homes.iter().enumerate() {
+            let is_here = |home: &&Disposition| **home == Disposition::Accepted(node(number));
+            let share = arriving * (NODES * pods[number]) as f64 / pods.iter().sum::<usize>() as f64;
+            let (kept, got) = (own.iter().filter(is_here).count(), homes.iter().flatten().filter(is_here).count());
+            prop_assert!((got as f64 - share).abs() <= share * 0.1, "node {number}: {got}, not {share}");
+            prop_assert!(kept as f64 >= share.min(arriving) * 0.95, "node {number} keeps {kept}");
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ metadata:
 rules:
 - {apiGroups: [""], resources: [nodes, services], verbs: [list, watch]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
-- {apiGroups: [ferrolb.io], resources: [addressclaims], verbs: [list, watch]}
+- {apiGroups: [ferrolb.io], resources: [addressclaims, bgppeers, bgpadvertisements], verbs: [list, watch]}
 ---
 # Each proxy reports its state in a Lease, and follows the others'. The admission policy confines its writes to its own.
 apiVersion: rbac.authorization.k8s.io/v1

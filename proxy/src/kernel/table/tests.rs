@@ -31,8 +31,20 @@ fn ruleset_for(forwarding: Forwarding, family: Family, pods: &[usize], states: &
     special.sources = vec![ipnet::IpNet::new(fixtures::address(family, 3, 0), 23).unwrap()];
     let mut udp = fixtures::port(family, 0, &[1]);
     (udp.frontend.protocol, udp.step) = (Protocol::Udp, Step::Masquerade);
+    let subnet = |network| {
+        ipnet::IpNet::new(fixtures::address(family, network, 0), 24)
+            .unwrap()
+            .trunc()
+    };
+    let mut host = fixtures::host(family, 0);
+    host.primary.addresses.push(subnet(0));
     let steering = Steering {
-        host: &fixtures::host(family, 0),
+        routed: &crate::steering::Routed {
+            vips: [udp.frontend.vip].into(),
+            aggregates: [subnet(1)].into(),
+            router: Some(fixtures::address(family, 0, 9)),
+        },
+        host: &host,
         peers: &fixtures::peers(family, 0, states),
         mirrors: &[fixtures::address(family, 0, 1)],
         ports: &[fixtures::port(family, 0, pods), special, udp],
