@@ -1,4 +1,4 @@
-//! Runs Debian's FRR and BIRD as the lab's routers, and a cluster that advertises its Services to one of them. The
+//! Runs Debian's FRR, BIRD and OpenBGPD as the lab's routers, and a cluster that advertises its Services to one of them. The
 //! BGP tests and the BGP benchmark share it.
 
 use std::collections::BTreeSet;
@@ -18,10 +18,12 @@ use crate::timeouts::SETTLING;
 pub(crate) mod bird;
 pub(crate) mod conventional;
 mod frr;
+mod openbgpd;
 mod router;
 mod scenario;
 mod speakers;
 
+pub use self::openbgpd::OpenBgpd;
 pub use self::router::{Path, Router, Software};
 pub use self::scenario::{Round, Scenario};
 pub use self::speakers::Speakers;
@@ -57,6 +59,8 @@ const SOLO: &str = "solo";
 /// How traffic leaves a dead node before the hold time ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failover {
+    /// The other nodes lower their MED, as with default settings.
+    Med,
     /// Its floating next hops move.
     NextHops,
     /// The router's BFD drops its routes.
@@ -83,8 +87,10 @@ impl Failover {
     pub fn peer(self) -> Value {
         let (mut spec, interval) = (peer(), BFD_INTERVAL.as_millis());
         match self {
+            Self::Med => {}
             Self::NextHops => spec["nextHops"] = json!(NEXT_HOPS),
             Self::Bfd => {
+                spec["medFailover"] = json!(false);
                 spec["bfd"] = json!({
                     "receiveIntervalMs": interval,
                     "transmitIntervalMs": interval,

@@ -27,7 +27,11 @@ const LOAD: Load = Load {
 /// The time until the API server is started again. It then needs a few seconds more.
 const API_OUTAGE: Duration = Duration::from_secs(2);
 
-const FAILOVERS: [Failover; 2] = [Failover::NextHops, Failover::Bfd];
+const FAILOVERS: [(Failover, Event); 3] = [
+    (Failover::Med, Event::Med),
+    (Failover::NextHops, Event::NextHops),
+    (Failover::Bfd, Event::Bfd),
+];
 
 const METHOD: &str = "\
 Three nodes with the datapath and a pod each advertise to a router that runs the plugin's configuration. A client behind
@@ -39,7 +43,7 @@ time is 9 s, and BFD's detection time is 3 times 100 ms. The baseline is BIRD on
 /// Benchmark options.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// Rounds for each of next-hops, bfd and scale, and for the planned events together; the routers share them.
+    /// Rounds for each of med, next-hops, bfd and scale, and for the planned events together; the routers share them.
     #[arg(long, default_value_t = 30)]
     rounds: usize,
     /// Such rounds with BIRD on the nodes, for comparison; 0 skips them.
@@ -57,6 +61,10 @@ pub struct Args {
 enum Event {
     /// The router's routes, and an upload to three rate-limited nodes.
     Steady,
+    /// A node dies, with default settings. In every third round, a second one follows.
+    Med,
+    /// A node's programs are killed and its rules removed, once for each router.
+    Killed,
     /// A node dies, with floating next hops and no BFD.
     NextHops,
     /// A node dies, with BFD.
@@ -71,7 +79,7 @@ enum Event {
     Reconfigure,
     /// The API server is killed and started again.
     ApiOutage,
-    /// A session with 10,000 addresses comes up.
+    /// A session with 10,000 addresses comes up, and they fail over.
     Scale,
 }
 
@@ -89,6 +97,7 @@ struct Run {
     router: Software,
     failover: Failover,
     has_steady_state: bool,
+    has_kill: bool,
     /// Each with its number.
     planned: Vec<(usize, Event)>,
     deaths: Range<usize>,
@@ -118,14 +127,13 @@ async fn measure_traffic(args: &Args, table: &mut Table, events: &mut Events) ->
     }
     // Without a grace, a round does not wait 5 s for the resets of the dead pod's connections.
     let stage = Stage::start(&["--reset-grace-ms=0"]).await?;
-    let upload = Upload::create(stage.lab()).await?;
     // The baseline goes first, because FerroLB's speakers would use the same BGP sessions and BFD ports.
     for run in &baseline {
-        run.measure(&stage, &upload, table, events).await?;
+        run.measure(&stage, table, events).await?;
     }
     stage.start_speakers().await?;
     for run in &own {
-        run.measure(&stage, &upload, table, events).await?;
+        run.measure(&stage, table, events).await?;
     }
     Ok(())
 }
@@ -151,14 +159,19 @@ impl Args {
         let planned: Vec<_> = kinds.cycle().take(planned_rounds).enumerate().collect();
         let mut runs = Vec::new();
         for (index, &router) in self.routers.iter().enumerate() {
-            for (failover, death) in FAILOVERS.into_iter().zip([Event::NextHops, Event::Bfd]) {
+            for (failover, death) in FAILOVERS {
                 let own = share(planned.len(), runs.len(), routers * FAILOVERS.len());
-                let deaths = if self.events.contains(&death) { rounds } else { 0 };
+                // BIRD has only the hold time in place of both the MED and floating next hops.
+                let is_measured =
+                    self.events.contains(&death) && (subject, death) != (Subject::Bird, Event::NextHops);
+                let deaths = if is_measured { rounds } else { 0 };
+                let has = |event| failover == Failover::Med && self.events.contains(&event);
                 runs.push(Run {
                     subject,
                     router,
                     failover,
-                    has_steady_state: failover == Failover::NextHops && self.events.contains(&Event::Steady),
+                    has_steady_state: has(Event::Steady),
+                    has_kill: has(Event::Killed) && subject == Subject::FerroLb,
                     planned: planned.get(own).unwrap_or_default().to_vec(),
                     deaths: share(deaths, index, routers),
                 });
@@ -171,7 +184,10 @@ impl Args {
 
 impl Event {
     const fn is_planned(self) -> bool {
-        !matches!(self, Self::Steady | Self::NextHops | Self::Bfd | Self::Scale)
+        !matches!(
+            self,
+            Self::Steady | Self::Med | Self::Killed | Self::NextHops | Self::Bfd | Self::Scale
+        )
     }
 }
 
@@ -196,27 +212,23 @@ impl Subject {
 
 impl Run {
     fn has_events(&self) -> bool {
-        !self.planned.is_empty() || !self.deaths.is_empty()
+        !self.planned.is_empty() || !self.deaths.is_empty() || self.has_kill
     }
 
     fn name(&self) -> String {
         let failover = match (self.failover, self.subject) {
             (Failover::Bfd, _) => "BFD",
             (Failover::NextHops, Subject::FerroLb) => "floating next hops",
-            (Failover::NextHops, Subject::Bird) => "hold time",
+            (Failover::Med, Subject::FerroLb) => "default settings",
+            (_, Subject::Bird) => "hold time",
         };
         format!("{}, {failover}", self.subject.with_router(self.router))
     }
 
-    async fn measure(
-        &self,
-        stage: &Stage,
-        upload: &Upload,
-        table: &mut Table,
-        events: &mut Events,
-    ) -> Result<()> {
+    async fn measure(&self, stage: &Stage, table: &mut Table, events: &mut Events) -> Result<()> {
         let (planned, deaths) = (self.planned.len(), self.deaths.len());
         println!("{}: {planned} planned events, {deaths} deaths.", self.name());
+        let upload = Upload::create(stage.lab()).await?;
         let router = stage.start_router(self.router, self.failover).await?;
         let speakers = match self.subject {
             Subject::FerroLb => Speakers::FerroLb,
@@ -229,8 +241,10 @@ impl Run {
             stage.wait_next_hops(&router).await?;
         }
         if self.has_steady_state {
-            steady::measure(table, stage, &router, upload, self).await?;
+            steady::measure(table, stage, &router, &upload, self).await?;
         }
+        // A Service outside the datapath would make the speakers wait for a node that may be slow.
+        upload.delete(stage.lab())?;
         if !self.has_events() {
             return Ok(());
         }
@@ -251,14 +265,24 @@ impl Run {
                 Event::Upgrade => scenario.upgrade().await?,
                 Event::Reconfigure => scenario.reconfigure().await?,
                 Event::ApiOutage => scenario.lose_api_server(API_OUTAGE).await?,
-                Event::Steady | Event::NextHops | Event::Bfd | Event::Scale => {}
+                Event::Steady | Event::Med | Event::Killed | Event::NextHops | Event::Bfd | Event::Scale => {}
             }
         }
         for number in self.deaths.clone() {
             let loss = if number % 2 == 0 { Loss::Power } else { Loss::Cable };
             let node = scenario.busiest_node(number).await?;
             scenario.fail(node, loss).await?;
-            scenario.restore(node, loss).await?;
+            let is_default = (self.subject, self.failover) == (Subject::FerroLb, Failover::Med);
+            if is_default && number % 3 == 2 {
+                scenario.fail(scenario.busiest_node(number).await?, loss).await?;
+            }
+            scenario.restore().await?;
+            if is_default {
+                scenario.wait_all_nodes().await?;
+            }
+        }
+        if self.has_kill {
+            scenario.kill_programs(scenario.busiest_node(0).await?).await?;
         }
         Ok(())
     }
@@ -285,7 +309,7 @@ mod tests {
             .iter()
             .map(|run| (run.planned.len(), run.deaths.len()))
             .collect();
-        assert_eq!(counts, [(8, 15), (7, 15), (8, 15), (7, 15)]);
+        assert_eq!(counts, [(5, 15); 6]);
         assert!(args.runs(Subject::Bird).is_empty());
     }
 

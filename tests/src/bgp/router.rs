@@ -11,6 +11,7 @@ use serde::Deserialize;
 use super::bird::Bird;
 use super::frr::Frr;
 use crate::lab::host::Host;
+use crate::lab::network::LanHost;
 use crate::lab::node::Node;
 use crate::lab::{Lab, eventually, netns};
 use crate::timeouts::SETTLING;
@@ -93,11 +94,43 @@ impl Software {
 impl Router {
     /// Starts the software on a host, with the unchanged output of `kubectl ferrolb router` for a `BGPPeer`.
     pub async fn start(lab: &Lab, host: Host, software: Software, peer: &str) -> Result<Self> {
-        let configuration = netns::output(
+        Self::start_edited(lab, host, software, peer, Ok).await
+    }
+
+    /// Like [`Self::start`], and the router accepts only segments with TTL 255.
+    pub async fn start_with_ttl_security(
+        lab: &Lab,
+        host: Host,
+        software: Software,
+        peer: &str,
+    ) -> Result<Self> {
+        let (line, added) = match software {
+            Software::Frr => (
+                " neighbor ferrolb passive\n",
+                " neighbor ferrolb ttl-security hops 1\n",
+            ),
+            Software::Bird => ("passive on;\n", "ttl security on;\n"),
+        };
+        let edit = |text: String| {
+            ensure!(text.contains(line), "no {line:?} in {text}");
+            Ok(text.replace(line, &format!("{line}{added}")))
+        };
+        Self::start_edited(lab, host, software, peer, edit).await
+    }
+
+    async fn start_edited(
+        lab: &Lab,
+        host: Host,
+        software: Software,
+        peer: &str,
+        edit: impl FnOnce(String) -> Result<String>,
+    ) -> Result<Self> {
+        let printed = netns::output(
             Command::new(lab.artifacts().tools().join("kubectl-ferrolb"))
                 .args(["router", software.as_str(), "--peer", peer, "--show-password"])
                 .env("KUBECONFIG", lab.kubeconfig()),
         )?;
+        let configuration = edit(printed)?;
         host.netns().sysctl(&HASH_BY_FLOW)?;
         // An earlier router's routes would serve the clients.
         host.exec("ip", &["nexthop", "flush"])?;
@@ -136,7 +169,7 @@ impl Router {
         }
     }
 
-    /// The next hops of the kernel's host route to a VIP.
+    /// The next hops of the kernel's host route to a VIP. A node's link-local address counts as its global one.
     pub fn gateways(&self, vip: IpAddr) -> Result<BTreeSet<IpAddr>> {
         let family = if vip.is_ipv4() { "-4" } else { "-6" };
         let arguments = ["-json", family, "route", "show", "exact", &vip.to_string()];
@@ -144,7 +177,7 @@ impl Router {
         let hops = routes
             .iter()
             .flat_map(|route| route.nexthops.iter().chain([route]));
-        Ok(hops.filter_map(|hop| hop.gateway).collect())
+        Ok(hops.filter_map(|hop| hop.gateway).map(LanHost::global).collect())
     }
 
     /// The nodes to which the kernel forwards a VIP's packets. Fails while a next hop is being resolved.

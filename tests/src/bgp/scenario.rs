@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
 use tokio::time::sleep;
 
 use super::router::{Connection, Router};
@@ -24,6 +25,8 @@ pub struct Scenario<'a> {
     events: Vec<(Event, Vec<IpAddr>)>,
     /// The router's connections at the end of the last event.
     connections: BTreeSet<Connection>,
+    /// The nodes that have failed and not returned.
+    failed: Vec<(&'a Node, Loss)>,
     tag: u16,
 }
 
@@ -57,6 +60,7 @@ impl<'a> Scenario<'a> {
             traffic,
             events: Vec::new(),
             connections,
+            failed: Vec::new(),
             tag: 0,
         })
     }
@@ -96,6 +100,17 @@ impl<'a> Scenario<'a> {
         self.speakers.start(self.stage.lab(), node).await?;
         self.speakers.wait_connected(self.stage.lab()).await?;
         self.end(&[node]).await
+    }
+
+    /// Stops all speakers at once, and starts them again once the traffic has been steady without them.
+    pub async fn restart_all(&mut self) -> Result<()> {
+        self.begin("restart of all speakers");
+        let (lab, nodes) = (self.stage.lab(), Vec::from_iter(self.stage.lab().nodes()));
+        try_join_all(nodes.iter().map(|node| node.term_speaker())).await?;
+        self.traffic.settle().await?;
+        nodes.iter().try_for_each(|node| node.start_speaker())?;
+        self.speakers.wait_connected(lab).await?;
+        self.end(&nodes).await
     }
 
     /// Restarts the speaker and the proxy of one node after another, as an upgrade does.
@@ -151,32 +166,67 @@ impl<'a> Scenario<'a> {
     }
 
     /// Fails a node.
-    pub async fn fail(&mut self, node: &Node, loss: Loss) -> Result<()> {
+    pub async fn fail(&mut self, node: &'a Node, loss: Loss) -> Result<()> {
         let failure = Failure {
             node: node.name(),
             owned: Vec::new(),
         };
-        self.push("node dies", Some(failure));
+        let name = if self.failed.is_empty() {
+            "node dies"
+        } else {
+            "second node dies"
+        };
+        self.push(name, Some(failure));
+        self.failed.push((node, loss));
         match loss {
             Loss::Power => self.speakers.power_off(node).await?,
             Loss::Cable => node.cut_link()?,
             Loss::Frames => self.stage.lab().block_port(&node.name())?,
         }
-        self.end(&[node]).await
+        self.end(&Vec::from_iter(self.failed.iter().map(|(node, _)| *node)))
+            .await
     }
 
-    /// Repairs the failed node.
-    pub async fn restore(&mut self, node: &Node, loss: Loss) -> Result<()> {
+    /// Repairs the failed nodes.
+    pub async fn restore(&mut self) -> Result<()> {
         self.begin("node returns");
-        let lab = self.stage.lab();
-        match loss {
-            Loss::Power => self.speakers.boot(lab, node).await?,
-            Loss::Cable => node.restore_link()?,
-            Loss::Frames => lab.heal_lan()?,
+        let (lab, failed) = (self.stage.lab(), std::mem::take(&mut self.failed));
+        for (node, loss) in &failed {
+            match loss {
+                Loss::Power => self.speakers.boot(lab, node).await?,
+                Loss::Cable => node.restore_link()?,
+                Loss::Frames => lab.heal_lan()?,
+            }
         }
         lab.wait_datapath().await?;
         self.speakers.wait_connected(lab).await?;
-        self.end(&[node]).await
+        self.end(&Vec::from_iter(failed.iter().map(|(node, _)| *node)))
+            .await
+    }
+
+    /// Kills a node's speaker and proxy and removes all its rules, as `k3s-killall.sh` does, and then reboots it.
+    pub async fn kill_programs(&mut self, node: &'a Node) -> Result<()> {
+        let failure = Failure {
+            node: node.name(),
+            owned: Vec::new(),
+        };
+        self.push("programs are killed", Some(failure));
+        node.kill_speaker()?;
+        node.kill_datapath()?;
+        node.freeze_proxy()?;
+        node.exec("sh", &["-c", "nft flush ruleset; conntrack -F"])?;
+        self.end(&[node]).await?;
+        node.power_off().await?;
+        self.failed.push((node, Loss::Power));
+        self.restore().await
+    }
+
+    /// Waits until the router forwards to every node.
+    pub async fn wait_all_nodes(&self) -> Result<()> {
+        let (lab, nodes) = (self.stage.lab(), self.stage.node_names());
+        self.router
+            .wait_entry_nodes(lab, &self.stage.vips(), &nodes)
+            .await
     }
 
     /// Starts an event during which no connection may fail.

@@ -160,6 +160,11 @@ impl Artifacts {
         self.directory.join("routers")
     }
 
+    /// The root of the package `openbgpd` and its library.
+    pub(crate) fn openbgpd(&self) -> PathBuf {
+        self.directory.join("openbgpd")
+    }
+
     /// The `LD_LIBRARY_PATH` of the routers.
     pub(crate) fn router_libraries(&self) -> String {
         let (root, triple) = (self.routers(), format!("{}-linux-gnu", env::consts::ARCH));

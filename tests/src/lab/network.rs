@@ -14,7 +14,7 @@
 //! its clients and peers but not from the API. Everything is inside namespaces: two labs use the same
 //! addresses without conflict.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 use anyhow::Result;
@@ -81,6 +81,17 @@ impl LanHost {
             0,
             u16::from_str_radix(&digits, 16).unwrap_or(0),
         )
+    }
+
+    /// Replaces a host's link-local address, which ends like its MAC address, by its global one.
+    pub(crate) fn global(address: IpAddr) -> IpAddr {
+        match address {
+            IpAddr::V6(own) if own.is_unicast_link_local() => {
+                let [.., number] = own.octets();
+                Self { number }.ipv6().into()
+            }
+            _ => address,
+        }
     }
 
     /// Its MAC address, fixed so that captures of two runs can be compared.

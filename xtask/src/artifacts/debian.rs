@@ -48,10 +48,13 @@ pub(crate) const NEIGHBORS: Programs = Programs {
     ],
 };
 
-/// FRR and BIRD 2.
+/// FRR, BIRD 2 and OpenBGPD.
 pub(crate) const ROUTERS: Programs = Programs {
     installed: &[],
-    unpacked: &[Unpacked::with_libraries("routers", &["frr", "bird2"])],
+    unpacked: &[
+        Unpacked::with_libraries("routers", &["frr", "bird2"]),
+        Unpacked::alone("openbgpd", &["openbgpd", "^libevent-2[.]1-7(t64)?$"]),
+    ],
 };
 
 /// An image registry and the tool that pushes to it.

@@ -12,6 +12,12 @@ use crate::bgp::{BFD_DETECTION_TIME, Failover, Round};
 use crate::lab::clock;
 use crate::survival::Outcome;
 
+/// The p99 outage with default settings.
+const MED_BUDGET: Duration = Duration::from_millis(400);
+
+/// The longest outage after a node's programs are killed.
+const KILLED_BUDGET: Duration = Duration::from_secs(1);
+
 /// The p99 outage with floating next hops.
 const NEXT_HOP_BUDGET: Duration = Duration::from_millis(300);
 
@@ -41,6 +47,8 @@ impl Events {
             let (event, is_planned) = (&round.event, round.event.is_planned());
             let (name, budget) = match (is_planned, run.failover) {
                 (true, _) => (run.subject.as_str().to_owned(), (100, Duration::ZERO)),
+                (false, _) if event.name == "programs are killed" => (run.name(), (100, KILLED_BUDGET)),
+                (false, Failover::Med) => (run.name(), (99, MED_BUDGET)),
                 (false, Failover::NextHops) => (run.name(), (99, NEXT_HOP_BUDGET)),
                 (false, Failover::Bfd) => (run.name(), (100, BFD_BUDGET)),
             };

@@ -1,4 +1,5 @@
-//! Times how one node advertises 10,000 IPv4 addresses, and measures the memory that its session adds.
+//! Times how one node advertises 10,000 IPv4 addresses, and how they leave a dead node. Also measures the
+//! memory that a session adds.
 //!
 //! The router is polled, so a time is an upper bound: it starts with the last poll that found no session.
 
@@ -9,6 +10,7 @@ use anyhow::{Result, ensure};
 use ferrolb_core::net::address::Family;
 use ferrolb_crds::{BGPAdvertisement, BGPPeer};
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::{Args, Subject, share};
 use crate::bench::percentile;
@@ -49,6 +51,59 @@ pub(super) async fn measure(args: &Args, table: &mut Table) -> Result<()> {
         Sender { lab, node, speakers }
             .measure(args, Subject::FerroLb, table)
             .await?;
+    }
+    drop(lab);
+    if args.rounds > 0 {
+        fail_over(args, table).await?;
+    }
+    Ok(())
+}
+
+/// The time from a cut cable until the router's kernel has no route through that node.
+async fn fail_over(args: &Args, table: &mut Table) -> Result<()> {
+    let lab = Lab::builder().bare_nodes(3).crds().start().await?;
+    lab.store_routed_claims(Family::V4, ADDRESSES).await?;
+    lab.put::<BGPAdvertisement>(NAME, json!({})).await?;
+    lab.put::<BGPPeer>(NAME, bgp::peer()).await?;
+    lab.start_speakers(&[]).await?;
+    let (host, node) = (lab.router()?, lab.node("n1")?);
+    // The routes through `n1`, and all their next hops.
+    let count = || {
+        let (routes, own) = (
+            host.exec("ip", &["-4", "route"])?,
+            format!("via {} ", node.lan().ipv4()),
+        );
+        anyhow::Ok((
+            routes.matches(&own).count(),
+            routes.matches("nexthop via").count(),
+        ))
+    };
+    let all = usize::from(ADDRESSES);
+    for (index, &software) in args.routers.iter().enumerate() {
+        let _router = Router::start(&lab, lab.router()?, software, NAME).await?;
+        let mut slowest = Duration::ZERO;
+        for _ in 0..share(args.rounds, index, args.routers.len()).len().clamp(1, 3) {
+            eventually(SETTLING, "the router uses all nodes", async || {
+                ensure!(count()? == (all, 3 * all));
+                Ok(())
+            })
+            .await?;
+            let cut = clock::now();
+            node.cut_link()?;
+            // Reading the table competes with the router for the CPUs, so it starts late.
+            sleep(Duration::from_millis(400)).await;
+            let time = eventually(SETTLING, "the router has left the node", async || {
+                ensure!(count()?.0 == 0);
+                Ok(cut.elapsed())
+            });
+            slowest = slowest.max(time.await?);
+            node.restore_link()?;
+        }
+        let name = format!(
+            "{}: {ADDRESSES} addresses fail over, max",
+            Subject::FerroLb.with_router(software)
+        );
+        table.row(name, slowest.as_secs_f64() * 1e3, "ms", Some(MAX_MILLIS));
     }
     Ok(())
 }

@@ -1,7 +1,6 @@
 //! Counts the router's routes, and measures an upload to three rate-limited nodes over IPv4.
 //!
-//! Three links add up only if each node delivers to its own pod, as kube-proxy does under policy Local. The datapath
-//! passes two thirds of the flows on to another node, over the same links, so its figure is shown without a budget.
+//! Three links add up only if each node delivers to its own pod, as kube-proxy and the datapath do under policy Local.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -45,6 +44,11 @@ impl Upload {
             kube_proxy: create_service(lab, "upload-kube-proxy", false).await?,
             datapath: create_service(lab, "upload-datapath", true).await?,
         })
+    }
+
+    pub(super) fn delete(self, lab: &Lab) -> Result<()> {
+        lab.kubectl(["delete", "service", "upload-kube-proxy", "upload-datapath"])
+            .map(drop)
     }
 
     pub(super) fn vips(&self) -> Vec<IpAddr> {
@@ -99,11 +103,15 @@ pub(super) async fn measure(
 
     table.row(format!("{name}: upload over one link"), link, "Mbit/s", None);
     let what = format!("{name}: upload to three nodes vs. one link, policy Local");
-    match run.subject.budget(MIN_RATIO) {
-        Some(minimum) => table.row_at_least(&what, kube_proxy / link, "x", minimum),
-        None => table.row(&what, kube_proxy / link, "x", None),
+    for (what, rate) in [
+        (what.clone(), kube_proxy),
+        (format!("{what} with the datapath"), datapath),
+    ] {
+        match run.subject.budget(MIN_RATIO) {
+            Some(minimum) => table.row_at_least(&what, rate / link, "x", minimum),
+            None => table.row(&what, rate / link, "x", None),
+        }
     }
-    table.row(format!("{what} with the datapath"), datapath / link, "x", None);
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Starts, stops and suspends a node's speaker and kube-proxy.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -36,6 +36,14 @@ impl Node {
     /// Restarts a stopped speaker with the same arguments.
     pub fn start_speaker(&self) -> Result<()> {
         self.launch_speaker(self.last_speaker()?)
+    }
+
+    /// Restarts a stopped speaker from another executable.
+    pub fn start_speaker_from(&self, program: PathBuf) -> Result<()> {
+        self.launch_speaker(Launch {
+            program,
+            ..self.last_speaker()?
+        })
     }
 
     /// Restarts a stopped speaker with a key file that the other speakers do not read.

@@ -22,7 +22,7 @@ use k8s_openapi::api::core::v1::Service;
 use kube::Api;
 use serde_json::{Value, json};
 
-use super::{only, wait_session};
+use super::{address, only, wait_announced_condition, wait_session};
 use crate::suite::sized;
 
 const EDGE_LOCAL_ASN: u32 = 4_200_000_002;
@@ -59,7 +59,7 @@ async fn frr_and_bird_learn_the_routes_and_failures_are_named() -> Result<()> {
     create_services(&lab).await?;
     configure_peers(&lab).await?;
     advertise(&lab).await?;
-    wait_announced_condition(&lab, Some("NoBGPSession")).await?;
+    wait_announced_condition(&lab, "hosts", Some("NoBGPSession")).await?;
 
     let places = [(Software::Bird, Software::Frr), (Software::Frr, Software::Bird)];
     for (outer, inner) in places.into_iter().take(sized(1, 2)) {
@@ -69,7 +69,7 @@ async fn frr_and_bird_learn_the_routes_and_failures_are_named() -> Result<()> {
             far: Router::start(&lab, lab.remote_host()?, outer, "far").await?,
         };
         routers.wait_learned(&lab).await?;
-        wait_announced_condition(&lab, None).await?;
+        wait_announced_condition(&lab, "hosts", None).await?;
         routers.check_bfd(&lab).await?;
         routers.wait_learned(&lab).await?;
         paused_upgrade::check(&lab, &routers.edge).await?;
@@ -81,7 +81,7 @@ async fn frr_and_bird_learn_the_routes_and_failures_are_named() -> Result<()> {
     Ok(())
 }
 
-/// The spec of a peer. Only BFD can end its sessions within a test's timeouts.
+/// The spec of a peer. Only BFD can remove a failed node's routes within a test's timeouts.
 fn peer(name: &str) -> Value {
     let mut spec = match name {
         "edge" => json!({
@@ -95,12 +95,12 @@ fn peer(name: &str) -> Value {
             "address": "198.51.100.100",
             "asn": 64_514,
             "localASN": FAR_LOCAL_ASN,
-            "multihop": true,
             "nodeSelectors": only("n1"),
         }),
     };
     spec["holdTimeSeconds"] = json!(180);
     spec["bfd"] = json!({});
+    spec["medFailover"] = json!(false);
     spec
 }
 
@@ -177,19 +177,6 @@ async fn advertise(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the Service `hosts` is reported as not announced for this reason, or is not reported.
-async fn wait_announced_condition(lab: &Lab, reason: Option<&str>) -> Result<()> {
-    let services: Api<Service> = Api::default_namespaced(lab.client());
-    eventually(SETTLING, &format!("the Service reports {reason:?}"), async || {
-        let status = services.get("hosts").await?.status.context("no status")?;
-        let mut conditions = status.conditions.iter().flatten();
-        let found = conditions.find(|condition| condition.type_ == "ferrolb.io/Announced");
-        ensure!(found.map(|it| it.reason.as_str()) == reason, "{found:?}");
-        Ok(())
-    })
-    .await
-}
-
 impl Routers {
     async fn wait_learned(&self, lab: &Lab) -> Result<()> {
         let nodes = [lab.node("n1")?.lan(), lab.node("n2")?.lan()];
@@ -254,14 +241,6 @@ impl Routers {
         .await?;
         wait_session(lab, "n1", "edge", |session| !session.is_established()).await?;
         n1.restore_link()
-    }
-}
-
-fn address(host: LanHost, is_ipv4: bool) -> IpAddr {
-    if is_ipv4 {
-        host.ipv4().into()
-    } else {
-        host.ipv6().into()
     }
 }
 

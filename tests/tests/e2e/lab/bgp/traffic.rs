@@ -1,10 +1,10 @@
 //! A client behind the router keeps its connections through planned changes and a node's death.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use ferrolb_crds::annotation::SERVICE_ANNOUNCED;
 use ferrolb_crds::{BGPAdvertisement, BGPPeer};
 use ferrolb_tests::bgp::{
     self, Failover, NAME, NEXT_HOPS, Round, Router, Scenario, Software, Speakers, Stage,
@@ -13,16 +13,14 @@ use ferrolb_tests::lab::network::LanHost;
 use ferrolb_tests::lab::{Lab, clock, eventually};
 use ferrolb_tests::survival::{Event, Load, Loss, outcomes};
 use ferrolb_tests::timeouts::{FAILOVER, SETTLING};
-use k8s_openapi::api::core::v1::Service;
-use kube::Api;
 use serde_json::json;
 
-use super::wait_error;
+use super::{wait_announced_condition, wait_error};
 use crate::plugin::{Plugin, errors};
 use crate::suite::sized;
 
 /// Light enough for a busy machine.
-const LOAD: Load = Load {
+pub(super) const LOAD: Load = Load {
     interval: Duration::from_millis(200),
     held: 8,
     pause: Duration::from_millis(500),
@@ -54,7 +52,7 @@ async fn survive(software: Software) -> Result<()> {
     scenario.upgrade().await?;
     let node = scenario.busiest_node(0).await?;
     scenario.fail(node, Loss::Power).await?;
-    scenario.restore(node, Loss::Power).await?;
+    scenario.restore().await?;
     // In the full suite, the outage is longer than the hold time.
     scenario
         .lose_api_server(Duration::from_secs(sized(1, 12)))
@@ -69,21 +67,7 @@ async fn report_a_service_without_a_route(stage: &Stage) -> Result<()> {
     let without_n1 = json!({"nodeSelectors": [{"matchExpressions": [others]}]});
     for (spec, expected) in [(without_n1, Some("NoLocalEndpoint")), (json!({}), None)] {
         stage.lab().put::<BGPAdvertisement>(NAME, spec).await?;
-        let services: Api<Service> = Api::default_namespaced(stage.lab().client());
-        eventually(
-            SETTLING,
-            &format!("the Service reports {expected:?}"),
-            async || {
-                let status = services.get("solo").await?.status;
-                let conditions = status.and_then(|status| status.conditions).unwrap_or_default();
-                let found = conditions
-                    .iter()
-                    .find(|it| it.type_ == SERVICE_ANNOUNCED && it.status == "False");
-                ensure!(found.map(|it| it.reason.as_str()) == expected, "{conditions:?}");
-                Ok(())
-            },
-        )
-        .await?;
+        wait_announced_condition(stage.lab(), "solo", expected).await?;
     }
     Ok(())
 }
@@ -108,14 +92,26 @@ async fn check_steady_state(stage: &Stage, router: &Router) -> Result<()> {
 
 /// No other node advertises the Service, so the router must keep the stopped speaker's routes.
 async fn restart_the_only_node_of_a_service(stage: &Stage, scenario: &mut Scenario<'_>) -> Result<()> {
-    let traffic = stage.traffic(&stage.solo_vips(), LOAD).await?;
+    let restart = scenario.restart(stage.lab().node("n1")?);
+    check_lossless(stage, &stage.solo_vips(), "restart of the only node", restart).await
+}
+
+/// No connection to these VIPs fails during a change.
+pub(super) async fn check_lossless(
+    stage: &Stage,
+    vips: &[IpAddr],
+    name: &str,
+    change: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let traffic = stage.traffic(vips, LOAD).await?;
     let event = Event {
-        name: "restart of the only node".to_owned(),
+        name: name.to_owned(),
         at: clock::now(),
         failure: None,
         disruption: None,
     };
-    scenario.restart(stage.lab().node("n1")?).await?;
+    change.await?;
+    traffic.settle().await?;
     for outcome in outcomes(&[event], &traffic.stop().await?) {
         ensure!(
             outcome.attempts > 0 && outcome.damage().is_empty(),
@@ -148,7 +144,7 @@ async fn change_peers(lab: &Lab, scenario: &mut Scenario<'_>) -> Result<()> {
     scenario.end(&[]).await
 }
 
-fn check(rounds: &[Round]) -> Result<()> {
+pub(super) fn check(rounds: &[Round]) -> Result<()> {
     let damage: Vec<_> = rounds.iter().flat_map(Round::damage).collect();
     ensure!(damage.is_empty(), "{damage:#?}");
     for round in rounds {
