@@ -335,7 +335,7 @@ reasons! {
         BGPInterfaceNotSteered: Warning, "The router's interface is not steered.",
             "Set spec.address to the router's address in the subnet of the nodes' InternalIP.";
         BfdNotUp: Warning, "BGP is up, but BFD is not.",
-            "Enable BFD on the router as in kubectl ferrolb router, and allow UDP port 3784, or 4784 with spec.multihop.";
+            "Enable BFD on the router as in kubectl ferrolb router, and allow UDP port 3784, or 4784 with spec.multihop or a router outside the node's subnets.";
         NextHopIsNodeAddress: Error, "A next hop is a Node's address.", "Use a free one.";
         NextHopOutsideSubnet: Error, "A next hop is outside the nodes' subnets.", "Use one inside.";
         NextHopUnanswered: Warning, "No node answers for a next hop.", "Use a free one.";
@@ -361,7 +361,7 @@ reasons! {
             "To use all nodes, list one address per node in spec.nextHops.";
         PortRefused = "ConnectionRefused": Error, "A host refused the connection.",
             "Check the endpoints and targetPort.";
-        ConnectionTimeout: Error, "Nothing came back within 5 s.", "Check firewalls and source ranges.";
+        ConnectionTimeout: Error, "Nothing came back within 5 s, before or after the handshake.", "Check firewalls and source ranges.";
         HostUnreachable: Error, "ARP or NDP failed, or an ICMP error came.",
             "Check the VLAN and ARP filters.";
         NoRoute: Error, "Your machine has no route.", "Add one.";
@@ -385,6 +385,7 @@ reasons! {
         Port: Warning, "FRR needs a flag for the peer's port.";
         Bfd: Info, "FRR needs its BFD daemon.";
         MultipathHash: Info, "Linux routers do not hash ports by default.";
+        RoutingLoop: Info, "Without the datapath, a packet to an unused port or address circles between the router and a node until its TTL expires.";
         Updates: Info, "When to print the router's configuration again.";
         NotCarriedOver: Warning, "A setting has no equivalent in FerroLB.";
         Superseded: Warning, "The other load balancer ignores the object.";

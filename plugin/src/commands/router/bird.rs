@@ -10,10 +10,12 @@ pub(super) fn render(plan: &Plan<'_>) -> Vec<String> {
     let mut lines = vec![
         "# Written by kubectl ferrolb router.".to_owned(),
         "log syslog all;".to_owned(),
-        format!("router id {};", plan.router_id),
-        String::new(),
         "protocol device {}".to_owned(),
     ];
+    lines.extend(
+        plan.router_id
+            .map(|id| format!("router id {id}; # Omit this if the router already has an ID.")),
+    );
     // The next hops of a multihop session are resolved in BIRD's own table.
     let is_recursive = plan.groups.iter().any(|it| it.is_multihop);
     if is_recursive {

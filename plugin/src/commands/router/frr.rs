@@ -1,7 +1,6 @@
 //! Writes `frr.conf`.
 //!
-//! Each daemon can also read the file by itself, and then skips the others' lines. That rules out `exit`, which would
-//! end the file for a daemon that skipped the start of the section.
+//! `router bgp` comes first, because bgpd can also read the file by itself, and would stop at the `exit` of `bfd`.
 
 use ferrolb_core::bgp::config::PORT;
 use ferrolb_core::net::address::Family;
@@ -9,29 +8,30 @@ use ferrolb_core::net::address::Family;
 use super::plan::{Group, Plan, printable};
 use crate::finding::{Finding, Reason};
 
-/// Builds of FRR differ in their limit. Debian's is 256.
-const MIN_PATHS: usize = 64;
-const MAX_PATHS: usize = 256;
-
 pub(super) fn render(plan: &Plan<'_>) -> Vec<String> {
     let mut lines = vec![
         "! Written by kubectl ferrolb router. It relies on FRR's default of graceful restart helper mode."
             .to_owned(),
         format!("router bgp {}", plan.asn),
-        format!(" bgp router-id {}", plan.router_id),
-        " no bgp default ipv4-unicast".to_owned(),
     ];
+    if let Some(id) = plan.router_id {
+        lines.push(" ! Omit this if the router already has an ID.".to_owned());
+        lines.push(format!(" bgp router-id {id}"));
+    }
     if plan.has_several_node_asns() {
+        lines.push(" ! The nodes' AS numbers differ. These two settings apply to all neighbors.".to_owned());
         lines.push(" bgp bestpath as-path multipath-relax".to_owned());
         lines.push(" bgp always-compare-med".to_owned());
     }
     lines.extend(plan.groups.iter().flat_map(peer_group));
     lines.extend(Family::ALL.into_iter().flat_map(|it| address_family(plan, it)));
+    lines.push("exit".to_owned());
     lines.extend(Family::ALL.into_iter().flat_map(|it| prefix_lists(plan, it)));
     let profiles: Vec<_> = plan.groups.iter().flat_map(bfd_profile).collect();
     if !profiles.is_empty() {
         lines.extend(["!", "bfd"].map(str::to_owned));
         lines.extend(profiles);
+        lines.push("exit".to_owned());
     }
     lines
 }
@@ -83,22 +83,20 @@ fn peer_group(group: &Group<'_>) -> Vec<String> {
     lines
 }
 
+/// FRR's default for `maximum-paths` is the limit of its build.
 fn address_family(plan: &Plan<'_>, family: Family) -> Vec<String> {
-    let groups: Vec<_> = plan.groups.iter().filter(|it| it.carries(family)).collect();
-    if groups.is_empty() {
-        return Vec::new();
-    }
-    let nodes: usize = groups.iter().map(|it| it.neighbors.len()).sum();
-    let paths = nodes.clamp(MIN_PATHS, MAX_PATHS);
-    let mut lines = vec![
-        format!(" address-family {} unicast", family.as_str().to_lowercase()),
-        format!("  maximum-paths {paths}"),
-        format!("  maximum-paths ibgp {paths}"),
-    ];
-    for Group { name, .. } in groups {
-        lines.push(format!("  neighbor {name} activate"));
-        lines.push(format!("  neighbor {name} prefix-list {name} in"));
-        lines.push(format!("  neighbor {name} prefix-list {name}-none out"));
+    let mut lines = vec![format!(
+        " address-family {} unicast",
+        family.as_str().to_lowercase()
+    )];
+    for group @ Group { name, .. } in &plan.groups {
+        if group.carries(family) {
+            lines.push(format!("  neighbor {name} activate"));
+            lines.push(format!("  neighbor {name} prefix-list {name} in"));
+            lines.push(format!("  neighbor {name} prefix-list {name}-none out"));
+        } else {
+            lines.push(format!("  no neighbor {name} activate"));
+        }
     }
     lines.push(" exit-address-family".to_owned());
     lines
@@ -139,5 +137,6 @@ fn bfd_profile(group: &Group<'_>) -> Vec<String> {
         // FRR's default of 254 allows only one router in between.
         lines.push(format!("  minimum-ttl {}", bfd.minimum_ttl.unwrap_or(1).min(254)));
     }
+    lines.push(" exit".to_owned());
     lines
 }

@@ -20,7 +20,8 @@ const MAX_NAMES: usize = 8;
 
 pub(super) struct Plan<'a> {
     pub(super) asn: u32,
-    pub(super) router_id: Ipv4Addr,
+    /// `None` if the router can choose one. Changing its ID would restart all its sessions.
+    pub(super) router_id: Option<Ipv4Addr>,
     pub(super) groups: Vec<Group<'a>>,
     pub(super) notes: Vec<Finding>,
 }
@@ -56,6 +57,10 @@ impl<'a> Plan<'a> {
         for peer in peers {
             plan.add(Group::of(snapshot, peer, plan.groups.len()))?;
         }
+        if snapshot.installation.workload("proxy").is_none() {
+            plan.notes
+                .extend(Family::ALL.map(|it| plan.routing_loop(it)).into_iter().flatten());
+        }
         plan.notes.push(Finding::new(Reason::MultipathHash,
             "Router",
             "Linux sends all connections of one client to one node, unless the sysctls net.ipv4.fib_multipath_hash_policy and net.ipv6.fib_multipath_hash_policy are 1.",
@@ -85,6 +90,24 @@ impl<'a> Plan<'a> {
         self.notes.extend(group.notes());
         self.groups.push(group);
         Ok(())
+    }
+
+    /// The forward chain sees the packets that kube-proxy has not translated.
+    fn routing_loop(&self, family: Family) -> Option<Finding> {
+        let prefixes = self.groups.iter().flat_map(|it| it.prefixes(family));
+        let prefixes = IpNet::aggregate(&prefixes.map(|it| it.net).collect());
+        let prefixes: Vec<_> = prefixes.iter().map(IpNet::to_string).collect();
+        let program = if family == Family::V4 {
+            "iptables"
+        } else {
+            "ip6tables"
+        };
+        let fix = format!(
+            "Enable the datapath, or else run this at boot on each node, with its interface to the router: {program} -I FORWARD -i INTERFACE -d {} -j DROP",
+            prefixes.join(",")
+        );
+        let finding = Finding::new(Reason::RoutingLoop, "Nodes", Reason::RoutingLoop.meaning());
+        (!prefixes.is_empty()).then(|| finding.with_fix(fix))
     }
 
     /// Routers compare the routes of different AS numbers only if told to.
@@ -120,8 +143,7 @@ impl<'a> Group<'a> {
         let (router, subnets) = (self.peer.address.ip(), snapshot.lans(node));
         let around = |address| subnet::smallest(subnets.iter().copied(), address);
         let shared = around(router);
-        // iBGP needs no setting to cross routers.
-        self.is_multihop |= self.peer.is_internal() && shared.is_none() && !subnets.is_empty();
+        self.is_multihop |= shared.is_none() && !subnets.is_empty();
         if let Some(source) = self.peer.source_address {
             self.neighbors.insert(source, node);
             return;
@@ -133,7 +155,9 @@ impl<'a> Group<'a> {
             Some(subnet) => subnet.contains(address),
             None => Family::of(*address) == Family::of(router),
         });
+        // The router would demand the password from its other neighbors in the range too.
         let range = shared.or_else(|| address.and_then(around));
+        let range = range.filter(|_| self.peer.password_key.is_none());
         self.neighbors.extend(address.map(|address| (address, node)));
         self.ranges.extend(range);
         if address.is_none() && range.is_none() {
@@ -186,14 +210,10 @@ impl<'a> Group<'a> {
 }
 
 /// An IPv6-only router has no address from which to derive one by itself.
-fn router_id(address: IpAddr) -> Ipv4Addr {
-    match address {
-        IpAddr::V4(address) => address,
-        IpAddr::V6(address) => {
-            let [.., a, b, c, d] = address.octets();
-            Ipv4Addr::new(a, b, c, d).max(Ipv4Addr::new(0, 0, 0, 1))
-        }
-    }
+fn router_id(address: IpAddr) -> Option<Ipv4Addr> {
+    let IpAddr::V6(address) = address else { return None };
+    let [.., a, b, c, d] = address.octets();
+    Some(Ipv4Addr::new(a, b, c, d).max(Ipv4Addr::new(0, 0, 0, 1)))
 }
 
 /// An object's name for a comment.

@@ -4,7 +4,7 @@ use super::*;
 use crate::args::Software::{Bird, Frr};
 use crate::finding::reasons;
 use crate::snapshot::fixture::bgp::{advertisement, peer, routed, routed_pool};
-use crate::snapshot::fixture::{assert_has, healthy, merged, node_at};
+use crate::snapshot::fixture::{assert_has, healthy, merged, node_at, workload};
 
 fn print(snapshot: &Snapshot, software: Software, names: &[&str]) -> Result<Printout> {
     let names: Vec<_> = names.iter().copied().map(str::to_owned).collect();
@@ -71,7 +71,8 @@ fn accepts_only_the_pools_and_families_of_the_peer() {
         "ip prefix-list ferrolb seq 10 permit 203.0.113.2/31 le 32",
         "ip prefix-list ferrolb seq 15 deny any",
         "-198.51.100",
-        "-ipv6",
+        "no neighbor ferrolb activate",
+        "-ipv6 prefix-list",
     ];
     expect(&snapshot, Frr, &lines);
 
@@ -90,9 +91,7 @@ fn accepts_only_the_pools_and_families_of_the_peer() {
 
 #[test]
 fn crosses_routers_only_where_needed() {
-    let remote = routed(&[peer(
-        json!({"address": "198.51.100.1", "multihop": true, "bfd": {}}),
-    )]);
+    let remote = routed(&[peer(json!({"address": "198.51.100.1", "bfd": {}}))]);
     let lines = [
         "neighbor ferrolb ebgp-multihop",
         "neighbor ferrolb update-source 198.51.100.1",
@@ -105,6 +104,9 @@ fn crosses_routers_only_where_needed() {
         Bird,
         &["multihop;", "learn;", "protocol direct { ipv4; ipv6; }"],
     );
+
+    let asked = routed(&[peer(json!({"multihop": true}))]);
+    expect(&asked, Frr, &["neighbor ferrolb ebgp-multihop"]);
 
     let internal = |address| routed(&[peer(json!({"address": address, "asn": 64512}))]);
     expect(&internal("192.0.2.1"), Bird, &["direct;", "-multihop"]);
@@ -129,6 +131,16 @@ fn lists_the_addresses_that_nodes_connect_from() {
         Frr,
         &["bgp listen range 192.0.2.0/24 peer-group ferrolb", "-10.0.0.13"],
     );
+    expect(
+        &second_interface,
+        Bird,
+        &[
+            "protocol bgp ferrolb_range_192_0_2_0 from ferrolb { neighbor range 192.0.2.0/24 as 64512; } # Other nodes",
+        ],
+    );
+    let protected = routed(&[node_at("n3", "10.0.0.13"), peer(json!({"passwordKey": "key"}))]);
+    let notes = print(&protected, Frr, &[]).unwrap().findings;
+    assert!(reasons(&notes).contains(&"NodeAddressUnknown"), "{notes:?}");
 
     let mut without_states = routed(&[node_at("n3", "2001:db8::13")]);
     without_states.set_states(&[]);
@@ -150,7 +162,13 @@ fn says_what_the_file_cannot_hold() {
     let findings = print(&snapshot, Frr, &[]).unwrap().findings;
     assert_eq!(
         reasons(&findings),
-        ["PasswordOmitted", "Port", "Updates", "MultipathHash"]
+        [
+            "PasswordOmitted",
+            "Port",
+            "Updates",
+            "RoutingLoop",
+            "MultipathHash"
+        ]
     );
     let lines = [
         "local 192.0.2.1 port 1790 as 64500;",
@@ -160,11 +178,30 @@ fn says_what_the_file_cannot_hold() {
 }
 
 #[test]
+fn gives_rules_against_a_routing_loop_unless_the_datapath_runs() {
+    let mut snapshot = routed(&[
+        routed_pool(json!({"addresses": ["203.0.113.8/29", "198.51.100.0/24", "2001:db8:1::/112"]})),
+        advertisement(json!({"aggregationLength": 24})),
+    ]);
+    let notes = |snapshot: &Snapshot| output::plain(&print(snapshot, Bird, &[]).unwrap());
+    let rules = [
+        "iptables -I FORWARD -i INTERFACE -d 198.51.100.0/24,203.0.113.0/24 -j DROP",
+        "ip6tables -I FORWARD -i INTERFACE -d 2001:db8:1::/112 -j DROP",
+    ];
+    assert_has(notes(&snapshot), &rules);
+    snapshot
+        .installation
+        .workloads
+        .push(workload("proxy", &json!({})));
+    assert_has(notes(&snapshot), &["!RoutingLoop"]);
+}
+
+#[test]
 fn combines_the_peers_of_one_router() {
     let second = |spec| routed(&[named("second", peer(spec)), node_at("n4", "2001:db8::14")]);
     let dual = second(json!({"address": "2001:db8::1", "localASN": 64513}));
     let lines = [
-        "bgp router-id 192.0.2.1",
+        "-router-id",
         "neighbor 2001:db8::14 peer-group ferrolb2",
         "neighbor ferrolb2 activate",
         "bgp bestpath as-path multipath-relax",
