@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ferrolb_crds::datapath;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -18,6 +19,11 @@ pub(crate) fn ingress(service: &Service) -> Vec<IpAddr> {
 pub(crate) fn service_condition<'a>(service: &'a Service, type_: &str) -> Option<&'a Condition> {
     let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
     conditions.find(|condition| condition.type_ == type_)
+}
+
+/// Whether the datapath serves it.
+pub(crate) fn is_steered(service: &Service) -> bool {
+    service_condition(service, datapath::CONDITION).is_some_and(|it| it.status == "True")
 }
 
 pub(crate) fn is_local(service: &Service) -> bool {

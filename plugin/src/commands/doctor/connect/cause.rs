@@ -14,11 +14,13 @@ use crate::finding::{Finding, Reason, Severity};
 use crate::output::{list, short_list};
 use crate::problems;
 use crate::routing::Routing;
-use crate::snapshot::service::{ports, protocol, target_port};
-use crate::snapshot::{Snapshot, service_condition};
+use crate::snapshot::Snapshot;
+use crate::snapshot::service::{is_steered, ports, protocol, target_port};
 
 const MAX_PORTS: usize = 5;
 const ALLOW: &str = "Allow the port. A node's firewall must allow it as forwarded traffic (the forward chain, or ufw route allow).";
+const BYPASS: &str = "This machine is on the nodes' LAN, so replies bypass the router. The likely cause is that its stateful firewall sees half of the connection, and drops it as invalid.";
+const AVOID_BYPASS: &str = "Enable the datapath, which replies through the router if the BGPPeers have one address per IP family. Or exempt the pool from the router's state tracking, move the nodes to a VLAN of their own, or use a layer 2 pool.";
 
 /// The failed connections to one address of one Service, with the same outcome.
 struct Failure<'a> {
@@ -83,6 +85,10 @@ impl Failure<'_> {
             Outcome::Timeout => (
                 Reason::ConnectionTimeout,
                 format!("got no answer within {TIMEOUT:?}"),
+            ),
+            Outcome::Stalled => (
+                Reason::ConnectionTimeout,
+                "stalled after the handshake".to_owned(),
             ),
             Outcome::Refused => (Reason::PortRefused, "was refused".to_owned()),
             Outcome::LocalError | Outcome::Connected => (
@@ -230,34 +236,35 @@ impl Failure<'_> {
 
     /// For an address that clients reach through a router.
     fn routed(&self, source: IpAddr) -> Cause {
-        let (snapshot, address) = (self.snapshot, self.first.address);
-        if self.first.result == Outcome::Refused {
+        let (snapshot, address, outcome) = (self.snapshot, self.first.address, self.first.result);
+        if outcome == Outcome::Refused {
             return self.refused();
         }
-        if self.has_answer(|other| other == address) {
-            return cause(
-                "Another port of the address answers, so routing works. The likely cause is a firewall on the router or the nodes.",
-                ALLOW,
-            );
-        }
         let mut lans = snapshot.nodes.keys().flat_map(|node| snapshot.lans(node));
-        let mut fix = format!(
+        let is_on_lan = lans.any(|lan| lan.contains(&source));
+        let route = format!(
             "Check that the router has a route to {address}, and that this machine's traffic passes it. Its filter must include the pool: kubectl ferrolb router frr, or bird."
         );
-        if lans.any(|lan| lan.contains(&source)) {
-            fix += " This machine is on the nodes' subnet, so replies bypass the router, whose firewall may then drop the connection. Try from another subnet.";
+        match outcome {
+            Outcome::Stalled if is_on_lan => cause(BYPASS, AVOID_BYPASS),
+            _ if self.has_answer(|other| other == address) => cause(
+                "Another port of the address answers, so routing works. The likely cause is a firewall on the router or the nodes.",
+                ALLOW,
+            ),
+            _ if is_on_lan && !is_steered(self.service) => cause(
+                &format!("{BYPASS} Or the router rejects the route."),
+                &format!("{route} If so: {AVOID_BYPASS}"),
+            ),
+            _ => cause(
+                "BGP advertises the address. The likely cause is a router that rejects the route, or its firewall.",
+                &route,
+            ),
         }
-        cause(
-            "BGP advertises the address. The likely cause is a router that rejects the route, or its firewall.",
-            &fix,
-        )
     }
 
     fn filtered(&self, owner: &ClaimOwner, evidence: &str) -> Cause {
         let (node, key) = (&owner.node, &self.first.service);
-        let is_steered =
-            service_condition(self.service, datapath::CONDITION).is_some_and(|it| it.status == "True");
-        let fix = match is_steered {
+        let fix = match is_steered(self.service) {
             true => format!(
                 "{ALLOW} To rule out the datapath: kubectl -n {} annotate service {} {}=kube-proxy",
                 key.namespace(),
@@ -303,12 +310,13 @@ mod tests {
     use ferrolb_core::k8s::service::ServiceKey;
     use serde_json::json;
 
-    use super::Outcome::{Connected, HostUnreachable, LocalError, NoRoute, Refused, Timeout};
+    use super::Outcome::{Connected, HostUnreachable, LocalError, NoRoute, Refused, Stalled, Timeout};
     use super::*;
     use crate::finding::reasons;
     use crate::snapshot::fixture::bgp::{ROUTED_VIP, failed, routed, set_sessions};
     use crate::snapshot::fixture::{
-        VIP, assert_has, claim, healthy, merged, node_at, stopped, unreachable, web, with,
+        VIP, assert_has, claim, conditioned, healthy, merged, node_at, service, stopped, unreachable, web,
+        with,
     };
 
     const LAN: &str = "192.0.2.100";
@@ -406,6 +414,24 @@ mod tests {
         let remote = text(&snapshot, REMOTE, Timeout);
         assert_has(&remote, &["rejects the route", "!bypass"]);
         assert!(text(&snapshot, LAN, Timeout).contains("replies bypass the router"));
+        let stalled = [
+            "stalled after the handshake",
+            "drops it as invalid",
+            "Enable the datapath",
+            "!rejects the route",
+        ];
+        assert_has(text(&snapshot, LAN, Stalled), &stalled);
+        assert_has(text(&snapshot, REMOTE, Stalled), &["its firewall", "!bypass"]);
+        let steered = conditioned(
+            service("web", Some(ROUTED_VIP)),
+            datapath::CONDITION,
+            "True",
+            "Direct",
+        );
+        assert_has(
+            text(&routed(&[steered]), LAN, Timeout),
+            &["rejects the route", "!bypass"],
+        );
         assert!(text(&snapshot, LAN, Refused).contains("do not listen on port 8080"));
         set_sessions(&mut snapshot, ["Unreachable"; 3].map(failed));
         assert!(text(&snapshot, LAN, Timeout).contains("NoBGPSession"));

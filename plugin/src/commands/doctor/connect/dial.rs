@@ -2,9 +2,10 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use socket2::Socket;
 use tokio::net::TcpStream;
 
 /// `EHOSTDOWN`, which macOS returns after unanswered ARP requests. It has no [`ErrorKind`].
@@ -24,6 +25,8 @@ pub(super) enum Outcome {
     /// ARP or NDP got no reply, or a router or firewall sent an ICMP error.
     HostUnreachable,
     Timeout,
+    /// The SYN was answered, but the packets after it were not.
+    Stalled,
     Refused,
     Connected,
 }
@@ -36,16 +39,36 @@ pub(super) struct Attempt {
 
 pub(super) async fn dial(target: SocketAddr, limit: Duration) -> Attempt {
     let source = source(target).ok();
-    let (outcome, error) = match tokio::time::timeout(limit, TcpStream::connect(target)).await {
-        Ok(Ok(_)) => (Outcome::Connected, None),
-        Ok(Err(error)) => (classify(&error, source.is_some()), Some(error.to_string())),
-        Err(_) => (Outcome::Timeout, None),
+    let attempt = async {
+        let stream = tokio::time::timeout(limit, TcpStream::connect(target)).await;
+        let Ok(stream) = stream else {
+            return Ok(Outcome::Timeout);
+        };
+        let socket = stream?.into_std()?.into();
+        tokio::task::spawn_blocking(move || close(socket, limit)).await?
+    };
+    let (outcome, error) = match attempt.await {
+        Ok(outcome) => (outcome, None),
+        Err(error) => (classify(&error, source.is_some()), Some(error.to_string())),
     };
     Attempt {
         source,
         outcome,
         error,
     }
+}
+
+/// With `SO_LINGER`, closing blocks until the server's kernel acknowledges the FIN, whatever its application does.
+fn close(socket: Socket, limit: Duration) -> io::Result<Outcome> {
+    // macOS refuses options on a connection that the server has already reset.
+    let _lingers = socket.set_linger(Some(limit));
+    socket.set_nonblocking(false)?;
+    let start = Instant::now();
+    drop(socket);
+    Ok(match start.elapsed() < limit.mul_f32(0.9) {
+        true => Outcome::Connected,
+        false => Outcome::Stalled,
+    })
 }
 
 /// Connecting a UDP socket looks up the route, and sends nothing.
@@ -92,6 +115,18 @@ mod tests {
             (Outcome::Connected, Some(Ipv4Addr::LOCALHOST.into()))
         );
         assert_eq!(listener.accept().unwrap().0.read(&mut [0]).unwrap(), 0);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn stalls_if_only_the_syn_arrives() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        // Loads the TCP flags, and accepts the segment only if SYN is set.
+        let filter = [(0x30, 0, 13), (0x45, 1, 2), (0x06, 0, u32::MAX), (0x06, 0, 0)];
+        let filter = filter.map(|(code, skip, value)| socket2::SockFilter::new(code, 0, skip, value));
+        socket2::SockRef::from(&listener).attach_filter(&filter).unwrap();
+        let attempt = dial(listener.local_addr().unwrap(), Duration::from_secs(1)).await;
+        assert_eq!(attempt.outcome, Outcome::Stalled);
     }
 
     #[tokio::test]
