@@ -6,14 +6,17 @@ use std::net::IpAddr;
 use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::net::address::Family;
 use ferrolb_crds::convert::endpoints::Slice;
-use ferrolb_crds::datapath;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
 
 use crate::finding::{Finding, Reason, Severity};
 use crate::output::list;
-use crate::snapshot::service::is_local;
-use crate::snapshot::{Snapshot, service_condition};
+use crate::snapshot::Snapshot;
+use crate::snapshot::service::{is_local, is_steered};
+
+/// The labels of the Services of Cilium's Gateways and Ingresses. Its Envoy serves them on every node, without endpoints.
+const CILIUM_ENVOY: [&str; 2] = ["io.cilium.gateway/owning-gateway", "cilium.io/ingress"];
 
 /// `idle` is the severity of missing endpoints, since an application may be scaled to zero on purpose.
 pub(super) fn check(
@@ -25,7 +28,16 @@ pub(super) fn check(
 ) -> Option<Finding> {
     let slices = snapshot.slices.as_ref()?.get(key).into_iter().flatten();
     let slices: Vec<_> = slices.collect();
-    let missing = match slices.iter().any(|slice| has_endpoint(slice)) {
+    let has_any = slices.iter().any(|slice| has_endpoint(slice));
+    if CILIUM_ENVOY.iter().any(|it| service.labels().contains_key(*it)) {
+        let is_withheld = !has_any && is_local(service) && addresses.iter().any(|it| snapshot.uses_bgp(*it));
+        let message = "Cilium gave it no placeholder endpoint, so under policy Local it has no BGP route.";
+        let finding = Finding::new(Reason::NoEndpoints, format!("Service {key}"), message).into_error();
+        return is_withheld.then(|| {
+            finding.with_fix("Set externalTrafficPolicy: Cluster in Cilium's values, or upgrade Cilium.")
+        });
+    }
+    let missing = match has_any {
         true => unresolved_port(key, service, &slices),
         false => Some(no_endpoints(key, service)),
     };
@@ -84,9 +96,8 @@ fn on_unreachable_nodes(
     let (lost, others): (BTreeSet<_>, BTreeSet<_>) =
         nodes.partition(|node| node.is_some_and(|node| snapshot.is_unreachable(node, family)));
     let service = snapshot.services.get(key).filter(|_| !lost.is_empty())?;
-    let is_steered = service_condition(service, datapath::CONDITION).is_some_and(|it| it.status == "True");
     let (lost, family) = (list(lost.into_iter().flatten()), family.as_str());
-    let message = match (others.is_empty(), is_steered || is_local(service)) {
+    let message = match (others.is_empty(), is_steered(service) || is_local(service)) {
         (true, _) => {
             format!("All its {family} endpoints are on unreachable nodes ({lost}), so connections time out.")
         }
@@ -142,10 +153,12 @@ fn unresolved_port(key: &ServiceKey, service: &Service, slices: &[&Slice]) -> Op
 
 #[cfg(test)]
 mod tests {
+    use ferrolb_crds::datapath;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::snapshot::fixture::{VIP, condition, slice, unreachable, web, with};
+    use crate::snapshot::fixture::bgp::{ROUTED_VIP, routed};
+    use crate::snapshot::fixture::{VIP, condition, merged, service, slice, unreachable, web, with};
     use crate::snapshot::ingress;
 
     fn fix(port: &Value) -> Option<String> {
@@ -168,6 +181,30 @@ mod tests {
         assert_eq!(message(&unreachable("n1", &[steered(), slice("n2")])), "");
         assert!(message(&unreachable("n1", &[steered()])).starts_with("All its IPv4 endpoints"));
         assert!(message(&unreachable("n1", &[slice("n2")])).starts_with("kube-proxy sends some"));
+    }
+
+    #[test]
+    fn a_cilium_gateway_needs_an_endpoint_only_for_a_route_under_policy_local() {
+        let placeholder = json!({"ports": [{"name": "other", "port": 9999}], "endpoints": [{"addresses": ["192.192.192.192"]}]});
+        for (policy, address, has_placeholder, is_reported) in [
+            ("Cluster", ROUTED_VIP, false, false),
+            ("Local", VIP, false, false),
+            ("Local", ROUTED_VIP, true, false),
+            ("Local", ROUTED_VIP, false, true),
+        ] {
+            let gateway = json!({"metadata": {"labels": {CILIUM_ENVOY[0]: "a"}}, "spec": {"externalTrafficPolicy": policy}});
+            let mut snapshot = routed(&[merged(service("web", Some(address)), gateway)]);
+            snapshot.slices = Some([].into());
+            if has_placeholder {
+                snapshot.add(&merged(slice("n1"), placeholder.clone()));
+            }
+            let found = message(&snapshot);
+            assert_eq!(
+                (!found.is_empty(), found.contains("no BGP route")),
+                (is_reported, is_reported),
+                "{policy} {address}"
+            );
+        }
     }
 
     #[test]

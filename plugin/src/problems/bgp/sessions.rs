@@ -54,9 +54,7 @@ fn of_session(session: &BgpSession) -> Option<Finding> {
         }
         (true, None) => {
             let state = session.bfd.as_ref().filter(|state| *state != "Up")?;
-            let message = format!(
-                "BFD is in state {state}, so the router detects a failed node only at the hold time."
-            );
+            let message = format!("BFD is in state {state}, so the session runs without it.");
             Some(Finding::new(Reason::BfdNotUp, object, message))
         }
     }
