@@ -425,7 +425,8 @@ reasons! {
         ControlPlaneAddress: Warning, "kube-vip also announces the control plane's address.";
         TimerChanged: Warning, "A BGP timer differs from MetalLB's.", "Check that the router accepts that.";
         FamiliesAssumed: Warning, "A peer's IP families depend on MetalLB's version.";
-        HopsAssumed: Warning, "The distance to a router is a guess.";
+        HopsAssumed: Warning, "Older plugins guessed the distance to a router.";
+        RoutesDiffer: Warning, "FerroLB's BGP routes differ from MetalLB's.";
         SecretNeeded: Warning, "The BGP passwords must be copied to FerroLB's Secret.";
         SessionsRestart: Warning, "The cut-over interrupts the BGP sessions.",
             "Do not apply the BGPPeers while MetalLB's speakers run. Stop MetalLB's controller and use --cut-over, which prints the remaining steps.";

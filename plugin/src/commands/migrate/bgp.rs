@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::config::Password;
 use crate::finding::{Finding, Reason, Severity};
+use crate::manifests::text;
 use crate::output::list;
 use crate::snapshot::health::DEFAULT_NAMESPACE;
 use crate::snapshot::{self, Snapshot};
@@ -48,8 +49,53 @@ impl Bgp {
                 "A router takes one session per node address, so MetalLB's must end before FerroLB's start. {INTERRUPTION}"
             );
             steps.push(Finding::new(Reason::SessionsRestart, "BGP", message));
+            steps.extend(self.differences());
         }
         steps
+    }
+
+    /// How the routes differ from MetalLB's.
+    fn differences(&self) -> Vec<Finding> {
+        let differs = |object: &str, message: &str, fix: &str| {
+            Finding::new(Reason::RoutesDiffer, object, message).with_fix(fix)
+        };
+        let mut findings = vec![
+            differs(
+                "BGP",
+                "The routes get a high MED for fast failover, so they lose to routes of the same AS without one.",
+                "For anycast beside other advertisers, set medFailover: false in the BGPPeers.",
+            ),
+            differs(
+                "BGP",
+                "Under policy Cluster, a Service without ready pods keeps its routes.",
+                "For anycast, give the Service externalTrafficPolicy: Local.",
+            ),
+        ];
+        for (manifest, it) in self
+            .advertisements
+            .iter()
+            .filter_map(|it| Some((it, self.config.advertisements.get(text(it, "/metadata/name"))?)))
+        {
+            let object = format!("BGPAdvertisement {}", it.name);
+            let is_internal = self.config.peers_of(it).iter().any(|peer| peer.is_internal());
+            if is_internal && manifest.pointer("/spec/localPreference").is_none() {
+                let message = "Its iBGP routes get LOCAL_PREF 100, whereas MetalLB's native mode sends 0.";
+                findings.push(differs(
+                    &object,
+                    message,
+                    "Unless MetalLB runs FRR, set localPreference: 0.",
+                ));
+            }
+            if it.aggregation_length_v4 < 32 || it.aggregation_length_v6 < 128 {
+                let message = "An address with policy Local gets a host route beside the aggregate.";
+                findings.push(differs(
+                    &object,
+                    message,
+                    "Allow for them in the router's prefix filter and prefix limit.",
+                ));
+            }
+        }
+        findings
     }
 
     /// The command keeps the passwords out of the shell's history and the process list.
@@ -72,7 +118,7 @@ impl Bgp {
 /// Reports that the migration continues with layer 2 alone. All errors must be those of BGP.
 pub(super) fn leave_out(findings: &mut Vec<Finding>) {
     errors_to_warnings(findings);
-    findings.retain(|it| !it.is(Reason::SessionsRestart));
+    findings.retain(|it| !it.is(Reason::SessionsRestart) && !it.is(Reason::RoutesDiffer));
     let message = "It is left out, so the routers lose their routes when MetalLB's speakers stop. Layer 2 announces the same pools.";
     let fix = "To keep the routes, fix the other warnings about BGP and run this again.";
     findings.push(Finding::new(Reason::NotCarriedOver, "BGP", message).with_fix(fix));

@@ -1,7 +1,6 @@
 //! Tests of MetalLB's BGP configuration.
 
 use super::*;
-use crate::snapshot::fixture::{reporting, state};
 
 const RESOURCES: &str = include_str!("../../../../../tests/samples/metallb/bgp.yaml");
 const ROUTER: &str = "myASN: 64500, peerASN: 64501, peerAddress: 192.0.2.1";
@@ -99,7 +98,11 @@ fn converts_every_field_of_the_resources() {
     assert_eq!(by_pool(&migration, "layer2"), json!({"routed": []}));
     assert_eq!(
         reasons(&migration.findings),
-        ["HopsAssumed", "SecretNeeded", "SessionsRestart"]
+        [
+            &["RoutesDiffer", "SecretNeeded", "SessionsRestart"][..],
+            &["RoutesDiffer"; 3]
+        ]
+        .concat()
     );
     assert_reports(
         &migration,
@@ -234,42 +237,33 @@ fn families_follow_metallbs_version() {
     }
 }
 
-/// `n1` is on 192.0.2.0/24. `n2`, if it reports, is on 10.0.0.0/24.
 #[test]
-fn a_router_outside_the_subnets_of_a_selected_node_gets_multihop() {
-    let distant = ROUTER.replace("192.0.2.1", "10.0.0.1");
-    let only_n1 = format!("{ROUTER}, nodeSelectors: [{{matchLabels: {{name: n1}}}}]");
-    let ibgp = |address, more| format!("myASN: 64500, peerASN: 64500, peerAddress: {address}, {more}");
-    let mut n2 = state("n2", &[]);
-    n2["network"]["interfaces"][0]["subnets"] = json!(["10.0.0.0/24"]);
-    let states = [state("n1", &[]), n2];
-    for (peer, nodes, far) in [
-        (ROUTER, 1, None),
-        (&distant, 1, Some("n1.")),
-        (ROUTER, 2, Some("n2.")),
-        (&only_n1, 2, None),
-        (&ibgp("10.9.9.9", "bfdProfile: b"), 2, Some("n1, n2.")),
-        (&ibgp("10.9.9.9", ""), 2, None),
-        (&ibgp("192.0.2.1", "bfdProfile: b"), 2, None),
+fn warns_of_each_difference_in_the_routes() {
+    let ibgp = ROUTER.replace("64501", "64500");
+    let graceful = format!("{ROUTER}, enableGracefulRestart: true");
+    for (advertisement, peer, texts) in [
+        (
+            "",
+            ROUTER,
+            &[
+                "medFailover: false",
+                "without ready pods",
+                "30 s: r.",
+                "!LOCAL_PREF",
+                "!host route",
+            ][..],
+        ),
+        ("", &graceful, &["!gracefulRestart"]),
+        (
+            "",
+            &ibgp,
+            &["BGPAdvertisement a (RoutesDiffer)", "localPreference: 0"],
+        ),
+        ("localPref: 100", &ibgp, &["!LOCAL_PREF"]),
+        ("aggregationLength: 24", ROUTER, &["host route"]),
+        ("aggregationLengthV6: 64", ROUTER, &["host route"]),
     ] {
-        let file = minimal("", peer) + &resource("BFDProfile", "b", "");
-        let cluster = reporting(&states[..nodes]);
-        let migration = convert_in(&file, None, |it| {
-            (it.states, it.nodes) = (cluster.states, cluster.nodes);
-        });
-        assert!(migration.is_success() && migration.bgp.peers.len() == 1, "{peer}");
-        assert_eq!(
-            specs(&migration)["r"]["multihop"],
-            json!(far.map(|_| true)),
-            "{peer}"
-        );
-        let text = far.map(|it| {
-            format!("(HopsAssumed): It gets multihop, because * is on no subnet of these nodes: {it}")
-        });
-        assert_reports(
-            &migration,
-            &Vec::from_iter(text.as_deref().unwrap_or("!HopsAssumed").split('*')),
-        );
+        assert_outcome(&METALLB, &minimal(advertisement, peer), true, texts);
     }
 }
 
@@ -405,7 +399,10 @@ fn bgp_is_left_out_with_a_warning_if_layer2_announces_its_pools() {
         let migration = migrate(&mixed);
         assert!(migration.is_success(), "{}", plain(&migration));
         assert_eq!(specs(&migration), json!({}));
-        assert_reports(&migration, &["BGP (NotCarriedOver): It is left out"]);
+        assert_reports(
+            &migration,
+            &["BGP (NotCarriedOver): It is left out", "!RoutesDiffer"],
+        );
         assert!(!migrate(&(mixed + &other_pool)).is_success(), "q has only BGP");
     }
 }

@@ -43,9 +43,7 @@ pub(super) struct PeerSpec {
     #[serde(rename = "disableMP")]
     pub(super) disable_mp: bool,
     pub(super) dual_stack_address_family: bool,
-    /// FerroLB always offers graceful restart.
-    #[serde(rename = "enableGracefulRestart")]
-    _graceful_restart: bool,
+    pub(super) enable_graceful_restart: bool,
     #[serde(flatten)]
     pub(super) rest: Rest,
 }

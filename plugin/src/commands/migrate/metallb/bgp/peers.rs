@@ -6,9 +6,6 @@ use std::time::Duration;
 
 use ferrolb_core::bgp::config::PORT;
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::convert::selector::selector;
-use ipnet::IpNet;
-use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::Entries;
@@ -22,7 +19,6 @@ use crate::commands::migrate::source::Source;
 use crate::finding::{Finding, Reason, has_errors};
 use crate::manifests::text;
 use crate::output::short_list;
-use crate::snapshot::Snapshot;
 use crate::snapshot::target::is_name;
 
 const DEFAULT_HOLD_SECONDS: u16 = 90;
@@ -41,7 +37,6 @@ struct Context<'a> {
     profiles: BTreeMap<&'a str, Option<ProfileSpec>>,
     /// Whether BGP advertises an IP family of which no peer has an address.
     lacks_session: bool,
-    snapshot: &'a Snapshot,
 }
 
 /// `advertised` has the families of the pools that BGP advertises.
@@ -70,8 +65,17 @@ pub(super) fn convert(
             .map(|it| (it.name.as_str(), profile(it, findings)))
             .collect(),
         lacks_session: !advertised.is_subset(&dialed),
-        snapshot: &source.snapshot,
     };
+    let plain = peers.iter().filter(|(_, spec)| !spec.enable_graceful_restart);
+    let plain: Vec<_> = plain.map(|(entry, _)| &entry.name).collect();
+    if !plain.is_empty() {
+        let message = format!(
+            "These peers get graceful restart, so they keep a killed speaker's routes for up to 30 s: {}.",
+            short_list(&plain, 5)
+        );
+        let fix = "To keep it off, set gracefulRestart: false in their BGPPeers.";
+        findings.push(Finding::new(Reason::RoutesDiffer, "BGP", message).with_fix(fix));
+    }
     for (entry, spec) in &peers {
         let mut found = entry.refuse_other_fields(&spec.rest);
         // An unsupported field can stand for a required one.
@@ -108,6 +112,7 @@ impl Context<'_> {
         let (hold, keepalive) = self.timers(entry, spec, found);
         let port = (![0, PORT].contains(&spec.peer_port)).then_some(spec.peer_port);
         let family = self.only_family(entry, spec, found);
+        let is_multihop = spec.ebgp_multi_hop && spec.peer_asn != local_asn(spec);
         object([
             ("address", given(&spec.peer_address)),
             ("port", port.into()),
@@ -120,10 +125,7 @@ impl Context<'_> {
             ("nodeSelectors", json!(selectors(&spec.node_selectors))),
             ("passwordKey", json!(has_password.then_some(&entry.name))),
             ("families", json!(family.map(|it| [it.as_str()]))),
-            (
-                "multihop",
-                self.is_multihop(entry, spec, found).then_some(true).into(),
-            ),
+            ("multihop", is_multihop.then_some(true).into()),
         ])
     }
 
@@ -182,61 +184,6 @@ impl Context<'_> {
             None => false,
         };
         (!has_both).then_some(own)
-    }
-
-    /// MetalLB's native mode, which has no BFD, reaches a distant router without `ebgpMultiHop`. Its FRR modes
-    /// use multihop BFD with a distant iBGP router, regardless of that field.
-    fn is_multihop(&self, entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> bool {
-        let is_external = spec.peer_asn != local_asn(spec);
-        let is_implicit = match spec.bfd_profile.is_empty() {
-            true => is_external && !spec.ebgp_multi_hop,
-            false => !is_external,
-        };
-        let Some(router) = address(spec).filter(|_| is_implicit) else {
-            return is_external && spec.ebgp_multi_hop;
-        };
-        let (adjacent, distant) = self.nodes_by_distance(spec, router);
-        // An iBGP router expects single-hop BFD from the nodes on its subnet.
-        if !adjacent.is_empty() && (distant.is_empty() || !is_external) {
-            return false;
-        }
-        let (message, fix) = match distant.is_empty() {
-            true => (
-                format!("It is assumed that {router} is on a subnet of the nodes."),
-                "If it is not, set multihop: true, which MetalLB did not need for this peer.",
-            ),
-            false => (
-                format!(
-                    "It gets multihop, because {router} is on no subnet of these nodes: {}.",
-                    short_list(&distant, 5)
-                ),
-                "If the router is directly connected, remove multihop.",
-            ),
-        };
-        found.push(Finding::new(Reason::HopsAssumed, entry.origin(""), message).with_fix(fix));
-        !distant.is_empty()
-    }
-
-    /// The peer's nodes on the router's subnet, and its other nodes. A node that reports no subnet is in neither list.
-    fn nodes_by_distance(&self, spec: &PeerSpec, router: IpAddr) -> (Vec<&str>, Vec<&str>) {
-        let wanted: Vec<_> = selectors(&spec.node_selectors).iter().map(selector).collect();
-        let is_selected = |name: &str| {
-            let node = self.snapshot.nodes.get(name);
-            wanted.is_empty() || node.is_some_and(|node| wanted.iter().any(|it| it.matches(node.labels())))
-        };
-        let (mut adjacent, mut distant) = (Vec::new(), Vec::new());
-        for (name, report) in &self.snapshot.states.current {
-            let texts = report.network.interfaces.iter().flat_map(|it| &it.subnets);
-            let subnets: Vec<IpNet> = texts.filter_map(|it| it.parse().ok()).collect();
-            if subnets.is_empty() || !is_selected(name.as_str()) {
-                continue;
-            }
-            match subnets.iter().any(|it| it.contains(&router)) {
-                true => adjacent.push(name.as_str()),
-                false => distant.push(name.as_str()),
-            }
-        }
-        (adjacent, distant)
     }
 
     /// Returns false if the peer's profile is missing or has an error.
