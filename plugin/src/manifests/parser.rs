@@ -36,6 +36,8 @@ struct Node {
 
 /// The objects in a file, and a warning for each document with duplicate keys.
 pub(super) fn objects(name: &str, file: &str) -> Result<(Vec<Object>, Vec<Finding>)> {
+    let separated = separate_json(file);
+    let file = separated.as_deref().unwrap_or(file);
     let documents: Vec<Spanned<Node>> = yaml(file).map_err(|(line, error)| {
         let (line, error) = explain(file, line, error);
         anyhow!("{name}:{line}: {error}")
@@ -67,6 +69,23 @@ pub(super) fn objects(name: &str, file: &str) -> Result<(Vec<Object>, Vec<Findin
         }
     }
     Ok((objects, findings))
+}
+
+/// Turns a stream of JSON objects, as `jq` prints it, into YAML documents. `None` for any other text.
+fn separate_json(file: &str) -> Option<String> {
+    let comments = file
+        .split_inclusive('\n')
+        .take_while(|line| line.starts_with('#'));
+    let mut documents: String = comments.collect();
+    let mut rest = file.get(documents.len()..)?;
+    while !rest.trim().is_empty() {
+        let mut stream = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
+        stream.next()?.ok()?;
+        let (object, after) = rest.split_at_checked(stream.byte_offset())?;
+        documents += &format!("--- {object}\n");
+        rest = after.trim_start_matches('\r').strip_prefix('\n').unwrap_or(after);
+    }
+    Some(documents)
 }
 
 /// The items of a typed list, such as a ServiceList, may omit their type.

@@ -90,6 +90,22 @@ fn reads_documents_and_lists_in_any_encoding() {
 }
 
 #[test]
+fn reads_a_stream_of_json_objects() {
+    let stream = "# {exported}\n{\"kind\": \"A\"}\r\n\n{\n\t\"kind\": \"B\"\n}\n{\"kind\": \"C\"}\n";
+    let places = |text: &str| {
+        Vec::from_iter(
+            parse("f", text.as_bytes())
+                .unwrap()
+                .0
+                .iter()
+                .map(Manifest::describe),
+        )
+    };
+    assert_eq!(places(stream), ["f:2: A", "f:4: B", "f:7: C"]);
+    assert_eq!(places(r#"{"kind":"A"}{"kind":"B"}"#).len(), 2);
+}
+
+#[test]
 fn errors_have_the_file_and_line() {
     let huge = "# comment 16 ..\n".repeat((1 << 20) + 1);
     let deep = format!("a: 1\nb: {}", "[".repeat(10_000));
