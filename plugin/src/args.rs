@@ -3,6 +3,7 @@
 mod connection;
 mod control_plane;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use self::connection::Connection;
@@ -15,6 +16,9 @@ pub(crate) struct Router {
     /// Name of the BGPPeer, if there are several; may be repeated for peers that are the same router
     #[arg(long = "peer", value_name = "NAME")]
     pub(crate) peers: Vec<String>,
+    /// File or directory with AddressPools and BGP objects that are not applied yet, or - for standard input; may be repeated
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) filename: Vec<PathBuf>,
     /// Print the password from the Secret ferrolb-bgp instead of a placeholder
     #[arg(long)]
     pub(crate) show_password: bool,

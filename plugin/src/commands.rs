@@ -124,7 +124,7 @@ pub(crate) async fn run(args: &Args) -> Result<bool> {
         Command::Undrain { node, wait } => {
             print(&moves::undrain(&connect().await?, node, *wait).await?, format)
         }
-        Command::Router(flags) => router::run(&connect().await?, flags, namespace, format).await,
+        Command::Router(flags) => router::run(flags, &args.connection, format).await,
         Command::Migrate(command) => migrate::run(command, &args.connection, format).await,
         Command::ControlPlane(flags) => control_plane::run(flags, &args.connection, format),
         Command::Ui { port } => ui::run(connect().await?, *port, namespace).await,

@@ -13,14 +13,16 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use ferrolb_core::bgp::config::Peer;
+use ferrolb_crds::GROUP;
 use ferrolb_crds::bgp::PASSWORDS_SECRET;
 use k8s_openapi::api::core::v1::Secret;
 use serde::Serialize;
 
 use self::plan::Plan;
-use crate::args::{Router, Software};
+use crate::args::{Connection, Router, Software};
 use crate::client::Client;
 use crate::finding::{self, Finding, Reason};
+use crate::manifests::{self, Manifest};
 use crate::output::{self, Format, Report, Screen, list};
 use crate::snapshot::Snapshot;
 use crate::snapshot::health::DEFAULT_NAMESPACE;
@@ -37,28 +39,44 @@ struct Printout {
     findings: Vec<Finding>,
 }
 
-/// Prints the configuration to standard output and notes to standard error. `namespace` is that of the Secret.
-pub(super) async fn run(
-    client: &Client,
-    flags: &Router,
-    namespace: Option<&str>,
-    format: Option<Format>,
-) -> Result<bool> {
-    let snapshot = Snapshot::read(client).await?;
+/// Prints the configuration to standard output and notes to standard error.
+pub(super) async fn run(flags: &Router, connection: &Connection, format: Option<Format>) -> Result<bool> {
+    let (objects, skipped) = manifests::read(&flags.filename)?;
+    let client = Client::connect(connection).await;
+    let client = client.context("router needs a cluster for the nodes' addresses, also with -f")?;
+    let mut snapshot = Snapshot::read(&client).await?;
     snapshot.require_crds()?;
+    objects.iter().try_for_each(|it| apply(&mut snapshot, it))?;
     let peers = choose(&snapshot, &flags.peers)?;
     let mut passwords = None;
     if flags.show_password && peers.iter().any(|peer| peer.password_key.is_some()) {
         let speakers = snapshot.installation.workload("speaker");
-        let namespace = speakers.map(|it| it.namespace.as_str()).or(namespace);
-        passwords = Some(read_passwords(client, namespace.unwrap_or(DEFAULT_NAMESPACE)).await?);
+        let namespace = speakers
+            .map(|it| it.namespace.as_str())
+            .or(connection.namespace.as_deref());
+        passwords = Some(read_passwords(&client, namespace.unwrap_or(DEFAULT_NAMESPACE)).await?);
     }
-    let printout = Printout::of(&snapshot, &peers, flags.software, passwords.as_ref())?;
+    let mut printout = Printout::of(&snapshot, &peers, flags.software, passwords.as_ref())?;
+    printout.findings.extend(skipped);
     if matches!(format, Some(Format::Json | Format::Yaml)) {
         return output::print(&printout, format);
     }
     output::print_data(&printout.configuration)?;
     output::print_to_stderr(&printout)
+}
+
+/// Adds an object of a file, or replaces the cluster's.
+fn apply(snapshot: &mut Snapshot, object: &Manifest) -> Result<()> {
+    match (object.group(), object.kind()) {
+        (GROUP, "AddressPool") => snapshot.add_pool(Ok(object.parse(&object.value)?)),
+        (GROUP, "BGPAdvertisement") => snapshot.bgp.add_advertisement(Ok(object.parse(&object.value)?)),
+        (GROUP, "BGPPeer") => {
+            snapshot.bgp.invalid_peers.remove(object.name());
+            snapshot.bgp.add_peer(Ok(object.parse(&object.value)?));
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 /// The named peers, or else the only one.

@@ -197,6 +197,26 @@ fn gives_rules_against_a_routing_loop_unless_the_datapath_runs() {
 }
 
 #[test]
+fn objects_from_files_replace_those_of_the_cluster() {
+    let mut snapshot = routed(&[peer(json!({"asn": 0}))]);
+    let objects = [
+        peer(json!({"asn": 64999})),
+        named("new", routed_pool(json!({"addresses": ["198.51.100.0/24"]}))),
+        advertisement(json!({"pools": ["new"]})),
+    ];
+    let file = objects.map(|it| it.to_string()).concat();
+    for object in manifests::parse("f", file.as_bytes()).unwrap().0 {
+        apply(&mut snapshot, &object).unwrap();
+    }
+    let lines = [
+        "router bgp 64999",
+        "ip prefix-list ferrolb seq 5 permit 198.51.100.0/24 le 32",
+        "-203.0.113",
+    ];
+    expect(&snapshot, Frr, &lines);
+}
+
+#[test]
 fn combines_the_peers_of_one_router() {
     let second = |spec| routed(&[named("second", peer(spec)), node_at("n4", "2001:db8::14")]);
     let dual = second(json!({"address": "2001:db8::1", "localASN": 64513}));
