@@ -28,7 +28,7 @@ mod source;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow, bail};
 use ferrolb_core::resources::request::Eligibility;
 use ferrolb_crds::AddressPool;
 use k8s_openapi::api::core::v1::Service;
@@ -51,7 +51,7 @@ use crate::output::{self, Format, Report, Screen, list};
 use crate::snapshot::{self, Snapshot};
 use crate::{manifests, problems};
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Migration {
     /// The AddressPools, without the fields that have their default value.
     pools: Vec<Value>,
@@ -59,7 +59,7 @@ struct Migration {
     bgp: Bgp,
     services: Vec<Change>,
     findings: Vec<Finding>,
-    /// The last line of the report.
+    /// The last line of the report. Without a pool, it is the error.
     conclusion: String,
 }
 
@@ -77,6 +77,7 @@ pub(super) async fn run(command: &Command, connection: &Connection, format: Opti
         let mut migration = Migration::of(product, &mut source)?;
         if let Command::Metallb(flags) = command
             && flags.cut_over
+            && !migration.pools.is_empty()
         {
             cut_over::run(&client, source, &mut migration, flags.wait).await?;
         }
@@ -84,6 +85,10 @@ pub(super) async fn run(command: &Command, connection: &Connection, format: Opti
     } else {
         Migration::of_files(product, &input.filename, namespace)?
     };
+    if migration.pools.is_empty() {
+        output::print_to_stderr(&migration)?;
+        bail!("{}", migration.conclusion);
+    }
     let objects: Vec<_> = migration.pools.iter().chain(migration.bgp.manifests()).collect();
     output::print_objects(&objects, format)?;
     output::print_to_stderr(&migration)
@@ -99,9 +104,17 @@ impl Migration {
     fn of(product: &Product, source: &mut Source) -> Result<Self> {
         let (config, unknown_state) = ((product.read)(source)?, source.unknown_state());
         source.objects = Vec::new();
+        let needs_no_pool = config.needs_no_pool;
         let (pools, bgp, mut findings) = convert::objects(config)?;
         findings.extend(source.findings.iter().cloned());
-        ensure!(!pools.is_empty(), nothing_found(product, source, findings));
+        if pools.is_empty() {
+            findings.sort_by_key(|finding| finding.severity);
+            return Ok(Self {
+                findings,
+                conclusion: needs_no_pool.map_or_else(|| nothing_found(product, source), str::to_owned),
+                ..Self::default()
+            });
+        }
         findings.extend(bgp.steps(&source.snapshot));
         findings.extend(unknown_state);
         findings.extend(leftover_claims(product, &source.snapshot));
@@ -164,28 +177,12 @@ fn with_placeholder_fixes(result: Result<Migration>) -> Result<Migration> {
     Ok(migration)
 }
 
-/// The error for input without a pool. It repeats the findings, which usually have the cause.
-fn nothing_found(product: &Product, source: &Source, mut findings: Vec<Finding>) -> String {
-    const MAX_CAUSES: usize = 5;
-    findings.sort_by_key(|it| (it.severity, it.is(Reason::NotCarriedOver)));
-    let mut sentences = vec![format!("found no {} of {}.", product.pool_kinds, product.title)];
-    for finding in findings.iter().take(MAX_CAUSES) {
-        sentences.push(format!("{}: {}", finding.object, finding.message));
-        sentences.extend(finding.fix.clone());
-    }
-    if findings.len() > MAX_CAUSES {
-        sentences.push(format!(
-            "There are {} more findings.",
-            findings.len() - MAX_CAUSES
-        ));
-    }
-    sentences.push(match source.is_cluster {
-        true => "Check the kubectl context, or pass its namespace with -n".to_owned(),
-        false => {
-            "Pass each directory that has pools with -f, or run without -f to read the cluster".to_owned()
-        }
-    });
-    sentences.join(" ").trim_end_matches('.').to_owned()
+fn nothing_found(product: &Product, source: &Source) -> String {
+    let fix = match source.is_cluster {
+        true => "Check the kubectl context, or pass its namespace with -n",
+        false => "Pass each directory that has pools with -f, or run without -f to read the cluster",
+    };
+    format!("found no {} of {}. {fix}", product.pool_kinds, product.title)
 }
 
 /// Claims from an earlier trial. The controller treats their addresses as its own, even without a pool.
@@ -281,7 +278,9 @@ impl Report for Migration {
         let rows: Vec<_> = self.services.iter().map(Change::row).collect();
         screen.table(&Change::HEADER, &rows, usize::MAX);
         screen.findings(&self.findings, usize::MAX);
-        screen.heading(&self.conclusion);
+        if !self.pools.is_empty() {
+            screen.heading(&self.conclusion);
+        }
     }
 
     fn is_success(&self) -> bool {

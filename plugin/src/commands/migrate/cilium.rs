@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::config::{Config, Definitions, Pool, no_bgp};
+use super::config::{Config, Definitions, Pool};
 use super::fields::{self, Rest};
 use super::product::{Product, Resource, Scope};
 use super::ranges::{self, Division};
@@ -105,19 +105,13 @@ fn read(source: &Source) -> Result<Config> {
     if is_announcing {
         policies::apply(source, &mut config, &reader.selectors, &reader.division)?;
     }
-    let bgp: Vec<_> = source
-        .objects
-        .iter()
-        .filter(|it| advertises_services(it))
-        .collect();
-    config.findings.extend(bgp.iter().map(|it| no_bgp(it.describe())));
-    for pool in config.pools.iter().filter(|it| it.layer2.is_empty()) {
-        config.findings.push(if bgp.is_empty() {
-            pool.not_advertised(POLICY)
-        } else {
-            pool.bgp_only("Cilium")
-        });
+    let bgp = source.objects.iter().filter(|it| advertises_services(it));
+    let mut found: Vec<_> = bgp.map(keeps_advertising).collect();
+    if found.is_empty() {
+        let silent = config.pools.iter().filter(|it| it.layer2.is_empty());
+        found.extend(silent.map(|it| it.not_advertised(POLICY)));
     }
+    config.findings.extend(found);
     config
         .findings
         .extend(requests::check(&source.snapshot, is_served));
@@ -126,6 +120,14 @@ fn read(source: &Source) -> Result<Config> {
 
 fn is_served(service: &Service) -> bool {
     class(service).is_none_or(|it| it.starts_with("io.cilium/"))
+}
+
+/// Cilium advertises the addresses in a Service's status, whichever controller allocated them.
+fn keeps_advertising(object: &Manifest) -> Finding {
+    let message = "It is not converted. Cilium keeps advertising the addresses by BGP, also once FerroLB allocates them.";
+    Finding::new(Reason::NotCarriedOver, object.describe(), message).with_fix(
+        "Keep Cilium's BGP objects. To switch to FerroLB's BGP after the migration, create a BGPAdvertisement, remove the router from Cilium, and only then create a BGPPeer, because a router takes one session per node address. That interrupts traffic, and ends Cilium's routes to pods.",
+    )
 }
 
 /// BGP that advertises only pod CIDRs stays with Cilium.

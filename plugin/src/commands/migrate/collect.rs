@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use ferrolb_core::k8s::service::ServiceKey;
-
+use ferrolb_crds::GROUP;
 use serde_json::{Value, json};
 
 use super::product::{Product, Resource, Scope};
@@ -85,6 +85,9 @@ async fn list_resource(client: &Client, resource: &Resource, namespace: &str) ->
 
 fn snapshot_of(objects: &[Manifest]) -> Result<Snapshot> {
     let mut snapshot = Snapshot::default();
+    for object in objects.iter().filter(|it| it.is(GROUP, "BGPAdvertisement")) {
+        snapshot.bgp.add_advertisement(Ok(object.parse(&object.value)?));
+    }
     let mut objects: Vec<_> = objects.iter().filter(|it| it.group().is_empty()).collect();
     // A Service can occur twice. The copy from the cluster has the address, so it is added last.
     objects.sort_by_cached_key(|it| !items(&it.value, "/status/loadBalancer/ingress").is_empty());

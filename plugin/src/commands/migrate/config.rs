@@ -18,6 +18,8 @@ const MAX_LAYER2: usize = 64;
 pub(super) struct Config {
     pub(super) pools: Vec<Pool>,
     pub(super) bgp: BgpConfig,
+    /// The message for an installation that needs no pool.
+    pub(super) needs_no_pool: Option<&'static str>,
     pub(super) findings: Vec<Finding>,
 }
 
@@ -105,15 +107,6 @@ impl Pool {
             "If it has one elsewhere, add that {kind}. To announce it anyway, remove layer2."
         ))
     }
-
-    pub(super) fn bgp_only(&self, title: &str) -> Finding {
-        let name = &self.name;
-        let message =
-            format!("The pool {name:?} is announced only by BGP, so its addresses would become unreachable.");
-        Finding::new(Reason::BgpOnly, &self.origin, message).with_fix(format!(
-            "Switch the pool to layer 2 in {title} first, or keep {title} for it under its own loadBalancerClass."
-        ))
-    }
 }
 
 impl Layer2 {
@@ -147,13 +140,4 @@ pub(super) fn or_all(interfaces: Vec<String>) -> Vec<String> {
     } else {
         interfaces
     }
-}
-
-pub(super) fn no_bgp(origin: String) -> Finding {
-    Finding::new(
-        Reason::NotCarriedOver,
-        origin,
-        "Its BGP configuration is not converted.",
-    )
-    .with_fix("If a router depends on these routes, write a BGPPeer and a BGPAdvertisement for FerroLB.")
 }

@@ -26,6 +26,7 @@ pub(super) fn objects(config: Config) -> Result<(Vec<Value>, Bgp, Vec<Finding>)>
         pools,
         mut bgp,
         mut findings,
+        ..
     } = config;
     let (pools, renamed) = address_pools(pools, &mut findings)?;
     let selections = bgp

@@ -23,7 +23,7 @@ use super::product::{Product, Resource, Scope};
 use super::ranges::{self, Division};
 use super::requests;
 use super::source::Source;
-use crate::finding::{Finding, Reason};
+use crate::finding::{Finding, Reason, Severity};
 use crate::output::list;
 
 /// The CRD's limit for `addresses`.
@@ -114,9 +114,26 @@ fn read(source: &Source) -> Result<Config> {
         findings.push(Finding::new(Reason::StaticAddresses, &pool.origin, message));
         pools.push(pool);
     }
+    if !agents.has_layer2 {
+        pools.iter_mut().for_each(|it| it.layer2.clear());
+    }
+    let advertisements = source.snapshot.bgp.advertisements.values();
+    let is_advertised = |pool: &Pool| {
+        advertisements
+            .clone()
+            .any(|it| it.pools.includes(&pool.name, &pool.labels))
+    };
+    if pools.iter().all(is_advertised) {
+        let routed = findings.iter_mut().filter(|it| it.is(Reason::BgpOnly));
+        routed.for_each(|it| it.severity = Severity::Warning);
+    }
+    let needs_no_pool = agents.serves_only_control_plane && pools.is_empty();
+    findings.retain(|it| !(needs_no_pool && it.is(Reason::SettingsUnknown)));
     Ok(Config {
         pools,
         findings,
+        needs_no_pool: needs_no_pool
+            .then_some("kube-vip serves only the control plane, so there is no pool to convert"),
         ..Config::default()
     })
 }

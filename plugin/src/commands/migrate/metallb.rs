@@ -97,12 +97,26 @@ fn read(source: &Source) -> Result<Config> {
     });
     let values = source.values.iter();
     let values = values.filter_map(|it| Some((&it.origin, "configInline", it.tree.get("configInline")?)));
+    let wanted = settings::config_map_name(source);
+    let names = source
+        .objects
+        .iter()
+        .filter(|it| is_config_map(it))
+        .map(Manifest::name);
+    let used = names.min_by_key(|name| *name != wanted).unwrap_or_default();
     for (object, field, content) in objects.chain(values) {
         match config_file(object, field, content)? {
             Some(_) if is_current => reader.config.findings.push(superseded(
                 object,
                 "It is ignored, because a MetalLB that has IPAddressPools does not read it.",
             )),
+            Some(_) if is_config_map(object) && object.name() != used => {
+                let message =
+                    format!("It is ignored, because MetalLB reads only one ConfigMap. {used} is converted.");
+                let finding = Finding::new(Reason::Superseded, object.describe(), message);
+                let fix = "If MetalLB's --config flag names this one, pass it alone with -f.";
+                reader.config.findings.push(finding.with_fix(fix));
+            }
             Some(file) => reader.read_config_file(object, &file)?,
             None => {}
         }

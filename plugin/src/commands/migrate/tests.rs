@@ -35,7 +35,18 @@ fn convert_all(product: &Product, files: &[(&str, &str)]) -> Result<Migration> {
             &mut collect::of_files(product, (objects, findings), None)?,
         )
     };
-    with_placeholder_fixes(run())
+    with_placeholder_fixes(run()).and_then(with_pools)
+}
+
+/// Without a pool, the command fails after its report.
+fn with_pools(migration: Migration) -> Result<Migration> {
+    anyhow::ensure!(
+        !migration.pools.is_empty(),
+        "{}{}",
+        plain(&migration),
+        migration.conclusion
+    );
+    Ok(migration)
 }
 
 /// Converts one file, after a change to what was read from it.

@@ -7,7 +7,6 @@ use ferrolb_crds::control_plane::{API_SERVER_PORT, parse_address};
 use k8s_openapi::api::core::v1::{Node, Service};
 use serde_json::{Value, json};
 
-use crate::commands::migrate::config::no_bgp;
 use crate::commands::migrate::source::{Source, Values};
 use crate::commands::migrate::{fields, settings};
 use crate::finding::{Finding, Reason};
@@ -27,6 +26,9 @@ pub(super) struct Agents {
     /// Empty for FerroLB's default.
     pub(super) interfaces: Vec<String>,
     pub(super) control_plane: AddressSet,
+    /// Whether any pod announces Services by ARP, or may do so.
+    pub(super) has_layer2: bool,
+    pub(super) serves_only_control_plane: bool,
     /// `None` stands for Services without a class.
     classes: BTreeSet<Option<String>>,
     replacement: Replacement,
@@ -70,6 +72,8 @@ impl Agents {
         agents.interfaces.sort();
         agents.interfaces.dedup();
         if agents.classes.is_empty() {
+            agents.has_layer2 = true;
+            agents.serves_only_control_plane = findings.iter().any(|it| it.is(Reason::ControlPlaneAddress));
             agents.classes.extend([None, Some(DEFAULT_CLASS.to_owned())]);
             let message = "No kube-vip with svc_enable was found, so its interface and nodes are unknown. Any node announces, on the address's subnet.";
             findings.push(Finding::new(Reason::SettingsUnknown, "kube-vip", message));
@@ -111,7 +115,8 @@ impl Agents {
         self.classes.insert(Some(class.to_owned()));
         self.classes
             .extend((!agent.is_on("lb_class_only")).then_some(None));
-        findings.extend(agent.mode());
+        self.has_layer2 |= !agent.lacks_arp();
+        findings.extend(agent.routes());
         findings.extend(settings::findings(&origin, agent.settings(class, snapshot)));
     }
 
@@ -128,8 +133,19 @@ impl Agents {
                 Err(_) => message.push_str(" That is not an IP address, so check that no pool contains it."),
             }
         }
-        Finding::new(Reason::ControlPlaneAddress, agent.origin.describe(), message)
-            .with_fix(agent.take_over(address, self.replacement))
+        message += " Keep kube-vip running for it, with svc_enable set to false.";
+        let object = agent.origin.describe();
+        if agent.lacks_arp() {
+            message += " FerroLB's control plane VIP uses only ARP and NDP.";
+            return Finding::new(Reason::ControlPlaneAddress, object, message);
+        }
+        let (flag, hint) = match self.replacement {
+            Replacement::StaticPod => ("", ""),
+            Replacement::DaemonSet => (" --daemonset", ""),
+            Replacement::Unknown => ("", "; on k3s, RKE2 and Talos, add --daemonset"),
+        };
+        message += &format!(" Or take it over with this command{hint}.");
+        Finding::new(Reason::ControlPlaneAddress, object, message).with_fix(agent.take_over(address) + flag)
     }
 }
 
@@ -203,11 +219,8 @@ impl<'a> Agent<'a> {
         self.get(name).is_some_and(is_true)
     }
 
-    /// How to replace kube-vip for the control plane's addresses, which are separated by commas.
-    fn take_over(&self, addresses: &str, replacement: Replacement) -> String {
-        if self.mode().is_some() && !self.is_on("vip_arp") {
-            return "Keep kube-vip running for it, with svc_enable set to false. FerroLB's control plane VIP uses only ARP and NDP.".to_owned();
-        }
+    /// The command that takes over the control plane's addresses, which are separated by commas.
+    fn take_over(&self, addresses: &str) -> String {
         let mut command = "kubectl ferrolb control-plane".to_owned();
         for entry in addresses.split(',') {
             let address = parse_address(entry).map_or_else(|_| "ADDRESS".to_owned(), |it| it.to_string());
@@ -226,14 +239,7 @@ impl<'a> Agent<'a> {
         {
             command += &format!(" --endpoint-port {lb_port}");
         }
-        let (flag, hint) = match replacement {
-            Replacement::StaticPod => ("", ""),
-            Replacement::DaemonSet => (" --daemonset", ""),
-            Replacement::Unknown => ("", " On k3s, RKE2 and Talos, add --daemonset."),
-        };
-        format!(
-            "To take it over, run `{command}{flag}`.{hint} Until then, keep kube-vip running, with svc_enable set to false."
-        )
+        command
     }
 
     fn has_indirect_settings(&self) -> bool {
@@ -248,26 +254,31 @@ impl<'a> Agent<'a> {
             || containers.any(|it| it.get("envFrom").is_some() || items(it, "/env").iter().any(is_reference))
     }
 
-    fn mode(&self) -> Option<Finding> {
-        let mode = ["bgp_enable", "vip_routingtable", "vip_wireguard"]
-            .into_iter()
-            .find(|it| self.is_on(it))?;
-        let origin = self.origin.describe();
-        if mode == "bgp_enable" && self.is_on("vip_arp") {
-            return Some(no_bgp(origin));
-        }
-        let reason = if mode == "bgp_enable" {
-            Reason::BgpOnly
-        } else {
-            Reason::NotCarriedOver
+    fn routing_mode(&self) -> Option<&str> {
+        let modes = ["bgp_enable", "vip_routingtable", "vip_wireguard"];
+        modes.into_iter().find(|it| self.is_on(it))
+    }
+
+    fn lacks_arp(&self) -> bool {
+        self.routing_mode().is_some() && !self.is_on("vip_arp")
+    }
+
+    fn routes(&self) -> Option<Finding> {
+        let mode = self.routing_mode()?;
+        let (reason, effect) = match self.lacks_arp() {
+            true => (Reason::BgpOnly, "instead of ARP, so the pools need FerroLB's BGP"),
+            false => (
+                Reason::NotCarriedOver,
+                "beside ARP, so a router may depend on its routes",
+            ),
         };
-        let message =
-            format!("It announces by {mode} instead of ARP, so the addresses may become unreachable.");
-        Some(
-            Finding::new(reason, origin, message)
-                .into_error()
-                .with_fix("Switch kube-vip to vip_arp first."),
-        )
+        let [address, asn, own] =
+            ["bgp_peeraddress", "bgp_peeras", "bgp_as"].map(|it| self.get(it).unwrap_or("..."));
+        let fix = format!(
+            "Create a BGPAdvertisement for the pools, or add it with -f. A router takes one session per node address, so first set {mode}=false together with svc_enable=false, and then create a BGPPeer for each router: {{address: {address}, asn: {asn}, localASN: {own}}}. If kube-vip must keep its sessions for the control plane, give the BGPPeers another sourceAddress instead."
+        );
+        let message = format!("It announces by {mode} {effect}. That is not converted.");
+        Some(Finding::new(reason, self.origin.describe(), message).with_fix(fix))
     }
 
     fn settings(&self, class: &str, snapshot: &Snapshot) -> Vec<settings::Setting> {

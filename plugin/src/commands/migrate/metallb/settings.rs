@@ -8,6 +8,7 @@ use crate::commands::migrate::source::Source;
 use crate::finding::Finding;
 use crate::manifests::{self, Manifest, items, text};
 use crate::snapshot::Snapshot;
+use crate::snapshot::workload::Workload;
 
 const SPEAKERS: &str = "MetalLB's speakers";
 
@@ -54,10 +55,20 @@ pub(super) fn check(source: &Source) -> Vec<Finding> {
 
 /// Whether the input has the controller of MetalLB 0.13, which reads AddressPools beside IPAddressPools.
 pub(super) fn reads_both_kinds(source: &Source) -> bool {
+    controller(source).is_some_and(|it| it.has_image(&[":v0.13."]) || it.has_image(&[":0.13."]))
+}
+
+/// The name of the ConfigMap that MetalLB reads up to version 0.12.
+pub(super) fn config_map_name(source: &Source) -> String {
+    let flag = controller(source).and_then(|it| Some(it.flag("config").pop()?.to_owned()));
+    flag.unwrap_or_else(|| "config".to_owned())
+}
+
+fn controller(source: &Source) -> Option<Workload> {
     let deployments = source.objects.iter().filter(|it| it.is("apps", "Deployment"));
     deployments
         .map(|it| settings::workload(&it.value))
-        .any(|it| it.is_metallb("controller") && (it.has_image(&[":v0.13."]) || it.has_image(&[":0.13."])))
+        .find(|it| it.is_metallb("controller"))
 }
 
 /// The version in the tag of a controller's or speaker's image.

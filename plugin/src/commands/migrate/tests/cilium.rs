@@ -162,7 +162,17 @@ fn names_what_it_cannot_convert() {
     let settings =
         |data| format!("---\nkind: ConfigMap\nmetadata: {{name: cilium-config}}\ndata: {{{data}}}\n");
     warns(bgp.clone(), "CiliumBGPAdvertisement b (NotCarriedOver)");
-    fails(bgp + &settings(""), "\"lan\" is announced only by BGP");
+    let texts = [
+        "Cilium keeps advertising",
+        "only then create a BGPPeer",
+        "!NotAdvertised",
+    ];
+    assert_outcome(
+        &CILIUM,
+        &format!("{RESOURCES}{bgp}{}", settings("")),
+        true,
+        &texts,
+    );
     let disabled = "---\nl2announcements: {enabled: false}";
     warns(disabled.to_owned(), "L2 announcements are disabled");
     let by_class = "enable-l2-announcements: 'true', default-lb-service-ipam: none";

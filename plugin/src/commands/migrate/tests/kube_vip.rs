@@ -1,6 +1,7 @@
 //! Tests of kube-vip's ranges, settings and annotations.
 
 use super::*;
+use crate::snapshot::fixture::bgp::advertisement;
 
 const RESOURCES: &str = include_str!("../../../../../tests/samples/kube-vip/resources.yaml");
 const IPS: &str = "kube-vip.io/loadbalancerIPs";
@@ -54,30 +55,37 @@ fn prints_the_command_that_takes_over_the_control_plane_address() {
     for (file, text) in [
         (
             RESOURCES.to_owned(),
-            "`kubectl ferrolb control-plane --address 192.0.2.10 --take-over`. On k3s, RKE2 and Talos, add --daemonset.",
+            "add --daemonset.\n  Fix: kubectl ferrolb control-plane --address 192.0.2.10 --take-over\n",
         ),
         (
             pod.to_owned() + &config_map("range-global: 10.0.0.2-10.0.0.9"),
-            "control-plane --address 10.0.0.1 --address 2001:db8::1 --take-over --api-server-port 443`",
+            "control-plane --address 10.0.0.1 --address 2001:db8::1 --take-over --api-server-port 443\n",
         ),
         (
             pod.replace("name: port", "name: lb_enable, value: 'true'}, {name: lb_port")
                 + &config_map("range-global: 10.0.0.2-10.0.0.9"),
-            "--take-over --endpoint-port 443`",
+            "--take-over --endpoint-port 443\n",
         ),
         (
             RESOURCES.replace("value: 192.0.2.10", "value: api.example.org"),
             "--address ADDRESS --take-over",
         ),
-        (
-            RESOURCES.replace("vip_arp", "bgp_enable"),
-            "Keep kube-vip running for it",
-        ),
+        (RESOURCES.replace("vip_arp", "bgp_enable"), "!--take-over"),
     ] {
         assert_reports(&migrate(&file), &[text]);
     }
     let without_pools = convert(&KUBE_VIP, pod).unwrap_err().to_string();
-    assert!(without_pools.contains("--take-over"), "{without_pools}");
+    let texts = [
+        "Fix: kubectl ferrolb control-plane",
+        "\nkube-vip serves only the control plane",
+        "!found no",
+        "!SettingsUnknown",
+    ];
+    assert_has(without_pools, &texts);
+    let without_ranges = convert(&KUBE_VIP, "env: {cp_enable: true}")
+        .unwrap_err()
+        .to_string();
+    assert_has(without_ranges, &["\nfound no ConfigMap", "!serves only"]);
 }
 
 #[test]
@@ -89,15 +97,15 @@ fn suggests_a_daemon_set_only_on_k3s_rke2_and_talos() {
         format!("---\n{node}\n")
     };
     for (more, end) in [
-        (node("v1.34.3+k3s1"), "--take-over --daemonset`. Until"),
-        (node("v1.34.3+rke2r1"), "--take-over --daemonset`. Until"),
-        (node("v1.34.3"), "--take-over`. Until"),
+        (node("v1.34.3+k3s1"), "--take-over --daemonset\n"),
+        (node("v1.34.3+rke2r1"), "--take-over --daemonset\n"),
+        (node("v1.34.3"), "--take-over\n"),
         (
             node("v1.34.3").replace("{\"kubelet", "{\"osImage\":\"Talos (v1.11.0)\",\"kubelet"),
-            "--take-over --daemonset`. Until",
+            "--take-over --daemonset\n",
         ),
-        (node("v1.34.3+k3s1") + pod, "--take-over --daemonset`. Until"),
-        (pod.to_owned(), "--take-over`. Until"),
+        (node("v1.34.3+k3s1") + pod, "--take-over --daemonset\n"),
+        (pod.to_owned(), "--take-over\n"),
     ] {
         assert_reports(&migrate(&format!("{RESOURCES}{more}")), &[end]);
     }
@@ -197,6 +205,11 @@ fn names_what_it_cannot_convert() {
         ("interface-other: eth2", "interface-other (NotCarriedOver)"),
         ("rang-a: x", "rang-a (NotCarriedOver)"),
         ("cidr-shop: 10.0.0.0/30", "range-shop (Superseded)"),
+        (
+            "cidr-a: 10.0.0.1-10.0.0.5",
+            "cidr-a (Superseded): The cloud provider cannot read",
+        ),
+        ("range-a: 10.0.0.1-10.0.0.5,10.0.1.0/30", "or the key cidr-a"),
     ] {
         warns(&with_key(entry), text);
     }
@@ -232,6 +245,41 @@ fn names_what_it_cannot_convert() {
         fails(
             &(RESOURCES.to_owned() + &load_balancer("s", &[address], change)),
             text,
+        );
+    }
+}
+
+#[test]
+fn pools_without_arp_need_a_bgp_advertisement() {
+    let ranges = config_map("cidr-global: 10.0.0.0/28");
+    let values = |arp: bool| {
+        format!(
+            "{ranges}---\nenv: {{vip_arp: {arp}, bgp_enable: true, bgp_as: 65001, bgp_peeras: 65000, bgp_peeraddress: 10.1.0.1}}\n"
+        )
+    };
+    let advertised = |pool: &str| {
+        format!(
+            "{}---\n{}",
+            values(false),
+            advertisement(json!({"pools": [pool]}))
+        )
+    };
+    for (file, has_layer2, is_success) in [
+        (values(false), false, false),
+        (advertised("other"), false, false),
+        (advertised("global"), false, true),
+        (values(true), true, true),
+    ] {
+        let texts = [
+            "{address: 10.1.0.1, asn: 65000, localASN: 65001}",
+            "first set bgp_enable=false",
+            "!vip_arp",
+        ];
+        assert_outcome(&KUBE_VIP, &file, is_success, &texts);
+        assert_eq!(
+            by_pool(&migrate(&file), "layer2")["global"] != json!([]),
+            has_layer2,
+            "{file}"
         );
     }
 }

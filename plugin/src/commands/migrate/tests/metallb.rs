@@ -308,7 +308,7 @@ fn broken_files_get_an_error_with_the_line() {
         ("kind: Deployment".to_owned(), "found no IPAddressPool"),
     ] {
         let error = migrate(&file).unwrap_err().to_string();
-        assert!(error.starts_with(expected), "{error}");
+        assert!(error.lines().any(|it| it.starts_with(expected)), "{error}");
     }
 }
 
@@ -480,6 +480,24 @@ fn a_config_map_does_not_decide_the_namespace_of_advertisements() {
         + &resource("IPAddressPool", "p", "{addresses: [10.0.0.0/28]}")
         + &resource("L2Advertisement", "l, namespace: network", "{}");
     assert_eq!(specs(&file)[0]["layer2"][0]["name"], "l");
+}
+
+#[test]
+fn converts_only_the_config_map_that_metallb_reads() {
+    let map = |name: &str| {
+        let pools = format!("address-pools: [{{name: {name}, protocol: layer2, addresses: [10.0.0.1/32]}}]");
+        format!("---\nkind: ConfigMap\nmetadata: {{name: {name}}}\ndata: {{config: '{pools}'}}\n")
+    };
+    let flagged = controller("v0.12.1").replace("\"image\"", "\"args\":[\"--config=chart\"],\"image\"");
+    for (file, used, ignored) in [
+        (map("backup") + &map("config"), "config", "backup"),
+        (map("config") + &map("chart") + &flagged, "chart", "config"),
+        (map("one") + &map("two"), "one", "two"),
+    ] {
+        let migration = migrate(&file).unwrap();
+        assert_eq!(by_pool(&migration, "autoAssign"), json!({used: true}));
+        assert_reports(&migration, &[&format!("ConfigMap {ignored} (Superseded)")]);
+    }
 }
 
 #[test]
