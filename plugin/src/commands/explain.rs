@@ -2,6 +2,7 @@
 
 mod nodes;
 mod ports;
+mod survival;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,6 +19,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Serialize;
 
 use self::nodes::NodeReport;
+use self::survival::Survival;
 use super::status::bgp::SessionReport;
 use super::status::control_plane::ControlPlaneReport;
 use crate::client::Client;
@@ -67,6 +69,8 @@ struct ServiceReport {
     /// Those of them that cannot be reached at their InternalIP.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unreachable_nodes: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node_loss: Option<Survival>,
 }
 
 #[derive(Debug, Serialize)]
@@ -227,6 +231,7 @@ impl Explanation {
             path: describe_path(snapshot, service),
             endpoint_nodes,
             unreachable_nodes,
+            node_loss: Survival::of(snapshot, key, service),
         });
     }
 
@@ -408,6 +413,9 @@ impl Report for Explanation {
                         false => node.clone(),
                     });
             screen.field("Pods on", &list(nodes));
+            if let Some(it) = &service.node_loss {
+                screen.field("Node loss", &it.message);
+            }
         }
         for address in &self.addresses {
             screen.heading(&format!("Address {}", address.address));
@@ -458,8 +466,9 @@ mod tests {
         advertisement, failed, local, routed, routed_claim, routed_pool, set_sessions,
     };
     use crate::snapshot::fixture::{
-        API_VIP, VIP, annotated, claim, condition, healthy, local_claim, merged, node, only_control_plane,
-        pool, reporting, service, state, stopped, unreachable, with, with_control_plane,
+        API_VIP, VIP, annotated, assert_has, claim, condition, healthy, local_claim, merged, node,
+        only_control_plane, pool, reporting, service, slice, state, stopped, unreachable, with,
+        with_control_plane,
     };
 
     fn explain(snapshot: &Snapshot, target: &str) -> Explanation {
@@ -615,6 +624,54 @@ mod tests {
                 .iter()
                 .all(|it| it.role == "SpeakerDown")
         );
+    }
+
+    #[test]
+    fn says_whether_a_service_survives_the_loss_of_a_node() {
+        let only_n1 = json!({"nodeSelectors": [{"matchLabels": {"name": "n1"}}]});
+        let drained = |name| annotated(node(name), "ferrolb.io/drain", "");
+        let pod = |change| {
+            merged(
+                slice("n2"),
+                json!({"endpoints": [merged(json!({"addresses": ["10.0.0.1"]}), change)]}),
+            )
+        };
+        let terminating = pod(json!({"nodeName": "n2", "conditions": {"ready": false, "terminating": true}}));
+        let (one_pod, one_node) = ("All its ready pods are on n1", "Only n1 can announce");
+        for (snapshot, survives, text) in [
+            (healthy(), false, one_pod),
+            (with(&[slice("n1")]), false, one_pod),
+            (with(&[terminating]), false, one_pod),
+            (unreachable("n2", &[slice("n2")]), false, one_pod),
+            (with(&[slice("n2")]), true, "until it is NotReady"),
+            (with(&[pod(json!({}))]), true, "Survives"),
+            (with(&[slice("n2"), local_claim()]), true, "Survives"),
+            (
+                with(&[slice("n2"), drained("n2"), drained("n3")]),
+                true,
+                "Survives",
+            ),
+            (
+                with(&[slice("n2"), pool(json!({"layer2": [only_n1]}))]),
+                false,
+                one_node,
+            ),
+            (routed(&[slice("n2")]), true, "Survives"),
+            (
+                routed(&[slice("n2"), advertisement(only_n1.clone())]),
+                false,
+                one_node,
+            ),
+        ] {
+            let explanation = explain(&snapshot, "web");
+            assert_has(plain(&explanation), &[text]);
+            assert_eq!(
+                json!(explanation)["services"][0]["nodeLoss"]["survives"],
+                survives,
+                "{text}"
+            );
+        }
+        assert_has(plain(&explain(&stopped(&[]), "web")), &["!Node loss"]);
     }
 
     #[test]

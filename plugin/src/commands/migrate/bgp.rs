@@ -6,7 +6,6 @@ use serde_json::Value;
 
 use super::config::Password;
 use crate::finding::{Finding, Reason, Severity};
-use crate::manifests::text;
 use crate::output::list;
 use crate::snapshot::health::DEFAULT_NAMESPACE;
 use crate::snapshot::{self, Snapshot};
@@ -71,14 +70,10 @@ impl Bgp {
                 "For anycast, give the Service externalTrafficPolicy: Local.",
             ),
         ];
-        for (manifest, it) in self
-            .advertisements
-            .iter()
-            .filter_map(|it| Some((it, self.config.advertisements.get(text(it, "/metadata/name"))?)))
-        {
+        for it in self.config.advertisements.values() {
             let object = format!("BGPAdvertisement {}", it.name);
             let is_internal = self.config.peers_of(it).iter().any(|peer| peer.is_internal());
-            if is_internal && manifest.pointer("/spec/localPreference").is_none() {
+            if is_internal && it.local_preference.is_none() {
                 let message = "Its iBGP routes get LOCAL_PREF 100, whereas MetalLB's native mode sends 0.";
                 findings.push(differs(
                     &object,

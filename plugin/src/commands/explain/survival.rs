@@ -1,0 +1,77 @@
+//! Whether a Service would survive the loss of any one node.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ferrolb_core::k8s::service::ServiceKey;
+use ferrolb_core::net::address::Family;
+use k8s_openapi::api::core::v1::Service;
+use serde::Serialize;
+
+use super::nodes::NodeReport;
+use crate::placement::Placement;
+use crate::routing::Routing;
+use crate::snapshot::service::{is_local, is_steered};
+use crate::snapshot::{Snapshot, ingress};
+
+#[derive(Debug, Serialize)]
+pub(super) struct Survival {
+    survives: bool,
+    /// The verdict as text, with the cause and the fix.
+    pub(super) message: String,
+}
+
+impl Survival {
+    /// `None` if the Service does not work now, or that is unknown.
+    pub(super) fn of(snapshot: &Snapshot, key: &ServiceKey, service: &Service) -> Option<Self> {
+        let slices = snapshot.slices.as_ref()?.get(key)?;
+        let mut survives = None;
+        for address in ingress(service) {
+            let family = Family::of(address);
+            let endpoints = slices
+                .iter()
+                .filter(|it| it.family == Some(family))
+                .flat_map(|it| &it.endpoints);
+            let mut hosts: BTreeSet<_> = endpoints
+                .filter(|it| it.is_ready)
+                .map(|it| it.node.as_deref())
+                .collect();
+            hosts.retain(|node| node.is_none_or(|node| !snapshot.is_unreachable(node, family)));
+            let mut rest = snapshot.clone();
+            let entry = entry_node(&rest, address)?;
+            rest.nodes.remove(&entry);
+            rest.states.current.remove(&entry);
+            let weakness = match (*hosts.first()?, hosts.len()) {
+                (Some(node), 1) => Some(format!(
+                    "All its ready pods are on {node}, and Kubernetes takes about six minutes to replace them. Run 2 replicas with topologySpreadConstraints on kubernetes.io/hostname. If only one may run, set tolerationSeconds: 10 for node.kubernetes.io/unreachable and not-ready, which takes about a minute, and needs another control plane node and storage that other nodes reach"
+                )),
+                _ => entry_node(&rest, address).is_none().then(|| format!(
+                    "Only {entry} can announce {address}. Remove another node's obstacle, as listed for the address"
+                )),
+            };
+            if let Some(weakness) = weakness {
+                let message = format!("Would not survive the loss of a node. {weakness}");
+                return Some(Self {
+                    survives: false,
+                    message,
+                });
+            }
+            survives = Some(true);
+        }
+        let mut message = "Survives the loss of any one node".to_owned();
+        if !is_steered(service) && !is_local(service) {
+            message +=
+                ". Without the datapath, its pods' share of new connections fails until it is NotReady";
+        }
+        survives.map(|survives| Self { survives, message })
+    }
+}
+
+/// A node that announces an address, or could take it over. A last resort counts once the others are gone.
+fn entry_node(snapshot: &Snapshot, address: IpAddr) -> Option<String> {
+    let (placement, routing) = (Placement::of(snapshot), Routing::of(snapshot));
+    let nodes = snapshot.nodes.keys();
+    let mut reports = nodes.map(|node| NodeReport::of(snapshot, &placement, &routing, address, node));
+    let found = reports.find(|it| ["Owner", "Advertiser", "Candidate"].contains(&it.role.as_str()));
+    Some(found?.node)
+}
