@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::Serialize;
 use socket2::Socket;
@@ -44,8 +44,7 @@ pub(super) async fn dial(target: SocketAddr, limit: Duration) -> Attempt {
         let Ok(stream) = stream else {
             return Ok(Outcome::Timeout);
         };
-        let socket = stream?.into_std()?.into();
-        tokio::task::spawn_blocking(move || close(socket, limit)).await?
+        close(stream?.into_std()?.into(), limit).await
     };
     let (outcome, error) = match attempt.await {
         Ok(outcome) => (outcome, None),
@@ -59,16 +58,12 @@ pub(super) async fn dial(target: SocketAddr, limit: Duration) -> Attempt {
 }
 
 /// With `SO_LINGER`, closing blocks until the server's kernel acknowledges the FIN, whatever its application does.
-fn close(socket: Socket, limit: Duration) -> io::Result<Outcome> {
+async fn close(socket: Socket, limit: Duration) -> io::Result<Outcome> {
     // macOS refuses options on a connection that the server has already reset.
-    let _lingers = socket.set_linger(Some(limit));
+    let _lingers = socket.set_linger(Some(limit + Duration::from_secs(1)));
     socket.set_nonblocking(false)?;
-    let start = Instant::now();
-    drop(socket);
-    Ok(match start.elapsed() < limit.mul_f32(0.9) {
-        true => Outcome::Connected,
-        false => Outcome::Stalled,
-    })
+    let closed = tokio::time::timeout(limit, tokio::task::spawn_blocking(|| drop(socket))).await;
+    Ok(closed.map_or(Outcome::Stalled, |_| Outcome::Connected))
 }
 
 /// Connecting a UDP socket looks up the route, and sends nothing.
