@@ -25,8 +25,8 @@ impl Survival {
     /// `None` if the Service does not work now, or that is unknown.
     pub(super) fn of(snapshot: &Snapshot, key: &ServiceKey, service: &Service) -> Option<Self> {
         let slices = snapshot.slices.as_ref()?.get(key)?;
-        let mut survives = None;
-        for address in ingress(service) {
+        let addresses = Some(ingress(service)).filter(|it| !it.is_empty())?;
+        for address in addresses {
             let family = Family::of(address);
             let endpoints = slices
                 .iter()
@@ -43,7 +43,7 @@ impl Survival {
             rest.states.current.remove(&entry);
             let weakness = match (*hosts.first()?, hosts.len()) {
                 (Some(node), 1) => Some(format!(
-                    "All its ready pods are on {node}, and Kubernetes takes about six minutes to replace them. Run 2 replicas with topologySpreadConstraints on kubernetes.io/hostname. If only one may run, set tolerationSeconds: 10 for node.kubernetes.io/unreachable and not-ready, which takes about a minute, and needs another control plane node and storage that other nodes reach"
+                    "All its ready pods are on {node}, and Kubernetes takes about six minutes to replace them. Run 2 replicas with topologySpreadConstraints on kubernetes.io/hostname. If only one may run, set tolerationSeconds: 10 for node.kubernetes.io/unreachable and not-ready, which takes about a minute, and needs a surviving control plane node and storage that other nodes reach"
                 )),
                 _ => entry_node(&rest, address).is_none().then(|| format!(
                     "Only {entry} can announce {address}. Remove another node's obstacle, as listed for the address"
@@ -56,14 +56,16 @@ impl Survival {
                     message,
                 });
             }
-            survives = Some(true);
         }
         let mut message = "Survives the loss of any one node".to_owned();
         if !is_steered(service) && !is_local(service) {
             message +=
                 ". Without the datapath, its pods' share of new connections fails until it is NotReady";
         }
-        survives.map(|survives| Self { survives, message })
+        Some(Self {
+            survives: true,
+            message,
+        })
     }
 }
 

@@ -112,7 +112,7 @@ fn read(source: &Source) -> Result<Config> {
             )),
             Some(_) if is_config_map(object) && object.name() != used => {
                 let message =
-                    format!("It is ignored, because MetalLB reads only one ConfigMap. {used} is converted.");
+                    format!("It is ignored, because MetalLB reads only one ConfigMap, taken to be {used}.");
                 let finding = Finding::new(Reason::Superseded, object.describe(), message);
                 let fix = "If MetalLB's --config flag names this one, pass it alone with -f.";
                 reader.config.findings.push(finding.with_fix(fix));

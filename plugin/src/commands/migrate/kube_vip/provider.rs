@@ -96,7 +96,7 @@ pub(super) fn read(source: &Source, agents: &Agents, findings: &mut Vec<Finding>
         if !value.split(',').all(|entry| entry.contains(separator)) {
             let message = "The cloud provider cannot read this notation in this key, but FerroLB will allocate from it.";
             let fix = format!(
-                "If the addresses are not free, remove the key. Otherwise use the notation of the key, or the key {other}-{scope}."
+                "If the addresses are not free, remove the key. Such entries belong in the key {other}-{scope}."
             );
             findings.push(Finding::new(Reason::Superseded, &origin, message).with_fix(fix));
         }

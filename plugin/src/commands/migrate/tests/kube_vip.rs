@@ -209,7 +209,7 @@ fn names_what_it_cannot_convert() {
             "cidr-a: 10.0.0.1-10.0.0.5",
             "cidr-a (Superseded): The cloud provider cannot read",
         ),
-        ("range-a: 10.0.0.1-10.0.0.5,10.0.1.0/30", "or the key cidr-a"),
+        ("range-a: 10.0.0.1-10.0.0.5,10.0.1.0/30", "in the key cidr-a"),
     ] {
         warns(&with_key(entry), text);
     }
