@@ -15,6 +15,9 @@ use crate::lab::{clock, eventually};
 use crate::survival::{Event, Failure, Load, Loss, Outcome, Traffic, outcomes};
 use crate::timeouts::SETTLING;
 
+/// It leaves one node, which cannot tell that from its own isolation, and therefore resets no connection.
+const SECOND_DEATH: &str = "second node dies";
+
 /// A sequence of events under continuous traffic to the Services with a pod on every node.
 pub struct Scenario<'a> {
     stage: &'a Stage,
@@ -174,7 +177,7 @@ impl<'a> Scenario<'a> {
         let name = if self.failed.is_empty() {
             "node dies"
         } else {
-            "second node dies"
+            SECOND_DEATH
         };
         self.push(name, Some(failure));
         self.failed.push((node, loss));
@@ -291,7 +294,13 @@ impl Round {
     pub fn damage(&self) -> Vec<String> {
         let closed = self.closed_sessions.iter();
         let closed = closed.map(|node| format!("{}: the session of {node} was closed", self.event.name));
-        let connections = self.outcomes.iter().flat_map(Outcome::damage);
+        let connections = self
+            .outcomes
+            .iter()
+            .flat_map(|outcome| match self.event.name.as_str() {
+                SECOND_DEATH => outcome.broken.clone(),
+                _ => outcome.damage(),
+            });
         connections.chain(closed).collect()
     }
 }

@@ -176,12 +176,16 @@ impl ClusterView {
         })
     }
 
-    /// The links on which a VIP may be announced, computed on first use.
+    /// The links on which a VIP may be announced, or without any VIP that of the node's address. Computed on first use.
     pub(crate) fn segments(&self) -> &BTreeSet<IfIndex> {
         self.segments.get_or_init(|| {
             let (cluster, links) = (self.state(), self.local.links());
             let node_ip = cluster.internal_ip(&self.node);
             let Some(first) = cluster.claims.keys().next() else {
+                // With BGP alone, a second link must not hide the loss of the node's own network.
+                if let Some(own) = node_ip.filter(|_| cluster.complete) {
+                    return allowed_on_node(&[], own, links, node_ip).into_iter().collect();
+                }
                 let default = links.usable.iter().filter(|link| admits_link(&[], link, node_ip));
                 return default.map(|link| link.index).collect();
             };

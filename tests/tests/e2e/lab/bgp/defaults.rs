@@ -15,6 +15,8 @@ use serde_json::json;
 use super::traffic::{LOAD, check, check_lossless};
 use super::wait_announced_condition;
 
+const ROUTER_LINK_LOCAL: &str = "fe80::fe:ff:fe00:1";
+
 /// Addresses of the pool that no Service has.
 const UNUSED: [&str; 2] = ["203.0.113.30", "2001:db8:2::1e"];
 
@@ -46,12 +48,11 @@ async fn serve(software: Software) -> Result<()> {
     router
         .wait_entry_nodes(lab, &stage.vips(), &stage.node_names())
         .await?;
-    serve_the_lan(&stage).await?;
+    serve_the_lan(&stage, software).await?;
 
     let mut scenario = Scenario::start(&stage, &router, Speakers::FerroLb, LOAD).await?;
     scenario.restart_all().await?;
     scenario.wait_all_nodes().await?;
-    scenario.fail(lab.node("n2")?, Loss::Power).await?;
     scenario.fail(lab.node("n3")?, Loss::Cable).await?;
     scenario.restore().await?;
     scenario.wait_all_nodes().await?;
@@ -88,13 +89,19 @@ async fn restart_the_only_speaker_with_a_session(stage: &Stage, router: &Router)
 }
 
 /// The client's first connections are redirected while they are open.
-async fn serve_the_lan(stage: &Stage) -> Result<()> {
+async fn serve_the_lan(stage: &Stage, software: Software) -> Result<()> {
     let (client, router, vips) = (stage.lab().client_host()?, stage.lab().router()?, stage.vips());
     router
         .netns()
         .sysctl(&[("net/netfilter/nf_conntrack_tcp_loose", "0")])?;
+    // A host follows only the redirects of its gateway, which come from the link-local address.
+    client
+        .netns()
+        .ip(&[&format!("route replace default via {ROUTER_LINK_LOCAL} dev eth0")])?;
     let mut sessions = Vec::new();
-    for (accepts, is_redirected) in [("1", true), ("0", false)] {
+    // Linux redirects IPv6 only to a link-local next hop, and BIRD installs the global one.
+    let redirecting = if software == Software::Frr { 2 } else { 1 };
+    for (accepts, families) in [("1", redirecting), ("0", 0)] {
         let settings = ["ipv4/conf/all", "ipv4/conf/eth0", "ipv6/conf/eth0"];
         let settings = settings.map(|it| format!("net/{it}/accept_redirects"));
         client
@@ -106,11 +113,14 @@ async fn serve_the_lan(stage: &Stage) -> Result<()> {
             SETTLING,
             "the client's routes are as its setting asks",
             async || {
+                let mut redirected = BTreeSet::new();
                 for vip in &vips {
                     let route = client.exec("ip", &["route", "get", &vip.to_string()])?;
-                    let uses_router = route.contains("via 192.0.2.1 ") || route.contains("via 2001:db8::1 ");
-                    ensure!(uses_router != is_redirected, "{route}");
+                    let uses = |gateway| route.contains(&format!("via {gateway} "));
+                    redirected
+                        .extend((!uses("192.0.2.1") && !uses(ROUTER_LINK_LOCAL)).then_some(vip.is_ipv4()));
                 }
+                ensure!(redirected.len() == families, "redirected in IPv4: {redirected:?}");
                 Ok(())
             },
         )

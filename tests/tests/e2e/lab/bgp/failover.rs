@@ -95,7 +95,7 @@ async fn start() -> Result<(Lab, Routers)> {
     let lab = Lab::builder()
         .bare_nodes(3)
         .controllers(1, &[])
-        .speakers(&[])
+        .speakers(&["--failover-profile=auto"])
         .start()
         .await?;
     let addresses = [format!("{}/32", VIPS[0]), format!("{}/128", VIPS[1])];

@@ -62,7 +62,7 @@ async fn serves_a_connection_whose_first_packet_came_before_the_rules() -> Resul
     let lab = HaLab::create()?;
     let (node, client) = (&lab.nodes()[0], lab.client_host());
     let _server = node.start_server(8080)?;
-    let tracking = "table inet track { chain all { type nat hook prerouting priority 0; ct state new; }; }";
+    let tracking = "table inet track { chain first { type nat hook prerouting priority 0; ct state new; }; }";
     node.netns().exec("nft", &[tracking])?;
     let mut connections = Vec::new();
     for vip in VIPS {
