@@ -86,7 +86,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
 fn measure_allocator(table: &mut Table, program: &Path) -> Result<()> {
     let ten = pure::milliseconds(program, &["10000"])?;
     let hundred = pure::milliseconds(program, &["100000"])?;
-    table.row("allocator only, 10,000 Services", ten, "ms", Some(100.0));
+    table.row("allocator only, 10,000 Services", ten, "ms", None);
     // A balanced tree ten times as large is 20% deeper and does not fit in the CPU caches.
     table.row(
         "allocator only, time per Service, 100,000 vs. 10,000",

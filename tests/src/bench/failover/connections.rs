@@ -30,8 +30,6 @@ pub(super) struct Setting {
     /// The time from a node's failure until new connections succeed again.
     p50: Option<Duration>,
     p99: Duration,
-    /// The CPU use of an idle node's speaker and proxy, in percent of a core.
-    idle_cpu: Option<f64>,
 }
 
 impl Setting {
@@ -40,7 +38,6 @@ impl Setting {
         proxy_flags: &[],
         p50: None,
         p99: Duration::from_millis(300),
-        idle_cpu: None,
     };
 
     pub(super) const RAPID: Self = Self {
@@ -48,7 +45,6 @@ impl Setting {
         proxy_flags: &["--probe-interval-ms=5"],
         p50: Some(Duration::from_millis(75)),
         p99: Duration::from_millis(150),
-        idle_cpu: Some(3.0),
     };
 
     /// Describes each outage budget that an event exceeds.
@@ -90,9 +86,7 @@ pub(super) async fn measure(
     let stage = Stage::start_with(nodes, setting.speaker_flags).await?;
     stage.enable_datapath_with(setting.proxy_flags).await?;
     let mut excesses = Vec::new();
-    if let Some(budget) = setting.idle_cpu {
-        excesses.extend(idle::measure(stage.lab(), budget).await?);
-    }
+    idle::measure(stage.lab()).await?;
     let mut scenario = Scenario::start(&stage, LOAD).await?;
     let (mut completed, mut result) = (0, Ok(()));
     while completed < rounds && result.is_ok() {

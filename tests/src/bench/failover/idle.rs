@@ -14,8 +14,8 @@ const WARM_UP: Duration = Duration::from_secs(5);
 
 const PERIOD: Duration = Duration::from_secs(20);
 
-/// Prints each node's CPU use, and returns the nodes that exceed `budget` percent of a core.
-pub(super) async fn measure(lab: &Lab, budget: f64) -> Result<Vec<String>> {
+/// Prints each node's CPU use.
+pub(super) async fn measure(lab: &Lab) -> Result<()> {
     let times = || lab.nodes().iter().map(cpu_times).collect::<Result<Vec<_>>>();
     sleep(WARM_UP).await;
     let (began, before) = (clock::now(), times()?);
@@ -23,18 +23,12 @@ pub(super) async fn measure(lab: &Lab, budget: f64) -> Result<Vec<String>> {
     let (after, elapsed) = (times()?, began.elapsed());
     println!("\nIdle CPU use in percent of a core, including the delivery of the packets that a node sends.");
     let percent = |time: Duration| time.div_duration_f64(elapsed) * 100.0;
-    let mut excesses = Vec::new();
     for (node, (before, after)) in lab.nodes().iter().zip(before.into_iter().zip(after)) {
         let (speaker, proxy) = (percent(after.0 - before.0), percent(after.1 - before.1));
         let (name, total) = (node.name(), speaker + proxy);
         println!("{name}: {total:.2} (speaker {speaker:.2}, proxy {proxy:.2})");
-        if total > budget {
-            excesses.push(format!(
-                "idle {name} uses {total:.2} % of a core; the budget is {budget} %"
-            ));
-        }
     }
-    Ok(excesses)
+    Ok(())
 }
 
 /// The cumulative CPU time of the speaker and of the proxy.

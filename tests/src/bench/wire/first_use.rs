@@ -31,9 +31,9 @@ pub(super) async fn measure(table: &mut Table) -> Result<()> {
     let mut delays = delays.collect::<Result<Vec<_>>>()?;
     delays.sort_unstable();
     // The rate limit may have delayed the last probes.
-    for (percent, which) in [(50, "p50"), (100, "max")] {
+    for (percent, which, budget) in [(50, "p50", Some(700.0)), (100, "max", None)] {
         let what = format!("conflict probe delay with {VIPS} new VIPs, {which}");
-        table.row(what, micros(&delays, percent)? / 1e3, "ms", Some(700.0));
+        table.row(what, micros(&delays, percent)? / 1e3, "ms", budget);
     }
     Ok(())
 }

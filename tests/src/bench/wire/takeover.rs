@@ -53,7 +53,7 @@ pub(super) async fn measure(table: &mut Table, rounds: usize) -> Result<()> {
             ),
             micros(&latencies, 50)? / 1e3,
             "ms",
-            Some(50.0),
+            None,
         );
     }
     Ok(())

@@ -15,8 +15,6 @@ use serde_json::json;
 use super::traffic::{LOAD, check, check_lossless};
 use super::wait_announced_condition;
 
-const ROUTER_LINK_LOCAL: &str = "fe80::fe:ff:fe00:1";
-
 /// Addresses of the pool that no Service has.
 const UNUSED: [&str; 2] = ["203.0.113.30", "2001:db8:2::1e"];
 
@@ -48,7 +46,7 @@ async fn serve(software: Software) -> Result<()> {
     router
         .wait_entry_nodes(lab, &stage.vips(), &stage.node_names())
         .await?;
-    serve_the_lan(&stage, software).await?;
+    serve_the_lan(&stage).await?;
 
     let mut scenario = Scenario::start(&stage, &router, Speakers::FerroLb, LOAD).await?;
     scenario.restart_all().await?;
@@ -88,51 +86,31 @@ async fn restart_the_only_speaker_with_a_session(stage: &Stage, router: &Router)
     wait_announced_condition(lab, "solo", Some("SpeakerDown")).await
 }
 
-/// The client's first connections are redirected while they are open.
-async fn serve_the_lan(stage: &Stage, software: Software) -> Result<()> {
+/// The client first ignores redirects, and then follows one while its connections are open. A route stands in for the
+/// redirect, because Linux sends only a few and acts on only some of those.
+async fn serve_the_lan(stage: &Stage) -> Result<()> {
     let (client, router, vips) = (stage.lab().client_host()?, stage.lab().router()?, stage.vips());
     router
         .netns()
         .sysctl(&[("net/netfilter/nf_conntrack_tcp_loose", "0")])?;
-    // A host follows only the redirects of its gateway, which come from the link-local address.
-    client
-        .netns()
-        .ip(&[&format!("route replace default via {ROUTER_LINK_LOCAL} dev eth0")])?;
-    let mut sessions = Vec::new();
-    // Linux redirects IPv6 only to a link-local next hop, and BIRD installs the global one.
-    let redirecting = if software == Software::Frr { 2 } else { 1 };
-    for (accepts, families) in [("1", redirecting), ("0", 0)] {
-        let settings = ["ipv4/conf/all", "ipv4/conf/eth0", "ipv6/conf/eth0"];
-        let settings = settings.map(|it| format!("net/{it}/accept_redirects"));
-        client
-            .netns()
-            .sysctl(&settings.each_ref().map(|it| (it.as_str(), accepts)))?;
-        client.exec("sh", &["-c", "ip -4 route flush cache; ip -6 route flush cache"])?;
+    client.netns().sysctl(&[
+        ("net/ipv4/conf/all/accept_redirects", "0"),
+        ("net/ipv4/conf/eth0/accept_redirects", "0"),
+    ])?;
+    let (node, mut sessions) = (stage.lab().node("n1")?.lan(), Vec::new());
+    for is_redirected in [false, true] {
+        for vip in vips.iter().filter(|_| is_redirected) {
+            let gateway = super::address(node, vip.is_ipv4());
+            client.netns().ip(&[&format!("route add {vip} via {gateway}")])?;
+        }
         sessions.push(Held::open(&client, &vips, &[Protocol::Tcp, Protocol::Udp]).await?);
-        eventually(
-            SETTLING,
-            "the client's routes are as its setting asks",
-            async || {
-                let mut redirected = BTreeSet::new();
-                for vip in &vips {
-                    let route = client.exec("ip", &["route", "get", &vip.to_string()])?;
-                    let uses = |gateway| route.contains(&format!("via {gateway} "));
-                    redirected
-                        .extend((!uses("192.0.2.1") && !uses(ROUTER_LINK_LOCAL)).then_some(vip.is_ipv4()));
-                }
-                ensure!(redirected.len() == families, "redirected in IPv4: {redirected:?}");
-                Ok(())
-            },
-        )
-        .await?;
         for vip in &vips {
-            client.http_get(*vip, 80).await?;
             router.http_get(*vip, 80).await?;
         }
-        // A router without a firewall state for a connection lets no second request pass.
+        // A router that has seen only one direction lets no second request pass.
         for held in sessions.iter().chain(&sessions) {
             let lost = held.lost(FAILOVER).await;
-            ensure!(lost.is_empty(), "accept_redirects={accepts}: {lost:#?}");
+            ensure!(lost.is_empty(), "redirected: {is_redirected}; {lost:#?}");
         }
     }
     Ok(())
