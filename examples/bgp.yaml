@@ -21,8 +21,6 @@ spec:
   address: 192.168.1.1
   asn: 64512        # the router's AS number
   localASN: 64513   # the nodes' AS number
-  # For fast failover, list one unused address of the LAN per node:
-  # nextHops: [192.168.1.238, 192.168.1.239, 192.168.1.240]
 ---
 apiVersion: ferrolb.io/v1alpha1
 kind: BGPAdvertisement
