@@ -276,8 +276,6 @@ pub(crate) enum Set {
     Vips,
     /// The VIPs that arrive through a router.
     Routed,
-    /// The clients on the LAN that the router may have redirected to this node.
-    Redirected,
     Frontends,
     /// Frontends whose new flows can go to an endpoint on this node.
     Hosted,
@@ -318,12 +316,11 @@ pub(crate) enum Set {
 }
 
 impl Set {
-    const STEERING: [Self; 22] = [
+    const STEERING: [Self; 21] = [
         Self::RuleLease(RuleLease::New),
         Self::RuleLease(RuleLease::Established),
         Self::Vips,
         Self::Routed,
-        Self::Redirected,
         Self::Frontends,
         Self::Hosted,
         Self::Masqueraded,
@@ -345,11 +342,11 @@ impl Set {
 
     /// Whether its elements are part of the ruleset. Those of the other sets follow the traffic and expire.
     pub(crate) const fn is_planned(self) -> bool {
-        use Set::{Attempts, Entries, Flows, Mirrored, Pins, Redirected, Results, Retries, Strays, Targets};
+        use Set::{Attempts, Entries, Flows, Mirrored, Pins, Results, Retries, Strays, Targets};
 
         !matches!(
             self,
-            Pins | Flows | Mirrored | Entries | Attempts | Retries | Strays | Redirected | Targets | Results
+            Pins | Flows | Mirrored | Entries | Attempts | Retries | Strays | Targets | Results
         )
     }
 }
@@ -430,7 +427,6 @@ impl fmt::Display for Set {
             Self::RuleLease(RuleLease::New) => "lease-new",
             Self::RuleLease(RuleLease::Established) => "lease-established",
             Self::Routed => "routed",
-            Self::Redirected => "redirected",
             Self::Vips => "vips",
             Self::Frontends => "frontends",
             Self::Hosted => "hosted",

@@ -20,7 +20,7 @@ pub(crate) struct Steering<'a> {
     pub(crate) routed: &'a Routed,
 }
 
-/// The VIPs outside the node's subnets, in a cluster with BGP.
+/// The VIPs that only BGP advertises, and that are outside the node's subnets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Routed {
     pub(crate) vips: BTreeSet<IpAddr>,

@@ -90,7 +90,6 @@ impl Failover {
             Self::Med => {}
             Self::NextHops => spec["nextHops"] = json!(NEXT_HOPS),
             Self::Bfd => {
-                spec["medFailover"] = json!(false);
                 spec["bfd"] = json!({
                     "receiveIntervalMs": interval,
                     "transmitIntervalMs": interval,

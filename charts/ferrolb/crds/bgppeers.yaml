@@ -142,7 +142,8 @@ spec:
               medFailover:
                 description: >-
                   Whether routes carry a MED, which the surviving nodes lower when one fails.
-                  Defaults to true. Turn it off for anycast beside other advertisers in the nodes' AS.
+                  Defaults to true without BFD. Turn it off for anycast beside other advertisers in
+                  the nodes' AS.
                 nullable: true
                 type: boolean
               multihop:

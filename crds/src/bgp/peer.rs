@@ -116,8 +116,8 @@ pub struct BGPPeerSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bfd: Option<BfdSettings>,
 
-    /// Whether routes carry a MED, which the surviving nodes lower when one fails. Defaults to true. Turn it off for
-    /// anycast beside other advertisers in the nodes' AS.
+    /// Whether routes carry a MED, which the surviving nodes lower when one fails. Defaults to true without BFD. Turn it
+    /// off for anycast beside other advertisers in the nodes' AS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub med_failover: Option<bool>,
 

@@ -93,7 +93,7 @@ fn peer_spec(name: &str, spec: &BGPPeerSpec) -> Result<Peer, Mistake> {
     peer.node_selectors = selectors("nodeSelectors", &spec.node_selectors)?;
     peer.password_key = spec.password_key.as_deref().map(password_key).transpose()?;
     peer.is_multihop = spec.multihop;
-    peer.has_med_failover = spec.med_failover != Some(false);
+    peer.has_med_failover = spec.med_failover.unwrap_or(spec.bfd.is_none());
     peer.has_graceful_restart = spec.graceful_restart != Some(false);
     if !spec.families.is_empty() {
         let family = |family: &IpFamily| match family {

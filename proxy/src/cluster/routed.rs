@@ -20,10 +20,8 @@ impl Cluster {
         let family = Family::of(host.address);
         let routers = BTreeSet::from_iter(self.routers.iter().filter_map(|(_, router)| *router));
         let is_routed = |vip: &IpAddr| host.interfaces().all(|link| link.subnet(*vip).is_none());
-        let vips = self
-            .vips(family)
-            .filter(|vip| !routers.is_empty() && is_routed(vip));
-        let vips = BTreeSet::from_iter(vips);
+        let holders = self.holders(family).filter(|holder| self.is_multipath(holder));
+        let vips = BTreeSet::from_iter(holders.map(|holder| holder.vip).filter(is_routed));
         // Which pools an advertisement selects does not matter, since only packets on their way back are dropped.
         let lengths = self
             .aggregations

@@ -24,9 +24,6 @@ const FLOW_TIMEOUT: Duration = Duration::from_secs(60);
 
 const MIRROR_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Longer than hosts remember an ICMP redirect.
-const REDIRECT_TIMEOUT: Duration = Duration::from_secs(3_600);
-
 const MAX_SAMPLES: u32 = 4096;
 
 /// Long enough for a busy proxy to read a sample, or the result of a probe.
@@ -68,7 +65,6 @@ pub(super) const fn key_fields(set: Set) -> &'static [Field] {
     match set {
         Set::RuleLease(_) | Set::Strays => &[Field::Interface],
         Set::Vips | Set::Routed => &[Field::Destination],
-        Set::Redirected => &[Field::Source],
         Set::Frontends
         | Set::Hosted
         | Set::Masqueraded
@@ -118,7 +114,6 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
         Set::RuleLease(lease) => vec![Flags(SetFlags::Timeout), timeout(lease.duration())],
         Set::Pins => vec![dynamic(), size(MAX_PINS)],
         Set::Flows => vec![dynamic(), size(MAX_FLOWS), timeout(FLOW_TIMEOUT)],
-        Set::Redirected => vec![dynamic(), size(MAX_FLOWS), timeout(REDIRECT_TIMEOUT)],
         Set::Mirrored | Set::Entries => vec![dynamic(), size(MAX_FLOWS), timeout(MIRROR_INTERVAL)],
         Set::Attempts | Set::Retries | Set::Strays | Set::Results => {
             vec![dynamic(), size(MAX_SAMPLES), timeout(SAMPLE_TIMEOUT)]

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::ruleset::Statement::{
-    DestinationIn, Enter, Forward, FromRouted, FromVip, In, LeavesBy, LeavesWith, Refresh, SourceIn, Tracked,
+    DestinationIn, Enter, Forward, FromRouted, FromVip, In, LeavesBy, LeavesWith, SourceIn, Tracked,
     Translated, Ttl, Verdict,
 };
 use crate::ruleset::Verdict::{Accept, Drop, Jump, Return};
@@ -32,12 +32,17 @@ pub(super) fn add(ruleset: &mut Ruleset, host: &Host, routed: &Routed) {
     let Some(router) = routed.router else {
         return;
     };
-    ruleset.chains.insert(Chain::FromLan, from_lan(router));
+    // An IPv4 router drops what it has sent itself, so its address on the LAN must be known.
+    let returns_requests = router.is_ipv6() || host.primary.subnet(router).is_some();
+    let from_lan = returns_requests.then(|| from_lan(router));
+    ruleset
+        .chains
+        .insert(Chain::FromLan, from_lan.unwrap_or_default());
     for subnet in host.primary.addresses.iter().map(IpNet::trunc) {
         let request = vec![
             SourceIn(subnet),
             In(Set::Routed),
-            In(Set::Vips),
+            In(Set::Frontends),
             In(Set::RuleLease(LEASE)),
             Verdict(Jump(Chain::FromLan)),
         ];
@@ -79,18 +84,9 @@ fn drop_unserved(host: &Host, routed: &Routed) -> Vec<Rule> {
     std::iter::once(served).chain(destinations.map(drop)).collect()
 }
 
-/// Only a client that has come through the router is sent back to it, because the router can be a client too.
+/// Sends a request that has bypassed the router there, unless the router is the client.
 fn from_lan(router: IpAddr) -> Vec<Rule> {
-    let mut rules = vec![vec![SourceIn(router.into()), Verdict(Return)]];
-    for ttl in INITIAL_TTLS {
-        rules.push(vec![Ttl(ttl - 1..=ttl - 1), Refresh(Set::Redirected)]);
-        rules.push(vec![
-            Ttl(ttl..=ttl),
-            In(Set::Redirected),
-            Refresh(Set::Redirected),
-            Enter(Phase::ToRouter),
-            Forward(router),
-        ]);
-    }
-    rules
+    let own = vec![SourceIn(router.into()), Verdict(Return)];
+    let direct = INITIAL_TTLS.map(|ttl| vec![Ttl(ttl..=ttl), Enter(Phase::ToRouter), Forward(router)]);
+    std::iter::once(own).chain(direct).collect()
 }

@@ -78,7 +78,11 @@ impl<'a, A: Announcer> Testbed<'a, A> {
         }
         let mut returning = Vec::new();
         for vip in VIPS.into_iter().filter(|_| A::RETURNS_VIPS && event.is_absence()) {
-            returning.extend((self.lab.answering(vip).await? == owner).then_some(vip));
+            // The other VIP may be in a handover, during which two nodes answer.
+            let answering = eventually(RECONCILE, "one node answers", async || {
+                self.lab.answering(vip).await
+            });
+            returning.extend((answering.await? == owner).then_some(vip));
         }
         let requests = self.start_client(vip).await?;
         let target = Target {

@@ -100,7 +100,6 @@ fn peer(name: &str) -> Value {
     };
     spec["holdTimeSeconds"] = json!(180);
     spec["bfd"] = json!({});
-    spec["medFailover"] = json!(false);
     spec
 }
 
