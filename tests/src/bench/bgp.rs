@@ -244,7 +244,7 @@ impl Run {
             steady::measure(table, stage, &router, &upload, self).await?;
         }
         // A Service outside the datapath would make the speakers wait for a node that may be slow.
-        upload.delete(stage.lab())?;
+        Upload::delete(stage.lab())?;
         if !self.has_events() {
             return Ok(());
         }

@@ -46,7 +46,7 @@ impl Upload {
         })
     }
 
-    pub(super) fn delete(self, lab: &Lab) -> Result<()> {
+    pub(super) fn delete(lab: &Lab) -> Result<()> {
         lab.kubectl(["delete", "service", "upload-kube-proxy", "upload-datapath"])
             .map(drop)
     }

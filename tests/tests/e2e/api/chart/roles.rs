@@ -120,6 +120,8 @@ fn proxy_reads_its_inputs_and_writes_only_leases() {
         "services",
         "endpointslices.discovery.k8s.io",
         "addressclaims.ferrolb.io",
+        "bgppeers.ferrolb.io",
+        "bgpadvertisements.ferrolb.io",
     ];
     let reads = inputs
         .iter()
