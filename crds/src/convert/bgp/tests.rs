@@ -31,7 +31,7 @@ fn mk_labels(zone: &str) -> BTreeMap<String, String> {
 fn omitted_fields_get_the_defaults() {
     let mut expected = Peer::new("router", ip("192.0.2.1"), 64512, 64513);
     assert_eq!(peer(&mk_peer(&json!({}))), Ok(expected.clone()));
-    expected.bfd = Some(Bfd::default());
+    (expected.bfd, expected.has_med_failover) = (Some(Bfd::default()), false);
     assert_eq!(peer(&mk_peer(&json!({"bfd": {}}))), Ok(expected));
     let converted = advertisement(&mk_advertisement(&json!({})));
     assert_eq!(converted, Ok(Advertisement::new("all")));

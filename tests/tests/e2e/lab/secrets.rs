@@ -85,9 +85,11 @@ async fn secret_rotation_keeps_members_and_ignores_an_invalid_secret() -> Result
         let log = lab.node("n2")?.speaker()?.read_log()?;
         let lines = logs::select(&log, "gossip_decrypt_failed")?;
         let line = lines.first().context("no gossip_decrypt_failed event")?;
-        let peer = node.lan().ipv4().to_string();
+        // Only the first datagram is logged, and it may come by UDP or in an Ethernet frame.
+        let addresses = [node.lan().ipv4().to_string(), node.lan().mac()];
+        let names_the_node = addresses.iter().any(|it| logs::mentions(line, "peer", it));
         ensure!(
-            logs::mentions(line, "peer", &peer) && logs::mentions(line, "message", "secret"),
+            names_the_node && logs::mentions(line, "message", "secret"),
             "unexpected log line: {line}"
         );
         Ok(())
