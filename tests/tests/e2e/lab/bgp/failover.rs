@@ -24,7 +24,7 @@ struct Routers {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn routers_leave_failed_nodes_and_keep_slow_ones() -> Result<()> {
-    let (lab, routers) = start().await?;
+    let (lab, routers) = start("--failover-profile=auto").await?;
     let [n1, n2, n3] = lab.nodes() else { unreachable!() };
 
     n1.freeze_speaker()?;
@@ -72,7 +72,7 @@ async fn routers_leave_failed_nodes_and_keep_slow_ones() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn routers_use_all_nodes_beside_released_speakers() -> Result<()> {
-    let (lab, routers) = start().await?;
+    let (lab, routers) = start("--failover-profile=fast").await?;
     let [n1, n2, n3] = lab.nodes() else { unreachable!() };
     let release = Release::all()
         .find(|it| it.name == "43acc71f")
@@ -91,11 +91,11 @@ async fn routers_use_all_nodes_beside_released_speakers() -> Result<()> {
 }
 
 /// The Service is like a Gateway of Cilium: it has policy Local, and its only endpoints are on no node.
-async fn start() -> Result<(Lab, Routers)> {
+async fn start(profile: &str) -> Result<(Lab, Routers)> {
     let lab = Lab::builder()
         .bare_nodes(3)
         .controllers(1, &[])
-        .speakers(&["--failover-profile=auto"])
+        .speakers(&[profile])
         .start()
         .await?;
     let addresses = [format!("{}/32", VIPS[0]), format!("{}/128", VIPS[1])];
