@@ -78,6 +78,15 @@ async fn routers_use_all_nodes_beside_released_speakers() -> Result<()> {
         .find(|it| it.name == "43acc71f")
         .context("no such release")?;
     let released = lab.artifacts().release(&release)?.join("ferrolb-speaker");
+    // The release needs this for a distant router.
+    lab.kubectl([
+        "patch",
+        "bgppeer",
+        "far",
+        "--type=merge",
+        "-p",
+        r#"{"spec":{"multihop":true}}"#,
+    ])?;
     for program in [released, lab.artifacts().speaker()] {
         for node in lab.nodes() {
             node.term_speaker().await?;
