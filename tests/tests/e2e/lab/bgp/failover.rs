@@ -78,7 +78,9 @@ async fn routers_use_all_nodes_beside_released_speakers() -> Result<()> {
         .find(|it| it.name == "43acc71f")
         .context("no such release")?;
     let released = lab.artifacts().release(&release)?.join("ferrolb-speaker");
-    // The release needs this for a distant router.
+    // The release needs these for an endpoint on no node, and for a distant router.
+    let policy = r#"{"spec":{"externalTrafficPolicy":"Cluster"}}"#;
+    lab.kubectl(["patch", "service", "gateway", "--type=merge", "-p", policy])?;
     lab.kubectl([
         "patch",
         "bgppeer",
