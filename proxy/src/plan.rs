@@ -137,7 +137,7 @@ impl Planner<'_> {
         for endpoint in port.usable() {
             *weights.entry(endpoint.node).or_default() += 1;
         }
-        // A search assigns other flows on its last node, wherever they arrived.
+        // UDP and affinity flows are assigned by the last node of a search, so all nodes need the same weights for them.
         let is_assigned_on_arrival = port.frontend.protocol == Protocol::Tcp && port.affinity.is_none();
         if port.arrives_at_endpoints && is_assigned_on_arrival && weights.contains_key(&self.node) {
             weights.retain(|node, _| *node == self.node || self.peers.get(node) == Some(&PeerState::Up));

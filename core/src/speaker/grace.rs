@@ -65,7 +65,7 @@ const LEGACY_COPIES: usize = 4;
 /// How long a router may keep the routes of a failed peer of an older release. It is RFC 4271's hold time.
 const LEGACY_ROUTES: Duration = Duration::from_secs(90);
 
-/// Peers that fail closer together than this may only be cut off from this node.
+/// If peers fail within this time of each other, this node may be the one that is isolated.
 const TOGETHER: Duration = Duration::from_secs(1);
 
 /// A peer that was heard this recently is still there. It is two heartbeat intervals.
@@ -266,7 +266,7 @@ impl Grace {
             others.any(|(_, peer)| peer.is_up || peer.down_at.is_some_and(|at| now < at + time))
         };
         let had_other_peers = had_others_within(LONGEST_PAUSE);
-        // A node that is cut off would outbid its peers, and draw all flows for a moment when it returns.
+        // An isolated node would lower its metric alone, and attract all flows for a moment when it returns.
         let may_be_cut_off = self.is_enabled
             && (had_others_within(TOGETHER) || self.remembers_pause_until.is_some())
             && !membership.has_heard_member_after(Time::ZERO + (now - Time::ZERO).saturating_sub(JUST_HEARD));

@@ -1,4 +1,4 @@
-//! Derives from the BGP objects which VIPs arrive through a router, and through which.
+//! Derives from the BGP objects which VIPs are routed, and the router's address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ impl Cluster {
         let is_routed = |vip: &IpAddr| host.interfaces().all(|link| link.subnet(*vip).is_none());
         let holders = self.holders(family).filter(|holder| self.is_multipath(holder));
         let vips = BTreeSet::from_iter(holders.map(|holder| holder.vip).filter(is_routed));
-        // Which pools an advertisement selects does not matter, since only packets on their way back are dropped.
+        // The shortest length applies to all pools. That is safe, because only packets routed back to the LAN are dropped.
         let lengths = self
             .aggregations
             .iter()

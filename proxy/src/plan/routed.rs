@@ -32,7 +32,7 @@ pub(super) fn add(ruleset: &mut Ruleset, host: &Host, routed: &Routed) {
     let Some(router) = routed.router else {
         return;
     };
-    // An IPv4 router drops what it has sent itself, so its address on the LAN must be known.
+    // An IPv4 router drops packets with its own source address, so its LAN address must be known to exempt them.
     let returns_requests = router.is_ipv6() || host.primary.subnet(router).is_some();
     let from_lan = returns_requests.then(|| from_lan(router));
     ruleset
@@ -84,7 +84,7 @@ fn drop_unserved(host: &Host, routed: &Routed) -> Vec<Rule> {
     std::iter::once(served).chain(destinations.map(drop)).collect()
 }
 
-/// Sends a request that has bypassed the router there, unless the router is the client.
+/// Forwards direct requests to the router, unless the router is the client.
 fn from_lan(router: IpAddr) -> Vec<Rule> {
     let own = vec![SourceIn(router.into()), Verdict(Return)];
     let direct = INITIAL_TTLS.map(|ttl| vec![Ttl(ttl..=ttl), Enter(Phase::ToRouter), Forward(router)]);
