@@ -58,18 +58,19 @@ impl Bgp {
         let differs = |object: &str, message: &str, fix: &str| {
             Finding::new(Reason::RoutesDiffer, object, message).with_fix(fix)
         };
-        let mut findings = vec![
-            differs(
+        let mut findings = Vec::new();
+        if self.config.peers.values().any(|peer| peer.has_med_failover) {
+            findings.push(differs(
                 "BGP",
                 "The routes get a high MED for fast failover, so they lose to routes of the same AS without one.",
                 "For anycast beside other advertisers, set medFailover: false in the BGPPeers.",
-            ),
-            differs(
-                "BGP",
-                "Under policy Cluster, a Service without ready pods keeps its routes.",
-                "For anycast, give the Service externalTrafficPolicy: Local.",
-            ),
-        ];
+            ));
+        }
+        findings.push(differs(
+            "BGP",
+            "Under policy Cluster, a Service without ready pods keeps its routes.",
+            "For anycast, give the Service externalTrafficPolicy: Local.",
+        ));
         for it in self.config.advertisements.values() {
             let object = format!("BGPAdvertisement {}", it.name);
             let is_internal = self.config.peers_of(it).iter().any(|peer| peer.is_internal());

@@ -265,6 +265,8 @@ fn warns_of_each_difference_in_the_routes() {
     ] {
         assert_outcome(&METALLB, &minimal(advertisement, peer), true, texts);
     }
+    let bfd = with_peer("bfdProfile: b") + &resource("BFDProfile", "b", "");
+    assert_outcome(&METALLB, &bfd, true, &["!medFailover"]);
 }
 
 /// The report must have the text and an error, and the output must lack the object.
