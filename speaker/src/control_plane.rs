@@ -239,7 +239,7 @@ impl Driver {
             .vips
             .iter()
             .map(|(address, vip)| (*address, vip.candidacy(context)));
-        self.publish(now, &candidacies.collect(), &faults);
+        self.publish(now, candidacies.collect(), &faults);
         let owned = self.vips.iter().map(|(address, vip)| (*address, vip.is_owner()));
         self.status.update(owned, self.health.is_healthy(), faults);
     }
@@ -263,10 +263,17 @@ impl Driver {
         faults
     }
 
-    fn publish(&mut self, now: Time, candidacies: &BTreeMap<IpAddr, Candidacy>, faults: &Faults) {
+    fn publish(&mut self, now: Time, mut candidacies: BTreeMap<IpAddr, Candidacy>, faults: &Faults) {
         let has = |wanted: Fault| faults.iter().any(|(fault, _)| *fault == wanted);
         let has_failed = has(Fault::DeliveryFailed);
-        let is_unhealthy = has_failed || !self.health.is_healthy();
+        // Health is gossiped per node. The owner of only one VIP must stop attracting the other as early as a standby,
+        // so it reports a standby's health, and keeps its own VIP by leaving its peers out of that election.
+        let is_split = self.vips.values().any(Vip::is_owner) && !self.vips.values().all(Vip::is_owner);
+        let is_healthy = !has_failed && self.health.is_healthy();
+        let is_unhealthy = !is_healthy || is_split && !self.health.is_successor();
+        for (candidacy, vip) in candidacies.values_mut().zip(self.vips.values()) {
+            candidacy.is_kept = is_split && is_healthy && vip.is_owner() && !self.health.is_stopping();
+        }
         self.ports
             .is_unhealthy
             .send_if_modified(|old| std::mem::replace(old, is_unhealthy) != is_unhealthy);
@@ -286,7 +293,7 @@ impl Driver {
             self.delivery.ready();
         }
         let state = ApiState {
-            facts: self.cluster.update(now, candidacies),
+            facts: self.cluster.update(now, &candidacies),
             named_owners: BTreeMap::new(),
         };
         if self.published.as_ref() != Some(&state) {

@@ -35,6 +35,8 @@ pub(super) struct Candidacy {
     pub(super) is_on_interface: bool,
     pub(super) has_unmapped_ports: bool,
     pub(super) move_to: Option<NodeName>,
+    /// This node owns it, and does not give it up for a healthier peer.
+    pub(super) is_kept: bool,
 }
 
 #[derive(Debug)]
@@ -115,12 +117,14 @@ impl Cluster {
         let can_deliver = candidacy.node_address.is_some() && candidacy.is_served;
         let is_peer = || Requirement::Exists(PEER.to_owned());
         // The patterns stay even if they do not select this node, because they also choose the links for gossip.
-        let requirements = Vec::from_iter((!can_deliver).then(is_peer));
-        let configured = advertisement(CONFIGURED, requirements, self.patterns.clone());
-        let peers = advertisement(PEER, vec![is_peer()], Vec::new());
+        let mut requirements = Vec::from_iter((!can_deliver).then(is_peer));
+        let is_kept = candidacy.is_kept && can_deliver && candidacy.move_to.is_none();
+        requirements.extend(is_kept.then(|| Requirement::DoesNotExist(PEER.to_owned())));
+        let mut advertisements = vec![advertisement(CONFIGURED, requirements, self.patterns.clone())];
+        advertisements.extend((!is_kept).then(|| advertisement(PEER, vec![is_peer()], Vec::new())));
         let takes_over = |at: Time| candidacy.is_on_interface || at <= now && !candidacy.has_unmapped_ports;
         Address::ControlPlane {
-            advertisements: vec![configured, peers],
+            advertisements,
             detects_conflicts: !self.take_over_at.is_some_and(takes_over),
             move_to: candidacy.move_to.clone(),
         }

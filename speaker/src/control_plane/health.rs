@@ -19,8 +19,8 @@ const HANDOVER: Duration = Duration::from_millis(300);
 /// How long an owner's API server may fail its checks.
 const OWNER_TOLERANCE: Duration = Duration::from_millis(2_250);
 
-/// Shorter, so that all other nodes are unhealthy first when etcd loses its quorum, and the VIPs stay. An API server
-/// can report a result of its etcd check that is 1 s old.
+/// How long it may fail them until the node takes no further VIP. This is shorter, so that an owner finds no successor
+/// when etcd loses its quorum. An API server can report a result of its etcd check that is 1 s old.
 const STANDBY_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The result of one check.
@@ -47,6 +47,10 @@ enum State {
     Healthy {
         ready_at: Time,
     },
+    /// Only an owner's tolerance is left.
+    Overdue {
+        until: Time,
+    },
     Draining {
         until: Time,
     },
@@ -72,7 +76,7 @@ impl Health {
             (Check::Ready, _) => {
                 (self.state, self.was_owner) = (State::Healthy { ready_at: now }, self.is_owner);
             }
-            (Check::Gone, State::Healthy { .. }) => self.advance(now),
+            (Check::Gone, State::Healthy { .. } | State::Overdue { .. }) => self.give_up(now),
             _ => {}
         }
     }
@@ -90,29 +94,33 @@ impl Health {
     pub(super) fn update(&mut self, now: Time, is_owner: bool) {
         self.is_owner = is_owner;
         self.was_owner |= is_owner;
-        if self.poll_timeout().is_some_and(|at| at <= now) {
+        while self.poll_timeout().is_some_and(|at| at <= now) {
             self.advance(now);
         }
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         match self.state {
-            State::Healthy { ready_at } if self.was_owner => Some(ready_at + OWNER_TOLERANCE),
             State::Healthy { ready_at } => Some(ready_at + STANDBY_TOLERANCE),
-            State::Draining { until } | State::HandingOver { until } => Some(until),
+            State::Overdue { until } | State::Draining { until } | State::HandingOver { until } => Some(until),
             State::Unhealthy => None,
         }
     }
 
-    /// What the election is told.
+    /// Whether the node should keep the VIPs that it has.
     pub(super) const fn is_healthy(&self) -> bool {
-        matches!(self.state, State::Healthy { .. } | State::Draining { .. })
+        !matches!(self.state, State::HandingOver { .. } | State::Unhealthy)
+    }
+
+    /// Whether it should also take another.
+    pub(super) const fn is_successor(&self) -> bool {
+        matches!(self.state, State::Healthy { .. })
     }
 
     pub(super) const fn phase(&self) -> Phase {
         match self.state {
             _ if self.is_stopping => Phase::Holding,
-            State::Healthy { .. } => Phase::Serving,
+            State::Healthy { .. } | State::Overdue { .. } => Phase::Serving,
             State::Draining { .. } | State::HandingOver { .. } => Phase::Holding,
             State::Unhealthy => Phase::Failing,
         }
@@ -120,11 +128,21 @@ impl Health {
 
     fn advance(&mut self, now: Time) {
         self.state = match self.state {
-            State::Healthy { .. } if self.is_owner => State::Draining { until: now + DRAIN },
+            State::Healthy { ready_at } if self.was_owner => State::Overdue {
+                until: ready_at + OWNER_TOLERANCE,
+            },
+            State::Healthy { .. } | State::Overdue { .. } => return self.give_up(now),
             State::Draining { .. } => State::HandingOver {
                 until: now + HANDOVER,
             },
-            _ => State::Unhealthy,
+            State::HandingOver { .. } | State::Unhealthy => State::Unhealthy,
+        };
+    }
+
+    fn give_up(&mut self, now: Time) {
+        self.state = match self.is_owner {
+            true => State::Draining { until: now + DRAIN },
+            false => State::Unhealthy,
         };
     }
 }

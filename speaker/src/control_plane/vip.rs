@@ -174,6 +174,7 @@ impl Vip {
             is_on_interface: has_vip,
             has_unmapped_ports: !self.unmapped.is_empty(),
             move_to: holders.min().or(self.previous.claimant()).cloned(),
+            is_kept: false,
         }
     }
 

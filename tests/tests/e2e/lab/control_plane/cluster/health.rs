@@ -16,6 +16,9 @@ use super::site::{Access, Site, check_none_failed, start_requests, wait_fault, w
 /// How soon requests succeed on another node.
 const LIMIT: Duration = Duration::from_secs(5);
 
+/// How much later than an owner's the other API servers fail.
+const STALE_CHECK: Duration = Duration::from_millis(700);
+
 /// Longer than a planned move.
 const WATCH: Duration = Duration::from_secs(1);
 
@@ -77,7 +80,21 @@ pub(super) async fn ipv4_only(site: &mut Site<'_>) -> Result<()> {
     ensure!(!owner.has_fault(Fault::ApiServerNotListening).await?);
     site.hold([]).await?;
     ensure!(lab.owner(VIP4).await? == first, "the IPv4 VIP moved too");
-    Ok(())
+
+    // As after a loss of etcd's quorum, which the API servers report up to 1 s apart.
+    let stay = async || {
+        ensure!(lab.owner(VIP4).await? == first && lab.owner(VIP6).await? == owner);
+        Ok(())
+    };
+    for node in site.others {
+        wait_health(node, true).await?;
+    }
+    first.api_server().process()?.freeze()?;
+    tokio::time::sleep(STALE_CHECK).await;
+    site.others
+        .iter()
+        .try_for_each(|node| node.api_server().process()?.freeze())?;
+    throughout(4 * WATCH, "two owners keep their VIPs while all fail", stay).await
 }
 
 /// The API server on `n1` cannot decrypt the PriorityClasses in etcd, so it never finishes starting.
