@@ -117,10 +117,14 @@ fn an_offer_from_before_a_switch_outage_takes_no_vip_from_its_former_owner() {
     let mut group = Group::settled(&NODES, 1);
     let owner = group.owner(vip(0));
     for node in NODES {
-        block(&mut group, node);
+        group.isolate(node);
         group.unplugged.insert(node.into());
     }
     group.sync_all();
+    group.run(millis(160));
+    for node in NODES {
+        block(&mut group, node);
+    }
     group.run(millis(2_000));
     group.unplugged.retain(|node| *node == owner);
     group.sync_all();
