@@ -102,7 +102,9 @@ impl Health {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         match self.state {
             State::Healthy { ready_at } => Some(ready_at + STANDBY_TOLERANCE),
-            State::Overdue { until } | State::Draining { until } | State::HandingOver { until } => Some(until),
+            State::Overdue { until } | State::Draining { until } | State::HandingOver { until } => {
+                Some(until)
+            }
             State::Unhealthy => None,
         }
     }

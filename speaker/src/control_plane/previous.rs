@@ -41,6 +41,8 @@ pub(super) struct Previous {
     epoch: u64,
     /// When a standby forgets the node.
     standby_until: Time,
+    /// Until this time, a peer that this owner has lost may have taken the VIP and accepted connections.
+    contested_until: Time,
 }
 
 #[derive(Debug)]
@@ -65,6 +67,9 @@ impl Previous {
         if was_owner {
             self.standby_until = now + GRACE + RECOVERY;
         }
+        if !self.is_owner {
+            self.contested_until = Time::ZERO;
+        }
         self.node.take_if(|_| self.standby_until <= now);
         if let Some(announcement) = announcement
             && std::mem::replace(&mut self.epoch, announcement.epoch) != announcement.epoch
@@ -79,9 +84,13 @@ impl Previous {
         }
     }
 
-    /// Records that a peer has disappeared while it owned a VIP.
-    pub(super) fn note_lost_owner(&mut self, now: Time, name: &NodeName) {
-        if !self.is_owner
+    /// Records that a peer has disappeared, and whether it owned a VIP.
+    pub(super) fn note_lost_peer(&mut self, now: Time, name: &NodeName, was_owner: bool) {
+        if self.is_owner && self.node.is_none() {
+            self.contested_until = now + GRACE;
+        }
+        if was_owner
+            && !self.is_owner
             && self
                 .node
                 .as_ref()
@@ -114,6 +123,12 @@ impl Previous {
     pub(super) fn relay(&self) -> Option<(&NodeName, bool)> {
         let node = self.node.as_ref().filter(|_| self.is_owner)?;
         Some((&node.name, node.presence != Presence::Healthy))
+    }
+
+    /// Whether this owner may be the one that was silent. Clients can reach it again before gossip does, so it must
+    /// not reset the connections of its successor.
+    pub(super) fn is_contested(&self, now: Time) -> bool {
+        now < self.contested_until
     }
 
     /// The node to which this owner should return the VIP now.
@@ -210,11 +225,29 @@ mod tests {
             (2, "n2", NodeDown, Some("n2")),
         ] {
             let mut previous = Previous::default();
-            previous.note_lost_owner(Time::ZERO, &"n1".into());
+            previous.note_lost_peer(Time::ZERO, &"n1".into(), true);
             assert_eq!(claimant(&mut previous, 1), None);
             answer(&mut previous, second, Some((3, from, reason)));
             let claimant = claimant(&mut previous, second);
             assert_eq!(claimant, expected, "{second} {from} {reason:?}");
+        }
+    }
+
+    #[test]
+    fn only_an_owner_without_a_predecessor_spares_a_possible_successor() {
+        use MoveReason::{Ineligible, NodeDown};
+        for (announcement, expected) in [
+            (Some((1, "n1", Ineligible)), true),
+            (Some((1, "n1", NodeDown)), false),
+            (None, false),
+        ] {
+            let mut previous = Previous::default();
+            answer(&mut previous, 0, announcement);
+            previous.note_lost_peer(at(1), &"n2".into(), false);
+            assert_eq!(previous.is_contested(at(5)), expected, "{announcement:?}");
+            assert!(!previous.is_contested(at(6)));
+            answer(&mut previous, 2, None);
+            assert!(!previous.is_contested(at(2)));
         }
     }
 

@@ -30,8 +30,8 @@ pub(super) struct Vip {
     firewall: Firewall,
     link: Option<Link>,
     previous: Previous,
-    /// The peers that owned any VIP when they were last heard.
-    owners: BTreeSet<NodeName>,
+    /// The live peers, and whether each owns any VIP.
+    live: BTreeMap<NodeName, bool>,
     /// The last known address of each peer on the link.
     peers: BTreeMap<NodeName, IpAddr>,
     /// The peers that had it on an interface when they were last heard. It stays there while their program is down.
@@ -61,7 +61,7 @@ impl Vip {
             firewall: Firewall::open(Family::of(address)).context("opening a netfilter socket")?,
             link: None,
             previous: Previous::default(),
-            owners: BTreeSet::new(),
+            live: BTreeMap::new(),
             peers: BTreeMap::new(),
             holders: BTreeSet::new(),
             unmapped: BTreeSet::new(),
@@ -125,6 +125,10 @@ impl Vip {
             to: self.peers.get(node).copied(),
             is_in_doubt,
         });
+        let relay = relay.or(self.previous.is_contested(context.now).then_some(Relay {
+            to: None,
+            is_in_doubt: true,
+        }));
         let delivery = self.link.clone().map(|link| Delivery {
             vip,
             link,
@@ -196,10 +200,14 @@ impl Vip {
                 false => self.holders.remove(node),
             };
         }
-        for lost in self.owners.iter().filter(|node| !interfaces.contains_key(*node)) {
-            self.previous.note_lost_owner(context.now, lost);
+        let live = interfaces
+            .keys()
+            .map(|node| (node.clone(), owners.contains(node)));
+        for (node, was_owner) in std::mem::replace(&mut self.live, live.collect()) {
+            if !interfaces.contains_key(&node) {
+                self.previous.note_lost_peer(context.now, &node, was_owner);
+            }
         }
-        self.owners.clone_from(owners);
         if self.link.as_ref().is_some_and(|link| link.has_vip) {
             self.previous.keep_vip();
         }
