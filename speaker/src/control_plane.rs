@@ -46,7 +46,7 @@ use tokio::time::sleep;
 
 pub use self::args::Args;
 use self::cluster::{Candidacy, Cluster};
-use self::health::Health;
+use self::health::{Health, Standing};
 use self::readyz::{Checker, Outcome};
 use self::status::{Faults, Status};
 use self::vip::{Context, Vip};
@@ -126,8 +126,6 @@ impl Source for ControlPlane {
         readiness: &Readiness,
         registry: &mut Registry,
     ) -> BoxFuture<'static, ()> {
-        // Before the election starts, so that it never sees an unchecked node as healthy.
-        ports.is_unhealthy.send_replace(true);
         let driver = Driver {
             cluster: Cluster::new(self.node.clone(), &self.args, now()),
             node: self.node,
@@ -239,7 +237,7 @@ impl Driver {
             .vips
             .iter()
             .map(|(address, vip)| (*address, vip.candidacy(context)));
-        self.publish(now, candidacies.collect(), &faults);
+        self.publish(now, &candidacies.collect(), &faults);
         let owned = self.vips.iter().map(|(address, vip)| (*address, vip.is_owner()));
         self.status.update(owned, self.health.is_healthy(), faults);
     }
@@ -263,20 +261,13 @@ impl Driver {
         faults
     }
 
-    fn publish(&mut self, now: Time, mut candidacies: BTreeMap<IpAddr, Candidacy>, faults: &Faults) {
+    fn publish(&mut self, now: Time, candidacies: &BTreeMap<IpAddr, Candidacy>, faults: &Faults) {
         let has = |wanted: Fault| faults.iter().any(|(fault, _)| *fault == wanted);
         let has_failed = has(Fault::DeliveryFailed);
-        // Health is gossiped per node. The owner of only one VIP must stop attracting the other as early as a standby,
-        // so it reports a standby's health, and keeps its own VIP by leaving its peers out of that election.
-        let is_split = self.vips.values().any(Vip::is_owner) && !self.vips.values().all(Vip::is_owner);
-        let is_healthy = !has_failed && self.health.is_healthy();
-        let is_unhealthy = !is_healthy || is_split && !self.health.is_successor();
-        for (candidacy, vip) in candidacies.values_mut().zip(self.vips.values()) {
-            candidacy.is_kept = is_split && is_healthy && vip.is_owner() && !self.health.is_stopping();
-        }
-        self.ports
-            .is_unhealthy
-            .send_if_modified(|old| std::mem::replace(old, is_unhealthy) != is_unhealthy);
+        let standing = match has_failed {
+            true => Standing::Unhealthy,
+            false => self.health.standing(),
+        };
         if has_failed {
             self.delivery.missing(Fault::DeliveryFailed.message());
         } else if has(Fault::PortNotMapped) {
@@ -293,7 +284,7 @@ impl Driver {
             self.delivery.ready();
         }
         let state = ApiState {
-            facts: self.cluster.update(now, &candidacies),
+            facts: self.cluster.update(now, candidacies, standing),
             named_owners: BTreeMap::new(),
         };
         if self.published.as_ref() != Some(&state) {

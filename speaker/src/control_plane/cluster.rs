@@ -11,6 +11,7 @@ use ferrolb_core::placement::cluster_state::{Advertisement, ClusterState, NodeIn
 use ferrolb_core::time::Time;
 
 use super::Args;
+use super::health::Standing;
 
 /// How long a starting node looks for peers. With an incomplete list, it could take a VIP from a live owner.
 const DISCOVERY: Duration = Duration::from_secs(2);
@@ -35,8 +36,15 @@ pub(super) struct Candidacy {
     pub(super) is_on_interface: bool,
     pub(super) has_unmapped_ports: bool,
     pub(super) move_to: Option<NodeName>,
-    /// This node owns it, and does not give it up for a healthier peer.
-    pub(super) is_kept: bool,
+    pub(super) is_owner: bool,
+    /// This node returns it once its previous owner is back.
+    pub(super) is_owed: bool,
+}
+
+impl Candidacy {
+    const fn can_deliver(&self) -> bool {
+        self.node_address.is_some() && self.is_served
+    }
 }
 
 #[derive(Debug)]
@@ -70,7 +78,12 @@ impl Cluster {
         self.discovering_until
     }
 
-    pub(super) fn update(&mut self, now: Time, vips: &BTreeMap<IpAddr, Candidacy>) -> ClusterState {
+    pub(super) fn update(
+        &mut self,
+        now: Time,
+        vips: &BTreeMap<IpAddr, Candidacy>,
+        standing: Standing,
+    ) -> ClusterState {
         // Gossip starts with the first address, which may come long after the process at boot.
         if self.gossip_address.is_none() {
             self.discovering_until = Some(now + DISCOVERY);
@@ -95,30 +108,41 @@ impl Cluster {
             ..NodeInfo::default()
         };
         let peers = self.peers.iter().map(|name| (name.clone(), peer.clone()));
+        let complete = self.discovering_until.is_none();
+        // Health is gossiped per node. An overdue owner of one VIP must not attract the other, so it reports itself
+        // unhealthy, and keeps its own by leaving its peers out of that election.
+        let stays = |it: &Candidacy| it.can_deliver() && it.move_to.is_none() && !it.is_owed;
+        let is_keeping = standing == Standing::Overdue
+            && complete
+            && vips.values().any(|it| !it.is_owner)
+            && vips.values().all(|it| !it.is_owner || stays(it))
+            && vips.values().any(|it| it.is_owner);
         let mut state = ClusterState {
-            complete: self.discovering_until.is_none(),
+            complete,
+            is_proxy_unhealthy: is_keeping || standing == Standing::Unhealthy,
             are_endpoints_listed: true,
             nodes: peers.chain([(self.node.clone(), own)]).collect(),
             ..ClusterState::default()
         };
         for (vip, candidacy) in vips {
-            state.insert(*vip, self.address(now, candidacy));
+            state.insert(
+                *vip,
+                self.address(now, candidacy, is_keeping && candidacy.is_owner),
+            );
         }
         state
     }
 
-    fn address(&self, now: Time, candidacy: &Candidacy) -> Address {
+    fn address(&self, now: Time, candidacy: &Candidacy, is_kept: bool) -> Address {
         let advertisement = |name: &str, requirements, interfaces| Advertisement {
             name: name.to_owned(),
             node_selectors: vec![Selector { requirements }],
             interfaces,
             preferred_nodes: Vec::new(),
         };
-        let can_deliver = candidacy.node_address.is_some() && candidacy.is_served;
         let is_peer = || Requirement::Exists(PEER.to_owned());
         // The patterns stay even if they do not select this node, because they also choose the links for gossip.
-        let mut requirements = Vec::from_iter((!can_deliver).then(is_peer));
-        let is_kept = candidacy.is_kept && can_deliver && candidacy.move_to.is_none();
+        let mut requirements = Vec::from_iter((!candidacy.can_deliver()).then(is_peer));
         requirements.extend(is_kept.then(|| Requirement::DoesNotExist(PEER.to_owned())));
         let mut advertisements = vec![advertisement(CONFIGURED, requirements, self.patterns.clone())];
         advertisements.extend((!is_kept).then(|| advertisement(PEER, vec![is_peer()], Vec::new())));
@@ -167,7 +191,9 @@ mod tests {
         let mut cluster = mk_cluster(&[]);
         let mut is_complete = |millis, own: Option<&str>| {
             let vips = [(ip("192.0.2.10"), at(own))].into();
-            cluster.update(Time::from_millis(millis), &vips).complete
+            cluster
+                .update(Time::from_millis(millis), &vips, Standing::Healthy)
+                .complete
         };
         assert!(!is_complete(5_000, None));
         assert!(!is_complete(9_000, Some("192.0.2.11")));
@@ -180,7 +206,11 @@ mod tests {
     fn interface_flag_does_not_exclude_peers_with_other_names() {
         let mut cluster = mk_cluster(&["--interface=eth0"]);
         cluster.add_peers(["n2".into()]);
-        let state = cluster.update(Time::ZERO, &[(ip("192.0.2.10"), at(Some("192.0.2.11")))].into());
+        let state = cluster.update(
+            Time::ZERO,
+            &[(ip("192.0.2.10"), at(Some("192.0.2.11")))].into(),
+            Standing::Healthy,
+        );
         assert!(is_candidate(&state, "n1", "eth0"));
         assert!(!is_candidate(&state, "n1", "ens18"));
         assert!(is_candidate(&state, "n2", "ens18"));
@@ -190,11 +220,45 @@ mod tests {
     fn only_peers_are_candidates_for_a_vip_that_this_node_cannot_deliver() {
         let mut cluster = mk_cluster(&["--interface=eth0"]);
         cluster.add_peers(["n2".into()]);
-        let state = cluster.update(Time::ZERO, &[(ip("192.0.2.10"), at(None))].into());
+        let state = cluster.update(
+            Time::ZERO,
+            &[(ip("192.0.2.10"), at(None))].into(),
+            Standing::Healthy,
+        );
         let mut advertisements = state.pools.values().flatten();
         assert!(advertisements.any(|it| it.interfaces == ["eth0"]));
         assert!(!is_candidate(&state, "n1", "eth0"));
         assert!(is_candidate(&state, "n2", "eth0"));
+    }
+
+    #[test]
+    fn an_overdue_owner_of_one_vip_keeps_it_and_attracts_no_other() {
+        use Standing::{Healthy, Overdue, Unhealthy};
+        // Whether the node reports itself unhealthy, and whether its VIP can move to a peer.
+        for (standing, owns_both, is_owed, expected) in [
+            (Healthy, false, false, (false, true)),
+            (Overdue, false, false, (true, false)),
+            (Overdue, true, false, (false, true)),
+            (Overdue, false, true, (false, true)),
+            (Unhealthy, false, false, (true, true)),
+        ] {
+            let candidacy = |own, is_owner| Candidacy {
+                is_owner,
+                is_owed,
+                ..at(Some(own))
+            };
+            let vips = BTreeMap::from([
+                (ip("192.0.2.10"), candidacy("192.0.2.11", true)),
+                (ip("2001:db8::10"), candidacy("2001:db8::11", owns_both)),
+            ]);
+            let mut cluster = mk_cluster(&[]);
+            cluster.add_peers(["n2".into()]);
+            cluster.update(Time::ZERO, &vips, standing);
+            let state = cluster.update(Time::ZERO + DISCOVERY, &vips, standing);
+            assert!(is_candidate(&state, "n1", "eth0"));
+            let found = (state.is_proxy_unhealthy, is_candidate(&state, "n2", "eth0"));
+            assert_eq!(found, expected, "{standing:?} {owns_both} {is_owed}");
+        }
     }
 
     #[test]
@@ -212,8 +276,11 @@ mod tests {
                 has_unmapped_ports,
                 ..at(Some("192.0.2.11"))
             };
-            let state =
-                mk_cluster(flags).update(Time::from_millis(seconds * 1_000), &[(vip, candidacy)].into());
+            let state = mk_cluster(flags).update(
+                Time::from_millis(seconds * 1_000),
+                &[(vip, candidacy)].into(),
+                Standing::Healthy,
+            );
             assert_eq!(
                 !state.claims[&vip].detects_conflicts, expected,
                 "{flags:?} {seconds}"
@@ -231,7 +298,7 @@ mod tests {
             (Some("192.0.2.11"), None, "192.0.2.11"),
         ] {
             let vips = [(ip("192.0.2.10"), at(ipv4)), (ip("2001:db8::10"), at(ipv6))];
-            let state = cluster.update(Time::ZERO, &vips.into());
+            let state = cluster.update(Time::ZERO, &vips.into(), Standing::Healthy);
             assert_eq!(state.nodes[&NodeName::from("n1")].internal_ip, Some(ip(expected)));
         }
     }

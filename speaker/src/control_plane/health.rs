@@ -42,6 +42,15 @@ pub(super) enum Phase {
     Failing,
 }
 
+/// What the election is told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    Healthy,
+    /// The node should keep its VIPs, but take no other.
+    Overdue,
+    Unhealthy,
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
     Healthy {
@@ -114,9 +123,12 @@ impl Health {
         !matches!(self.state, State::HandingOver { .. } | State::Unhealthy)
     }
 
-    /// Whether it should also take another.
-    pub(super) const fn is_successor(&self) -> bool {
-        matches!(self.state, State::Healthy { .. })
+    pub(super) const fn standing(&self) -> Standing {
+        match self.state {
+            State::Overdue { .. } | State::Draining { .. } if !self.is_stopping => Standing::Overdue,
+            _ if self.is_healthy() => Standing::Healthy,
+            _ => Standing::Unhealthy,
+        }
     }
 
     pub(super) const fn phase(&self) -> Phase {

@@ -131,10 +131,14 @@ impl Previous {
         now < self.contested_until
     }
 
+    pub(super) fn is_owed(&self) -> bool {
+        self.node.as_ref().is_some_and(|it| it.is_owed)
+    }
+
     /// The node to which this owner should return the VIP now.
     pub(super) fn claimant(&self) -> Option<&NodeName> {
         let (name, is_in_doubt) = self.relay()?;
-        (self.node.as_ref()?.is_owed && !is_in_doubt).then_some(name)
+        (self.is_owed() && !is_in_doubt).then_some(name)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {

@@ -178,7 +178,8 @@ impl Vip {
             is_on_interface: has_vip,
             has_unmapped_ports: !self.unmapped.is_empty(),
             move_to: holders.min().or(self.previous.claimant()).cloned(),
-            is_kept: false,
+            is_owner: self.is_owner(),
+            is_owed: self.previous.is_owed(),
         }
     }
 

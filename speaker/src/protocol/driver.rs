@@ -150,6 +150,7 @@ impl<'a> Driver<'a> {
                 }
                 Wake::ClusterState(api) => {
                     self.inputs.set_cluster_state(api);
+                    self.inputs.update_health(now());
                     self.update_cluster_state();
                 }
                 Wake::Interfaces => {

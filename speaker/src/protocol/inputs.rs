@@ -29,6 +29,8 @@ pub(super) struct Inputs {
     has_interfaces: bool,
     unserved: Unserved,
     is_proxy_unhealthy: bool,
+    /// The source reports the node as unhealthy in its state, so that both change at once.
+    is_source_unhealthy: bool,
     address: NodeAddress,
 }
 
@@ -42,6 +44,7 @@ impl Inputs {
             has_interfaces: false,
             unserved: Unserved::default(),
             is_proxy_unhealthy: false,
+            is_source_unhealthy: false,
             address: NodeAddress::default(),
         }
     }
@@ -53,6 +56,7 @@ impl Inputs {
             named_owners,
         } = api;
         (cluster.interfaces, cluster.away) = self.interfaces.without(&self.unserved);
+        self.is_source_unhealthy = cluster.is_proxy_unhealthy;
         cluster.is_proxy_unhealthy = self.cluster.is_proxy_unhealthy;
         self.cluster = Arc::new(cluster);
         self.named_owners = named_owners;
@@ -66,7 +70,7 @@ impl Inputs {
 
     /// A node that has lost its address counts as one with an unhealthy proxy. Returns whether the state changed.
     pub(super) fn update_health(&mut self, now: Time) -> bool {
-        let is_unhealthy = self.address.is_lost(now) || self.is_proxy_unhealthy;
+        let is_unhealthy = self.address.is_lost(now) || self.is_proxy_unhealthy || self.is_source_unhealthy;
         let has_changed = self.cluster.is_proxy_unhealthy != is_unhealthy;
         if has_changed {
             Arc::make_mut(&mut self.cluster).is_proxy_unhealthy = is_unhealthy;
