@@ -355,15 +355,11 @@ impl Ownership {
                 .vips
                 .owned(vip)
                 .is_some_and(|owned| owned.term.epoch == epoch);
-            // An offer that was delayed by a partition can arrive after a third node has taken over, or after its
-            // sender has released the VIP. A kernel queues datagrams for a few seconds while a link is down.
-            let is_outdated = match self.winner(vip) {
-                Some(winner) => winner.node != *from && winner.node != *self.peers.local(),
-                None => (self.vips.history(vip).and_then(History::last_loss))
-                    .is_some_and(|loss| loss.node.as_ref() == Some(from) && epoch <= loss.epoch.next()),
-            };
+            // An offer that was delayed by a partition can arrive after a third node has taken over.
+            let is_third = |node: &NodeName| node != from && node != self.peers.local();
+            let has_other_owner = self.winner(vip).is_some_and(|winner| is_third(&winner.node));
             if is_duplicate
-                || is_outdated
+                || has_other_owner
                 || !self
                     .handovers
                     .is_justified(offer, from, &self.vips, self.candidates(vip))

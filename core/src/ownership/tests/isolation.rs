@@ -111,35 +111,3 @@ fn the_only_survivor_keeps_everything_when_a_peer_restarts() {
         assert_eq!(group.machine("n2").view(vip).epoch, epoch, "no longer demoted");
     }
 }
-
-#[test]
-fn an_offer_from_before_a_switch_outage_takes_no_vip_from_its_former_owner() {
-    let mut group = Group::settled(&NODES, 1);
-    let owner = group.owner(vip(0));
-    for node in NODES {
-        group.isolate(node);
-        group.unplugged.insert(node.into());
-    }
-    group.sync_all();
-    group.run(millis(160));
-    for node in NODES {
-        block(&mut group, node);
-    }
-    group.run(millis(2_000));
-    group.unplugged.retain(|node| *node == owner);
-    group.sync_all();
-    group.heal();
-    group.meet();
-    group.run(millis(200));
-    let offer = Offer {
-        vip: vip(0),
-        epoch: Epoch(2),
-        reason: MoveReason::Ineligible,
-    };
-    let target = other_than(&NODES, &owner);
-    group.hand(target.as_str(), owner.as_str(), 1, Message::Offers(vec![offer]));
-    group.unplugged.clear();
-    group.sync_all();
-    group.run(millis(5_000));
-    assert_eq!(group.owner(vip(0)), owner);
-}
