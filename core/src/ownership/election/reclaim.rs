@@ -38,9 +38,13 @@ impl Reclaim {
 
     /// The node that may reclaim an orphan, if any.
     pub(super) fn former_owner(self, now: Time, vip: IpAddr, vips: &Vips) -> Option<NodeName> {
-        let (orphan, loss) = (vips.orphan(vip)?, vips.history(vip)?.last_loss()?);
+        let (orphan, history) = (vips.orphan(vip)?, vips.history(vip)?);
+        let (loss, since) = (
+            history.last_loss()?,
+            history.unowned_since().unwrap_or(orphan.since),
+        );
         let is_involuntary = matches!(loss.reason, MoveReason::NodeDown | MoveReason::Ineligible);
-        let applies = is_involuntary && orphan.since < self.link_up_at && now < self.until + REJOIN_TIMEOUT;
+        let applies = is_involuntary && since < self.link_up_at && now < self.until + REJOIN_TIMEOUT;
         loss.node.as_ref().filter(|_| applies).cloned()
     }
 

@@ -111,3 +111,34 @@ fn the_only_survivor_keeps_everything_when_a_peer_restarts() {
         assert_eq!(group.machine("n2").view(vip).epoch, epoch, "no longer demoted");
     }
 }
+
+/// Nodes with a second network still reach each other's kernels, so they defer the takeover.
+#[test]
+fn owners_return_after_a_loss_of_carrier_with_deferred_takeovers() {
+    let mut group = Group::settled(&NODES, 6);
+    let owners = |group: &Group| Vec::from_iter((0..6).map(|last| group.owner(vip(last))));
+    let before = owners(&group);
+    for node in NODES {
+        group.isolate(node);
+        group.unplugged.insert(node.into());
+        for peer in NODES {
+            group.machine(node).defer_takeover(&peer.into(), Arc::default());
+        }
+    }
+    group.sync_all();
+    group.run(millis(160));
+    for node in NODES {
+        block(&mut group, node);
+    }
+    group.run(millis(2_000));
+    group.unplugged.retain(|node| node.as_str() == "n3");
+    group.sync_all();
+    group.run(millis(20));
+    group.heal();
+    group.meet();
+    group.run(millis(300));
+    group.unplugged.clear();
+    group.sync_all();
+    group.run(millis(5_000));
+    assert_eq!(owners(&group), before);
+}

@@ -28,6 +28,7 @@ pub(crate) struct History {
     publishers: SmallSet<NodeName>,
     owner: Option<Record>,
     last_loss: Option<Loss>,
+    unowned_since: Sparse<Option<Time>>,
     was_used: bool,
     moves: Moves,
     vacancy: Sparse<Vacancy>,
@@ -79,6 +80,11 @@ impl History {
 
     pub(crate) const fn last_loss(&self) -> Option<&Loss> {
         self.last_loss.as_ref()
+    }
+
+    /// When this node saw the last owner go. A grace period can delay the takeover beyond that.
+    pub(crate) fn unowned_since(&self) -> Option<Time> {
+        *self.unowned_since.get()?
     }
 
     /// The node that failed while it owned the VIP, if there has been no owner since.
@@ -185,7 +191,7 @@ impl History {
 
     /// Records the winning record. Returns whether it changed.
     pub(crate) fn set_owner(&mut self, now: Time, owner: Record) -> bool {
-        self.vacancy = Sparse::default();
+        (self.vacancy, self.unowned_since) = Default::default();
         self.moves.note_owner(now, &owner.node);
         self.owner.replace(owner) != self.owner
     }
@@ -203,7 +209,11 @@ impl History {
         let has_changed = self
             .vacancy
             .update(|vacancy| vacancy.advance(now, vip, is_named, timers));
-        self.owner.take().is_some() || has_changed
+        let was_owned = self.owner.take().is_some();
+        if was_owned {
+            self.unowned_since.update(|since| *since = Some(now));
+        }
+        was_owned || has_changed
     }
 
     /// Whether the owner in the claim's status should be cleared.
