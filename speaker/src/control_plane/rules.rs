@@ -18,6 +18,7 @@ use super::links::Link;
 
 /// Marks a segment that the owner passed on, so that it is not passed on again.
 const RELAYED_TTL: u8 = 2;
+const DEFAULT_TTL: u8 = 64;
 
 /// `IPS_DST_NAT`.
 const STATUS_DNAT: u32 = 1 << 5;
@@ -172,13 +173,14 @@ impl Delivery {
                         .then(|| add(rule.clone().tcp_flags(ACK).compare(Equal, &[ACK]), WAITING));
                     rules.extend(waiting.map(|rule| (chain, rule)));
                     let rule = relay.copy(rule, forwarding);
-                    // TCP would take a dropped segment of its own for unsent, and ignore its acknowledgment.
+                    // TCP would take a dropped segment of its own for unsent, and ignore its acknowledgment. It loses
+                    // the mark, because the neighbor table may lead it to a third node, which would reset it.
                     rules.push((
                         chain,
                         if chain == Chain::Unknown {
                             discard(rule)
                         } else {
-                            rule
+                            with_ttl(rule, DEFAULT_TTL)
                         },
                     ));
                 }
@@ -287,10 +289,7 @@ impl Delivery {
 impl Relay {
     fn copy(self, rule: Program, forwarding: Option<Forwarding>) -> Program {
         match self.to.zip(forwarding) {
-            Some((to, how)) => rule
-                .constant(0, &[RELAYED_TTL])
-                .store(Field::Ttl, Vec::new())
-                .copy_to(to, how),
+            Some((to, how)) => with_ttl(rule, RELAYED_TTL).copy_to(to, how),
             None => rule,
         }
     }
@@ -310,6 +309,10 @@ fn give_up(segments: Program) -> [Program; 2] {
 
 fn mid_stream(rule: Program) -> Program {
     rule.tcp_flags(SYN).compare(Equal, &[0])
+}
+
+fn with_ttl(rule: Program, ttl: u8) -> Program {
+    rule.constant(0, &[ttl]).store(Field::Ttl, Vec::new())
 }
 
 fn to_port(rule: Program, port: u16) -> Program {

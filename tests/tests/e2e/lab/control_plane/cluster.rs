@@ -22,7 +22,7 @@ mod site;
 mod take_over;
 
 /// Each row's name is its `Debug` text. Rows that need the same API server flags are adjacent.
-const ROWS: [(Situation, Suite); 28] = [
+const ROWS: [(Situation, Suite); 29] = [
     (Ports(Filter::Firewalld), Suite::Default),
     (Ports(Filter::Ufw), Suite::Default),
     (Away(Silent, 1, Plain), Suite::Default),
@@ -36,6 +36,7 @@ const ROWS: [(Situation, Suite); 28] = [
     (Away(Killed, 1, DropsInvalid), Suite::Default),
     (Away(Stopped, 1, Plain), Suite::Default),
     (Away(Stopped, 10, DropsInvalid), Suite::Full),
+    (SecondMove, Suite::Full),
     (Death(Plain), Suite::Default),
     (Death(DropsInvalid), Suite::Full),
     (Ports(Filter::HostPortFlag), Suite::Full),
@@ -59,6 +60,7 @@ enum Situation {
     Ports(Filter),
     /// For this many seconds.
     Away(Absence, u64, Hypervisor),
+    SecondMove,
     Death(Hypervisor),
     KubeVip(Hypervisor),
     KeepalivedWithHaproxy,
@@ -115,6 +117,7 @@ async fn check(site: &mut Site<'_>, situation: Situation) -> Result<()> {
         Away(absence, seconds, hypervisor) => {
             connections::survive(site, absence, Duration::from_secs(seconds), hypervisor).await
         }
+        SecondMove => connections::survive_a_second_move(site).await,
         Death(_) => connections::are_reset_after_a_death(site).await,
         KubeVip(_) => take_over::from_kube_vip(site).await,
         KeepalivedWithHaproxy => take_over::from_keepalived(site).await,

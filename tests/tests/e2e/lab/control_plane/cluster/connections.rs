@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use ferrolb_tests::lab::ha::{Mark, VIPS};
+use ferrolb_tests::lab::ha::{Mark, VIP4, VIPS};
 use ferrolb_tests::lab::{as_soon_as, clock};
-use ferrolb_tests::timeouts::FAILOVER;
+use ferrolb_tests::timeouts::{FAILOVER, REACTION};
 
-use super::site::{Access, Hypervisor, Site, check_none_failed, start_requests};
+use super::site::{Access, Hypervisor, Site, check_none_failed, start_requests, wait_health};
 use crate::suite::sized;
 
 /// How soon the clients of a lost owner are reset.
@@ -79,6 +79,29 @@ pub(super) async fn survive(
         connection.wait_served(until).await?;
     }
     Ok(())
+}
+
+/// The last owner's own packets then go to the second, whose announcement it has seen.
+pub(super) async fn survive_a_second_move(site: &mut Site<'_>) -> Result<()> {
+    site.settle(Access::Token, &[]).await?;
+    let (lab, owner) = (site.lab, site.first);
+    let connections = site.hold(lab.nodes()).await?;
+    owner.program().process()?.freeze()?;
+    wait_moved(site).await?;
+    let second = lab.answering(VIP4).await?;
+    second.api_server().process()?.freeze()?;
+    as_soon_as(REACTION, "the VIP moves again", async || {
+        ensure!(lab.answering(VIP4).await? != second, "it has not moved");
+        Ok(())
+    })
+    .await?;
+    second.api_server().revive()?;
+    wait_health(second, true).await?;
+    let recovered = clock::now();
+    for connection in &connections {
+        connection.wait_served(recovered).await?;
+    }
+    site.stop_programs()
 }
 
 pub(super) async fn are_reset_after_a_death(site: &mut Site<'_>) -> Result<()> {
