@@ -37,7 +37,7 @@ pub(super) struct Candidacy {
     pub(super) has_unmapped_ports: bool,
     pub(super) move_to: Option<NodeName>,
     pub(super) is_owner: bool,
-    /// This node returns it once its previous owner is back.
+    /// The VIP is due to return to its previous owner, once that node is back.
     pub(super) is_owed: bool,
 }
 

@@ -19,8 +19,9 @@ const HANDOVER: Duration = Duration::from_millis(300);
 /// How long an owner's API server may fail its checks.
 const OWNER_TOLERANCE: Duration = Duration::from_millis(2_250);
 
-/// How long it may fail them until the node takes no further VIP. This is shorter, so that an owner finds no successor
-/// when etcd loses its quorum. An API server can report a result of its etcd check that is 1 s old.
+/// How long an API server may fail its checks before its node takes no further VIP. It is shorter, so that an owner
+/// finds no successor when etcd loses its quorum.
+/// An API server can report a result of its etcd check that is 1 s old.
 const STANDBY_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The result of one check.
@@ -56,7 +57,7 @@ enum State {
     Healthy {
         ready_at: Time,
     },
-    /// Only an owner's tolerance is left.
+    /// The checks have failed for longer than [`STANDBY_TOLERANCE`], but not yet for [`OWNER_TOLERANCE`].
     Overdue {
         until: Time,
     },

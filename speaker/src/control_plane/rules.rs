@@ -173,8 +173,8 @@ impl Delivery {
                         .then(|| add(rule.clone().tcp_flags(ACK).compare(Equal, &[ACK]), WAITING));
                     rules.extend(waiting.map(|rule| (chain, rule)));
                     let rule = relay.copy(rule, forwarding);
-                    // TCP would take a dropped segment of its own for unsent, and ignore its acknowledgment. It loses
-                    // the mark, because the neighbor table may lead it to a third node, which would reset it.
+                    // TCP would take a dropped segment of its own for unsent, and ignore its acknowledgment. Its TTL
+                    // is restored: a stale neighbor entry may send it to a standby, which resets relayed segments.
                     rules.push((
                         chain,
                         if chain == Chain::Unknown {

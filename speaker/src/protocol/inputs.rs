@@ -29,7 +29,7 @@ pub(super) struct Inputs {
     has_interfaces: bool,
     unserved: Unserved,
     is_proxy_unhealthy: bool,
-    /// The source reports the node as unhealthy in its state, so that both change at once.
+    /// Health that arrives inside the cluster state, and so takes effect together with it.
     is_source_unhealthy: bool,
     address: NodeAddress,
 }

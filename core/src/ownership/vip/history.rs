@@ -82,7 +82,7 @@ impl History {
         self.last_loss.as_ref()
     }
 
-    /// When this node saw the last owner go. A grace period can delay the takeover beyond that.
+    /// When the VIP lost its last owner. During a grace period, it becomes an orphan only later.
     pub(crate) fn unowned_since(&self) -> Option<Time> {
         *self.unowned_since.get()?
     }

@@ -81,7 +81,7 @@ pub(super) async fn survive(
     Ok(())
 }
 
-/// The last owner's own packets then go to the second, whose announcement it has seen.
+/// After two moves, the owner's neighbor entry for the VIP names the second owner, which must not reset its connections.
 pub(super) async fn survive_a_second_move(site: &mut Site<'_>) -> Result<()> {
     site.settle(Access::Token, &[]).await?;
     let (lab, owner) = (site.lab, site.first);

@@ -16,7 +16,7 @@ use super::site::{Access, Site, check_none_failed, start_requests, wait_fault, w
 /// How soon requests succeed on another node.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// How much later than an owner's the other API servers fail.
+/// The delay between the failure of the owner's API server and that of the others.
 const STALE_CHECK: Duration = Duration::from_millis(700);
 
 /// Longer than a planned move.
