@@ -28,7 +28,7 @@ impl Tier {
 
     /// The nextest filterset that selects the tier.
     pub(super) fn filterset(self) -> String {
-        let in_module = |words: &str| format!(r"test(/(^|::|_)({words})(_\w+)?::/)");
+        let in_module = |words: &str| format!(r"(test(/(^|::|_)({words})(_\w+)?::/) - binary(e2e))");
         let end_to_end = |module: &str| format!("binary(e2e) & test(/^{module}::/)");
         match self {
             Self::Unit => {
