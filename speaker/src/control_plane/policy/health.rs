@@ -103,6 +103,10 @@ pub(super) struct Health {
     state: State,
     /// The last successful check. `None` once the API server has exited, which leaves no connection to keep.
     ready_at: Option<Time>,
+    /// The used part of [`PATIENCE_AFTER_OUTAGE`]. Peers that keep failing and recovering must not restart that wait.
+    waited: Duration,
+    /// The time of the last update, if that ended in [`State::Overdue`].
+    overdue_at: Option<Time>,
     is_stopping: bool,
 }
 
@@ -111,7 +115,7 @@ impl Health {
     pub(super) fn record(&mut self, now: Time, check: Check) {
         match check {
             Check::Ready => {
-                self.ready_at = Some(now);
+                (self.ready_at, self.waited) = (Some(now), Duration::ZERO);
                 self.state = State::Healthy {
                     until: now + TOLERANCE,
                 };
@@ -131,9 +135,13 @@ impl Health {
     }
 
     pub(super) fn update(&mut self, now: Time, situation: Situation) {
+        if let Some((overdue_at, ready_at)) = self.overdue_at.zip(self.ready_at) {
+            self.waited += now.saturating_since(overdue_at.max(ready_at + OUTAGE));
+        }
         while let Some(next) = self.next(now, situation) {
             self.state = next;
         }
+        self.overdue_at = matches!(self.state, State::Overdue { .. }).then_some(now);
     }
 
     pub(super) const fn poll_timeout(&self) -> Option<Time> {
@@ -203,7 +211,7 @@ impl Health {
 
     fn patience(&self, now: Time) -> Duration {
         match self.ready_at.is_some_and(|at| at + OUTAGE <= now) {
-            true => PATIENCE_AFTER_OUTAGE,
+            true => PATIENCE_AFTER_OUTAGE.saturating_sub(self.waited),
             false => PATIENCE,
         }
     }

@@ -39,6 +39,7 @@ pub(super) struct Previous {
     role: Role,
     /// The last epoch at which this node owned the VIP.
     epoch: u64,
+    is_cut_off: bool,
 }
 
 /// This node's relation to the VIP.
@@ -86,6 +87,19 @@ enum Progress {
 }
 
 impl Previous {
+    /// Records whether this node has lost all peers and its API server. The switch may then be down, and open the
+    /// previous owner's port last, so the wait starts over when this node hears a peer again. Call it first.
+    pub(super) fn set_cut_off(&mut self, now: Time, is_cut_off: bool) {
+        if std::mem::replace(&mut self.is_cut_off, is_cut_off)
+            && let Some(node) = &mut self.node
+        {
+            node.until = node.until.max(now + GRACE);
+            if !self.is_owner() {
+                self.become_witness(now);
+            }
+        }
+    }
+
     /// Records this node's announcement, if it answers for the VIP. One can be interrupted, as when a partition heals.
     pub(super) fn set_announcement(
         &mut self,

@@ -14,7 +14,7 @@ use crate::core_src::simulator::{millis, sized};
 /// A fault of a node, with the assertions about it. It leaves all nodes running.
 type Episode = fn(&mut Site, usize);
 
-const EPISODES: [(&str, Episode); 10] = [
+const EPISODES: [(&str, Episode); 11] = [
     ("stall", stall),
     ("second move", second_move),
     ("silence", silence),
@@ -24,6 +24,7 @@ const EPISODES: [(&str, Episode); 10] = [
     ("lost quorum", lost_quorum),
     ("switch outage", switch_outage),
     ("straggler", straggler),
+    ("flapping peers", flapping_peers),
     ("no IPv6", no_ipv6),
 ];
 
@@ -178,9 +179,9 @@ fn lost_quorum(site: &mut Site, _: usize) {
     assert_undisturbed(site);
 }
 
-/// The switch drops every frame, with or without the carriers.
-fn switch_outage(site: &mut Site, _: usize) {
-    let (duration, election) = (between(site, 2_500..10_000), between(site, 1_000..3_000));
+/// The switch drops every frame, with or without the carriers. One port may open later than the others.
+fn switch_outage(site: &mut Site, last: usize) {
+    let (duration, election) = (between(site, 2_500..20_000), between(site, 1_000..3_000));
     let has_carrier = site.net.rng.random();
     println!("for {duration:?}, carrier: {has_carrier}");
     fail_all(site, duration + election);
@@ -189,6 +190,13 @@ fn switch_outage(site: &mut Site, _: usize) {
     site.run(duration);
     site.net.cuts.clear();
     site.set_carriers(true);
+    if site.net.rng.random() {
+        site.silence([last]);
+        let delay = site.net.rng.random_range(Duration::ZERO..election);
+        println!("the last port opens after {delay:?}");
+        site.run(delay);
+        site.net.cuts.clear();
+    }
     assert_kept_after(site, election + millis(5_000));
 }
 
@@ -198,6 +206,19 @@ fn straggler(site: &mut Site, node: usize) {
     NODES.for_each(|other| fail(site, other, Failed, duration));
     fail(site, node, Failed, FOREVER);
     assert_evicted_within(site, node, duration + millis(3_650));
+}
+
+/// One API server hangs, while slow disks make the others fail half of the time.
+fn flapping_peers(site: &mut Site, node: usize) {
+    fail(site, node, Failed, FOREVER);
+    site.run(millis(1_000));
+    for _ in 0..3 {
+        for peer in NODES.filter(|peer| *peer != node) {
+            fail(site, peer, Failed, millis(1_500));
+        }
+        site.run(millis(3_000));
+    }
+    assert_replaced_within(site, node, Duration::ZERO);
 }
 
 fn no_ipv6(site: &mut Site, node: usize) {

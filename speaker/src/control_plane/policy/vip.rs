@@ -76,6 +76,12 @@ impl Vip {
 
     pub(super) fn update(&mut self, now: Time, local: Local, members: &Members, phase: Phase) -> Handling {
         self.local = local;
+        let is_alone = members
+            .interfaces
+            .keys()
+            .all(|peer| members.unresponsive.contains(peer));
+        self.previous
+            .set_cut_off(now, is_alone && phase == Phase::Failing);
         self.previous
             .set_announcement(now, &self.node, self.local.announcement.as_ref());
         self.follow_peers(now, members);
