@@ -68,8 +68,7 @@ impl Writer {
         (self.last_pause, self.must_restore_pause) = (last_pause, true);
     }
 
-    /// Restores the MED from the first read, and adds it to every write. A change needs no write of its own, because
-    /// the failure that caused it also changes the list of peers.
+    /// Restores the MED from the first read, and adds it to every write.
     pub(super) fn store_route_metric(&mut self, route_metric: watch::Sender<Option<u32>>) {
         (self.route_metric, self.must_restore_metric) = (route_metric, true);
     }
@@ -78,13 +77,14 @@ impl Writer {
     pub(super) async fn run(mut self, mut desired: watch::Receiver<Option<Desired>>) {
         let mut backoff = Backoff::with_cap(MAX_BACKOFF);
         let mut logged = Vec::new();
-        let mut pauses = self.last_pause.subscribe();
+        let (mut pauses, mut metrics) = (self.last_pause.subscribe(), self.route_metric.subscribe());
         loop {
             let debt = self.bucket_full_at.saturating_duration_since(Instant::now());
             sleep(debt.saturating_sub(WRITE_INTERVAL * (WRITE_BURST - 1))).await;
             let current = desired.borrow_and_update().clone();
             pauses.mark_unchanged();
-            if current.is_some() || self.must_restore_pause {
+            metrics.mark_unchanged();
+            if current.is_some() || self.must_restore_pause || self.must_restore_metric {
                 let debt = self.bucket_full_at.saturating_duration_since(Instant::now());
                 if debt > ROUTES_DEBT
                     && current
@@ -110,6 +110,7 @@ impl Writer {
             tokio::select! {
                 () = latest::changed(&mut desired) => {}
                 () = latest::changed(&mut pauses) => {}
+                () = latest::changed(&mut metrics) => {}
                 () = sleep(RESYNC_INTERVAL) => {}
             }
         }

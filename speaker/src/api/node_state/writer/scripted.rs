@@ -143,6 +143,28 @@ async fn restores_the_route_metric_and_stores_a_lower_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restores_the_route_metric_before_the_first_report_and_stores_a_change_at_once() {
+    let mut object = mk_stored("a", "1");
+    object["routeMetric"] = json!(7);
+    let script = Script::new()
+        .whenever(READ, Answer::Object(object))
+        .then(REPLACE, stored("a", "2"));
+    let (metric, desired) = (watch::Sender::default(), watch::Sender::default());
+    let mut writer = Writer::new(Api::all(script.client()), "n1".to_owned());
+    writer.store_route_metric(metric.clone());
+    tokio::spawn(writer.run(desired.subscribe()));
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(*metric.borrow(), Some(7));
+    desired.send_replace(Some(mk_desired("a")));
+    sleep(Duration::from_secs(1)).await;
+    let lowered = Instant::now();
+    metric.send_replace(Some(6));
+    let requests = script.played().await.unwrap();
+    assert_eq!(requests.last().unwrap().body["routeMetric"], 6);
+    assert_eq!(lowered.elapsed().as_secs(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn does_not_repeat_a_write_that_the_api_server_altered() {
     let script = Script::new()
         .then(READ, NOT_FOUND)

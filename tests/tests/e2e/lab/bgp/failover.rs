@@ -98,7 +98,21 @@ async fn routers_use_all_nodes_beside_released_speakers() -> Result<()> {
         }
     }
     n1.cut_link()?;
-    routers.wait(REACTION, &[n2, n3]).await
+    routers.wait(REACTION, &[n2, n3]).await?;
+
+    // The routers keep n1's routes for 180 s, so the lower MED must outlast a restart of all speakers.
+    for node in [n2, n3] {
+        lab.wait_node_state(&node.name(), |report| report.route_metric.is_some())
+            .await?;
+    }
+    [n2, n3].into_iter().try_for_each(Node::kill_speaker)?;
+    [n2, n3].into_iter().try_for_each(Node::start_speaker)?;
+    for node in [n2, n3] {
+        node.wait_speaker_ready().await?;
+    }
+    routers.wait(REACTION, &[n2, n3]).await?;
+    let unchanged = async || routers.check(&[n2, n3]);
+    throughout(Duration::from_secs(5), "the dead node stays unused", unchanged).await
 }
 
 /// The Service is like a Gateway of Cilium: it has policy Local, and its only endpoints are on no node.
