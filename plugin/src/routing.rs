@@ -8,15 +8,14 @@ use ferrolb_core::bgp::routes::Attributes;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address::Family;
 use ferrolb_core::placement::cluster_state::ClusterState;
-use ferrolb_core::reason::{Reason, Unannounced};
-use ferrolb_core::serving::{Address, Node, Plan, Serving};
-use ferrolb_crds::convert::claim::ANNOUNCED;
+use ferrolb_core::reason::Reason;
+use ferrolb_core::serving::{Node, Plan, Serving};
 use ferrolb_crds::node_state::FaultReason;
 use kube::ResourceExt;
 use serde::Serialize;
 
 use crate::placement::{Placement, describe};
-use crate::snapshot::{Snapshot, claim_condition};
+use crate::snapshot::Snapshot;
 
 pub(crate) struct Routing<'a> {
     snapshot: &'a Snapshot,
@@ -120,14 +119,6 @@ impl<'a> Routing<'a> {
     /// How a node serves an address. `obstacle` is why the node is no candidate on layer 2.
     pub(crate) fn serving(&self, ip: IpAddr, name: &str, obstacle: Option<Reason>) -> Serving {
         let snapshot = self.snapshot;
-        let condition = snapshot
-            .claims
-            .get(&ip)
-            .and_then(|claim| claim_condition(claim, ANNOUNCED));
-        let mut address = Address::default();
-        address.has_layer2 = !snapshot.is_bgp_only(ip);
-        address.has_bgp = snapshot.uses_bgp(ip);
-        address.reported = condition.map(|condition| Unannounced::from_code(&condition.reason));
         let mut node = Node::default();
         node.is_owner = snapshot.owner(ip) == Some(name);
         node.obstacle = obstacle;
@@ -142,7 +133,7 @@ impl<'a> Routing<'a> {
                 .withheld(ip, &name.into())
                 .map_or(Plan::Unsent, Plan::Withheld),
         };
-        address.node(&node)
+        snapshot.address(ip).node(&node)
     }
 }
 

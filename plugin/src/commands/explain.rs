@@ -354,6 +354,13 @@ fn describe_path(snapshot: &Snapshot, service: &Service) -> String {
         (true, false) => "the owner",
         (true, true) => "the owner, or the node that the router chooses,",
         (false, true) => "the node that the router chooses",
+        (false, false)
+            if addresses
+                .iter()
+                .any(|address| snapshot.is_served_without_owner(*address)) =>
+        {
+            return "Unknown, because the pool says that another program advertises the address".to_owned();
+        }
         (false, false) => return "None, because FerroLB announces no address of the Service".to_owned(),
     };
     let endpoints = match is_local(service) {

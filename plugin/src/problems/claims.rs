@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use ferrolb_core::net::address::Family;
 use ferrolb_core::reason::Unannounced;
 use ferrolb_crds::AddressClaim;
-use ferrolb_crds::annotation::{ADVERTISED_EXTERNALLY, is_set};
 use ferrolb_crds::convert::claim::{ANNOUNCED, CONFLICT};
 use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_crds::convert::pool::advertisements;
@@ -34,7 +33,7 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
     }
     let pool = snapshot.pool_of(claim);
     let is_intended = pool.is_some_and(|pool| advertisements(&pool.spec).is_empty());
-    if is_intended && pool.is_some_and(|pool| is_set(&pool.metadata, ADVERTISED_EXTERNALLY)) {
+    if is_intended && snapshot.is_served_without_owner(address) {
         return Vec::new();
     }
     match claim_condition(claim, ANNOUNCED) {
@@ -68,6 +67,13 @@ pub(super) fn describe(address: IpAddr, claim: &AddressClaim) -> String {
 
 /// For an address that has only BGP, by design or because layer 2 fails.
 fn of_routed(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
+    // `of_route` runs the planner, which knows more than the condition.
+    let has_session = snapshot
+        .connected_nodes(address)
+        .is_some_and(|nodes| !nodes.is_empty());
+    if has_session && snapshot.is_bgp_only(address) {
+        return None;
+    }
     let object = describe(address, claim);
     let condition = claim_condition(claim, ANNOUNCED).filter(|it| it.status == "False");
     if !snapshot.is_advertised(address) {

@@ -7,6 +7,8 @@ use ferrolb_core::bgp::config::{Advertisement, Peer};
 use ferrolb_core::net::address::Family;
 use ferrolb_core::net::subnet;
 use ferrolb_core::reason::Unannounced;
+use ferrolb_core::serving::{Address, Node};
+use ferrolb_crds::annotation::{ADVERTISED_EXTERNALLY, is_set};
 use ferrolb_crds::bgp::advertising_nodes;
 use ferrolb_crds::convert::bgp as convert;
 use ferrolb_crds::convert::claim::ANNOUNCED;
@@ -163,7 +165,8 @@ impl Snapshot {
     /// Whether BGP covers an address. If the objects are unknown, whether it may.
     pub(crate) fn uses_bgp(&self, address: IpAddr) -> bool {
         if !self.covering(address).is_empty() {
-            return true;
+            // The other program keeps the router until the first BGPPeer exists.
+            return !self.is_external(address) || !self.bgp.peer_names().is_empty();
         }
         let Some(claim) = self.held(address).filter(|_| self.is_bgp_unknown()) else {
             return false;
@@ -198,16 +201,37 @@ impl Snapshot {
             .then(|| advertising_nodes(address, &covering, sessions))
     }
 
-    /// Whether BGP covers an address, and nothing shows that it lacks a session.
+    /// An address as [`ferrolb_core::serving`] needs it.
+    pub(crate) fn address(&self, ip: IpAddr) -> Address {
+        let claim = self.claims.get(&ip);
+        let condition = claim.and_then(|claim| claim_condition(claim, ANNOUNCED));
+        let mut address = Address::default();
+        address.has_layer2 = self.held(ip).is_none_or(|claim| self.has_layer2(claim));
+        address.has_bgp = self.uses_bgp(ip);
+        address.is_external = self.is_external(ip);
+        address.reported = condition
+            .filter(|condition| condition.status != "True")
+            .map(|condition| Unannounced::from_code(&condition.reason));
+        address
+    }
+
+    /// Whether BGP or another program serves an address, by the controller's rule. If the sessions are unknown, the
+    /// claim's condition decides.
+    pub(crate) fn is_served_without_owner(&self, ip: IpAddr) -> bool {
+        let (address, mut best) = (self.address(ip), Node::default());
+        best.has_session = self.connected_nodes(ip).map(|nodes| !nodes.is_empty());
+        let verdict = address.verdict(&[best]);
+        verdict.is_served.unwrap_or(verdict.reason.is_none())
+    }
+
+    /// Whether the speakers advertise an address by BGP.
     pub(crate) fn is_advertised(&self, address: IpAddr) -> bool {
-        self.uses_bgp(address)
-            && match self.connected_nodes(address) {
-                Some(nodes) => !nodes.is_empty(),
-                None => {
-                    let condition = self.held(address).and_then(|it| claim_condition(it, ANNOUNCED));
-                    condition.is_none_or(|it| it.status != "False")
-                }
-            }
+        self.uses_bgp(address) && self.is_served_without_owner(address)
+    }
+
+    fn is_external(&self, address: IpAddr) -> bool {
+        let pool = self.held(address).and_then(|claim| self.pool_of(claim));
+        pool.is_some_and(|pool| is_set(&pool.metadata, ADVERTISED_EXTERNALLY))
     }
 
     /// The sessions of the running speakers, with their nodes.

@@ -55,6 +55,27 @@ fn an_advertised_address_needs_no_owner_and_no_subnet() {
 }
 
 #[test]
+fn agrees_with_the_controller_on_whether_an_address_is_served() {
+    let errors = |snapshot: &Snapshot| {
+        let mut findings = all(snapshot, None);
+        findings.retain(|finding| finding.severity == Severity::Error);
+        reasons(&findings).join(" ")
+    };
+    let both = routed_pool(json!({"layer2": [{"name": "default"}]}));
+    assert_eq!(
+        errors(&routed(&[both, unannounced("NoLocalEndpoint")])),
+        "NoLocalEndpoint"
+    );
+
+    let external = json!({"metadata": {"annotations": {"ferrolb.io/advertised-externally": "true"}}});
+    let mut snapshot = routed(&[merged(routed_pool(json!({"layer2": []})), external)]);
+    set_sessions(&mut snapshot, [Value::Null, Value::Null, Value::Null]);
+    assert!(errors(&snapshot).contains("NoBGPSession"));
+    snapshot.bgp.peers.clear();
+    assert_eq!(errors(&snapshot), "");
+}
+
+#[test]
 fn relies_on_the_controller_for_what_it_may_not_read() {
     assert_eq!(all(&forbidden(healthy()), None), []);
     assert_eq!(reasons(&all(&forbidden(routed(&[])), None)), ["CheckSkipped"]);

@@ -19,7 +19,7 @@ use ferrolb_crds::convert::claim::ANNOUNCED;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{Cluster, VIP, owned, reported};
+use super::{Cluster, Unannounced, VIP, owned, reported};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -197,6 +197,25 @@ impl World {
         }
     }
 
+    /// Whether the cluster has the fault that a reason names.
+    fn has_cause(&self, reason: Unannounced) -> bool {
+        let any_lacks = |nodes: &[NodeName]| self.selected.iter().any(|node| !nodes.contains(node));
+        match reason {
+            Unannounced::NoAdvertisement => !self.has_layer2 && !self.has_bgp,
+            Unannounced::NoLocalEndpoint => self.is_local && any_lacks(&self.endpoints),
+            Unannounced::NoInterface => self.has_layer2 && any_lacks(&self.plugged_in),
+            Unannounced::SpeakerDown => {
+                any_lacks(&self.speakers) || !self.has_layer2 && any_lacks(&self.connected)
+            }
+            Unannounced::NodeNotSelected => self.selected.is_empty(),
+            Unannounced::NoSpeaker => self.speakers.is_empty(),
+            Unannounced::NoBGPSession => {
+                self.has_bgp && !self.with_session().any(|node| self.selected.contains(node))
+            }
+            _ => false,
+        }
+    }
+
     fn with_session(&self) -> impl Iterator<Item = &NodeName> {
         self.connected
             .iter()
@@ -223,7 +242,7 @@ impl World {
             .any(|node| !planner.plan(node, &peer, &next_hops).routes.is_empty());
         (
             has_route,
-            status(planner.unannounced(vip()).map(super::Unannounced::as_str)),
+            status(planner.unannounced(vip()).map(Unannounced::as_str)),
         )
     }
 }
@@ -249,6 +268,7 @@ proptest! {
         let (writes, is_served) = (cluster.run(15), is_answered || has_route);
         let has_condition = cluster.cache.services.iter().any(|(_, service)| service.announced.is_some());
         prop_assert_eq!((has_condition, cluster.reasons.is_empty()), (!is_served, is_served), "{:?}", writes);
+        prop_assert!(cluster.reasons.iter().all(|reason| world.has_cause(*reason)), "{:?}", cluster.reasons);
         prop_assert!(cluster.run(5).is_empty(), "the condition should be stable");
     }
 }
