@@ -86,9 +86,9 @@ impl Event {
     pub(super) const fn limit(self) -> Option<(usize, Duration)> {
         match self {
             Self::Cut | Self::CutLeader => Some((99, Duration::from_millis(400))),
-            Self::ApiKilled | Self::ApiFrozen | Self::NoQuorum | Self::AllApiFrozen => {
-                Some((100, Duration::from_secs(3)))
-            }
+            Self::ApiKilled | Self::ApiFrozen | Self::NoQuorum => Some((100, Duration::from_secs(3))),
+            // After an outage of all API servers, the owner has 3 s to recover. The move gets 1 s.
+            Self::AllApiFrozen => Some((100, Duration::from_secs(3 + 1))),
             Self::ApiStopped | Self::ProgramUpgraded | Self::ProgramKilled | Self::AllRestarted => None,
         }
     }
