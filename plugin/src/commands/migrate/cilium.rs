@@ -141,18 +141,19 @@ fn is_served(service: &Service) -> bool {
 
 /// Cilium advertises the addresses in a Service's status, whichever controller allocated them.
 fn keeps_advertising(object: &Manifest) -> Finding {
-    let message = "It is not converted. Cilium keeps advertising the addresses by BGP, also once FerroLB allocates them.";
+    let message = "It is not converted. Cilium keeps advertising the addresses by BGP, also once FerroLB allocates them. Pools without layer 2 get the annotation ferrolb.io/advertised-externally, which turns off their alert.";
     Finding::new(Reason::NotCarriedOver, object.describe(), message).with_fix(
-        "Keep Cilium's BGP objects. To switch to FerroLB's BGP after the migration, create a BGPAdvertisement, remove the router from Cilium, and only then create a BGPPeer, because a router takes one session per node address. That interrupts traffic, and ends Cilium's routes to pods.",
+        "Keep Cilium's BGP objects. To switch to FerroLB's BGP after the migration, create a BGPAdvertisement, remove the router from Cilium, and only then create a BGPPeer, because a router takes one session per node address. That interrupts traffic, and ends Cilium's routes to pods. Then remove the annotation.",
     )
 }
 
-/// BGP that advertises only pod CIDRs stays with Cilium.
+/// BGP that advertises only pod CIDRs or ClusterIPs stays with Cilium.
 fn advertises_services(object: &Manifest) -> bool {
     let any = |pointer, test: fn(&Value) -> bool| items(&object.value, pointer).iter().any(test);
     match (object.group(), object.kind()) {
         (GROUP, "CiliumBGPAdvertisement") => any("/spec/advertisements", |it| {
-            text(it, "/advertisementType") == "Service"
+            let addresses = items(it, "/service/addresses");
+            text(it, "/advertisementType") == "Service" && addresses.contains(&"LoadBalancerIP".into())
         }),
         (GROUP, "CiliumBGPPeeringPolicy") => {
             any("/spec/virtualRouters", |it| it.get("serviceSelector").is_some())

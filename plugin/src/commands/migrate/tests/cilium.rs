@@ -157,7 +157,7 @@ fn names_what_it_cannot_convert() {
     );
     fails(policy("p", "").replace("Policy", "policy"), "(UnknownKind)");
 
-    let spec = "advertisements: [{advertisementType: Service}]";
+    let spec = "advertisements: [{advertisementType: Service, service: {addresses: [LoadBalancerIP]}}]";
     let bgp = resource("CiliumBGPAdvertisement", "b", spec);
     let settings =
         |data| format!("---\nkind: ConfigMap\nmetadata: {{name: cilium-config}}\ndata: {{{data}}}\n");
@@ -176,6 +176,7 @@ fn names_what_it_cannot_convert() {
     for (file, expected) in [
         (bgp.clone(), false),
         (settings(""), false),
+        (bgp.replace("LoadBalancerIP", "ClusterIP") + &settings(""), false),
         (bgp + &settings(""), true),
     ] {
         let pools = convert(&CILIUM, &format!("{RESOURCES}{file}")).unwrap().pools;
