@@ -386,7 +386,7 @@ impl Ipam {
         });
         entry.decision = decision;
         entry.is_decided = true;
-        self.swaps.update(entry);
+        self.swaps.update(entry, &self.table);
     }
 
     /// Makes a Service a holder of exactly the addresses in its decision.

@@ -54,11 +54,26 @@ fn write(world: &mut World, service: &Service) {
 
 /// Applies the Services in every order and at every pace. Checks each result right after the last write.
 fn apply_in_every_order(start: &World, services: &[Service], check: impl Fn(&mut World, &str)) {
-    let gap = Duration::from_millis(9_990) / u32::try_from(services.len() - 1).unwrap();
-    for order in orders(services.len()) {
+    write_in_every_order(
+        start,
+        services.len(),
+        |world, index| write(world, &services[index]),
+        check,
+    );
+}
+
+/// The same for `count` writes of any kind.
+fn write_in_every_order(
+    start: &World,
+    count: usize,
+    write: impl Fn(&mut World, usize),
+    check: impl Fn(&mut World, &str),
+) {
+    let gap = Duration::from_millis(9_990) / u32::try_from(count - 1).unwrap();
+    for order in orders(count) {
         for between in Between::ALL {
             let mut world = start.clone();
-            write(&mut world, &services[order[0]]);
+            write(&mut world, order[0]);
             for index in &order[1..] {
                 match between {
                     Between::Nothing | Between::IsDown => {}
@@ -70,7 +85,7 @@ fn apply_in_every_order(start: &World, services: &[Service], check: impl Fn(&mut
                         world.settle();
                     }
                 }
-                write(&mut world, &services[*index]);
+                write(&mut world, *index);
             }
             if between == Between::IsDown {
                 world.restart();

@@ -135,7 +135,7 @@ impl Requirements {
 }
 
 /// Whether `chosen` has a different address of the same family.
-fn displaces<'a>(chosen: impl IntoIterator<Item = &'a IpAddr>, address: IpAddr) -> bool {
+pub(super) fn displaces<'a>(chosen: impl IntoIterator<Item = &'a IpAddr>, address: IpAddr) -> bool {
     let mut chosen = chosen.into_iter();
     chosen.any(|other| *other != address && Family::of(*other) == Family::of(address))
 }

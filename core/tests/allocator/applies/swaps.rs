@@ -1,5 +1,6 @@
 //! Services that request each other's addresses.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ferrolb_core::k8s::service::TrafficPolicy;
@@ -7,9 +8,11 @@ use ferrolb_core::net::address::Family;
 use ferrolb_core::resources::request::{FamilyPolicy, Service};
 use proptest::prelude::*;
 
-use super::{apply_in_every_order, mk_world, write};
+use super::{apply_in_every_order, mk_world, write, write_in_every_order};
 use crate::api::Api;
-use crate::objects::{in_namespace, ip, key, mk_dual_service, mk_service, mk_sharer, requesting};
+use crate::objects::{
+    in_namespace, ip, key, mk_dual_service, mk_pool, mk_service, mk_sharer, requesting, with_quota,
+};
 use crate::oracle::requested;
 use crate::properties::config;
 use crate::world::World;
@@ -109,6 +112,97 @@ fn services_keep_their_addresses_until_the_whole_cycle_can_complete() {
     }
 }
 
+fn reserve(world: &mut World, host: usize, service: &Service) {
+    world.api.edit_claim(ip(&format!("10.0.0.{host}")), |claim| {
+        claim.spec.reserved = true;
+        claim.spec.reserved_for = [service.key.clone()].into();
+    });
+}
+
+#[test]
+fn services_swap_their_reservations() {
+    let plain = [mk_service("a"), in_namespace(mk_service("b"), "other")];
+    let shifted = |by: usize| [0, 1].map(|index| at(plain[index].clone(), (index + by) % 2));
+    // The Services request nothing, follow their reservations, or are overridden by them.
+    for (before, after) in [
+        (plain.clone(), plain.clone()),
+        (shifted(0), shifted(1)),
+        (shifted(0), shifted(0)),
+    ] {
+        let mut start = mk_world(&before);
+        reserve(&mut start, 0, &plain[0]);
+        reserve(&mut start, 1, &plain[1]);
+        // Reservations are exempt.
+        set_quota(&mut start, 0);
+        let apply = |world: &mut World, index: usize| match index {
+            0 | 1 => reserve(world, index, &plain[1 - index]),
+            _ => write(world, &after[index - 2]),
+        };
+        write_in_every_order(&start, 4, apply, |world, how| {
+            assert_granted(world, &shifted(1), how);
+        });
+    }
+}
+
+fn set_quota(world: &mut World, limit: usize) {
+    let limit = u32::try_from(limit).ok();
+    world
+        .api
+        .edit_pool("pool", |pool| pool.spec.allocation.max_per_namespace = limit);
+    world.settle();
+}
+
+#[test]
+fn services_move_within_a_full_quota_only_if_the_end_state_fits() {
+    let placed = |[tcp, udp, web]: [usize; 3]| {
+        [
+            at(mk_sharer("tcp", "k", 53), tcp),
+            at(mk_sharer("udp", "k", 54), udp),
+            at(mk_service("web"), web),
+        ]
+    };
+    let mut start = mk_world(&placed([0, 0, 1]));
+    set_quota(&mut start, 2);
+    for (requested, expected) in [
+        ([1, 1, 0], [1, 1, 0]),
+        ([2, 2, 1], [2, 2, 1]),
+        ([2, 2, 0], [2, 2, 0]),
+        ([1, 1, 2], [1, 1, 2]),
+        ([1, 2, 0], [0, 0, 1]),
+    ] {
+        apply_in_every_order(&start, &placed(requested), |world, how| {
+            assert_granted(world, &placed(expected), how);
+        });
+    }
+}
+
+#[test]
+fn services_swap_between_pools_with_full_quotas() {
+    let placed = |a, b| [at(mk_service("a"), a), at(mk_service("b"), b)];
+    let mut start = mk_world(&placed(0, 8));
+    start
+        .api
+        .put_pool(with_quota(mk_pool("other", &["10.0.0.8/29"]), 1));
+    set_quota(&mut start, 1);
+    for after in [placed(8, 0), placed(9, 1)] {
+        apply_in_every_order(&start, &after, |world, how| assert_granted(world, &after, how));
+    }
+}
+
+#[test]
+fn a_swap_does_not_lose_its_quota_to_a_pending_service() {
+    let mut start = mk_world(&rotated(0));
+    set_quota(&mut start, 1);
+    let pending = in_namespace(mk_service("pending"), "a");
+    start.api.create_service(pending.clone());
+    apply_in_every_order(&start, &rotated(1), |world, how| {
+        assert_granted(world, &rotated(0), how);
+        world.api.delete_service(&pending.key);
+        world.settle();
+        assert_granted(world, &rotated(1), how);
+    });
+}
+
 /// Regression: both moves were granted, and each claim waited for the other Service to leave it.
 #[test]
 fn a_swap_completes_while_a_third_service_takes_over_a_port() {
@@ -143,8 +237,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: config().cases.div_ceil(25), ..config() })]
 
     #[test]
-    fn any_valid_state_is_reached_from_any_other(before in any_valid_state(), after in any_valid_state()) {
-        apply_in_every_order(&mk_world(&before), &after, |world, how| {
+    fn any_valid_state_is_reached_from_any_other(before in any_valid_state(), after in any_valid_state(), has_quota: bool) {
+        let mut start = mk_world(&before);
+        if has_quota {
+            let usage = |state: &[Service]| state.iter().flat_map(requested::by).collect::<BTreeSet<_>>().len();
+            set_quota(&mut start, usage(&before).max(usage(&after)));
+        }
+        apply_in_every_order(&start, &after, |world, how| {
             world.run(Duration::from_secs(10));
             assert_granted(world, &after, how);
         });

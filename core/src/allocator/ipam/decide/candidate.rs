@@ -172,9 +172,9 @@ impl Finder<'_> {
             .get(address)
             .filter(|state| !state.is_in_use_elsewhere());
         let last = state.and_then(|state| state.quarantined()?.last_holder.as_ref());
-        let is_asked =
-            || self.asked.contains(&address) && self.table.external_of_other(address, key).is_none();
         let is_swapped = self.swap.is_some_and(|swap| swap.takes.contains(&address));
+        let is_wanted = self.asked.contains(&address) || is_swapped && self.requires(address);
+        let is_asked = || is_wanted && self.table.external_of_other(address, key).is_none();
         last.is_some_and(|last| is_swapped || last.namespace() == key.namespace())
             && (self.former.contains(&address) || is_asked())
             && self.table.in_status().by(address).all(|other| other == key)

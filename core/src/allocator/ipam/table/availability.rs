@@ -45,12 +45,16 @@ impl AddressTable {
         self.steps.get()
     }
 
-    /// The namespace's usage and limit, or `None` without a quota. The usage omits addresses that only
-    /// `except` holds in the namespace, because it may be about to give them up.
-    pub(crate) fn quota(&self, pool: &PoolName, except: &ServiceKey) -> Option<(u32, u32)> {
+    /// The namespace's usage and limit, or `None` without a quota.
+    pub(crate) fn usage(&self, pool: &PoolName, namespace: &str) -> Option<(u32, u32)> {
         let limit = self.layout.share(pool)?.quota?;
-        let inventory = self.inventories.get(pool)?;
-        let all = inventory.held_by(except.namespace());
+        Some((self.inventories.get(pool)?.held_by(namespace), limit))
+    }
+
+    /// Like [`Self::usage`], but omits addresses that only `except` holds in its namespace, because it may be about to
+    /// give them up.
+    pub(crate) fn quota(&self, pool: &PoolName, except: &ServiceKey) -> Option<(u32, u32)> {
+        let (all, limit) = self.usage(pool, except.namespace())?;
         let own = self.by_service.of(except).filter(|address| {
             self.states.get(address).is_some_and(|state| {
                 state.users().any(|user| user == except)
