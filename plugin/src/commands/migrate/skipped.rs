@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::product::{Product, is_near};
+use super::unknown::Names;
 use super::{cilium, kube_vip, metallb};
 use crate::finding::{Finding, Reason};
 use crate::manifests::placeholder::Placeholder;
@@ -17,7 +18,8 @@ pub(super) fn check(product: &Product, objects: &[Manifest]) -> Vec<Finding> {
         findings.extend(
             wrong_type(product, object)
                 .or_else(|| embedded(product, object))
-                .or_else(|| encrypted(object)),
+                .or_else(|| encrypted(object))
+                .or_else(|| unknown_kind(product, object)),
         );
     }
     findings
@@ -45,6 +47,40 @@ fn wrong_type(product: &Product, object: &Manifest) -> Option<Finding> {
             "Use the kind {intended} of the API group {}.",
             product.group
         ))
+    })
+}
+
+/// An object whose API group is read, but has no such kind. MetalLB's reader checks its own group.
+fn unknown_kind(product: &Product, object: &Manifest) -> Option<Finding> {
+    let (api_version, kind) = (text(&object.value, "/apiVersion"), object.kind());
+    let known = Names(match object.group() {
+        "" if api_version == "v1" => {
+            "Binding ConfigMap Endpoints Event LimitRange Namespace Node PersistentVolume* Pod PodTemplate \
+             ReplicationController ResourceQuota Secret Service ServiceAccount"
+        }
+        "apps" => "ControllerRevision DaemonSet Deployment ReplicaSet StatefulSet",
+        "helm.toolkit.fluxcd.io" => "HelmRelease",
+        "helm.cattle.io" => "HelmChart HelmChartConfig ProjectHelmChart",
+        "argoproj.io" => {
+            "Analysis* AppProject Application ApplicationSet ArgoCD* Cluster* CronWorkflow Event* Experiment Rollout* \
+             Sensor Workflow*"
+        }
+        group @ "cilium.io" if group == product.group => {
+            "CiliumBGPAdvertisement CiliumBGPClusterConfig CiliumBGPNode* CiliumBGPPeerConfig CiliumBGPPeeringPolicy \
+             CiliumCIDRGroup CiliumClusterwide* CiliumEgress* CiliumEndpoint* CiliumEnvoyConfig CiliumExternalWorkload \
+             CiliumGatewayClassConfig CiliumIdentity CiliumL2AnnouncementPolicy CiliumLoadBalancerIPPool \
+             CiliumLocalRedirectPolicy CiliumNetworkPolicy CiliumNode* CiliumPodIPPool TracingPolicy*"
+        }
+        _ => return None,
+    });
+    // A Chart.yaml or a kubeconfig has an apiVersion too, but no metadata.
+    (object.value.get("metadata").is_some() && !known.contains(kind)).then(|| {
+        let message = match kind {
+            "" => "It has no kind, so it is not read.".to_owned(),
+            _ => format!("The kind {kind} is unknown in {api_version}, so it is not read."),
+        };
+        Finding::new(Reason::NotRead, object.describe(), message)
+            .with_fix("Check the spelling of its kind and apiVersion.")
     })
 }
 

@@ -33,6 +33,35 @@ fn assert_not_read(product: &Product, file: &str, text: &str) {
 }
 
 #[test]
+fn names_a_misspelled_kind() {
+    for (product, api_version, kind, text) in [
+        (&KUBE_VIP, "v1", "kind: Configmap", "Configmap is unknown in v1"),
+        (&KUBE_VIP, "apps/v1", "kind: DeamonSet", "DeamonSet"),
+        (&KUBE_VIP, "v1", "Kind: ConfigMap", "no kind"),
+        (&METALLB, "v1", "kind: Servcie", "Servcie"),
+        (
+            &METALLB,
+            "helm.toolkit.fluxcd.io/v2",
+            "kind: HelmRelase",
+            "HelmRelase",
+        ),
+        (&METALLB, "argoproj.io/v1alpha1", "kind: Aplication", "Aplication"),
+        (
+            &CILIUM,
+            "cilium.io/v2",
+            "kind: CiliumLoadBalancerPool",
+            "CiliumLoadBalancerPool",
+        ),
+        (&CILIUM, "cilium.io/v2", "kind: CiliumNetworkPolicy", ""),
+        (&METALLB, "v1", "kind: ServiceAccount", ""),
+        (&METALLB, "example.org/v1", "kind: Widget", ""),
+    ] {
+        let file = format!("apiVersion: {api_version}\n{kind}\nmetadata: {{name: a}}");
+        assert_not_read(product, &file, text);
+    }
+}
+
+#[test]
 fn names_a_release_of_another_chart() {
     let nested = "pods: [{main: {image: {repository: example.org/kube-vip}}}]";
     for (product, name, values, text) in [
