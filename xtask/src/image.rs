@@ -75,7 +75,7 @@ pub(crate) fn pack(
     for name in names {
         let path = directory.join(format!("{name}.tar"));
         let reference = reference(REPOSITORY, name, tag);
-        let bytes = oci::write(&reference, &[image(name, arch, binaries)], &path)?.len();
+        let bytes = oci::write(&reference, &[image(name, &reference, arch, binaries)], &path)?.len();
         process::note(&format!("image {reference}: {:.1} MB", bytes as f64 / 1e6));
         paths.push(path);
     }
@@ -104,7 +104,7 @@ pub(crate) fn pack_tagged(
         let reference = reference(registry, name, tag);
         let images: Vec<_> = builds
             .iter()
-            .map(|(arch, binaries)| image(name, *arch, binaries))
+            .map(|(arch, binaries)| image(name, &reference, *arch, binaries))
             .collect();
         let path = directory.join(format!("{name}.tar"));
         digests += &digest(&oci::write(&reference, &images, &path)?);
@@ -118,7 +118,10 @@ pub(crate) fn reference(registry: &str, name: &str, tag: &str) -> String {
 }
 
 /// An image whose only file is its entrypoint.
-fn image(name: &str, arch: Arch, binaries: &Path) -> Image {
+///
+/// A label holds its reference, so that each name has its own image ID. From Kubernetes 1.35, a kubelet that has
+/// pulled an ID demands a pull for every other repository with that ID, which a side-loaded image cannot satisfy.
+fn image(name: &str, reference: &str, arch: Arch, binaries: &Path) -> Image {
     Image {
         arch,
         files: vec![(name.to_owned(), binaries.join(name))],
@@ -127,6 +130,7 @@ fn image(name: &str, arch: Arch, binaries: &Path) -> Image {
             "User": user(name),
             "Labels": {
                 "org.opencontainers.image.title": name,
+                "io.ferrolb.image.reference": reference,
                 "org.opencontainers.image.licenses": "Apache-2.0",
             },
         }),

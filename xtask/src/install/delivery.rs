@@ -72,10 +72,10 @@ impl<'a> Delivery<'a> {
 
     /// Packs the images in `directory`, delivers them and returns their tag.
     pub(super) fn deliver(&self, cluster: &Cluster, builds: &Builds, directory: &Path) -> Result<String> {
-        let digest = image::pack_multi_platform(builds, image::REPOSITORY, directory)?;
+        let digest = image::pack_multi_platform(builds, self.repository(), directory)?;
         // With a fixed tag, nodes would keep running the images of an earlier commit.
         let tag = format!("{}-{digest:.12}", image::TAG);
-        image::pack_tagged(builds, image::REPOSITORY, &tag, directory)?;
+        image::pack_tagged(builds, self.repository(), &tag, directory)?;
         let archives = SHIPPED.map(|name| directory.join(format!("{name}.tar")));
         match self {
             Self::Registry { registry, .. } => SHIPPED
