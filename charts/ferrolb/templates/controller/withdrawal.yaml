@@ -66,12 +66,17 @@ metadata:
     {{- include "ferrolb.labels" $ | nindent 4 }}
 spec:
   failurePolicy: Fail
+  # Defaults are written out, or GitOps tools can report them as drift.
   matchConstraints:
+    matchPolicy: Equivalent
+    objectSelector: {}
+    namespaceSelector: {}
     resourceRules:
     - apiGroups: [""]
       apiVersions: ["*"]
       operations: [UPDATE]
       resources: [pods/status]
+      scope: "*"
   matchConditions:
   - name: is-controller
     expression: request.userInfo.username == 'system:serviceaccount:{{ $.Release.Namespace }}:ferrolb-controller'

@@ -8,7 +8,10 @@ metadata:
     {{- include "ferrolb.labels" . | nindent 4 }}
 spec:
   failurePolicy: Fail
+  # Defaults are written out, or GitOps tools can report them as drift.
   matchConstraints:
+    matchPolicy: Equivalent
+    objectSelector: {}
     namespaceSelector:
       matchLabels: {kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}}
     resourceRules:
@@ -16,6 +19,7 @@ spec:
       apiVersions: ["*"]
       operations: [CREATE, UPDATE, DELETE]
       resources: [leases]
+      scope: "*"
   matchConditions:
   - name: is-proxy
     expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:ferrolb-proxy'

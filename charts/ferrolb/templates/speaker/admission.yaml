@@ -8,12 +8,17 @@ metadata:
     {{- include "ferrolb.labels" . | nindent 4 }}
 spec:
   failurePolicy: Fail
+  # Defaults are written out, or GitOps tools can report them as drift.
   matchConstraints:
+    matchPolicy: Equivalent
+    objectSelector: {}
+    namespaceSelector: {}
     resourceRules:
     - apiGroups: [ferrolb.io]
       apiVersions: ["*"]
       operations: [UPDATE]
       resources: [addressclaims/status]
+      scope: "*"
   matchConditions:
   - name: is-speaker
     expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:ferrolb-speaker'
@@ -53,11 +58,15 @@ metadata:
 spec:
   failurePolicy: Fail
   matchConstraints:
+    matchPolicy: Equivalent
+    objectSelector: {}
+    namespaceSelector: {}
     resourceRules:
     - apiGroups: [ferrolb.io]
       apiVersions: ["*"]
       operations: [CREATE, UPDATE]
       resources: [nodestates]
+      scope: "*"
   matchConditions:
   - name: is-speaker
     expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:ferrolb-speaker'

@@ -169,6 +169,7 @@ fn values_schema_matches_pool_crd() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_agents_can_write_only_for_their_own_node() {
     let lab = install(&["--set=datapath.enabled=true"]).await;
+    policies_are_stored_as_rendered(&lab).unwrap();
     let nodes: Api<Node> = Api::all(lab.client());
     for name in ["n1", "n2"] {
         let node = serde_json::from_value(json!({ "metadata": { "name": name } })).unwrap();
@@ -227,6 +228,30 @@ async fn node_agents_can_write_only_for_their_own_node() {
 
     proxy::writes_only_its_own_lease(&lab, client_with(&lab, "ferrolb-proxy", &binding).await).await;
     writes_only_its_own_node_state(&lab, client_with(&lab, "ferrolb-speaker", &binding).await).await;
+}
+
+/// `matchConstraints` is atomic, so with server-side apply a default inside it looks like drift.
+fn policies_are_stored_as_rendered(lab: &Lab) -> anyhow::Result<()> {
+    let manifest = lab.helm(["get", "manifest", chart::RELEASE, "-n", chart::NAMESPACE])?;
+    let rendered: Vec<Value> = manifest
+        .split("\n---\n")
+        .filter(|document| document.contains("\nkind: ValidatingAdmissionPolicy"))
+        .map(serde_saphyr::from_str)
+        .collect::<Result<_, _>>()?;
+    assert!(!rendered.is_empty(), "no policy in {manifest}");
+    let kinds = "validatingadmissionpolicies,validatingadmissionpolicybindings";
+    let stored: Value = lab.kubectl(["get", kinds, "--output=json"])?.parse()?;
+    for object in &rendered {
+        let (kind, name) = (&object["kind"], &object["metadata"]["name"]);
+        let mut items = stored["items"].as_array().into_iter().flatten();
+        let found = items.find(|item| item["kind"] == *kind && item["metadata"]["name"] == *name);
+        assert_eq!(
+            found.map(|item| &item["spec"]),
+            Some(&object["spec"]),
+            "{kind} {name}"
+        );
+    }
+    Ok(())
 }
 
 /// Takes a client with the token of the speaker on n1.

@@ -8,7 +8,7 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::{client_with, install, render};
+use super::{client_with, install, policies_are_stored_as_rendered, render};
 
 fn ready(status: &str, reason: Option<&str>) -> Value {
     json!({"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": status, "reason": reason}]}})
@@ -31,6 +31,7 @@ fn is_off_by_default() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn controller_may_only_withdraw_a_pod_and_undo_that() -> Result<()> {
     let lab = install(&["--set=withdrawEndpoints={default}"]).await;
+    policies_are_stored_as_rendered(&lab)?;
     lab.wait_service_account("default").await?;
     lab.kubectl(["run", "web", "--image=web"])?;
     let controller = client_with(&lab, "ferrolb-controller", &[]).await;
