@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use ferrolb_tests::chart;
+use ferrolb_tests::{chart, manual};
 use serde_json::Value;
 
 use super::{POOL, User};
@@ -65,9 +65,30 @@ async fn a_release_installs_from_its_chart_and_from_its_manifest() -> Result<()>
         .parse()?;
     let platforms = [0, 1].map(|n| &index["manifests"][n]["platform"]["architecture"]);
     assert_eq!(platforms, ["amd64", "arm64"]);
-    user.run("helm install ferrolb ./ferrolb-*.tgz -n ferrolb-system --create-namespace --wait")?;
+    user.run(
+        "helm install ferrolb ./ferrolb-*.tgz -n ferrolb-system --create-namespace --wait \
+         --set datapath.enabled=true",
+    )?;
     user.lab.create_pool("home", &[POOL]).await?;
-    user.serve().await
+    user.serve().await?;
+    user.wait_datapath("Direct").await?;
+    documented_uninstall_leaves_nothing(&user)
+}
+
+fn documented_uninstall_leaves_nothing(user: &User) -> Result<()> {
+    let [uninstall, clear_status, delete_rest] = manual::commands("installation.md", "Uninstall")?;
+    let service = || user.run("kubectl get service web -o yaml");
+    user.run(&uninstall)?;
+    let kept = service()?;
+    ensure!(kept.contains("ingress:"), "the address is gone: {kept}");
+    user.run(&clear_status)?;
+    user.run(&delete_rest)?;
+    let cleared = service()?;
+    ensure!(
+        !cleared.contains("ingress:") && !cleared.contains("ferrolb.io/"),
+        "the Service was not cleared: {cleared}"
+    );
+    user.is_not_installed()
 }
 
 /// The `platforms` of the krew manifest, by `OS-ARCH`.
