@@ -1,6 +1,8 @@
 //! The documented migration from kube-vip, from Cilium and from MetalLB with BGP. None of them runs: the tests
 //! create their objects, and the Service status that they leave. The commands come from the manual.
 
+mod interrupted;
+
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
@@ -18,7 +20,9 @@ use crate::tenant::Tenant;
 use crate::workloads;
 
 /// The product, and the namespace, name and address of each Service in its sample.
-const SAMPLES: [(&str, &[[&str; 3]]); 2] = [
+type Sample = (&'static str, &'static [[&'static str; 3]]);
+
+const SAMPLES: [Sample; 2] = [
     (
         "kube-vip",
         &[
@@ -48,24 +52,10 @@ async fn services_of_kube_vip_and_cilium_keep_their_addresses() -> Result<()> {
     );
     let tenant = |namespace: &str| if namespace == "shop" { &shop } else { &home };
     plugin.expect("migrate cilium", 2, &["found no CiliumLoadBalancerIPPool"])?;
-    lab.apply(&crd("CiliumLoadBalancerIPPool", "ciliumloadbalancerippools", "v2").to_string())?;
-    lab.apply(
-        &crd(
-            "CiliumL2AnnouncementPolicy",
-            "ciliuml2announcementpolicies",
-            "v2alpha1",
-        )
-        .to_string(),
-    )?;
+    create_cilium_crds(&lab)?;
 
     for (product, services) in SAMPLES {
-        let path = chart::source().join(format!("tests/samples/{product}/resources.yaml"));
-        let sample = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        eventually(RECONCILE, "the CRDs are served", async || lab.apply(&sample)).await?;
-        for [namespace, name, address] in services {
-            let status = json!({"loadBalancer": {"ingress": [{"ip": address}]}});
-            tenant(namespace).change_status(name, status).await?;
-        }
+        let sample = create_sample(&lab, (product, services)).await?;
         let kept = format!("keep their address: {}; that do not: 0", services.len());
         let pools = plugin.expect(&format!("migrate {product}"), 0, &[&kept])?.stdout;
         let offline = plugin
@@ -100,10 +90,45 @@ async fn services_of_kube_vip_and_cilium_keep_their_addresses() -> Result<()> {
     Ok(())
 }
 
+fn create_cilium_crds(lab: &Lab) -> Result<()> {
+    lab.apply(&crd("CiliumLoadBalancerIPPool", "ciliumloadbalancerippools", "v2").to_string())?;
+    lab.apply(
+        &crd(
+            "CiliumL2AnnouncementPolicy",
+            "ciliuml2announcementpolicies",
+            "v2alpha1",
+        )
+        .to_string(),
+    )
+}
+
+/// Creates a product's objects and its Services' status, and returns the manifests.
+async fn create_sample(lab: &Lab, (product, services): Sample) -> Result<String> {
+    lab.create_namespace("shop").await?;
+    let path = chart::source().join(format!("tests/samples/{product}/resources.yaml"));
+    let sample = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+    eventually(RECONCILE, "the CRDs are served", async || lab.apply(&sample)).await?;
+    for [namespace, name, address] in services {
+        let status = json!({"loadBalancer": {"ingress": [{"ip": address}]}});
+        Tenant::new(lab, namespace)
+            .await?
+            .change_status(name, status)
+            .await?;
+    }
+    Ok(sample)
+}
+
+/// Creates kube-vip's cloud provider or Cilium's operator, with a number of replicas that is the default of neither.
+fn create_controller(lab: &Lab, name: &str) -> Result<()> {
+    let pod = json!({"containers": [{"name": name, "image": format!("example.org/{name}")}]});
+    workloads::create(lab, "Deployment", ["kube-system", name], "name", &pod)?;
+    lab.kubectl(["-n", "kube-system", "scale", "deployment", name, "--replicas=3"])
+        .map(drop)
+}
+
 async fn cut_over_from_kube_vip(lab: &Lab) -> Result<()> {
     let provider = "kube-vip-cloud-provider";
-    let pod = json!({"containers": [{"name": provider, "image": format!("kube-vip/{provider}")}]});
-    workloads::create(lab, "Deployment", ["kube-system", provider], "name", &pod)?;
+    create_controller(lab, provider)?;
     let [cut_over] = manual::commands("migration.md", "kube-vip")?;
     // The last command is `status`, which reports that FerroLB's pods do not run here.
     Plugin::of(lab)
@@ -124,8 +149,7 @@ async fn cut_over_from_kube_vip(lab: &Lab) -> Result<()> {
 
 async fn cut_over_from_cilium(lab: &Lab) -> Result<()> {
     let (plugin, operator) = (Plugin::of(lab), "cilium-operator");
-    let pod = json!({"containers": [{"name": operator, "image": "cilium/operator-generic"}]});
-    workloads::create(lab, "Deployment", ["kube-system", operator], "name", &pod)?;
+    create_controller(lab, operator)?;
     let [cut_over, finish] = manual::commands("migration.md", "Cilium")?;
     let remaining = || {
         lab.kubectl([
@@ -140,7 +164,7 @@ async fn cut_over_from_cilium(lab: &Lab) -> Result<()> {
     plugin.paste(&cut_over)?.expect(0, &[])?;
     assert_eq!(workloads::replicas(lab, "kube-system", operator).await?, 0);
     plugin.paste(&finish)?.expect(0, &[])?;
-    assert_eq!(workloads::replicas(lab, "kube-system", operator).await?, 2);
+    assert_eq!(workloads::replicas(lab, "kube-system", operator).await?, 3);
     assert_eq!(remaining()?.trim(), "");
     plugin
         .paste("kubectl create -f cilium-backup.yaml")?
