@@ -18,6 +18,7 @@ mod failover;
 mod ingress;
 mod rest;
 mod restart;
+mod rounds;
 mod table;
 mod wire;
 

@@ -24,7 +24,7 @@ use crate::chart;
 use crate::lab::host::Host;
 use crate::lab::network::LanHost;
 use crate::lab::{Lab, clock, eventually};
-use crate::survival::{Event, Failure, Flow, FlowLog, Load, Outcome, Traffic, outcomes};
+use crate::survival::{Event, Failure, Flow, FlowLog, Flows, Load, Outcome, outcomes};
 
 mod picture;
 mod progress;
@@ -229,7 +229,7 @@ async fn power_off_owner(lab: &Lab, vips: &[Vip], picture_path: Option<&Path>) -
         policy: "Cluster",
         client: "LAN",
     };
-    let traffic = Traffic::start(vips.iter().map(|vip| (client.clone(), flow(vip))), LOAD)?;
+    let traffic = Flows::start(vips.iter().map(|vip| (client.clone(), flow(vip))), LOAD);
     let title = format!(
         "holding {} TCP connections to each address, and opening a new one every {:?}",
         LOAD.held, LOAD.interval

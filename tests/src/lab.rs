@@ -7,6 +7,7 @@
 //! to freeze, kill and inspect. *Pod* nodes run a real kubelet and containerd, for the chart and the images.
 
 use std::ffi::OsStr;
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
@@ -14,16 +15,15 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 
 use self::artifacts::Artifacts;
+use self::base::Base;
 use self::control_plane::{ApiServer, ControlPlane};
 use self::description::Description;
 use self::guest::Arch;
-use self::home::Home;
 use self::host::Host;
 use self::kube_proxy::ProxyMode;
 use self::network::{Lan, MAX_NODES, NodeAddresses};
 use self::node::{Node, NodeKind, Site};
 use self::product::Controller;
-use self::reaper::Reaper;
 use self::setup::Setup;
 use self::timers::Timers;
 use crate::chart;
@@ -32,6 +32,7 @@ use crate::oracle::Oracle;
 pub mod agent;
 mod app;
 pub mod artifacts;
+pub mod base;
 pub mod caller;
 mod cgroups;
 pub mod claims;
@@ -73,6 +74,7 @@ mod speaker_state;
 pub mod ssh;
 pub mod teardown;
 mod timers;
+pub mod traffic;
 mod workload;
 pub mod writes;
 
@@ -99,10 +101,7 @@ pub struct LabBuilder {
 
 /// A running lab. Dropping it removes it.
 pub struct Lab {
-    /// Declared first, so that teardown runs while this process still holds the other resources.
-    reaper: Reaper,
-    home: Home,
-    artifacts: Artifacts,
+    base: Base<Option<Lan>>,
     client: kube::Client,
     controllers: Vec<Controller>,
     /// The nodes that may announce the pool `lan`.
@@ -198,9 +197,9 @@ impl LabBuilder {
     /// Like [`LabBuilder::start`], with other binaries.
     pub async fn start_with(self, mut artifacts: Artifacts) -> Result<Lab> {
         artifacts.omits_product_images = self.omits_product_images;
-        let (home, reaper) = create_home(&artifacts)?;
-        let started = self.start_in(home.clone(), artifacts, reaper).await;
-        started.with_context(|| format!("lab {} did not start", home.id().as_str()))
+        let base = Base::create(artifacts, |_| Ok(None))?;
+        let failure = format!("lab {} did not start", base.home.id().as_str());
+        self.start_in(base).await.context(failure)
     }
 
     fn manager_flags(&self) -> Vec<String> {
@@ -217,36 +216,34 @@ impl LabBuilder {
         flags
     }
 
-    async fn start_in(self, home: Home, artifacts: Artifacts, reaper: Reaper) -> Result<Lab> {
+    async fn start_in(self, mut base: Base<Option<Lan>>) -> Result<Lab> {
+        let (home, artifacts) = (&base.home, &base.artifacts);
         if self.nodes > MAX_NODES {
             bail!("a lab supports at most {MAX_NODES} nodes, not {}", self.nodes);
         }
         let addresses: Vec<_> = (1..=self.nodes).map(|index| NodeAddresses { index }).collect();
-        let control_plane = ControlPlane::prepare(&home, &artifacts, &addresses, self.kind).await?;
-        let site = match self.nodes {
-            0 => None,
-            nodes => {
-                let lan = Lan::create(home.id())?;
-                Some(Arc::new(Site {
-                    home: home.clone(),
-                    artifacts: artifacts.clone(),
-                    oracle: Oracle::start(&lan.bridge)?,
-                    lan,
-                    control_plane: control_plane.netns.clone(),
-                    proxy: self.proxy,
-                    kind: self.kind,
-                    nodes,
-                    has_guest: self.guest.is_some(),
-                    keeps_nodes_ready: self.keeps_nodes_ready,
-                    timers: self.node_timers,
-                }))
-            }
+        let control_plane = ControlPlane::prepare(home, artifacts, &addresses, self.kind).await?;
+        // The API server starts meanwhile.
+        base.lan = (self.nodes > 0).then(|| Lan::create(home.id())).transpose()?;
+        let site = match base.lan.clone() {
+            None => None,
+            Some(lan) => Some(Arc::new(Site {
+                home: home.clone(),
+                artifacts: artifacts.clone(),
+                oracle: Oracle::start(&lan.bridge)?,
+                lan,
+                control_plane: control_plane.netns.clone(),
+                proxy: self.proxy,
+                kind: self.kind,
+                nodes: self.nodes,
+                has_guest: self.guest.is_some(),
+                keeps_nodes_ready: self.keeps_nodes_ready,
+                timers: self.node_timers,
+            })),
         };
         let mut lab = Lab {
-            reaper,
             client: control_plane::client(&home.kubeconfig()).await?,
-            home,
-            artifacts,
+            base,
             controllers: Vec::new(),
             candidates: addresses.iter().map(|node| node.name()).collect(),
             nodes: Vec::new(),
@@ -258,7 +255,12 @@ impl LabBuilder {
             lab.power_on(&addresses, self.guest)?;
         }
         lab.control_plane
-            .start(&lab.home, &lab.artifacts, self.kind, &self.manager_flags())
+            .start(
+                &lab.base.home,
+                &lab.base.artifacts,
+                self.kind,
+                &self.manager_flags(),
+            )
             .await?;
         Lab::create_node_objects(&lab.client, &addresses).await?;
         if self.kind == NodeKind::Bare || (self.kind == NodeKind::Processes && self.keeps_nodes_ready) {
@@ -282,16 +284,6 @@ impl Lab {
     /// A builder for a lab that has only a control plane until nodes are added.
     pub fn builder() -> LabBuilder {
         LabBuilder::default()
-    }
-
-    /// The lab's ID and directories.
-    pub fn home(&self) -> &Home {
-        &self.home
-    }
-
-    /// The binaries that the lab runs.
-    pub fn artifacts(&self) -> &Artifacts {
-        &self.artifacts
     }
 
     /// An admin client, bound to the async runtime that started the lab.
@@ -432,7 +424,7 @@ impl Lab {
     pub fn keep(mut self) -> Result<Description> {
         let description = Description::of(&self, true);
         description.write(self.home.id())?;
-        self.reaper.keep()?;
+        self.base.reaper.keep()?;
         // Dropping the fields would kill their processes.
         std::mem::forget(self);
         Ok(description)
@@ -459,31 +451,19 @@ impl Lab {
     }
 }
 
-/// Creates a new lab's directories, and the reaper that removes the lab.
-fn create_home(artifacts: &Artifacts) -> Result<(Home, Reaper)> {
-    let home = Home::create(&artifacts.logs())?;
-    let reaper = Reaper::start(home.id()).inspect_err(|_| {
-        // Only the directory exists so far. Report the reaper's error, not a cleanup failure.
-        let _ = std::fs::remove_dir_all(home.id().directory());
-    })?;
-    // The test harness shows this on failure. Logs are kept until they are rotated out.
-    #[allow(clippy::print_stderr, reason = "points to a failed test's logs")]
-    {
-        eprintln!("lab {}: logs in {}", home.id().as_str(), home.logs().display());
+impl Deref for Lab {
+    type Target = Base<Option<Lan>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.base
     }
-    Ok((home, reaper))
 }
 
 impl Drop for Lab {
     fn drop(&mut self) {
         // Check before teardown, which the oracle must not see.
         let verdict = self.site.as_ref().map(|site| site.oracle.verdict());
-        if let Err(error) = self.reaper.reap() {
-            #[allow(clippy::print_stderr, reason = "Drop cannot return an error")]
-            {
-                eprintln!("{error:#}");
-            }
-        }
+        self.base.tear_down();
         let violations = match verdict {
             None => return,
             Some(Ok(Ok(checked))) => {

@@ -11,7 +11,7 @@ use kube::Api;
 use kube::api::PostParams;
 use serde_json::json;
 
-use super::percentile;
+use super::{percentile, rounds};
 use crate::bench::table::Table;
 use crate::lab::Lab;
 use crate::lab::artifacts::Artifacts;
@@ -202,7 +202,7 @@ async fn measure_bulk(
 /// Returns the mean times of the baseline's creations, its patches, and FerroLB. The last round's Services remain.
 async fn take_turns(lab: &Lab, controller: &mut Controller, bulk: &mut Bulk) -> Result<[Duration; 3]> {
     let mut means = [Duration::ZERO; 3];
-    for round in 0..BULK_ROUNDS {
+    rounds::run("bulk allocation", 0..BULK_ROUNDS, async |round| {
         if round > 0 {
             bulk::remove(lab, *bulk).await?;
         }
@@ -215,7 +215,9 @@ async fn take_turns(lab: &Lab, controller: &mut Controller, bulk: &mut Bulk) -> 
         for (mean, time) in means.iter_mut().zip([created, changed, served]) {
             *mean += time / u32::from(BULK_ROUNDS);
         }
-    }
+        Ok(())
+    })
+    .await?;
     Ok(means)
 }
 

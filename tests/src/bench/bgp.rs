@@ -12,11 +12,12 @@ mod steady;
 
 use self::events::Events;
 use self::steady::Upload;
+use super::rounds::{self, share};
 use super::table::Table;
 use crate::bgp::conventional::Fleet;
-use crate::bgp::{Failover, Scenario, Software, Speakers, Stage};
-use crate::lab::clock;
-use crate::survival::{Load, Loss};
+use crate::bgp::{Failover, Software, Speakers};
+use crate::lab::{Lab, clock};
+use crate::survival::{Load, Loss, Scenario, Stage};
 
 const LOAD: Load = Load {
     interval: Duration::from_millis(10),
@@ -126,7 +127,7 @@ async fn measure_traffic(args: &Args, table: &mut Table, events: &mut Events) ->
         return Ok(());
     }
     // Without a grace, a round does not wait 5 s for the resets of the dead pod's connections.
-    let stage = Stage::start(&["--reset-grace-ms=0"]).await?;
+    let stage = Stage::start_routed(&["--reset-grace-ms=0"]).await?;
     // The baseline goes first, because FerroLB's speakers would use the same BGP sessions and BFD ports.
     for run in &baseline {
         run.measure(&stage, table, events).await?;
@@ -136,11 +137,6 @@ async fn measure_traffic(args: &Args, table: &mut Table, events: &mut Events) ->
         run.measure(&stage, table, events).await?;
     }
     Ok(())
-}
-
-/// One of `parts` nearly equal ranges of rounds. The first is never the shorter one.
-fn share(rounds: usize, part: usize, parts: usize) -> Range<usize> {
-    (rounds * part).div_ceil(parts)..(rounds * (part + 1)).div_ceil(parts)
 }
 
 impl Args {
@@ -248,39 +244,44 @@ impl Run {
         if !self.has_events() {
             return Ok(());
         }
-        let mut scenario = Scenario::start(stage, &router, speakers, LOAD).await?;
-        let result = self.play(&mut scenario).await;
-        // Printed here, because a violation that the lab's packet oracle finds would replace the error.
-        let result = result.inspect_err(|error| println!("The last round failed: {error:#}"));
-        events.add(self, scenario.finish().await?)?;
+        let mut scenario = Scenario::behind(&router, stage, speakers, LOAD).await?;
+        let result = self.play(stage.lab(), &mut scenario).await;
+        let result = result.inspect_err(rounds::print_failure);
+        events.add(self, scenario.finish_rounds().await?)?;
         result
     }
 
-    async fn play(&self, scenario: &mut Scenario<'_>) -> Result<()> {
-        for &(number, event) in &self.planned {
+    async fn play(&self, lab: &Lab, scenario: &mut Scenario<'_>) -> Result<()> {
+        rounds::run("planned events", self.planned.clone(), async |(number, event)| {
             let node = scenario.busiest_node(number).await?;
             match event {
                 Event::Drain => scenario.drain(node).await?,
-                Event::Restart => scenario.restart(node).await?,
-                Event::Upgrade => scenario.upgrade().await?,
+                Event::Restart => scenario.restart_speaker(node).await?,
+                Event::Upgrade => scenario.restart(lab.nodes()).await?,
                 Event::Reconfigure => scenario.reconfigure().await?,
                 Event::ApiOutage => scenario.lose_api_server(API_OUTAGE).await?,
                 Event::Steady | Event::Med | Event::Killed | Event::NextHops | Event::Bfd | Event::Scale => {}
             }
-        }
-        for number in self.deaths.clone() {
+            Ok(())
+        })
+        .await?;
+        rounds::run("deaths", self.deaths.clone(), async |number| {
             let loss = if number % 2 == 0 { Loss::Power } else { Loss::Cable };
             let node = scenario.busiest_node(number).await?;
-            scenario.fail(node, loss).await?;
+            scenario.fail(node, loss, false).await?;
             let is_default = (self.subject, self.failover) == (Subject::FerroLb, Failover::Med);
             if is_default && number % 3 == 2 {
-                scenario.fail(scenario.busiest_node(number).await?, loss).await?;
+                scenario
+                    .fail(scenario.busiest_node(number).await?, loss, false)
+                    .await?;
             }
             scenario.restore().await?;
             if is_default {
                 scenario.wait_all_nodes().await?;
             }
-        }
+            Ok(())
+        })
+        .await?;
         if self.has_kill {
             scenario.kill_programs(scenario.busiest_node(0).await?).await?;
         }

@@ -16,6 +16,7 @@ use self::event::{Event, STAGES};
 use self::keepalived::Keepalived;
 use self::round::Testbed;
 use self::summary::Summary;
+use super::rounds;
 use super::table::Table;
 use crate::lab::clock;
 use crate::lab::ha::{HaLab, VIPS};
@@ -137,7 +138,8 @@ impl Results {
     ) -> Result<()> {
         let mut summaries = Vec::from_iter(stage.iter().map(|event| Summary::new::<A>(*event)));
         let mut errors = 0;
-        for (number, vip) in (1..=rounds).zip(VIPS.into_iter().cycle()) {
+        let inputs = (1..=rounds).zip(VIPS.into_iter().cycle());
+        rounds::run("control plane", inputs, async |(number, vip)| {
             for summary in &mut summaries {
                 if number > summary.event().share_of(rounds) || errors >= MAX_ERRORS {
                     continue;
@@ -158,7 +160,9 @@ impl Results {
                     }
                 }
             }
-        }
+            Ok(())
+        })
+        .await?;
         for summary in summaries {
             println!("{summary}");
             self.excesses.extend(summary.excesses());

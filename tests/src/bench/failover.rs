@@ -22,6 +22,7 @@ mod summary;
 
 use self::connections::Setting;
 use self::summary::{Round, Summary};
+use crate::bench::rounds;
 use crate::lab::owner_fault::Fault;
 use crate::lab::prober::ProberOptions;
 use crate::lab::{Lab, eventually};
@@ -126,12 +127,12 @@ async fn with_profile(args: Args, profile: &str) -> Result<Vec<String>> {
     }
     println!("Profile {profile}:\n{}", Summary::HEADING);
     for fault in faults {
-        let mut rounds = Vec::new();
-        for (number, vip) in (1..=args.rounds).zip(vips.iter().cycle()) {
-            let round = measure(&lab, fault, *vip).await;
-            rounds.push(round.with_context(|| format!("round {number}: {}", fault.as_str()))?);
-        }
-        let summary = Summary::of(format!("FerroLB, {}", fault.as_str()), &rounds)?;
+        let (name, vips) = (
+            format!("FerroLB, {}", fault.as_str()),
+            rounds::alternate(&vips, args.rounds),
+        );
+        let seen = rounds::run(&name, vips, async |vip| measure(&lab, fault, vip).await).await?;
+        let summary = Summary::of(name, &seen)?;
         println!("{summary}");
         excesses.extend(summary.excess(fault));
     }

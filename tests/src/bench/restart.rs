@@ -7,7 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use super::percentile;
+use super::{percentile, rounds};
 use crate::lab::node::{Node, NodeKind};
 use crate::lab::{Lab, eventually};
 
@@ -55,19 +55,18 @@ pub(super) async fn run(args: Args) -> Result<()> {
     lab.wait_announced(args.vips).await?;
     lab.api_server().stop()?;
     let node = lab.nodes().last().context("the lab has no nodes")?;
-    let mut samples = Vec::new();
-    for round in 0..args.rounds {
+    let samples = rounds::times("restart", 0..args.rounds, async |round| {
         node.kill_speaker()?;
         // Let the peers take over before the speaker returns.
         lab.wait_announced(args.vips).await?;
         node.start_speaker()?;
         sleep(LOG_DELAY).await;
-        let sync_time = eventually(TIMEOUT, "the speaker has synced", async || {
+        eventually(TIMEOUT, "the speaker has synced", async || {
             sync_time(node, round, args.vips)
-        });
-        samples.push(sync_time.await?);
-    }
-    samples.sort();
+        })
+        .await
+    })
+    .await?;
     let p50 = percentile(&samples, 50)?;
     println!(
         "State sync of {} VIPs after a restart without the API server: p50 {p50:?}, max {:?}; memory {} KiB",

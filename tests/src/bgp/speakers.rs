@@ -38,7 +38,7 @@ impl Speakers {
         Ok(())
     }
 
-    pub(super) async fn drain(&self, lab: &Lab, node: &Node, is_drained: bool) -> Result<()> {
+    pub(crate) async fn drain(&self, lab: &Lab, node: &Node, is_drained: bool) -> Result<()> {
         if let Self::Bird(fleet) = self {
             return fleet.drain(node, is_drained);
         }
@@ -51,7 +51,7 @@ impl Speakers {
     }
 
     /// Shuts a node's speaker down.
-    pub(super) async fn stop(&mut self, node: &Node) -> Result<()> {
+    pub(crate) async fn stop(&mut self, node: &Node) -> Result<()> {
         match self {
             Self::FerroLb => node.term_speaker().await,
             Self::Bird(fleet) => fleet.stop_on(node).await,
@@ -59,7 +59,7 @@ impl Speakers {
     }
 
     /// Starts a node's speaker, and waits as a DaemonSet would before it updates the next node.
-    pub(super) async fn start(&mut self, lab: &Lab, node: &Node) -> Result<()> {
+    pub(crate) async fn start(&mut self, lab: &Lab, node: &Node) -> Result<()> {
         match self {
             Self::FerroLb => {
                 node.start_speaker()?;
@@ -72,7 +72,7 @@ impl Speakers {
         }
     }
 
-    pub(super) async fn power_off(&mut self, node: &Node) -> Result<()> {
+    pub(crate) async fn power_off(&mut self, node: &Node) -> Result<()> {
         node.power_off().await?;
         if let Self::Bird(fleet) = self {
             fleet.kill_on(node);
@@ -80,7 +80,7 @@ impl Speakers {
         Ok(())
     }
 
-    pub(super) async fn boot(&mut self, lab: &Lab, node: &Node) -> Result<()> {
+    pub(crate) async fn boot(&mut self, lab: &Lab, node: &Node) -> Result<()> {
         node.boot()?;
         if let Self::Bird(fleet) = self {
             // BIRD would attract traffic before the node can forward it.

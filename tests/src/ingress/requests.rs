@@ -4,15 +4,13 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use socket2::{Domain, Socket, Type};
 
-use crate::lab::clock;
 use crate::lab::host::{Host, Served};
+use crate::lab::traffic::{Log, Rate, Traffic};
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -30,14 +28,8 @@ static NEXT_PORT: AtomicU16 = AtomicU16::new(11_000);
 
 /// A running client. Dropping it stops it.
 pub struct Requests {
-    running: Sender<()>,
-    thread: JoinHandle<Result<Vec<Request>>>,
-}
-
-struct Request {
-    started: Instant,
-    result: Result<Served>,
-    took: Duration,
+    traffic: Traffic,
+    log: Log<Result<Served>>,
 }
 
 /// What a client saw.
@@ -58,62 +50,48 @@ pub struct Outcome {
 impl Requests {
     /// Starts sending to an IPv4 address.
     pub fn start(client: &Host, server: SocketAddr) -> Self {
-        let (running, stopped) = mpsc::channel::<()>();
-        let thread = client.netns().start_thread(move || {
-            let is_due = |_: &_| stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout);
-            // A new thread inherits the network namespace.
-            let threads = ROUTES.into_iter().cycle().take_while(is_due).map(|route| {
-                thread::spawn(move || {
-                    let started = clock::now();
-                    Request {
-                        started,
-                        result: fetch(server, route),
-                        took: started.elapsed(),
-                    }
-                })
-            });
-            Vec::from_iter(threads).into_iter().map(join).collect()
-        });
-        Self { running, thread }
+        let (log, rate) = (
+            Log::default(),
+            Rate {
+                delay: INTERVAL,
+                ..Rate::every(INTERVAL)
+            },
+        );
+        let traffic =
+            Traffic::at_rate_blocking(client.netns(), rate, &log, move |number| fetch(server, number));
+        Self { traffic, log }
     }
 
     /// Waits for the open requests. Times count from `since`.
     pub fn stop(self, since: Instant) -> Result<Outcome> {
-        drop(self.running);
-        outcome(self.thread, since)
+        self.traffic.finish()?;
+        let mut outcome = Outcome::default();
+        for request in self.log.attempts().drain(..) {
+            match request.outcome.context("a request did not end")? {
+                Ok(served) => {
+                    outcome.slowest = outcome.slowest.max(request.took);
+                    outcome.pods.insert(served.pod);
+                }
+                Err(error) => {
+                    outcome.failed += 1;
+                    outcome.last_failure = request.started.saturating_duration_since(since);
+                    outcome.last_error = Some(format!("{error:#}"));
+                }
+            }
+        }
+        ensure!(!outcome.pods.is_empty(), "no request succeeded: {outcome:?}");
+        Ok(outcome)
     }
 
     /// Stops several clients at the same moment.
     pub(super) fn stop_all(clients: Vec<Self>, since: Instant) -> Result<Vec<Outcome>> {
-        let threads = Vec::from_iter(clients.into_iter().map(|client| client.thread));
-        threads.into_iter().map(|thread| outcome(thread, since)).collect()
+        clients.iter().for_each(|client| client.traffic.halt());
+        clients.into_iter().map(|client| client.stop(since)).collect()
     }
 }
 
-fn outcome(thread: JoinHandle<Result<Vec<Request>>>, since: Instant) -> Result<Outcome> {
-    let mut outcome = Outcome::default();
-    for request in join(thread)?? {
-        match request.result {
-            Ok(served) => {
-                outcome.slowest = outcome.slowest.max(request.took);
-                outcome.pods.insert(served.pod);
-            }
-            Err(error) => {
-                outcome.failed += 1;
-                outcome.last_failure = request.started.saturating_duration_since(since);
-                outcome.last_error = Some(format!("{error:#}"));
-            }
-        }
-    }
-    ensure!(!outcome.pods.is_empty(), "no request succeeded: {outcome:?}");
-    Ok(outcome)
-}
-
-fn join<T>(thread: JoinHandle<T>) -> Result<T> {
-    thread.join().map_err(|_| anyhow!("a client thread panicked"))
-}
-
-fn fetch(server: SocketAddr, (site, path): (&str, &str)) -> Result<Served> {
+fn fetch(server: SocketAddr, number: usize) -> Result<Served> {
+    let (site, path) = ROUTES.get(number % ROUTES.len()).context("no routes")?;
     let mut socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
     socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).into())?;

@@ -5,24 +5,30 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 
 use super::netns::Netns;
+use super::traffic::{Log, Traffic};
 
 /// Shorter than the kernel's 1 s SYN retransmission timeout.
 const TIMEOUT: Duration = Duration::from_millis(700);
-/// Between two connections.
-const PAUSE: Duration = Duration::from_millis(2);
+/// Between two connections. Tokio's timer adds up to 1 ms.
+const PAUSE: Duration = Duration::from_millis(1);
 
 /// A running client. Dropping it stops it.
 #[derive(Debug)]
 pub struct Caller {
-    running: Sender<()>,
-    thread: JoinHandle<Result<Calls>>,
+    traffic: Traffic,
+    log: Log<Call>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Call {
+    Answered,
+    Broken(io::ErrorKind),
+    Lost(io::ErrorKind),
 }
 
 /// Connection outcomes.
@@ -38,36 +44,32 @@ pub struct Calls {
 
 impl Caller {
     pub(crate) fn start(netns: &Netns, server: SocketAddr) -> Self {
-        let (running, stopped) = mpsc::channel::<()>();
-        let thread = netns.start_thread(move || {
-            let mut calls = Calls::default();
-            while stopped.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
-                calls.call(server);
-            }
-            Ok(calls)
-        });
-        Self { running, thread }
+        let (log, exchange) = (Log::default(), async move || (call(server), Some(PAUSE)));
+        let traffic = Traffic::in_turn(netns, [(PAUSE, log.clone(), exchange)]);
+        Self { traffic, log }
     }
 
     /// Finishes the current connection and returns the outcomes.
     pub fn stop(self) -> Result<Calls> {
-        drop(self.running);
-        let calls = self.thread.join();
-        calls.unwrap_or_else(|_| Err(anyhow!("the caller's thread panicked")))
+        self.traffic.finish()?;
+        let mut calls = Calls::default();
+        for call in self.log.attempts().iter().filter_map(|attempt| attempt.outcome) {
+            match call {
+                Call::Answered => calls.answered += 1,
+                Call::Broken(error) => calls.broken.push(error),
+                Call::Lost(error) => calls.lost.push(error),
+            }
+        }
+        Ok(calls)
     }
 }
 
-impl Calls {
-    fn call(&mut self, server: SocketAddr) {
-        match TcpStream::connect_timeout(&server, TIMEOUT) {
-            // ECONNRESET implies a completed handshake; otherwise the error is ECONNREFUSED.
-            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => self.broken.push(error.kind()),
-            Err(error) => self.lost.push(error.kind()),
-            Ok(stream) => match fetch(stream) {
-                Err(error) => self.broken.push(error.kind()),
-                Ok(()) => self.answered += 1,
-            },
-        }
+fn call(server: SocketAddr) -> Call {
+    match TcpStream::connect_timeout(&server, TIMEOUT) {
+        // ECONNRESET implies a completed handshake; otherwise the error is ECONNREFUSED.
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Call::Broken(error.kind()),
+        Err(error) => Call::Lost(error.kind()),
+        Ok(stream) => fetch(stream).map_or_else(|error| Call::Broken(error.kind()), |()| Call::Answered),
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Deref;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -18,13 +19,12 @@ pub use self::report::{Mark, Report};
 pub use self::services::Services;
 pub use self::unit::Unit;
 use super::artifacts::Artifacts;
+use super::base::Base;
 use super::control_plane::{API_SERVER_NAMES, START};
 use super::home::Home;
-use super::host::Host;
 use super::netns::{self, Netns};
 use super::network::{Lan, NodeAddresses};
-use super::reaper::Reaper;
-use super::{create_home, eventually, faults, product};
+use super::{eventually, faults, product};
 
 mod client;
 mod etcd;
@@ -50,33 +50,19 @@ const NODES: u8 = 3;
 /// A running lab. Dropping it removes it.
 #[derive(Debug)]
 pub struct HaLab {
-    reaper: Reaper,
-    home: Home,
-    lan: Lan,
+    base: Base,
     nodes: Vec<HaNode>,
 }
 
 impl HaLab {
     /// Creates the LAN, the nodes, the certificates and the gossip key.
     pub fn create() -> Result<Self> {
-        let artifacts = Artifacts::from_env()?;
-        let (home, reaper) = create_home(&artifacts)?;
-        write_certificates(&home, &artifacts)?;
-        product::write_gossip_key(&home)?;
-        let lan = Lan::create(home.id())?;
-        let nodes = addresses().map(|addresses| HaNode::create(&home, &artifacts, &lan, addresses));
+        let base = Base::create(Artifacts::from_env()?, Lan::create)?;
+        write_certificates(&base.home, &base.artifacts)?;
+        product::write_gossip_key(&base.home)?;
+        let nodes = addresses().map(|node| HaNode::create(&base.home, &base.artifacts, &base.lan, node));
         let nodes = nodes.collect::<Result<_>>()?;
-        Ok(Self {
-            reaper,
-            home,
-            lan,
-            nodes,
-        })
-    }
-
-    /// The lab's ID and directories.
-    pub fn home(&self) -> &Home {
-        &self.home
+        Ok(Self { base, nodes })
     }
 
     /// `n1`, `n2` and `n3`.
@@ -90,28 +76,13 @@ impl HaLab {
         others.try_into().ok().context("the node is in another lab")
     }
 
-    /// The client on the LAN.
-    pub fn client_host(&self) -> Host {
-        Host::new(&self.lan.client)
-    }
-
-    /// The client behind the router.
-    pub fn remote_host(&self) -> Host {
-        Host::new(&self.lan.remote)
-    }
-
-    /// The switch, whose ports are named after the nodes.
-    pub fn bridge(&self) -> &Netns {
-        &self.lan.bridge
-    }
-
     /// Creates a ServiceAccount without any role, and returns the program's flag for its token.
     pub fn create_token(&self) -> Result<String> {
         let server = self.nodes.iter().find(|node| node.api_server().is_started());
         let server = server.context("no API server is running")?.lan().ipv4();
         let create = |kind| {
             netns::output(
-                (self.lan.client.command(Artifacts::from_env()?.kc())?)
+                (self.lan.client.command(self.artifacts.kc())?)
                     .args(["kubectl", "create", kind, NAME, "--namespace", NAMESPACE])
                     .args((kind == "token").then_some("--duration=24h"))
                     .arg(format!("--server=https://{server}:{API_SERVER_PORT}"))
@@ -157,14 +128,11 @@ impl HaLab {
     }
 }
 
-impl Drop for HaLab {
-    fn drop(&mut self) {
-        if let Err(error) = self.reaper.reap() {
-            #[allow(clippy::print_stderr, reason = "Drop cannot return an error")]
-            {
-                eprintln!("{error:#}");
-            }
-        }
+impl Deref for HaLab {
+    type Target = Base;
+
+    fn deref(&self) -> &Self::Target {
+        &self.base
     }
 }
 

@@ -7,6 +7,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::Write;
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Instant, UNIX_EPOCH};
@@ -15,12 +16,10 @@ use anyhow::{Context, Result};
 
 pub use self::node::Node;
 use super::artifacts::Artifacts;
+use super::base::Base;
 use super::clock;
-use super::home::Home;
-use super::host::Host;
 use super::netns;
 use super::network::{Lan, NodeAddresses};
-use super::reaper::Reaper;
 use crate::chart;
 
 mod config;
@@ -31,10 +30,7 @@ const NODES: u8 = 3;
 /// A running lab. Dropping it removes it.
 #[derive(Debug)]
 pub struct KubeadmLab {
-    reaper: Reaper,
-    home: Home,
-    artifacts: Artifacts,
-    lan: Lan,
+    base: Base,
     nodes: Vec<Node>,
     started: Instant,
 }
@@ -42,21 +38,12 @@ pub struct KubeadmLab {
 impl KubeadmLab {
     /// Boots the nodes and waits until they are ready for kubeadm.
     pub async fn start() -> Result<Self> {
-        let artifacts = Artifacts::from_env()?;
-        let home = Home::create(&artifacts.logs())?;
-        let reaper = Reaper::start(home.id())?;
         let mut lab = Self {
-            reaper,
-            lan: Lan::create(home.id())?,
-            home,
-            artifacts,
+            base: Base::create(Artifacts::from_env()?, Lan::create)?,
             nodes: Vec::new(),
             started: clock::now(),
         };
-        lab.stage(&format!(
-            "booting the nodes; logs in {}",
-            lab.home.logs().display()
-        ))?;
+        lab.stage("booting the nodes")?;
         for index in 1..=NODES {
             let node = Node::boot(&lab.home, &lab.artifacts, &lab.lan, NodeAddresses { index })?;
             lab.nodes.push(node);
@@ -65,11 +52,6 @@ impl KubeadmLab {
             node.wait_booted().await?;
         }
         Ok(lab)
-    }
-
-    /// The lab's ID and directories. The nodes see them too.
-    pub fn home(&self) -> &Home {
-        &self.home
     }
 
     /// The nodes that are powered on.
@@ -81,11 +63,6 @@ impl KubeadmLab {
     pub fn node(&self, name: &str) -> Result<&Node> {
         let node = self.nodes.iter().find(|node| node.name() == name);
         node.with_context(|| format!("the lab has no running node {name}"))
-    }
-
-    /// The client on the LAN.
-    pub fn client_host(&self) -> Host {
-        Host::new(&self.lan.client)
     }
 
     /// Writes the configuration file of `kubeadm init`, and returns its path.
@@ -112,7 +89,7 @@ impl KubeadmLab {
         fs::copy(self.home.kubeconfig(), self.home.pki("kube-proxy.kubeconfig"))
             .context("cannot copy the client's kubeconfig")?;
         for node in &mut self.nodes {
-            node.start_kube_proxy(&self.artifacts)?;
+            node.start_kube_proxy(&self.base.artifacts)?;
         }
         Ok(())
     }
@@ -194,12 +171,11 @@ impl KubeadmLab {
     }
 }
 
-impl Drop for KubeadmLab {
-    #[allow(clippy::print_stderr, reason = "Drop cannot return an error")]
-    fn drop(&mut self) {
-        if let Err(error) = self.reaper.reap() {
-            eprintln!("{error:#}");
-        }
+impl Deref for KubeadmLab {
+    type Target = Base;
+
+    fn deref(&self) -> &Self::Target {
+        &self.base
     }
 }
 

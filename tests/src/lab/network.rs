@@ -49,8 +49,8 @@ pub(crate) struct NodeAddresses {
 }
 
 /// The namespaces that every lab with nodes has.
-#[derive(Debug)]
-pub(crate) struct Lan {
+#[derive(Clone, Debug)]
+pub struct Lan {
     pub(crate) bridge: Netns,
     pub(crate) client: Netns,
     pub(crate) router: Netns,

@@ -36,9 +36,12 @@ impl Reaper {
         Ok(Self { child })
     }
 
-    /// Triggers teardown and waits for it.
+    /// Triggers teardown and waits for it. Later calls do nothing.
     pub(crate) fn reap(&mut self) -> Result<()> {
-        drop(self.child.stdin.take());
+        let Some(pipe) = self.child.stdin.take() else {
+            return Ok(());
+        };
+        drop(pipe);
         let status = self.child.wait().context("cannot wait for the reaper")?;
         if !status.success() {
             bail!("the lab's reaper failed with {status}; see its output above");

@@ -1,16 +1,14 @@
 //! A fixed group of TCP connections and UDP sessions that are in constant use and must stay with their pods.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use parking_lot::Mutex;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::session::{Answer, Protocol, Session};
 use crate::lab::host::Host;
+use crate::lab::traffic::{Log, Traffic};
 use crate::lab::{clock, eventually};
 
 /// With three nodes, chance leaves a given node without a session of a VIP and protocol once in 130 times.
@@ -21,45 +19,42 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// Running sessions. Dropping it closes them.
 #[derive(Debug)]
 pub struct Held {
-    sessions: Vec<Arc<Mutex<Record>>>,
-    _tasks: JoinSet<()>,
+    sessions: Vec<Record>,
+    _traffic: Traffic,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Record {
     server: SocketAddr,
     protocol: Protocol,
-    first: Option<Answer>,
-    /// When the last answered request was sent.
-    confirmed: Option<Instant>,
-    broken: Option<String>,
+    /// Connecting and a lost datagram have no answer. An error ends the session.
+    log: Log<Result<Option<Answer>, String>>,
 }
 
 impl Held {
     /// Opens sessions to port 80 in the background.
     pub fn start(host: &Host, vips: &[IpAddr], protocols: &[Protocol]) -> Self {
-        let (mut sessions, mut tasks) = (Vec::new(), JoinSet::new());
+        let mut sessions = Vec::new();
         for vip in vips {
             for protocol in protocols.repeat(PER_VIP_AND_PROTOCOL) {
-                let record = Arc::new(Mutex::new(Record {
+                sessions.push(Record {
                     server: SocketAddr::new(*vip, 80),
                     protocol,
-                    first: None,
-                    confirmed: None,
-                    broken: None,
-                }));
-                sessions.push(Arc::clone(&record));
-                let host = host.clone();
-                tasks.spawn(async move {
-                    if let Err(error) = keep_using(&host, &record).await {
-                        record.lock().broken = Some(format!("{error:#}"));
-                    }
+                    log: Log::default(),
                 });
             }
         }
+        let clients = sessions.iter().cloned().map(|record| {
+            let (log, mut open) = (record.log.clone(), None);
+            let exchange = async move || match record.exchange(&mut open).await {
+                Ok((answer, pause)) => (Ok(answer), Some(pause)),
+                Err(error) => (Err(format!("{error:#}")), None),
+            };
+            (Duration::ZERO, log, exchange)
+        });
         Self {
+            _traffic: Traffic::in_turn(host.netns(), clients),
             sessions,
-            _tasks: tasks,
         }
     }
 
@@ -78,72 +73,70 @@ impl Held {
 
     /// Forgets the sessions with a pod on this node.
     pub fn forget_node(&mut self, node: &str) {
-        self.sessions.retain(|record| {
-            record
-                .lock()
-                .first
-                .as_ref()
-                .is_none_or(|first| first.node != node)
-        });
+        self.sessions
+            .retain(|record| record.first().is_none_or(|first| first.node != node));
     }
 
     /// Forgets the sessions that have not worked since this time.
     pub fn forget_silent(&mut self, since: Instant) {
-        self.sessions
-            .retain(|record| record.lock().confirmed >= Some(since));
+        self.sessions.retain(|record| record.confirmed() >= Some(since));
     }
 
     /// Waits until each session has worked once more, and describes those that broke, changed their pod or stayed
     /// silent for `limit`.
     pub async fn lost(&self, limit: Duration) -> Vec<String> {
         let since = Some(clock::now());
-        let is_pending = |record: &Record| record.broken.is_none() && record.confirmed < since;
+        let is_pending = |record: &Record| record.log.failure().is_none() && record.confirmed() < since;
         // The sessions that run into the limit are listed below.
         let _ = eventually(limit, "every session is answered", async || {
-            ensure!(!self.sessions.iter().any(|record| is_pending(&record.lock())));
+            ensure!(!self.sessions.iter().any(is_pending));
             Ok(())
         })
         .await;
         let describe = |record: &Record| {
             let silence = is_pending(record).then(|| format!("no answer for {limit:.0?}"));
-            let problem = record.broken.clone().or(silence)?;
-            let pod = record.first.as_ref().map_or("no pod", |first| &first.pod);
+            let problem = record.log.failure().map(|(_, error)| error).or(silence)?;
+            let pod = record.first().map_or("no pod".to_owned(), |first| first.pod);
             Some(format!(
                 "{:?} {} to {pod}: {problem}",
                 record.protocol, record.server
             ))
         };
-        let records = self.sessions.iter();
-        records.filter_map(|record| describe(&record.lock())).collect()
+        self.sessions.iter().filter_map(describe).collect()
     }
 }
 
-/// Returns only if the session breaks.
-async fn keep_using(host: &Host, record: &Mutex<Record>) -> Result<()> {
-    let (server, protocol) = {
-        let record = record.lock();
-        (record.server, record.protocol)
-    };
-    let mut session = Session::open(host, server, protocol).await?;
-    loop {
+impl Record {
+    fn first(&self) -> Option<Answer> {
+        self.log
+            .attempts()
+            .iter()
+            .find_map(|attempt| attempt.outcome.clone()?.ok()?)
+    }
+
+    /// When the last answered request was sent.
+    fn confirmed(&self) -> Option<Instant> {
+        self.log.last_start(|outcome| matches!(outcome, Ok(Some(_))))
+    }
+
+    /// Opens the session or makes one request. Also returns the pause before the next.
+    async fn exchange(&self, open: &mut Option<Session>) -> Result<(Option<Answer>, Duration)> {
+        let Some(session) = open else {
+            *open = Some(Session::connect(self.server, self.protocol).await?);
+            return Ok((None, Duration::ZERO));
+        };
         let sent = clock::now();
-        let answer = match protocol {
+        let answer = match self.protocol {
             Protocol::Tcp => session.exchange(1).await?,
             // The client repeats a datagram that was lost or drew an ICMP error.
             Protocol::Udp => match timeout(PAUSE, session.exchange(1)).await {
                 Ok(Ok(answer)) => answer,
-                Ok(Err(_)) | Err(_) => {
-                    sleep(PAUSE.saturating_sub(sent.elapsed())).await;
-                    continue;
-                }
+                Ok(Err(_)) | Err(_) => return Ok((None, PAUSE.saturating_sub(sent.elapsed()))),
             },
         };
-        {
-            let mut record = record.lock();
-            let first = record.first.get_or_insert_with(|| answer.clone());
-            ensure!(*first == answer, "{first:?} became {answer:?}");
-            record.confirmed = Some(sent);
+        if let Some(first) = self.first() {
+            ensure!(first == answer, "{first:?} became {answer:?}");
         }
-        sleep(PAUSE).await;
+        Ok((Some(answer), PAUSE))
     }
 }

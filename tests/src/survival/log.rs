@@ -6,6 +6,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::lab::traffic;
+
 /// One client's traffic to one VIP.
 #[derive(Clone, Debug)]
 pub struct Flow {
@@ -37,12 +39,7 @@ pub(super) struct Pod {
 }
 
 /// A new connection with one request.
-#[derive(Clone, Debug)]
-pub(super) struct Attempt {
-    pub(super) started: Instant,
-    /// `None` while it is in progress.
-    pub(super) outcome: Option<Result<Arc<Pod>, ErrorKind>>,
-}
+pub(super) type Attempt = traffic::Attempt<Result<Arc<Pod>, ErrorKind>>;
 
 /// A held connection.
 #[derive(Clone, Debug)]
@@ -64,6 +61,7 @@ impl Attempt {
 }
 
 impl FlowLog {
+    #[cfg(test)]
     pub(super) const fn new(flow: Flow) -> Self {
         Self {
             flow,
@@ -76,27 +74,6 @@ impl FlowLog {
     pub(crate) fn ended_attempts(&self) -> impl Iterator<Item = (Instant, bool)> {
         let attempts = self.attempts.iter();
         attempts.filter_map(|attempt| Some((attempt.started, attempt.outcome.as_ref()?.is_ok())))
-    }
-
-    pub(super) fn open(&self) -> impl Iterator<Item = &Connection> {
-        let connections = self.connections.iter();
-        connections.filter(|connection| connection.ended.is_none())
-    }
-
-    /// The newest first.
-    pub(super) fn attempts_since(&self, since: Instant) -> impl Iterator<Item = &Attempt> {
-        let attempts = self.attempts.iter().rev();
-        attempts.take_while(move |attempt| attempt.started >= since)
-    }
-
-    /// Whether, since that time, wanted pods served the last `count` attempts and all held connections worked.
-    pub(super) fn is_steady(&self, since: Instant, count: usize, is_wanted: impl Fn(&Pod) -> bool) -> bool {
-        let ended = self
-            .attempts_since(since)
-            .skip_while(|attempt| attempt.outcome.is_none());
-        let served = ended.take(count).filter_map(Attempt::pod);
-        served.filter(|pod| is_wanted(pod)).count() == count
-            && self.open().all(|connection| connection.confirmed >= since)
     }
 }
 

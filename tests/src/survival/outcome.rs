@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::RECOVERY;
 use super::log::{Attempt, Connection, Flow, FlowLog};
+use crate::lab::clock;
 
 /// An attempt that started this long before a node failed may still be in progress.
 const IN_FLIGHT: Duration = Duration::from_millis(50);
@@ -26,6 +27,16 @@ pub struct Event {
 }
 
 impl Event {
+    /// An event that starts now and must not affect any connection.
+    pub fn planned(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            at: clock::now(),
+            failure: None,
+            disruption: None,
+        }
+    }
+
     /// Whether no frame was lost, so that no connection may fail.
     pub const fn is_planned(&self) -> bool {
         self.failure.is_none() && self.disruption.is_none()
@@ -204,7 +215,6 @@ mod tests {
 
     use super::super::log::Pod;
     use super::*;
-    use crate::lab::clock;
 
     #[test]
     fn attributes_failures_to_their_event_and_excuses_only_the_failed_nodes_connections() {
@@ -231,6 +241,7 @@ mod tests {
         ] {
             log.attempts.push(Attempt {
                 started: at(millis),
+                took: Duration::ZERO,
                 outcome: Some(node.map(pod)),
             });
         }
@@ -284,6 +295,7 @@ mod tests {
         });
         log.attempts.push(Attempt {
             started: start + RECOVERY * 2,
+            took: Duration::ZERO,
             outcome: Some(Err(ErrorKind::TimedOut)),
         });
         let evaluate = |disruption| {

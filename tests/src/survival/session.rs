@@ -52,12 +52,15 @@ pub enum Session {
 impl Session {
     /// Connects from a host.
     pub async fn open(host: &Host, server: SocketAddr, protocol: Protocol) -> Result<Self> {
-        let kind = match protocol {
-            Protocol::Tcp => Type::STREAM,
-            Protocol::Udp => Type::DGRAM,
-        };
-        let domain = Domain::for_address(server);
-        let socket = host.netns().run(|| Ok(Socket::new(domain, kind, None)?))?;
+        Self::connect_socket(host.netns().run(|| socket(server, protocol))?, server, protocol).await
+    }
+
+    /// Connects from the namespace of the calling thread.
+    pub async fn connect(server: SocketAddr, protocol: Protocol) -> Result<Self> {
+        Self::connect_socket(socket(server, protocol)?, server, protocol).await
+    }
+
+    async fn connect_socket(socket: Socket, server: SocketAddr, protocol: Protocol) -> Result<Self> {
         let any = match server {
             SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -100,6 +103,14 @@ impl Session {
             sees_client: source == own.ip(),
         })
     }
+}
+
+fn socket(server: SocketAddr, protocol: Protocol) -> Result<Socket> {
+    let kind = match protocol {
+        Protocol::Tcp => Type::STREAM,
+        Protocol::Udp => Type::DGRAM,
+    };
+    Ok(Socket::new(Domain::for_address(server), kind, None)?)
 }
 
 /// Makes one HTTP request. The response ends with a line of JSON.

@@ -10,6 +10,7 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 
 use super::objects::{namespace, service};
+use crate::bench::rounds;
 use crate::lab::objects::ingress;
 use crate::lab::{Lab, clock};
 
@@ -36,7 +37,7 @@ pub(super) async fn measure(lab: &Lab, rounds: u32) -> Result<Latency> {
         served: Vec::new(),
         baseline: Vec::new(),
     };
-    for round in 0..rounds {
+    rounds::run("allocation latency", 0..rounds, async |round| {
         let name = format!("s{round}");
         let started = clock::now();
         ours.create(&PostParams::default(), &service(&name)?).await?;
@@ -66,7 +67,9 @@ pub(super) async fn measure(lab: &Lab, rounds: u32) -> Result<Latency> {
             .patch_status(&name, &PatchParams::default(), &Patch::Strategic(status))
             .await?;
         latency.baseline.push(started.elapsed());
-    }
+        Ok(())
+    })
+    .await?;
     for api in [&ours, &theirs] {
         api.delete_collection(&DeleteParams::default(), &ListParams::default())
             .await?;

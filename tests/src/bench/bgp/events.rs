@@ -8,9 +8,9 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{Run, Subject};
 use crate::bench::percentile;
-use crate::bgp::{BFD_DETECTION_TIME, Failover, Round};
+use crate::bgp::{BFD_DETECTION_TIME, Failover};
 use crate::lab::clock;
-use crate::survival::Outcome;
+use crate::survival::{Outcome, Round};
 
 /// The p99 outage with default settings.
 const MED_BUDGET: Duration = Duration::from_millis(400);

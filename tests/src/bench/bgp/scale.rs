@@ -12,8 +12,9 @@ use ferrolb_crds::{BGPAdvertisement, BGPPeer};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{Args, Subject, share};
+use super::{Args, Subject};
 use crate::bench::percentile;
+use crate::bench::rounds::{self, share};
 use crate::bench::table::Table;
 use crate::bgp::conventional::Fleet;
 use crate::bgp::{self, NAME, Router, Speakers};
@@ -81,8 +82,8 @@ async fn fail_over(args: &Args, table: &mut Table) -> Result<()> {
     let all = usize::from(ADDRESSES);
     for (index, &software) in args.routers.iter().enumerate() {
         let _router = Router::start(&lab, lab.router()?, software, NAME).await?;
-        let mut slowest = Duration::ZERO;
-        for _ in 0..share(args.rounds, index, args.routers.len()).len().clamp(1, 3) {
+        let rounds = share(args.rounds, index, args.routers.len()).len().clamp(1, 3);
+        let times = rounds::times("failover", 0..rounds, async |_| {
             eventually(SETTLING, "the router uses all nodes", async || {
                 ensure!(count()? == (all, 3 * all));
                 Ok(())
@@ -95,10 +96,13 @@ async fn fail_over(args: &Args, table: &mut Table) -> Result<()> {
             let time = eventually(SETTLING, "the router has left the node", async || {
                 ensure!(count()?.0 == 0);
                 Ok(cut.elapsed())
-            });
-            slowest = slowest.max(time.await?);
+            })
+            .await?;
             node.restore_link()?;
-        }
+            Ok(time)
+        })
+        .await?;
+        let slowest = percentile(&times, 100)?;
         let name = format!(
             "{}: {ADDRESSES} addresses fail over, max",
             Subject::FerroLb.with_router(software)
@@ -122,13 +126,13 @@ impl Sender<'_> {
             self.lab.put::<BGPPeer>(NAME, bgp::peer()).await?;
             let router = Router::start(self.lab, self.lab.router()?, software, NAME).await?;
             self.lab.remove::<BGPPeer>(NAME).await?;
-            let mut times = Vec::new();
-            for _ in rounds {
-                times.push(self.advertise(&router).await?);
+            let times = rounds::times("advertisement", rounds, async |_| {
+                let time = self.advertise(&router).await?;
                 most = most.max(self.resident_mib()?);
                 self.connect(false).await?;
-            }
-            times.sort();
+                Ok(time)
+            })
+            .await?;
             let name = format!(
                 "{}: {ADDRESSES} addresses advertised",
                 subject.with_router(software)

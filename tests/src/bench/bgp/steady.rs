@@ -15,10 +15,10 @@ use super::{Run, Subject};
 use crate::bench::datapath::limit_links;
 use crate::bench::datapath::tcp::{self, Connection, Direction};
 use crate::bench::table::Table;
-use crate::bgp::{Router, Stage};
+use crate::bgp::Router;
 use crate::lab::netns::Netns;
 use crate::lab::{Lab, eventually};
-use crate::survival::APP;
+use crate::survival::{APP, Stage};
 use crate::timeouts::SETTLING;
 
 const PORT: u16 = 5201;

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::proxy::Proxy;
 use super::service::{self, Path, Pod, Target};
 use super::{Comparison, NODES, median, tcp};
+use crate::bench::rounds;
 use crate::bench::table::Table;
 use crate::lab::node::NodeKind;
 use crate::lab::{Lab, clock, eventually, product};
@@ -60,10 +61,7 @@ impl Cluster {
     pub(super) async fn measure_failure(&mut self, table: &mut Table) -> Result<()> {
         self.grow(FAILURE_SERVICES).await?;
         println!("Disconnecting a node {FAILURES} times.");
-        let mut times = Vec::new();
-        for _ in 0..FAILURES {
-            times.push(self.remove_node().await?);
-        }
+        let times = rounds::run("dead node", 0..FAILURES, async |_| self.remove_node().await).await?;
         let what = format!("remove a dead node with {FAILURE_SERVICES} Services");
         table.row(format!("{what}, p50"), median(times.clone())?, "ms", None);
         let longest = times.into_iter().fold(0.0, f64::max);

@@ -7,7 +7,7 @@ use anyhow::Result;
 use k8s_openapi::jiff::Timestamp;
 
 use super::idle;
-use crate::bench::percentile;
+use crate::bench::{percentile, rounds};
 use crate::lab::clock;
 use crate::survival::{Load, Loss, Outcome, Scenario, Stage};
 
@@ -88,11 +88,12 @@ pub(super) async fn measure(
     let mut excesses = Vec::new();
     idle::measure(stage.lab()).await?;
     let mut scenario = Scenario::start(&stage, LOAD).await?;
-    let (mut completed, mut result) = (0, Ok(()));
-    while completed < rounds && result.is_ok() {
-        result = round(&stage, &mut scenario, completed).await;
+    let mut completed = 0;
+    let result = rounds::run("datapath", 0..rounds, async |number| {
         completed += 1;
-    }
+        round(&stage, &mut scenario, number).await
+    })
+    .await;
     let outcomes = scenario.finish().await?;
     println!("\nWith the datapath, {completed} rounds.");
     excesses.extend(print(&outcomes, false, setting)?);
@@ -100,7 +101,7 @@ pub(super) async fn measure(
     print_outliers(&outcomes, setting)?;
     // Printed here, because a violation that the lab's packet oracle finds would replace the error.
     excesses.iter().for_each(|excess| println!("{excess}"));
-    result.inspect_err(|error| println!("The last round failed: {error:#}"))?;
+    result.inspect_err(rounds::print_failure)?;
     excesses.extend(shares(&stage).await?);
     Ok(excesses)
 }
@@ -110,13 +111,14 @@ pub(super) async fn measure(
 async fn without_datapath(nodes: u8, rounds: usize) -> Result<Vec<Outcome>> {
     let stage = Stage::start(nodes).await?;
     let mut scenario = Scenario::start(&stage, LOAD).await?;
-    for number in 0..rounds {
+    rounds::run("kube-proxy", 0..rounds, async |number| {
         let (one, other) = (stage.node(number)?, stage.node(number + 1)?);
         scenario.move_vips([other; 4]).await?;
         scenario.move_vips([one, other, other, one]).await?;
         scenario.fail(one, Loss::Power, false).await?;
-        scenario.restore().await?;
-    }
+        scenario.restore().await
+    })
+    .await?;
     scenario.finish().await
 }
 

@@ -11,6 +11,7 @@ mod router;
 use self::router::Router;
 use super::summary::{Round, Summary};
 use super::{SERVICE, STEADY_REPLIES, TIMEOUT};
+use crate::bench::rounds;
 use crate::lab::owner_fault::Fault;
 use crate::lab::prober::ProberOptions;
 use crate::lab::{Lab, eventually};
@@ -43,11 +44,8 @@ pub(super) async fn run(nodes: u8, rounds: u32, only: Option<Fault>) -> Result<(
                 continue;
             }
             let name = format!("keepalived {advert} s, {}", fault.as_str());
-            let mut seen = Vec::new();
-            for (number, vip) in (1..=rounds).zip(VIPS.iter().cycle()) {
-                let round = measure(&lab, &mut routers, fault, *vip).await;
-                seen.push(round.with_context(|| format!("{name}, round {number}"))?);
-            }
+            let round = async |vip| measure(&lab, &mut routers, fault, vip).await;
+            let seen = rounds::run(&name, rounds::alternate(&VIPS, rounds), round).await?;
             println!("{}", Summary::of(name, &seen)?);
         }
         for router in routers {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result};
 
 use super::summary::{Round, Summary};
-use crate::bench::percentile;
+use crate::bench::{percentile, rounds};
 use crate::lab::Lab;
 use crate::lab::node::Node;
 use crate::lab::owner_fault::Fault;
@@ -29,16 +29,17 @@ pub(super) async fn measure(
     let first = candidates.first().context("no candidates")?;
     let successors = u32::try_from(candidates.len())? - 1;
     let recording = Recording::of(lab.bridge()?, &first.name())?;
-    let (mut quiet, mut flooded, mut sent) = (Vec::new(), Vec::new(), Vec::new());
-    for (_, vip) in (0..rounds).zip(vips.iter().cycle()) {
-        quiet.push(super::measure(lab, Fault::Killed, *vip).await?);
-        let owner = lab.wait_owner(*vip, None).await?;
+    let (mut quiet, mut flooded) = (Vec::new(), Vec::new());
+    let sent = rounds::run("replay flood", rounds::alternate(vips, rounds), async |vip| {
+        quiet.push(super::measure(lab, Fault::Killed, vip).await?);
+        let owner = lab.wait_owner(vip, None).await?;
         let others = candidates.iter().filter(|node| node.name() != owner);
         let others = others.map(|node: &Node| node.lan().ipv4()).collect();
         let flood = recording.replay(&lab.router()?, others, per_second * successors);
-        flooded.push(super::measure(lab, Fault::Killed, *vip).await?);
-        sent.push(flood.stop()?);
-    }
+        flooded.push(super::measure(lab, Fault::Killed, vip).await?);
+        flood.stop()
+    })
+    .await?;
     let least = sent.into_iter().min().unwrap_or_default() / u64::from(successors);
     let mut medians = Vec::new();
     for (name, rounds) in [

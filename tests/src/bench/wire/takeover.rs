@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::{NO_RATE_LIMIT, log_lines, measure_memory, micros};
+use crate::bench::rounds;
 use crate::bench::table::Table;
 use crate::lab::frames::FramePort;
 use crate::lab::node::{Node, NodeKind};
@@ -39,13 +40,12 @@ type FirstSeen = BTreeMap<IpAddr, Timestamp>;
 pub(super) async fn measure(table: &mut Table, rounds: usize) -> Result<()> {
     one_by_one(table, rounds).await?;
     for family in Family::ALL {
-        let mut latencies = Vec::new();
-        for round in 0..rounds.min(BULK_ROUNDS) {
+        let latencies = rounds::times("bulk takeover", 0..rounds.min(BULK_ROUNDS), async |round| {
             let is_first = round == 0 && family == Family::V4;
             let memory = is_first.then_some(&mut *table);
-            latencies.push(all_at_once(memory, family).await?);
-        }
-        latencies.sort_unstable();
+            all_at_once(memory, family).await
+        })
+        .await?;
         table.row(
             format!(
                 "failure detection to announcing {VIPS} {} VIPs, p50",
@@ -65,23 +65,19 @@ async fn one_by_one(table: &mut Table, rounds: usize) -> Result<()> {
     let vips = lab.create_claims(1).await?;
     let vip = *vips.first().context("no VIP")?;
     let mut owner = lab.wait_owner(vip, None).await?;
-    let mut latencies = Vec::new();
-    while latencies.len() < rounds {
+    let latencies = rounds::times("takeover", 0..rounds, async |_| {
         let other = lab.nodes().iter().find(|node| node.name() != owner);
         let other = other.context("expected two nodes")?;
         let seen = watch(&lab, other, &vips)?;
         lab.node(&owner)?.kill_speaker()?;
-        latencies.push(
-            last_of(&seen.await??)?
-                .duration_since(detected_at(other)?)
-                .unsigned_abs(),
-        );
+        let latency = last_of(&seen.await??)?.duration_since(detected_at(other)?);
         lab.node(&owner)?.start_speaker()?;
         lab.node(&owner)?.wait_speaker_ready().await?;
         owner = lab.wait_owner(vip, Some(&owner)).await?;
         sleep(WARM_UP).await;
-    }
-    latencies.sort_unstable();
+        Ok(latency.unsigned_abs())
+    })
+    .await?;
     for (percent, budget) in [(50, None), (99, Some(2000.0))] {
         let latency = micros(&latencies, percent)?;
         table.row(

@@ -3,22 +3,20 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use ferrolb_crds::control_plane::API_SERVER_PORT;
-use parking_lot::Mutex;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use super::report::{Mark, Outcome, Report, Request};
+use super::report::{Mark, Outcome, Report};
 use crate::lab::home::Home;
 use crate::lab::netns::Netns;
+use crate::lab::traffic::{Log, Rate, Traffic};
 use crate::lab::{as_soon_as, clock};
 use crate::timeouts::RECONCILE;
 
@@ -48,9 +46,8 @@ pub struct ApiClient {
 /// A client that starts requests at a fixed interval, whether or not earlier ones have finished. Dropping it stops it.
 #[derive(Debug)]
 pub struct Requests {
-    finished: Arc<Mutex<Vec<Request>>>,
-    running: Sender<()>,
-    thread: JoinHandle<Result<()>>,
+    traffic: Traffic,
+    log: Log<Outcome>,
 }
 
 impl ApiClient {
@@ -99,45 +96,24 @@ impl ApiClient {
     pub async fn get(&self, address: IpAddr, path: &'static str) -> Result<()> {
         let client = self.clone();
         let request = move || client.netns.run(|| Ok(client.request(address, path)));
-        let outcome = tokio::task::spawn_blocking(request).await??.outcome;
+        let outcome = tokio::task::spawn_blocking(request).await??;
         ensure!(outcome == Outcome::Served, "GET {path} from {address}: {outcome}");
         Ok(())
     }
 
     /// Starts making [such requests](ApiClient::read) continuously, and waits until they are served.
     pub async fn start(&self, address: IpAddr) -> Result<Requests> {
-        let (running, stopped) = mpsc::channel::<()>();
-        let finished = Arc::new(Mutex::new(Vec::new()));
-        let (client, results) = (self.clone(), Arc::clone(&finished));
-        let thread = self.netns.start_thread(move || {
-            // New threads inherit the namespace.
-            thread::scope(|scope| {
-                let mut next = clock::now();
-                while stopped.recv_timeout(next.saturating_duration_since(clock::now()))
-                    == Err(RecvTimeoutError::Timeout)
-                {
-                    next = clock::now().max(next + client.interval);
-                    scope.spawn(|| {
-                        let request = client.request(address, QUORUM_READ);
-                        results.lock().push(request);
-                    });
-                }
-            });
-            Ok(())
-        });
-        let requests = Requests {
-            finished,
-            running,
-            thread,
-        };
+        let (log, client) = (Log::default(), self.clone());
+        let read = move |_| client.request(address, QUORUM_READ);
+        let traffic = Traffic::at_rate_blocking(&self.netns, Rate::every(self.interval), &log, read);
+        let requests = Requests { traffic, log };
         requests.wait_steady().await?;
         Ok(requests)
     }
 
     /// Blocks, and uses the namespace of the calling thread.
-    fn request(&self, address: IpAddr, path: &str) -> Request {
-        let start = clock::now();
-        let outcome = match self.connect(address) {
+    fn request(&self, address: IpAddr, path: &str) -> Outcome {
+        match self.connect(address, TIMEOUT) {
             Err(error) => Outcome::NotConnected(error.to_string()),
             Ok(stream) => match exchange(stream, path) {
                 Ok(status) if status.contains(" 200 ") => Outcome::Served,
@@ -148,19 +124,14 @@ impl ApiClient {
                 }
                 Err(error) => Outcome::Broken(error.to_string()),
             },
-        };
-        Request {
-            start,
-            end: clock::now(),
-            outcome,
         }
     }
 
     /// Opens a TCP connection in the namespace of the calling thread. The first write starts the TLS handshake.
-    pub(super) fn connect(&self, address: IpAddr) -> io::Result<Stream> {
+    pub(super) fn connect(&self, address: IpAddr, read_timeout: Duration) -> io::Result<Stream> {
         let stream = TcpStream::connect_timeout(&SocketAddr::new(address, self.port), TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_read_timeout(Some(read_timeout))?;
         let tls = ClientConnection::new(Arc::clone(&self.tls), address.into()).map_err(io::Error::other)?;
         Ok(StreamOwned::new(tls, stream))
     }
@@ -178,7 +149,7 @@ impl Requests {
     /// Waits for the first success of a request that started after the mark, and returns the time since the mark.
     pub async fn gap(&self, mark: Mark) -> Result<Duration> {
         as_soon_as(RECONCILE, "a request succeeds", async || {
-            mark.gap(&self.finished.lock()).context("none did")
+            mark.gap(&self.log.attempts()).context("none did")
         })
         .await
     }
@@ -187,9 +158,9 @@ impl Requests {
     pub async fn wait_steady(&self) -> Result<()> {
         let now = clock::now();
         as_soon_as(RECONCILE, "requests succeed", async || {
-            let finished = self.finished.lock();
-            let served = finished.iter().filter(|request| request.is_served_since(now));
-            let last = finished.last().map(|request| &request.outcome);
+            let requests = self.log.attempts();
+            let served = requests.iter().filter(|request| request.is_served_since(now));
+            let last = requests.iter().rev().find_map(|request| request.outcome.as_ref());
             ensure!(served.count() >= STEADY, "the last outcome was {last:?}");
             Ok(())
         })
@@ -198,15 +169,8 @@ impl Requests {
 
     /// Waits for the requests in flight, and reports all that ended after the mark.
     pub async fn stop(self, mark: Mark) -> Result<Report> {
-        let Self {
-            finished,
-            running,
-            thread,
-        } = self;
-        drop(running);
-        let joined = tokio::task::spawn_blocking(move || thread.join()).await?;
-        joined.unwrap_or_else(|_| Err(anyhow!("the client's thread panicked")))?;
-        let requests = std::mem::take(&mut *finished.lock());
+        tokio::task::spawn_blocking(move || self.traffic.finish()).await??;
+        let requests = self.log.attempts().clone();
         Ok(Report::new(mark, requests))
     }
 }

@@ -3,14 +3,13 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use parking_lot::Mutex;
 
 use super::client::{ApiClient, Stream};
-use crate::lab::{as_soon_as, clock};
+use crate::lab::as_soon_as;
+use crate::lab::traffic::{Log, Traffic};
 use crate::timeouts::REACTION;
 
 /// The pause between two requests.
@@ -20,54 +19,36 @@ const INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct HeldConnection {
     name: String,
-    progress: Arc<Mutex<Progress>>,
-    _running: Sender<()>,
-}
-
-#[derive(Debug, Default)]
-struct Progress {
-    /// The start of the last request that was served.
-    served: Option<Instant>,
-    broken: Option<(Instant, io::Error)>,
+    log: Log<Result<(), Arc<io::Error>>>,
+    _traffic: Traffic,
 }
 
 impl HeldConnection {
     /// Connects without waiting.
     pub fn open(client: &ApiClient, address: IpAddr) -> Self {
-        let (running, stopped) = mpsc::channel();
-        let progress = Arc::new(Mutex::new(Progress::default()));
-        let (own, shared) = (client.clone(), Arc::clone(&progress));
-        client.netns.start_thread(move || {
-            let held = own.connect(address).and_then(|mut stream| {
-                stream.sock.set_read_timeout(Some(REACTION))?;
-                loop {
-                    let start = clock::now();
-                    ping(&mut stream)?;
-                    shared.lock().served = Some(start);
-                    if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
-                        return Ok(());
-                    }
-                }
-            });
-            shared.lock().broken = held.err().map(|error| (clock::now(), error));
-            Ok(())
-        });
+        let (log, own, mut open) = (Log::default(), client.clone(), None);
+        let exchange = async move || {
+            let stream = open.take().map_or_else(|| own.connect(address, REACTION), Ok);
+            let result = stream.and_then(|stream| ping(open.insert(stream)));
+            let pause = result.is_ok().then_some(INTERVAL);
+            (result.map_err(Arc::new), pause)
+        };
         Self {
             name: format!("the connection from {} to {address}", client.netns.name()),
-            progress,
-            _running: running,
+            _traffic: Traffic::in_turn(&client.netns, [(Duration::ZERO, log.clone(), exchange)]),
+            log,
         }
     }
 
     /// Waits until a request that starts after `since` is served. Fails if the connection breaks first.
     pub async fn wait_served(&self, since: Instant) -> Result<()> {
         as_soon_as(REACTION, &format!("{} is served", self.name), async || {
-            let progress = self.progress.lock();
-            let is_decided = progress.served >= Some(since) || progress.broken.is_some();
+            let is_decided =
+                self.log.last_start(Result::is_ok) >= Some(since) || self.log.failure().is_some();
             is_decided.then_some(()).context("it hangs")
         })
         .await?;
-        match &self.progress.lock().broken {
+        match self.log.failure() {
             Some((at, error)) => bail!("{} broke {:.1?} ago: {error}", self.name, at.elapsed()),
             None => Ok(()),
         }
@@ -76,7 +57,7 @@ impl HeldConnection {
     /// Waits until the connection is reset, which must be within `limit` of `since`. Returns how long it took.
     pub async fn wait_reset(&self, since: Instant, limit: Duration) -> Result<Duration> {
         let (at, error) = as_soon_as(REACTION, &format!("{} is reset", self.name), async || {
-            self.progress.lock().broken.take().context("it is open")
+            self.log.failure().context("it is open")
         })
         .await?;
         let after = at.checked_duration_since(since);
@@ -90,7 +71,10 @@ impl HeldConnection {
 }
 
 fn ping(stream: &mut Stream) -> io::Result<()> {
-    stream.write_all(b"GET /livez/ping HTTP/1.1\r\nHost: kubernetes\r\n\r\n")?;
+    // The stream's own `write` discards socket errors, so a reset between two requests would show as EPIPE.
+    let request = b"GET /livez/ping HTTP/1.1\r\nHost: kubernetes\r\n\r\n";
+    stream.conn.writer().write_all(request)?;
+    stream.flush()?;
     let (mut response, mut buffer) = (Vec::new(), [0; 1024]);
     while !response.ends_with(b"\r\n\r\nok") {
         match stream.read(&mut buffer)? {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::Result;
 
 use crate::lab::clock;
+use crate::lab::traffic::Attempt;
 
 /// A slower request counts as delayed. A retransmitted SYN adds 1 s.
 const DELAYED: Duration = Duration::from_millis(500);
@@ -29,12 +30,7 @@ pub(super) enum Outcome {
     Declined(String),
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct Request {
-    pub(super) start: Instant,
-    pub(super) end: Instant,
-    pub(super) outcome: Outcome,
-}
+type Request = Attempt<Outcome>;
 
 /// The requests that ended after a fault, in the order of their starts. It prints as a timeline.
 #[derive(Clone, Debug)]
@@ -72,7 +68,7 @@ impl Mark {
         let served = requests
             .iter()
             .filter(|request| request.is_served_since(self.injected));
-        served.map(|request| request.end - self.began).min()
+        served.map(|request| request.ended() - self.began).min()
     }
 
     fn millis_until(self, time: Instant) -> f64 {
@@ -84,22 +80,21 @@ impl Mark {
 
 impl Request {
     pub(super) fn is_served_since(&self, time: Instant) -> bool {
-        self.outcome == Outcome::Served && self.start >= time
+        self.is_served() && self.started >= time
     }
 
-    fn duration(&self) -> Duration {
-        self.end - self.start
+    fn is_served(&self) -> bool {
+        self.outcome == Some(Outcome::Served)
     }
 
     fn is_delayed(&self) -> bool {
-        self.outcome == Outcome::Served && self.duration() > DELAYED
+        self.is_served() && self.took > DELAYED
     }
 }
 
 impl Report {
     pub(super) fn new(mark: Mark, mut requests: Vec<Request>) -> Self {
-        requests.retain(|request| request.end >= mark.began);
-        requests.sort_by_key(|request| request.start);
+        requests.retain(|request| request.ended() >= mark.began);
         Self { mark, requests }
     }
 
@@ -110,12 +105,12 @@ impl Report {
 
     /// The number of requests that failed.
     pub fn failed(&self) -> usize {
-        self.count(|request| request.outcome != Outcome::Served)
+        self.count(|request| !request.is_served())
     }
 
     /// The number of requests whose TCP handshake failed.
     pub fn not_connected(&self) -> usize {
-        self.count(|request| matches!(request.outcome, Outcome::NotConnected(_)))
+        self.count(|request| matches!(request.outcome, Some(Outcome::NotConnected(_))))
     }
 
     /// The number of requests that succeeded after more than 500 ms.
@@ -125,11 +120,8 @@ impl Report {
 
     /// The duration of the slowest request that succeeded.
     pub fn slowest(&self) -> Duration {
-        let served = self
-            .requests
-            .iter()
-            .filter(|request| request.outcome == Outcome::Served);
-        served.map(Request::duration).max().unwrap_or_default()
+        let served = self.requests.iter().filter(|request| request.is_served());
+        served.map(|request| request.took).max().unwrap_or_default()
     }
 
     fn count(&self, matches: impl Fn(&Request) -> bool) -> usize {
@@ -176,12 +168,15 @@ impl fmt::Display for Report {
             write!(
                 f,
                 "\n    {:+.0} to {:+.0} ms: {} {} (took {} to {} ms)",
-                self.mark.millis_until(first.start),
-                self.mark.millis_until(last.start),
+                self.mark.millis_until(first.started),
+                self.mark.millis_until(last.started),
                 run.len(),
-                first.outcome,
-                first.duration().as_millis(),
-                last.duration().as_millis(),
+                first
+                    .outcome
+                    .as_ref()
+                    .map_or("open".to_owned(), Outcome::to_string),
+                first.took.as_millis(),
+                last.took.as_millis(),
             )?;
         }
         Ok(())
@@ -202,9 +197,9 @@ mod tests {
             wall_clock: UNIX_EPOCH,
         };
         let requests = requests.iter().map(|(start, end, outcome)| Request {
-            start: at(*start),
-            end: at(*end),
-            outcome: outcome.clone(),
+            started: at(*start),
+            took: Duration::from_millis(end - start),
+            outcome: Some(outcome.clone()),
         });
         Report::new(mark, requests.collect())
     }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use ferrolb_crds::{BGPAdvertisement, BGPPeer};
-use ferrolb_tests::bgp::{self, NAME, Router, Scenario, Software, Speakers, Stage};
+use ferrolb_tests::bgp::{self, NAME, Router, Software, Speakers};
 use ferrolb_tests::lab::{eventually, throughout};
-use ferrolb_tests::survival::{Held, Loss, Protocol};
+use ferrolb_tests::survival::{Held, Loss, Protocol, Scenario, Stage};
 use ferrolb_tests::timeouts::{FAILOVER, SETTLING};
 use serde_json::json;
 
@@ -29,7 +29,7 @@ async fn serves_behind_bird() -> Result<()> {
 }
 
 async fn serve(software: Software) -> Result<()> {
-    let stage = Stage::start(&[]).await?;
+    let stage = Stage::start_routed(&[]).await?;
     let lab = stage.lab();
     stage.start_speakers().await?;
     lab.put::<BGPAdvertisement>(NAME, json!({})).await?;
@@ -48,13 +48,13 @@ async fn serve(software: Software) -> Result<()> {
         .await?;
     serve_the_lan(&stage).await?;
 
-    let mut scenario = Scenario::start(&stage, &router, Speakers::FerroLb, LOAD).await?;
-    scenario.restart_all().await?;
+    let mut scenario = Scenario::behind(&router, &stage, Speakers::FerroLb, LOAD).await?;
+    scenario.restart_all_speakers().await?;
     scenario.wait_all_nodes().await?;
-    scenario.fail(lab.node("n3")?, Loss::Cable).await?;
+    scenario.fail(lab.node("n3")?, Loss::Cable, false).await?;
     scenario.restore().await?;
     scenario.wait_all_nodes().await?;
-    check(&scenario.finish().await?)?;
+    check(&scenario.finish_rounds().await?)?;
 
     drop(router);
     let aggregated = json!({"aggregationLength": 28, "aggregationLengthV6": 124});

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use ferrolb_core::placement::candidate::EXCLUDE_LABEL;
-use ferrolb_tests::bgp::{Failover, Software, Stage};
+use ferrolb_tests::bgp::{Failover, Software};
 use ferrolb_tests::lab::clock;
+use ferrolb_tests::survival::Stage;
 
 const LIMIT: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn excluded_node_gets_the_routes_of_dead_workers() -> Result<()> {
     for has_datapath in [true, false] {
-        let stage = Stage::start(&[]).await?;
+        let stage = Stage::start_routed(&[]).await?;
         let (lab, vips) = (stage.lab(), stage.vips());
         lab.label_node("n1", EXCLUDE_LABEL, Some("")).await?;
         if has_datapath {

@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use ferrolb_crds::{BGPAdvertisement, BGPPeer};
-use ferrolb_tests::bgp::{
-    self, Failover, NAME, NEXT_HOPS, Round, Router, Scenario, Software, Speakers, Stage,
-};
+use ferrolb_tests::bgp::{self, Failover, NAME, NEXT_HOPS, Router, Software, Speakers};
 use ferrolb_tests::lab::network::LanHost;
-use ferrolb_tests::lab::{Lab, clock, eventually};
-use ferrolb_tests::survival::{Event, Load, Loss, outcomes};
+use ferrolb_tests::lab::{Lab, eventually};
+use ferrolb_tests::survival::{Event, Load, Loss, Round, Scenario, Stage, outcomes};
 use ferrolb_tests::timeouts::{FAILOVER, SETTLING};
 use serde_json::json;
 
@@ -37,27 +35,27 @@ async fn connections_survive_behind_bird() -> Result<()> {
 }
 
 async fn survive(software: Software) -> Result<()> {
-    let stage = Stage::start(&[]).await?;
+    let stage = Stage::start_routed(&[]).await?;
     stage.start_speakers().await?;
     let router = stage.start_router(software, Failover::NextHops).await?;
     stage.wait_next_hops(&router).await?;
     check_steady_state(&stage, &router).await?;
 
     let lab = stage.lab();
-    let mut scenario = Scenario::start(&stage, &router, Speakers::FerroLb, LOAD).await?;
+    let mut scenario = Scenario::behind(&router, &stage, Speakers::FerroLb, LOAD).await?;
     restart_the_only_node_of_a_service(&stage, &mut scenario).await?;
     scenario.drain(lab.node("n2")?).await?;
     scenario.reconfigure().await?;
     change_peers(lab, &mut scenario).await?;
-    scenario.upgrade().await?;
+    scenario.restart(lab.nodes()).await?;
     let node = scenario.busiest_node(0).await?;
-    scenario.fail(node, Loss::Power).await?;
+    scenario.fail(node, Loss::Power, false).await?;
     scenario.restore().await?;
     // In the full suite, the outage is longer than the hold time.
     scenario
         .lose_api_server(Duration::from_secs(sized(1, 12)))
         .await?;
-    check(&scenario.finish().await?)?;
+    check(&scenario.finish_rounds().await?)?;
     report_a_service_without_a_route(&stage).await
 }
 
@@ -92,7 +90,7 @@ async fn check_steady_state(stage: &Stage, router: &Router) -> Result<()> {
 
 /// No other node advertises the Service, so the router must keep the stopped speaker's routes.
 async fn restart_the_only_node_of_a_service(stage: &Stage, scenario: &mut Scenario<'_>) -> Result<()> {
-    let restart = scenario.restart(stage.lab().node("n1")?);
+    let restart = scenario.restart_speaker(stage.lab().node("n1")?);
     check_lossless(stage, &stage.solo_vips(), "restart of the only node", restart).await
 }
 
@@ -104,12 +102,7 @@ pub(super) async fn check_lossless(
     change: impl Future<Output = Result<()>>,
 ) -> Result<()> {
     let traffic = stage.traffic(vips, LOAD).await?;
-    let event = Event {
-        name: name.to_owned(),
-        at: clock::now(),
-        failure: None,
-        disruption: None,
-    };
+    let event = Event::planned(name);
     change.await?;
     traffic.settle().await?;
     for outcome in outcomes(&[event], &traffic.stop().await?) {

@@ -3,19 +3,16 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use ferrolb_crds::datapath::Step;
 use ferrolb_tests::lab::host::Host;
+use ferrolb_tests::lab::traffic::{Attempt, Log, Rate, Traffic};
 use ferrolb_tests::lab::{clock, eventually};
 use ferrolb_tests::survival::{Answer, Protocol, Session};
 use ferrolb_tests::timeouts::SETTLING;
-use parking_lot::Mutex;
-use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 
 use super::row::Row;
 use super::site::OWNER;
@@ -29,20 +26,19 @@ const OWNER_ADDRESSES: [&str; 4] = ["192.0.2.11", "2001:db8::11", "10.244.255.1"
 
 /// Running requests. Dropping it stops them.
 pub(super) struct Requests {
-    /// In the order of their start.
-    log: Arc<Mutex<Vec<Request>>>,
+    log: Log<Reply>,
     /// The number of combinations of IP family and protocol.
     kinds: usize,
-    _task: JoinSet<()>,
+    _traffic: Traffic,
 }
 
+type Request = Attempt<Reply>;
+
 #[derive(Clone, Debug)]
-struct Request {
-    started: Instant,
+struct Reply {
     vip: IpAddr,
     protocol: Protocol,
-    /// `None` while it is in progress.
-    outcome: Option<Result<Answer, String>>,
+    answer: Result<Answer, String>,
 }
 
 /// Requests that have ended.
@@ -63,12 +59,23 @@ impl Requests {
                     .map(|protocol| (*vip, *protocol, payloads.clone())),
             );
         }
-        let (log, count, mut task) = (Arc::default(), kinds.len(), JoinSet::new());
-        task.spawn(send(host.clone(), kinds, Arc::clone(&log)));
+        let (log, count) = (Log::default(), kinds.len());
+        let rate = Rate {
+            burst: count,
+            ..Rate::every(INTERVAL)
+        };
+        let traffic = Traffic::at_rate(host.netns(), rate, &log, move |number| {
+            let (vip, protocol, payloads) = &kinds[number % count];
+            send(
+                *vip,
+                *protocol,
+                payloads.start() + number / count % payloads.clone().count(),
+            )
+        });
         Self {
             log,
             kinds: count,
-            _task: task,
+            _traffic: traffic,
         }
     }
 
@@ -88,14 +95,14 @@ impl Requests {
 
     /// Waits for the outcome of so many further requests of each kind.
     pub(super) async fn next(&self, rounds: usize) -> Result<Sample> {
-        let first = self.log.lock().len();
+        let first = self.log.attempts().len();
         self.wait(|log| log.get(first..first + rounds * self.kinds).map(<[_]>::to_vec))
             .await
     }
 
     /// The latest requests up to the last one that has ended, if none of them is still in progress.
     pub(super) fn latest(&self, rounds: usize) -> Result<Sample> {
-        let log = self.log.lock();
+        let log = self.log.attempts();
         let recent = log.iter().rev().skip_while(|request| request.outcome.is_none());
         let sample: Vec<_> = recent.take(rounds * self.kinds).cloned().collect();
         ensure!(sample.len() == rounds * self.kinds, "too few requests have ended");
@@ -106,7 +113,7 @@ impl Requests {
 
     async fn wait(&self, select: impl Fn(&[Request]) -> Option<Vec<Request>>) -> Result<Sample> {
         eventually(SETTLING, "the requests have ended", async || {
-            let sample = select(&self.log.lock()).ok_or_else(|| anyhow!("too few requests"))?;
+            let sample = select(&self.log.attempts()).ok_or_else(|| anyhow!("too few requests"))?;
             ensure!(sample.iter().all(|request| request.outcome.is_some()));
             Ok(Sample(sample))
         })
@@ -114,66 +121,52 @@ impl Requests {
     }
 }
 
-async fn send(
-    host: Host,
-    kinds: Vec<(IpAddr, Protocol, RangeInclusive<usize>)>,
-    log: Arc<Mutex<Vec<Request>>>,
-) {
-    let (mut ticks, mut running) = (interval(INTERVAL), JoinSet::new());
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    for round in 0.. {
-        ticks.tick().await;
-        while running.try_join_next().is_some() {}
-        for (vip, protocol, payloads) in kinds.iter().cloned() {
-            let bytes = payloads.start() + round % payloads.clone().count();
-            let index = log.lock().len();
-            log.lock().push(Request {
-                started: clock::now(),
-                vip,
-                protocol,
-                outcome: None,
-            });
-            let (host, log) = (host.clone(), Arc::clone(&log));
-            running.spawn(async move {
-                let request = async {
-                    let mut session = Session::open(&host, SocketAddr::new(vip, 80), protocol).await?;
-                    session.exchange(bytes).await
-                };
-                let outcome = timeout(request_timeout(), request)
-                    .await
-                    .unwrap_or_else(|_| Err(anyhow!("no answer")));
-                log.lock()[index].outcome = Some(outcome.map_err(|error| format!("{error:#}")));
-            });
-        }
+async fn send(vip: IpAddr, protocol: Protocol, bytes: usize) -> Reply {
+    let request = async {
+        let mut session = Session::connect(SocketAddr::new(vip, 80), protocol).await?;
+        session.exchange(bytes).await
+    };
+    let answer = timeout(request_timeout(), request)
+        .await
+        .unwrap_or_else(|_| Err(anyhow!("no answer")))
+        .map_err(|error| format!("{error:#}"));
+    Reply {
+        vip,
+        protocol,
+        answer,
     }
 }
 
 impl Sample {
-    fn failed(&self) -> impl Iterator<Item = &Request> {
+    /// Each with the start of its request.
+    fn replies(&self) -> impl Iterator<Item = (Instant, &Reply)> {
         self.0
             .iter()
-            .filter(|request| !matches!(request.outcome, Some(Ok(_))))
+            .map(|request| (request.started, request.outcome.as_ref().expect("it has ended")))
     }
 
-    fn answers(&self) -> impl Iterator<Item = (&Request, &Answer)> {
-        self.0
-            .iter()
-            .filter_map(|request| Some((request, request.outcome.as_ref()?.as_ref().ok()?)))
+    fn failed(&self) -> impl Iterator<Item = (Instant, &Reply)> {
+        self.replies().filter(|(_, reply)| reply.answer.is_err())
+    }
+
+    fn answers(&self) -> impl Iterator<Item = (&Reply, &Answer)> {
+        self.replies()
+            .filter_map(|(_, reply)| Some((reply, reply.answer.as_ref().ok()?)))
     }
 
     /// When the last failed request started.
     pub(super) fn last_failure(&self) -> Option<Instant> {
-        self.failed().map(|request| request.started).max()
+        self.failed().map(|(started, _)| started).max()
     }
 
     pub(super) fn check_served(&self) -> Result<()> {
-        let describe = |request: &Request| format!("{:?} {}", request.protocol, request.vip);
+        let describe = |(_, reply): (_, &Reply)| format!("{:?} {}", reply.protocol, reply.vip);
         let kinds: BTreeSet<_> = self.failed().map(describe).collect();
         match self.failed().last() {
-            Some(last) => bail!(
+            Some((started, last)) => bail!(
                 "served {self}; failures for {kinds:?}, the last {:.1?} ago: {:?}",
-                last.started.elapsed(),
-                last.outcome
+                started.elapsed(),
+                last.answer
             ),
             None => Ok(()),
         }
@@ -182,7 +175,7 @@ impl Sample {
     /// Checks that every request was served, and that the pod saw the source address that belongs to the step.
     pub(super) fn check_step(&self, step: Step, policy: &str) -> Result<()> {
         self.check_served()?;
-        for (request, answer) in self.answers() {
+        for (reply, answer) in self.answers() {
             let is_from_owner = OWNER_ADDRESSES.contains(&answer.source.to_string().as_str());
             let fits = match step {
                 Step::Direct => answer.sees_client,
@@ -193,8 +186,8 @@ impl Sample {
             ensure!(
                 fits,
                 "{:?} {} is not at step {}: {answer:?}",
-                request.protocol,
-                request.vip,
+                reply.protocol,
+                reply.vip,
                 step.as_str()
             );
         }
@@ -204,9 +197,7 @@ impl Sample {
     /// The nodes that answered, for IPv4 and IPv6.
     pub(super) fn nodes(&self) -> [BTreeSet<&str>; 2] {
         [true, false].map(|is_ipv4| {
-            let answers = self
-                .answers()
-                .filter(|(request, _)| request.vip.is_ipv4() == is_ipv4);
+            let answers = self.answers().filter(|(reply, _)| reply.vip.is_ipv4() == is_ipv4);
             answers.map(|(_, answer)| answer.node.as_str()).collect()
         })
     }

@@ -44,7 +44,7 @@ async fn traffic_leaves_a_node_that_hangs_or_cannot_forward() -> Result<()> {
     let stage = super::stage_with_ready_nodes(2).await?;
     stage.enable_datapath().await?;
     let (lab, node) = (stage.lab(), stage.node(0)?);
-    let traffic = stage.traffic(super::LOAD).await?;
+    let traffic = stage.traffic(&stage.vips(), super::LOAD).await?;
     for fault in SAMPLE {
         fault.inflict(lab, node).await?;
         traffic
