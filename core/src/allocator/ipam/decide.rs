@@ -157,6 +157,12 @@ pub(crate) fn decide(
     let granted = wants.and_then(|wants| decider.grant_with_reservations(wants, &service.key));
     let (addresses, refusal, needs) = granted.unwrap_or_else(|(refusal, mut needs)| {
         needs.append(&mut decider.record_needs);
+        needs.extend(
+            swap.iter()
+                .flat_map(|swap| &swap.takes)
+                .copied()
+                .map(Need::Address),
+        );
         let families = cluster_families(&service.request);
         let is_given = |address| swap.is_some_and(|swap| swap.gives.contains(&address));
         let kept = decider.held(|candidate| {

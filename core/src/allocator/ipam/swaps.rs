@@ -8,6 +8,7 @@
 //! Nothing is stored. A new leader finds either the cycle or a released address, from which the rest follows.
 
 mod moves;
+mod pool_requests;
 mod quotas;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +68,7 @@ impl Swaps {
             .is_some_and(|it| it.reason != Refused::RequestOverridden);
         let has_target = || {
             matches!(service.request.addresses, AddressRequest::Exactly(_))
+                || service.request.pool.is_some()
                 || table.reserved_for(&service.key).next().is_some()
         };
         if !is_refused || !has_target() {
@@ -105,13 +107,15 @@ impl Ipam {
         if !std::mem::take(&mut self.swaps.needs_search) {
             return false;
         }
+        let mut chosen = self.choose_targets();
         let blocked = self.swaps.blocked.iter();
         let mut moves = blocked
-            .filter_map(|key| Some((key.clone(), self.move_of(key)?)))
+            .filter_map(|key| Some((key.clone(), self.move_of(key, chosen.remove(key))?)))
             .collect();
         let mut leaving = loop {
             retain_deadlocked(&mut moves);
-            let quotas = self.check_quotas(&moves);
+            let mut quotas = self.check_quotas(&moves);
+            quotas.refused.extend(self.with_pool_rivals(&moves));
             if quotas.refused.is_empty() {
                 break quotas.leaving;
             }
@@ -123,6 +127,7 @@ impl Ipam {
             for (holder, address) in planned.blockers {
                 self.swaps.start(&key, now).takes.insert(address);
                 leaving.push((holder, address));
+                self.requeue(&key);
             }
         }
         for (holder, address) in &leaving {

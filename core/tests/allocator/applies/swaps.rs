@@ -11,7 +11,8 @@ use proptest::prelude::*;
 use super::{apply_in_every_order, mk_world, write, write_in_every_order};
 use crate::api::Api;
 use crate::objects::{
-    in_namespace, ip, key, mk_dual_service, mk_pool, mk_service, mk_sharer, requesting, with_quota,
+    in_namespace, ip, key, mk_dual_service, mk_pool, mk_service, mk_sharer, quarantining, requesting,
+    with_quota,
 };
 use crate::oracle::requested;
 use crate::properties::config;
@@ -187,6 +188,71 @@ fn services_swap_between_pools_with_full_quotas() {
     for after in [placed(8, 0), placed(9, 1)] {
         apply_in_every_order(&start, &after, |world, how| assert_granted(world, &after, how));
     }
+}
+
+fn in_pool(mut service: Service, host: usize) -> Service {
+    service.request.pool = Some(format!("only-{host}").as_str().into());
+    service
+}
+
+/// These Services, and three pools with one address of each family.
+fn with_small_pools(services: &[Service], quarantine: u64) -> World {
+    let mut world = World::new();
+    for host in 1..=3 {
+        let pool = mk_pool(
+            &format!("only-{host}"),
+            &[&format!("10.0.0.{host}/32"), &format!("fd00::{host}/128")],
+        );
+        world.api.put_pool(quarantining(with_quota(pool, 2), quarantine));
+    }
+    for service in services {
+        world.api.create_service(service.clone());
+    }
+    world.run(Duration::from_secs(5));
+    world
+}
+
+#[test]
+fn services_exchange_full_pools() {
+    let plain = |name| in_namespace(mk_service(name), name);
+    let dual = |name| mk_dual_service(name, FamilyPolicy::RequireDualStack, Family::V4);
+    let sharer = |name, port| mk_sharer(name, "k", port);
+    for moves in [
+        vec![(plain("a"), 1, 2), (plain("b"), 2, 3), (plain("c"), 3, 1)],
+        vec![
+            (sharer("tcp", 53), 1, 2),
+            (sharer("udp", 54), 1, 2),
+            (plain("web"), 2, 1),
+        ],
+        vec![(dual("a"), 1, 2), (dual("b"), 2, 1)],
+    ] {
+        let before = Vec::from_iter(moves.iter().map(|(it, from, _)| in_pool(it.clone(), *from)));
+        let after = Vec::from_iter(moves.iter().map(|(it, _, to)| in_pool(it.clone(), *to)));
+        for quarantine in [0, 60] {
+            let fresh = with_small_pools(&after, quarantine);
+            apply_in_every_order(&with_small_pools(&before, quarantine), &after, |world, how| {
+                for Service { key, request, .. } in &after {
+                    let addresses = world.api.ingress_ips(key);
+                    assert_eq!(addresses.len(), request.cluster_ips.len(), "{key}: {how}");
+                    assert_eq!(addresses, fresh.api.ingress_ips(key), "{key}: {how}");
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn a_swap_does_not_lose_a_full_pool_to_a_pending_service() {
+    let placed = |a, b| [at(mk_service("a"), a), at(mk_service("b"), b)];
+    let mut start = with_small_pools(&placed(1, 2), 0);
+    start.api.create_service(in_pool(mk_service("rival"), 2));
+    let after = [in_pool(mk_service("a"), 2), at(mk_service("b"), 1)];
+    apply_in_every_order(&start, &after, |world, how| {
+        assert_granted(world, &placed(1, 2), how);
+        world.api.delete_service(&key("rival"));
+        world.settle();
+        assert_granted(world, &placed(2, 1), how);
+    });
 }
 
 #[test]

@@ -86,7 +86,14 @@ impl Finder<'_> {
         let mut known: SmallSet<IpAddr> = self.table.addresses_of(&self.service.key).collect();
         known.extend(in_status.iter().chain(self.former).copied());
         known.extend(self.table.reserved_for(&self.service.key));
-        known.extend(self.asked.iter().copied().filter(|it| self.skips_quarantine(*it)));
+        let swapped = self.swap.into_iter().flat_map(|swap| &swap.takes);
+        known.extend(
+            self.asked
+                .iter()
+                .chain(swapped)
+                .copied()
+                .filter(|it| self.skips_quarantine(*it)),
+        );
         let mut candidates: Vec<Candidate> = known
             .into_iter()
             .filter_map(|address| self.candidate(address, in_status.contains(&address)))
@@ -173,7 +180,9 @@ impl Finder<'_> {
             .filter(|state| !state.is_in_use_elsewhere());
         let last = state.and_then(|state| state.quarantined()?.last_holder.as_ref());
         let is_swapped = self.swap.is_some_and(|swap| swap.takes.contains(&address));
-        let is_wanted = self.asked.contains(&address) || is_swapped && self.requires(address);
+        let is_in_asked_pool = || self.service.request.pool.as_ref() == self.table.pool_of(address);
+        let is_wanted =
+            self.asked.contains(&address) || is_swapped && (self.requires(address) || is_in_asked_pool());
         let is_asked = || is_wanted && self.table.external_of_other(address, key).is_none();
         last.is_some_and(|last| is_swapped || last.namespace() == key.namespace())
             && (self.former.contains(&address) || is_asked())

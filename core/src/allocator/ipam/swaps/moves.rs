@@ -18,8 +18,10 @@ use crate::resources::pool::allocation::Applicant;
 /// A change of addresses that only other holders or a quota prevent.
 pub(super) struct Move {
     pub(super) pool: PoolName,
-    /// The requested and reserved addresses.
+    /// The requested, reserved or chosen addresses.
     pub(super) targets: Vec<IpAddr>,
+    /// The Service requests only the pool.
+    pub(super) is_chosen: bool,
     /// The current addresses that the targets replace.
     pub(super) leaves: Vec<IpAddr>,
     /// The holders that must leave first, each with the address.
@@ -30,14 +32,16 @@ pub(super) struct Move {
 
 impl Ipam {
     /// `None` if the Service would still be refused after the other holders have left and its quota has room.
-    pub(super) fn move_of(&self, key: &ServiceKey) -> Option<Move> {
+    pub(super) fn move_of(&self, key: &ServiceKey, chosen: Option<Vec<IpAddr>>) -> Option<Move> {
         let (table, entry) = (&self.table, self.services.get(key)?);
         let (request, held) = (&entry.service.request, &entry.decision.addresses);
         let wants = Requirements::read(request).ok()??;
         let reserved = wants.of_wanted_families(table.reserved_for(key));
+        let is_chosen = chosen.is_some();
         // A reservation overrides the requested addresses and pool.
         let targets = wants
             .exactly_with(&reserved)
+            .or(chosen)
             .unwrap_or_else(|| reserved.iter().copied().collect());
         let pool = table.layout().pool_of(*targets.first()?)?;
         let is_right_pool = !reserved.is_empty() || wants.pool.as_ref().is_none_or(|asked| asked == pool);
@@ -60,7 +64,7 @@ impl Ipam {
         }
         // A decision checks the quota last, so this refusal means that the addresses are available.
         let refusal = entry.decision.refusal.as_ref()?;
-        let lacks_only_quota = refusal.reason == Refused::QuotaExceeded;
+        let lacks_only_quota = !is_chosen && refusal.reason == Refused::QuotaExceeded;
         let mut blockers = Vec::new();
         for address in targets.iter().filter(|address| !held.contains_key(*address)) {
             if !lacks_only_quota && self.has_other_obstacle(key, *address) {
@@ -77,6 +81,7 @@ impl Ipam {
                 .filter(|it| displaces(&targets, *it))
                 .collect(),
             targets,
+            is_chosen,
             blockers,
             needs_quota: !is_exempt,
         })
@@ -85,12 +90,8 @@ impl Ipam {
     /// The incompatible holders of an address, or `None` if another Service waits for it too.
     fn blockers(&self, entry: &ServiceEntry, address: IpAddr) -> Option<Vec<(ServiceKey, IpAddr)>> {
         let (table, key) = (&self.table, &entry.service.key);
-        let sharing = table.layout().share(table.pool_of(address)?)?.sharing;
-        let conflicts = |other: &ServiceKey| {
-            let fits = |theirs: &ServiceEntry| entry.decision.terms.may_share(&theirs.decision.terms).is_ok();
-            let may_meet = sharing.may_meet(key.namespace(), other.namespace()).is_ok();
-            other != key && !(may_meet && self.services.get(other).is_some_and(fits))
-        };
+        let pool = table.pool_of(address)?;
+        let conflicts = |other: &ServiceKey| other != key && !self.may_share(entry, other, pool);
         let state = table.get(address);
         // A rival request could win the address, and leave this Service without any.
         let is_rival =
@@ -102,6 +103,13 @@ impl Ipam {
         let holders = state.into_iter().flat_map(|state| state.holders.keys());
         let blockers = holders.filter(|holder| conflicts(holder));
         Some(blockers.map(|holder| (holder.clone(), address)).collect())
+    }
+
+    pub(super) fn may_share(&self, entry: &ServiceEntry, other: &ServiceKey, pool: &PoolName) -> bool {
+        let fits = |theirs: &ServiceEntry| entry.decision.terms.may_share(&theirs.decision.terms).is_ok();
+        let (share, namespace) = (self.table.layout().share(pool), entry.service.key.namespace());
+        share.is_some_and(|share| share.sharing.may_meet(namespace, other.namespace()).is_ok())
+            && self.services.get(other).is_some_and(fits)
     }
 
     /// Whether anything besides its holders keeps a Service from an address.

@@ -42,7 +42,8 @@ impl Ipam {
             let needs = FamilyNeed::ALL.map(|need| Need::Pool(pool.clone(), need));
             let pending = needs
                 .iter()
-                .flat_map(|need| self.pending.of_namespace(need, namespace));
+                .flat_map(|need| self.pending.of_namespace(need, namespace))
+                .filter(|key| !moves.get(*key).is_some_and(|planned| planned.is_chosen));
             let mut automatic = 0_u32;
             for entry in pending.filter_map(|key| self.services.get(key)) {
                 match &entry.service.request.addresses {
