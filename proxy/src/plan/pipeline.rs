@@ -56,7 +56,8 @@ pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Cha
             .map(|(node, _)| *node)
     };
     let mut chains = vec![
-        (Chain::Prerouting, prerouting(host, forwarding)),
+        (Chain::Prerouting, prerouting(forwarding)),
+        (Chain::FromProxy, from_proxy(host)),
         (Chain::Answer, answer(host, forwarding)),
         (Chain::Heartbeat, heartbeat(host)),
         (Chain::Known, known()),
@@ -94,20 +95,11 @@ pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Cha
     chains
 }
 
-fn prerouting(host: &Host, forwarding: Forwarding) -> Vec<Rule> {
-    let probed = SocketAddr::new(host.address, host.probe_port);
-    let answer = |lease| {
-        vec![
-            Probe(probed, lease),
-            In(Set::RuleLease(lease)),
-            goto(Chain::Answer),
-        ]
-    };
+fn prerouting(forwarding: Forwarding) -> Vec<Rule> {
     let mut rules = vec![
-        answer(RuleLease::Established),
-        answer(RuleLease::New),
-        vec![HeartbeatTo(probed, Heartbeat::Standby), goto(Chain::Heartbeat)],
-        vec![phase(Mirror), UDP, Refresh(Set::Flows), DROP],
+        // Most packets end here, and every rule before this one would slow them down.
+        vec![Tracked, MidStream, ACCEPT],
+        vec![UDP, jump(Chain::FromProxy)],
         // This includes connections that kube-proxy set up.
         vec![Tracked, goto(Chain::Known)],
         vec![In(Set::Frontends), goto(Chain::Steer)],
@@ -129,6 +121,24 @@ fn prerouting(host: &Host, forwarding: Forwarding) -> Vec<Rule> {
         ]);
     }
     rules
+}
+
+/// Takes the datagrams that the proxies send each other.
+fn from_proxy(host: &Host) -> Vec<Rule> {
+    let probed = SocketAddr::new(host.address, host.probe_port);
+    let answer = |lease| {
+        vec![
+            Probe(probed, lease),
+            In(Set::RuleLease(lease)),
+            goto(Chain::Answer),
+        ]
+    };
+    vec![
+        answer(RuleLease::Established),
+        answer(RuleLease::New),
+        vec![HeartbeatTo(probed, Heartbeat::Standby), goto(Chain::Heartbeat)],
+        vec![phase(Mirror), Refresh(Set::Flows), DROP],
+    ]
 }
 
 /// Returns a liveness probe to its sender.
@@ -165,10 +175,9 @@ fn heartbeat(host: &Host) -> Vec<Rule> {
     host.nodes.iter().map(serving).chain(others).collect()
 }
 
-/// A further packet of a flow that this node tracks. An obstacle can appear in the middle of a UDP session.
+/// A further SYN or datagram of a flow that this node tracks. An obstacle can appear in the middle of a UDP session.
 fn known() -> Vec<Rule> {
     vec![
-        vec![MidStream, ACCEPT],
         vec![NotIn(Set::Hosted), ACCEPT],
         vec![NotIn(ESTABLISHED_LEASE), ACCEPT],
         vec![UDP, Sample, Add(Set::Attempts)],
