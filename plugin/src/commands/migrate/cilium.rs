@@ -32,7 +32,8 @@ const VERSIONS: &[&str] = &["v2", "v2alpha1"];
 
 /// The values and ConfigMap keys that concern announcing. The others stay in effect, because Cilium keeps running.
 const RELEVANT: Names = Names(
-    "bgp bgp-announce-lb-ip devices extraArgs extraConfig extraEnv l2-announce* l2Announce* l2announce*",
+    "bgp bgp-announce-lb-ip devices extraArgs extraConfig extraEnv l2-announce* l2Announce* l2announce* \
+     nodeIPAM",
 );
 /// Those of them that are read, or that only time Cilium's election.
 const KNOWN: Names = Names(
