@@ -117,6 +117,8 @@ impl Frr {
             let process = Launch::new(format!("{name}-{daemon}"), netns, "unshare")
                 .args(frr.entering(&format!("usr/lib/frr/{daemon}")))
                 .args(DAEMON_FLAGS.split(' '))
+                // Otherwise FRR 8 deletes an IPv6 route before it adds the changed one, and drops packets in between.
+                .args((daemon == "zebra").then_some("--v6-rr-semantics"))
                 .start(home)?;
             let socket = frr.state.join(format!("run/frr/{daemon}.vty"));
             eventually(REACTION, &format!("{daemon} listens"), async || {
