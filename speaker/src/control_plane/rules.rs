@@ -136,10 +136,7 @@ impl Delivery {
     /// and the kernel resets its connection.
     fn established(&self, forwarding: Option<Forwarding>) -> Vec<Rule> {
         let unknown = |rule: Program| mid_stream(rule).has_bit(Field::ConntrackState, STATE_NEW);
-        let relayed = unknown(self.to_vip())
-            .load(&[Field::Ttl])
-            .compare(LessThanEqual, &[RELAYED_TTL]);
-        let mut rules = vec![(Chain::Unknown, accept(relayed))];
+        let mut rules = vec![(Chain::Unknown, accept(relayed(unknown(self.to_vip()))))];
         // Connections that this node and its pods opened before it became the owner.
         let own = self
             .to_vip()
@@ -158,27 +155,20 @@ impl Delivery {
                 // Conntrack picks up no connection that is closing.
                 let closing = self.to_vip().has_bit(Field::ConntrackState, STATE_INVALID);
                 let closing = closing.tcp_flags(FIN | RST).compare(NotEqual, &[0]);
-                for (chain, rule) in [
-                    (Chain::Unknown, unknown(self.to_vip())),
-                    (Chain::Postrouting, own),
-                ] {
-                    let waiting = relay
-                        .is_in_doubt
-                        .then(|| add(rule.clone().tcp_flags(ACK).compare(Equal, &[ACK]), WAITING));
-                    rules.extend(waiting.map(|rule| (chain, rule)));
-                    let rule = relay.copy(rule, forwarding);
-                    // TCP would take a dropped segment of its own for unsent, and ignore its acknowledgment. Its TTL
-                    // is restored: a stale neighbor entry may send it to a standby, which resets relayed segments.
-                    rules.push((
-                        chain,
-                        if chain == Chain::Unknown {
-                            discard(rule)
-                        } else {
-                            with_ttl(rule, DEFAULT_TTL)
-                        },
-                    ));
-                }
-                rules.push((Chain::Unknown, discard(relay.copy(closing, forwarding))));
+                let segments = unknown(self.to_vip());
+                let passed = [segments.clone(), closing].map(|rule| discard(relay.copy(rule, forwarding)));
+                rules.extend(
+                    relay
+                        .record(segments)
+                        .into_iter()
+                        .chain(passed)
+                        .map(|rule| (Chain::Unknown, rule)),
+                );
+                rules.extend(
+                    relay
+                        .pass_on_own(own, forwarding)
+                        .map(|rule| (Chain::Postrouting, rule)),
+                );
             }
         }
         rules
@@ -290,6 +280,28 @@ impl Delivery {
 }
 
 impl Relay {
+    /// Records the connections that need a reset if the previous owner does not come back.
+    fn record(self, segments: Program) -> Option<Program> {
+        self.is_in_doubt
+            .then(|| add(segments.tcp_flags(ACK).compare(Equal, &[ACK]), WAITING))
+    }
+
+    /// The kernel would send these segments to a stale neighbor entry, whose node may route them back. They would loop,
+    /// and an ICMPv6 redirect would then tell the pod that the VIP is on its own link.
+    fn pass_on_own(self, segments: Program, forwarding: Option<Forwarding>) -> impl Iterator<Item = Program> {
+        let routed = segments
+            .clone()
+            .load(&[Field::Interface])
+            .compare(NotEqual, &[0; 4]);
+        self.record(segments.clone()).into_iter().chain([
+            discard(relayed(routed.clone())),
+            discard(self.copy(routed, forwarding)),
+            // TCP would take a dropped segment of its own for unsent, and ignore its acknowledgment. Its TTL is restored,
+            // because a standby resets relayed segments.
+            with_ttl(self.copy(segments, forwarding), DEFAULT_TTL),
+        ])
+    }
+
     fn copy(self, rule: Program, forwarding: Option<Forwarding>) -> Program {
         match self.to.zip(forwarding) {
             Some((to, how)) => with_ttl(rule, RELAYED_TTL).copy_to(to, how),
@@ -308,6 +320,10 @@ fn give_up(segments: Program) -> [Program; 2] {
         accept(known.load(SEGMENT).is_in(JUST_RELAYED.0, false)),
         add(add(new, JUST_RELAYED), RELAYED),
     ]
+}
+
+fn relayed(rule: Program) -> Program {
+    rule.load(&[Field::Ttl]).compare(LessThanEqual, &[RELAYED_TTL])
 }
 
 fn mid_stream(rule: Program) -> Program {

@@ -22,7 +22,7 @@ mod site;
 mod take_over;
 
 /// Each row's name is its `Debug` text. Rows that need the same API server flags are adjacent.
-const ROWS: [(Situation, Suite); 30] = [
+const ROWS: [(Situation, Suite); 31] = [
     (Ports(Filter::Firewalld), Suite::Default),
     (Ports(Filter::Ufw), Suite::Default),
     (Away(Silent, 1, Plain), Suite::Default),
@@ -38,6 +38,7 @@ const ROWS: [(Situation, Suite); 30] = [
     (Away(Stopped, 10, DropsInvalid), Suite::Full),
     (SilentSwitch, Suite::Full),
     (SecondMove, Suite::Full),
+    (SecondKill, Suite::Full),
     (Death(Plain), Suite::Default),
     (Death(DropsInvalid), Suite::Full),
     (Ports(Filter::HostPortFlag), Suite::Full),
@@ -64,6 +65,7 @@ enum Situation {
     /// To all nodes, in 20 rounds.
     SilentSwitch,
     SecondMove,
+    SecondKill,
     Death(Hypervisor),
     KubeVip(Hypervisor),
     KeepalivedWithHaproxy,
@@ -82,14 +84,19 @@ enum Suite {
     Full,
 }
 
-/// `FERROLB_ROW` selects the rows of both suites whose name contains it.
+/// `FERROLB_ROW` selects the rows of both suites whose name contains it. Semicolons separate a sequence of names.
 #[tokio::test(flavor = "multi_thread")]
 async fn serves_through_firewalls_failures_and_take_overs() -> Result<()> {
-    let filter = std::env::var("FERROLB_ROW").ok();
-    let rows = Vec::from_iter(ROWS.into_iter().filter(|(situation, suite)| match &filter {
-        Some(filter) => format!("{situation:?}").contains(filter),
-        None => *suite <= sized(Suite::Default, Suite::Full),
-    }));
+    let rows = match std::env::var("FERROLB_ROW") {
+        Ok(names) => Vec::from_iter(names.split(';').flat_map(|name| {
+            ROWS.into_iter()
+                .filter(move |(situation, _)| format!("{situation:?}").contains(name))
+        })),
+        Err(_) => Vec::from_iter(
+            ROWS.into_iter()
+                .filter(|(_, suite)| *suite <= sized(Suite::Default, Suite::Full)),
+        ),
+    };
     ensure!(!rows.is_empty(), "no row matches FERROLB_ROW");
     let lab = HaLab::create()?;
     let mut site = Site::bootstrap(&lab).await?;
@@ -122,6 +129,7 @@ async fn check(site: &mut Site<'_>, situation: Situation) -> Result<()> {
         }
         SilentSwitch => connections::survive_a_silent_switch(site).await,
         SecondMove => connections::survive_a_second_move(site).await,
+        SecondKill => connections::do_not_loop(site).await,
         Death(_) => connections::are_reset_after_a_death(site).await,
         KubeVip(_) => take_over::from_kube_vip(site).await,
         KeepalivedWithHaproxy => take_over::from_keepalived(site).await,

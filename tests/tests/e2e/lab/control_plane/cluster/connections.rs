@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use ferrolb_tests::lab::ha::{Mark, VIP4, VIPS};
+use ferrolb_tests::lab::ha::{Mark, VIP4, VIP6, VIPS};
 use ferrolb_tests::lab::{as_soon_as, clock};
 use ferrolb_tests::timeouts::{FAILOVER, REACTION};
 
@@ -147,6 +147,32 @@ pub(super) async fn survive_a_second_move(site: &mut Site<'_>) -> Result<()> {
     for connection in &connections {
         connection.wait_served(recovered).await?;
     }
+    site.stop_programs()
+}
+
+/// The third owner's neighbor entry names the second, whose kernel routes segments for the VIP back.
+pub(super) async fn do_not_loop(site: &mut Site<'_>) -> Result<()> {
+    site.settle(Access::Token, &[]).await?;
+    let _connections = site.hold(site.others).await?;
+    site.first.program().kill()?;
+    wait_moved(site).await?;
+    let second = site.lab.answering(VIP6).await?;
+    let third = site.others[usize::from(site.others[0] == second)];
+    let forwarded = || -> Result<u64> {
+        let counters = third.netns().exec("cat", &["/proc/net/snmp6"])?;
+        let count = counters
+            .lines()
+            .find_map(|line| line.strip_prefix("Ip6OutForwDatagrams"));
+        Ok(count.context("no forwarding counter")?.trim().parse()?)
+    };
+    let before = forwarded()?;
+    second.program().kill()?;
+    site.wait_owns(third).await?;
+    // Each connection sends a request in this time.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let count = forwarded()? - before;
+    ensure!(count < 1000, "{} forwarded {count} packets", third.name());
+    site.hold([third]).await?;
     site.stop_programs()
 }
 

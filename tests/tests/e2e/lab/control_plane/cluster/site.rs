@@ -168,6 +168,11 @@ impl<'a> Site<'a> {
             node.netns().exec("nft", &["flush ruleset"])?;
             remove_vips(node)?;
         }
+        // Without any rules, two former owners route segments to each other, and send their pods redirects.
+        for node in self.lab.nodes() {
+            node.netns().ip(&[&format!("neigh flush to {VIP6}")])?;
+            node.pod()?.exec("ip", &["-6", "route", "flush", "cache"])?;
+        }
         Ok(())
     }
 
