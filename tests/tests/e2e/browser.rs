@@ -77,8 +77,13 @@ impl Browser {
         .await
     }
 
+    /// Finding and clicking are two requests, between which a live page can replace the element.
     pub(crate) fn click(&self, selector: &str) -> Result<()> {
-        self.send_to(selector, "click", &json!({}))
+        let click = || self.send_to(selector, "click", &json!({}));
+        match click() {
+            Err(error) if error.to_string().contains("stale element reference") => click(),
+            result => result,
+        }
     }
 
     pub(crate) fn type_text(&self, selector: &str, text: &str) -> Result<()> {

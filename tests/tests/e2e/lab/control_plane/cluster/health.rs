@@ -71,6 +71,7 @@ pub(super) async fn ipv4_only(site: &mut Site<'_>) -> Result<()> {
     site.start_alone(&flags, &[&token])?;
     lab.wait_owner(VIP4, None).await?;
     lab.wait_api_server(first).await?;
+    wait_health(first, true).await?;
     wait_fault(first, Fault::CertificateMismatch).await?;
     wait_fault(first, Fault::ApiServerNotListening).await?;
     site.others
