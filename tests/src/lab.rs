@@ -301,6 +301,12 @@ impl Lab {
         &self.control_plane.api_server
     }
 
+    /// Restarts the controller manager, as after the loss of its Lease in an API server outage. The lab's has no
+    /// Lease, so after repeated outages its watches would back off for a minute or more.
+    pub fn restart_controller_manager(&self) -> Result<()> {
+        self.control_plane.restart_manager(self.home())
+    }
+
     /// Looks up a node by name.
     pub fn node(&self, name: &str) -> Result<&Node> {
         let node = self.nodes.iter().find(|node| node.name() == name);

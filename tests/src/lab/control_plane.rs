@@ -32,6 +32,7 @@ pub(crate) struct ControlPlane {
     pub(crate) netns: Netns,
     pub(crate) api_server: ApiServer,
     pub(crate) etcd: Etcd,
+    manager: Mutex<Option<(Launch, Process)>>,
     /// Held so that they run as long as the lab.
     others: Vec<Process>,
 }
@@ -71,6 +72,7 @@ impl ControlPlane {
             netns,
             api_server,
             etcd,
+            manager: Mutex::new(None),
             others: vec![forward],
         })
     }
@@ -91,11 +93,20 @@ impl ControlPlane {
         }
         let kc = |component: &str| component_of(artifacts, &self.netns, component, kind);
         let manager = controller_manager(kc("kube-controller-manager"), home).args(manager_flags);
-        self.others.push(manager.start(home)?);
+        let process = manager.start(home)?;
+        *self.manager.get_mut() = Some((manager, process));
         if kind == NodeKind::Pods {
             self.others
                 .push(scheduler(kc("kube-scheduler"), home).start(home)?);
         }
+        Ok(())
+    }
+
+    pub(crate) fn restart_manager(&self, home: &Home) -> Result<()> {
+        let mut manager = self.manager.lock();
+        let (launch, process) = manager.as_mut().context("the lab has no controller manager")?;
+        process.kill()?;
+        *process = launch.start(home)?;
         Ok(())
     }
 }

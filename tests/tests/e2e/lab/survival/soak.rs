@@ -202,6 +202,9 @@ impl Soak<'_> {
                 .begin_fault(&format!("repair of {fault:?} on {}", node.name()));
             self.overlaps.push((position, MAX_OUTAGE, true));
             fault.repair(lab, node).await?;
+            if fault == Fault::ApiOutage {
+                lab.restart_controller_manager()?;
+            }
             sleep(Duration::from_millis(self.random.random_range(0..4_000))).await;
         }
         wait_recovery(self.stage).await?;
