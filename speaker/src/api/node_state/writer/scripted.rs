@@ -179,7 +179,10 @@ async fn backs_off_without_the_crd_or_permission_however_often_the_state_changes
         (NOT_FOUND, NOT_FOUND),
         (NOT_FOUND, Answer::Refusal(403, "Forbidden")),
     ] {
-        let script = Script::new().whenever(READ, read);
+        // A change that coincides with the successful attempt is written immediately.
+        let script = Script::new()
+            .whenever(READ, read)
+            .whenever(CREATE, stored("a", "1"));
         let script = (0..11).fold(script, |script, _| script.then(CREATE, write.clone()));
         let elapsed = time_under_churn(&script.then(CREATE, stored("a", "1"))).await;
         assert!(elapsed > MAX_BACKOFF * 2, "12 attempts within {elapsed:?}");
