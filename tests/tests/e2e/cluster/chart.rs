@@ -196,7 +196,7 @@ async fn metrics_are_on_the_network(lab: &Lab) -> Result<()> {
 }
 
 async fn uninstall_leaves_services_deletable(lab: &Lab) -> Result<()> {
-    lab.helm(["uninstall", chart::RELEASE, "-n", chart::NAMESPACE, "--wait"])?;
+    fixtures::uninstall(lab)?;
     let services: Api<Service> = Api::default_namespaced(lab.client());
     let service = services.get("web").await?;
     ensure!(service.finalizers().is_empty(), "{:?}", service.finalizers());

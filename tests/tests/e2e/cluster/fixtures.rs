@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_crds::AddressClaim;
-use ferrolb_tests::chart;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::timeouts::SETTLING;
+use ferrolb_tests::{chart, manual};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ListParams;
@@ -32,6 +32,20 @@ pub(super) fn type_from_notes(lab: &Lab, printed: &str, text: &str) -> Result<St
     let commands = chart::notes_commands(printed)?;
     let command = commands.iter().find(|command| command.contains(text));
     let command = command.with_context(|| format!("the notes have no {text}: {printed}"))?;
+    run_in_shell(lab, command)
+}
+
+/// Runs the manual's `helm uninstall`, and checks that its pods have stopped.
+pub(super) fn uninstall(lab: &Lab) -> Result<()> {
+    let [uninstall, _, _] = manual::commands("installation.md", "Uninstall")?;
+    run_in_shell(lab, &uninstall)?;
+    let running = "--field-selector=status.phase=Running";
+    let pods = lab.kubectl(["-n", chart::NAMESPACE, "get", "pods", running, "-o=name"])?;
+    ensure!(!pods.contains("pod/ferrolb"), "pods still run: {pods}");
+    Ok(())
+}
+
+fn run_in_shell(lab: &Lab, command: &str) -> Result<String> {
     let kc = lab.artifacts().kc().display().to_string();
     let kubeconfig = format!("export KUBECONFIG={}", lab.kubeconfig().display());
     let aliases = format!("alias kubectl='{kc} kubectl' helm='{kc} helm'");

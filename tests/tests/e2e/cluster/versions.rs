@@ -110,7 +110,7 @@ fn wait_steered(lab: &Lab, service: &str) -> Result<()> {
 
 async fn uninstall(lab: &Lab) -> Result<()> {
     let claims = fixtures::claims(lab).await?.len();
-    lab.helm(["uninstall", RELEASE, "-n", NAMESPACE, "--wait"])?;
+    fixtures::uninstall(lab)?;
     ensure!(crds::are_current(lab)?, "the CRDs changed");
     assert_eq!(fixtures::claims(lab).await?.len(), claims);
     Ok(())

@@ -79,6 +79,8 @@ fn documented_uninstall_leaves_nothing(user: &User) -> Result<()> {
     let [uninstall, clear_status, delete_rest] = manual::commands("installation.md", "Uninstall")?;
     let service = || user.run("kubectl get service web -o yaml");
     user.run(&uninstall)?;
+    let pods = user.run("kubectl -n ferrolb-system get pods -o name")?;
+    ensure!(!pods.contains("pod/"), "pods still run: {pods}");
     let kept = service()?;
     ensure!(kept.contains("ingress:"), "the address is gone: {kept}");
     user.run(&clear_status)?;
