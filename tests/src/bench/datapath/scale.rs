@@ -123,6 +123,8 @@ impl Cluster {
     /// Returns the milliseconds from the detection of the failure until the kernel has the new rules.
     async fn remove_node(&self) -> Result<f64> {
         let (entry, victim) = (self.entry()?, self.address("n3")?);
+        // A peer that leaves standby changes the rules too, and that update would count as the removal.
+        self.wait_in_use([entry], "n2").await?;
         self.wait_in_use(self.proxies.iter().take(2), "n3").await?;
         let started = Timestamp::try_from(clock::wall_clock())?;
         // Like a dead node's, its proxy must use no CPU.
@@ -185,6 +187,11 @@ impl Cluster {
         let address = self.address(node)?;
         for proxy in proxies {
             eventually(TIMEOUT, &format!("{node} gets new flows"), async || {
+                let mut changes = proxy.peer_changes()?.into_iter();
+                let last = changes.rfind(|change| change.peer == address);
+                let state = last.context("it has not been probed")?.state;
+                // A node on standby has buckets for Services without other endpoints.
+                ensure!(state != "standby", "it is on standby");
                 ensure!(proxy.uses(address)?, "it has no buckets");
                 Ok(())
             })
