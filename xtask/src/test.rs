@@ -129,7 +129,8 @@ impl Args {
         if full {
             command.arg("--profile=full").env("FERROLB_FULL", "1");
         } else {
-            command.env("FERROLB_LAB_LEAN", "1");
+            // Every Go program inherits GOGC, and trades memory for less garbage collection.
+            command.env("FERROLB_LAB_LEAN", "1").env("GOGC", "400");
         }
         if self.vm {
             command.arg("--profile=vm");

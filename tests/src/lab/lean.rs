@@ -26,14 +26,14 @@ pub(crate) fn is_requested() -> bool {
     std::env::var_os("FERROLB_LAB_LEAN").is_some()
 }
 
-/// Turns off what a component does not need, and trades memory for less garbage collection.
+/// Turns off what a component does not need, and limits it to one CPU.
 pub(super) fn trim(component: Launch) -> Launch {
     let flags: &[&str] = match component.name.as_str() {
         "kube-apiserver" => &API_SERVER,
         "kube-controller-manager" => &CONTROLLER_MANAGER,
         _ => &[],
     };
-    component.args(flags).env("GOGC", "400").env("GOMAXPROCS", "1")
+    component.args(flags).env("GOMAXPROCS", "1")
 }
 
 /// Lets a process on the path of a time limit run as if its node had CPUs of its own. The default suite saturates the
