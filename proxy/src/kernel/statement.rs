@@ -164,8 +164,8 @@ fn set_mark(rule: Program, mark: u32) -> Program {
 
 fn allow_fragments(rule: Program) -> Program {
     let ttls = Phase::FORWARDED;
-    rule.protocol(Protocol::Udp as u8)
-        .equals(Field::EtherType, &(libc::ETH_P_IP as u16).to_be_bytes())
+    rule.equals(Field::EtherType, &(libc::ETH_P_IP as u16).to_be_bytes())
+        .protocol(Protocol::Udp as u8)
         .within(Field::Ttl, &[*ttls.start()], &[*ttls.end()])
         .masked(Field::Fragmentation, &(!DONT_FRAGMENT).to_be_bytes())
         .store(Field::Fragmentation, checksum(IPV4_CHECKSUM_OFFSET))

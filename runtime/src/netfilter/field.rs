@@ -71,6 +71,7 @@ impl Field {
         let (base, offset) = match (self, family) {
             (Self::Fragmentation, _) => (network, 6),
             (Self::Ttl, Family::V4) => (network, 8),
+            (Self::Protocol, Family::V4) => (network, 9),
             (Self::Source, Family::V4) => (network, 12),
             (Self::Destination, Family::V4) => (network, 16),
             (Self::Ttl, Family::V6) => (network, 7),
@@ -105,7 +106,8 @@ impl Field {
                 attributes.push(DefaultNla::new(3, vec![0]));
                 expression("ct", attributes)
             }
-            Self::Protocol => meta(MetaKey::L4Proto),
+            // The kernel inlines loads of header fields, but IPv6 may have extension headers.
+            Self::Protocol if family == Family::V6 => meta(MetaKey::L4Proto),
             Self::ConntrackDirection => conntrack(libc::NFT_CT_DIRECTION),
             Self::ConntrackState => conntrack(libc::NFT_CT_STATE),
             Self::ConntrackStatus => conntrack(libc::NFT_CT_STATUS),
