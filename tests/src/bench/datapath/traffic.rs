@@ -18,6 +18,9 @@ const SIDES: [&str; 2] = ["datapath", "kube-proxy"];
 /// Slow enough that the links are the bottleneck, not the CPUs.
 const LINK_LIMIT: &str = "root tbf rate 200mbit burst 128kb latency 20ms";
 
+/// The ratios of single pairs scatter by over 10 %. The median of this many has a standard error of about 1 %.
+const TRANSFER_PAIRS: u32 = 201;
+
 /// Enough for every pod to get one.
 const PARALLEL_CONNECTIONS: usize = 30;
 
@@ -64,7 +67,7 @@ pub(super) async fn measure(table: &mut Table) -> Result<()> {
 
 fn compare_unlimited(table: &mut Table, targets: [&Target<'_>; 2]) -> Result<()> {
     let transfer = |direction| {
-        Comparison::of(41, targets, |target| {
+        Comparison::of(TRANSFER_PAIRS, targets, |target| {
             tcp::throughput(target, direction, 1, Duration::from_millis(150))
         })
     };
