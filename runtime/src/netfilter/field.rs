@@ -106,7 +106,7 @@ impl Field {
                 attributes.push(DefaultNla::new(3, vec![0]));
                 expression("ct", attributes)
             }
-            // The kernel inlines loads of header fields, but IPv6 may have extension headers.
+            // IPv6 may have extension headers. IPv4 rules read the header field, which is faster.
             Self::Protocol if family == Family::V6 => meta(MetaKey::L4Proto),
             Self::ConntrackDirection => conntrack(libc::NFT_CT_DIRECTION),
             Self::ConntrackState => conntrack(libc::NFT_CT_STATE),
