@@ -68,6 +68,12 @@ impl Member<'_> {
         self.rank < MAX_FORWARDING
     }
 
+    /// Whether its proxy last reported rules in force and no blocked path.
+    pub(crate) fn reports_steering(&self) -> bool {
+        self.details
+            .is_some_and(|details| !details.interfaces.is_empty() && details.all.is_none())
+    }
+
     /// Its address in the subnet of a VIP.
     pub(crate) fn address_on(&self, vip: IpAddr) -> Option<IpAddr> {
         Some(

@@ -31,7 +31,7 @@ use self::steps::Evidence;
 use crate::backend::{Backend, Network, Stale};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::Metrics;
-use crate::peers::{Link, PeerState, Peers};
+use crate::peers::{Link, PeerState, Peers, Target};
 use crate::report;
 use crate::steering::{Frontend, Heartbeat, Host, Protocol, RuleLease, ServicePort, Standing, Steering};
 use crate::verdict::Decisions;
@@ -160,17 +160,22 @@ impl<B: Backend> Datapath<B> {
         Some((self.host.as_ref()?.address, heartbeat))
     }
 
-    /// The nodes whose liveness to probe, each with the address to probe it from.
-    pub(crate) fn peers(&self, cluster: &Cluster) -> Vec<(IpAddr, IpAddr)> {
-        let Some(host) = &self.host else {
+    /// The nodes whose liveness to probe. There are none while the Leases are awaited.
+    pub(crate) fn peers(&self, cluster: &Cluster) -> Vec<(IpAddr, Target)> {
+        let (Some(host), Phase::Warming | Phase::Steering) = (&self.host, self.phase) else {
             return Vec::new();
         };
-        let searched = cluster
-            .members(self.family)
-            .into_iter()
-            .filter(Member::is_searched);
-        let pairs = searched.map(|member| (member.address, host.address));
-        pairs.filter(|(peer, own)| peer != own).collect()
+        let members = cluster.members(self.family).into_iter();
+        let (own, others): (Vec<_>, Vec<_>) = members.partition(|member| member.address == host.address);
+        let target = |peer: Member<'_>| Target {
+            source: host.address,
+            // Probes are also refused behind a router or an output filter.
+            had_rules: peer.reports_steering()
+                && own.iter().any(Member::reports_steering)
+                && host.primary.subnet(peer.address).is_some(),
+        };
+        let searched = others.into_iter().filter(Member::is_searched);
+        searched.map(|peer| (peer.address, target(peer))).collect()
     }
 
     /// Does the periodic work and returns whether a sync is needed.

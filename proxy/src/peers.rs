@@ -10,7 +10,7 @@
 //!
 //! A node without rules refuses probes, and a dead one is silent. Only the first leaves its Services to kube-proxy,
 //! which would keep sending connections to the second. A node that has never answered may have a firewall and no proxy,
-//! and counts as lacking one after two minutes.
+//! and counts as lacking one after two minutes. A node that had rules is probably booting, and gets the same time.
 
 mod link;
 mod liveness;
@@ -23,7 +23,7 @@ pub(crate) use self::link::Link;
 pub(crate) use self::liveness::heartbeat_timeout;
 #[cfg(test)]
 pub(crate) use self::liveness::{Liveness, Replies};
-pub(crate) use self::prober::{Prober, Targets};
+pub(crate) use self::prober::{Prober, Target, Targets};
 
 /// The state of each peer, by its node address.
 pub(crate) type Peers = BTreeMap<IpAddr, PeerState>;

@@ -80,6 +80,36 @@ fn an_output_filter_is_named_although_it_hides_the_peers_rules() {
     assert_eq!(fallback(&lan), Some(Fallback::ProxyUnreachable("n1".into())));
 }
 
+/// kube-proxy would use the booting node's pods, and has no rules yet if this node has just booted too.
+#[test]
+fn a_proxy_that_starts_while_a_peer_boots_gives_it_two_minutes() {
+    let mut lan = Lan::steady(3);
+    (lan.nodes[1].lacks_rules, lan.nodes[1].is_hung) = (true, true);
+    lan.restart(0);
+    lan.run(115);
+    assert_eq!(lan.steps, [Direct]);
+    lan.run(10);
+    assert_eq!(fallback(&lan), Some(Fallback::ProxyUnreachable("n1".into())));
+}
+
+#[test]
+fn a_restarted_proxy_does_not_wait_for_a_peer_that_it_could_never_reach() {
+    let causes: [fn(&mut Lan); 3] = [
+        |lan| lan.nodes[1].is_hung = true,
+        |lan| lan.machine(0).path = Some(Cause::OutputFilter),
+        |lan| lan.machine(0).network.interfaces[0].addresses = vec!["10.0.0.1/31".parse().unwrap()],
+    ];
+    for cause in causes {
+        let mut lan = Lan::new(2);
+        lan.nodes[1].lacks_rules = true;
+        cause(&mut lan);
+        lan.run(10);
+        lan.restart(0);
+        lan.run(10);
+        assert_eq!(lan.steps, [KubeProxy]);
+    }
+}
+
 #[test]
 fn an_obstacle_that_comes_and_goes_causes_ever_fewer_changes() {
     for is_on_path in [true, false] {

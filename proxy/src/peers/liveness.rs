@@ -59,11 +59,13 @@ pub(crate) struct Liveness {
     has_answered: bool,
     /// False if the peer had a proxy when last heard. Its silence then means that it is dead.
     may_lack_proxy: bool,
+    /// The peer had rules before this process started.
+    had_rules: bool,
 }
 
 impl Liveness {
     /// A peer that answers the first probes was up before this process started, and skips the joining stages.
-    pub(crate) const fn new(interval: Duration, grace: Duration) -> Self {
+    pub(crate) const fn new(interval: Duration, grace: Duration, had_rules: bool) -> Self {
         Self {
             interval,
             grace,
@@ -74,6 +76,7 @@ impl Liveness {
             serving: u32::MAX,
             has_answered: false,
             may_lack_proxy: true,
+            had_rules,
         }
     }
 
@@ -105,8 +108,8 @@ impl Liveness {
         };
         if is_answered {
             self.missed = 0;
-        } else if replies.is_refused && self.state().is_none() {
-            // A peer that was silent first is booting, and its proxy is about to start.
+        } else if replies.is_refused && self.state().is_none() && !self.had_rules {
+            // A peer that was silent first, or had rules, is booting, and its proxy is about to start.
             self.missed = u32::MAX;
         } else if self.missed < MAX_MISSED || (self.may_lack_proxy && is_api_current) {
             self.missed = self.missed.saturating_add(1);
@@ -181,7 +184,7 @@ mod tests {
     }
 
     fn new() -> Liveness {
-        Liveness::new(Duration::from_millis(40), Duration::ZERO)
+        Liveness::new(Duration::from_millis(40), Duration::ZERO, false)
     }
 
     fn up() -> Liveness {
@@ -211,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_silent_peer_is_suspect_for_the_grace_period_and_searched_as_soon_as_it_answers() {
-        let mut peer = Liveness::new(Duration::from_millis(40), Duration::from_secs(5));
+        let mut peer = Liveness::new(Duration::from_millis(40), Duration::from_secs(5), false);
         assert_eq!(run(&mut peer, 1, HEALTHY, true), [Up]);
         assert_eq!(run(&mut peer, 124, DEAD, false), [Up, Suspect]);
         assert_eq!(run(&mut peer, 50, HEALTHY, true), [Suspect, Joining, Up]);

@@ -26,13 +26,21 @@ const TARGETS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The peers to probe.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Targets {
-    /// Each peer with this node's address, which some peers need as the source.
-    pub(crate) nodes: BTreeMap<IpAddr, IpAddr>,
+    pub(crate) nodes: BTreeMap<IpAddr, Target>,
     /// What to send from each of this node's addresses.
     pub(crate) heartbeats: BTreeMap<IpAddr, Heartbeat>,
     pub(crate) is_api_current: bool,
     /// When the main thread last confirmed this.
     pub(crate) at: Duration,
+}
+
+/// What is known about a peer before it is probed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Target {
+    /// This node's address, which some peers need as the source.
+    pub(crate) source: IpAddr,
+    /// The Leases show that the peer had rules, and that this node could reach them.
+    pub(crate) had_rules: bool,
 }
 
 /// The handle of the thread, which ends when this is dropped.
@@ -69,15 +77,15 @@ fn run(
     let steady_rounds = STEADY_INTERVAL.div_duration_f64(interval).max(1.0) as u32;
     while !found.is_closed() {
         let targets = targets.borrow().clone();
-        sessions.retain(|node, session| targets.nodes.get(node) == Some(&session.source));
+        sessions.retain(|node, session| targets.nodes.get(node).map(|it| it.source) == Some(session.source));
         let beats = heartbeats.poll(&targets);
-        for (node, source) in targets.nodes {
+        for (node, Target { source, had_rules }) in targets.nodes {
             let session = sessions.entry(node).or_insert_with(|| Session {
                 peer: SocketAddr::new(node, port),
                 source,
                 socket: None,
                 replies: Replies::default(),
-                liveness: Liveness::new(interval, grace),
+                liveness: Liveness::new(interval, grace, had_rules),
             });
             session.send(beats.get(&source).copied());
         }

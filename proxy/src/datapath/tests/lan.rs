@@ -228,8 +228,10 @@ impl Lan {
         if self.now.as_millis().is_multiple_of(TICK.as_millis()) {
             node.needs_sync |= proxy.tick(&self.cluster, self.now);
             let targets = proxy.peers(&self.cluster);
-            for (peer, _) in targets {
-                node.liveness.entry(peer).or_insert(Liveness::new(ROUND, GRACE));
+            for (peer, target) in targets {
+                node.liveness
+                    .entry(peer)
+                    .or_insert(Liveness::new(ROUND, GRACE, target.had_rules));
             }
         }
         let mut peers = Peers::new();
