@@ -7,11 +7,11 @@ mod tests;
 pub(crate) mod view;
 pub(crate) mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::datapath::{Details, FamilyDetails, lease_name};
+use ferrolb_crds::datapath::{FamilyDetails, lease_name};
 use ferrolb_runtime::index::{Change, Index, ObjectKey};
 
 pub(crate) use self::resolve::{Resolved, Service};
@@ -27,7 +27,7 @@ pub(crate) enum Event {
     Claim(Change<Vec<view::Holder>>),
     Service(Change<view::Service>),
     Slice(Change<view::Slice>),
-    Report(Change<Option<Details>>),
+    Report(Change<Option<view::Report>>),
     Router(Change<Option<IpAddr>>),
     Aggregation(Change<view::Aggregation>),
     /// Whether the API server answered a request, also with a refusal, while the watches failed.
@@ -40,7 +40,7 @@ pub(crate) struct Cluster {
     claims: Index<Vec<view::Holder>>,
     services: Index<view::Service>,
     slices: Index<view::Slice>,
-    reports: Index<Option<Details>>,
+    reports: Index<Option<view::Report>>,
     routers: Index<Option<IpAddr>>,
     aggregations: Index<view::Aggregation>,
     has_answered: bool,
@@ -55,6 +55,7 @@ pub(crate) struct Member<'a> {
     rank: usize,
     /// What its proxy has published.
     pub(crate) details: Option<&'a FamilyDetails>,
+    unreachable: Option<&'a BTreeSet<String>>,
     /// Whether its proxy is too old to publish details and return path probes.
     pub(crate) is_legacy: bool,
 }
@@ -72,6 +73,11 @@ impl Member<'_> {
     pub(crate) fn reports_steering(&self) -> bool {
         self.details
             .is_some_and(|details| !details.interfaces.is_empty() && details.all.is_none())
+    }
+
+    /// Whether its proxy last reported a peer as unreachable. A removed proxy leaves its Lease behind.
+    pub(crate) fn reports_unreachable(&self, peer: &str) -> bool {
+        self.unreachable.is_some_and(|nodes| nodes.contains(peer))
     }
 
     /// Its address in the subnet of a VIP.
@@ -156,7 +162,8 @@ impl Cluster {
                 rank,
                 details: report
                     .and_then(Option::as_ref)
-                    .map(|details| details.family(family)),
+                    .map(|report| report.details.family(family)),
+                unreachable: report.and_then(Option::as_ref).map(|report| &report.unreachable),
                 is_legacy: report.is_some_and(Option::is_none),
             }
         };

@@ -171,7 +171,9 @@ impl<B: Backend> Datapath<B> {
             source: host.address,
             // Probes are also refused behind a router or an output filter.
             had_rules: peer.reports_steering()
-                && own.iter().any(Member::reports_steering)
+                && own
+                    .iter()
+                    .any(|own| own.reports_steering() && !own.reports_unreachable(peer.name))
                 && host.primary.subnet(peer.address).is_some(),
         };
         let searched = others.into_iter().filter(Member::is_searched);

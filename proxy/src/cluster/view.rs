@@ -1,5 +1,6 @@
 //! Reduces API objects to the fields that the proxy uses.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use ferrolb_core::net::address::Family;
 use ferrolb_crds::address_claim::{ClaimHolder, ClaimPort, ClaimProtocol};
 use ferrolb_crds::convert::claim::claim_info;
 use ferrolb_crds::convert::endpoints;
-use ferrolb_crds::datapath::{Details, Step};
+use ferrolb_crds::datapath::{Details, Fallback, FamilyReport, Step};
 use ferrolb_crds::{AddressClaim, datapath};
 use ferrolb_runtime::index::ObjectKey;
 use ipnet::IpNet;
@@ -83,6 +84,31 @@ pub(super) struct Endpoint {
     pub(super) is_ready: bool,
 }
 
+/// What a proxy has published in its Lease.
+#[derive(PartialEq)]
+pub(crate) struct Report {
+    pub(super) details: Box<Details>,
+    /// The nodes for whose pods it left a Service to kube-proxy.
+    pub(super) unreachable: BTreeSet<String>,
+}
+
+impl Report {
+    pub(crate) fn new<'a>(details: Details, families: impl IntoIterator<Item = &'a FamilyReport>) -> Self {
+        let fallbacks = families.into_iter().filter_map(|family| match family {
+            FamilyReport::Steering { fallbacks, .. } => Some(fallbacks.values()),
+            FamilyReport::Unavailable(_) => None,
+        });
+        let nodes = fallbacks.flatten().filter_map(|fallback| match fallback {
+            Fallback::ProxyUnreachable(node) => Some(node.clone()),
+            _ => None,
+        });
+        Self {
+            details: Box::new(details),
+            unreachable: nodes.collect(),
+        }
+    }
+}
+
 impl Node {
     pub(super) fn address(&self, family: Family) -> Option<IpAddr> {
         self.addresses
@@ -123,7 +149,7 @@ pub(crate) fn node(node: core::Node) -> Node {
 
 /// `None` for the Lease of a proxy that is too old to publish details.
 #[expect(clippy::needless_pass_by_value, reason = "a watch passes objects by value")]
-pub(crate) fn report(lease: Lease) -> Option<Details> {
+pub(crate) fn report(lease: Lease) -> Option<Report> {
     let details = Details::from_lease(&lease)?;
     let [ipv4, ipv6] = Family::ALL.map(|family| {
         let mut details = details.family(family).clone();
@@ -131,7 +157,11 @@ pub(crate) fn report(lease: Lease) -> Option<Details> {
         details.services.clear();
         details
     });
-    Some(Details::new(ipv4, ipv6))
+    let report = datapath::Report::from_lease(&lease);
+    let families = report
+        .iter()
+        .flat_map(|report| Family::ALL.map(|family| report.family(family)));
+    Some(Report::new(Details::new(ipv4, ipv6), families))
 }
 
 pub(crate) fn holders(claim: AddressClaim) -> Vec<Holder> {

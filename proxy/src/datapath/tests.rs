@@ -90,6 +90,13 @@ fn a_proxy_that_starts_while_a_peer_boots_gives_it_two_minutes() {
     assert_eq!(lan.steps, [Direct]);
     lan.run(10);
     assert_eq!(fallback(&lan), Some(Fallback::ProxyUnreachable("n1".into())));
+    lan.restart(0);
+    lan.run(10);
+    assert_eq!(
+        lan.steps,
+        [Direct, KubeProxy],
+        "the peer gets that time only once"
+    );
 }
 
 #[test]

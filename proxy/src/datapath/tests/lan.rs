@@ -251,15 +251,16 @@ impl Lan {
         if std::mem::take(&mut node.needs_sync) || peers != node.peers {
             node.peers.clone_from(&peers);
             proxy.sync(&self.cluster, peers, self.now);
-            if let Some((_, details)) = proxy.report() {
-                self.publish(number, Some(Details::new(details, FamilyDetails::default())));
+            if let Some((report, details)) = proxy.report() {
+                let details = Details::new(details, FamilyDetails::default());
+                self.publish(number, Some(view::Report::new(details, [&report])));
             }
         }
     }
 
-    fn publish(&mut self, number: usize, details: Option<Details>) {
+    fn publish(&mut self, number: usize, report: Option<view::Report>) {
         let key = ObjectKey::namespaced("ferrolb-system", lease_name(&name(number)));
-        self.absorb(Event::Report(Change::Apply(key, details)));
+        self.absorb(Event::Report(Change::Apply(key, report)));
     }
 
     /// As if every proxy had restarted and could list nothing.
