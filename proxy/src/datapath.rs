@@ -160,7 +160,7 @@ impl<B: Backend> Datapath<B> {
         Some((self.host.as_ref()?.address, heartbeat))
     }
 
-    /// The nodes whose liveness to probe. There are none while the Leases are awaited.
+    /// The nodes whose liveness to probe. Empty until the Leases are listed or [`REPORTS_TIMEOUT`] has passed.
     pub(crate) fn peers(&self, cluster: &Cluster) -> Vec<(IpAddr, Target)> {
         let (Some(host), Phase::Warming | Phase::Steering) = (&self.host, self.phase) else {
             return Vec::new();

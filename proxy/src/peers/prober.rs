@@ -39,7 +39,7 @@ pub(crate) struct Targets {
 pub(crate) struct Target {
     /// This node's address, which some peers need as the source.
     pub(crate) source: IpAddr,
-    /// The Leases show that the peer had rules, and no reason why this node could not reach them.
+    /// The peer last reported rules in force, and this node reported no obstacle on the way to them.
     pub(crate) had_rules: bool,
 }
 
