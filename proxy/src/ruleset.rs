@@ -192,8 +192,8 @@ pub(crate) enum Statement {
     TogglePort,
     /// Adds the packet's key to a set, unless the set is full.
     Add(Set),
-    /// The same, for a few seconds instead of the set's timeout.
-    AddBriefly(Set),
+    /// The same, for this long instead of the set's timeout.
+    AddFor(Set, Duration),
     /// Adds the key, or restarts the timeout of an element that exists.
     Refresh(Set),
     Remove(Set),

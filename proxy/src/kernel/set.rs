@@ -23,7 +23,7 @@ const MAX_FLOWS: u32 = 65_536;
 /// Longer than the usual keepalive intervals.
 const FLOW_TIMEOUT: Duration = Duration::from_secs(60);
 
-const MIRROR_INTERVAL: Duration = Duration::from_secs(10);
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const MAX_SAMPLES: u32 = 4096;
 
@@ -120,7 +120,7 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
         Set::RuleLease(lease) => vec![Flags(SetFlags::Timeout), timeout(lease.duration())],
         Set::Pins => vec![dynamic(), size(MAX_PINS)],
         Set::Flows => vec![dynamic(), size(MAX_FLOWS), timeout(FLOW_TIMEOUT)],
-        Set::Mirrored | Set::Entries => vec![dynamic(), size(MAX_FLOWS), timeout(MIRROR_INTERVAL)],
+        Set::Mirrored | Set::Entries => vec![dynamic(), size(MAX_FLOWS), timeout(ENTRY_TIMEOUT)],
         Set::Attempts | Set::Retries | Set::Refusals | Set::Heartbeats | Set::Strays | Set::Results => {
             vec![dynamic(), size(MAX_SAMPLES), timeout(SAMPLE_TIMEOUT)]
         }

@@ -85,7 +85,7 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::Pin(id, timeout) => pin(rule, id, timeout),
         Statement::TogglePort => toggle_port(rule),
         Statement::Add(set) => keyed(rule, set, ADD),
-        Statement::AddBriefly(set) => add_briefly(rule, set),
+        Statement::AddFor(set, time) => rule.load(set::key_fields(set)).change(set, ADD, Some(time)),
         Statement::Refresh(set) => keyed(rule, set, UPDATE),
         Statement::Remove(set) => keyed(rule, set, DELETE),
         Statement::RemoveAttempt => rule.load(&set::REPLY_FIELDS).change(Set::Attempts, DELETE, None),
@@ -229,11 +229,6 @@ fn bucket(rule: Program, group: u32, hash: FlowHash) -> Program {
 fn pin(rule: Program, id: u32, timeout: Duration) -> Program {
     rule.load(&set::pin_fields(id))
         .change(Set::Pins, UPDATE, Some(timeout))
-}
-
-fn add_briefly(rule: Program, set: Set) -> Program {
-    rule.load(set::key_fields(set))
-        .change(set, ADD, Some(set::SAMPLE_TIMEOUT))
 }
 
 fn keyed(rule: Program, set: Set, operation: u32) -> Program {

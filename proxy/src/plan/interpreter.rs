@@ -105,10 +105,9 @@ fn run(ruleset: &Ruleset, node: IpAddr, chain: Chain, packet: &mut Packet) -> Op
                     packet.entered_on = Some(node);
                     continue;
                 }
-                Statement::Refresh(_)
-                | Statement::Add(_)
-                | Statement::AddBriefly(_)
-                | Statement::Remove(_) => continue,
+                Statement::Refresh(_) | Statement::Add(_) | Statement::AddFor(..) | Statement::Remove(_) => {
+                    continue;
+                }
                 Statement::Reset => return Some(Disposition::Reset),
                 Statement::Forward(next) => Some(Value::Node(next)),
                 Statement::ForwardToBucket(group, hash) => bucket(ruleset, group, hash, packet),

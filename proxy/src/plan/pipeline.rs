@@ -10,11 +10,12 @@
 //! Rules that hear no heartbeat from their own proxy may be outdated, and the node's pods may have stopped. They leave
 //! every decision to a peer whose heartbeats they do hear.
 //!
-//! The nodes remember a UDP flow's first datagram for 3 s. From the second on, its node sends each peer a copy every 10
-//! s, and the peers remember the session for 60 s. Only such sessions wait for a silent node. New flows, such as DNS
-//! queries, avoid it at once.
+//! The nodes remember a UDP flow's first datagram for 3 s. From the second on, its node sends each peer a copy every
+//! second, and the peers remember the session for 60 s. Copies can be lost, so the client's own datagrams also renew
+//! the owner's entry. Only remembered flows wait for a silent node. New ones, such as DNS queries, avoid it at once.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::Step;
@@ -25,8 +26,8 @@ use crate::ruleset::Phase::{
     self, Delegated, Final, Hashed, Mirror, QuietSearch, Return, Search, Unassigned,
 };
 use crate::ruleset::Statement::{
-    self, Add, AddBriefly, AddRefusal, Copy, Enter, Forward, ForwardToDestination, FromVip, HasMark, Hear,
-    Heard, HeartbeatTo, IcmpError, In, LeavesBy, Masquerade, MidStream, NotHeard, NotIn, OriginallyToVip,
+    self, Add, AddFor, AddRefusal, Copy, Enter, Forward, ForwardToDestination, FromVip, HasMark, Hear, Heard,
+    HeartbeatTo, IcmpError, In, LeavesBy, Masquerade, MidStream, NotHeard, NotIn, OriginallyToVip,
     OutOfWindow, Probe, Proto, Reflect, Refresh, Remove, RemoveAttempt, RepliesToAttempt, Reset, Sample,
     SetMark, SourceIn, Tcp, TogglePort, Tracked, Ttl, Untracked, VerdictMap,
 };
@@ -39,6 +40,11 @@ const RETURN: Statement = Statement::Verdict(Verdict::Return);
 const UDP: Statement = Proto(Protocol::Udp);
 const NEW_LEASE: Set = Set::RuleLease(RuleLease::New);
 const ESTABLISHED_LEASE: Set = Set::RuleLease(RuleLease::Established);
+
+const NEW_FLOW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A lost copy is repeated within [`NEW_FLOW_TIMEOUT`].
+const MIRROR_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Chain, Vec<Rule>)> {
     let Steering {
@@ -69,7 +75,7 @@ pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Cha
         (Chain::Expired, expired(host, delegates)),
         (Chain::Segment, segment(host, peers)),
         (Chain::Datagram, datagram(peers)),
-        (Chain::Locate, locate()),
+        (Chain::Locate, locate(peers)),
         (Chain::Assign, assign(host)),
         (Chain::AssignHere, assign_here()),
         (Chain::Search, search()),
@@ -182,7 +188,12 @@ fn known() -> Vec<Rule> {
         vec![NotIn(ESTABLISHED_LEASE), ACCEPT],
         vec![UDP, Sample, Add(Set::Attempts)],
         vec![Tcp(TcpFlags::Syn), Add(Set::Retries)],
-        vec![UDP, NotIn(Set::Mirrored), Add(Set::Mirrored), goto(Chain::Mirror)],
+        vec![
+            UDP,
+            NotIn(Set::Mirrored),
+            AddFor(Set::Mirrored, MIRROR_INTERVAL),
+            goto(Chain::Mirror),
+        ],
     ]
 }
 
@@ -272,38 +283,38 @@ fn datagram(peers: &Peers) -> Vec<Rule> {
         vec![Ttl(Final.onward()), ACCEPT],
         vec![phase(QuietSearch), goto(Chain::SearchQuietly)],
     ];
-    // A peer that was only suspect is answering again while its path is probed.
-    if peers
-        .values()
-        .any(|state| matches!(state, PeerState::Suspect | PeerState::Answering))
-    {
+    if awaits_peer(peers) {
         rules.push(vec![
             In(Set::Flows),
             Refresh(Set::Flows),
             goto(Chain::SearchQuietly),
         ]);
-    } else {
-        // Every node sees a flow's first datagram. That covers the time until its second one is mirrored.
-        rules.push(vec![NotIn(Set::Fallbacks), AddBriefly(Set::Flows)]);
     }
     rules.extend([
         vec![phases(Hashed, Search), goto(Chain::Locate)],
         vec![In(Set::Fallbacks), NotIn(Set::Flows), ACCEPT],
-        // On this step, the pod's node no longer tells the others about the session.
-        vec![In(Set::Fallbacks), Refresh(Set::Flows), Refresh(Set::Entries)],
+        // Only the owner runs this rule, before it adds the flow, so a first datagram does not match.
+        vec![In(Set::Flows), Refresh(Set::Flows)],
+        vec![In(Set::Fallbacks), Refresh(Set::Entries)],
         vec![goto(Chain::Locate)],
     ]);
     rules
 }
 
 /// Searches for a UDP flow, and treats it as new if no node has it.
-fn locate() -> Vec<Rule> {
-    vec![
+fn locate(peers: &Peers) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    if !awaits_peer(peers) {
+        // Every node sees a flow's first datagram. That covers the time until its second one is mirrored.
+        rules.push(vec![NotIn(Set::Fallbacks), AddFor(Set::Flows, NEW_FLOW_TIMEOUT)]);
+    }
+    rules.extend([
         vec![VerdictMap(Set::Affinities)],
         vec![jump(Chain::Search)],
         vec![In(Set::Fallbacks), goto(Chain::Return)],
         vec![goto(Chain::Assign)],
-    ]
+    ]);
+    rules
 }
 
 /// Visits the nodes until it reaches the owner, whose kube-proxy takes the flow. The owner then
@@ -412,6 +423,14 @@ fn hide_from_ipvs() -> Vec<Rule> {
         toggle(Mirror.only()),
         toggle(Phase::ToRouter.only()),
     ]
+}
+
+/// Whether searches skip a peer that may still have sessions. A peer that was only suspect is answering again while
+/// its path is probed.
+fn awaits_peer(peers: &Peers) -> bool {
+    peers
+        .values()
+        .any(|state| matches!(state, PeerState::Suspect | PeerState::Answering))
 }
 
 fn is_alone(peers: &Peers) -> bool {

@@ -8,8 +8,9 @@ use ferrolb_crds::datapath::ANNOTATION;
 use ferrolb_tests::survival::Disturbance::{self, Loss, SilentNode, SilentSwitch};
 use ferrolb_tests::survival::{APP, GRACE, Held, Protocol, Stage};
 use ferrolb_tests::timeouts::SETTLING;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::stage_with_ready_nodes;
 
@@ -35,6 +36,75 @@ async fn break_no_connection_on_three_nodes() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn break_no_connection_on_two_nodes() -> Result<()> {
     check(2).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn udp_sessions_survive_when_the_owner_gets_no_copies() -> Result<()> {
+    let (stage, vips) = stage_that_drops_copies("n1").await?;
+    let client = stage.lab().remote_host()?;
+    // The owner remembers a first datagram for 3 s. With staggered starts, that time ends for some sessions just as
+    // their node becomes suspect.
+    let mut groups = Vec::new();
+    for _ in 0..15 {
+        groups.push(Held::start(&client, &vips, &[Protocol::Udp]));
+        sleep(Duration::from_millis(200)).await;
+    }
+    check_kept(&groups).await?;
+    SilentNode("n2")
+        .inflict(stage.lab(), Duration::from_secs(2))
+        .await?;
+    check_kept(&groups).await?;
+    stop_dropping_copies(&stage, "n1")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn udp_sessions_survive_when_the_next_owner_misses_the_first_copies() -> Result<()> {
+    let (stage, vips) = stage_that_drops_copies("n2").await?;
+    let groups = [Held::open(&stage.lab().remote_host()?, &vips, &[Protocol::Udp]).await?];
+    // The second datagram causes the first copy.
+    check_kept(&groups).await?;
+    stop_dropping_copies(&stage, "n2")?;
+    // n2 forgets the first datagrams meanwhile.
+    sleep(Duration::from_secs(3)).await;
+    SilentNode("n1")
+        .inflict(stage.lab(), Duration::from_secs(4))
+        .await?;
+    check_kept(&groups).await
+}
+
+/// Starts two nodes, one of which drops the copies by which its peer reports UDP sessions. Also returns a VIP of
+/// each family, both owned by `n1`.
+async fn stage_that_drops_copies(node: &str) -> Result<(Stage, Vec<IpAddr>)> {
+    let stage = stage_with_ready_nodes(2).await?;
+    stage.enable_datapath().await?;
+    let (vips, owner) = (Vec::from_iter(stage.vips().into_iter().take(2)), stage.node(0)?);
+    try_join_all(vips.iter().map(|vip| stage.hand_over(*vip, owner))).await?;
+    stage.wait_datapath().await?;
+    let table = "table inet lossy { chain copies { type filter hook prerouting priority -350; \
+        ip ttl 171 counter drop; ip6 hoplimit 171 counter drop; }; }";
+    stage.lab().node(node)?.exec("nft", &[table])?;
+    Ok((stage, vips))
+}
+
+fn stop_dropping_copies(stage: &Stage, node: &str) -> Result<()> {
+    let node = stage.lab().node(node)?;
+    let table = node.exec("nft", &["list table inet lossy"])?;
+    ensure!(
+        table
+            .split("packets ")
+            .skip(1)
+            .any(|count| !count.starts_with('0')),
+        "no copy was dropped: {table}"
+    );
+    node.exec("nft", &["delete table inet lossy"]).map(drop)
+}
+
+async fn check_kept(groups: &[Held]) -> Result<()> {
+    let lost = join_all(groups.iter().map(|held| held.lost(SETTLING)))
+        .await
+        .concat();
+    ensure!(lost.is_empty(), "{lost:#?}");
+    Ok(())
 }
 
 async fn check(nodes: u8) -> Result<()> {
