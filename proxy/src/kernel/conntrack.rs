@@ -20,9 +20,6 @@ use crate::steering::{Flow, Frontend, Protocol};
 /// Values of `enum tcp_conntrack`.
 const SYN_SENT: u8 = 1;
 const SYN_RECV: u8 = 2;
-const LAST_ACK: u8 = 6;
-const TIME_WAIT: u8 = 7;
-const CLOSE: u8 = 8;
 
 pub(super) struct Conntrack {
     family: Family,
@@ -112,7 +109,7 @@ fn is_among(entry: &Entry, stale: &BTreeSet<Stale>) -> bool {
             is_unfinished && is_direct,
             Stale::Direct(Flow { frontend, client }),
         ),
-        (is_in(&[LAST_ACK, TIME_WAIT, CLOSE]), Stale::Closed(frontend.vip)),
+        (entry.is_closed(), Stale::Closed(frontend.vip)),
     ]
     .iter()
     .any(|(applies, flows)| *applies && stale.contains(flows))

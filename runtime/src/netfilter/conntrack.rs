@@ -15,6 +15,11 @@ use super::{Family, Socket};
 /// Tells an entry from a later one with the same tuple.
 const CTA_ID: u16 = 12;
 
+/// Values of `enum tcp_conntrack`.
+const LAST_ACK: u8 = 6;
+const TIME_WAIT: u8 = 7;
+const CLOSE: u8 = 8;
+
 /// The entry of a flow with ports.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -55,6 +60,11 @@ pub fn delete(family: Family, matches: impl Fn(&Entry) -> bool) -> io::Result<()
 }
 
 impl Entry {
+    /// Whether this is a TCP connection that both sides have closed, or that was reset.
+    pub const fn is_closed(&self) -> bool {
+        matches!(self.tcp_state, Some(LAST_ACK | TIME_WAIT | CLOSE))
+    }
+
     /// `None` for a flow without ports.
     pub fn parse(attributes: &[Attribute]) -> Option<Self> {
         let (mut original, mut reply, mut status, mut tcp_state) = (None, None, Status::empty(), None);

@@ -129,9 +129,10 @@ impl Table {
         );
         self.commit(commands)?;
         let is_owner = |it: &Option<Delivery>| it.as_ref().is_some_and(|it| it.is_owner);
-        if is_owner(&delivery) && !is_owner(&self.installed) {
+        // An owner that was silent may learn of its successor only as a node to relay to.
+        if is_owner(&delivery) && (!is_owner(&self.installed) || old_relay != relay) {
             let vip = self.vip;
-            spawn_blocking(move || forget_untranslated(vip));
+            spawn_blocking(move || forget_stale(vip));
         }
         self.installed = delivery;
         abandoned
@@ -225,11 +226,13 @@ impl Table {
 
 /// Deletes the conntrack entries of packets that arrived while this node did not deliver the VIP. Only a flow's first
 /// packet is translated, so they would misroute every retransmission, and any later connection from the same port.
-fn forget_untranslated(vip: IpAddr) {
+///
+/// Also deletes those of closed connections. The client may have reused the port with another owner, and that
+/// connection's segments would be neither relayed nor reset.
+fn forget_stale(vip: IpAddr) {
     let is_stale = |entry: &conntrack::Entry| {
-        entry.server.ip() == vip
-            && entry.endpoint == entry.server
-            && !entry.status.contains(Status::SeenReply)
+        let is_untranslated = entry.endpoint == entry.server && !entry.status.contains(Status::SeenReply);
+        entry.server.ip() == vip && (is_untranslated || entry.is_closed())
     };
     if let Err(error) = conntrack::delete(Family::of(vip), is_stale) {
         tracing::warn!(event = "conntrack_cleanup_failed", %error, "Failed to delete stale conntrack entries");

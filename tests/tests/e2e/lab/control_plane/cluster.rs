@@ -22,7 +22,7 @@ mod site;
 mod take_over;
 
 /// Each row's name is its `Debug` text. Rows that need the same API server flags are adjacent.
-const ROWS: [(Situation, Suite); 31] = [
+const ROWS: [(Situation, Suite); 33] = [
     (Ports(Filter::Firewalld), Suite::Default),
     (Ports(Filter::Ufw), Suite::Default),
     (Away(Silent, 1, Plain), Suite::Default),
@@ -36,6 +36,8 @@ const ROWS: [(Situation, Suite); 31] = [
     (Away(Killed, 1, DropsInvalid), Suite::Default),
     (Away(Stopped, 1, Plain), Suite::Default),
     (Away(Stopped, 10, DropsInvalid), Suite::Full),
+    (ReusedPort(Silent), Suite::Full),
+    (ReusedPort(Killed), Suite::Full),
     (SilentSwitch, Suite::Full),
     (SecondMove, Suite::Full),
     (SecondKill, Suite::Full),
@@ -62,6 +64,7 @@ enum Situation {
     Ports(Filter),
     /// For this many seconds.
     Away(Absence, u64, Hypervisor),
+    ReusedPort(Absence),
     /// To all nodes, in 20 rounds.
     SilentSwitch,
     SecondMove,
@@ -127,6 +130,7 @@ async fn check(site: &mut Site<'_>, situation: Situation) -> Result<()> {
         Away(absence, seconds, hypervisor) => {
             connections::survive(site, absence, Duration::from_secs(seconds), hypervisor).await
         }
+        ReusedPort(absence) => connections::survive_on_a_reused_port(site, absence).await,
         SilentSwitch => connections::survive_a_silent_switch(site).await,
         SecondMove => connections::survive_a_second_move(site).await,
         SecondKill => connections::do_not_loop(site).await,

@@ -42,13 +42,7 @@ pub(super) async fn survive(
     };
     ensure!(!owner.rules()?.is_empty(), "the owner has no rules");
     let fault = Mark::now();
-    match absence {
-        Absence::Silent => lab.drop_frames(&["iifname n1", "oifname n1"])?,
-        Absence::Stalled => owner.program().process()?.freeze()?,
-        Absence::Killed => owner.program().kill()?,
-        Absence::Stopped => ensure!(owner.program().stop().await?.success()),
-    }
-    wait_moved(site).await?;
+    take_owner_away(site, absence).await?;
     let interim = site.hold([]).await?;
     if !owner.program().is_started() {
         let (rules, addresses) = (owner.rules()?, owner.vips_on_interfaces()?);
@@ -79,6 +73,47 @@ pub(super) async fn survive(
         connection.wait_served(until).await?;
     }
     Ok(())
+}
+
+/// The client connects to the interim owner from a port that the first owner still tracks as closed.
+pub(super) async fn survive_on_a_reused_port(site: &mut Site<'_>, absence: Absence) -> Result<()> {
+    const PORTS: &str = "net/ipv4/ip_local_port_range";
+    const TIME_WAIT_SOCKETS: &str = "net/ipv4/tcp_max_tw_buckets";
+
+    site.settle(Access::Token, &[]).await?;
+    let client = site.lab.client_host().netns().clone();
+    let read = |name| client.exec("cat", &[&format!("/proc/sys/{name}")]);
+    let (ports, sockets) = (read(PORTS)?, read(TIME_WAIT_SOCKETS)?);
+    let port = 20_000 + absence as u16;
+    client.sysctl(&[(PORTS, &format!("{port} {port}")), (TIME_WAIT_SOCKETS, "0")])?;
+    let connect_twice = async {
+        for vip in VIPS {
+            site.client()?.read(vip).await?;
+        }
+        take_owner_away(site, absence).await?;
+        site.hold([]).await
+    };
+    let connections = connect_twice.await;
+    client.sysctl(&[(PORTS, &ports), (TIME_WAIT_SOCKETS, &sockets)])?;
+    site.lab.drop_frames(&[])?;
+    site.first.program().revive()?;
+    site.wait_owns(site.first).await?;
+    let returned = clock::now();
+    for connection in connections? {
+        connection.wait_served(returned).await?;
+    }
+    Ok(())
+}
+
+async fn take_owner_away(site: &Site<'_>, absence: Absence) -> Result<()> {
+    let (lab, owner) = (site.lab, site.first);
+    match absence {
+        Absence::Silent => lab.drop_frames(&["iifname n1", "oifname n1"])?,
+        Absence::Stalled => owner.program().process()?.freeze()?,
+        Absence::Killed => owner.program().kill()?,
+        Absence::Stopped => ensure!(owner.program().stop().await?.success()),
+    }
+    wait_moved(site).await
 }
 
 /// etcd loses its quorum, and the API servers recover in any order.
