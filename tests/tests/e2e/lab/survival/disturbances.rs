@@ -66,6 +66,9 @@ async fn udp_sessions_survive_when_the_next_owner_misses_the_first_copies() -> R
     stop_dropping_copies(&stage, "n2")?;
     // n2 forgets the first datagrams meanwhile.
     sleep(Duration::from_secs(3)).await;
+    let list = |command| stage.node(1)?.exec("nft", &[command]);
+    let flows = list("list set ip ferrolb flows")? + &list("list set ip6 ferrolb flows")?;
+    ensure!(flows.contains("expires"), "n2 remembers no session: {flows}");
     SilentNode("n1")
         .inflict(stage.lab(), Duration::from_secs(4))
         .await?;
