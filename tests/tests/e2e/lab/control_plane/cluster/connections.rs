@@ -1,10 +1,11 @@
 //! Established connections survive a short absence of the owner, and are reset after its death.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use ferrolb_tests::lab::ha::{Mark, VIP4, VIP6, VIPS};
-use ferrolb_tests::lab::{as_soon_as, clock};
+use ferrolb_tests::lab::ha::{HaNode, Mark, VIP4, VIP6, VIPS};
+use ferrolb_tests::lab::{as_soon_as, clock, eventually};
 use ferrolb_tests::timeouts::{FAILOVER, REACTION};
 
 use super::site::{Access, Hypervisor, Site, check_none_failed, start_requests, wait_health};
@@ -89,20 +90,36 @@ pub(super) async fn survive_on_a_reused_port(site: &mut Site<'_>, absence: Absen
     let connect_twice = async {
         for vip in VIPS {
             site.client()?.read(vip).await?;
+            wait_tracked_as_closed(site.first, vip, port).await?;
         }
         take_owner_away(site, absence).await?;
         site.hold([]).await
     };
     let connections = connect_twice.await;
     client.sysctl(&[(PORTS, &ports), (TIME_WAIT_SOCKETS, &sockets)])?;
+    let connections = connections?;
     site.lab.drop_frames(&[])?;
     site.first.program().revive()?;
     site.wait_owns(site.first).await?;
     let returned = clock::now();
-    for connection in connections? {
+    for connection in connections {
         connection.wait_served(returned).await?;
     }
     Ok(())
+}
+
+async fn wait_tracked_as_closed(node: &HaNode, vip: IpAddr, client_port: u16) -> Result<()> {
+    let (vip, port) = (vip.to_string(), client_port.to_string());
+    let filter = ["-L", "-p", "tcp", "--orig-dst", &vip, "--sport", &port];
+    eventually(REACTION, "the owner tracks a closed connection", async || {
+        let entry = node.netns().exec("conntrack", &filter)?;
+        ensure!(
+            entry.contains(" TIME_WAIT ") || entry.contains(" CLOSE "),
+            "its entry is {entry:?}"
+        );
+        Ok(())
+    })
+    .await
 }
 
 async fn take_owner_away(site: &Site<'_>, absence: Absence) -> Result<()> {
