@@ -120,6 +120,7 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
         Set::RuleLease(lease) => vec![Flags(SetFlags::Timeout), timeout(lease.duration())],
         Set::Pins => vec![dynamic(), size(MAX_PINS)],
         Set::Flows => vec![dynamic(), size(MAX_FLOWS), timeout(FLOW_TIMEOUT)],
+        // The rules give `Mirrored` a shorter timeout. Its default stays as released, so that an upgrade keeps the set.
         Set::Mirrored | Set::Entries => vec![dynamic(), size(MAX_FLOWS), timeout(ENTRY_TIMEOUT)],
         Set::Attempts | Set::Retries | Set::Refusals | Set::Heartbeats | Set::Strays | Set::Results => {
             vec![dynamic(), size(MAX_SAMPLES), timeout(SAMPLE_TIMEOUT)]

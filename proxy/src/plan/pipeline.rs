@@ -10,9 +10,10 @@
 //! Rules that hear no heartbeat from their own proxy may be outdated, and the node's pods may have stopped. They leave
 //! every decision to a peer whose heartbeats they do hear.
 //!
-//! The nodes remember a UDP flow's first datagram for 3 s. From the second on, its node sends each peer a copy every
-//! second, and the peers remember the session for 60 s. Copies can be lost, so the client's own datagrams also renew
-//! the owner's entry. Only remembered flows wait for a silent node. New ones, such as DNS queries, avoid it at once.
+//! The nodes remember a UDP flow's first datagram for 3 s. If more datagrams follow, the flow's node copies at most
+//! one per second to each peer, and the peers remember the session for 60 s. Copies can be lost, so the client's own
+//! datagrams also renew the owner's entry. Only remembered flows wait for a silent node. New ones, such as DNS queries,
+//! avoid it at once.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
