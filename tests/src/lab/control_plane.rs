@@ -33,8 +33,8 @@ pub(crate) struct ControlPlane {
     pub(crate) api_server: ApiServer,
     pub(crate) etcd: Etcd,
     manager: Mutex<Option<(Launch, Process)>>,
-    /// Held so that they run as long as the lab.
-    others: Vec<Process>,
+    /// Held so that it runs as long as the lab.
+    scheduler: Option<Process>,
 }
 
 /// The API server, which tests stop and start.
@@ -43,6 +43,8 @@ pub struct ApiServer {
     home: Home,
     launch: Launch,
     process: Mutex<Option<Process>>,
+    /// Makes the server reachable from the host.
+    forward: Process,
 }
 
 impl ControlPlane {
@@ -66,6 +68,7 @@ impl ControlPlane {
             home: home.clone(),
             launch: api_server(kc("kube-apiserver"), home, API_SERVER),
             process: Mutex::new(None),
+            forward,
         };
         api_server.launch()?;
         Ok(Self {
@@ -73,7 +76,7 @@ impl ControlPlane {
             api_server,
             etcd,
             manager: Mutex::new(None),
-            others: vec![forward],
+            scheduler: None,
         })
     }
 
@@ -96,8 +99,7 @@ impl ControlPlane {
         let process = manager.start(home)?;
         *self.manager.get_mut() = Some((manager, process));
         if kind == NodeKind::Pods {
-            self.others
-                .push(scheduler(kc("kube-scheduler"), home).start(home)?);
+            self.scheduler = Some(scheduler(kc("kube-scheduler"), home).start(home)?);
         }
         Ok(())
     }
@@ -131,6 +133,7 @@ impl ApiServer {
         let client = client(&self.home.kubeconfig()).await?;
         eventually(START, "the API server is ready", async || {
             self.with(Process::check_running)?;
+            self.forward.check_running()?;
             let request = http_get("/readyz")?;
             let answer = client.request_text(request).await?;
             if answer != "ok" {

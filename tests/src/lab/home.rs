@@ -86,8 +86,16 @@ impl LabId {
 impl Home {
     /// Creates a new lab's directories, with its logs under `logs`.
     pub(crate) fn create(logs: &Path) -> Result<Self> {
+        Self::create_with(logs, LabId::random)
+    }
+
+    fn create_with(logs: &Path, mut next_id: impl FnMut() -> LabId) -> Result<Self> {
         let id = loop {
-            let id = LabId::random();
+            let id = next_id();
+            // Logs outlive their lab. A new lab would append to them, and read the old lab's ports and events.
+            if logs.join(id.as_str()).exists() {
+                continue;
+            }
             match fs::create_dir(id.directory()) {
                 Ok(()) => break id,
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
@@ -165,4 +173,21 @@ fn base() -> PathBuf {
         return memory.into();
     }
     std::env::temp_dir()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn does_not_reuse_the_id_of_a_removed_lab_whose_logs_are_kept() {
+        let logs = std::env::temp_dir().join(format!("ferrolb-logs-{}", std::process::id()));
+        let old = LabId::random();
+        fs::create_dir_all(logs.join(old.as_str())).unwrap();
+        let mut first = Some(old.clone());
+        let home = Home::create_with(&logs, || first.take().unwrap_or_else(LabId::random)).unwrap();
+        fs::remove_dir(home.id().directory()).unwrap();
+        fs::remove_dir_all(&logs).unwrap();
+        assert_ne!(*home.id(), old);
+    }
 }
