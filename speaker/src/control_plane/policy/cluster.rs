@@ -16,7 +16,7 @@ const DISCOVERY: Duration = Duration::from_secs(2);
 
 /// How long `--take-over` leaves the VIP to another host. That host may be a node whose pod is about to start, and
 /// then no client has to change nodes.
-const TAKE_OVER_DELAY: Duration = Duration::from_secs(30);
+pub(super) const TAKE_OVER_DELAY: Duration = Duration::from_secs(30);
 
 /// The advertisement with this node's `--interface` patterns.
 const CONFIGURED: &str = "configured";

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use self::site::{NODES, Site};
+use self::site::{NODES, OldProgram, Site};
 use super::Check::{self, Failed, Gone};
+use super::cluster::TAKE_OVER_DELAY;
 use crate::core_src::simulator::{millis, sized};
 
 /// A fault of a node, with the assertions about it. It leaves all nodes running.
@@ -90,22 +91,70 @@ fn random_histories_of_overlapping_faults_end_on_a_healthy_api_server() {
     });
 }
 
+#[test]
+fn random_histories_of_a_take_over_keep_clients_on_the_holder() {
+    for_each_seed(sized(100, 600), |seed| {
+        let mut site = Site::new(seed);
+        let holder = site.net.rng.random_range(NODES);
+        let old = OldProgram {
+            holder: Some(holder),
+            has_unmapped_ports: site.net.rng.random(),
+        };
+        println!("{old:?}");
+        site.old_program = Some(old);
+        site.connect_to([holder; 2]);
+        let deadline = site.net.now + TAKE_OVER_DELAY;
+        for node in NODES {
+            site.start(node);
+            // The next program starts with this one, as this one's discovery ends, or at any time.
+            let delays = [0..1, 0..30, 1_850..2_050, 0..4_000];
+            let delay = delays[site.net.rng.random_range(0..delays.len())].clone();
+            run_for(&mut site, delay);
+        }
+        // Another node may own a VIP without announcing it, until the election's hold-down ends.
+        while !site.announces_all(holder) {
+            site.run(millis(500));
+            assert!(site.net.now < deadline, "the holder did not get the VIPs");
+        }
+        site.run(millis(2_500));
+        assert_undisturbed(&mut site);
+    });
+}
+
+#[test]
+fn unmapped_ports_do_not_withhold_a_vip_that_no_node_holds() {
+    let mut site = Site::new(0);
+    site.old_program = Some(OldProgram {
+        holder: None,
+        has_unmapped_ports: true,
+    });
+    site.start(1);
+    site.run(millis(2_500));
+    assert_eq!(site.owners(), [1; 2]);
+}
+
 /// Nodes that start together share the VIPs. Otherwise the first has both.
 fn for_each_site(test: impl Fn(&mut Site)) {
-    let variable = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|text| text.parse::<u64>().expect(name))
-    };
-    let count = variable("FERROLB_MODEL_HISTORIES").unwrap_or(sized(4, 60));
-    for seed in variable("FERROLB_MODEL_SEED").map_or(0..count, |seed| seed..seed + 1) {
-        println!("FERROLB_MODEL_SEED={seed}");
+    for_each_seed(sized(4, 60), |seed| {
         let mut site = Site::new(seed);
         site.start(0);
         site.run(millis(seed % 2 * 4_000));
         NODES.for_each(|node| site.start(node));
         run_for(&mut site, 6_000..7_000);
         test(&mut site);
+    });
+}
+
+fn for_each_seed(count: u64, test: impl Fn(u64)) {
+    let variable = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|text| text.parse::<u64>().expect(name))
+    };
+    let count = variable("FERROLB_MODEL_HISTORIES").unwrap_or(count);
+    for seed in variable("FERROLB_MODEL_SEED").map_or(0..count, |seed| seed..seed + 1) {
+        println!("FERROLB_MODEL_SEED={seed}");
+        test(seed);
     }
 }
 

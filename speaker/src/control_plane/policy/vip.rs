@@ -59,6 +59,8 @@ pub(super) struct Vip {
     peers: BTreeMap<NodeName, IpAddr>,
     /// The peers that had the VIP on an interface when last heard. It stays there while their program is down.
     holders: BTreeSet<NodeName>,
+    /// The election reports the peers only once it has synced, and takes unowned VIPs in that same step.
+    knows_peers: bool,
 }
 
 impl Vip {
@@ -71,6 +73,7 @@ impl Vip {
             live: BTreeMap::new(),
             peers: BTreeMap::new(),
             holders: BTreeSet::new(),
+            knows_peers: false,
         }
     }
 
@@ -113,8 +116,9 @@ impl Vip {
 
     pub(super) fn can_deliver(&self) -> bool {
         let local = &self.local;
+        let may_have_holder = !self.knows_peers || !self.holders.is_empty();
         // A failover does not probe for other hosts, and would cut a holder's unmapped ports off.
-        let would_cut_off = !local.is_on_interface && local.has_unmapped_ports && !self.holders.is_empty();
+        let would_cut_off = !local.is_on_interface && local.has_unmapped_ports && may_have_holder;
         local.node_address.is_some() && !local.is_refused && !would_cut_off
     }
 
@@ -139,6 +143,7 @@ impl Vip {
         let Members {
             interfaces, owners, ..
         } = members;
+        self.knows_peers = !members.speakers.is_empty();
         // A starting peer has not listed its interfaces yet.
         for (node, interfaces) in interfaces.iter().filter(|(_, all)| !all.is_empty()) {
             let address = self

@@ -11,6 +11,7 @@ use clap::Parser as _;
 use ferrolb_core::k8s::node::Boot;
 use ferrolb_core::membership::Detection;
 use ferrolb_core::net::interface::Interface;
+use ferrolb_core::ownership::ConflictingHost;
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_core::speaker::{Event, Output, Speaker};
 use ferrolb_core::time::Time;
@@ -45,12 +46,22 @@ pub(super) struct Site {
     pub(super) faults: [Option<(Check, Range<Time>)>; 3],
     /// Whether each API server listens only on IPv4.
     pub(super) is_ipv4_only: [bool; 3],
+    /// While it is set, programs start with `--take-over`.
+    pub(super) old_program: Option<OldProgram>,
     /// By IP family.
     pub(super) connections: [Connection; 2],
     has_carrier: bool,
     transport: Transport,
     programs: [Option<Program>; 3],
     boots: u64,
+}
+
+/// keepalived or kube-vip.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OldProgram {
+    /// The node that has the VIPs on its interface.
+    pub(super) holder: Option<usize>,
+    pub(super) has_unmapped_ports: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -82,6 +93,7 @@ impl Site {
             net: Network::new(100..=2_000, seed),
             faults: Default::default(),
             is_ipv4_only: [false; 3],
+            old_program: None,
             connections: Default::default(),
             has_carrier: true,
             transport: Transport::default(),
@@ -100,12 +112,13 @@ impl Site {
         let config = mk_config(node, Boot(self.boots), detection.profile(), self.net.rng.random());
         let mut speaker = Speaker::with_timing(config, detection, Role::ControlPlane.timing(), now);
         speaker.trust_requested_moves();
-        let args = Args::parse_from([
+        let mut args = Args::parse_from([
             "control-plane",
             "--address=192.0.2.10",
             "--interface",
             &interface(node).name,
         ]);
+        args.take_over = self.old_program.is_some();
         self.programs[node] = Some(Program {
             speaker,
             policy: Policy::new(name(node), &args, now),
@@ -161,9 +174,18 @@ impl Site {
         })
     }
 
+    pub(super) fn announces_all(&self, node: usize) -> bool {
+        self.reachable(node)
+            .is_some_and(|program| program.plan.announcements.len() == VIPS.len())
+    }
+
     /// Replaces the client's connections.
     pub(super) fn connect(&mut self) {
-        self.connections = self.owners().map(|server| Connection {
+        self.connect_to(self.owners());
+    }
+
+    pub(super) fn connect_to(&mut self, servers: [usize; 2]) {
+        self.connections = servers.map(|server| Connection {
             server,
             neighbor: server,
             ..Connection::default()
@@ -193,6 +215,10 @@ impl Site {
                 }
             }
         }
+    }
+
+    fn holder(&self) -> Option<usize> {
+        self.old_program?.holder
     }
 
     fn reachable(&self, node: usize) -> Option<&Program> {
@@ -225,12 +251,7 @@ impl Site {
         if program.drain_at.take_if(|at| *at <= now).is_some() {
             program.speaker.handle_drain(now);
         }
-        // No other host answers a conflict probe.
-        for vip in program.plan.trials.keys() {
-            program
-                .speaker
-                .handle_conflicting_host(now, *vip, interface(node).index, None);
-        }
+        self.answer_probes(node, &mut program);
         program.speaker.begin_turn();
         let mut has_changed = self.execute(node, &mut program);
         if program.speaker.ownership().is_drained() {
@@ -255,6 +276,23 @@ impl Site {
         self.programs[node] = Some(program);
     }
 
+    /// Only the holder's kernel answers a conflict probe.
+    fn answer_probes(&self, node: usize, program: &mut Program) {
+        let holder = self.holder().filter(|holder| *holder != node);
+        for vip in program.plan.trials.keys() {
+            let reply = holder.map(|holder| ConflictingHost {
+                mac: interface(holder).mac,
+                node: None,
+                answers: true,
+            });
+            for host in reply.map(Some).into_iter().chain([None]) {
+                program
+                    .speaker
+                    .handle_conflicting_host(self.net.now, *vip, interface(node).index, host);
+            }
+        }
+    }
+
     fn update_policy(&self, node: usize, program: &mut Program) {
         let (now, policy) = (self.net.now, &mut program.policy);
         if program.check_at <= now {
@@ -276,7 +314,8 @@ impl Site {
                 announcement: program.plan.announcements.get(&vip).cloned(),
                 node_address: self.has_carrier.then(|| node_address(node, family)),
                 is_refused: vip.is_ipv6() && self.is_ipv4_only[node],
-                ..Local::default()
+                is_on_interface: self.holder() == Some(node),
+                has_unmapped_ports: self.old_program.is_some_and(|old| old.has_unmapped_ports),
             };
             (vip, local)
         });
@@ -293,10 +332,11 @@ impl Site {
                 ballot.stances.values()
             );
             program.ballot = Some(ballot.clone());
-            ballot
-                .cluster
-                .interfaces
-                .extend(self.has_carrier.then(|| interface(node)));
+            let mut link = interface(node);
+            if self.holder() == Some(node) {
+                link.addresses.extend(VIPS.map(ipnet::IpNet::from));
+            }
+            ballot.cluster.interfaces.extend(self.has_carrier.then_some(link));
             program.speaker.set_stances(now, ballot.stances);
             program.speaker.handle_cluster_state(now, ballot.cluster.into());
         }
