@@ -85,6 +85,7 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
     };
     let mut artifacts = Artifacts::prepare(workspace, &args.kubernetes, profile)?;
     artifacts.add(&debian::NEIGHBORS)?;
+    artifacts.add(&debian::WEB)?;
     artifacts.add(&debian::ROUTERS)?;
     artifacts.add(&debian::REGISTRY)?;
     artifacts.add(&debian::SSH)?;

@@ -150,6 +150,11 @@ impl Artifacts {
         self.directory.join("arping")
     }
 
+    /// The web server.
+    pub fn nginx(&self) -> PathBuf {
+        self.directory.join("nginx/usr/sbin/nginx")
+    }
+
     /// The root of the packages `firewalld`, `ufw` and `haproxy`.
     pub(super) fn node_services(&self) -> PathBuf {
         self.directory.join("node-services")

@@ -48,6 +48,12 @@ pub(crate) const NEIGHBORS: Programs = Programs {
     ],
 };
 
+/// A web server for pods, and a load generator.
+pub(crate) const WEB: Programs = Programs {
+    installed: &[("wrk", "wrk")],
+    unpacked: &[Unpacked::with_libraries("nginx", &["nginx"])],
+};
+
 /// FRR, BIRD 2 and OpenBGPD.
 pub(crate) const ROUTERS: Programs = Programs {
     installed: &[],
