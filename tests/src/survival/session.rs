@@ -60,15 +60,27 @@ impl Session {
         Self::connect_socket(socket(server, protocol)?, server, protocol).await
     }
 
+    /// Like [`Session::connect`], from one of the namespace's addresses. The kernel picks the port, because such
+    /// clients are too many to take ports in turn.
+    pub async fn connect_from(source: IpAddr, server: SocketAddr, protocol: Protocol) -> Result<Self> {
+        let socket = socket(server, protocol)?;
+        socket.bind(&SocketAddr::new(source, 0).into())?;
+        Self::connect_bound(socket, server, protocol).await
+    }
+
     async fn connect_socket(socket: Socket, server: SocketAddr, protocol: Protocol) -> Result<Self> {
         let any = match server {
             SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
         let port = u16::try_from(FIRST_PORT + OPENED.fetch_add(1, Ordering::Relaxed) % PORTS)?;
-        socket.set_nonblocking(true)?;
         socket.set_reuse_address(true)?;
         socket.bind(&SocketAddr::new(any, port).into())?;
+        Self::connect_bound(socket, server, protocol).await
+    }
+
+    async fn connect_bound(socket: Socket, server: SocketAddr, protocol: Protocol) -> Result<Self> {
+        socket.set_nonblocking(true)?;
         Ok(match protocol {
             Protocol::Tcp => Self::Tcp(TcpSocket::from_std_stream(socket.into()).connect(server).await?),
             Protocol::Udp => {

@@ -7,13 +7,14 @@
 
 mod reports;
 mod requests;
-mod row;
+pub(super) mod row;
 mod scan;
-mod site;
-mod table;
+pub(super) mod site;
+pub(super) mod table;
 mod trial;
 
 use anyhow::{Result, ensure};
+use ferrolb_tests::lab::kube_proxy::ProxyMode;
 
 use self::row::Row;
 pub(super) use self::site::bridge_lan_interfaces;
@@ -59,7 +60,7 @@ async fn check(wiring: Wiring, rows: &[Row]) -> Result<()> {
     let filter = std::env::var("FERROLB_ROW").unwrap_or_default();
     let rows: Vec<_> = rows.iter().filter(|row| row.name.contains(&filter)).collect();
     ensure!(!rows.is_empty(), "no row of this test matches FERROLB_ROW");
-    let site = Site::start(wiring).await?;
+    let site = Site::start(wiring, ProxyMode::Iptables).await?;
     let (mut lines, mut problems) = (vec![trial::heading()], Vec::new());
     for (number, row) in rows.into_iter().enumerate() {
         let result = Trial::run(&site, row, number).await?;

@@ -35,7 +35,7 @@ pub(super) enum Onset {
 
 /// A shell script or a merge patch. Scripts get the node's number as `$n`, and the names of their own namespace and
 /// of the switch's as `$netns` and `$switch`.
-pub(super) enum Change {
+pub(in crate::lab) enum Change {
     Nodes(&'static [&'static str], &'static str),
     /// In the namespace of each pod.
     Pods(&'static str),
@@ -50,7 +50,7 @@ pub(super) enum Change {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Client {
+pub(in crate::lab) enum Client {
     /// On the segment of the VIPs.
     OnLink,
     /// Behind the router.

@@ -11,14 +11,14 @@ use ferrolb_tests::survival::APP;
 
 use super::row::{Change, Client};
 
-pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
+pub(in crate::lab) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// The only node that may announce the VIPs, so that no move breaks kube-proxy's connections.
 pub(super) const OWNER: &str = "n1";
 
 /// How the nodes are connected.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wiring {
+pub(in crate::lab) enum Wiring {
     Plain,
     /// The pod network is an overlay, as in k3s.
     Overlay,
@@ -30,15 +30,15 @@ pub(super) enum Wiring {
     SecondSegment,
 }
 
-pub(super) struct Site {
+pub(in crate::lab) struct Site {
     hypervisors: Vec<Netns>,
     pub(super) wiring: Wiring,
-    pub(super) lab: Lab,
+    pub(in crate::lab) lab: Lab,
 }
 
 impl Site {
     /// Starts everything but the proxies.
-    pub(super) async fn start(wiring: Wiring) -> Result<Self> {
+    pub(in crate::lab) async fn start(wiring: Wiring, kube_proxy: ProxyMode) -> Result<Self> {
         let addresses = match wiring {
             Wiring::SecondSegment => ["203.0.113.200-203.0.113.249", "2001:db8:2::200/120"],
             _ => ["192.0.2.200-192.0.2.249", "2001:db8::200/120"],
@@ -46,7 +46,7 @@ impl Site {
         let lab = Lab::builder()
             .process_nodes(3)
             .keep_nodes_ready()
-            .proxy(ProxyMode::Iptables)
+            .proxy(kube_proxy)
             .controllers(1, &["--datapath"])
             .pool(&addresses)
             .candidates(&[OWNER])
@@ -81,7 +81,12 @@ impl Site {
     }
 
     /// Applies changes. `services` names the steered Service and its twin.
-    pub(super) async fn change(&self, changes: &[Change], client: Client, services: [&str; 2]) -> Result<()> {
+    pub(in crate::lab) async fn change(
+        &self,
+        changes: &[Change],
+        client: Client,
+        services: [&str; 2],
+    ) -> Result<()> {
         let lab = &self.lab;
         for change in changes {
             match change {
@@ -119,12 +124,12 @@ impl Site {
         Ok(())
     }
 
-    pub(super) fn start_proxies(&self) -> Result<()> {
+    pub(in crate::lab) fn start_proxies(&self) -> Result<()> {
         self.lab.nodes().iter().try_for_each(Node::start_datapath)
     }
 
     /// Stops the proxies and removes their rules and Leases, so that the next row finds no trace of this one.
-    pub(super) fn remove_proxies(&self) -> Result<()> {
+    pub(in crate::lab) fn remove_proxies(&self) -> Result<()> {
         let script = "nft list tables | grep ' ferrolb' | while read -r table; do nft delete $table; done";
         for node in self.lab.nodes() {
             if node.with_datapath(|_| Ok(())).is_ok() {

@@ -46,16 +46,21 @@ const OUTPUT_FILTER: Row = Row {
     ..Row::PLAIN
 };
 
+pub(in crate::lab) const ADD_FORWARD_POLICY: Change =
+    Nodes(&NODES, include_str!("scripts/forward_policy.sh"));
+
+pub(in crate::lab) const REMOVE_FORWARD_POLICY: Change = Nodes(
+    &NODES,
+    "for tables in iptables ip6tables; do
+        $tables -w -P FORWARD ACCEPT; $tables -w -D FORWARD -j HOST; $tables -w -F HOST; $tables -w -X HOST
+    done",
+);
+
 const DOCKER: Row = Row {
     name: "Docker's forward policy",
     onset: Later,
-    set_up: &[Nodes(&NODES, include_str!("scripts/forward_policy.sh"))],
-    undo: &[Nodes(
-        &NODES,
-        "for tables in iptables ip6tables; do
-            $tables -w -P FORWARD ACCEPT; $tables -w -D FORWARD -j HOST; $tables -w -F HOST; $tables -w -X HOST
-        done",
-    )],
+    set_up: &[ADD_FORWARD_POLICY],
+    undo: &[REMOVE_FORWARD_POLICY],
     expected: Expected::down(Masquerade, ForwardFilter, &NODES),
     ..Row::PLAIN
 };
