@@ -40,23 +40,22 @@ pub struct Entry {
 
 /// Deletes the matching entries. It reads the whole table, which can be slow.
 pub fn delete(family: Family, matches: impl Fn(&Entry) -> bool) -> io::Result<()> {
-    let socket = Socket::open(family.into())?;
-    let mut selected = Vec::new();
-    let dumped = socket.request(Request(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
+    // With a socket of its own, each entry is deleted as it is read, and memory does not grow with their number.
+    let (reader, writer) = (Socket::open(family.into())?, Socket::open(family.into())?);
+    let mut deleted = Ok(());
+    let dumped = reader.request(Request(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
         if let Request(Message::New(mut attributes)) = reply
+            && deleted.is_ok()
             && Entry::parse(&attributes).is_some_and(|entry| matches(&entry))
         {
             attributes.retain(|found| matches!(found, Attribute::CtaTupleOrig(_)) || found.kind() == CTA_ID);
-            selected.push(attributes);
+            deleted = match writer.request(Request(Message::Delete(attributes)), 0, drop) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                result => result,
+            };
         }
     });
-    for attributes in selected {
-        match socket.request(Request(Message::Delete(attributes)), 0, drop) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            result => result?,
-        }
-    }
-    dumped
+    deleted.and(dumped)
 }
 
 impl Entry {
