@@ -16,7 +16,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-pub use self::details::{Details, FamilyDetails, Obstacle};
+pub use self::details::{Clients, Details, FamilyDetails, Obstacle, ServedClient};
 pub use self::step::{Cause, Step, StepDown};
 
 /// The type of the Service condition that names the path.

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::Result;
 
 use crate::probe::{Probe, Results};
-use crate::steering::{Flow, Frontend, Host, Interface, RuleLease, Steering};
+use crate::steering::{Flow, Frontend, Host, Interface, RuleLease, Steering, Subject};
 
 /// One IP family of one node.
 pub(crate) trait Backend {
@@ -40,7 +40,13 @@ pub(crate) trait Backend {
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError>;
 
-    fn results(&mut self) -> Results;
+    /// `None` if some may be missing, because there was no room for them.
+    fn results(&mut self) -> Option<Results>;
+
+    fn has_route(&self, address: IpAddr) -> bool;
+
+    /// The name of each set that traffic fills, and whether it has lacked room within the last minute.
+    fn overflows(&mut self) -> Vec<(String, bool)>;
 
     /// Samples the traffic of the last seconds.
     fn traffic(&mut self) -> Traffic;
@@ -84,13 +90,15 @@ pub(crate) enum SendError {
     Other,
 }
 
-/// Flows to this node's endpoints that may be in trouble. Each is listed for two seconds.
+/// A sample of the flows to this node's endpoints. Each is listed for two seconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Traffic {
     /// No reply has left by an Ethernet interface for a second.
     pub(crate) unanswered: BTreeSet<Flow>,
     /// The client repeated its SYN over a second ago.
     pub(crate) retried: BTreeSet<Flow>,
+    /// A SYN-ACK or a datagram has left for the client.
+    pub(crate) served: BTreeSet<Subject>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -174,6 +174,12 @@ impl Cluster {
         self.holders(family).map(|holder| holder.vip)
     }
 
+    /// The name and UID of each Service with a VIP.
+    pub(crate) fn service_uids(&self, family: Family) -> impl Iterator<Item = (&ObjectKey, &str)> {
+        self.holders(family)
+            .map(|holder| (&holder.service, holder.uid.as_str()))
+    }
+
     pub(crate) fn count_services(&self, family: Family) -> usize {
         self.holders(family).count()
     }

@@ -2,13 +2,17 @@
 //!
 //! It reads no clock and opens no socket. Time is an argument, and every effect goes through [`Backend`].
 
+mod clients;
 mod endpoints;
+mod findings;
 mod freshness;
 mod host;
 mod monitor;
 mod obstacles;
+mod partition;
 mod paths;
 mod pods;
+mod served;
 mod steps;
 #[cfg(test)]
 mod tests;
@@ -24,10 +28,12 @@ use ferrolb_crds::datapath::{Cause, Fallback, FamilyDetails, FamilyReport, Step}
 use tracing::{debug, error, info, warn};
 
 use self::endpoints::LocalEndpoints;
+use self::findings::Published;
 use self::freshness::Freshness;
 use self::monitor::{Environment, Monitor};
+use self::partition::Partition;
 use self::paths::Paths;
-use self::steps::Evidence;
+use self::steps::Knowledge;
 use crate::backend::{Backend, Network, Stale};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::Metrics;
@@ -36,7 +42,7 @@ use crate::report;
 use crate::steering::{Frontend, Heartbeat, Host, Protocol, RuleLease, ServicePort, Standing, Steering};
 use crate::verdict::Decisions;
 
-/// The interval of [`Datapath::tick`], and the time that a probe has to return.
+/// The interval of [`Datapath::tick`].
 pub(crate) const TICK: Duration = Duration::from_millis(250);
 
 /// The interval between looks at the interfaces, the rules and the traffic.
@@ -194,7 +200,7 @@ impl<B: Backend> Datapath<B> {
             self.check_at = now + CHECK_INTERVAL;
             needs_sync |= self.check(cluster, now);
         }
-        let stale = self.monitor.obstacles.take_stale(now);
+        let stale = self.monitor.clients.take_stale(now);
         self.backend.forget(stale);
         let Some(host) = self.host.as_ref().filter(|_| self.is_listening) else {
             return needs_sync;
@@ -228,24 +234,24 @@ impl<B: Backend> Datapath<B> {
         keep_buckets_for_legacy(&members, &mut peers);
         self.link.evaluate(&mut peers, host.primary.has_carrier);
         let mut resolved = cluster.resolve(host.address, &members, &peers);
-        let failing = self.monitor.pods.failing();
-        let evidence = Evidence {
-            node: &self.config.node,
+        let (own, paths) = ((self.config.node.as_str(), &host), &self.monitor.paths);
+        let partition = Partition::new(own, &members, (&peers, paths), cluster.is_current());
+        let knowledge = Knowledge {
             host: &host,
             members: &members,
             peers: &peers,
-            paths: &self.monitor.paths,
-            obstacles: &self.monitor.obstacles,
-            failing: &failing,
+            paths,
+            partition: &partition,
+            clients: &self.monitor.clients,
         };
-        let decisions = evidence.decide(&mut resolved);
+        let decisions = knowledge.decide(&mut resolved);
         let mut ports = resolved.ports;
         let endpoints = LocalEndpoints::new(host.address, &ports);
         self.monitor.choose_servers(&ports);
         self.release_unreachable(&mut ports, &peers, &decisions);
         let mut routed = cluster.routed(&host, self.network.default_source);
         // What blocks the packets between nodes would block those to the router.
-        routed.router.take_if(|_| decisions.blocked.is_some());
+        routed.router.take_if(|_| decisions.isolated.is_some());
         let delegates = delegates(&members, &self.monitor.paths, &decisions);
         let steering = Steering {
             routed: &routed,
@@ -253,6 +259,7 @@ impl<B: Backend> Datapath<B> {
             peers: &peers,
             mirrors: &mirrors(&members, &peers),
             delegates: &delegates,
+            blocked: &Vec::from_iter(partition.blocked.into_keys()),
             standing: self.standing,
             ports: &ports,
         };
@@ -324,12 +331,12 @@ impl<B: Backend> Datapath<B> {
             return false;
         }
         let own = members.iter().find(|member| member.name == self.config.node);
-        for obstacle in own
-            .and_then(|own| own.details)
-            .iter()
-            .flat_map(|own| own.obstacles.values())
-        {
-            self.monitor.obstacles.restore(now, obstacle);
+        if let Some(details) = own.and_then(|own| own.details) {
+            for (name, uid) in cluster.service_uids(self.family) {
+                if let Some(finding) = Published::read(details, &name.to_string(), uid).finding() {
+                    self.monitor.clients.restore(now, uid, finding);
+                }
+            }
         }
         self.phase = Phase::Warming;
         true
@@ -358,6 +365,15 @@ impl<B: Backend> Datapath<B> {
         if needs_sync {
             self.misdirected = Some(Stale::Unreplied);
             self.listen();
+        }
+        let clients = ("clients".to_owned(), self.monitor.clients.is_full());
+        for (set, is_full) in self.backend.overflows().into_iter().chain([clients]) {
+            if self.metrics.set_full(self.family, &set, is_full) {
+                warn!(
+                    event = "set_full",
+                    family, set, "A set of the datapath has no room for further entries"
+                );
+            }
         }
         needs_sync | self.follow_host(cluster)
     }
@@ -392,12 +408,12 @@ impl<B: Backend> Datapath<B> {
 
     /// Leaves out the ports for which a search behind a blocked path could only lose packets.
     fn release_unreachable(&mut self, ports: &mut Vec<ServicePort>, peers: &Peers, decisions: &Decisions) {
-        let Some(blocked) = &decisions.blocked else {
+        let Some(blocked) = &decisions.isolated else {
             self.has_steered |= peers.values().any(|state| state.is_searched());
             return;
         };
         // A TCP connection may work although the probes fail. A UDP session can continue through kube-proxy.
-        let passes_udp = matches!(blocked.cause, Cause::StatefulFirewall | Cause::ProbesUnavailable);
+        let passes_udp = paths::passes_udp(blocked.cause);
         ports.retain(|port| {
             port.step != Step::KubeProxy
                 || self.has_steered && (port.frontend.protocol == Protocol::Tcp || passes_udp)
@@ -411,12 +427,12 @@ impl<B: Backend> Datapath<B> {
         new: &Decisions,
         now: Duration,
     ) {
-        let mut stale = self.monitor.endpoints.replace(endpoints);
-        stale.extend(self.monitor.obstacles.take_stale(now));
+        let mut stale = self.monitor.clients.set_endpoints(endpoints);
+        stale.extend(self.monitor.clients.take_stale(now));
         let lowered = new.lowered.difference(&self.lowered);
         stale.extend(lowered.map(|(frontend, _)| Stale::Unanswered(*frontend)));
         self.lowered.clone_from(&new.lowered);
-        let failing = self.monitor.pods.failing();
+        let failing = self.monitor.clients.failing();
         stale.extend(failing.difference(&self.failing).copied().map(Stale::Connecting));
         self.failing = failing;
         if let Some(flows) = self.misdirected.take() {
@@ -438,7 +454,7 @@ impl<B: Backend> Datapath<B> {
         let verdicts = decisions.services.iter().map(|decision| &decision.verdict);
         self.metrics.services(self.family, verdicts);
         let (fallbacks, mut details) = report::describe(decisions);
-        details.failing = self.monitor.pods.failing();
+        details.failing = self.monitor.clients.failing();
         details.interfaces = host.interfaces().map(|link| link.name.clone()).collect();
         details.addresses = host::addresses(host, &self.network);
         let cause = details.all.as_ref().map(|all| all.cause);
@@ -551,7 +567,7 @@ fn keep_buckets_for_legacy(members: &[Member<'_>], peers: &mut Peers) {
 /// The peers that probes have reached, and that steer. The rules check which of them are alive.
 fn delegates(members: &[Member<'_>], paths: &Paths, decisions: &Decisions) -> Vec<IpAddr> {
     let is_open = |member: &&Member<'_>| {
-        decisions.blocked.is_none() && member.details.is_none_or(|details| details.all.is_none())
+        decisions.isolated.is_none() && member.details.is_none_or(|details| details.all.is_none())
     };
     let open = members.iter().filter(is_open).map(|member| member.address);
     let sorted = BTreeSet::from_iter(open.filter(|node| paths.is_open(*node)));

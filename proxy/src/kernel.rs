@@ -8,28 +8,28 @@ mod packet;
 mod set;
 mod statement;
 mod table;
+mod targets;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
 use ferrolb_core::net::address::Family;
-use ferrolb_runtime::netfilter;
+use ferrolb_runtime::{clock, netfilter};
 use tracing::info;
 
 use self::command::Scope;
 use self::conntrack::Conntrack;
 use self::packet::Sender;
 use self::table::Table;
+use self::targets::Targets;
 use crate::backend::{Backend, FlowState, Network, SendError, Stale, Traffic};
 use crate::plan;
 use crate::probe::{Probe, Results};
-use crate::ruleset::{Chain, Forwarding, Key, Role, Set, Value};
+use crate::ruleset::{Chain, Forwarding, Role, Set};
 use crate::steering::{Flow, Host, Protocol, RuleLease, Steering, foreign_address};
-
-/// For how many lease renewals the rules for trials outlast the last trial. A pod repeats its SYN-ACK for a minute.
-const TRIAL_RENEWALS: u32 = 8;
 
 /// A pod on the same node answers a SYN within a millisecond, unless the node must resolve its address first.
 const PROMPT_REPLY: Duration = Duration::from_millis(100);
@@ -38,8 +38,9 @@ pub(crate) struct Kernel {
     family: Family,
     /// This node and how its kernel forwards, once it listens for probes.
     node: Option<(Host, Forwarding)>,
-    /// The renewals until the rules for trials are removed.
-    trial_renewals: u32,
+    targets: Targets,
+    /// When [`Set::Results`] was last full.
+    results_overflow: Option<Duration>,
     steering: Table,
     probes: Table,
     ingress: Table,
@@ -53,7 +54,8 @@ impl Kernel {
         Ok(Self {
             family,
             node: None,
-            trial_renewals: 0,
+            targets: Targets::default(),
+            results_overflow: None,
             steering: table(Role::Steering)?,
             probes: table(Role::Probes)?,
             ingress: table(Role::Ingress)?,
@@ -65,18 +67,17 @@ impl Kernel {
     fn listen_with(&mut self, host: &Host, forwarding: Forwarding) -> Result<()> {
         self.probes.scope.forwarding = forwarding;
         self.probes
-            .apply(plan::probes::ruleset(host, self.trial_renewals > 0))?;
+            .apply(plan::probes::ruleset(host, &self.targets.numbers()))?;
         self.steering.scope.forwarding = forwarding;
         self.node = Some((host.clone(), forwarding));
         Ok(())
     }
 
-    fn keep_trials_for(&mut self, renewals: u32) -> Result<()> {
-        self.trial_renewals = renewals;
+    fn apply_targets(&mut self) -> Result<()> {
         match self.node.as_ref().filter(|_| self.probes.is_applied()) {
             Some((host, _)) => self
                 .probes
-                .apply(plan::probes::ruleset(host, renewals > 0))
+                .apply(plan::probes::ruleset(host, &self.targets.numbers()))
                 .map(drop),
             None => Ok(()),
         }
@@ -142,7 +143,8 @@ impl Backend for Kernel {
     }
 
     fn renew(&mut self) -> Result<()> {
-        let trials = self.keep_trials_for(self.trial_renewals.saturating_sub(1));
+        self.targets.age();
+        let trials = self.apply_targets();
         self.steering.renew().and(trials)
     }
 
@@ -175,25 +177,47 @@ impl Backend for Kernel {
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError> {
         let node = self.node.as_ref().ok_or(SendError::Other)?.0.address;
-        if let Some(endpoint) = probe.endpoint {
-            let key = Key::Probe(probe.protocol, probe.source.port());
-            let added = self
-                .keep_trials_for(TRIAL_RENEWALS)
-                .and_then(|()| self.probes.add(Set::Targets, &key, &Value::Endpoint(endpoint)));
-            added.map_err(|_| SendError::Other)?;
+        let (target, is_new) = probe
+            .endpoint
+            .map_or((0, false), |endpoint| self.targets.touch(endpoint));
+        if is_new {
+            self.apply_targets().map_err(|_| SendError::Other)?;
         }
-        self.sender.send(probe, node)
+        self.sender.send(probe, node, target)
     }
 
-    fn results(&mut self) -> Results {
+    fn results(&mut self) -> Option<Results> {
         let keys = self.probes.keys(Set::Results);
-        keys.iter().filter_map(|key| set::result(key)).collect()
+        // Expired elements are not listed, but take up room until the kernel collects them.
+        if keys.len() >= set::MAX_RESULTS as usize / 2 {
+            self.results_overflow = Some(clock::boottime());
+            return None;
+        }
+        Some(keys.iter().filter_map(|key| set::result(key)).collect())
+    }
+
+    fn has_route(&self, address: IpAddr) -> bool {
+        host::has_route(address)
+    }
+
+    fn overflows(&mut self) -> Vec<(String, bool)> {
+        let keys = self.steering.keys(Set::Overflows);
+        let sets = Set::BOUNDED.into_iter().zip(0_u32..);
+        let sets = sets.map(|(set, number)| (set, keys.contains(&number.to_ne_bytes().into())));
+        let is_recent = |at| clock::boottime() < at + set::OVERFLOW_TIMEOUT;
+        let all = sets.chain([(Set::Results, self.results_overflow.is_some_and(is_recent))]);
+        all.map(|(set, is_full)| (set.to_string(), is_full)).collect()
     }
 
     fn traffic(&mut self) -> Traffic {
+        let served = self.steering.keys(Set::Served);
         Traffic {
             unanswered: self.flows(Set::Attempts, Duration::from_secs(1)),
             retried: self.flows(Set::Retries, Duration::from_secs(1)),
+            served: served
+                .iter()
+                .filter_map(|key| set::subject(table_family(self.family), key))
+                .collect(),
         }
     }
 

@@ -21,6 +21,7 @@ mod kernel;
 mod metrics;
 mod peers;
 mod plan;
+mod policy;
 mod probe;
 mod report;
 mod ruleset;

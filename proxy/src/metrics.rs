@@ -25,6 +25,7 @@ pub(crate) struct Metrics {
     /// The series that this handle has set. Each family's datapath has its own handle.
     stepped_down_series: Vec<Labels>,
     peers: Labeled<2, Gauge>,
+    set_full: family::Family<[(&'static str, String); 2], Gauge>,
     applied: Counter,
     rejected: Counter,
     sync_seconds: Histogram,
@@ -40,6 +41,7 @@ impl Metrics {
             stepped_down: family::Family::default(),
             stepped_down_series: Vec::new(),
             peers: Labeled::default(),
+            set_full: family::Family::default(),
             applied: result("ok"),
             rejected: result("error"),
             sync_seconds: Histogram::new(exponential_buckets(0.002, 2.0, 11)),
@@ -56,6 +58,11 @@ impl Metrics {
             metrics.stepped_down.clone(),
         );
         registry.register("peers", "Other nodes by state", metrics.peers.clone());
+        registry.register(
+            "set_full",
+            "Whether a set of flows or clients has lacked room within the last minute",
+            metrics.set_full.clone(),
+        );
         registry.register("syncs", "Rule updates by result", syncs);
         registry.register(
             "sync_duration_seconds",
@@ -128,6 +135,13 @@ impl Metrics {
                 .get_or_create(&[("family", family.as_str()), ("state", label)])
                 .set(count as i64);
         }
+    }
+
+    /// Returns whether the set has just become full.
+    pub(crate) fn set_full(&self, family: Family, set: &str, is_full: bool) -> bool {
+        let labels = [("family", family.as_str().to_owned()), ("set", set.to_owned())];
+        let was_full = self.set_full.get_or_create(&labels).set(is_full.into()) > 0;
+        is_full && !was_full
     }
 
     pub(crate) fn applied(&self, elapsed: Duration) {

@@ -1,6 +1,7 @@
 //! Computes one node's nftables rulesets for one IP family.
 
 mod buckets;
+mod clients;
 #[cfg(test)]
 pub(crate) mod fixtures;
 #[cfg(test)]
@@ -20,8 +21,8 @@ pub(crate) use self::buckets::node_id;
 use self::buckets::{Groups, Weights};
 use crate::peers::Priority;
 use crate::ruleset::Statement::{
-    AllowFragments, BucketHas, Dnat, DnatToSlot, Forward, ForwardToBucket, OneIn, Pin, Pinned, SourceIn,
-    Verdict,
+    AllowFragments, BucketHas, Dnat, DnatToSlot, Forward, ForwardToBucket, NoteFull, Pin, Pinned, Share,
+    SourceIn, Verdict,
 };
 use crate::ruleset::Verdict::{Accept, Drop, Goto, Jump, Return};
 use crate::ruleset::{Chain, FlowHash, Forwarding, Key, Rule, Ruleset, Set, Value};
@@ -60,7 +61,8 @@ pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
         ruleset.insert(Set::Heartbeats, Key::Number(node_id(host.address)), Value::None);
     }
     ruleset.chains.extend(pipeline::chains(steering, forwarding));
-    routed::add(&mut ruleset, host, steering.routed);
+    clients::add(&mut ruleset, ports);
+    routed::add(&mut ruleset, steering);
     ruleset
 }
 
@@ -87,6 +89,9 @@ impl Planner<'_> {
         self.ruleset
             .insert(Set::Vips, Key::Address(frontend.vip), Value::None);
         self.include(Set::Frontends, frontend);
+        if port.searches_blocked {
+            self.include(Set::SearchedEverywhere, frontend);
+        }
         if port.endpoints.is_empty() || port.step == Step::KubeProxy {
             self.include(Set::Fallbacks, frontend);
             return;
@@ -183,27 +188,29 @@ impl Planner<'_> {
         );
     }
 
-    /// A pin is stored only on its endpoint's node, so a new flow searches all nodes before it is assigned.
+    /// A pin is stored only on its endpoint's node, so a new flow searches all nodes before it is assigned. The choice
+    /// depends only on the client's address, so that it also holds while there is no room for a pin.
     fn pick_pinned(&mut self, frontend: Frontend, local: &[SocketAddr], timeout: Duration) {
         let (mut find, mut pinned, mut unpinned) = (Vec::new(), Vec::new(), Vec::new());
-        for (endpoint, remaining) in local.iter().zip((1..=local.len() as u32).rev()) {
+        let mut overflow = vec![vec![NoteFull(Set::Pins)]];
+        for (index, endpoint) in (0..).zip(local) {
+            let share = || Share(index, local.len() as u32);
             let id = buckets::hash(buckets::hash(0, frontend.vip), endpoint.ip()) as u32;
             let rule = |condition| vec![condition, Pin(id, timeout), Dnat(frontend.protocol, *endpoint)];
             find.push(vec![Pinned(id), Verdict(Accept)]);
             pinned.push(rule(Pinned(id)));
-            unpinned.push(rule(OneIn(remaining)));
+            unpinned.push(rule(share()));
+            overflow.push(vec![share(), Dnat(frontend.protocol, *endpoint)]);
         }
         find.extend([
             vec![Verdict(Jump(Chain::Search))],
             vec![Verdict(Goto(Chain::Assign))],
         ]);
         self.dispatch(Set::Affinities, frontend, Chain::Affinity(frontend), find);
-        self.dispatch(
-            Set::Pickers,
-            frontend,
-            Chain::PickPinned(frontend),
-            [pinned, unpinned].concat(),
-        );
+        if !local.is_empty() {
+            let rules = [pinned, unpinned, overflow].concat();
+            self.dispatch(Set::Pickers, frontend, Chain::PickPinned(frontend), rules);
+        }
     }
 
     fn include(&mut self, set: Set, frontend: Frontend) {

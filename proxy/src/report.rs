@@ -47,7 +47,7 @@ impl State {
 /// The decisions in the Lease's two formats: the report's fallbacks, which older controllers read, and the details.
 pub(crate) fn describe(decisions: &Decisions) -> (BTreeMap<String, Fallback>, FamilyDetails) {
     let (mut fallbacks, mut details) = (BTreeMap::new(), FamilyDetails::default());
-    details.all = decisions.blocked.as_ref().map(step_down);
+    details.all = decisions.isolated.as_ref().map(step_down);
     for decision in &decisions.services {
         let name = || decision.service.clone();
         let fallback = match &decision.verdict {
@@ -65,8 +65,11 @@ pub(crate) fn describe(decisions: &Decisions) -> (BTreeMap<String, Fallback>, Fa
         details
             .obstacles
             .extend(decision.obstacle.map(|obstacle| (name(), obstacle)));
+        details
+            .clients
+            .extend(decision.clients.clone().map(|clients| (name(), clients)));
         if let Verdict::Lowered(lowered) = &decision.verdict
-            && Some(lowered) != decisions.blocked.as_ref()
+            && Some(lowered) != decisions.isolated.as_ref()
         {
             details.services.insert(name(), step_down(lowered));
         }

@@ -11,7 +11,7 @@ pub(crate) use ferrolb_runtime::netfilter::program::Forwarding;
 use ipnet::IpNet;
 
 use crate::probe::{Checkpoint, ProbeKind};
-use crate::steering::{Frontend, Heartbeat, Protocol, RuleLease};
+use crate::steering::{Frontend, Heartbeat, Protocol, RuleLease, Subject};
 
 /// The number of buckets that flows are hashed into.
 pub(crate) const BUCKETS: u32 = 256;
@@ -65,7 +65,7 @@ impl Role {
     pub(crate) const fn sets(self) -> &'static [Set] {
         match self {
             Self::Steering => &Set::STEERING,
-            Self::Probes => &[Set::Targets, Set::Results],
+            Self::Probes => &[Set::Results],
             Self::Ingress => &[],
         }
     }
@@ -181,8 +181,14 @@ pub(crate) enum Statement {
     Sample,
     /// The client is pinned to the endpoint with this ID.
     Pinned(u32),
-    /// Matches at random, once in so many times.
-    OneIn(u32),
+    /// The client's address falls into this one of so many equal shares.
+    Share(u32, u32),
+    /// The flow has had no reply.
+    Unreplied,
+    /// The packet came in by an interface, so no program on this node has sent it.
+    FromOutside,
+    /// A trial's probe for the endpoint with this number.
+    ProbeTo(u16),
 
     /// Sets the TTL so that the packet is in this phase once forwarded.
     Enter(Phase),
@@ -190,7 +196,7 @@ pub(crate) enum Statement {
     Pin(u32, Duration),
     /// Scrambles the destination port, or restores it.
     TogglePort,
-    /// Adds the packet's key to a set, unless the set is full.
+    /// Adds the packet's key to a set. Like every statement that adds an element, it ends the rule if the set is full.
     Add(Set),
     /// The same, for this long instead of the set's timeout.
     AddFor(Set, Duration),
@@ -201,6 +207,10 @@ pub(crate) enum Statement {
     RemoveAttempt,
     /// Adds the flow that this packet replies to to [`Set::Refusals`].
     AddRefusal,
+    /// Adds the client that this packet replies to to [`Set::Served`].
+    AddServed,
+    /// Records in [`Set::Overflows`] that one of [`Set::BOUNDED`] is full.
+    NoteFull(Set),
     /// Makes [`Self::Heard`] match for this long.
     Hear(IpAddr, Duration),
     /// Records that a path probe, or the reply to it, has reached this point.
@@ -223,8 +233,6 @@ pub(crate) enum Statement {
     Dnat(Protocol, SocketAddr),
     /// Translates to a random one of the frontend's slots, of which there are so many.
     DnatToSlot(u32),
-    /// Translates a path probe to its endpoint.
-    DnatToTarget,
     Masquerade,
     Reset,
     /// Applies the verdict that the map has for the packet, if any.
@@ -277,6 +285,9 @@ pub(crate) enum Chain {
     Known,
     Mirror,
     Reply,
+    Answered,
+    Remember,
+    Targets,
     Steer,
     Segment,
     Datagram,
@@ -309,6 +320,11 @@ pub(crate) enum Set {
     Masqueraded,
     /// Frontends whose new flows are left to kube-proxy.
     Fallbacks,
+    /// Single clients of a frontend that are treated as if it were in [`Self::Masqueraded`] or [`Self::Fallbacks`].
+    MasqueradedClients,
+    FallbackClients,
+    /// Frontends whose searches also visit the peers behind a blocked path.
+    SearchedEverywhere,
     /// Frontend to [`Chain::Sources`].
     Firewalls,
     /// Frontend to [`Chain::Affinity`], or to "accept" if a search for a UDP flow is pointless.
@@ -335,18 +351,23 @@ pub(crate) enum Set {
     Retries,
     /// Connections to local endpoints whose SYN got a reset.
     Refusals,
+    /// Clients of a frontend that have lately had a reply.
+    Served,
+    /// The positions in [`Self::BOUNDED`] of the sets that have lately lacked room.
+    Overflows,
     /// The IDs of the nodes whose proxies serve. That of the foreign address stands for any whose watches work.
     Heartbeats,
     /// The interfaces on which segments of unknown connections arrive while no peer answers.
     Strays,
-    /// Protocol and ID of a path probe to its endpoint.
-    Targets,
     /// ID of a path probe and a checkpoint that it passed.
     Results,
 }
 
 impl Set {
-    const STEERING: [Self; 23] = [
+    /// The sets that traffic can fill. The rules add to the others at a limited rate.
+    pub(crate) const BOUNDED: [Self; 4] = [Self::Pins, Self::Flows, Self::Mirrored, Self::Entries];
+
+    const STEERING: [Self; 28] = [
         Self::RuleLease(RuleLease::New),
         Self::RuleLease(RuleLease::Established),
         Self::Vips,
@@ -355,6 +376,9 @@ impl Set {
         Self::Hosted,
         Self::Masqueraded,
         Self::Fallbacks,
+        Self::MasqueradedClients,
+        Self::FallbackClients,
+        Self::SearchedEverywhere,
         Self::Firewalls,
         Self::Affinities,
         Self::Groups,
@@ -368,6 +392,8 @@ impl Set {
         Self::Attempts,
         Self::Retries,
         Self::Refusals,
+        Self::Served,
+        Self::Overflows,
         Self::Heartbeats,
         Self::Strays,
     ];
@@ -376,7 +402,8 @@ impl Set {
     /// ruleset has at most their initial ones.
     pub(crate) const fn is_planned(self) -> bool {
         use Set::{
-            Attempts, Entries, Flows, Heartbeats, Mirrored, Pins, Refusals, Results, Retries, Strays, Targets,
+            Attempts, Entries, Flows, Heartbeats, Mirrored, Overflows, Pins, Refusals, Results, Retries,
+            Served, Strays,
         };
 
         !matches!(
@@ -389,7 +416,8 @@ impl Set {
                 | Refusals
                 | Heartbeats
                 | Strays
-                | Targets
+                | Served
+                | Overflows
                 | Results
         )
     }
@@ -401,7 +429,7 @@ pub(crate) enum Key {
     Address(IpAddr),
     Frontend(Frontend),
     Slot(Frontend, u32),
-    Probe(Protocol, u16),
+    Client(Subject),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -448,6 +476,9 @@ impl fmt::Display for Chain {
             Self::FromLan => f.write_str("from-lan"),
             Self::Known => f.write_str("known"),
             Self::Reply => f.write_str("replies"),
+            Self::Answered => f.write_str("answered"),
+            Self::Remember => f.write_str("remember"),
+            Self::Targets => f.write_str("trial-endpoints"),
             Self::Datagram => f.write_str("datagram"),
             Self::Locate => f.write_str("locate"),
             Self::Return => f.write_str("return-to-owner"),
@@ -498,7 +529,11 @@ impl fmt::Display for Set {
             Self::Refusals => "refusals",
             Self::Heartbeats => "heartbeats",
             Self::Strays => "strays",
-            Self::Targets => "targets",
+            Self::MasqueradedClients => "masqueraded-clients",
+            Self::FallbackClients => "fallback-clients",
+            Self::SearchedEverywhere => "searched-everywhere",
+            Self::Served => "served",
+            Self::Overflows => "overflows",
             Self::Results => "results",
         })
     }

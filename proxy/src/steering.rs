@@ -1,6 +1,6 @@
 //! Describes what one node should do with the traffic of one IP family, in terms of no particular back end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ pub(crate) struct Steering<'a> {
     pub(crate) mirrors: &'a [IpAddr],
     /// The peers that may steer for this node while it sends no heartbeats.
     pub(crate) delegates: &'a [IpAddr],
+    /// The peers that searches leave out, because the path to them is blocked.
+    pub(crate) blocked: &'a [IpAddr],
     pub(crate) standing: Standing,
     pub(crate) ports: &'a [ServicePort],
     pub(crate) routed: &'a Routed,
@@ -91,8 +93,14 @@ pub(crate) struct Interface {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServicePort {
     pub(crate) frontend: Frontend,
+    /// The Service's UID.
+    pub(crate) service: String,
     /// The path of new flows. Established ones are steered on every step.
     pub(crate) step: Step,
+    /// The clients that need a step of their own.
+    pub(crate) lowered_clients: BTreeMap<IpAddr, Step>,
+    /// Whether its flows are also searched for on the nodes in [`Steering::blocked`].
+    pub(crate) searches_blocked: bool,
     /// The timeout of ClientIP affinity.
     pub(crate) affinity: Option<Duration>,
     /// A router spreads the flows over the nodes that have endpoints.
@@ -109,7 +117,7 @@ pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
     pub(crate) node: IpAddr,
     pub(crate) is_ready: bool,
-    /// Its node has found that it refuses connections or cannot be reached.
+    /// Its node has found that its pod has exited.
     pub(crate) is_failing: bool,
 }
 
@@ -133,6 +141,13 @@ pub(crate) enum Protocol {
 pub(crate) struct Flow {
     pub(crate) frontend: Frontend,
     pub(crate) client: SocketAddr,
+}
+
+/// A client of a frontend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Subject {
+    pub(crate) frontend: Frontend,
+    pub(crate) client: IpAddr,
 }
 
 /// A permission to steer that expires unless the proxy renews it. Steering therefore survives a restart, but not
@@ -160,6 +175,15 @@ impl RuleLease {
         match self {
             Self::New => Duration::from_secs(30),
             Self::Established => Duration::from_secs(630),
+        }
+    }
+}
+
+impl From<Flow> for Subject {
+    fn from(flow: Flow) -> Self {
+        Self {
+            frontend: flow.frontend,
+            client: flow.client.ip(),
         }
     }
 }

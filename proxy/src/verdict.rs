@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ferrolb_crds::datapath::{Cause, Fallback, Obstacle, Step};
+use ferrolb_crds::datapath::{Cause, Clients, Fallback, Obstacle, Step};
 
 use crate::steering::Frontend;
 
@@ -31,14 +31,16 @@ pub(crate) struct Decision {
     pub(crate) verdict: Verdict,
     /// The protocol of a port that is left out.
     pub(crate) other_protocol: Option<String>,
-    /// What this node found on the way to its own pods.
+    /// What keeps all clients from this node's pods.
     pub(crate) obstacle: Option<Obstacle>,
+    /// What this node knows about single clients.
+    pub(crate) clients: Option<Clients>,
 }
 
 #[derive(Default)]
 pub(crate) struct Decisions {
-    /// A search visits every node, so one blocked path affects all Services.
-    pub(crate) blocked: Option<Lowered>,
+    /// Why this node exchanges steered traffic with no peer. That affects all Services.
+    pub(crate) isolated: Option<Lowered>,
     pub(crate) services: Vec<Decision>,
     /// The frontends that an obstacle or a pin keeps below the direct path.
     pub(crate) lowered: BTreeSet<(Frontend, Step)>,

@@ -43,9 +43,12 @@ pub struct FamilyDetails {
     /// Further Services below the direct path, by `namespace/name`. A pinned Service is listed if `all` is set, also
     /// when it is pinned to the direct path.
     pub services: BTreeMap<String, StepDown>,
-    /// What this node found on the way to its own pods, by `namespace/name`. The other proxies follow it.
+    /// What keeps all clients from this node's pods, by `namespace/name`. The other proxies follow it.
     pub obstacles: BTreeMap<String, Obstacle>,
-    /// Up to 32 endpoints on this node that refuse connections or cannot be reached. The other proxies avoid them.
+    /// What this node knows about single clients, by `namespace/name`. Only Services with an obstacle are listed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub clients: BTreeMap<String, Clients>,
+    /// Up to 32 endpoints on this node whose pods have exited. The other proxies avoid them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub failing: BTreeSet<SocketAddr>,
 }
@@ -64,6 +67,52 @@ pub struct Obstacle {
     pub server: SocketAddr,
     /// Whether it used UDP.
     pub udp: bool,
+}
+
+/// What one node knows about the clients of a Service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Clients {
+    /// The Service's UID. Nothing that this node lists under the name applies to a Service with another.
+    pub uid: String,
+    /// The obstacle that needs the lowest step.
+    pub obstacle: Option<Obstacle>,
+    /// The clients that meet an obstacle on the way to this node's pods, with the highest step that works.
+    pub steps: BTreeMap<IpAddr, Step>,
+    /// Whether no client is known to reach these pods directly.
+    pub spares_none: bool,
+    /// A client that this node serves, for the nodes with an obstacle to try.
+    pub served: Option<ServedClient>,
+}
+
+/// A client that has had a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ServedClient {
+    /// Its address.
+    pub client: IpAddr,
+    /// The VIP and port that it used.
+    pub server: SocketAddr,
+    /// Whether it used UDP.
+    pub udp: bool,
+}
+
+impl Clients {
+    /// Nothing yet about the Service with this UID.
+    pub fn new(uid: &str) -> Self {
+        Self {
+            uid: uid.to_owned(),
+            ..Self::default()
+        }
+    }
+}
+
+impl ServedClient {
+    /// Combines the fields.
+    pub const fn new(client: IpAddr, server: SocketAddr, udp: bool) -> Self {
+        Self { client, server, udp }
+    }
 }
 
 impl Obstacle {
@@ -114,6 +163,9 @@ impl Details {
         for family in [&mut self.ipv4, &mut self.ipv6] {
             self.truncated |= truncate(&mut family.services, MAX_BYTES_PER_MAP);
             self.truncated |= truncate(&mut family.obstacles, MAX_BYTES_PER_MAP);
+            // No Service's condition depends on these alone, so they take the room that the obstacles leave.
+            let used = json!(family.obstacles).to_string().len();
+            truncate(&mut family.clients, MAX_BYTES_PER_MAP.saturating_sub(used));
             family.failing = family.failing.iter().copied().take(MAX_FAILING).collect();
         }
         lease

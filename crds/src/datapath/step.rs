@@ -65,7 +65,7 @@ pub enum Cause {
     PodRoute,
     /// The node routes the pod's replies to an interface that is not Ethernet.
     NodeRoute,
-    /// A client's connections through the node keep failing, and no probe tells why.
+    /// A client's connections through the node keep failing, and no probe tells why. Only older proxies report it.
     ConnectionsFail,
     /// A cause of a later version.
     #[serde(other)]

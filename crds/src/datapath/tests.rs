@@ -86,6 +86,7 @@ fn a_full_lease_fits_the_limit_on_annotations() {
         addresses: vec!["2001:db8:1111:2222:3333:4444:5555:6666/64".parse().unwrap(); 32],
         services: names().map(|name| (name, down.clone())).collect(),
         obstacles: names().map(|name| (name, obstacle)).collect(),
+        clients: names().map(|name| (name, Clients::new("1"))).collect(),
         all: Some(down),
         failing: (60_000..61_000)
             .map(|port| {

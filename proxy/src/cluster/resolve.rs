@@ -24,6 +24,7 @@ pub(crate) struct Resolved<'a> {
 #[derive(Debug)]
 pub(crate) struct Service<'a> {
     pub(crate) name: &'a ObjectKey,
+    pub(crate) uid: &'a str,
     pub(crate) vip: IpAddr,
     /// Its part of [`Resolved::ports`].
     pub(crate) ports: Range<usize>,
@@ -67,6 +68,7 @@ impl Cluster {
                 .extend(ports.into_iter().filter(|port| taken.insert(port.frontend)));
             resolved.services.push(Service {
                 name: &holder.service,
+                uid: &holder.uid,
                 vip: holder.vip,
                 ports: first..resolved.ports.len(),
                 fallback,
@@ -141,7 +143,10 @@ impl<'a> Resolver<'a> {
                     protocol: port.protocol,
                     port: port.number,
                 },
+                service: holder.uid.clone(),
                 step: Step::Direct,
+                lowered_clients: BTreeMap::new(),
+                searches_blocked: false,
                 affinity: service.affinity,
                 arrives_at_endpoints: is_multipath && service.is_local,
                 sources: sources.copied().collect(),

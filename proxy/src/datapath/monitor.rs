@@ -6,19 +6,18 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::endpoints::LocalEndpoints;
-use super::obstacles::{Obstacles, Witness};
+use super::clients::ClientMonitor;
 use super::paths::{Paths, Target};
-use super::pods::PodChecks;
 use super::trial::Route;
 use crate::backend::Backend;
 use crate::cluster::Member;
 use crate::peers::{self, PeerState, Peers, Priority};
+use crate::policy::Scope;
 use crate::probe::{Ids, Results};
 use crate::steering::{Host, Protocol, ServicePort};
 
-/// Fewer than the failed rounds that block an open path, so that each is tried before.
-const MAX_SERVERS: usize = 16;
+/// Fewer than the failed rounds that block a path, so that each is tried before.
+const MAX_SERVERS: usize = Scope::Path.confirmations() as usize * 3 / 4;
 
 /// The node and its peers.
 #[derive(Clone, Copy)]
@@ -30,9 +29,7 @@ pub(super) struct Environment<'a> {
 
 pub(super) struct Monitor {
     pub(super) paths: Paths,
-    pub(super) obstacles: Obstacles,
-    pub(super) pods: PodChecks,
-    pub(super) endpoints: LocalEndpoints,
+    pub(super) clients: ClientMonitor,
     /// TCP ports of VIPs. Probes to them meet the same filters and eBPF programs as clients do.
     servers: Vec<SocketAddr>,
     ids: Ids,
@@ -42,9 +39,7 @@ impl Monitor {
     pub(super) fn new(seed: u16) -> Self {
         Self {
             paths: Paths::default(),
-            obstacles: Obstacles::default(),
-            pods: PodChecks::default(),
-            endpoints: LocalEndpoints::default(),
+            clients: ClientMonitor::default(),
             servers: Vec::new(),
             ids: Ids::new(seed),
         }
@@ -69,19 +64,20 @@ impl Monitor {
         backend: &mut impl Backend,
         takes_sample: bool,
     ) -> bool {
-        let results =
-            if self.paths.awaits_results() || self.obstacles.awaits_results() || self.pods.awaits_results() {
-                backend.results()
-            } else {
-                Results::new()
-            };
-        let (targets, before) = (around.targets(), (self.obstacles.all(), self.pods.failing()));
-        let has_changed = self.paths.evaluate(&targets, &results);
-        self.obstacles.evaluate(now, &results, &self.endpoints);
-        self.pods.evaluate(now, &results, &self.endpoints);
+        let results = match self.paths.awaits_results() || self.clients.awaits_results() {
+            true => backend.results(),
+            false => Some(Results::new()),
+        };
+        let Some(results) = results else {
+            return false;
+        };
+        let targets = around.targets();
+        let mut has_changed = self.paths.evaluate(now, &targets, &results);
+        let failing = self.clients.failing();
+        self.clients.evaluate(now, &results, backend);
         let route = self.route(around);
         if takes_sample {
-            self.sample(now, around, backend, route.peer.is_some());
+            has_changed |= self.sample(now, around, backend, route);
         }
         let destination = (self.servers.as_slice(), around.host.probe_port);
         for probe in self.paths.probe(now, &targets, &mut self.ids, destination) {
@@ -89,18 +85,11 @@ impl Monitor {
                 self.paths.note_unsent(probe.via, error);
             }
         }
-        let mut trials = self.obstacles.probe(now, route, &self.endpoints, &mut self.ids);
-        // A trial without a peer can fail a reverse path filter that clients pass.
-        if route.peer.is_some() && !self.endpoints.is_empty() {
-            self.pods
-                .suspect(now, &backend.failed_connections(), &self.endpoints);
-            trials.extend(self.pods.probe(now, route, &mut self.ids));
-        }
-        for probe in trials {
+        for probe in self.clients.probe(now, route, &mut self.ids, backend) {
             // A trial that lacks a probe is inconclusive.
             let _ = backend.send(&probe);
         }
-        has_changed || (self.obstacles.all(), self.pods.failing()) != before
+        has_changed || self.clients.failing() != failing
     }
 
     /// Whether every path to a live peer has been probed.
@@ -118,23 +107,21 @@ impl Monitor {
         }
     }
 
-    fn sample(&mut self, now: Duration, around: Environment<'_>, backend: &mut impl Backend, has_peer: bool) {
+    fn sample(
+        &mut self,
+        now: Duration,
+        around: Environment<'_>,
+        backend: &mut impl Backend,
+        route: Route,
+    ) -> bool {
         let mut traffic = backend.traffic();
         if peers::is_changing(around.peers) {
             // Handshakes also stall while a node is silent.
             traffic.retried.clear();
         }
-        let witness = match has_peer {
-            true => Witness::Available,
-            false if around.peers.values().any(|state| state.is_silent()) => Witness::Silent,
-            false => Witness::None,
-        };
-        self.obstacles
-            .observe(now, &traffic, witness, |flow| backend.flow_state(flow));
-        let reported = around.others().filter_map(|member| member.details);
-        for obstacle in reported.flat_map(|details| details.obstacles.values()) {
-            self.obstacles.adopt(now, obstacle, &self.endpoints);
-        }
+        let peers = Vec::from_iter(around.others().filter_map(|member| member.details));
+        self.clients
+            .sample(now, (&traffic, &peers), route, |flow| backend.flow_state(flow))
     }
 
     fn route(&self, around: Environment<'_>) -> Route {
@@ -172,7 +159,6 @@ impl Environment<'_> {
                 continue;
             }
             let target = Target {
-                node: member.name.to_owned(),
                 is_alive: *state == PeerState::Answering || state.priority() > Some(Priority::Expired),
                 own_source: is_absent.then_some(self.host.address),
                 is_dead: matches!(state, PeerState::Down | PeerState::Unreachable),

@@ -1,390 +1,325 @@
 //! Finds obstacles between clients and the pods on this node, and notices when they are gone.
 //!
 //! A flow without a reply only raises a suspicion, because a port scan or a one-way protocol looks the same. Trials
-//! with the client's address decide.
+//! with the client's address then name the highest step that serves it, and only that client takes this step.
 //!
-//! A trial has one probe per step: from the client's address, the same but masqueraded, and from a peer's address. The
-//! first that gets a reply names the step. If none does, the pod is at fault and nothing changes. A trial cannot see
-//! beyond the node, so a client whose handshakes keep failing also causes a step down, for a limited time.
+//! The whole Service follows only if the direct path also fails an arbitrary address, and the clients that this node or
+//! its peers have served. A NetworkPolicy that admits some clients therefore changes nothing for them.
 
-mod failures;
+mod case;
+mod experiment;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use ferrolb_crds::datapath::{Cause, Obstacle, Step};
+use ferrolb_crds::datapath::{Cause, Step};
 
-use self::failures::Failures;
+use self::case::Case;
+pub(super) use self::experiment::Extent;
+use self::experiment::Fault;
 use super::endpoints::LocalEndpoints;
-use super::trial::{Route, Subject, Trial, Verdict};
-use crate::backend::{FlowState, Stale, Traffic};
+use super::served::ServedClients;
+use super::trial::{Route, Trial};
+use crate::backend::Stale;
+use crate::policy::{Evidence, Outcome, Scope};
 use crate::probe::{Ids, Probe, Results};
-use crate::steering::{Flow, Frontend, Protocol};
+use crate::steering::{Protocol, Subject};
 
-/// Bounds the work that a scan or a one-way protocol causes.
-const MAX_CASES_PER_FRONTEND: usize = 256;
-const MAX_TRIALS_PER_TICK: usize = 4;
-const MAX_LOOKUPS: usize = 256;
+/// These bound the work that a scan or a one-way protocol causes. Suspicions and verdicts have a budget each.
+const MAX_CASES_PER_SERVICE: usize = 256;
+const MAX_PROBES_PER_TICK: usize = 32;
 
-/// A suspicion is tried on so many endpoints at most.
-const MAX_ROUNDS: u32 = 8;
+/// So many verdicts about single clients fit into a Service's rules and its part of the Lease.
+const MAX_VERDICTS_PER_SERVICE: usize = 64;
 
-/// After so many trials that did not come back, one bypasses the peer. A firewall may admit only the Services' ports.
-const MAX_LOST_TRIALS: u32 = 3;
+/// After this time, a verdict makes room for a new one. Each change is an nftables transaction.
+const REPLACEABLE_AFTER: Duration = Duration::from_secs(600);
 
-/// How long a cleared client is not suspected again.
-const REST: Duration = Duration::from_secs(10);
+/// The served clients that one trial imitates: those of this node, and as many of its peers'.
+const MAX_CONTROLS: usize = 3;
 
-/// Consecutive trials that confirm an obstacle, and that lift one before any relapse.
-const CONFIRMATIONS: u32 = 2;
-const RECOVERY_TRIALS: u32 = 5;
-const RECOVERY_INTERVAL: Duration = Duration::from_secs(2);
-const MAX_DOUBLINGS: u32 = 5;
+/// The intervals between the trials of a Service's main verdict, and of each other. Three of the first leave the peers
+/// time to publish a client that they serve.
+const MAIN_INTERVAL: Duration = Duration::from_secs(2);
+const OTHER_INTERVAL: Duration = Duration::from_secs(8);
 
-/// How long an obstacle stands that no trial confirms, before any relapse.
-const LIFETIME: Duration = Duration::from_secs(600);
-
-/// How long a recovery counts toward the next relapse.
-const RELAPSE_MEMORY: Duration = Duration::from_secs(3_600);
-
-/// Until the owner follows a step down, the client's packets create further flows here.
-const FORGET_AGAIN_AFTER: Duration = Duration::from_secs(3);
-
-/// Handshakes that must stay half-open although the client repeats its SYN. A scanner does not repeat it.
-const HALF_OPEN_FLOWS: usize = 3;
-
-/// Which peers could return this node's trials.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Witness {
-    Available,
-    /// None can, and one is silent. A step down would send connections to its pods.
-    Silent,
-    None,
+/// What keeps clients from a Service's pods on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Finding {
+    /// The client that needs the lowest step.
+    pub(super) subject: Subject,
+    pub(super) fault: Fault,
+    pub(super) clients: BTreeMap<IpAddr, Step>,
+    /// `None` while another client is, or may be, served directly.
+    pub(super) extent: Option<Extent>,
 }
 
+/// By Service UID, so that a Service inherits nothing from the previous one at its address.
 #[derive(Default)]
-struct Case {
-    /// `None` while it is only a suspicion.
-    obstacle: Verdict,
-    trial: Option<Trial>,
-    /// When to start the next trial.
-    due: Duration,
-    expires: Duration,
-    /// Whether a trial has shown that the pod's replies to this client bypass the node.
-    is_bypassed: bool,
-    /// Whether failed connections led to the obstacle while no peer could return trials.
-    is_unwitnessed: bool,
-    /// Consecutive trials that did not come back from the peer.
-    lost: u32,
-    /// Selects the endpoint.
-    round: u32,
-    /// The latest verdict that differs from `obstacle`, and how many trials in a row gave it.
-    streak: (Verdict, u32),
-}
+pub(super) struct Obstacles(BTreeMap<String, Cases>);
 
-#[derive(Default)]
-pub(super) struct Obstacles {
-    cases: BTreeMap<Frontend, BTreeMap<IpAddr, Case>>,
-    failures: Failures,
-    /// The number of samples so far.
-    samples: usize,
-    /// How often each frontend has stepped up, and when it last did.
-    recoveries: BTreeMap<Frontend, (u32, Duration)>,
-    /// The flows to forget, and when.
-    stale: BTreeSet<(Duration, Stale)>,
+struct Cases {
+    all: BTreeMap<Subject, Case>,
+    extent: Evidence<Extent>,
+    /// Clients that the peers serve.
+    controls: Vec<Subject>,
 }
 
 impl Obstacles {
-    /// The lowest step that a client of this frontend needs.
-    pub(super) fn of(&self, frontend: Frontend) -> Option<Obstacle> {
-        let cases = self.cases.get(&frontend)?.iter();
-        let found = cases.filter_map(|(client, case)| Some((case.obstacle?, *client)));
-        let ((step, cause), client) = found.max()?;
-        let server = SocketAddr::new(frontend.vip, frontend.port);
-        Some(Obstacle::new(
-            step,
-            cause,
-            client,
-            server,
-            frontend.protocol == Protocol::Udp,
-        ))
+    /// By Service UID.
+    pub(super) fn findings(&self) -> BTreeMap<String, Finding> {
+        let finding = |(service, cases): (&String, &Cases)| Some((service.clone(), cases.finding()?));
+        self.0.iter().filter_map(finding).collect()
     }
 
-    pub(super) fn all(&self) -> Vec<Obstacle> {
-        self.cases
-            .keys()
-            .filter_map(|frontend| self.of(*frontend))
-            .collect()
+    /// Whether any Service has more clients with an obstacle than it has room for.
+    pub(super) fn is_full(&self) -> bool {
+        self.0.values().any(Cases::is_full)
     }
 
-    /// Takes over an obstacle that the previous process found.
-    pub(super) fn restore(&mut self, now: Duration, obstacle: &Obstacle) {
-        self.record(now, obstacle.into(), (obstacle.step, obstacle.cause));
-    }
-
-    /// Tries another node's obstacle here too. Otherwise a step up would expose it.
-    pub(super) fn adopt(&mut self, now: Duration, obstacle: &Obstacle, endpoints: &LocalEndpoints) {
-        let subject = Subject::from(obstacle);
-        if endpoints.of(subject.frontend).next().is_some() {
-            self.suspect(now, subject);
+    /// Takes over what the previous process found.
+    pub(super) fn restore(&mut self, now: Duration, service: &str, finding: &Finding) {
+        let cases = self.cases(service);
+        for (&client, &step) in finding.clients.iter().take(MAX_VERDICTS_PER_SERVICE) {
+            let subject = Subject {
+                client,
+                ..finding.subject
+            };
+            cases
+                .all
+                .insert(subject, Case::new(now, Some((step, finding.fault.1))));
+        }
+        if let Some(extent) = finding.extent {
+            cases.extent = Evidence::inherit(Scope::Service, now, extent);
         }
     }
 
-    /// Takes a sample of the traffic, once a second.
-    pub(super) fn observe(
-        &mut self,
-        now: Duration,
-        traffic: &Traffic,
-        witness: Witness,
-        mut state: impl FnMut(Flow) -> FlowState,
-    ) {
-        self.failures.expire(now);
-        if witness == Witness::Available {
-            // Trials can now tell whether these are real.
-            for cases in self.cases.values_mut() {
-                cases.retain(|_, case| !case.is_unwitnessed);
+    pub(super) fn suspect(&mut self, now: Duration, subject: Subject, endpoints: &LocalEndpoints) {
+        let service = endpoints.service(subject.frontend);
+        if let Some(service) = service.filter(|_| !endpoints.of(subject.frontend).is_empty()) {
+            let cases = self.cases(service);
+            if cases.all.len() < MAX_CASES_PER_SERVICE {
+                cases.all.entry(subject).or_insert(Case::new(now, None));
             }
         }
-        let mut failed = Vec::new();
-        self.samples = self.samples.wrapping_add(1);
-        for flow in share(&traffic.unanswered, self.samples) {
-            let (state, is_tcp) = (state(*flow), flow.frontend.protocol == Protocol::Tcp);
-            // Replies may leave by another interface and arrive all the same.
-            if is_tcp && state == FlowState::Answered {
-                continue;
-            }
-            self.suspect(now, (*flow).into());
-            // A session that has had replies may only be sending keepalives.
-            let is_bypassed = self.case((*flow).into()).is_some_and(|case| case.is_bypassed);
-            if self.of(flow.frontend).is_some() && (state == FlowState::Unanswered || is_bypassed) {
-                self.stale.insert((now, Stale::Direct(*flow)));
-            }
-            // Trials without a peer miss filters that depend on the interface.
-            if witness == Witness::None && is_tcp && state == FlowState::Unanswered {
-                failed.push((*flow, 1));
-            }
-        }
-        let retried = share(&traffic.retried, self.samples);
-        let half_open = retried.filter(|flow| state(**flow) == FlowState::HalfOpen);
-        failed.extend(half_open.map(|flow| (*flow, HALF_OPEN_FLOWS)));
-        for (flow, flows) in failed {
-            let is_known = self
-                .of(flow.frontend)
-                .is_some_and(|known| known.step == Step::KubeProxy);
-            if self.failures.record(now, flow, flows) && !is_known {
-                self.step_down(now, flow.into(), (Step::KubeProxy, Cause::ConnectionsFail));
-                if let Some(case) = self.case(flow.into()) {
-                    case.is_unwitnessed = witness != Witness::Available;
+    }
+
+    /// Takes real clients that have just been served on the direct path.
+    pub(super) fn yield_to(&mut self, now: Duration, served: &BTreeSet<Subject>, endpoints: &LocalEndpoints) {
+        // A reply to a datagram may belong to a session that is older than the obstacle.
+        let connected = served.iter().filter(|it| it.frontend.protocol == Protocol::Tcp);
+        for subject in connected.filter(|subject| endpoints.is_direct(**subject)) {
+            let service = endpoints.service(subject.frontend);
+            if let Some(cases) = service.and_then(|service| self.0.get_mut(service)) {
+                cases.extent.observe(now, Outcome::Passed);
+                // Its suspicion starts over with its next failure, which another pod may cause.
+                if cases.all.get(subject).is_some_and(Case::is_confirming) {
+                    cases.all.remove(subject);
                 }
             }
         }
+    }
+
+    /// Sets the clients that the peers serve.
+    pub(super) fn set_controls(&mut self, controls: impl Fn(&str) -> Vec<Subject>) {
+        for (service, cases) in &mut self.0 {
+            cases.controls = controls(service);
+        }
+    }
+
+    /// Forgets the frontends that are gone.
+    pub(super) fn retain(&mut self, endpoints: &LocalEndpoints) {
+        self.0.retain(|service, cases| {
+            let exists = |subject: &Subject| endpoints.service(subject.frontend) == Some(service);
+            cases.all.retain(|subject, _| exists(subject));
+            !cases.all.is_empty()
+        });
     }
 
     pub(super) fn awaits_results(&self) -> bool {
-        let mut cases = self.cases.values().flat_map(BTreeMap::values);
-        cases.any(|case| case.trial.is_some())
+        let mut cases = self.0.values().flat_map(|cases| cases.all.values());
+        cases.any(Case::is_running)
     }
 
-    /// Ends the running trials.
-    pub(super) fn evaluate(&mut self, now: Duration, results: &Results, endpoints: &LocalEndpoints) {
-        let mut verdicts = Vec::new();
-        for (subject, case) in self.cases_mut() {
-            match case.trial.take() {
-                Some(trial) if trial.has_returned(results) => {
-                    case.lost = 0;
-                    verdicts.push((subject, trial.verdict(results)));
+    /// Ends the trials whose probes have returned. Returns the flows that a new obstacle has caught.
+    pub(super) fn evaluate(
+        &mut self,
+        now: Duration,
+        results: &Results,
+        endpoints: &LocalEndpoints,
+        served: &mut ServedClients,
+    ) -> Vec<Stale> {
+        let mut stale = Vec::new();
+        for (service, cases) in &mut self.0 {
+            let polled = cases.all.iter_mut();
+            let ended = polled.filter_map(|(subject, case)| Some((*subject, case.poll(now, results)?)));
+            for (subject, (trial, is_complete)) in ended.collect::<Vec<_>>() {
+                let mut outcome = Outcome::Inconclusive;
+                if is_complete {
+                    outcome = experiment::fault(&trial, results);
+                    if let Some(extent) = experiment::extent(&trial, results) {
+                        cases.extent.observe(now, extent);
+                    }
+                    if let Some(spared) = experiment::spared(&trial, results) {
+                        served.confirm(service, spared);
+                    }
                 }
-                Some(_) => case.lost = (case.lost + 1) % (MAX_LOST_TRIALS + 1),
-                None => {}
+                stale.extend(cases.conclude(now, subject, outcome, endpoints.of(subject.frontend).len()));
             }
+            cases.expire(now);
         }
-        for (subject, verdict) in verdicts {
-            let count = endpoints.of(subject.frontend).count() as u32;
-            self.conclude(now, subject, verdict, count.min(MAX_ROUNDS));
-        }
-        self.expire(now);
+        self.0.retain(|_, cases| !cases.all.is_empty());
+        stale
     }
 
-    /// Starts the trials that are due. Suspicions and known obstacles have separate budgets.
+    /// Starts the trials that are due, first those that are nearest to a verdict.
     pub(super) fn probe(
         &mut self,
         now: Duration,
         route: Route,
-        endpoints: &LocalEndpoints,
+        (endpoints, served): (&LocalEndpoints, &ServedClients),
         ids: &mut Ids,
     ) -> Vec<Probe> {
-        let mut due: Vec<_> = self.cases_mut().filter(|(_, case)| case.due <= now).collect();
-        due.sort_by_key(|(_, case)| case.due);
-        let (mut probes, mut budgets) = (Vec::new(), (MAX_TRIALS_PER_TICK, MAX_TRIALS_PER_TICK));
-        for (subject, case) in due {
-            let budget = match case.obstacle {
-                None => &mut budgets.0,
-                Some(_) => &mut budgets.1,
+        let mut due = Vec::new();
+        for (service, cases) in &mut self.0 {
+            let main = cases.main().map(|(subject, _)| subject);
+            let mut controls = main.map(|_| cases.controls(served.of(service), endpoints));
+            let is_widening = cases.extent.is_mounting();
+            for (subject, case) in &mut cases.all {
+                let controls = controls.take_if(|_| main == Some(*subject));
+                let interval = controls.as_ref().map_or(OTHER_INTERVAL, |_| MAIN_INTERVAL);
+                let is_confirming = case.is_confirming() || is_widening && controls.is_some();
+                if let Some(since) = case.due(now, interval) {
+                    let order = (!is_confirming, controls.is_none(), since);
+                    due.push((order, *subject, case, controls));
+                }
+            }
+        }
+        due.sort_by_key(|(order, ..)| *order);
+        let (mut suspicions, mut verdicts) = (Vec::new(), Vec::new());
+        for ((is_routine, ..), subject, case, controls) in due {
+            let probes = match case.verdict() {
+                None => &mut suspicions,
+                Some(_) => &mut verdicts,
             };
-            let local: Vec<SocketAddr> = endpoints.of(subject.frontend).collect();
-            if let Some(endpoint) = local.get(case.round as usize % local.len().max(1))
-                && *budget > 0
+            if let Some(endpoint) = case.endpoint(endpoints.of(subject.frontend))
+                && probes.len() < MAX_PROBES_PER_TICK
             {
-                *budget -= 1;
-                let peer = route.peer.filter(|_| case.lost < MAX_LOST_TRIALS);
+                let peer = route.peer.filter(|_| case.uses_peer());
                 let route = Route { peer, ..route };
-                let (trial, packets) = Trial::start(subject, *endpoint, route, ids);
-                (case.trial, case.due) = (Some(trial), now);
-                probes.extend(packets);
+                let attempts = experiment::attempts((subject, endpoint), controls, route, !is_routine);
+                case.start(now, Trial::start(now, attempts, route, ids, probes));
             }
         }
-        probes
+        [suspicions, verdicts].concat()
     }
 
-    /// The flows that an obstacle has caught. Forget them only once the step down is in force.
-    pub(super) fn take_stale(&mut self, now: Duration) -> Vec<Stale> {
-        let due = self.stale.extract_if(.., |(at, _)| *at <= now);
-        due.map(|(_, flows)| flows).collect()
-    }
-
-    fn suspect(&mut self, now: Duration, subject: Subject) {
-        let cases = self.cases.entry(subject.frontend).or_default();
-        if cases.len() < MAX_CASES_PER_FRONTEND {
-            cases.entry(subject.client).or_insert(Case {
-                due: now,
-                expires: now + REST,
-                ..Case::default()
-            });
-        }
-    }
-
-    /// `verdict` is `None` for an inconclusive trial.
-    fn conclude(&mut self, now: Duration, subject: Subject, verdict: Option<Verdict>, endpoints: u32) {
-        let doublings = self.doublings(subject.frontend);
-        let Some(case) = self.case(subject) else {
-            return;
-        };
-        let step = |verdict: Verdict| verdict.map(|(step, _)| step);
-        if let Some(verdict) = verdict {
-            let is_repeated = step(case.streak.0) == step(verdict);
-            case.streak = (
-                verdict,
-                if is_repeated {
-                    case.streak.1.saturating_add(1)
-                } else {
-                    1
-                },
-            );
-        }
-        match (verdict, case.obstacle) {
-            // The next trial follows at once, on the same endpoint.
-            (Some(Some(found)), known) if Some(found.0) > step(known) => {
-                if case.streak.1 >= CONFIRMATIONS {
-                    self.step_down(now, subject, found);
-                }
-            }
-            (_, None) => {
-                case.round += 1;
-                if case.streak.1 >= endpoints.max(1) || case.round >= MAX_ROUNDS {
-                    case.due = Duration::MAX;
-                }
-            }
-            (Some(verdict), known) if step(verdict) == step(known) => {
-                case.obstacle = verdict;
-                (case.due, case.expires) = (now + RECOVERY_INTERVAL, now + LIFETIME);
-            }
-            (Some(better), _) if case.streak.1 >= (RECOVERY_TRIALS << doublings).max(endpoints) => {
-                case.obstacle = better;
-                case.expires = if better.is_some() { now + LIFETIME } else { now };
-                self.recoveries.insert(subject.frontend, (doublings + 1, now));
-            }
-            _ => (case.due, case.round) = (now + RECOVERY_INTERVAL, case.round.wrapping_add(1)),
-        }
-    }
-
-    fn step_down(&mut self, now: Duration, subject: Subject, obstacle: (Step, Cause)) {
-        // A filter may still pass established sessions. A wrong route spares none, although each has had replies.
-        let flows = match obstacle.1 {
-            Cause::NodeRoute | Cause::ConnectionsFail => Stale::Client(subject.frontend, subject.client),
-            _ => Stale::UnansweredClient(subject.frontend, subject.client),
-        };
-        self.stale
-            .extend([(now, flows), (now + FORGET_AGAIN_AFTER, flows)]);
-        self.record(now, subject, obstacle);
-    }
-
-    /// One client stands for all that need the same step.
-    fn record(&mut self, now: Duration, subject: Subject, (step, cause): (Step, Cause)) {
-        let is_new = self.of(subject.frontend).is_none_or(|known| known.step < step);
-        let lifetime = LIFETIME * (1 << self.doublings(subject.frontend));
-        let cases = self.cases.entry(subject.frontend).or_default();
-        let case = cases.entry(subject.client).or_default();
-        // Trials pass although the client fails.
-        let is_testable = is_new && cause != Cause::ConnectionsFail;
-        *case = Case {
-            obstacle: is_new.then_some((step, cause)),
-            due: if is_testable {
-                now + RECOVERY_INTERVAL
-            } else {
-                Duration::MAX
-            },
-            expires: now + if is_new { lifetime } else { REST },
-            is_bypassed: cause == Cause::PodRoute,
-            round: case.round,
-            ..Case::default()
-        };
-    }
-
-    fn expire(&mut self, now: Duration) {
-        let cases = self.cases_mut();
-        let expired = cases.filter(|(_, case)| case.expires <= now && case.obstacle.is_some());
-        for frontend in expired.map(|(subject, _)| subject.frontend).collect::<Vec<_>>() {
-            self.recoveries
-                .insert(frontend, (self.doublings(frontend) + 1, now));
-        }
-        self.cases.retain(|_, cases| {
-            cases.retain(|_, case| now < case.expires);
-            !cases.is_empty()
-        });
-        let cases = &self.cases;
-        self.recoveries
-            .retain(|frontend, (_, at)| now < *at + RELAPSE_MEMORY || cases.contains_key(frontend));
-    }
-
-    fn doublings(&self, frontend: Frontend) -> u32 {
-        self.recoveries
-            .get(&frontend)
-            .map_or(0, |(count, _)| MAX_DOUBLINGS.min(*count))
-    }
-
-    fn case(&mut self, subject: Subject) -> Option<&mut Case> {
-        self.cases.get_mut(&subject.frontend)?.get_mut(&subject.client)
-    }
-
-    fn cases_mut(&mut self) -> impl Iterator<Item = (Subject, &mut Case)> {
-        self.cases.iter_mut().flat_map(|(&frontend, cases)| {
-            cases
-                .iter_mut()
-                .map(move |(&client, case)| (Subject { frontend, client }, case))
+    fn cases(&mut self, service: &str) -> &mut Cases {
+        self.0.entry(service.to_owned()).or_insert(Cases {
+            all: BTreeMap::new(),
+            extent: Evidence::new(Scope::Service),
+            controls: Vec::new(),
         })
     }
 }
 
-/// A bounded part of the flows, and another one in the next sample.
-fn share(flows: &BTreeSet<Flow>, sample: usize) -> impl Iterator<Item = &Flow> {
-    let parts = flows.len().div_ceil(MAX_LOOKUPS).max(1);
-    flows.iter().skip(sample % parts).step_by(parts)
-}
+impl Cases {
+    fn verdicts(&self) -> impl Iterator<Item = (Subject, Fault, Duration)> {
+        let all = self.all.iter();
+        all.filter_map(|(subject, case)| Some((*subject, case.verdict()?, case.since())))
+    }
 
-impl From<&Obstacle> for Subject {
-    fn from(obstacle: &Obstacle) -> Self {
-        Self {
-            frontend: Frontend {
-                vip: obstacle.server.ip(),
-                protocol: if obstacle.udp {
-                    Protocol::Udp
-                } else {
-                    Protocol::Tcp
-                },
-                port: obstacle.server.port(),
-            },
-            client: obstacle.client,
+    /// The oldest of the verdicts with the lowest step.
+    fn main(&self) -> Option<(Subject, Fault)> {
+        let order = |(_, (step, _), since): &(_, Fault, Duration)| (*step, Duration::MAX - *since);
+        let (subject, fault, _) = self.verdicts().max_by_key(order)?;
+        Some((subject, fault))
+    }
+
+    fn finding(&self) -> Option<Finding> {
+        let (subject, fault) = self.main()?;
+        let mut clients = BTreeMap::new();
+        for (Subject { client, .. }, (step, _), _) in self.verdicts() {
+            let known = clients.entry(client).or_insert(step);
+            *known = step.max(*known);
+        }
+        Some(Finding {
+            subject,
+            fault,
+            clients,
+            extent: self.extent.verdict(),
+        })
+    }
+
+    fn is_full(&self) -> bool {
+        self.verdicts().count() >= MAX_VERDICTS_PER_SERVICE
+    }
+
+    /// Other clients to imitate, each with an endpoint.
+    fn controls(
+        &self,
+        served: impl Iterator<Item = Subject>,
+        endpoints: &LocalEndpoints,
+    ) -> Vec<(Subject, SocketAddr)> {
+        let mut seen = BTreeSet::from_iter(self.verdicts().map(|(subject, ..)| subject.client));
+        let mut select = |subject: Subject| {
+            let endpoint = *endpoints.of(subject.frontend).first()?;
+            seen.insert(subject.client).then_some((subject, endpoint))
+        };
+        let mut controls = Vec::from_iter(served.filter_map(&mut select).take(MAX_CONTROLS));
+        controls.extend(
+            self.controls
+                .iter()
+                .copied()
+                .filter_map(select)
+                .take(MAX_CONTROLS),
+        );
+        controls
+    }
+
+    /// Returns the flows to forget if the client has a new verdict.
+    fn conclude(
+        &mut self,
+        now: Duration,
+        subject: Subject,
+        outcome: Outcome<Fault>,
+        endpoints: usize,
+    ) -> Option<Stale> {
+        let before = self.all.get(&subject)?.verdict();
+        let is_needless =
+            before.is_none() && matches!(outcome, Outcome::Failed((step, _)) if !self.admits(now, step));
+        let case = self.all.get_mut(&subject)?;
+        if is_needless {
+            case.clear();
+            return None;
+        }
+        case.observe(now, outcome, endpoints);
+        let (_, cause) = case.verdict().filter(|fault| Some(*fault) != before)?;
+        if self.verdicts().count() > MAX_VERDICTS_PER_SERVICE {
+            let (oldest, ..) = self.verdicts().min_by_key(|(.., since)| *since)?;
+            self.all.remove(&oldest);
+        }
+        // A filter may still pass established sessions. A wrong route spares none, although each has had replies.
+        Some(match cause {
+            Cause::NodeRoute => Stale::Client(subject.frontend, subject.client),
+            _ => Stale::UnansweredClient(subject.frontend, subject.client),
+        })
+    }
+
+    /// Whether a further verdict with this step would change anything, and has room.
+    fn admits(&self, now: Duration, step: Step) -> bool {
+        let is_covered = self.extent.verdict() == Some(Extent::All)
+            && self.main().is_some_and(|(_, (known, _))| known >= step);
+        let is_old = |(.., since): (_, _, Duration)| now >= since + REPLACEABLE_AFTER;
+        !is_covered && (!self.is_full() || self.verdicts().any(is_old))
+    }
+
+    fn expire(&mut self, now: Duration) {
+        self.all.retain(|_, case| case.expire(now));
+        self.extent.expire(now);
+        if self.main().is_none() {
+            self.extent = Evidence::new(Scope::Service);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A round is a SYN and then an ACK to a port of a VIP. Like steered traffic, they have a foreign source, are untracked
 //! in the output hook, and show a firewall one direction only. If only the SYN returns, the cause is a stateful
-//! firewall. If it does not, the cause is a source filter or an eBPF datapath.
+//! firewall. If it does not, the cause is a source filter or an eBPF datapath. The liveness probes are the control.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,24 +12,19 @@ use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::Cause;
 
 use crate::backend::SendError;
+use crate::policy::{Evidence, MAX_DELAY, Outcome, Scope};
 use crate::probe::{Checkpoint, Ids, Probe, ProbeKind, Results};
 use crate::steering::{Protocol, foreign_address};
 
 /// The interval between rounds on a path whose state is not in doubt. Other paths are probed at every tick.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Consecutive failed rounds that block a new path, and an open one. Random loss must not reach the second.
-const FAILURES_IF_NEW: u32 = 6;
-const FAILURES_IF_OPEN: u32 = 24;
-
-/// Passed rounds that open a blocked path, before any relapse.
-const PASSES: u32 = 10;
-const MAX_DOUBLINGS: u32 = 5;
+/// By this time, the other end of a blocked path has found out too, and has published what it found.
+const REPORTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// A peer's address on one network.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
-    pub(super) node: String,
     /// Whether it answers liveness probes. The silence of a dead node says nothing about the path.
     pub(super) is_alive: bool,
     /// Whether it has been silent for the grace period. It then gets no traffic, so its path does not matter.
@@ -41,34 +36,40 @@ pub(super) struct Target {
     pub(super) is_legacy: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum State {
-    #[default]
-    New,
-    Open,
-    Blocked(Cause),
+/// A path that does not carry steered traffic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Blocked {
+    pub(super) cause: Cause,
+    /// Whether it has been blocked for [`REPORTED_WITHIN`].
+    pub(super) is_settled: bool,
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    New,
+    Open,
+    Blocked(Blocked),
+}
+
 struct Path {
-    node: String,
     is_dead: bool,
+    state: State,
+    evidence: Evidence<Cause>,
+    /// When the path was last seen without a verdict.
+    unblocked: Duration,
     /// Selects the port to probe. A firewall may admit only some Services.
     server: usize,
-    state: State,
-    round: Option<Round>,
+    /// The rounds that may still return, the latest last.
+    rounds: Vec<Round>,
+    is_waiting: bool,
     due: Duration,
-    failures: u32,
-    /// The cause of the last failure, and how many failures in a row had it.
-    cause: Option<(Cause, u32)>,
-    passes: u32,
-    /// How often the path has opened after being blocked.
-    recoveries: u32,
 }
 
 #[derive(Clone, Copy)]
 struct Round {
     id: u16,
+    started: Duration,
+    server: usize,
     was_alive: bool,
     error: Option<SendError>,
 }
@@ -79,28 +80,37 @@ pub(super) struct Paths(BTreeMap<IpAddr, Path>);
 
 impl Paths {
     pub(super) fn awaits_results(&self) -> bool {
-        self.0.values().any(|path| path.round.is_some())
+        self.0.values().any(|path| path.is_waiting)
     }
 
     /// Ends the previous round. Returns whether any path changed state.
-    pub(super) fn evaluate(&mut self, targets: &BTreeMap<IpAddr, Target>, results: &Results) -> bool {
+    pub(super) fn evaluate(
+        &mut self,
+        now: Duration,
+        targets: &BTreeMap<IpAddr, Target>,
+        results: &Results,
+    ) -> bool {
         let states =
             |paths: &Self| Vec::from_iter(paths.0.iter().map(|(via, path)| (*via, path.state, path.is_dead)));
         let before = states(self);
         self.0.retain(|via, _| targets.contains_key(via));
         for (via, target) in targets {
-            let path = self.0.entry(*via).or_default();
-            path.node.clone_from(&target.node);
+            let path = self.0.entry(*via).or_insert_with(|| Path::new(now));
             path.is_dead = target.is_dead;
             if target.is_legacy {
-                (path.state, path.round, path.due) = (State::Open, None, Duration::MAX);
-            } else if let Some(round) = path.round.take() {
-                path.evaluate(round, target.is_alive, results);
+                *path = Path {
+                    state: State::Open,
+                    due: Duration::MAX,
+                    ..Path::new(now)
+                };
+                continue;
             }
-            if target.own_source.is_some() && !path.is_blocked_here() {
-                path.state = State::New;
+            if path.is_waiting {
+                path.evaluate(now, target, results);
             }
-            if !target.is_legacy && (path.due == Duration::MAX || target.is_alive && path.state == State::New)
+            if path.due == Duration::MAX
+                || path.evidence.is_mounting()
+                || target.is_alive && path.state == State::New
             {
                 path.due = Duration::ZERO;
             }
@@ -122,12 +132,15 @@ impl Paths {
                 continue;
             };
             let id = ids.next();
-            path.round = Some(Round {
+            path.rounds.retain(|round| now < round.started + MAX_DELAY);
+            path.rounds.push(Round {
                 id,
+                started: now,
+                server: path.server,
                 was_alive: target.is_alive,
                 error: None,
             });
-            path.due = now + INTERVAL;
+            (path.is_waiting, path.due) = (true, now + INTERVAL);
             let source = target.own_source.unwrap_or(foreign_address(Family::of(*via)));
             let server = servers.get(path.server % servers.len().max(1)).copied();
             let server = server.filter(|_| target.own_source.is_none());
@@ -145,7 +158,7 @@ impl Paths {
     }
 
     pub(super) fn note_unsent(&mut self, via: IpAddr, error: SendError) {
-        if let Some(round) = self.0.get_mut(&via).and_then(|path| path.round.as_mut()) {
+        if let Some(round) = self.0.get_mut(&via).and_then(|path| path.rounds.last_mut()) {
             round.error = Some(error);
         }
     }
@@ -159,65 +172,66 @@ impl Paths {
         self.0.get(&via).is_some_and(|path| path.state == State::Open)
     }
 
-    /// The cause and the peer's name for the first blocked path to one of these addresses.
-    pub(super) fn blocked(&self, among: impl Fn(IpAddr) -> bool) -> Option<(Cause, &str)> {
-        self.0.iter().find_map(|(via, path)| match path.state {
-            State::Blocked(cause) if among(*via) && (is_local(cause) || !path.is_dead) => {
-                Some((cause, path.node.as_str()))
-            }
+    pub(super) fn blocked(&self, via: IpAddr) -> Option<Blocked> {
+        let path = self.0.get(&via)?;
+        match path.state {
+            State::Blocked(blocked) if is_local(blocked.cause) || !path.is_dead => Some(blocked),
             _ => None,
-        })
+        }
     }
 }
 
 impl Path {
-    fn evaluate(&mut self, round: Round, is_alive: bool, results: &Results) {
-        let passed = |checkpoint| results.contains(&(round.id, checkpoint));
-        let outcome = (passed(Checkpoint::Returned), passed(Checkpoint::AckReturned));
-        match (round.error, outcome) {
-            (Some(SendError::Forbidden), _) => self.fail(Cause::ProbesUnavailable),
-            (Some(SendError::Filtered), _) => self.fail(Cause::OutputFilter),
-            (_, (true, true)) => self.pass(State::Open),
-            (None, _) if !is_alive && self.is_blocked_here() => self.pass(State::New),
-            _ if !(round.was_alive && is_alive) => self.failures = 0,
-            (_, (true, false)) => self.fail(Cause::StatefulFirewall),
-            (_, (false, _)) => {
-                self.server = self.server.wrapping_add(1);
-                self.fail(Cause::SourceFilter);
-            }
+    const fn new(now: Duration) -> Self {
+        Self {
+            is_dead: false,
+            state: State::New,
+            evidence: Evidence::new(Scope::Path),
+            unblocked: now,
+            server: 0,
+            rounds: Vec::new(),
+            is_waiting: false,
+            due: Duration::ZERO,
         }
     }
 
-    fn is_blocked_here(&self) -> bool {
-        matches!(self.state, State::Blocked(cause) if is_local(cause))
-    }
-
-    fn pass(&mut self, next: State) {
-        (self.failures, self.passes) = (0, self.passes.saturating_add(1));
-        match self.state {
-            State::Blocked(_) if self.passes < PASSES << self.recoveries.min(MAX_DOUBLINGS) => {}
-            State::Blocked(_) => (self.state, self.recoveries) = (next, self.recoveries + 1),
-            State::New | State::Open => self.state = next,
-        }
-    }
-
-    fn fail(&mut self, cause: Cause) {
-        let repeats = self
-            .cause
-            .filter(|(last, _)| *last == cause)
-            .map_or(0, |(_, count)| count);
-        self.cause = Some((cause, repeats.saturating_add(1)));
-        self.failures = self.failures.saturating_add(1);
-        let limit = match self.state {
-            State::Open => FAILURES_IF_OPEN,
-            State::New | State::Blocked(_) => FAILURES_IF_NEW,
+    fn evaluate(&mut self, now: Duration, target: &Target, results: &Results) {
+        self.is_waiting = false;
+        let Some(latest) = self.rounds.last().copied() else {
+            return;
         };
-        match self.state {
-            State::Blocked(_) if self.failures < limit => {}
-            // One lost SYN must not change the reported cause.
-            State::Blocked(_) if repeats < limit => self.passes = 0,
-            _ if self.failures < limit => self.due = Duration::ZERO,
-            _ => (self.state, self.passes) = (State::Blocked(cause), 0),
+        let passed = |round: &Round, checkpoint| results.contains(&(round.id, checkpoint));
+        let has_syn = |round: &Round| passed(round, Checkpoint::Returned);
+        let has_both = |round: &Round| has_syn(round) && passed(round, Checkpoint::AckReturned);
+        let (syn, both) = (
+            self.rounds.iter().rfind(|round| has_syn(round)),
+            self.rounds.iter().rposition(has_both),
+        );
+        self.server = syn.map_or(self.server.wrapping_add(1), |round| round.server);
+        // Each round counts once.
+        self.rounds.drain(..both.map_or(0, |index| index + 1));
+        let outcome = match latest.error {
+            Some(SendError::Forbidden) => Outcome::Failed(Cause::ProbesUnavailable),
+            Some(SendError::Filtered) => Outcome::Failed(Cause::OutputFilter),
+            _ if both.is_some() => Outcome::Passed,
+            None if !target.is_alive && self.evidence.verdict().is_some_and(is_local) => Outcome::Passed,
+            _ if !(latest.was_alive && target.is_alive) => Outcome::Inconclusive,
+            _ if self.rounds.iter().any(has_syn) => Outcome::Failed(Cause::StatefulFirewall),
+            _ => Outcome::Failed(Cause::SourceFilter),
+        };
+        self.evidence.observe(now, outcome);
+        let has_rules = target.own_source.is_none();
+        let verdict = self.evidence.verdict();
+        self.state = match verdict.filter(|cause| has_rules || is_local(*cause)) {
+            Some(cause) => State::Blocked(Blocked {
+                cause,
+                is_settled: now >= self.unblocked + REPORTED_WITHIN,
+            }),
+            None if has_rules && (both.is_some() || self.state == State::Open) => State::Open,
+            None => State::New,
+        };
+        if verdict.is_none() {
+            self.unblocked = now;
         }
     }
 }
@@ -225,4 +239,9 @@ impl Path {
 /// Whether a cause lies on this node rather than on the way to the peer.
 pub(super) const fn is_local(cause: Cause) -> bool {
     matches!(cause, Cause::OutputFilter | Cause::ProbesUnavailable)
+}
+
+/// Whether steered datagrams cross a path that is blocked for this cause.
+pub(super) const fn passes_udp(cause: Cause) -> bool {
+    matches!(cause, Cause::StatefulFirewall | Cause::ProbesUnavailable)
 }

@@ -3,63 +3,105 @@
 //! kube-proxy keeps using a failed pod until Kubernetes removes its endpoint. Meanwhile, a Service that an obstacle has
 //! left to kube-proxy is masqueraded to the pods that the datapath can still reach.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use ferrolb_crds::datapath::{Cause, Fallback, Obstacle, Step};
 
-use super::obstacles::Obstacles;
+use super::clients::ClientMonitor;
+use super::findings::{self, Published};
+use super::obstacles::Extent;
+use super::partition::Partition;
 use super::paths::{self, Paths};
 use crate::cluster::{Member, Resolved, Service};
 use crate::peers::{PeerState, Peers, Priority};
-use crate::steering::{Endpoint, Host, ServicePort};
+use crate::steering::{Host, Protocol, ServicePort};
 use crate::verdict::{Decision, Decisions, Lowered, Verdict};
 
 /// What this node knows about the way to the pods.
-pub(super) struct Evidence<'a> {
-    pub(super) node: &'a str,
+pub(super) struct Knowledge<'a> {
     pub(super) host: &'a Host,
     pub(super) members: &'a [Member<'a>],
     pub(super) peers: &'a Peers,
     pub(super) paths: &'a Paths,
-    pub(super) obstacles: &'a Obstacles,
-    /// The failing endpoints on this node.
-    pub(super) failing: &'a BTreeSet<SocketAddr>,
+    pub(super) partition: &'a Partition,
+    pub(super) clients: &'a ClientMonitor,
 }
 
-impl Evidence<'_> {
-    /// Marks the failing endpoints, and sets the step of every port.
+/// What the live nodes with a Service's pods have found, this one included.
+type Findings<'a> = [(&'a Member<'a>, Published<'a>)];
+
+impl Knowledge<'_> {
+    /// Marks the failing endpoints, and sets the step of every port and client.
     pub(super) fn decide(&self, resolved: &mut Resolved<'_>) -> Decisions {
         self.mark_failing(&mut resolved.ports);
         let mut decisions = Decisions {
-            blocked: self.blocked(|via| self.members.iter().any(|member| member.address == via)),
+            isolated: self.partition.isolated.clone(),
             ..Decisions::default()
         };
         for service in &resolved.services {
             let ports = resolved.ports.get_mut(service.ports.clone()).unwrap_or_default();
-            let obstacle = self.own_obstacle(ports);
-            let verdict = self.verdict(service, ports, decisions.blocked.as_ref());
-            ports.iter_mut().for_each(|port| port.step = verdict.step());
-            self.bypass_failed_pods(service, &verdict, ports, decisions.blocked.is_some());
-            // The flows are still steered, because that node may pass its own to this one.
-            let gone = self
-                .only_gone_proxy(ports)
-                .filter(|_| verdict.step() != Step::KubeProxy);
-            let verdict = gone.map_or(verdict, Verdict::Unsteerable);
-            if matches!(verdict, Verdict::Lowered(_)) {
+            let decision = self.decide_service(service, ports);
+            if matches!(decision.verdict, Verdict::Lowered(_)) {
                 let lowered = ports.iter().filter(|port| port.step != Step::Direct);
                 decisions
                     .lowered
                     .extend(lowered.map(|port| (port.frontend, port.step)));
             }
-            decisions.services.push(Decision {
-                service: service.name.to_string(),
-                verdict,
-                other_protocol: service.other_protocol.map(str::to_owned),
-                obstacle,
-            });
+            decisions.services.push(decision);
         }
         decisions
+    }
+
+    fn decide_service(&self, service: &Service<'_>, ports: &mut [ServicePort]) -> Decision {
+        let (name, hosting) = (service.name.to_string(), self.hosting(ports));
+        let is_own = |member: &&Member<'_>| member.address == self.host.address;
+        let finding = self
+            .clients
+            .finding(service.uid)
+            .filter(|_| hosting.iter().any(is_own));
+        let clients = findings::describe(service.uid, finding, self.clients.offer(service.uid));
+        let is_general = finding.is_some_and(|finding| finding.extent == Some(Extent::All));
+        let own = Published {
+            general: clients
+                .as_ref()
+                .and_then(|all| all.obstacle)
+                .filter(|_| is_general),
+            clients: clients.as_ref(),
+        };
+        let found = hosting
+            .iter()
+            .filter_map(|member| match self.state(member.address) {
+                _ if is_own(member) => Some((*member, own)),
+                Some(state) if !state.is_silent() => {
+                    let published = member.details.map(|all| Published::read(all, &name, service.uid));
+                    Some((*member, published.unwrap_or_default()))
+                }
+                _ => None,
+            });
+        let found = Vec::from_iter(found);
+        let verdict = self.verdict(service, &hosting, &found);
+        for port in ports.iter_mut() {
+            port.step = verdict.step();
+        }
+        let for_known_clients = self.lower_clients(service, ports, &found);
+        self.bypass_failed_pods(service, &verdict, ports, &found);
+        for port in ports.iter_mut() {
+            port.searches_blocked = self.searches_blocked(service, port);
+        }
+        let verdict = match (self.only_gone_proxy(&hosting), verdict) {
+            // The flows are still steered, because that node may pass its own to this one.
+            (Some(gone), verdict) if verdict.step() != Step::KubeProxy => Verdict::Unsteerable(gone),
+            (_, Verdict::Direct) => for_known_clients.map_or(Verdict::Direct, Verdict::Lowered),
+            (_, verdict) => verdict,
+        };
+        Decision {
+            service: name,
+            verdict,
+            other_protocol: service.other_protocol.map(str::to_owned),
+            obstacle: own.general,
+            clients,
+        }
     }
 
     fn mark_failing(&self, ports: &mut [ServicePort]) {
@@ -67,7 +109,8 @@ impl Evidence<'_> {
             .members
             .iter()
             .filter_map(|member| Some((member.address, &member.details?.failing)));
-        let failing = BTreeMap::from_iter(reported.chain([(self.host.address, self.failing)]));
+        let own = self.clients.failing();
+        let failing = BTreeMap::from_iter(reported.chain([(self.host.address, &own)]));
         for endpoint in ports.iter_mut().flat_map(|port| &mut port.endpoints) {
             endpoint.is_failing = failing
                 .get(&endpoint.node)
@@ -75,85 +118,113 @@ impl Evidence<'_> {
         }
     }
 
-    fn verdict(&self, service: &Service<'_>, ports: &[ServicePort], blocked: Option<&Lowered>) -> Verdict {
+    fn verdict(&self, service: &Service<'_>, hosting: &[&Member<'_>], found: &Findings<'_>) -> Verdict {
+        let isolated = self.partition.isolated.as_ref();
         let fallback = service.fallback.clone();
-        let fallback = fallback.or_else(|| self.unverified(service, ports));
+        let fallback = fallback.or_else(|| self.unverified(service, hosting));
         // An output filter also hides the peers' answers.
-        let is_blocked = blocked.is_some() && service.pin.is_none();
-        let is_symptom = |reason: &Fallback| is_blocked && matches!(reason, Fallback::ProxyUnreachable(_));
+        let is_isolated = isolated.is_some() && service.pin.is_none();
+        let is_symptom = |reason: &Fallback| is_isolated && matches!(reason, Fallback::ProxyUnreachable(_));
         if let Some(fallback) = fallback.filter(|reason| !is_symptom(reason)) {
             return Verdict::Unsteerable(fallback);
         }
         let lowered = match service.pin {
-            Some(Step::Direct) if blocked.is_none() => None,
+            Some(Step::Direct) if isolated.is_none() => None,
             Some(step) => Some(Lowered::new(step, Cause::Pinned, None)),
-            None if blocked.is_some() => blocked.cloned(),
+            None if isolated.is_some() => isolated.cloned(),
             None if service.has_hints => Some(Lowered::new(Step::KubeProxy, Cause::TopologyHints, None)),
             // The lowest step that any node needs, so that all pods see the same kind of address.
-            None => self
-                .hosting(ports)
-                .filter_map(|member| self.obstacle(service, ports, member))
-                .max(),
+            None => {
+                let blocked = hosting
+                    .iter()
+                    .filter_map(|member| self.partition.blocked.get(&member.address));
+                let obstacles = found
+                    .iter()
+                    .filter_map(|(member, it)| self.obstacle(service, member, *it));
+                blocked.cloned().chain(obstacles).max()
+            }
         };
         lowered.map_or(Verdict::Direct, Verdict::Lowered)
     }
 
-    /// What keeps clients from the pods on one node. That of a silent node does not matter.
-    fn obstacle(&self, service: &Service<'_>, ports: &[ServicePort], member: &Member<'_>) -> Option<Lowered> {
-        let obstacle = if member.address == self.host.address {
-            self.own_obstacle(ports)?
-        } else if self.state(member.address).is_none_or(PeerState::is_silent) {
-            return None;
-        } else if let Some(lowered) = self.off_segment(service.vip, member) {
-            return Some(lowered);
-        } else {
-            let obstacles = Some(&member.details?.obstacles).filter(|all| !all.is_empty())?;
-            *obstacles.get(&service.name.to_string())?
-        };
-        // No probe has confirmed this cause, whereas kube-proxy is sure to lose connections.
-        let is_outweighed = obstacle.cause == Cause::ConnectionsFail && self.has_failed_pod(service, ports);
-        let step = service.nearest(obstacle.step);
-        (!is_outweighed).then(|| Lowered::new(step, obstacle.cause, Some(member.name)))
+    /// What keeps all clients from the pods on one node.
+    fn obstacle(&self, service: &Service<'_>, member: &Member<'_>, found: Published<'_>) -> Option<Lowered> {
+        let off_segment = self.off_segment(service.vip, member);
+        off_segment.or_else(|| Some(lowered_by(found.general?, service, member)))
+    }
+
+    /// Gives single clients their steps. Returns the step to report if no client is known to take another.
+    fn lower_clients(
+        &self,
+        service: &Service<'_>,
+        ports: &mut [ServicePort],
+        found: &Findings<'_>,
+    ) -> Option<Lowered> {
+        let (mut steps, mut reported) = (BTreeMap::new(), None);
+        for (member, published) in found.iter().filter(|_| service.pin.is_none()) {
+            let Some(clients) = published.clients else {
+                continue;
+            };
+            for (client, step) in &clients.steps {
+                // Only the pod's node masquerades, and each finds out for itself whether it must.
+                let step = service.nearest(*step);
+                if step == Step::KubeProxy || member.address == self.host.address {
+                    let known = steps.entry(*client).or_insert(step);
+                    *known = step.max(*known);
+                }
+            }
+            let obstacle = clients.obstacle.filter(|_| clients.spares_none);
+            reported = reported.max(obstacle.map(|obstacle| lowered_by(obstacle, service, member)));
+        }
+        for port in ports {
+            port.lowered_clients.clone_from(&steps);
+        }
+        reported
+    }
+
+    /// Whether flows may live on behind a blocked path. A TCP connection may work although the probes fail.
+    fn searches_blocked(&self, service: &Service<'_>, port: &ServicePort) -> bool {
+        let mut blocked = port
+            .endpoints
+            .iter()
+            .filter_map(|pod| self.partition.blocked.get(&pod.node));
+        blocked.any(|blocked| {
+            let may_pass = port.frontend.protocol == Protocol::Tcp || paths::passes_udp(blocked.cause);
+            service.pin.is_some() || port.step == Step::KubeProxy && may_pass
+        })
     }
 
     /// Why a peer cannot serve a VIP on a second network.
     fn off_segment(&self, vip: IpAddr, member: &Member<'_>) -> Option<Lowered> {
-        let segment = self.host.segment(vip)?;
-        match member.address_on(vip) {
-            Some(_) => self.blocked(|via| segment.contains(&via)),
-            None => Some(Lowered::new(
-                Step::KubeProxy,
-                Cause::NotOnSegment,
-                Some(member.name),
-            )),
-        }
-    }
-
-    fn own_obstacle(&self, ports: &[ServicePort]) -> Option<Obstacle> {
-        let is_local = |endpoint: &Endpoint| endpoint.node == self.host.address;
-        let hosted = ports.iter().filter(|port| port.endpoints.iter().any(is_local));
-        let obstacles = hosted.filter_map(|port| self.obstacles.of(port.frontend));
-        obstacles.max_by_key(|obstacle| obstacle.step)
+        self.host
+            .segment(vip)
+            .filter(|_| member.address != self.host.address)?;
+        let cause = match member.address_on(vip) {
+            Some(via) => self.paths.blocked(via)?.cause,
+            None => Cause::NotOnSegment,
+        };
+        let own = self.members.iter().find(|own| own.address == self.host.address);
+        let node = own.filter(|_| paths::is_local(cause)).unwrap_or(member);
+        Some(Lowered::new(Step::KubeProxy, cause, Some(node.name)))
     }
 
     /// A second network is not used until its path to the nodes with endpoints has been probed.
-    fn unverified(&self, service: &Service<'_>, ports: &[ServicePort]) -> Option<Fallback> {
+    fn unverified(&self, service: &Service<'_>, hosting: &[&Member<'_>]) -> Option<Fallback> {
         self.host.segment(service.vip)?;
-        let is_new = |member: &&Member<'_>| {
+        let member = hosting.iter().find(|member| {
             let via = member.address_on(service.vip);
             self.paths.is_open(member.address) && via.is_some_and(|via| self.paths.is_new(via))
-        };
-        let member = self.hosting(ports).find(is_new)?;
+        })?;
         Some(Fallback::ProxyUnreachable(member.name.to_owned()))
     }
 
     /// Names the node whose kube-proxy gets the new flows, because its proxy is gone and no other node can serve.
-    fn only_gone_proxy(&self, ports: &[ServicePort]) -> Option<Fallback> {
-        let priority = |member: &&Member<'_>| match self.state(member.address) {
+    fn only_gone_proxy(&self, hosting: &[&Member<'_>]) -> Option<Fallback> {
+        let priority = |member: &&&Member<'_>| match self.state(member.address) {
             Some(state) => state.priority(),
             None => Some(Priority::Up),
         };
-        let best = self.hosting(ports).max_by_key(priority);
+        let best = hosting.iter().max_by_key(priority);
         let gone = best.filter(|member| priority(member) == Some(Priority::Expired))?;
         Some(Fallback::ProxyUnreachable(gone.name.to_owned()))
     }
@@ -176,8 +247,9 @@ impl Evidence<'_> {
         service: &Service<'_>,
         verdict: &Verdict,
         ports: &mut [ServicePort],
-        is_blocked: bool,
+        found: &Findings<'_>,
     ) {
+        let is_isolated = self.partition.isolated.is_some();
         let is_forced = match verdict {
             Verdict::Direct => false,
             Verdict::Unsteerable(reason) => {
@@ -191,26 +263,29 @@ impl Evidence<'_> {
         if !is_forced || service.pin.is_some() || !self.has_failed_pod(service, ports) {
             return;
         }
-        let is_reachable = |member: &&Member<'_>| {
-            let obstacle = self.obstacle(service, ports, member);
+        let is_reachable = |(member, published): &&(&Member<'_>, Published<'_>)| {
+            let obstacle = self.obstacle(service, member, *published);
+            let is_open = !is_isolated && !self.partition.blocked.contains_key(&member.address);
             (member.address == self.host.address
-                || !is_blocked && self.state(member.address) == Some(PeerState::Up))
+                || is_open && self.state(member.address) == Some(PeerState::Up))
                 && obstacle.is_none_or(|obstacle| obstacle.step < Step::KubeProxy)
         };
         let reachable = Vec::from_iter(
-            self.hosting(ports)
+            found
+                .iter()
                 .filter(is_reachable)
-                .map(|member| member.address),
+                .map(|(member, _)| member.address),
         );
         // Affinity needs a search, which would cross the blocked path.
         for port in ports
             .iter_mut()
-            .filter(|port| !is_blocked || port.affinity.is_none())
+            .filter(|port| !is_isolated || port.affinity.is_none())
         {
             if port.endpoints.iter().any(|pod| reachable.contains(&pod.node)) {
                 port.step = Step::Masquerade;
+                port.lowered_clients.clear();
                 port.endpoints
-                    .retain(|pod| !is_blocked || reachable.contains(&pod.node));
+                    .retain(|pod| !is_isolated || reachable.contains(&pod.node));
                 for pod in &mut port.endpoints {
                     pod.is_failing |= !reachable.contains(&pod.node);
                 }
@@ -223,16 +298,15 @@ impl Evidence<'_> {
     }
 
     /// The nodes that have an endpoint.
-    fn hosting(&self, ports: &[ServicePort]) -> impl Iterator<Item = &Member<'_>> {
-        self.members.iter().filter(move |member| {
+    fn hosting(&self, ports: &[ServicePort]) -> Vec<&Member<'_>> {
+        let has_endpoint = |member: &&Member<'_>| {
             let mut endpoints = ports.iter().flat_map(|port| &port.endpoints);
             endpoints.any(|endpoint| endpoint.node == member.address)
-        })
+        };
+        self.members.iter().filter(has_endpoint).collect()
     }
+}
 
-    fn blocked(&self, among: impl Fn(IpAddr) -> bool) -> Option<Lowered> {
-        let (cause, peer) = self.paths.blocked(among)?;
-        let node = if paths::is_local(cause) { self.node } else { peer };
-        Some(Lowered::new(Step::KubeProxy, cause, Some(node)))
-    }
+fn lowered_by(obstacle: Obstacle, service: &Service<'_>, member: &Member<'_>) -> Lowered {
+    Lowered::new(service.nearest(obstacle.step), obstacle.cause, Some(member.name))
 }

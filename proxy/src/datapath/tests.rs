@@ -1,6 +1,7 @@
 //! The state machine against a fake back end, in virtual time.
 
 mod fake;
+mod isolation;
 mod lan;
 mod serving;
 
@@ -118,15 +119,15 @@ fn a_restarted_proxy_does_not_wait_for_a_peer_that_it_could_never_reach() {
 }
 
 #[test]
-fn an_obstacle_that_comes_and_goes_causes_ever_fewer_changes() {
+fn an_obstacle_ends_as_quickly_after_many_relapses() {
     for is_on_path in [true, false] {
         let mut lan = Lan::steady(3);
         for is_present in [true, false].repeat(20) {
             lan.machine(0).path = (is_present && is_on_path).then_some(Cause::SourceFilter);
             lan.machine(1).obstacle = (is_present && !is_on_path).then_some((Cause::PodRoute, Masquerade));
-            lan.run(30);
+            lan.run(10);
+            assert_eq!(lan.step_down().is_some(), is_present);
         }
-        assert_eq!(lan.steps.len(), 6, "{:?}", lan.steps);
     }
 }
 
@@ -161,7 +162,14 @@ fn an_obstacle_on_a_pods_node_lowers_the_service_everywhere_until_it_is_gone() {
         lan.set_service("10.0.0.200", &json!({}), policy);
         lan.machine(2).obstacle = Some((cause, works));
         lan.run(5);
+        assert_eq!(
+            lan.machine(2).step(CLIENT.into()),
+            step,
+            "the client does not wait for the Service"
+        );
+        lan.run(5);
         assert_eq!(lan.step_down(), down(step, cause, "n2"));
+        assert_eq!(lan.machine(0).ports[0].step, step);
         let is_client = |flows: &Stale| matches!(flows, Stale::Client(_, client) | Stale::UnansweredClient(_, client) if *client == IpAddr::from(CLIENT));
         assert!(
             lan.machine(2).forgotten.iter().any(is_client),
@@ -180,7 +188,7 @@ fn an_obstacle_on_a_pods_node_lowers_the_service_everywhere_until_it_is_gone() {
 fn a_service_stays_down_until_the_obstacle_has_left_every_node() {
     let mut lan = Lan::steady(3);
     lan.machine(2).obstacle = Some((Cause::ForwardFilter, Masquerade));
-    lan.run(5);
+    lan.run(10);
     // No client meets this one, because all are masqueraded.
     lan.machine(1).obstacle = Some((Cause::ForwardFilter, Masquerade));
     lan.run(15);
@@ -202,22 +210,12 @@ fn a_pod_that_ignores_a_client_or_answers_nobody_causes_no_step_down() {
 }
 
 #[test]
-fn flows_that_keep_failing_where_probes_cannot_tell_go_to_kube_proxy_for_a_while() {
+fn flows_that_keep_failing_where_probes_cannot_tell_change_no_step() {
     for (nodes, state) in [(3, FlowState::HalfOpen), (1, FlowState::Unanswered)] {
         let mut lan = Lan::steady(nodes);
         lan.machine(0).stalled = Some(state);
-        lan.run(3);
-        lan.machine(0).stalled = None;
-        lan.run(30);
-        assert_eq!(lan.steps, [Direct], "a brief failure is not enough");
-        lan.machine(0).stalled = Some(state);
-        lan.run(12);
-        assert_eq!(lan.step_down(), down(KubeProxy, Cause::ConnectionsFail, "n0"));
-        lan.machine(0).stalled = None;
-        lan.run(580);
-        assert_eq!(lan.steps, [Direct, KubeProxy]);
-        lan.run(20);
-        assert_eq!(lan.steps, [Direct, KubeProxy, Direct]);
+        lan.run(120);
+        assert_eq!((lan.step_down(), lan.steps), (None, vec![Direct]));
     }
 }
 
@@ -227,9 +225,10 @@ fn obstacles_are_tried_without_a_peer_and_behind_a_firewall_that_admits_one_port
         let mut lan = Lan::steady(nodes);
         lan.machine(0).open_port = Some(443);
         lan.machine(0).obstacle = Some((Cause::PodRoute, Masquerade));
-        lan.run(5);
-        assert_eq!(lan.step_down(), down(Masquerade, Cause::PodRoute, "n0"));
+        lan.run(6);
+        assert_eq!(lan.steps, [Direct, Masquerade]);
         lan.run(1_300);
+        assert_eq!(lan.step_down(), down(Masquerade, Cause::PodRoute, "n0"));
         lan.machine(0).obstacle = None;
         lan.run(20);
         assert_eq!(lan.steps, [Direct, Masquerade, Direct]);

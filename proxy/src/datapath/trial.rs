@@ -1,19 +1,15 @@
-//! One round of probes to a local endpoint, which shows the highest step that would serve a client.
+//! One round of probes that imitate clients on their way to a local endpoint.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
-use ferrolb_crds::datapath::{Cause, Step};
+use ferrolb_crds::datapath::Cause;
 
-use crate::probe::Checkpoint::{Answered, Delivered, Refused, Replied, Returned};
+use super::TICK;
+use crate::policy::MAX_DELAY;
+use crate::probe::Checkpoint::{self, Answered, Delivered, Replied, Returned};
 use crate::probe::{Ids, Probe, ProbeKind, Results};
-use crate::steering::{Flow, Frontend, Protocol};
-
-/// A client of a frontend.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Subject {
-    pub(super) frontend: Frontend,
-    pub(super) client: IpAddr,
-}
+use crate::steering::{Protocol, Subject};
 
 /// How probes get to this node's prerouting hook.
 #[derive(Clone, Copy)]
@@ -28,84 +24,119 @@ pub(super) struct Route {
     pub(super) port: u16,
 }
 
-/// `None` stands for the direct path.
-pub(super) type Verdict = Option<(Step, Cause)>;
-
-/// The probes for each of [`Step::ALL`].
-pub(super) struct Trial([Attempt; 3]);
-
-/// An application need not answer a datagram, so a SYN tests the way back for UDP too. Any reply will do.
+/// One imitated flow, and its purpose in the trial.
 #[derive(Clone, Copy)]
-struct Attempt {
+pub(super) struct Attempt<P> {
+    pub(super) purpose: P,
+    pub(super) kind: ProbeKind,
+    pub(super) subject: Subject,
+    pub(super) endpoint: SocketAddr,
+}
+
+/// The IDs of an attempt's probes. An application need not answer a datagram, so a SYN tests the way back for UDP too.
+#[derive(Clone, Copy)]
+pub(super) struct Sent {
     tcp: u16,
     udp: Option<u16>,
 }
 
-impl Trial {
+pub(super) struct Trial<P> {
+    attempts: Vec<(P, Sent)>,
+    started: Duration,
+    had_returned: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    Waiting,
+    /// All probes have reached this node, and the endpoint has had time to reply.
+    Complete,
+    /// Some were lost on the way to the peer or back.
+    Incomplete,
+    /// All were.
+    Lost,
+}
+
+impl<P: Copy> Trial<P> {
+    /// Appends the probes, in the order of the attempts.
     pub(super) fn start(
-        subject: Subject,
-        endpoint: SocketAddr,
+        now: Duration,
+        attempts: Vec<Attempt<P>>,
         route: Route,
         ids: &mut Ids,
-    ) -> (Self, Vec<Probe>) {
-        let mut probes = Vec::new();
-        // kube-proxy on another node would masquerade the client as that node.
-        let variants = [
-            (ProbeKind::Direct, subject.client),
-            (ProbeKind::Masqueraded, subject.client),
-            (ProbeKind::Direct, route.other.unwrap_or(route.node)),
-        ];
-        let attempts = variants.map(|(kind, source)| {
+        probes: &mut Vec<Probe>,
+    ) -> Self {
+        let start = |attempt: Attempt<P>| {
+            let Subject { frontend, client } = attempt.subject;
             let mut send = |protocol| {
                 let id = ids.next();
                 probes.push(Probe {
-                    kind,
+                    kind: attempt.kind,
                     protocol,
-                    source: SocketAddr::new(source, id),
-                    destination: SocketAddr::new(subject.frontend.vip, route.port),
+                    source: SocketAddr::new(client, id),
+                    destination: SocketAddr::new(frontend.vip, route.port),
                     via: route.peer.unwrap_or(route.node),
-                    endpoint: Some(endpoint),
+                    endpoint: Some(attempt.endpoint),
                 });
                 id
             };
-            Attempt {
+            let sent = Sent {
                 tcp: send(Protocol::Tcp),
-                udp: (subject.frontend.protocol == Protocol::Udp).then(|| send(Protocol::Udp)),
+                udp: (frontend.protocol == Protocol::Udp).then(|| send(Protocol::Udp)),
+            };
+            (attempt.purpose, sent)
+        };
+        Self {
+            attempts: attempts.into_iter().map(start).collect(),
+            started: now,
+            had_returned: false,
+        }
+    }
+
+    /// Call this at every tick.
+    pub(super) fn poll(&mut self, now: Duration, results: &Results) -> Progress {
+        let sent = self.attempts.iter().map(|(_, sent)| sent);
+        let mut ids = sent.flat_map(|sent| sent.udp.into_iter().chain([sent.tcp]));
+        let has_returned = |id| results.contains(&(id, Returned));
+        if ids.clone().all(has_returned) {
+            // A late probe may have arrived this instant.
+            let is_complete = self.had_returned || now < self.started + TICK * 2;
+            self.had_returned = true;
+            if is_complete {
+                Progress::Complete
+            } else {
+                Progress::Waiting
             }
-        });
-        (Self(attempts), probes)
+        } else if now < self.started + MAX_DELAY {
+            Progress::Waiting
+        } else if ids.any(has_returned) {
+            Progress::Incomplete
+        } else {
+            Progress::Lost
+        }
     }
 
-    pub(super) fn has_returned(&self, results: &Results) -> bool {
-        let mut ids = self
-            .0
-            .iter()
-            .flat_map(|attempt| attempt.udp.into_iter().chain([attempt.tcp]));
-        ids.all(|id| results.contains(&(id, Returned)))
-    }
-
-    /// Whether the endpoint would take a TCP connection on any step.
-    pub(super) fn is_accepted(&self, results: &Results) -> bool {
-        let passed = |attempt: &Attempt, checkpoint| results.contains(&(attempt.tcp, checkpoint));
-        let mut attempts = self.0.iter();
-        attempts.any(|attempt| passed(attempt, Replied) && !passed(attempt, Refused))
-    }
-
-    /// `None` if no step reaches the endpoint.
-    pub(super) fn verdict(&self, results: &Results) -> Option<Verdict> {
-        let [direct, masqueraded, from_node] = self.0.map(|attempt| attempt.failure(results));
-        Some(match (direct, masqueraded, from_node) {
-            (None, ..) => None,
-            (Some(cause), None, _) => Some((Step::Masquerade, cause)),
-            (Some(cause), _, None) => Some((Step::KubeProxy, cause)),
-            (Some(_), Some(_), Some(_)) => return None,
-        })
+    pub(super) fn attempts(&self) -> impl Iterator<Item = (P, Sent)> + Clone {
+        self.attempts.iter().copied()
     }
 }
 
-impl Attempt {
-    fn failure(self, results: &Results) -> Option<Cause> {
-        let passed = |checkpoint| results.contains(&(self.tcp, checkpoint));
+impl Route {
+    /// The source of a flow that kube-proxy has masqueraded on another node.
+    pub(super) fn foreign_node(self) -> IpAddr {
+        self.other.unwrap_or(self.node)
+    }
+}
+
+impl Sent {
+    /// Whether the SYN, or the reply to it, has reached a checkpoint.
+    pub(super) fn passed(self, results: &Results, checkpoint: Checkpoint) -> bool {
+        results.contains(&(self.tcp, checkpoint))
+    }
+
+    /// What keeps a client from the endpoint. Any reply will do, also a reset.
+    pub(super) fn failure(self, results: &Results) -> Option<Cause> {
+        let passed = |checkpoint| self.passed(results, checkpoint);
         if !results.contains(&(self.udp.unwrap_or(self.tcp), Delivered)) {
             Some(Cause::ForwardFilter)
         } else if passed(Answered) || !passed(Delivered) {
@@ -115,15 +146,6 @@ impl Attempt {
             Some(Cause::NodeRoute)
         } else {
             Some(Cause::PodRoute)
-        }
-    }
-}
-
-impl From<Flow> for Subject {
-    fn from(flow: Flow) -> Self {
-        Self {
-            frontend: flow.frontend,
-            client: flow.client.ip(),
         }
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn discover(family: Family) -> io::Result<Network> {
     Ok(Network {
         not_forwarding: interfaces.iter().filter(is_off).map(|link| link.index).collect(),
         interfaces,
-        default_source: default_source(family).ok(),
+        default_source: source_for(foreign_address(family)).ok(),
         is_tracking_loose: !fs::read_to_string(TCP_LOOSE).is_ok_and(|value| value.trim() == "0"),
         has_ipvs: fs::exists(IPVS).unwrap_or(true),
         ebpf_interface: names
@@ -64,14 +64,22 @@ pub(super) fn discover(family: Family) -> io::Result<Network> {
 }
 
 /// Connecting a UDP socket looks the route up, and sends nothing.
-fn default_source(family: Family) -> io::Result<IpAddr> {
-    let socket = UdpSocket::bind(if family == Family::V4 {
+fn source_for(destination: IpAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind(if destination.is_ipv4() {
         "0.0.0.0:0"
     } else {
         "[::]:0"
     })?;
-    socket.connect((foreign_address(family), 9))?;
+    socket.connect((destination, 9))?;
     Ok(socket.local_addr()?.ip())
+}
+
+/// A blackhole route, as Calico has for the addresses of a node's former pods, gives `EINVAL`.
+pub(super) fn has_route(destination: IpAddr) -> bool {
+    let error = source_for(destination)
+        .err()
+        .and_then(|error| error.raw_os_error());
+    !matches!(error, Some(libc::EINVAL | libc::EHOSTUNREACH | libc::ENETUNREACH))
 }
 
 fn is_ethernet(flags: InterfaceFlags) -> bool {

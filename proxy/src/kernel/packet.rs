@@ -28,6 +28,9 @@ pub(super) const SENDER_OFFSET: u32 = 8;
 /// The position of the [`ProbeKind`]: TCP's window.
 pub(super) const KIND_OFFSET: u32 = 14;
 
+/// The position of the number of a trial's endpoint: TCP's urgent pointer.
+pub(super) const TARGET_OFFSET: u32 = 18;
+
 pub(super) struct Sender {
     raw: io::Result<Socket>,
     /// A packet socket that receives nothing, and the address of the loopback interface.
@@ -51,13 +54,13 @@ impl Sender {
     }
 
     /// With a header of our own, the kernel takes the socket address as the next hop.
-    pub(super) fn send(&self, probe: &Probe, node: IpAddr) -> Result<(), SendError> {
+    pub(super) fn send(&self, probe: &Probe, node: IpAddr, target: u16) -> Result<(), SendError> {
         if probe.via == node {
-            return self.inject(probe, node);
+            return self.inject(&encode(probe, node, Phase::Returned, target), node);
         }
         let socket = self.raw.as_ref().map_err(|_| SendError::Forbidden)?;
         match socket.send_to(
-            &encode(probe, node, Phase::Probe),
+            &encode(probe, node, Phase::Probe, target),
             &SocketAddr::new(probe.via, 0).into(),
         ) {
             Ok(_) => Ok(()),
@@ -67,25 +70,20 @@ impl Sender {
     }
 
     /// A frame on the loopback interface skips the output hook, and is routed like one from outside.
-    fn inject(&self, probe: &Probe, node: IpAddr) -> Result<(), SendError> {
+    fn inject(&self, packet: &[u8], node: IpAddr) -> Result<(), SendError> {
         let (socket, address) = self.loopback.as_ref().ok_or(SendError::Forbidden)?;
         let ether_type = if node.is_ipv4() {
             libc::ETH_P_IP
         } else {
             libc::ETH_P_IPV6
         } as u16;
-        let frame = [
-            &[0; 12],
-            ether_type.to_be_bytes().as_slice(),
-            &encode(probe, node, Phase::Returned),
-        ]
-        .concat();
+        let frame = [&[0; 12], ether_type.to_be_bytes().as_slice(), packet].concat();
         let sent = sendto(socket.as_raw_fd(), &frame, address, MsgFlags::empty());
         sent.map(drop).map_err(|_| SendError::Other)
     }
 }
 
-fn encode(probe: &Probe, node: IpAddr, phase: Phase) -> Vec<u8> {
+fn encode(probe: &Probe, node: IpAddr, phase: Phase, target: u16) -> Vec<u8> {
     let (flags, sequence) = match probe.kind {
         ProbeKind::Ack => (ACK, SEQUENCE + 1),
         _ => (SYN, SEQUENCE),
@@ -100,5 +98,5 @@ fn encode(probe: &Probe, node: IpAddr, phase: Phase) -> Vec<u8> {
         flags,
         window: probe.kind as u16,
     };
-    packet.encode()
+    packet.encode_with_urgent_pointer(target)
 }

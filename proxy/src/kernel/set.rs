@@ -12,9 +12,9 @@ use netlink_packet_netfilter::nftables::{
 use crate::plan::node_id;
 use crate::probe::Checkpoint;
 use crate::ruleset::{Key, Set, Value, Verdict};
-use crate::steering::{Flow, Frontend, Protocol};
+use crate::steering::{Flow, Frontend, Protocol, Subject};
 
-/// Further clients of Services with affinity are left to kube-proxy.
+/// Further clients of Services with affinity keep their pods only while the endpoints stay the same.
 const MAX_PINS: u32 = 262_144;
 
 /// Further UDP sessions can move to another pod while their node is silent.
@@ -29,6 +29,23 @@ const MAX_SAMPLES: u32 = 4096;
 
 /// Long enough for a busy proxy to read a sample, or the result of a probe.
 pub(super) const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Several times what the proxy's own probes leave there.
+pub(super) const MAX_RESULTS: u32 = 16_384;
+
+/// Just enough for each element to be in one sample.
+const SERVED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Longer than the usual interval between scrapes.
+pub(super) const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The key of the client that a packet replies to.
+pub(super) const SERVED_FIELDS: [Field; 4] = [
+    Field::Destination,
+    Field::Source,
+    Field::Protocol,
+    Field::SourcePort,
+];
 
 /// The key of the flow that a packet replies to.
 pub(super) const REPLY_FIELDS: [Field; 5] = [
@@ -67,6 +84,11 @@ pub(super) fn heartbeat_fields(node: IpAddr) -> [Field; 1] {
     [Field::Number { first, count: 1 }]
 }
 
+pub(super) fn overflow_fields(set: Set) -> [Field; 1] {
+    let first = Set::BOUNDED.iter().take_while(|other| **other != set).count() as u32;
+    [Field::Number { first, count: 1 }]
+}
+
 pub(super) const fn key_fields(set: Set) -> &'static [Field] {
     match set {
         Set::RuleLease(_) | Set::Strays => &[Field::Interface],
@@ -75,11 +97,12 @@ pub(super) const fn key_fields(set: Set) -> &'static [Field] {
         | Set::Hosted
         | Set::Masqueraded
         | Set::Fallbacks
+        | Set::SearchedEverywhere
         | Set::Firewalls
         | Set::Affinities
         | Set::Groups
         | Set::Pickers => &[Field::Destination, Field::Protocol, Field::DestinationPort],
-        Set::Buckets | Set::Heartbeats => &[Field::Number { first: 0, count: 1 }],
+        Set::Buckets | Set::Heartbeats | Set::Overflows => &[Field::Number { first: 0, count: 1 }],
         Set::Endpoints => const { &slot_fields(1) },
         Set::Pins => const { &pin_fields(0) },
         Set::Flows | Set::Mirrored | Set::Entries | Set::Attempts | Set::Retries | Set::Refusals => &[
@@ -89,7 +112,12 @@ pub(super) const fn key_fields(set: Set) -> &'static [Field] {
             Field::Protocol,
             Field::DestinationPort,
         ],
-        Set::Targets => &[Field::Protocol, Field::SourcePort],
+        Set::MasqueradedClients | Set::FallbackClients | Set::Served => &[
+            Field::Source,
+            Field::Destination,
+            Field::Protocol,
+            Field::DestinationPort,
+        ],
         Set::Results => const { &result_fields(Checkpoint::Returned) },
     }
 }
@@ -100,7 +128,7 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
     let key = key_fields(set);
     let value: &[Field] = match set {
         Set::Buckets => &[Field::Destination],
-        Set::Endpoints | Set::Targets => &[Field::Destination, Field::DestinationPort],
+        Set::Endpoints => &[Field::Destination, Field::DestinationPort],
         _ => &[],
     };
     let timeout = |duration: Duration| Timeout(duration.as_millis() as u64);
@@ -114,26 +142,30 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
         ]
     };
     let mut attributes = match set {
-        Set::Vips | Set::Routed | Set::Frontends | Set::Hosted | Set::Masqueraded | Set::Fallbacks => {
-            Vec::new()
-        }
+        Set::Vips
+        | Set::Routed
+        | Set::Frontends
+        | Set::Hosted
+        | Set::Masqueraded
+        | Set::Fallbacks
+        | Set::MasqueradedClients
+        | Set::FallbackClients
+        | Set::SearchedEverywhere => Vec::new(),
         Set::RuleLease(lease) => vec![Flags(SetFlags::Timeout), timeout(lease.duration())],
         Set::Pins => vec![dynamic(), size(MAX_PINS)],
         Set::Flows => vec![dynamic(), size(MAX_FLOWS), timeout(FLOW_TIMEOUT)],
         // The rules give `Mirrored` a shorter timeout. Its default stays as released, so that an upgrade keeps the set.
         Set::Mirrored | Set::Entries => vec![dynamic(), size(MAX_FLOWS), timeout(ENTRY_TIMEOUT)],
-        Set::Attempts | Set::Retries | Set::Refusals | Set::Heartbeats | Set::Strays | Set::Results => {
+        Set::Attempts | Set::Retries | Set::Refusals | Set::Heartbeats | Set::Strays => {
             vec![dynamic(), size(MAX_SAMPLES), timeout(SAMPLE_TIMEOUT)]
         }
         Set::Firewalls | Set::Affinities | Set::Groups | Set::Pickers => {
             vec![Flags(SetFlags::Map), DataType(libc::NFT_DATA_VERDICT)]
         }
         Set::Buckets | Set::Endpoints => map(SetFlags::Map),
-        Set::Targets => [
-            map(SetFlags::Map | SetFlags::Timeout),
-            vec![timeout(SAMPLE_TIMEOUT)],
-        ]
-        .concat(),
+        Set::Results => vec![dynamic(), size(MAX_RESULTS), timeout(SAMPLE_TIMEOUT)],
+        Set::Served => vec![dynamic(), size(MAX_SAMPLES), timeout(SERVED_TIMEOUT)],
+        Set::Overflows => vec![dynamic(), size(MAX_SAMPLES), timeout(OVERFLOW_TIMEOUT)],
     };
     attributes.extend(set_types::declaration(family, set.to_string(), key, value));
     attributes
@@ -145,7 +177,7 @@ pub(super) fn element(key: &Key, value: &Value) -> Vec<SetElementAttribute> {
         Key::Address(address) => octets(address),
         Key::Frontend(at) => frontend(at),
         Key::Slot(at, slot) => concatenate(&[&frontend(at), &slot.to_ne_bytes()]),
-        Key::Probe(protocol, id) => concatenate(&[&[protocol as u8], &id.to_be_bytes()]),
+        Key::Client(subject) => concatenate(&[&octets(subject.client), &frontend(subject.frontend)]),
     };
     let data = match *value {
         Value::None => None,
@@ -167,16 +199,29 @@ pub(super) fn element(key: &Key, value: &Value) -> Vec<SetElementAttribute> {
 pub(super) fn flow(family: Family, key: &[u8]) -> Option<Flow> {
     let (source, rest) = key.split_at_checked(Field::Source.bytes(family) as usize)?;
     let (source_port, rest) = rest.split_first_chunk::<4>()?;
-    let (vip, rest) = rest.split_at_checked(source.len())?;
+    Some(Flow {
+        frontend: parse_frontend(family, rest)?,
+        client: SocketAddr::new(family.address(source)?, port(source_port)?),
+    })
+}
+
+/// Decodes a key of [`Set::Served`].
+pub(super) fn subject(family: Family, key: &[u8]) -> Option<Subject> {
+    let (source, rest) = key.split_at_checked(Field::Source.bytes(family) as usize)?;
+    Some(Subject {
+        frontend: parse_frontend(family, rest)?,
+        client: family.address(source)?,
+    })
+}
+
+fn parse_frontend(family: Family, bytes: &[u8]) -> Option<Frontend> {
+    let (vip, rest) = bytes.split_at_checked(Field::Destination.bytes(family) as usize)?;
     let ([protocol, ..], rest) = rest.split_first_chunk::<4>()?;
     let mut protocols = [Protocol::Tcp, Protocol::Udp].into_iter();
-    Some(Flow {
-        frontend: Frontend {
-            vip: family.address(vip)?,
-            protocol: protocols.find(|known| *known as u8 == *protocol)?,
-            port: port(rest)?,
-        },
-        client: SocketAddr::new(family.address(source)?, port(source_port)?),
+    Some(Frontend {
+        vip: family.address(vip)?,
+        protocol: protocols.find(|known| *known as u8 == *protocol)?,
+        port: port(rest)?,
     })
 }
 

@@ -1,11 +1,12 @@
 //! Compiles statements to nftables expressions.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::time::Duration;
 
 use ferrolb_runtime::netfilter::program::{
-    ACK, ADD, DELETE, FIN, IPV4_CHECKSUM_OFFSET, Program, RST, STATE_INVALID, STATE_UNTRACKED, SYN, UPDATE,
-    checksum,
+    ACK, ADD, DELETE, FIN, IPV4_CHECKSUM_OFFSET, Program, RST, STATE_INVALID, STATE_NEW, STATE_UNTRACKED,
+    SYN, UPDATE, checksum,
 };
 use ferrolb_runtime::netfilter::{Family, Field, expression, numbers, octets, register, set_types};
 use ipnet::IpNet;
@@ -13,7 +14,7 @@ use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::nftables::Operator::{Equal, NotEqual};
 use netlink_packet_netfilter::nftables::{Expressions, Lookup, Meta, MetaKey, Register, RuleAttribute};
 
-use super::packet::{KIND_OFFSET, SENDER_OFFSET, SEQUENCE};
+use super::packet::{KIND_OFFSET, SENDER_OFFSET, SEQUENCE, TARGET_OFFSET};
 use super::set;
 use crate::ruleset::{BUCKETS, FlowHash, Forwarding, Phase, Rule, Set, Statement, TcpFlags, Verdict};
 use crate::steering::{Heartbeat, Protocol};
@@ -22,6 +23,7 @@ const ICMP_TYPE: Field = Field::transport(0, 1);
 const UDP_PAYLOAD: Field = Field::transport(8, 1);
 const PROBE_SENDER: Field = Field::transport(SENDER_OFFSET, 4);
 const PROBE_KIND: Field = Field::transport(KIND_OFFSET, 2);
+const PROBE_TARGET: Field = Field::transport(TARGET_OFFSET, 2);
 const DONT_FRAGMENT: u16 = 0x4000;
 const UDP_CHECKSUM_OFFSET: u32 = 6;
 
@@ -30,6 +32,9 @@ const STATUS_DNAT: u32 = 1 << 5;
 
 /// Must be the same on all nodes.
 const HASH_SEED: u32 = 0xfe22_01b0;
+
+/// Differs from [`HASH_SEED`], because the clients on one node all have buckets of that node.
+const SHARE_SEED: u32 = 0xfe22_01b1;
 
 /// Maps common ports to unlikely ones.
 const PORT_TOGGLE: u16 = 0xf5a3;
@@ -79,7 +84,18 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::BucketHas(group, hash, node) => bucket(rule, group, hash).compare(Equal, &octets(node)),
         Statement::Sample => sample(rule),
         Statement::Pinned(id) => rule.load(&set::pin_fields(id)).lookup(Set::Pins, None),
-        Statement::OneIn(count) => rule.equals(Field::Number { first: 0, count }, &[0; 4]),
+        Statement::Share(_, 1) => rule,
+        Statement::Share(index, count) => {
+            hashed(rule, &[Field::Source], SHARE_SEED, 0..count).compare(Equal, &index.to_ne_bytes())
+        }
+        Statement::Unreplied => rule.has_bit(Field::ConntrackState, STATE_NEW),
+        Statement::FromOutside => rule.load(&[Field::Interface]).compare(NotEqual, &[0; 4]),
+        Statement::ProbeTo(number) => rule.equals(PROBE_TARGET, &number.to_be_bytes()),
+        Statement::AddServed => rule.load(&set::SERVED_FIELDS).change(Set::Served, ADD, None),
+        Statement::NoteFull(full) => {
+            rule.load(&set::overflow_fields(full))
+                .change(Set::Overflows, UPDATE, None)
+        }
         // Forwarding decrements the TTL.
         Statement::Enter(phase) => rule.constant(0, &[phase as u8 + 1]).store(Field::Ttl, Vec::new()),
         Statement::Pin(id, timeout) => pin(rule, id, timeout),
@@ -100,10 +116,6 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::ForwardToDestination => rule.load(&[Field::Destination]).copy().verdict(discard()),
         Statement::Dnat(protocol, endpoint) => rule.protocol(protocol as u8).endpoint(endpoint).dnat(true),
         Statement::DnatToSlot(slots) => rule.load(&set::slot_fields(slots)).map(Set::Endpoints).dnat(true),
-        Statement::DnatToTarget => rule
-            .load(set::key_fields(Set::Targets))
-            .map(Set::Targets)
-            .dnat(true),
         Statement::Masquerade => rule.then(expression("masq", Vec::new())),
         Statement::Reset => rule.reset(),
         Statement::VerdictMap(set) => rule
@@ -211,19 +223,22 @@ fn bucket(rule: Program, group: u32, hash: FlowHash) -> Program {
         FlowHash::Source => &[Field::Source],
         FlowHash::SourceAndPort => &[Field::Source, Field::SourcePort],
     };
+    hashed(rule, fields, HASH_SEED, group * BUCKETS..(group + 1) * BUCKETS).map(Set::Buckets)
+}
+
+/// Loads a number in this range that depends on these fields.
+fn hashed(rule: Program, fields: &[Field], seed: u32, range: Range<u32>) -> Program {
     let (first, length) = (register(0).into(), set_types::length(rule.family(), fields));
     // NFTA_HASH_SREG, _DREG, _LEN, _MODULUS, _SEED, _OFFSET
     let attributes = [
         (1, first),
         (2, first),
         (3, length),
-        (4, BUCKETS),
-        (5, HASH_SEED),
-        (6, group * BUCKETS),
+        (4, range.end - range.start),
+        (5, seed),
+        (6, range.start),
     ];
-    rule.load(fields)
-        .then(expression("hash", numbers(&attributes)))
-        .map(Set::Buckets)
+    rule.load(fields).then(expression("hash", numbers(&attributes)))
 }
 
 fn pin(rule: Program, id: u32, timeout: Duration) -> Program {

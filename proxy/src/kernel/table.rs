@@ -92,11 +92,6 @@ impl Table {
         self.applied.is_some()
     }
 
-    /// Adds an element that expires.
-    pub(super) fn add(&self, set: Set, key: &Key, value: &Value) -> Result<()> {
-        self.commit(&[Command::AddElements(set, vec![(key, value)])])
-    }
-
     pub(super) fn flush(&self, chain: Chain) -> Result<()> {
         self.commit(&[Command::FlushChain(chain)])
     }

@@ -5,10 +5,20 @@
 use std::time::Duration;
 
 use super::PeerState;
+use crate::policy::Scope;
 use crate::steering::RuleLease;
 
 /// Consecutive unanswered rounds after which a peer gets no new flows.
-const MAX_MISSED: u32 = 4;
+const MAX_MISSED: u32 = Scope::Node.confirmations();
+
+/// The probes of a round after an unanswered one. On a link that loses 10% in each direction, four single probes
+/// would all be lost about once a minute, and these once a year.
+const REPEATED: [RuleLease; 4] = [
+    RuleLease::New,
+    RuleLease::Established,
+    RuleLease::Established,
+    RuleLease::Established,
+];
 
 /// [`RuleLease::New`] is probed in one of so many rounds.
 const NEW_LEASE_ROUNDS: u32 = 10;
@@ -82,7 +92,9 @@ impl Liveness {
 
     /// The probes to send in this round.
     pub(crate) const fn probes(&self) -> &'static [RuleLease] {
-        if self.unleased >= NEW_LEASE_ROUNDS - 1 {
+        if self.missed > 0 && !self.is_removed() {
+            &REPEATED
+        } else if self.unleased >= NEW_LEASE_ROUNDS - 1 {
             &RuleLease::ALL
         } else {
             &[RuleLease::Established]

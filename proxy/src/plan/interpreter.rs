@@ -7,7 +7,7 @@ use ferrolb_core::net::address::Family;
 
 use super::fixtures;
 use crate::ruleset::{BUCKETS, Chain, FlowHash, Key, Ruleset, Set, Statement, Value, Verdict};
-use crate::steering::{Frontend, Protocol};
+use crate::steering::{Frontend, Protocol, Subject};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Kind {
@@ -35,6 +35,8 @@ pub(super) struct Packet {
     pub(super) is_remembered: bool,
     /// A bit for each node, by its number, whose heartbeats have stopped.
     pub(super) unheard: u8,
+    /// Whether no set has room for a further element.
+    pub(super) are_sets_full: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -74,9 +76,12 @@ pub(super) fn pick(ruleset: &Ruleset, packet: &Packet) -> Vec<(SocketAddr, f64)>
         for statement in rule {
             match *statement {
                 Statement::Pinned(_) => matched = 0.0,
-                Statement::OneIn(count) => matched /= f64::from(count),
-                Statement::Pin(..) => {}
-                Statement::Dnat(_, pod) => pods.push((pod, matched)),
+                Statement::Share(index, _) if pods.len() as u32 > index => matched = 0.0,
+                Statement::Share(_, count) if matched > 0.0 => matched = 1.0 / f64::from(count),
+                Statement::Pin(..) if packet.are_sets_full => matched = 0.0,
+                Statement::Share(..) | Statement::Pin(..) => {}
+                Statement::NoteFull(_) => matched = 0.0,
+                Statement::Dnat(_, pod) => pods.extend((matched > 0.0).then_some((pod, matched))),
                 Statement::DnatToSlot(slots) => {
                     let endpoints = ruleset.elements(Set::Endpoints);
                     for slot in 0..slots {
@@ -101,11 +106,19 @@ fn run(ruleset: &Ruleset, node: IpAddr, chain: Chain, packet: &mut Packet) -> Op
                     packet.ttl = phase as u8 + 1;
                     continue;
                 }
+                Statement::Refresh(_) | Statement::Add(_) | Statement::AddFor(..) if packet.are_sets_full => {
+                    break;
+                }
                 Statement::Refresh(Set::Entries) => {
                     packet.entered_on = Some(node);
                     continue;
                 }
-                Statement::Refresh(_) | Statement::Add(_) | Statement::AddFor(..) | Statement::Remove(_) => {
+                Statement::Refresh(_)
+                | Statement::Add(_)
+                | Statement::AddFor(..)
+                | Statement::Remove(_)
+                | Statement::NoteFull(_)
+                | Statement::SetMark(_) => {
                     continue;
                 }
                 Statement::Reset => return Some(Disposition::Reset),
@@ -137,9 +150,10 @@ fn run(ruleset: &Ruleset, node: IpAddr, chain: Chain, packet: &mut Packet) -> Op
 fn holds(ruleset: &Ruleset, node: IpAddr, statement: &Statement, packet: &Packet) -> bool {
     match statement {
         Statement::In(Set::Entries) => packet.entered_on == Some(node),
+        Statement::NotIn(Set::Entries) => packet.entered_on != Some(node),
         Statement::In(Set::Flows) => packet.is_remembered,
         Statement::NotIn(Set::Flows) => !packet.is_remembered,
-        Statement::NotIn(Set::Mirrored) => false,
+        Statement::In(Set::Mirrored) => true,
         Statement::BucketHas(group, hash, node) => {
             bucket(ruleset, *group, *hash, packet) == Some(Value::Node(*node))
         }
@@ -155,7 +169,11 @@ fn holds(ruleset: &Ruleset, node: IpAddr, statement: &Statement, packet: &Packet
         Statement::Pinned(_) => packet.pinned_on == Some(node),
         Statement::MidStream => packet.kind == Kind::Segment,
         Statement::IcmpError => packet.kind == Kind::IcmpError,
-        Statement::Probe(..) | Statement::HeartbeatTo(..) | Statement::Tcp(_) | Statement::Sample => false,
+        Statement::Probe(..)
+        | Statement::HeartbeatTo(..)
+        | Statement::Tcp(_)
+        | Statement::Sample
+        | Statement::Unreplied => false,
         other => panic!("{other:?} is not modeled"),
     }
 }
@@ -178,6 +196,10 @@ fn lookup(ruleset: &Ruleset, set: Set, packet: &Packet) -> Option<Value> {
         Set::RuleLease(_) => Key::Number(1),
         Set::Vips => Key::Address(packet.frontend.vip),
         _ if packet.kind == Kind::IcmpError => return None,
+        Set::FallbackClients | Set::MasqueradedClients => Key::Client(Subject {
+            frontend: packet.frontend,
+            client: fixtures::address(Family::V4, 3, packet.client as usize),
+        }),
         _ => Key::Frontend(packet.frontend),
     };
     ruleset.elements(set).get(&key).copied()

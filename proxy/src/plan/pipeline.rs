@@ -27,13 +27,16 @@ use crate::ruleset::Phase::{
     self, Delegated, Final, Hashed, Mirror, QuietSearch, Return, Search, Unassigned,
 };
 use crate::ruleset::Statement::{
-    self, Add, AddFor, AddRefusal, Copy, Enter, Forward, ForwardToDestination, FromVip, HasMark, Hear, Heard,
-    HeartbeatTo, IcmpError, In, LeavesBy, Masquerade, MidStream, NotHeard, NotIn, OriginallyToVip,
-    OutOfWindow, Probe, Proto, Reflect, Refresh, Remove, RemoveAttempt, RepliesToAttempt, Reset, Sample,
-    SetMark, SourceIn, Tcp, TogglePort, Tracked, Ttl, Untracked, VerdictMap,
+    self, Add, AddFor, AddRefusal, AddServed, Copy, Enter, Forward, ForwardToDestination, FromVip, HasMark,
+    Hear, Heard, HeartbeatTo, IcmpError, In, LeavesBy, LeavesWith, Masquerade, MidStream, NotHeard, NotIn,
+    NoteFull, OriginallyToVip, OutOfWindow, Probe, Proto, Reflect, Refresh, Remove, RemoveAttempt,
+    RepliesToAttempt, Reset, Sample, SetMark, SourceIn, Tcp, TogglePort, Tracked, Ttl, Unreplied, Untracked,
+    VerdictMap,
 };
 use crate::ruleset::{Chain, Forwarding, Rule, Set, TcpFlags, Verdict};
-use crate::steering::{Heartbeat, Host, Protocol, RuleLease, Standing, Steering, foreign_address};
+use crate::steering::{
+    Heartbeat, Host, Protocol, RuleLease, ServicePort, Standing, Steering, foreign_address,
+};
 
 const ACCEPT: Statement = Statement::Verdict(Verdict::Accept);
 const DROP: Statement = Statement::Verdict(Verdict::Drop);
@@ -56,18 +59,17 @@ pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Cha
         ports,
         ..
     } = steering;
-    let searched = || {
-        peers
-            .iter()
-            .filter(|(_, state)| state.is_searched())
-            .map(|(node, _)| *node)
+    let masquerades = |port: &ServicePort| {
+        let mut steps = port.lowered_clients.values().chain([&port.step]);
+        steps.any(|step| *step == Step::Masquerade)
     };
+    let mark = ports.iter().any(masquerades).then_some(host.masquerade_mark);
     let mut chains = vec![
         (Chain::Prerouting, prerouting(forwarding)),
         (Chain::FromProxy, from_proxy(host)),
         (Chain::Answer, answer(host, forwarding)),
         (Chain::Heartbeat, heartbeat(host)),
-        (Chain::Known, known()),
+        (Chain::Known, known(mark)),
         (Chain::Mirror, mirror(mirrors)),
         (Chain::Steer, steer(host)),
         (Chain::PreferLocal, prefer_local(steering)),
@@ -77,26 +79,28 @@ pub(super) fn chains(steering: Steering<'_>, forwarding: Forwarding) -> Vec<(Cha
         (Chain::Segment, segment(host, peers)),
         (Chain::Datagram, datagram(peers)),
         (Chain::Locate, locate(peers)),
+        (Chain::Remember, remember()),
         (Chain::Assign, assign(host)),
         (Chain::AssignHere, assign_here()),
         (Chain::Search, search()),
         (Chain::SearchQuietly, search_quietly()),
         (Chain::Return, return_to_owner()),
-        (Chain::FirstNode, forward(searched().next())),
+        (Chain::FirstNode, to_first_searched(steering, |_| true)),
         (
             Chain::NextNode,
-            forward(searched().find(|node| *node > host.address)),
+            to_first_searched(steering, |node| node > host.address),
         ),
         (Chain::Translate, translate(host)),
         (Chain::Postrouting, postrouting()),
         (Chain::Reply, reply(host)),
+        (Chain::Answered, answered()),
     ];
     if host.has_ipvs {
         chains.extend([Chain::BeforeIpvs, Chain::AfterIpvs].map(|chain| (chain, hide_from_ipvs())));
     }
-    if ports.iter().any(|port| port.step == Step::Masquerade) {
+    if let Some(mark) = mark {
         // kube-proxy has done it by now, unless it uses another mark.
-        let rule = vec![HasMark(host.masquerade_mark), OriginallyToVip, Masquerade];
+        let rule = vec![HasMark(mark), OriginallyToVip, Masquerade];
         chains.push((Chain::Masquerade, vec![rule]));
     }
     chains
@@ -145,6 +149,8 @@ fn from_proxy(host: &Host) -> Vec<Rule> {
         answer(RuleLease::New),
         vec![HeartbeatTo(probed, Heartbeat::Standby), goto(Chain::Heartbeat)],
         vec![phase(Mirror), Refresh(Set::Flows), DROP],
+        vec![phase(Mirror), NoteFull(Set::Flows)],
+        vec![phase(Mirror), DROP],
     ]
 }
 
@@ -183,19 +189,22 @@ fn heartbeat(host: &Host) -> Vec<Rule> {
 }
 
 /// A further SYN or datagram of a flow that this node tracks. An obstacle can appear in the middle of a UDP session.
-fn known() -> Vec<Rule> {
-    vec![
+fn known(mark: Option<u32>) -> Vec<Rule> {
+    let mut rules = vec![
         vec![NotIn(Set::Hosted), ACCEPT],
         vec![NotIn(ESTABLISHED_LEASE), ACCEPT],
         vec![UDP, Sample, Add(Set::Attempts)],
-        vec![Tcp(TcpFlags::Syn), Add(Set::Retries)],
-        vec![
-            UDP,
-            NotIn(Set::Mirrored),
-            AddFor(Set::Mirrored, MIRROR_INTERVAL),
-            goto(Chain::Mirror),
-        ],
-    ]
+        vec![Tcp(TcpFlags::Syn), Sample, Add(Set::Retries)],
+    ];
+    // Until a reply makes the flow established, a forward policy admits only its marked packets.
+    rules.extend(mark.map(|mark| vec![Unreplied, In(Set::Masqueraded), SetMark(mark)]));
+    rules.extend([
+        vec![Proto(Protocol::Tcp), ACCEPT],
+        vec![In(Set::Mirrored), ACCEPT],
+        vec![AddFor(Set::Mirrored, MIRROR_INTERVAL), goto(Chain::Mirror)],
+        vec![NoteFull(Set::Mirrored)],
+    ]);
+    rules
 }
 
 /// Tells the peers that a UDP session exists, so that each can tell it from a new flow.
@@ -294,9 +303,16 @@ fn datagram(peers: &Peers) -> Vec<Rule> {
     rules.extend([
         vec![phases(Hashed, Search), goto(Chain::Locate)],
         vec![In(Set::Fallbacks), NotIn(Set::Flows), ACCEPT],
+        vec![In(Set::Fallbacks), Refresh(Set::Entries)],
+        // Without its entry, a datagram that no node knows could not find its way back.
+        vec![In(Set::Fallbacks), NotIn(Set::Entries), NoteFull(Set::Entries)],
+        vec![
+            In(Set::Fallbacks),
+            NotIn(Set::Entries),
+            goto(Chain::SearchQuietly),
+        ],
         // Only the owner runs this rule, before it adds the flow, so a first datagram does not match.
         vec![In(Set::Flows), Refresh(Set::Flows)],
-        vec![In(Set::Fallbacks), Refresh(Set::Entries)],
         vec![goto(Chain::Locate)],
     ]);
     rules
@@ -307,7 +323,7 @@ fn locate(peers: &Peers) -> Vec<Rule> {
     let mut rules = Vec::new();
     if !awaits_peer(peers) {
         // Every node sees a flow's first datagram. That covers the time until its second one is mirrored.
-        rules.push(vec![NotIn(Set::Fallbacks), AddFor(Set::Flows, NEW_FLOW_TIMEOUT)]);
+        rules.push(vec![NotIn(Set::Fallbacks), jump(Chain::Remember)]);
     }
     rules.extend([
         vec![VerdictMap(Set::Affinities)],
@@ -316,6 +332,13 @@ fn locate(peers: &Peers) -> Vec<Rule> {
         vec![goto(Chain::Assign)],
     ]);
     rules
+}
+
+fn remember() -> Vec<Rule> {
+    vec![
+        vec![AddFor(Set::Flows, NEW_FLOW_TIMEOUT), RETURN],
+        vec![NoteFull(Set::Flows)],
+    ]
 }
 
 /// Visits the nodes until it reaches the owner, whose kube-proxy takes the flow. The owner then
@@ -385,8 +408,18 @@ fn search_quietly() -> Vec<Rule> {
     ]
 }
 
-fn forward(node: Option<IpAddr>) -> Vec<Rule> {
-    node.into_iter().map(|node| vec![Forward(node)]).collect()
+/// Forwards to the first of these peers that takes part in the packet's search.
+fn to_first_searched(steering: Steering<'_>, among: impl Fn(IpAddr) -> bool) -> Vec<Rule> {
+    let searched = steering.peers.iter().filter(|(_, state)| state.is_searched());
+    let mut searched = searched.map(|(node, _)| *node).filter(|node| among(*node));
+    let is_blocked = |node: &IpAddr| steering.blocked.contains(node);
+    let blocked = searched.clone().next().filter(is_blocked);
+    let blocked = blocked.map(|node| vec![In(Set::SearchedEverywhere), Forward(node)]);
+    let open = searched.find(|node| !is_blocked(node));
+    blocked
+        .into_iter()
+        .chain(open.map(|node| vec![Forward(node)]))
+        .collect()
 }
 
 /// The first packet of a flow that stays on this node.
@@ -412,8 +445,19 @@ fn reply(host: &Host) -> Vec<Rule> {
     let answered = host
         .exits
         .iter()
-        .map(|index| vec![LeavesBy(*index), RemoveAttempt]);
+        .map(|index| vec![LeavesBy(*index), goto(Chain::Answered)]);
     [refused].into_iter().chain(answered).collect()
+}
+
+/// Only steered interfaces count, because pods are clients too. Each protocol has a sampling limit of its own.
+fn answered() -> Vec<Rule> {
+    let served = |protocol| vec![Proto(protocol), Sample, LeavesWith(RuleLease::New), AddServed];
+    vec![
+        vec![RemoveAttempt],
+        vec![Tcp(TcpFlags::Reset), RETURN],
+        served(Protocol::Tcp),
+        served(Protocol::Udp),
+    ]
 }
 
 /// A forwarded packet passes the output hook, where kube-proxy's IPVS service would capture it.

@@ -2,11 +2,14 @@
 //!
 //! It is separate from the steering table, so that a new process can probe while the previous one's rules steer.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use super::buckets::node_id;
 use crate::probe::Checkpoint::{AckReturned, Answered, Delivered, Refused, Replied, Returned};
 use crate::probe::ProbeKind::{self, Ack, Direct, Masqueraded, Syn};
 use crate::ruleset::Statement::{
-    self, DnatToTarget, Enter, Forward, LeavesBy, NoTrack, Pass, PathProbe, ProbeFrom, ProbeReply, Proto,
+    self, Dnat, Enter, Forward, LeavesBy, NoTrack, Pass, PathProbe, ProbeFrom, ProbeReply, ProbeTo, Proto,
     SetMark, Tcp, TogglePort, Ttl, Untracked,
 };
 use crate::ruleset::{Chain, Phase, Rule, Ruleset, TcpFlags, Verdict};
@@ -14,11 +17,14 @@ use crate::steering::{Host, Protocol};
 
 const DROP: Statement = Statement::Verdict(Verdict::Drop);
 
-/// Every hooked chain costs every packet some time, so those for trials exist only while they are needed.
-pub(crate) fn ruleset(host: &Host, has_trials: bool) -> Ruleset {
+/// `targets` are the endpoints of recent trials, with the numbers that their probes carry. Further trials of these need
+/// no transaction, each of which makes other programs start their reading of the rules again.
+///
+/// Every hooked chain costs every packet some time, so those for trials exist only while there are targets.
+pub(crate) fn ruleset(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Ruleset {
+    let has_trials = !targets.is_empty();
     let outbound = || Ttl(Phase::Probe.only());
     let either = || Ttl(Phase::Returned as u8..=Phase::Probe as u8);
-    let goto = |chain| Statement::Verdict(Verdict::Goto(chain));
     let bounce = host
         .nodes
         .iter()
@@ -56,6 +62,7 @@ pub(crate) fn ruleset(host: &Host, has_trials: bool) -> Ruleset {
     if has_trials {
         chains.extend([
             (Chain::Translate, translate(host)),
+            (Chain::Targets, to_targets(targets)),
             (Chain::AfterInput, delivered(Phase::Returned as u8)),
             // Only routed probes. Those that this node returns to a peer pass here too.
             (Chain::AfterForward, delivered(Phase::Returned as u8 - 1)),
@@ -75,9 +82,19 @@ fn translate(host: &Host) -> Vec<Rule> {
             kinds(Masqueraded, Masqueraded),
             SetMark(host.masquerade_mark),
         ],
-        vec![returned(), kinds(Direct, Masqueraded), DnatToTarget],
-        vec![returned(), kinds(Direct, Masqueraded), DROP],
+        vec![returned(), kinds(Direct, Masqueraded), goto(Chain::Targets)],
     ]
+}
+
+fn to_targets(targets: &BTreeMap<SocketAddr, u16>) -> Vec<Rule> {
+    let rules = targets.iter().flat_map(|(endpoint, number)| {
+        [Protocol::Tcp, Protocol::Udp].map(|protocol| vec![ProbeTo(*number), Dnat(protocol, *endpoint)])
+    });
+    rules.chain([vec![DROP]]).collect()
+}
+
+const fn goto(chain: Chain) -> Statement {
+    Statement::Verdict(Verdict::Goto(chain))
 }
 
 const fn returned() -> Statement {

@@ -27,6 +27,10 @@ struct View {
     forwarding: Forwarding,
     /// Whether its lease for new flows has expired.
     is_expired: bool,
+    /// The clients, by number, that it leaves to kube-proxy.
+    fallback_clients: Vec<usize>,
+    /// The nodes behind a blocked path.
+    blocked: Vec<usize>,
 }
 
 fn views() -> impl Strategy<Value = Vec<View>> {
@@ -67,6 +71,8 @@ fn views() -> impl Strategy<Value = Vec<View>> {
                 step,
                 forwarding,
                 is_expired: false,
+                fallback_clients: Vec::new(),
+                blocked: Vec::new(),
             },
         ),
         NODES,
@@ -83,6 +89,8 @@ fn agreed(states: &[PeerState], pods: &[usize]) -> Vec<View> {
             step: Step::Direct,
             forwarding: Forwarding::Dup,
             is_expired: false,
+            fallback_clients: Vec::new(),
+            blocked: Vec::new(),
         };
         states.len()
     ]
@@ -97,6 +105,12 @@ fn rulesets(views: &[View]) -> BTreeMap<IpAddr, Ruleset> {
         let mut port = fixtures::port(V4, 0, &view.pods);
         port.affinity = view.has_affinity.then_some(Duration::from_secs(60));
         (port.step, port.arrives_at_endpoints) = (view.step, view.arrives_at_endpoints);
+        let clients = view
+            .fallback_clients
+            .iter()
+            .map(|client| fixtures::address(V4, 3, *client));
+        port.lowered_clients = clients.map(|client| (client, Step::KubeProxy)).collect();
+        port.searches_blocked = view.blocked.iter().any(|node| view.pods[*node] > 0);
         let mut udp = port.clone();
         udp.frontend.protocol = Protocol::Udp;
         let others = Vec::from_iter((0..views.len()).filter(|other| *other != number).map(node));
@@ -105,6 +119,7 @@ fn rulesets(views: &[View]) -> BTreeMap<IpAddr, Ruleset> {
             peers: &fixtures::peers(V4, number, &view.states),
             mirrors: &others,
             delegates: &others,
+            blocked: &Vec::from_iter(view.blocked.iter().copied().map(node)),
             standing: Standing::Serving,
             routed: &crate::steering::Routed::default(),
             ports: &[port, udp],
@@ -136,6 +151,7 @@ fn packets(kind: Kind) -> impl Iterator<Item = Packet> {
         entered_on: None,
         is_remembered: client % 2 == 0,
         unheard: 0,
+        are_sets_full: false,
     })
 }
 
@@ -190,14 +206,17 @@ proptest! {
         mut views in views(),
         (owner, stale, expired) in (0..NODES, 0..NODES * 2, any::<u8>()),
         unheard in prop_oneof![Just(0), any::<u8>()],
+        (blocked, lowered, are_sets_full) in (vec(0..NODES * 2, NODES), any::<u8>(), any::<bool>()),
     ) {
         for (number, view) in views.iter_mut().enumerate() {
+            view.blocked.extend(Some(blocked[number]).filter(|node| *node < NODES));
+            view.fallback_clients.extend((0..256).filter(|_| lowered & 1 << number != 0));
             view.is_expired = unheard & expired & 1 << number != 0;
         }
         let nodes = rulesets(&views);
         for mut packet in [Kind::Syn, Kind::Segment, Kind::Datagram, Kind::IcmpError].into_iter().flat_map(packets) {
             (packet.ttl, packet.invalid_on) = (packet.client as u8, Some(node(stale)));
-            packet.unheard = unheard;
+            (packet.unheard, packet.are_sets_full) = (unheard, are_sets_full);
             // A node on standby adds a hop at the start and at the end.
             let extra = if unheard == 0 { 2 } else { 4 };
             // A datagram for kube-proxy can visit all nodes twice.
@@ -301,6 +320,74 @@ proptest! {
         let nodes = rulesets(&views);
         for packet in packets(Kind::Syn).chain(packets(Kind::Datagram)) {
             prop_assert_eq!(follow(&nodes, node(owner), packet).0, Disposition::Accepted(node(owner)));
+        }
+    }
+
+    #[test]
+    fn a_client_that_is_left_to_kube_proxy_changes_no_other_flow(
+        pods in vec(1..3_usize, NODES),
+        (owner, home) in (0..NODES, 0..NODES),
+        has_affinity in any::<bool>(),
+    ) {
+        let mut views = agreed(&[Up; NODES], &pods);
+        views.iter_mut().for_each(|view| view.has_affinity = has_affinity);
+        let before = rulesets(&views);
+        views.iter_mut().for_each(|view| view.fallback_clients = Vec::from_iter(0..100));
+        let after = rulesets(&views);
+        for mut packet in [Kind::Syn, Kind::Segment, Kind::Datagram].into_iter().flat_map(packets) {
+            let is_established = packet.kind == Kind::Segment || packet.kind == Kind::Datagram && packet.client % 4 == 0;
+            packet.tracked_on = is_established.then_some(node(home));
+            let expected = match packet.client < 100 && !is_established {
+                true => Disposition::Accepted(node(owner)),
+                false => follow(&before, node(owner), packet).0,
+            };
+            prop_assert_eq!(follow(&after, node(owner), packet).0, expected);
+        }
+    }
+
+    #[test]
+    fn a_blocked_node_is_visited_only_for_a_service_with_a_pod_on_it(
+        mut pods in vec(1..3_usize, NODES),
+        (owner, blocked) in (0..NODES, 0..NODES),
+        has_affinity in any::<bool>(),
+    ) {
+        prop_assume!(owner != blocked);
+        let mut views = agreed(&[Up; NODES], &pods);
+        views.iter_mut().for_each(|view| (view.blocked, view.step) = (vec![blocked], Step::KubeProxy));
+        let segment = Packet { tracked_on: Some(node(blocked)), ..packets(Kind::Segment).next().unwrap() };
+        prop_assert_eq!(follow(&rulesets(&views), node(owner), segment).0, Disposition::Accepted(node(blocked)));
+        pods[blocked] = 0;
+        let mut views = agreed(&[Up; NODES], &pods);
+        views.iter_mut().for_each(|view| (view.blocked, view.has_affinity) = (vec![blocked], has_affinity));
+        let mut nodes = rulesets(&views);
+        // Following a packet to this node panics.
+        nodes.remove(&node(blocked));
+        check_shares(&nodes, owner, &pods, packets(Kind::Syn))?;
+        check_shares(&nodes, owner, &pods, packets(Kind::Datagram))?;
+    }
+
+    #[test]
+    fn full_sets_misdeliver_nothing(
+        pods in vec(1..4_usize, NODES),
+        (owner, home) in (0..NODES, 0..NODES),
+        has_affinity in any::<bool>(),
+    ) {
+        let mut views = agreed(&[Up; NODES], &pods);
+        views.iter_mut().for_each(|view| view.has_affinity = has_affinity);
+        let full = |kind| packets(kind).map(|packet| Packet { are_sets_full: true, ..packet });
+        let nodes = rulesets(&views);
+        check_shares(&nodes, owner, &pods, full(Kind::Syn))?;
+        check_shares(&nodes, owner, &pods, full(Kind::Datagram))?;
+        for packet in full(Kind::Datagram) {
+            let copy = Packet { ttl: crate::ruleset::Phase::Mirror as u8, ..packet };
+            prop_assert_eq!(follow(&nodes, node(owner), copy), (Disposition::Dropped, 0));
+        }
+        views.iter_mut().for_each(|view| view.step = Step::KubeProxy);
+        let nodes = rulesets(&views);
+        for packet in full(Kind::Datagram).filter(|packet| packet.is_remembered) {
+            let session = Packet { tracked_on: Some(node(home)), ..packet };
+            prop_assert_eq!(follow(&nodes, node(owner), session).0, Disposition::Accepted(node(home)));
+            prop_assert_eq!(follow(&nodes, node(owner), packet).0, Disposition::Dropped);
         }
     }
 

@@ -2,18 +2,22 @@
 //!
 //! A router that drops invalid packets must see both directions of a connection. A client on the nodes' LAN would get
 //! its replies directly, and after an ICMP redirect also send directly. The node therefore passes both on to the router.
+//!
+//! That drops the original packet, which TCP takes as a failure to send if the server runs on the node itself. The
+//! traffic of pods on the host network therefore takes the same way as with kube-proxy.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
 use crate::ruleset::Statement::{
-    DestinationIn, Enter, Forward, FromRouted, FromVip, In, LeavesBy, LeavesWith, SourceIn, Tracked,
-    Translated, Ttl, Verdict,
+    DestinationIn, Enter, Forward, FromOutside, FromRouted, FromVip, In, LeavesBy, LeavesWith, SourceIn,
+    Tracked, Translated, Ttl, Verdict,
 };
 use crate::ruleset::Verdict::{Accept, Drop, Jump, Return};
 use crate::ruleset::{Chain, Key, Phase, Rule, Ruleset, Set, Value};
-use crate::steering::{Host, Routed, RuleLease};
+use crate::steering::{Host, Routed, RuleLease, ServicePort, Steering};
 
 /// The TTLs that hosts start with. A packet that still has one has passed no router.
 const INITIAL_TTLS: [u8; 3] = [64, 128, 255];
@@ -21,7 +25,10 @@ const INITIAL_TTLS: [u8; 3] = [64, 128, 255];
 const LEASE: RuleLease = RuleLease::Established;
 
 /// Extends a ruleset that has the shared chains.
-pub(super) fn add(ruleset: &mut Ruleset, host: &Host, routed: &Routed) {
+pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>) {
+    let Steering {
+        host, routed, ports, ..
+    } = steering;
     if routed.vips.is_empty() {
         return;
     }
@@ -34,7 +41,7 @@ pub(super) fn add(ruleset: &mut Ruleset, host: &Host, routed: &Routed) {
     };
     // An IPv4 router drops packets with its own source address, so its LAN address must be known to exempt them.
     let returns_requests = router.is_ipv6() || host.primary.subnet(router).is_some();
-    let from_lan = returns_requests.then(|| from_lan(router));
+    let from_lan = returns_requests.then(|| from_lan(router, ports));
     ruleset
         .chains
         .insert(Chain::FromLan, from_lan.unwrap_or_default());
@@ -52,6 +59,7 @@ pub(super) fn add(ruleset: &mut Ruleset, host: &Host, routed: &Routed) {
             FromRouted,
             FromVip,
             Tracked,
+            FromOutside,
             LeavesWith(LEASE),
             Forward(router),
         ];
@@ -85,8 +93,13 @@ fn drop_unserved(host: &Host, routed: &Routed) -> Vec<Rule> {
 }
 
 /// Forwards direct requests to the router, unless the router is the client.
-fn from_lan(router: IpAddr) -> Vec<Rule> {
+fn from_lan(router: IpAddr, ports: &[ServicePort]) -> Vec<Rule> {
+    let is_on_host = |port: &&ServicePort| port.endpoints.iter().any(|pod| pod.address.ip() == pod.node);
+    let vips = BTreeSet::from_iter(ports.iter().filter(is_on_host).map(|port| port.frontend.vip));
+    let on_host = vips
+        .into_iter()
+        .map(|vip| vec![DestinationIn(vip.into()), Verdict(Return)]);
     let own = vec![SourceIn(router.into()), Verdict(Return)];
     let direct = INITIAL_TTLS.map(|ttl| vec![Ttl(ttl..=ttl), Enter(Phase::ToRouter), Forward(router)]);
-    std::iter::once(own).chain(direct).collect()
+    std::iter::once(own).chain(on_host).chain(direct).collect()
 }

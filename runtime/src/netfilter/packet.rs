@@ -28,8 +28,13 @@ pub struct Packet {
 impl Packet {
     /// The packet with its IP header.
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_with_urgent_pointer(0)
+    }
+
+    /// The same with a value in the last two bytes, which TCP ignores without the flag URG.
+    pub fn encode_with_urgent_pointer(&self, pointer: u16) -> Vec<u8> {
         let (source, destination) = (self.source.ip(), self.destination.ip());
-        let (blank, protocol) = (self.transport(0), IpNextHeaderProtocol(self.protocol));
+        let (blank, protocol) = (self.transport(0, pointer), IpNextHeaderProtocol(self.protocol));
         let word = if self.protocol == TCP { 8 } else { 3 };
         let checksum = match (source, destination) {
             (IpAddr::V4(from), IpAddr::V4(to)) => {
@@ -62,10 +67,10 @@ impl Packet {
             [fixed, &addresses].concat()
         };
         let header = header(util::checksum(&header([0; 2]), IPV4_CHECKSUM_WORD).to_be_bytes());
-        [header, self.transport(checksum)].concat()
+        [header, self.transport(checksum, pointer)].concat()
     }
 
-    fn transport(&self, checksum: u16) -> Vec<u8> {
+    fn transport(&self, checksum: u16, urgent_pointer: u16) -> Vec<u8> {
         let (second_word, tcp_checksum) = match self.protocol {
             TCP => (self.sequence, checksum),
             _ => (u32::from(HEADER_BYTES) << 16 | u32::from(checksum), 0),
@@ -78,7 +83,7 @@ impl Packet {
             &[(HEADER_BYTES / 4) << 4, self.flags],
             &self.window.to_be_bytes(),
             &tcp_checksum.to_be_bytes(),
-            &[0, 0],
+            &urgent_pointer.to_be_bytes(),
         ];
         parts.concat()
     }

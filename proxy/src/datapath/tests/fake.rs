@@ -1,9 +1,10 @@
 //! A back end whose network has the obstacles that a test puts there.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
+use std::time::Duration;
 use std::{io, mem};
 
 use anyhow::{Result, ensure};
@@ -12,22 +13,49 @@ use ferrolb_crds::datapath::{Cause, Step};
 use crate::backend::{Backend, FlowState, Network, SendError, Stale, Traffic};
 use crate::peers::Peers;
 use crate::probe::{Checkpoint, Probe, ProbeKind, Results};
-use crate::steering::{Flow, Host, RuleLease, ServicePort, Standing, Steering};
+use crate::steering::{Flow, Host, RuleLease, ServicePort, Standing, Steering, Subject};
 
 pub(super) const CLIENT: [u8; 4] = [198, 51, 100, 1];
+
+/// What a client does all the time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Behavior {
+    Connects,
+    /// It repeats its SYN, and never sends the ACK.
+    Vanishes,
+    /// Its flows show no reply, whatever the reason.
+    LosesPackets,
+    /// It connects to port 443, which no pod listens on while [`Machine::has_closed_port`].
+    TriesClosedPort,
+}
 
 /// One node's kernel and surroundings. It outlives the node's proxy.
 #[derive(Default)]
 pub(super) struct Machine {
+    pub(super) now: Duration,
     pub(super) network: Network,
     /// What happens to this node's path probes.
     pub(super) path: Option<Cause>,
+    /// The only peer whose path that affects.
+    pub(super) path_to: Option<IpAddr>,
+    /// How long probes take to come back from a peer.
+    pub(super) delay: Duration,
+    /// The percentage of SYNs that the pod drops at random, as with a full accept queue.
+    pub(super) overload: u64,
+    pub(super) has_closed_port: bool,
+    /// Further clients.
+    pub(super) clients: BTreeMap<IpAddr, Behavior>,
     /// The only port that a firewall between the nodes admits.
     pub(super) open_port: Option<u16>,
     /// The percentage of probes that are lost at random.
     pub(super) loss: u64,
-    /// What keeps [`CLIENT`] from the pod, and the highest step that gets around it.
+    /// What keeps [`CLIENT`] and others from the pod, and the highest step that gets around it.
     pub(super) obstacle: Option<(Cause, Step)>,
+    /// Which addresses that affects; all if `None`.
+    pub(super) is_affected: Option<fn(IpAddr) -> bool>,
+    /// Whether it affects the nodes' addresses too, so that no step gets around it.
+    pub(super) affects_nodes: bool,
+    pub(super) has_no_route: bool,
     pub(super) is_pod_dead: bool,
     /// The state of a flow that [`CLIENT`] starts again every few seconds, if its flows get no reply for any reason.
     pub(super) stalled: Option<FlowState>,
@@ -48,8 +76,10 @@ pub(super) struct Machine {
     pub(super) ports: Vec<ServicePort>,
     pub(super) peers: Peers,
     pub(super) delegates: Vec<IpAddr>,
+    pub(super) blocked: Vec<IpAddr>,
     pub(super) forgotten: BTreeSet<Stale>,
-    results: Results,
+    /// Each with the time when it appears.
+    results: Vec<(Duration, u16, Checkpoint)>,
     samples: u16,
     random: u64,
 }
@@ -57,33 +87,98 @@ pub(super) struct Machine {
 pub(super) struct Fake(pub(super) Rc<RefCell<Machine>>);
 
 impl Machine {
-    fn is_lost(&mut self) -> bool {
+    /// The step of a client's new flows.
+    pub(super) fn step(&self, client: IpAddr) -> Step {
+        self.ports.first().map_or(Step::KubeProxy, |port| {
+            let own = port.lowered_clients.get(&client);
+            own.map_or(port.step, |own| port.step.max(*own))
+        })
+    }
+
+    fn chance(&mut self, percent: u64) -> bool {
         self.random = self
             .random
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        (self.random >> 33) % 100 < self.loss
+        (self.random >> 33) % 100 < percent
     }
 
-    fn checkpoints(&self, probe: &Probe) -> &'static [Checkpoint] {
+    /// What stops a client on this step.
+    fn cause(&self, client: IpAddr, step: Step) -> Option<Cause> {
+        let (cause, works) = self.obstacle?;
+        let is_affected = self.is_affected.is_none_or(|is_affected| is_affected(client));
+        let is_stopped = match step {
+            Step::Direct => is_affected,
+            _ => self.affects_nodes || step < works,
+        };
+        is_stopped.then_some(cause)
+    }
+
+    fn checkpoints(&mut self, probe: &Probe, path: Option<Cause>) -> &'static [Checkpoint] {
         use Checkpoint::{AckReturned, Answered, Delivered, Refused, Replied, Returned};
 
         let step = match probe.kind {
             ProbeKind::Syn => return &[Returned],
-            ProbeKind::Ack if self.path == Some(Cause::StatefulFirewall) => return &[],
+            ProbeKind::Ack if path == Some(Cause::StatefulFirewall) => return &[],
             ProbeKind::Ack => return &[AckReturned],
-            _ if probe.source.ip() != IpAddr::from(CLIENT) => Step::KubeProxy,
+            _ if self.network.interfaces[0].subnet(probe.source.ip()).is_some() => Step::KubeProxy,
             ProbeKind::Direct => Step::Direct,
             ProbeKind::Masqueraded => Step::Masquerade,
         };
-        match self.obstacle.filter(|(_, works)| step < *works) {
-            Some((Cause::ForwardFilter, _)) => &[Returned],
-            _ if self.is_pod_dead => &[Returned, Delivered],
-            _ if self.refuses => &[Returned, Delivered, Replied, Answered, Refused],
-            Some((Cause::PodRoute, _)) => &[Returned, Delivered],
-            Some((Cause::NodeRoute, _)) => &[Returned, Delivered, Replied],
-            _ => &[Returned, Delivered, Replied, Answered],
+        let port = probe.endpoint.map_or(0, |endpoint| endpoint.port());
+        let is_open = !self.refuses && (port == 8080 || port == 8443 && !self.has_closed_port);
+        let is_dropped = is_open && self.chance(self.overload);
+        match self.cause(probe.source.ip(), step) {
+            _ if self.has_no_route => &[Returned],
+            Some(Cause::ForwardFilter) => &[Returned],
+            _ if self.is_pod_dead || is_dropped => &[Returned, Delivered],
+            Some(Cause::PodRoute) => &[Returned, Delivered],
+            Some(Cause::NodeRoute) => &[Returned, Delivered, Replied],
+            _ if is_open => &[Returned, Delivered, Replied, Answered],
+            _ => &[Returned, Delivered, Replied, Answered, Refused],
         }
+    }
+
+    /// What the rules on this node show of each client's traffic.
+    fn sample(&mut self) -> (Traffic, BTreeSet<Flow>) {
+        let own = match self.stalled {
+            Some(FlowState::HalfOpen) if !self.reports_unanswered => Some(Behavior::Vanishes),
+            Some(_) => Some(Behavior::LosesPackets),
+            None => (self.obstacle.is_some() || self.is_pod_gone()).then_some(Behavior::Connects),
+        };
+        let mut clients = self.clients.clone();
+        clients.extend(own.map(|behavior| (IpAddr::from(CLIENT), behavior)));
+        let (mut traffic, mut refused) = (Traffic::default(), BTreeSet::new());
+        for (client, behavior) in clients {
+            let (step, is_closed) = (self.step(client), behavior == Behavior::TriesClosedPort);
+            let Some(port) = self
+                .ports
+                .get(usize::from(is_closed))
+                .filter(|_| step != Step::KubeProxy)
+            else {
+                continue;
+            };
+            let flow = Flow {
+                frontend: port.frontend,
+                client: SocketAddr::new(client, 40_000 + self.samples / 3),
+            };
+            let is_silent = self.is_pod_dead || self.has_no_route || self.chance(self.overload);
+            if is_silent || behavior == Behavior::LosesPackets || self.cause(client, step).is_some() {
+                traffic.unanswered.insert(flow);
+            } else if self.refuses || is_closed && self.has_closed_port {
+                refused.insert(flow);
+            } else {
+                traffic.served.insert(Subject::from(flow));
+                traffic
+                    .retried
+                    .extend((behavior == Behavior::Vanishes).then_some(flow));
+            }
+        }
+        (traffic, refused)
+    }
+
+    const fn is_pod_gone(&self) -> bool {
+        self.refuses || self.is_pod_dead || self.has_no_route
     }
 }
 
@@ -105,7 +200,7 @@ impl Backend for Fake {
         ensure!(!machine.rejects_rules, "rejected");
         (machine.ports, machine.peers) = (steering.ports.into(), steering.peers.clone());
         (machine.standing, machine.host) = (Some(steering.standing), Some(steering.host.clone()));
-        machine.delegates = steering.delegates.into();
+        (machine.delegates, machine.blocked) = (steering.delegates.into(), steering.blocked.into());
         Ok(true)
     }
 
@@ -126,13 +221,8 @@ impl Backend for Fake {
     fn abandon(&mut self) {}
 
     fn failed_connections(&mut self) -> BTreeSet<Flow> {
-        let machine = self.0.borrow();
-        let fails = machine.refuses || machine.is_pod_dead || machine.stalled == Some(FlowState::Unanswered);
-        let flow = |port: &ServicePort| Flow {
-            frontend: port.frontend,
-            client: SocketAddr::from((CLIENT, 40_000)),
-        };
-        machine.ports.iter().filter(|_| fails).map(flow).collect()
+        let (traffic, refused) = self.0.borrow_mut().sample();
+        &traffic.unanswered | &refused
     }
 
     fn hears_current_proxy(&mut self) -> bool {
@@ -146,55 +236,61 @@ impl Backend for Fake {
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError> {
         let mut machine = self.0.borrow_mut();
-        let is_lost = machine.is_lost();
+        let (loss, open_port) = (machine.loss, machine.open_port);
+        let is_lost = machine.chance(loss) || open_port.is_some_and(|port| port != probe.destination.port());
         let is_local = machine.network.interfaces[0].addresses[0].addr() == probe.via;
-        let is_closed = machine
-            .open_port
-            .is_some_and(|port| port != probe.destination.port());
-        match machine.path.filter(|_| !is_local) {
+        let is_affected = !is_local && machine.path_to.is_none_or(|peer| peer == probe.via);
+        match machine.path.filter(|_| is_affected) {
             Some(Cause::ProbesUnavailable) => return Err(SendError::Forbidden),
             Some(Cause::OutputFilter) => return Err(SendError::Filtered),
             Some(Cause::SourceFilter) => {}
-            _ if (is_lost || is_closed) && !is_local => {}
-            _ => {
-                let passed = machine.checkpoints(probe).iter();
+            _ if is_lost && !is_local => {}
+            path => {
+                let at = machine.now + if is_local { Duration::ZERO } else { machine.delay };
+                let passed = machine.checkpoints(probe, path).iter();
                 machine
                     .results
-                    .extend(passed.map(|at| (probe.source.port(), *at)));
+                    .extend(passed.map(|point| (at, probe.source.port(), *point)));
             }
         }
         Ok(())
     }
 
-    fn results(&mut self) -> Results {
-        mem::take(&mut self.0.borrow_mut().results)
+    fn results(&mut self) -> Option<Results> {
+        let mut machine = self.0.borrow_mut();
+        let now = machine.now;
+        machine
+            .results
+            .retain(|(at, ..)| now < *at + Duration::from_secs(3));
+        let arrived = machine.results.iter().filter(|(at, ..)| *at <= now);
+        Some(arrived.map(|(_, id, point)| (*id, *point)).collect())
+    }
+
+    fn has_route(&self, _: IpAddr) -> bool {
+        !self.0.borrow().has_no_route
+    }
+
+    fn overflows(&mut self) -> Vec<(String, bool)> {
+        Vec::new()
     }
 
     fn traffic(&mut self) -> Traffic {
         let mut machine = self.0.borrow_mut();
         machine.samples += 1;
-        let Some(port) = machine.ports.first().filter(|port| port.step != Step::KubeProxy) else {
-            return Traffic::default();
-        };
-        let flows = BTreeSet::from([Flow {
-            frontend: port.frontend,
-            client: SocketAddr::from((CLIENT, 40_000 + machine.samples / 3)),
-        }]);
-        let mut traffic = Traffic::default();
-        if machine.stalled == Some(FlowState::HalfOpen) && !machine.reports_unanswered {
-            traffic.retried = flows;
-        } else if machine.stalled.is_some() || machine.obstacle.is_some_and(|(_, works)| port.step < works) {
-            traffic.unanswered = flows;
-        }
-        traffic
+        machine.sample().0
     }
 
     fn has_strays(&mut self) -> bool {
         self.0.borrow().has_strays
     }
 
-    fn flow_state(&mut self, _: Flow) -> FlowState {
-        self.0.borrow().stalled.unwrap_or(FlowState::Unanswered)
+    fn flow_state(&mut self, flow: Flow) -> FlowState {
+        let machine = self.0.borrow();
+        match machine.clients.get(&flow.client.ip()) {
+            Some(Behavior::Vanishes) => FlowState::HalfOpen,
+            Some(_) => FlowState::Unanswered,
+            None => machine.stalled.unwrap_or(FlowState::Unanswered),
+        }
     }
 
     fn forget(&mut self, flows: Vec<Stale>) {

@@ -13,7 +13,7 @@ use ipnet::IpNet;
 use prometheus_client::registry::Registry;
 use serde_json::{Value, from_value, json};
 
-use super::fake::{Fake, Machine};
+use super::fake::{CLIENT, Fake, Machine};
 use crate::cluster::{Cluster, Event, view};
 use crate::datapath::{Config, Datapath, TICK};
 use crate::metrics::Metrics;
@@ -27,7 +27,9 @@ pub(super) struct Lan {
     now: Duration,
     cluster: Cluster,
     pub(super) nodes: Vec<Node>,
-    /// Each change of the first node's step.
+    /// The Service's UID.
+    pub(super) uid: &'static str,
+    /// Each change of the step that the first node gives [`CLIENT`].
     pub(super) steps: Vec<Step>,
 }
 
@@ -78,6 +80,7 @@ impl Lan {
             now: Duration::ZERO,
             cluster: Cluster::default(),
             nodes: Vec::new(),
+            uid: "1",
             steps: Vec::new(),
         };
         lan.absorb(Event::Report(list([])));
@@ -122,11 +125,11 @@ impl Lan {
     pub(super) fn set_service(&mut self, vip: &str, annotations: &Value, policy: &str) {
         let key = || ObjectKey::namespaced("shop", "web");
         let claim = json!({"metadata": {"name": vip}, "spec": {"address": vip, "state": "Held", "holders": [
-            {"namespace": "shop", "name": "web", "uid": "1", "ports": [{"protocol": "TCP", "port": 80}, {"protocol": "TCP", "port": 443}]},
+            {"namespace": "shop", "name": "web", "uid": self.uid, "ports": [{"protocol": "TCP", "port": 80}, {"protocol": "TCP", "port": 443}]},
         ]}});
         let service = json!({
-            "metadata": {"uid": "1", "annotations": annotations},
-            "spec": {"ports": [{"port": 80}, {"port": 443}], "externalTrafficPolicy": policy},
+            "metadata": {"uid": self.uid, "annotations": annotations},
+            "spec": {"ports": [{"name": "a", "port": 80}, {"name": "b", "port": 443}], "externalTrafficPolicy": policy},
         });
         self.absorb(Event::Claim(list([(
             key(),
@@ -142,7 +145,8 @@ impl Lan {
         let pod = |node: &usize| json!({"addresses": [format!("10.2.0.{node}")], "nodeName": name(*node), "hints": hints});
         let slice = json!({
             "metadata": {"namespace": "shop", "labels": {"kubernetes.io/service-name": "web"}},
-            "addressType": "IPv4", "ports": [{"port": 8080}], "endpoints": Vec::from_iter(nodes.iter().map(pod)),
+            "addressType": "IPv4", "ports": [{"name": "a", "port": 8080}, {"name": "b", "port": 8443}],
+            "endpoints": Vec::from_iter(nodes.iter().map(pod)),
         });
         let slice = view::slice(from_value(slice).unwrap());
         self.absorb(Event::Slice(list([(
@@ -200,11 +204,7 @@ impl Lan {
                 .as_ref()
                 .is_some_and(|proxy| proxy.report().is_some())
             {
-                let step = self
-                    .machine(0)
-                    .ports
-                    .first()
-                    .map_or(Step::KubeProxy, |port| port.step);
+                let step = self.machine(0).step(CLIENT.into());
                 self.steps.push(step);
                 self.steps.dedup();
             }
@@ -221,6 +221,7 @@ impl Lan {
         };
         let (silent, refusing) = (select(|node| node.is_silent), select(|node| node.lacks_rules));
         let (hung, expired) = (select(|node| node.is_hung), select(|node| node.is_expired));
+        self.machine(number).now = self.now;
         let node = &mut self.nodes[number];
         let Some(proxy) = node.proxy.as_mut().filter(|_| !node.is_hung) else {
             return;

@@ -17,18 +17,25 @@ fn failing(lan: &Lan, node: usize) -> Vec<IpAddr> {
 
 #[test]
 fn a_pod_that_refuses_or_vanishes_is_avoided_by_all_nodes_until_it_returns() {
-    for refuses in [true, false] {
+    let symptoms: [fn(&mut fake::Machine) -> &mut bool; 3] = [
+        |machine| &mut machine.refuses,
+        |machine| &mut machine.is_pod_dead,
+        |machine| &mut machine.has_no_route,
+    ];
+    for symptom in symptoms {
         let mut lan = Lan::steady(3);
-        lan.machine(1).refuses = refuses;
-        lan.machine(1).is_pod_dead = !refuses;
+        lan.machine(1)
+            .clients
+            .insert(fake::CLIENT.into(), fake::Behavior::Connects);
+        lan.run(2);
+        *symptom(&mut lan.machine(1)) = true;
         lan.run_for(TICK * 3);
         assert_eq!([0, 1, 2].map(|node| failing(&lan, node)), [[address(1)]; 3]);
         let attempts = Stale::Connecting("10.2.0.1:8080".parse().unwrap());
         assert!(lan.machine(1).forgotten.contains(&attempts));
         lan.run(60);
         assert_eq!(failing(&lan, 0), [address(1)]);
-        lan.machine(1).refuses = false;
-        lan.machine(1).is_pod_dead = false;
+        *symptom(&mut lan.machine(1)) = false;
         lan.run(2);
         assert!(failing(&lan, 0).is_empty());
         assert_eq!(lan.steps, [Direct]);

@@ -32,6 +32,9 @@ fn ruleset_for(forwarding: Forwarding, family: Family, pods: &[usize], states: &
     let mut special = fixtures::port(family, pods[0] + 1, &[2, 1]);
     special.affinity = Some(Duration::from_secs(60));
     special.sources = vec![ipnet::IpNet::new(fixtures::address(family, 3, 0), 23).unwrap()];
+    let clients =
+        [Step::Masquerade, Step::KubeProxy].map(|step| (fixtures::address(family, 3, step as usize), step));
+    (special.lowered_clients, special.searches_blocked) = (clients.into(), true);
     let mut udp = fixtures::port(family, 0, &[1]);
     (udp.frontend.protocol, udp.step) = (Protocol::Udp, Step::Masquerade);
     let subnet = |network| {
@@ -51,6 +54,7 @@ fn ruleset_for(forwarding: Forwarding, family: Family, pods: &[usize], states: &
         peers: &fixtures::peers(family, 0, states),
         mirrors: &[fixtures::address(family, 0, 1)],
         delegates: &[fixtures::address(family, 0, 1)],
+        blocked: &[fixtures::address(family, 0, 1)],
         standing: crate::steering::Standing::Serving,
         ports: &[fixtures::port(family, 0, pods), special, udp],
     };
@@ -97,7 +101,10 @@ fn nft_can_save_and_restore_the_tables() {
         let host = fixtures::host(family, 0);
         let rulesets = [
             ruleset(family, &[2, 1], &states),
-            plan::probes::ruleset(&host, true),
+            plan::probes::ruleset(
+                &host,
+                &[((fixtures::address(family, 2, 0), 8080).into(), 1)].into(),
+            ),
             plan::ingress(),
         ];
         for (table, ruleset) in tables.iter_mut().zip(rulesets) {

@@ -1,0 +1,297 @@
+//! One client, pod or node in trouble affects only its own traffic.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use super::fake::Behavior::{self, Connects, LosesPackets, TriesClosedPort, Vanishes};
+use super::*;
+
+/// The client that every NetworkPolicy admits.
+const GOOD: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(203, 0, 113, 1));
+
+/// What a NetworkPolicy denies, on every node.
+#[derive(Clone, Copy, Debug)]
+enum Denied {
+    Nobody,
+    OneNetwork(Cause),
+    AllOtherClients(Cause),
+    OtherClientsAndNodes(Cause),
+}
+
+/// So many addresses, from this one on, behave in one way on a node for so many seconds.
+#[derive(Clone, Copy, Debug)]
+struct Episode {
+    first: u16,
+    count: u16,
+    behavior: Option<Behavior>,
+    node: usize,
+    seconds: u32,
+}
+
+fn client(number: u16) -> IpAddr {
+    let [high, low] = number.to_be_bytes();
+    [198, 18, high, low].into()
+}
+
+fn deny(lan: &Lan, denied: Denied) {
+    for node in 0..3 {
+        let mut machine = lan.machine(node);
+        let (cause, is_affected): (_, fn(IpAddr) -> bool) = match denied {
+            Denied::Nobody => return,
+            Denied::OneNetwork(cause) => (cause, |it| it.to_string().starts_with("198.")),
+            Denied::AllOtherClients(cause) | Denied::OtherClientsAndNodes(cause) => (cause, |it| it != GOOD),
+        };
+        (machine.obstacle, machine.is_affected) = (Some((cause, Masquerade)), Some(is_affected));
+        machine.affects_nodes = matches!(denied, Denied::OtherClientsAndNodes(_));
+    }
+}
+
+/// Runs the cluster, and fails as soon as anything changes for [`GOOD`] on any node.
+fn run_undisturbed(lan: &mut Lan, seconds: u32) {
+    for _ in 0..seconds * 4 {
+        lan.run_for(TICK);
+        for node in 0..3 {
+            let (machine, details) = (lan.machine(node), lan.report(node).1);
+            assert_eq!(machine.step(GOOD), Direct, "on n{node}");
+            assert_eq!(details.step_down("shop/web"), None, "on n{node}");
+            assert_eq!(details.failing, [].into(), "on n{node}");
+        }
+    }
+}
+
+fn episodes() -> impl Strategy<Value = Vec<Episode>> {
+    let behaviors = [Connects, Vanishes, LosesPackets, TriesClosedPort].map(Some);
+    let episode = (
+        0..300_u16,
+        select(&[1, 1, 5, 300][..]),
+        select([&behaviors[..], &[None]].concat()),
+        0..3_usize,
+        0..15_u32,
+    );
+    let episode = episode.prop_map(|(first, count, behavior, node, seconds)| Episode {
+        first,
+        count,
+        behavior,
+        node,
+        seconds,
+    });
+    vec(episode, 1..8)
+}
+
+fn network_policies() -> impl Strategy<Value = Denied> {
+    let kinds = [
+        Denied::OneNetwork,
+        Denied::AllOtherClients,
+        Denied::OtherClientsAndNodes,
+    ];
+    let all = kinds
+        .into_iter()
+        .flat_map(|kind| [Cause::ForwardFilter, Cause::PodRoute].map(kind));
+    select(Vec::from_iter(all.chain([Denied::Nobody])))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(40))]
+
+    /// With session affinity, only one node sees the client that is served.
+    #[test]
+    fn no_behavior_of_clients_changes_a_verdict_for_one_that_is_served(
+        episodes in episodes(),
+        denied in network_policies(),
+        home in 0..3_usize,
+        policy in select(&["Cluster", "Local"][..]),
+        delay in select(&[0, 0, 600][..]),
+    ) {
+        let mut lan = Lan::steady(3);
+        lan.set_service("10.0.0.200", &json!({}), policy);
+        // To a node that has never seen it, a pod that ignores everyone else looks like one that has vanished.
+        let is_everywhere = matches!(denied, Denied::OtherClientsAndNodes(Cause::PodRoute));
+        for node in 0..3 {
+            let mut machine = lan.machine(node);
+            machine.clients.extend((node == home || is_everywhere).then_some((GOOD, Connects)));
+            (machine.has_closed_port, machine.delay) = (true, Duration::from_millis(delay));
+        }
+        lan.run(2);
+        deny(&lan, denied);
+        for episode in episodes {
+            for address in (episode.first..episode.first + episode.count).map(client) {
+                let clients = &mut lan.machine(episode.node).clients;
+                clients.remove(&address);
+                clients.extend(episode.behavior.map(|behavior| (address, behavior)));
+            }
+            run_undisturbed(&mut lan, episode.seconds);
+        }
+    }
+}
+
+#[test]
+fn a_client_with_an_obstacle_of_its_own_takes_a_lower_step_alone() {
+    for (cause, step) in [(Cause::PodRoute, Masquerade), (Cause::NodeRoute, KubeProxy)] {
+        let mut lan = Lan::steady(3);
+        lan.machine(0).clients.insert(GOOD, Connects);
+        lan.machine(2).obstacle = Some((cause, step));
+        lan.machine(2).is_affected = Some(|it| it == IpAddr::from(CLIENT));
+        run_undisturbed(&mut lan, 60);
+        lan.restart(2);
+        for _ in 0..60 {
+            lan.run(1);
+            assert_eq!(lan.machine(2).step(CLIENT.into()), step);
+        }
+        assert_eq!(lan.steps.last() == Some(&KubeProxy), step == KubeProxy);
+        lan.machine(2).obstacle = None;
+        run_undisturbed(&mut lan, 10);
+        assert_eq!(
+            [0, 2].map(|node| lan.machine(node).step(CLIENT.into())),
+            [Direct; 2]
+        );
+    }
+}
+
+#[test]
+fn a_service_steps_up_when_a_client_appears_that_the_obstacle_spares() {
+    let mut lan = Lan::steady(3);
+    deny(&lan, Denied::AllOtherClients(Cause::ForwardFilter));
+    lan.run(15);
+    assert_eq!(lan.machine(0).step(GOOD), Masquerade);
+    lan.machine(1).clients.insert(GOOD, Connects);
+    lan.run(8);
+    run_undisturbed(&mut lan, 60);
+    assert_eq!(lan.machine(0).step(CLIENT.into()), Masquerade);
+}
+
+#[test]
+fn an_obstacle_for_an_arbitrary_address_lowers_the_service_although_clients_were_served_before() {
+    let mut lan = Lan::steady(3);
+    (0..3).for_each(|node| {
+        lan.machine(node)
+            .clients
+            .extend((0..300).map(|it| (client(it), Connects)));
+    });
+    lan.run(5);
+    lan.machine(2).obstacle = Some((Cause::ForwardFilter, Masquerade));
+    lan.run(10);
+    assert_eq!(lan.machine(0).ports[0].step, Masquerade);
+}
+
+#[test]
+fn a_stalled_or_overloaded_pod_keeps_its_clients_and_its_step() {
+    for overload in [30, 50, 80, 90, 100] {
+        let mut lan = Lan::steady(3);
+        lan.machine(1)
+            .clients
+            .extend((0..30).map(|it| (client(it), Connects)));
+        lan.run(2);
+        lan.machine(1).overload = overload;
+        run_undisturbed(&mut lan, 120);
+        assert_eq!(lan.machine(1).ports[0].lowered_clients, [].into(), "{overload}%");
+    }
+}
+
+#[test]
+fn a_silent_pod_that_has_served_no_client_gets_another_chance() {
+    let mut lan = Lan::steady(3);
+    lan.machine(1).is_pod_dead = true;
+    lan.run(1);
+    let mut counts = Vec::new();
+    for _ in 0..40 * 4 {
+        counts.push(lan.report(1).1.failing.len());
+        lan.run_for(TICK);
+    }
+    counts.dedup();
+    assert_eq!(counts, [2, 0, 2]);
+}
+
+#[test]
+fn a_slow_link_changes_no_step_also_at_the_start() {
+    for delay in [300, 1_000, 2_000] {
+        let mut lan = Lan::new(3);
+        (0..3).for_each(|node| lan.machine(node).delay = Duration::from_millis(delay));
+        lan.run(5);
+        (0..3).for_each(|node| lan.machine(node).loss = 10);
+        run_undisturbed(&mut lan, 300);
+        assert_eq!(lan.steps, [Direct]);
+    }
+}
+
+#[test]
+fn a_dead_pod_is_found_through_a_slow_link() {
+    let mut lan = Lan::steady(3);
+    lan.machine(1).delay = Duration::from_secs(1);
+    lan.machine(1).refuses = true;
+    lan.run(2);
+    assert_eq!(lan.report(1).1.failing.len(), 2);
+}
+
+/// Blocks the path between two nodes, at both ends.
+fn block(lan: &Lan, [one, other]: [usize; 2]) {
+    for (node, peer) in [(one, other), (other, one)] {
+        let mut machine = lan.machine(node);
+        let is_second = machine.path.replace(Cause::SourceFilter).is_some();
+        machine.path_to = (!is_second).then_some(address(peer));
+    }
+}
+
+#[test]
+fn a_blocked_node_costs_only_the_services_that_have_a_pod_on_it() {
+    for blocked in [1, 2] {
+        let (mut lan, open) = (Lan::steady(3), 3 - blocked);
+        lan.set_pods(&[0, open], &Value::Null);
+        block(&lan, [0, blocked]);
+        block(&lan, [open, blocked]);
+        for _ in 0..30 {
+            lan.run(1);
+            assert_eq!([0, open].map(|node| lan.machine(node).ports[0].step), [Direct; 2]);
+        }
+        assert_eq!(
+            [0, open].map(|node| lan.machine(node).blocked.clone()),
+            [[address(blocked)]; 2]
+        );
+        assert!(lan.report(blocked).1.all.is_some());
+        lan.set_pods(&[0, blocked], &Value::Null);
+        lan.run(1);
+        assert_eq!(
+            lan.step_down(),
+            down(KubeProxy, Cause::SourceFilter, &format!("n{blocked}"))
+        );
+        (0..3).for_each(|node| lan.machine(node).path = None);
+        lan.run(5);
+        assert_eq!(lan.steps, [Direct, KubeProxy, Direct]);
+    }
+}
+
+#[test]
+fn all_nodes_leave_out_the_same_end_of_a_single_blocked_path() {
+    let mut lan = Lan::steady(3);
+    lan.set_pods(&[0, 1], &Value::Null);
+    block(&lan, [0, 2]);
+    lan.run(12);
+    for _ in 0..30 {
+        assert_eq!(
+            [0, 1].map(|node| lan.machine(node).blocked.clone()),
+            [[address(2)]; 2]
+        );
+        lan.run(1);
+    }
+    assert_eq!(lan.steps, [Direct]);
+}
+
+#[test]
+fn a_new_service_inherits_no_verdict_from_the_one_with_its_name_and_address() {
+    let mut lan = Lan::steady(3);
+    lan.machine(2).obstacle = Some((Cause::NodeRoute, KubeProxy));
+    lan.run(15);
+    assert_eq!(lan.machine(0).ports[0].step, KubeProxy);
+    // The Lease of a hung proxy still has the obstacle.
+    (lan.machine(2).obstacle, lan.nodes[2].is_hung) = (None, true);
+    lan.uid = "2";
+    lan.set_service("10.0.0.200", &json!({}), "Cluster");
+    lan.run(1);
+    assert_eq!(
+        (lan.machine(0).step(CLIENT.into()), lan.step_down()),
+        (Direct, None)
+    );
+    lan.nodes[2].is_hung = false;
+    run_undisturbed(&mut lan, 30);
+    assert_eq!(lan.machine(2).step(CLIENT.into()), Direct);
+}
