@@ -7,6 +7,7 @@ mod control_plane;
 mod crash;
 mod docs;
 mod doctor;
+mod isolation;
 mod join;
 mod migration;
 mod networks;
