@@ -121,7 +121,6 @@ groups:
         Check its ferrolb-proxy pod, and the log for rules_rejected and rules_damaged.
 
   - alert: FerroLBDatapathSteppedDown
-    # The delay is shorter than the 10 minutes after which the proxy retries a Service whose connections failed.
     expr: |
       max by (step, reason, obstacle_node) (
         ferrolb_proxy_stepped_down_services{reason!~"Pinned|TopologyHints"}

@@ -192,7 +192,7 @@ reasons! {
         NodeRoute: Warning, "Tailscale or another VPN takes the replies.",
             "Route the clients' networks over the LAN, for example with tailscale set --accept-routes=false.";
         ConnectionsFail: Warning, "Handshakes through the node do not finish.",
-            "Allow replies from the VIP through every node. The proxy tries again after 10 minutes or more.";
+            "Allow replies from the VIP through every node. Only proxies of 0.4.0 and earlier step down for this.";
         NotOnSegment: Warning, "The pod's node has no address on the VIP's network.",
             "Give it an address on that network or VLAN, or run the pods on nodes that have one.";
         ProxyUnreachable: Warning, "The pod's node answers no probes.",
