@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use ferrolb_crds::{BGPAdvertisement, BGPPeer};
 use ferrolb_tests::bgp::{self, NAME, Router, Software, Speakers};
+use ferrolb_tests::lab::process::Launch;
 use ferrolb_tests::lab::{eventually, throughout};
 use ferrolb_tests::survival::{Held, Loss, Protocol, Scenario, Stage};
 use ferrolb_tests::timeouts::{FAILOVER, SETTLING};
@@ -41,6 +42,8 @@ async fn serve(software: Software) -> Result<()> {
     )?;
     let router = Router::start_with_ttl_security(lab, lab.router()?, software, NAME).await?;
     restart_the_only_speaker_with_a_session(&stage, &router).await?;
+
+    serve_the_lan_from_the_host_network(&stage).await?;
 
     filter(&stage, "forward", "ct state invalid drop")?;
     router
@@ -84,6 +87,44 @@ async fn restart_the_only_speaker_with_a_session(stage: &Stage, router: &Router)
     };
     check_lossless(stage, &vips, "restart of the only session", restart).await?;
     wait_announced_condition(lab, "solo", Some("SpeakerDown")).await
+}
+
+/// A server on the node itself takes a dropped reply as a failure to send, so its replies must not be passed on.
+async fn serve_the_lan_from_the_host_network(stage: &Stage) -> Result<()> {
+    let (lab, node) = (stage.lab(), stage.lab().node("n1")?);
+    let server = Launch::new("host-network", &node.netns()?, lab.artifacts().testapp());
+    let _server = server.args(["serve", "-http=:8090", "-udp="]).start(lab.home())?;
+    let spec = json!({"selector": null, "ports": [{"port": 80}]});
+    lab.create_load_balancer("host", spec).await?;
+    for (family, is_ipv4) in [("IPv4", true), ("IPv6", false)] {
+        let slice = json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+            "metadata": {"name": family.to_lowercase(), "labels": {"kubernetes.io/service-name": "host"}},
+            "addressType": family, "ports": [{"port": 8090}],
+            "endpoints": [{"addresses": [super::address(node.lan(), is_ipv4)], "nodeName": node.name()}],
+        });
+        lab.apply(&slice.to_string())?;
+    }
+    let (remote, vips) = (lab.remote_host()?, lab.wait_addresses("host", 2).await?);
+    for vip in &vips {
+        eventually(SETTLING, "the datapath serves the VIP", async || {
+            let source = remote.http_get(*vip, 80).await?.client.ip().to_canonical();
+            ensure!(
+                source
+                    .to_string()
+                    .starts_with(if vip.is_ipv4() { "198." } else { "2001:db8:1:" }),
+                "{source}"
+            );
+            Ok(())
+        })
+        .await?;
+    }
+    let held = Held::open(&lab.client_host()?, &vips, &[Protocol::Tcp]).await?;
+    for _ in 0..3 {
+        let lost = held.lost(FAILOVER).await;
+        ensure!(lost.is_empty(), "{lost:#?}");
+    }
+    lab.kubectl(["delete", "service", "host"]).map(drop)
 }
 
 /// The client first ignores redirects, and then follows one while its connections are open. A route stands in for the
