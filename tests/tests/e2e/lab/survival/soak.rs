@@ -1,5 +1,7 @@
 //! Random faults under traffic, for `FERROLB_SOAK_SECONDS`. `FERROLB_SEED` repeats the sequence of faults.
 
+mod unreliable;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -15,6 +17,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use self::unreliable::UnreliableClients;
 use super::serving::{judge, wait_recovery};
 use super::{LOAD, check};
 use crate::churn::{number, seed};
@@ -79,6 +82,7 @@ async fn random_faults_break_no_connection_and_leak_nothing() -> Result<()> {
         pods: [1; NODES],
         overlaps: Vec::new(),
     };
+    let unreliable = UnreliableClients::start(&stage)?;
     let (rules, started) = (count_rules(&stage)?, clock::now());
     let mut memory = Vec::new();
     while started.elapsed() < duration {
@@ -97,6 +101,7 @@ async fn random_faults_break_no_connection_and_leak_nothing() -> Result<()> {
     }
     let (outcomes, mut slow) = judge_overlaps(&soak.scenario.finish().await?, &soak.overlaps);
     report(&outcomes);
+    unreliable.finish()?;
     let (warm, last) = (memory[memory.len() / 4], memory[memory.len() - 1]);
     println!("Proxy memory: {warm} KiB after a quarter of the run, {last} KiB at its end");
     ensure!(
