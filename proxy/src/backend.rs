@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use anyhow::Result;
 
 use crate::probe::{Probe, Results};
-use crate::steering::{Flow, Frontend, Host, Interface, RuleLease, Steering, Subject};
+use crate::steering::{Flow, Frontend, Host, Interface, Protocol, RuleLease, Steering, Subject};
+
+/// A pod on the same node answers a SYN within a millisecond, unless the node must resolve its address first.
+pub(crate) const PROMPT_REPLY: Duration = Duration::from_millis(100);
 
 /// One IP family of one node.
 pub(crate) trait Backend {
@@ -131,4 +135,41 @@ pub(crate) enum Stale {
     Direct(Flow),
     /// Closed TCP connections to a VIP. They would hide a later connection from the same port from a search.
     Closed(IpAddr),
+}
+
+/// A flow's conntrack entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TrackedFlow {
+    pub(crate) flow: Flow,
+    /// The destination after translation.
+    pub(crate) endpoint: SocketAddr,
+    pub(crate) state: FlowState,
+    pub(crate) is_masqueraded: bool,
+    pub(crate) is_closed: bool,
+}
+
+impl TrackedFlow {
+    pub(crate) fn is_among(&self, stale: &BTreeSet<Stale>) -> bool {
+        let Flow { frontend, client } = self.flow;
+        let (is_udp, is_unreplied) = (
+            frontend.protocol == Protocol::Udp,
+            self.state == FlowState::Unanswered,
+        );
+        let is_connecting = !is_udp && is_unreplied;
+        let is_unfinished = is_udp || self.state != FlowState::Answered;
+        let is_translated = self.endpoint != SocketAddr::new(frontend.vip, frontend.port);
+        [
+            (is_udp || is_connecting, Stale::Endpoint(frontend, self.endpoint)),
+            (is_connecting, Stale::Connecting(self.endpoint)),
+            (is_connecting, Stale::Unanswered(frontend)),
+            (is_unreplied && !is_translated, Stale::Untranslated(frontend)),
+            (is_unreplied, Stale::Unreplied(frontend)),
+            (is_unfinished, Stale::Client(frontend, client.ip())),
+            (is_unreplied, Stale::UnansweredClient(frontend, client.ip())),
+            (is_unfinished && !self.is_masqueraded, Stale::Direct(self.flow)),
+            (self.is_closed, Stale::Closed(frontend.vip)),
+        ]
+        .iter()
+        .any(|(applies, flows)| *applies && stale.contains(flows))
+    }
 }

@@ -25,14 +25,11 @@ use self::conntrack::Conntrack;
 use self::packet::Sender;
 use self::table::Table;
 use self::targets::Targets;
-use crate::backend::{Backend, FlowState, Network, SendError, Stale, Traffic};
+use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, SendError, Stale, Traffic};
 use crate::plan;
 use crate::probe::{Probe, Results};
 use crate::ruleset::{Chain, Forwarding, Role, Set};
 use crate::steering::{Flow, Host, Protocol, RuleLease, Steering, foreign_address};
-
-/// A pod on the same node answers a SYN within a millisecond, unless the node must resolve its address first.
-const PROMPT_REPLY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Kernel {
     family: Family,
@@ -102,7 +99,9 @@ impl Kernel {
 
     /// Those that have been in the set for at least this long.
     fn flows(&self, set: Set, age: Duration) -> BTreeSet<Flow> {
-        let keys = self.steering.keys_expiring(set, set::SAMPLE_TIMEOUT - age);
+        let keys = self
+            .steering
+            .keys_expiring(set, set.timeout().unwrap_or_default().saturating_sub(age));
         keys.iter()
             .filter_map(|key| set::flow(table_family(self.family), key))
             .collect()
@@ -189,7 +188,10 @@ impl Backend for Kernel {
     fn results(&mut self) -> Option<Results> {
         let keys = self.probes.keys(Set::Results);
         // Expired elements are not listed, but take up room until the kernel collects them.
-        if keys.len() >= set::MAX_RESULTS as usize / 2 {
+        if Set::Results
+            .capacity()
+            .is_some_and(|most| keys.len() >= most as usize / 2)
+        {
             self.results_overflow = Some(clock::boottime());
             return None;
         }
@@ -204,7 +206,7 @@ impl Backend for Kernel {
         let keys = self.steering.keys(Set::Overflows);
         let sets = Set::BOUNDED.into_iter().zip(0_u32..);
         let sets = sets.map(|(set, number)| (set, keys.contains(&number.to_ne_bytes().into())));
-        let is_recent = |at| clock::boottime() < at + set::OVERFLOW_TIMEOUT;
+        let is_recent = |at| Some(clock::boottime() - at) < Set::Overflows.timeout();
         let all = sets.chain([(Set::Results, self.results_overflow.is_some_and(is_recent))]);
         all.map(|(set, is_full)| (set.to_string(), is_full)).collect()
     }

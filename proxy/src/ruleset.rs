@@ -401,25 +401,48 @@ impl Set {
     /// Whether its elements are part of the ruleset. Those of the other sets follow the traffic and expire, and a
     /// ruleset has at most their initial ones.
     pub(crate) const fn is_planned(self) -> bool {
-        use Set::{
-            Attempts, Entries, Flows, Heartbeats, Mirrored, Overflows, Pins, Refusals, Results, Retries,
-            Served, Strays,
-        };
+        self.capacity().is_none()
+    }
 
-        !matches!(
-            self,
-            Pins | Flows
-                | Mirrored
-                | Entries
-                | Attempts
-                | Retries
-                | Refusals
-                | Heartbeats
-                | Strays
-                | Served
-                | Overflows
-                | Results
-        )
+    /// The most elements of a set that follows the traffic.
+    pub(crate) const fn capacity(self) -> Option<u32> {
+        Some(match self {
+            // Further clients of Services with affinity keep their pods only while the endpoints stay the same.
+            Self::Pins => 262_144,
+            // Further UDP sessions can move to another pod while their node is silent.
+            Self::Flows | Self::Mirrored | Self::Entries => 65_536,
+            // Several times what the proxy's own probes leave there.
+            Self::Results => 16_384,
+            Self::Attempts
+            | Self::Retries
+            | Self::Refusals
+            | Self::Served
+            | Self::Overflows
+            | Self::Heartbeats
+            | Self::Strays => 4096,
+            _ => return None,
+        })
+    }
+
+    /// How long an element lasts, unless the rule that adds it says otherwise.
+    pub(crate) const fn timeout(self) -> Option<Duration> {
+        Some(Duration::from_secs(match self {
+            Self::RuleLease(lease) => return Some(lease.duration()),
+            // Longer than the usual intervals between keepalives, and between scrapes.
+            Self::Flows | Self::Overflows => 60,
+            // The rules give `Mirrored` a shorter timeout. Its default stays as released, so that an upgrade keeps the set.
+            Self::Mirrored | Self::Entries => 10,
+            // Long enough for a busy proxy to read a sample, or the result of a probe.
+            Self::Attempts
+            | Self::Retries
+            | Self::Refusals
+            | Self::Heartbeats
+            | Self::Strays
+            | Self::Results => 3,
+            // Just enough for each element to be in one sample.
+            Self::Served => 2,
+            _ => return None,
+        }))
     }
 }
 

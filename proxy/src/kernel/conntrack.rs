@@ -14,11 +14,10 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::warn;
 
 use super::table_family;
-use crate::backend::{FlowState, Stale};
+use crate::backend::{FlowState, Stale, TrackedFlow};
 use crate::steering::{Flow, Frontend, Protocol};
 
-/// Values of `enum tcp_conntrack`.
-const SYN_SENT: u8 = 1;
+/// A value of `enum tcp_conntrack`.
 const SYN_RECV: u8 = 2;
 
 pub(super) struct Conntrack {
@@ -47,11 +46,7 @@ impl Conntrack {
                 found = Entry::parse(&attributes);
             }
         });
-        match found.filter(|entry| entry.status.contains(Status::SeenReply)) {
-            None => FlowState::Unanswered,
-            Some(entry) if entry.tcp_state == Some(SYN_RECV) => FlowState::HalfOpen,
-            Some(_) => FlowState::Answered,
-        }
+        found.as_ref().map_or(FlowState::Unanswered, state)
     }
 
     /// Works in the background, because a dump of a large table is slow. Flows that come in meanwhile wait for
@@ -63,56 +58,43 @@ impl Conntrack {
         }
         let (family, stale) = (self.family, mem::take(&mut self.stale));
         self.running = Some(spawn_blocking(move || {
-            if let Err(error) = delete(table_family(family), |entry| is_among(entry, &stale)) {
+            if let Err(error) = delete(table_family(family), |entry| {
+                tracked(entry).is_some_and(|flow| flow.is_among(&stale))
+            }) {
                 warn!(event = "conntrack_cleanup_failed", %error, "Failed to delete stale conntrack entries");
             }
         }));
     }
 }
 
-fn is_among(entry: &Entry, stale: &BTreeSet<Stale>) -> bool {
+fn state(entry: &Entry) -> FlowState {
+    match entry.tcp_state {
+        _ if !entry.status.contains(Status::SeenReply) => FlowState::Unanswered,
+        Some(SYN_RECV) => FlowState::HalfOpen,
+        _ => FlowState::Answered,
+    }
+}
+
+fn tracked(entry: &Entry) -> Option<TrackedFlow> {
     let frontend = Frontend {
         vip: entry.server.ip(),
         protocol: match entry.protocol {
             conntrack::Protocol::Tcp => Protocol::Tcp,
             conntrack::Protocol::Udp => Protocol::Udp,
-            _ => return false,
+            _ => return None,
         },
         port: entry.server.port(),
     };
-    let client = entry.client;
-    let is_udp = frontend.protocol == Protocol::Udp;
-    let is_in = |states: &[u8]| entry.tcp_state.is_some_and(|state| states.contains(&state));
-    let is_unfinished = is_udp || is_in(&[SYN_SENT, SYN_RECV]);
-    let is_direct = !entry.status.contains(Status::SrcNat);
-    [
-        (
-            is_udp || is_in(&[SYN_SENT]),
-            Stale::Endpoint(frontend, entry.endpoint),
-        ),
-        (is_in(&[SYN_SENT]), Stale::Connecting(entry.endpoint)),
-        (is_in(&[SYN_SENT]), Stale::Unanswered(frontend)),
-        (
-            !entry.status.intersects(Status::SeenReply | Status::DstNat),
-            Stale::Untranslated(frontend),
-        ),
-        (
-            !entry.status.contains(Status::SeenReply),
-            Stale::Unreplied(frontend),
-        ),
-        (is_unfinished, Stale::Client(frontend, client.ip())),
-        (
-            !entry.status.contains(Status::SeenReply),
-            Stale::UnansweredClient(frontend, client.ip()),
-        ),
-        (
-            is_unfinished && is_direct,
-            Stale::Direct(Flow { frontend, client }),
-        ),
-        (entry.is_closed(), Stale::Closed(frontend.vip)),
-    ]
-    .iter()
-    .any(|(applies, flows)| *applies && stale.contains(flows))
+    Some(TrackedFlow {
+        flow: Flow {
+            frontend,
+            client: entry.client,
+        },
+        endpoint: entry.endpoint,
+        state: state(entry),
+        is_masqueraded: entry.status.contains(Status::SrcNat),
+        is_closed: entry.is_closed(),
+    })
 }
 
 fn tuple(Flow { frontend, client }: Flow) -> Vec<Tuple> {

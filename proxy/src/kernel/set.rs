@@ -1,7 +1,6 @@
 //! Encodes set declarations and elements, and decodes the elements that rules add.
 
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use ferrolb_runtime::netfilter::set_types::{self, length};
 use ferrolb_runtime::netfilter::{Family, Field, octets};
@@ -13,31 +12,6 @@ use crate::plan::node_id;
 use crate::probe::Checkpoint;
 use crate::ruleset::{Key, Set, Value, Verdict};
 use crate::steering::{Flow, Frontend, Protocol, Subject};
-
-/// Further clients of Services with affinity keep their pods only while the endpoints stay the same.
-const MAX_PINS: u32 = 262_144;
-
-/// Further UDP sessions can move to another pod while their node is silent.
-const MAX_FLOWS: u32 = 65_536;
-
-/// Longer than the usual keepalive intervals.
-const FLOW_TIMEOUT: Duration = Duration::from_secs(60);
-
-const ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
-
-const MAX_SAMPLES: u32 = 4096;
-
-/// Long enough for a busy proxy to read a sample, or the result of a probe.
-pub(super) const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Several times what the proxy's own probes leave there.
-pub(super) const MAX_RESULTS: u32 = 16_384;
-
-/// Just enough for each element to be in one sample.
-const SERVED_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Longer than the usual interval between scrapes.
-pub(super) const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The key of the client that a packet replies to.
 pub(super) const SERVED_FIELDS: [Field; 4] = [
@@ -131,42 +105,23 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
         Set::Endpoints => &[Field::Destination, Field::DestinationPort],
         _ => &[],
     };
-    let timeout = |duration: Duration| Timeout(duration.as_millis() as u64);
-    let size = |elements| Description(vec![SetDescription::Size(elements)]);
-    let dynamic = || Flags(SetFlags::Timeout | SetFlags::Eval);
-    let map = |flags| {
-        vec![
-            Flags(flags),
-            DataType(set_types::id(family, value)),
-            DataLen(length(family, value)),
-        ]
-    };
     let mut attributes = match set {
-        Set::Vips
-        | Set::Routed
-        | Set::Frontends
-        | Set::Hosted
-        | Set::Masqueraded
-        | Set::Fallbacks
-        | Set::MasqueradedClients
-        | Set::FallbackClients
-        | Set::SearchedEverywhere => Vec::new(),
-        Set::RuleLease(lease) => vec![Flags(SetFlags::Timeout), timeout(lease.duration())],
-        Set::Pins => vec![dynamic(), size(MAX_PINS)],
-        Set::Flows => vec![dynamic(), size(MAX_FLOWS), timeout(FLOW_TIMEOUT)],
-        // The rules give `Mirrored` a shorter timeout. Its default stays as released, so that an upgrade keeps the set.
-        Set::Mirrored | Set::Entries => vec![dynamic(), size(MAX_FLOWS), timeout(ENTRY_TIMEOUT)],
-        Set::Attempts | Set::Retries | Set::Refusals | Set::Heartbeats | Set::Strays => {
-            vec![dynamic(), size(MAX_SAMPLES), timeout(SAMPLE_TIMEOUT)]
-        }
+        Set::RuleLease(_) => vec![Flags(SetFlags::Timeout)],
         Set::Firewalls | Set::Affinities | Set::Groups | Set::Pickers => {
             vec![Flags(SetFlags::Map), DataType(libc::NFT_DATA_VERDICT)]
         }
-        Set::Buckets | Set::Endpoints => map(SetFlags::Map),
-        Set::Results => vec![dynamic(), size(MAX_RESULTS), timeout(SAMPLE_TIMEOUT)],
-        Set::Served => vec![dynamic(), size(MAX_SAMPLES), timeout(SERVED_TIMEOUT)],
-        Set::Overflows => vec![dynamic(), size(MAX_SAMPLES), timeout(OVERFLOW_TIMEOUT)],
+        Set::Buckets | Set::Endpoints => vec![
+            Flags(SetFlags::Map),
+            DataType(set_types::id(family, value)),
+            DataLen(length(family, value)),
+        ],
+        _ => Vec::new(),
     };
+    if let Some(elements) = set.capacity() {
+        attributes.push(Flags(SetFlags::Timeout | SetFlags::Eval));
+        attributes.push(Description(vec![SetDescription::Size(elements)]));
+    }
+    attributes.extend(set.timeout().map(|timeout| Timeout(timeout.as_millis() as u64)));
     attributes.extend(set_types::declaration(family, set.to_string(), key, value));
     attributes
 }
