@@ -25,6 +25,8 @@ mod policy;
 mod probe;
 mod report;
 mod ruleset;
+#[cfg(test)]
+mod simulation;
 mod steering;
 mod verdict;
 

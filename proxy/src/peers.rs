@@ -22,7 +22,7 @@ use std::net::IpAddr;
 pub(crate) use self::link::Link;
 pub(crate) use self::liveness::heartbeat_timeout;
 #[cfg(test)]
-pub(crate) use self::liveness::{Liveness, Replies};
+pub(crate) use self::liveness::{Liveness, Replies, heartbeat_interval};
 pub(crate) use self::prober::{Prober, Target, Targets};
 
 /// The state of each peer, by its node address.

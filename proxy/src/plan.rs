@@ -5,7 +5,7 @@ mod clients;
 #[cfg(test)]
 pub(crate) mod fixtures;
 #[cfg(test)]
-mod interpreter;
+mod follow;
 mod pipeline;
 pub(crate) mod probes;
 #[cfg(test)]

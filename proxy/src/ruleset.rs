@@ -71,7 +71,7 @@ impl Role {
     }
 }
 
-/// Why a peer forwarded a packet. A packet only ever moves to a later phase.
+/// Why a peer forwarded a packet. A packet moves to a later phase, except that a delegated one starts over once.
 ///
 /// The discriminant is the TTL on the wire, so it is frozen. Clients start at 64, 128 or 255 and would need
 /// over 40 hops to arrive with one of these. A node that routes the packet instead also advances its phase.

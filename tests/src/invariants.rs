@@ -5,12 +5,13 @@ use std::fs;
 
 use crate::chart;
 
-const CRATES: [&str; 7] = [
+const CRATES: [&str; 8] = [
     "core",
     "crds",
     "runtime",
     "controller",
     "speaker",
+    "proxy",
     "tests",
     "xtask",
 ];
@@ -46,7 +47,7 @@ fn code_spans(cell: &str) -> BTreeSet<&str> {
 
 /// Splits an identifier such as O11 into its series and number.
 fn invariant_id(word: &str) -> Option<(char, u8)> {
-    let number = word.strip_prefix(['A', 'O', 'W', 'G'])?.parse().ok()?;
+    let number = word.strip_prefix(['A', 'O', 'W', 'G', 'D'])?.parse().ok()?;
     Some((word.chars().next()?, number))
 }
 

@@ -34,7 +34,7 @@ const ABSENT_AFTER: Duration = Duration::from_secs(120);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(120);
 
 /// The interval between heartbeats, given that between probes.
-pub(super) fn heartbeat_interval(probe_interval: Duration) -> Duration {
+pub(crate) fn heartbeat_interval(probe_interval: Duration) -> Duration {
     HEARTBEAT_INTERVAL.max(probe_interval)
 }
 

@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::interpreter::{Disposition, Kind, Packet, follow, pick};
+use super::follow::{Disposition, Kind, Nodes, Packet, follow, pick};
 use super::*;
 use crate::peers::PeerState::{
     self, Absent, Answering, Down, Expired, Joining, Standby, Suspect, Unreachable, Up,
@@ -100,7 +100,7 @@ fn node(number: usize) -> IpAddr {
     fixtures::address(V4, 0, number)
 }
 
-fn rulesets(views: &[View]) -> BTreeMap<IpAddr, Ruleset> {
+fn rulesets(views: &[View]) -> Nodes {
     let ruleset = |(number, view): (usize, &View)| {
         let mut port = fixtures::port(V4, 0, &view.pods);
         port.affinity = view.has_affinity.then_some(Duration::from_secs(60));
@@ -128,7 +128,7 @@ fn rulesets(views: &[View]) -> BTreeMap<IpAddr, Ruleset> {
         if view.is_expired {
             ruleset.sets.remove(&Set::RuleLease(RuleLease::New));
         }
-        (node(number), ruleset)
+        (node(number), ruleset.into())
     };
     views.iter().enumerate().map(ruleset).collect()
 }
@@ -148,7 +148,6 @@ fn packets(kind: Kind) -> impl Iterator<Item = Packet> {
         tracked_on: None,
         invalid_on: None,
         pinned_on: None,
-        entered_on: None,
         is_remembered: client % 2 == 0,
         unheard: 0,
         are_sets_full: false,
@@ -166,7 +165,7 @@ fn one_clients_packets() -> impl Iterator<Item = Packet> {
 
 /// Fails unless every pod is expected to get its share of the packets, within 10 %.
 fn check_shares(
-    nodes: &BTreeMap<IpAddr, Ruleset>,
+    nodes: &Nodes,
     owner: usize,
     pods: &[usize],
     packets: impl Iterator<Item = Packet>,
@@ -174,8 +173,9 @@ fn check_shares(
     let mut shares = BTreeMap::<SocketAddr, f64>::new();
     for packet in packets {
         if let Disposition::Accepted(home) = follow(nodes, node(owner), packet).0 {
-            for (pod, probability) in pick(&nodes[&home], &packet) {
-                *shares.entry(pod).or_default() += probability;
+            let flows = pods[(0..pods.len()).position(|number| node(number) == home).unwrap()] as u32;
+            for pod in pick(nodes, home, packet, flows) {
+                *shares.entry(pod).or_default() += 1.0 / f64::from(flows);
             }
         }
     }

@@ -11,7 +11,7 @@ use super::*;
 use crate::peers::PeerState::{self, Down, Suspect, Up};
 use crate::plan::{self, fixtures};
 use crate::ruleset::Forwarding;
-use crate::steering::{Protocol, Steering};
+use crate::steering::{Host, Protocol, Steering};
 
 const STEERING: Role = Role::Steering;
 
@@ -117,6 +117,44 @@ fn nft_can_save_and_restore_the_tables() {
             "a saved copy may be outdated"
         );
     }
+}
+
+/// Both sides pass through the same `nft`, so its version does not matter.
+#[test]
+#[ignore = "needs root; run by cargo xtask test"]
+fn the_committed_listing_has_the_rules_for_three_nodes() {
+    let (family, path) = (
+        Family::V4,
+        concat!(env!("CARGO_MANIFEST_DIR"), "/src/plan/three-nodes.nft"),
+    );
+    let mut dns = fixtures::port(family, 1, &[1, 0, 1]);
+    (dns.frontend.protocol, dns.frontend.port) = (Protocol::Udp, 53);
+    let others = [1, 2].map(|node| fixtures::address(family, 0, node));
+    let host = Host {
+        has_ipvs: false,
+        ..fixtures::host(family, 0)
+    };
+    let steering = Steering {
+        routed: &crate::steering::Routed::default(),
+        host: &host,
+        peers: &fixtures::peers(family, 0, &[Up; 3]),
+        mirrors: &others,
+        delegates: &others,
+        blocked: &[],
+        standing: crate::steering::Standing::Serving,
+        ports: &[fixtures::port(family, 0, &[1, 1, 1]), dns],
+    };
+    let mut ruleset = plan::plan(steering, Forwarding::Dup);
+    ruleset
+        .sets
+        .retain(|set, _| set.timeout().is_none() && *set != Set::Buckets);
+    open(family).apply(ruleset).unwrap();
+    let (text, list) = (shell("nft list ruleset"), || {
+        (shell("nft --terse list ruleset"), listing())
+    });
+    let planned = list();
+    shell(&format!("nft flush ruleset; nft -f '{path}'"));
+    assert!(list() == planned, "replace the table in {path} with:\n{text}");
 }
 
 #[test]

@@ -1,0 +1,250 @@
+//! The back end of a modeled node.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::Result;
+use ferrolb_core::net::address::Family;
+use ipnet::IpNet;
+
+use super::netfilter::{Element, INTERFACE, Netfilter};
+use super::packet::{Kind, Packet, Payload};
+use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, SendError, Stale, Traffic};
+use crate::plan::{self, node_id};
+use crate::probe::{Probe, ProbeKind, Results};
+use crate::ruleset::{Forwarding, Key, Phase, Ruleset, Set};
+use crate::steering::{Flow, Host, Interface, Protocol, RuleLease, Steering, foreign_address};
+
+/// What a node's proxy and its packets share. It lasts until the node loses power.
+#[derive(Default)]
+pub(super) struct Machine {
+    pub(super) now: Duration,
+    pub(super) netfilter: Netfilter,
+    /// The packets that the proxy has sent, each with its next hop.
+    pub(super) outbox: Vec<(IpAddr, Packet)>,
+}
+
+pub(super) struct Kernel {
+    address: IpAddr,
+    forwarding: Forwarding,
+    machine: Rc<RefCell<Machine>>,
+    host: Option<Host>,
+    /// The steering table, if this process has installed it.
+    applied: Option<Rc<Ruleset>>,
+    targets: BTreeMap<SocketAddr, u16>,
+}
+
+impl Kernel {
+    pub(super) const fn new(address: IpAddr, forwarding: Forwarding, machine: Rc<RefCell<Machine>>) -> Self {
+        Self {
+            address,
+            forwarding,
+            machine,
+            host: None,
+            applied: None,
+            targets: BTreeMap::new(),
+        }
+    }
+
+    /// The elements that have been in a set for at least this long.
+    fn elements(&self, set: Set, age: Duration) -> Vec<Element> {
+        let machine = self.machine.borrow();
+        let all = machine.netfilter.list(set, machine.now);
+        let old = all.filter(|(_, left)| Some(*left + age) <= set.timeout());
+        old.map(|(element, _)| element).collect()
+    }
+
+    fn flows(&self, set: Set, age: Duration) -> BTreeSet<Flow> {
+        let flow = |element| match element {
+            Element::Flow(flow) => flow,
+            other => panic!("{other:?} is not a flow"),
+        };
+        self.elements(set, age).into_iter().map(flow).collect()
+    }
+
+    /// Adds the planned elements of a set that expires.
+    fn add_elements(&self, ruleset: &Ruleset, set: Set) {
+        let mut machine = self.machine.borrow_mut();
+        let end = machine.now + set.timeout().unwrap();
+        for key in ruleset.elements(set).keys() {
+            let Key::Number(number) = key else { unreachable!() };
+            machine
+                .netfilter
+                .elements
+                .insert((set, Element::Number(*number)), end);
+        }
+    }
+}
+
+impl Backend for Kernel {
+    fn discover(&mut self) -> io::Result<Network> {
+        let interface = Interface {
+            name: "eth0".into(),
+            index: INTERFACE,
+            has_carrier: true,
+            addresses: vec![IpNet::new(self.address, 16).unwrap()],
+        };
+        Ok(Network {
+            interfaces: vec![interface],
+            is_tracking_loose: true,
+            ..Network::default()
+        })
+    }
+
+    fn was_steering(&mut self) -> bool {
+        self.machine.borrow().netfilter.steering.is_some()
+    }
+
+    fn listen(&mut self, host: &Host) -> Result<()> {
+        self.host = Some(host.clone());
+        let ruleset = plan::probes::ruleset(host, &self.targets);
+        self.machine.borrow_mut().netfilter.probes = Some(ruleset.into());
+        Ok(())
+    }
+
+    fn apply(&mut self, steering: Steering<'_>) -> Result<bool> {
+        let new = Rc::new(plan::plan(steering, self.forwarding));
+        let old = self.applied.replace(Rc::clone(&new));
+        for set in RuleLease::ALL
+            .map(Set::RuleLease)
+            .into_iter()
+            .chain([Set::Heartbeats])
+        {
+            if old
+                .as_ref()
+                .is_none_or(|old| old.elements(set) != new.elements(set))
+            {
+                self.add_elements(&new, set);
+            }
+        }
+        self.machine.borrow_mut().netfilter.steering = Some(Rc::clone(&new));
+        Ok(old != Some(new))
+    }
+
+    fn renew(&mut self) -> Result<()> {
+        for (applied, lease) in self
+            .applied
+            .iter()
+            .flat_map(|it| RuleLease::ALL.map(|lease| (it, lease)))
+        {
+            self.add_elements(applied, Set::RuleLease(lease));
+        }
+        Ok(())
+    }
+
+    fn renew_inherited(&mut self, lease: RuleLease) -> Result<()> {
+        let inherited = self.machine.borrow().netfilter.steering.clone();
+        inherited.inspect(|rules| self.add_elements(rules, Set::RuleLease(lease)));
+        Ok(())
+    }
+
+    fn verify(&mut self) -> bool {
+        true
+    }
+
+    fn remove(&mut self) -> Result<()> {
+        unreachable!("every modeled node can steer")
+    }
+
+    fn abandon(&mut self) {
+        unreachable!("every modeled node keeps its address")
+    }
+
+    fn send(&mut self, probe: &Probe) -> Result<(), SendError> {
+        let next = self.targets.len() as u16 + 1;
+        let target = probe
+            .endpoint
+            .map_or(0, |endpoint| *self.targets.entry(endpoint).or_insert(next));
+        if let Some(host) = self.host.clone().filter(|_| target == next) {
+            self.listen(&host).unwrap();
+        }
+        let packet = Packet {
+            source: probe.source,
+            destination: probe.destination,
+            kind: match (probe.protocol, probe.kind) {
+                (Protocol::Udp, _) => Kind::Datagram,
+                (Protocol::Tcp, ProbeKind::Ack) => Kind::Segment,
+                (Protocol::Tcp, _) => Kind::Syn,
+            },
+            ttl: if probe.via == self.address {
+                Phase::Returned
+            } else {
+                Phase::Probe
+            } as u8,
+            payload: Payload::Probe(probe.kind, node_id(self.address), target),
+        };
+        self.machine.borrow_mut().outbox.push((probe.via, packet));
+        Ok(())
+    }
+
+    fn results(&mut self) -> Option<Results> {
+        let result = |element| match element {
+            Element::Result(id, checkpoint) => (id, checkpoint),
+            other => panic!("{other:?} is not a result"),
+        };
+        Some(
+            self.elements(Set::Results, Duration::ZERO)
+                .into_iter()
+                .map(result)
+                .collect(),
+        )
+    }
+
+    fn has_route(&self, _: IpAddr) -> bool {
+        true
+    }
+
+    fn overflows(&mut self) -> Vec<(String, bool)> {
+        Vec::new()
+    }
+
+    fn traffic(&mut self) -> Traffic {
+        let client = |element| match element {
+            Element::Client(subject) => subject,
+            other => panic!("{other:?} is not a client"),
+        };
+        Traffic {
+            unanswered: self.flows(Set::Attempts, Duration::from_secs(1)),
+            retried: self.flows(Set::Retries, Duration::from_secs(1)),
+            served: self
+                .elements(Set::Served, Duration::ZERO)
+                .into_iter()
+                .map(client)
+                .collect(),
+        }
+    }
+
+    fn failed_connections(&mut self) -> BTreeSet<Flow> {
+        let mut flows = self.flows(Set::Attempts, PROMPT_REPLY);
+        flows.retain(|flow| flow.frontend.protocol == Protocol::Tcp);
+        &flows | &self.flows(Set::Refusals, Duration::ZERO)
+    }
+
+    fn hears_current_proxy(&mut self) -> bool {
+        let any = Element::Number(node_id(foreign_address(Family::V4)));
+        self.elements(Set::Heartbeats, Duration::ZERO).contains(&any)
+    }
+
+    fn has_strays(&mut self) -> bool {
+        !self.elements(Set::Strays, Duration::ZERO).is_empty()
+    }
+
+    fn flow_state(&mut self, flow: Flow) -> FlowState {
+        let conntrack = &self.machine.borrow().netfilter.conntrack;
+        conntrack
+            .get(&flow)
+            .map_or(FlowState::Unanswered, |entry| entry.state)
+    }
+
+    fn forget(&mut self, flows: Vec<Stale>) {
+        let (stale, conntrack) = (
+            BTreeSet::from_iter(flows),
+            &mut self.machine.borrow_mut().netfilter.conntrack,
+        );
+        conntrack.retain(|_, entry| stale.is_empty() || !entry.is_among(&stale));
+    }
+}

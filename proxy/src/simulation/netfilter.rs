@@ -1,0 +1,333 @@
+//! Interprets planned rules, with conntrack and sets whose elements expire.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::packet::{Kind, Packet, Payload};
+use crate::backend::{FlowState, TrackedFlow};
+use crate::plan::node_id;
+use crate::probe::Checkpoint;
+use crate::ruleset::{BUCKETS, Chain, FlowHash, Key, Ruleset, Set, Statement, TcpFlags, Value, Verdict};
+use crate::steering::{Flow, Heartbeat, Subject};
+
+/// The index of every node's interface.
+pub(crate) const INTERFACE: u32 = 1;
+
+/// The part of a node's kernel that the proxy programs.
+#[derive(Clone, Default)]
+pub(crate) struct Netfilter {
+    pub(crate) steering: Option<Rc<Ruleset>>,
+    pub(crate) probes: Option<Rc<Ruleset>>,
+    /// The elements that expire, and when they do.
+    pub(crate) elements: BTreeMap<(Set, Element), Duration>,
+    pub(crate) conntrack: BTreeMap<Flow, TrackedFlow>,
+    /// Whether the sets of [`Set::BOUNDED`] have no room for a further element.
+    pub(crate) is_full: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Element {
+    Number(u32),
+    Flow(Flow),
+    Client(Subject),
+    Pin(IpAddr, u32),
+    Result(u16, Checkpoint),
+}
+
+/// A packet on its way through one node.
+pub(crate) struct Transit {
+    pub(crate) packet: Packet,
+    now: Duration,
+    /// What a rule that picks at random gets.
+    random: u32,
+    /// The flow's confirmed conntrack entry.
+    pub(crate) entry: Option<TrackedFlow>,
+    /// Whether the packet contradicts an entry.
+    pub(crate) is_invalid: bool,
+    pub(crate) is_marked: bool,
+    pub(crate) translation: Option<SocketAddr>,
+    /// The packets that the rules have sent, each with its next hop.
+    pub(crate) sent: Vec<(IpAddr, Packet)>,
+}
+
+impl Transit {
+    pub(crate) const fn new(now: Duration, packet: Packet, random: u32) -> Self {
+        Self {
+            packet,
+            now,
+            random,
+            entry: None,
+            is_invalid: false,
+            is_marked: false,
+            translation: None,
+            sent: Vec::new(),
+        }
+    }
+
+    fn copy_to(&mut self, node: IpAddr) {
+        let ttl = self.packet.ttl - 1;
+        self.sent.push((node, Packet { ttl, ..self.packet }));
+    }
+
+    const fn reply_flow(&self) -> Flow {
+        self.packet.reply(self.packet.kind).flow()
+    }
+}
+
+/// What a statement does to the rest of its rule.
+enum Effect {
+    Continue,
+    EndRule,
+    Verdict(Verdict),
+}
+
+impl From<bool> for Effect {
+    fn from(holds: bool) -> Self {
+        if holds { Self::Continue } else { Self::EndRule }
+    }
+}
+
+impl Netfilter {
+    /// Runs both tables' chains at these hooks, in this order. Returns whether the packet goes on.
+    pub(crate) fn pass(&mut self, hooks: &[Chain], transit: &mut Transit) -> bool {
+        let tables = [self.probes.clone(), self.steering.clone()];
+        hooks.iter().all(|hook| {
+            let mut tables = tables
+                .iter()
+                .flatten()
+                .filter(|table| table.chains.contains_key(hook));
+            tables.all(|table| self.run(table, *hook, transit) != Some(Verdict::Drop))
+        })
+    }
+
+    /// The elements of a set that have not expired, with the time that each has left.
+    pub(crate) fn list(&self, set: Set, now: Duration) -> impl Iterator<Item = (Element, Duration)> {
+        let all = self.elements.range((set, Element::Number(0))..);
+        let own = all.take_while(move |((other, _), _)| *other == set);
+        own.filter_map(move |((_, element), end)| (now < *end).then(|| (*element, *end - now)))
+    }
+
+    /// `None` if the chain returns.
+    fn run(&mut self, table: &Ruleset, chain: Chain, transit: &mut Transit) -> Option<Verdict> {
+        for rule in &table.chains[&chain] {
+            for statement in rule {
+                match self.evaluate(table, statement, transit) {
+                    Effect::Continue => continue,
+                    Effect::EndRule => {}
+                    Effect::Verdict(Verdict::Return) => return None,
+                    Effect::Verdict(Verdict::Goto(next)) => return self.run(table, next, transit),
+                    Effect::Verdict(Verdict::Jump(next)) => {
+                        if let Some(verdict) = self.run(table, next, transit) {
+                            return Some(verdict);
+                        }
+                    }
+                    Effect::Verdict(verdict) => return Some(verdict),
+                }
+                break;
+            }
+        }
+        None
+    }
+
+    fn evaluate(&mut self, table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect {
+        let holds = self.holds(table, statement, transit);
+        let holds = holds.or_else(|| self.update(statement, transit));
+        holds.map_or_else(|| act(table, statement, transit), Effect::from)
+    }
+
+    /// `None` unless the statement is a condition.
+    fn holds(&self, table: &Ruleset, statement: &Statement, transit: &Transit) -> Option<bool> {
+        let packet = &transit.packet;
+        let has = |set, element| self.has(set, element, transit.now);
+        let contains = |set: Set| match set.timeout() {
+            Some(_) => has(set, element(set, packet)),
+            None => lookup(table, set, packet).is_some(),
+        };
+        Some(match *statement {
+            Statement::In(set) => contains(set),
+            Statement::NotIn(set) => !contains(set),
+            Statement::LeavesWith(lease) => contains(Set::RuleLease(lease)),
+            Statement::Heard(node) => has(Set::Heartbeats, Element::Number(node_id(node))),
+            Statement::NotHeard(node) => !has(Set::Heartbeats, Element::Number(node_id(node))),
+            Statement::RepliesToAttempt => has(Set::Attempts, Element::Flow(transit.reply_flow())),
+            Statement::Pinned(id) => has(Set::Pins, Element::Pin(packet.source.ip(), id)),
+            Statement::FromVip => table
+                .elements(Set::Vips)
+                .contains_key(&Key::Address(packet.source.ip())),
+            Statement::BucketHas(group, hash, node) => bucket(table, group, hash, packet) == Some(node),
+            Statement::Tracked => transit.entry.is_some(),
+            Statement::Unreplied => transit.entry.is_some_and(|it| it.state == FlowState::Unanswered),
+            Statement::OutOfWindow => transit.is_invalid && packet.kind == Kind::Segment,
+            _ => return matches(statement, packet),
+        })
+    }
+
+    /// `None` unless the statement changes a set. It ends the rule if the set is full.
+    fn update(&mut self, statement: &Statement, transit: &Transit) -> Option<bool> {
+        let (packet, reply) = (&transit.packet, transit.reply_flow());
+        let (set, element, timeout, restarts) = match *statement {
+            Statement::Add(set) => (set, element(set, packet), None, false),
+            Statement::AddFor(set, timeout) => (set, element(set, packet), Some(timeout), false),
+            Statement::Refresh(set) => (set, element(set, packet), None, true),
+            Statement::Pin(id, time) => (Set::Pins, Element::Pin(packet.source.ip(), id), Some(time), true),
+            Statement::Hear(node, time) => {
+                (Set::Heartbeats, Element::Number(node_id(node)), Some(time), true)
+            }
+            Statement::AddRefusal => (Set::Refusals, Element::Flow(reply), None, false),
+            Statement::AddServed => (Set::Served, Element::Client(reply.into()), None, false),
+            Statement::NoteFull(_) => (Set::Overflows, Element::Number(0), None, true),
+            Statement::Pass(at) if packet.payload == Payload::ProbeReply => (
+                Set::Results,
+                Element::Result(packet.destination.port(), at),
+                None,
+                false,
+            ),
+            Statement::Pass(at) => (
+                Set::Results,
+                Element::Result(packet.source.port(), at),
+                None,
+                false,
+            ),
+            Statement::Remove(set) => return Some(self.remove(set, element(set, packet))),
+            Statement::RemoveAttempt => return Some(self.remove(Set::Attempts, Element::Flow(reply))),
+            _ => return None,
+        };
+        let exists = self.has(set, element, transit.now);
+        let has_room = exists || !(self.is_full && Set::BOUNDED.contains(&set));
+        if has_room && (restarts || !exists) {
+            let end = transit.now + timeout.or(set.timeout()).unwrap();
+            self.elements.insert((set, element), end);
+        }
+        Some(has_room)
+    }
+
+    fn has(&self, set: Set, element: Element, now: Duration) -> bool {
+        self.elements.get(&(set, element)).is_some_and(|end| now < *end)
+    }
+
+    fn remove(&mut self, set: Set, element: Element) -> bool {
+        self.elements.remove(&(set, element));
+        true
+    }
+}
+
+/// `None` unless the statement is a condition on the packet alone.
+fn matches(statement: &Statement, packet: &Packet) -> Option<bool> {
+    let has_byte = |to: SocketAddr, first: u8, last: u8| {
+        matches!(packet.payload, Payload::Byte(byte) if (first..=last).contains(&byte))
+            && (packet.destination, packet.ttl) == (to, u8::MAX)
+    };
+    Some(match (statement, packet.payload) {
+        (Statement::Ttl(range), _) => range.contains(&packet.ttl),
+        (Statement::Proto(protocol), _) => packet.kind != Kind::IcmpError && packet.protocol() == *protocol,
+        (Statement::Tcp(TcpFlags::Syn), _) => packet.kind == Kind::Syn,
+        (Statement::Tcp(TcpFlags::Reset), _) => packet.kind == Kind::Reset,
+        (Statement::Tcp(TcpFlags::SynOrReset), _) => {
+            matches!(packet.kind, Kind::Syn | Kind::SynAck | Kind::Reset)
+        }
+        (Statement::MidStream, _) => matches!(packet.kind, Kind::SynAck | Kind::Segment | Kind::Reset),
+        (Statement::IcmpError, _) => packet.kind == Kind::IcmpError,
+        (Statement::SourceIn(range), _) => range.contains(&packet.source.ip()),
+        (Statement::Share(index, count), _) => number(packet.source.ip()) / BUCKETS % count == *index,
+        (Statement::Probe(to, lease), _) => has_byte(*to, *lease as u8, *lease as u8),
+        (Statement::HeartbeatTo(to, least), _) => has_byte(*to, *least as u8, Heartbeat::Current as u8),
+        (Statement::PathProbe(first, last), Payload::Probe(kind, ..)) => {
+            (*first as u16..=*last as u16).contains(&(kind as u16))
+        }
+        (Statement::ProbeFrom(id), Payload::Probe(_, sender, _)) => sender == *id,
+        (Statement::ProbeTo(wanted), Payload::Probe(.., target)) => target == *wanted,
+        (Statement::PathProbe(..) | Statement::ProbeFrom(_) | Statement::ProbeTo(_), _) => false,
+        (Statement::ProbeReply, payload) => payload == Payload::ProbeReply,
+        // The model's traffic stays below the sampling limit.
+        (Statement::Sample | Statement::LeavesBy(INTERFACE), _) => true,
+        _ => return None,
+    })
+}
+
+/// Changes the packet, or decides about it.
+fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect {
+    let packet = transit.packet;
+    let value = match *statement {
+        Statement::Forward(node) => Some(Value::Node(node)),
+        Statement::ForwardToDestination => Some(Value::Node(packet.destination.ip())),
+        Statement::ForwardToBucket(group, hash) => bucket(table, group, hash, &packet).map(Value::Node),
+        Statement::Dnat(protocol, to) => (packet.protocol() == protocol).then_some(Value::Endpoint(to)),
+        Statement::DnatToSlot(slots) => {
+            let key = Key::Slot(packet.flow().frontend, transit.random % slots);
+            table.elements(Set::Endpoints).get(&key).copied()
+        }
+        Statement::VerdictMap(set) => lookup(table, set, &packet),
+        Statement::Verdict(verdict) => Some(Value::Verdict(verdict)),
+        Statement::Reset => {
+            transit.sent.push((packet.source.ip(), packet.reply(Kind::Reset)));
+            Some(Value::Verdict(Verdict::Drop))
+        }
+        _ => {
+            match *statement {
+                Statement::Enter(phase) => transit.packet.ttl = phase as u8 + 1,
+                Statement::Copy(node) => transit.copy_to(node),
+                Statement::SetMark(_) => transit.is_marked = true,
+                Statement::Reflect(own) => {
+                    (transit.packet.source, transit.packet.destination) = (own, packet.source)
+                }
+                ref other => panic!("{other:?} is not modeled"),
+            }
+            Some(Value::None)
+        }
+    };
+    match value {
+        None => Effect::EndRule,
+        Some(Value::None) => Effect::Continue,
+        Some(Value::Verdict(verdict)) => Effect::Verdict(verdict),
+        Some(Value::Node(node)) => {
+            transit.copy_to(node);
+            Effect::Verdict(Verdict::Drop)
+        }
+        Some(Value::Endpoint(endpoint)) => {
+            transit.translation = Some(endpoint);
+            Effect::Verdict(Verdict::Accept)
+        }
+    }
+}
+
+/// The packet's key in a set whose elements expire.
+const fn element(set: Set, packet: &Packet) -> Element {
+    match set {
+        Set::RuleLease(_) | Set::Strays => Element::Number(INTERFACE),
+        _ => Element::Flow(packet.flow()),
+    }
+}
+
+fn lookup(table: &Ruleset, set: Set, packet: &Packet) -> Option<Value> {
+    let key = match set {
+        Set::Vips => Key::Address(packet.destination.ip()),
+        _ if packet.kind == Kind::IcmpError => return None,
+        Set::MasqueradedClients | Set::FallbackClients => Key::Client(packet.flow().into()),
+        _ => Key::Frontend(packet.flow().frontend),
+    };
+    table.elements(set).get(&key).copied()
+}
+
+/// The hash is a sum, so that 256 consecutive addresses or ports meet every bucket once.
+fn bucket(table: &Ruleset, group: u32, hash: FlowHash, packet: &Packet) -> Option<IpAddr> {
+    let hash = match hash {
+        FlowHash::Source => number(packet.source.ip()),
+        FlowHash::SourceAndPort => number(packet.source.ip()) + u32::from(packet.source.port()),
+    };
+    match table
+        .elements(Set::Buckets)
+        .get(&Key::Number(group * BUCKETS + hash % BUCKETS))?
+    {
+        Value::Node(node) => Some(*node),
+        other => panic!("{other:?} is not a node"),
+    }
+}
+
+fn number(address: IpAddr) -> u32 {
+    match address {
+        IpAddr::V4(address) => address.to_bits() & 0xffff,
+        IpAddr::V6(address) => address.to_bits() as u32 & 0xffff,
+    }
+}
