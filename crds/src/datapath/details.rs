@@ -1,6 +1,7 @@
 //! The second annotation of a proxy's Lease. The first has a closed list of reasons, which older controllers read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::net::{IpAddr, SocketAddr};
 
 use ferrolb_core::net::address::Family;
@@ -16,6 +17,10 @@ const ANNOTATION: &str = "ferrolb.io/datapath-details";
 
 /// Each of the four maps may take this much of what the report leaves of an object's 256 KiB of annotations.
 const MAX_BYTES_PER_MAP: usize = 13_000;
+
+/// The clients take what all else leaves of those 256 KiB, less room for the annotations' names, up to this per family.
+const MAX_BYTES_FOR_CLIENTS: usize = 60_000;
+const MAX_BYTES_IN_ALL: usize = 255 * 1024;
 
 const MAX_FAILING: usize = 32;
 
@@ -48,6 +53,8 @@ pub struct FamilyDetails {
     /// What this node knows about single clients, by `namespace/name`. Only Services with an obstacle are listed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub clients: BTreeMap<String, Clients>,
+    /// Whether the proxy follows its peers' [`Self::clients`].
+    pub follows_clients: bool,
     /// Up to 32 endpoints on this node whose pods have exited. The other proxies avoid them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub failing: BTreeSet<SocketAddr>,
@@ -160,13 +167,18 @@ impl Details {
 
     /// Stores the details in a proxy's Lease.
     pub fn add_to(mut self, lease: &mut Lease) {
-        for family in [&mut self.ipv4, &mut self.ipv6] {
+        let clients = [&mut self.ipv4, &mut self.ipv6].map(|family| {
             self.truncated |= truncate(&mut family.services, MAX_BYTES_PER_MAP);
             self.truncated |= truncate(&mut family.obstacles, MAX_BYTES_PER_MAP);
-            // No Service's condition depends on these alone, so they take the room that the obstacles leave.
-            let used = json!(family.obstacles).to_string().len();
-            truncate(&mut family.clients, MAX_BYTES_PER_MAP.saturating_sub(used));
             family.failing = family.failing.iter().copied().take(MAX_FAILING).collect();
+            mem::take(&mut family.clients)
+        });
+        let used =
+            lease.annotations().values().map(String::len).sum::<usize>() + json!(self).to_string().len();
+        let room = MAX_BYTES_FOR_CLIENTS.min(MAX_BYTES_IN_ALL.saturating_sub(used) / 2);
+        for (family, mut clients) in [&mut self.ipv4, &mut self.ipv6].into_iter().zip(clients) {
+            self.truncated |= truncate(&mut clients, room);
+            family.clients = clients;
         }
         lease
             .annotations_mut()

@@ -87,6 +87,7 @@ fn a_full_lease_fits_the_limit_on_annotations() {
         services: names().map(|name| (name, down.clone())).collect(),
         obstacles: names().map(|name| (name, obstacle)).collect(),
         clients: names().map(|name| (name, Clients::new("1"))).collect(),
+        follows_clients: true,
         all: Some(down),
         failing: (60_000..61_000)
             .map(|port| {
@@ -106,4 +107,32 @@ fn a_full_lease_fits_the_limit_on_annotations() {
     assert!(sizes.sum::<usize>() <= 256 * 1024);
     assert!(Report::from_lease(&lease).unwrap().is_truncated());
     assert!(Details::from_lease(&lease).unwrap().is_truncated());
+}
+
+#[test]
+fn a_lease_has_room_for_a_client_of_each_of_a_hundred_services() {
+    let (client, server) = (
+        "2001:db8:1111:2222:3333:4444:5555:6666".parse().unwrap(),
+        "[2001:db8::200]:443".parse().unwrap(),
+    );
+    let mut clients = Clients::new("00000000-0000-0000-0000-000000000000");
+    clients.obstacle = Some(Obstacle::new(
+        Step::KubeProxy,
+        Cause::NodeRoute,
+        client,
+        server,
+        false,
+    ));
+    clients.steps.insert(client, Step::KubeProxy);
+    for (services, is_truncated) in [(100, false), (1_000, true)] {
+        let family = FamilyDetails {
+            clients: (0..services)
+                .map(|number| (format!("namespace/service-{number}"), clients.clone()))
+                .collect(),
+            ..FamilyDetails::default()
+        };
+        let mut lease = report().into_lease("n1", MicroTime(Timestamp::UNIX_EPOCH));
+        Details::new(family.clone(), family).add_to(&mut lease);
+        assert_eq!(Details::from_lease(&lease).unwrap().is_truncated(), is_truncated);
+    }
 }

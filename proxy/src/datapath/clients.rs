@@ -103,7 +103,7 @@ impl ClientMonitor {
         mut state: impl FnMut(Flow) -> FlowState,
     ) -> bool {
         self.samples = self.samples.wrapping_add(1);
-        self.served.record(&traffic.served, &self.endpoints);
+        self.served.record(&traffic.served, self.samples, &self.endpoints);
         self.obstacles.yield_to(now, &traffic.served, &self.endpoints);
         let mut unexplained = None;
         for &flow in share(&traffic.unanswered, self.samples) {
@@ -153,7 +153,11 @@ impl ClientMonitor {
             finding.extent == Some(Extent::All) || finding.clients.contains_key(&flow.client.ip());
         // Behind a filter, a session that has had replies may only be sending keepalives.
         let is_stuck = state == FlowState::Unanswered || finding.fault.1 != Cause::ForwardFilter;
-        (is_covered && is_stuck).then_some(Stale::Direct(flow))
+        (is_covered && is_stuck).then_some(match finding.fault.1 {
+            // Masquerading does not help, so that includes what this node's kube-proxy took during the change of step.
+            Cause::NodeRoute => Stale::Client(flow.frontend, flow.client.ip()),
+            _ => Stale::Direct(flow),
+        })
     }
 
     /// A client with a bad connection looks the same as a filter beyond the node, so this changes no step.

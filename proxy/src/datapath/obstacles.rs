@@ -30,7 +30,7 @@ use crate::steering::{Protocol, Subject};
 const MAX_CASES_PER_SERVICE: usize = 256;
 const MAX_PROBES_PER_TICK: usize = 32;
 
-/// So many verdicts about single clients fit into a Service's rules and its part of the Lease.
+/// The most verdicts about single clients of a Service's ports. They cost probes, and room in the Lease.
 const MAX_VERDICTS_PER_SERVICE: usize = 64;
 
 /// After this time, a verdict makes room for a new one. Each change is an nftables transaction.
@@ -191,7 +191,7 @@ impl Obstacles {
                 let interval = controls.as_ref().map_or(OTHER_INTERVAL, |_| MAIN_INTERVAL);
                 let is_confirming = case.is_confirming() || is_widening && controls.is_some();
                 if let Some(since) = case.due(now, interval) {
-                    let order = (!is_confirming, controls.is_none(), since);
+                    let order = (!is_confirming, since);
                     due.push((order, *subject, case, controls));
                 }
             }
@@ -248,8 +248,22 @@ impl Cases {
             subject,
             fault,
             clients,
-            extent: self.extent.verdict(),
+            extent: self.extent(),
         })
+    }
+
+    /// Without room for further clients, all take the lower step. Only those that a filter admits are worth more than
+    /// those that it denies.
+    fn extent(&self) -> Option<Extent> {
+        let extent = self.extent.verdict();
+        let is_route = self
+            .main()
+            .is_some_and(|(_, (_, cause))| cause == Cause::NodeRoute);
+        if (extent.is_some() || is_route) && self.is_full() {
+            Some(Extent::All)
+        } else {
+            extent
+        }
     }
 
     fn is_full(&self) -> bool {
@@ -289,12 +303,16 @@ impl Cases {
         let before = self.all.get(&subject)?.verdict();
         let is_needless =
             before.is_none() && matches!(outcome, Outcome::Failed((step, _)) if !self.admits(now, step));
+        let is_main = self.main().is_some_and(|(main, _)| main == subject);
         let case = self.all.get_mut(&subject)?;
         if is_needless {
             case.clear();
             return None;
         }
         case.observe(now, outcome, endpoints);
+        if case.verdict().is_none() && is_main {
+            self.extent = Evidence::new(Scope::Service);
+        }
         let (_, cause) = case.verdict().filter(|fault| Some(*fault) != before)?;
         if self.verdicts().count() > MAX_VERDICTS_PER_SERVICE {
             let (oldest, ..) = self.verdicts().min_by_key(|(.., since)| *since)?;
@@ -309,8 +327,8 @@ impl Cases {
 
     /// Whether a further verdict with this step would change anything, and has room.
     fn admits(&self, now: Duration, step: Step) -> bool {
-        let is_covered = self.extent.verdict() == Some(Extent::All)
-            && self.main().is_some_and(|(_, (known, _))| known >= step);
+        let is_covered =
+            self.extent() == Some(Extent::All) && self.main().is_some_and(|(_, (known, _))| known >= step);
         let is_old = |(.., since): (_, _, Duration)| now >= since + REPLACEABLE_AFTER;
         !is_covered && (!self.is_full() || self.verdicts().any(is_old))
     }

@@ -31,7 +31,12 @@ impl Partition {
         (peers, paths): (&Peers, &Paths),
         is_current: bool,
     ) -> Self {
-        let has_open_path = members.iter().any(|member| paths.is_open(member.address));
+        let addresses = || members.iter().map(|member| member.address);
+        let several_are_blocked = addresses().filter_map(|via| paths.blocked(via)).count() > 1;
+        // The path to a silent peer was open when it was last probed. That outweighs only a single blocked one.
+        let is_outweighed =
+            |via| several_are_blocked && peers.get(&via).is_some_and(|state| state.is_silent());
+        let has_open_path = addresses().any(|via| paths.is_open(via) && !is_outweighed(via));
         let mut blocked = BTreeMap::new();
         for member in members {
             let lowered = |cause, node| Lowered::new(Step::KubeProxy, cause, Some(node));

@@ -1,6 +1,7 @@
 //! Remembers clients that this node's pods have answered. Probes from their addresses are the controls of trials.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 
 use super::endpoints::LocalEndpoints;
@@ -22,7 +23,10 @@ struct Clients {
 }
 
 impl ServedClients {
-    pub(super) fn record(&mut self, sample: &BTreeSet<Subject>, endpoints: &LocalEndpoints) {
+    /// The sample's number shuffles it, so that no client can hide another by being the latest every time.
+    pub(super) fn record(&mut self, sample: &BTreeSet<Subject>, number: usize, endpoints: &LocalEndpoints) {
+        let (mut sample, hasher) = (Vec::from_iter(sample), BuildHasherDefault::<DefaultHasher>::new());
+        sample.sort_by_cached_key(|subject| hasher.hash_one((number, subject.client)));
         for subject in sample {
             if let Some(service) = endpoints.service(subject.frontend) {
                 let clients = self.0.entry(service.to_owned()).or_default();

@@ -61,7 +61,10 @@ impl Knowledge<'_> {
             .finding(service.uid)
             .filter(|_| hosting.iter().any(is_own));
         let clients = findings::describe(service.uid, finding, self.clients.offer(service.uid));
-        let is_general = finding.is_some_and(|finding| finding.extent == Some(Extent::All));
+        let is_general = finding.is_some_and(|finding| {
+            let needs_peers = service.nearest(finding.fault.0) == Step::KubeProxy;
+            finding.extent == Some(Extent::All) || needs_peers && self.has_older_peer()
+        });
         let own = Published {
             general: clients
                 .as_ref()
@@ -291,6 +294,14 @@ impl Knowledge<'_> {
                 }
             }
         }
+    }
+
+    /// Whether a peer's proxy cannot leave single clients to kube-proxy.
+    fn has_older_peer(&self) -> bool {
+        self.members.iter().any(|member| {
+            self.state(member.address).is_some_and(PeerState::is_searched)
+                && member.details.is_some_and(|details| !details.follows_clients)
+        })
     }
 
     fn state(&self, node: IpAddr) -> Option<PeerState> {

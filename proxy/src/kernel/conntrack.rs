@@ -114,3 +114,44 @@ fn tuple(Flow { frontend, client }: Flow) -> Vec<Tuple> {
         ]),
     ]
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::net::UdpSocket;
+    use std::process::Command;
+
+    use nix::sched::{CloneFlags, unshare};
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root; run by cargo xtask test"]
+    fn deleting_entries_while_reading_the_table_misses_none() {
+        unshare(CloneFlags::CLONE_NEWNET).expect("needs root");
+        let script = "ip link set lo up; nft 'table ip t { chain c { type filter hook output priority 0; ct state new; }; }'";
+        assert!(
+            Command::new("sh")
+                .args(["-ec", script])
+                .status()
+                .unwrap()
+                .success()
+        );
+        let socket = UdpSocket::bind("127.0.0.1:1").unwrap();
+        for port in 2..20_002 {
+            socket.send_to(b"?", ("127.0.0.1", port)).unwrap();
+        }
+        // Returns how many of them the table had, with even and with odd ports.
+        let delete_even = || {
+            let counts = [Cell::new(0), Cell::new(0)];
+            let is_even = |entry: &Entry| {
+                counts[usize::from(entry.server.port() % 2)].update(|count| count + 1);
+                entry.server.port().is_multiple_of(2)
+            };
+            delete(table_family(Family::V4), is_even).unwrap();
+            counts.map(Cell::into_inner)
+        };
+        assert_eq!(delete_even()[0], 10_000);
+        assert_eq!(delete_even(), [0, 10_000]);
+    }
+}

@@ -171,7 +171,8 @@ impl History {
                 self.world.pods.retain(|_, pod| pod.node != node);
                 self.world.add_pod(node);
                 self.world.start_proxy(node);
-                self.clients.exempt_sessions_of(|node| self.world.nodes[node].power == Power::Paused);
+                self.clients
+                    .exempt_sessions_of(|node| self.world.nodes[node].power == Power::Paused);
             }
             Event::RestartProxy(node) => self.world.start_proxy(node),
             Event::Loss(percent, length) => {
@@ -188,7 +189,9 @@ impl History {
             |node: usize| self.world.nodes[node].power == Power::On && self.world.nodes[node].proxy.is_some();
         let (new, old) = match event {
             // A node that does not know its new pod yet leaves a flow to kube-proxy, which may choose a dead one.
-            Event::AddPod(_) if !(0..self.world.nodes.len()).all(is_on) => (WATCH_DELAY + ROUND, Duration::ZERO),
+            Event::AddPod(_) if !(0..self.world.nodes.len()).all(is_on) => {
+                (WATCH_DELAY + ROUND, Duration::ZERO)
+            }
             Event::AddPod(_) | Event::Move(_) | Event::RestartProxy(_) => (Duration::ZERO, Duration::ZERO),
             Event::RemovePod | Event::StartPrograms(_) => (WATCH_DELAY + DETECTION, Duration::ZERO),
             Event::Pause(_, length) => (DETECTION, length + RETURN),

@@ -7,8 +7,8 @@ use proptest::sample::select;
 use super::fake::Behavior::{self, Connects, LosesPackets, TriesClosedPort, Vanishes};
 use super::*;
 
-/// The client that every NetworkPolicy admits.
-const GOOD: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(203, 0, 113, 1));
+/// The client that every NetworkPolicy admits. Other clients have lower and higher addresses.
+const GOOD: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(198, 19, 0, 1));
 
 /// What a NetworkPolicy denies, on every node.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ struct Episode {
 
 fn client(number: u16) -> IpAddr {
     let [high, low] = number.to_be_bytes();
-    [198, 18, high, low].into()
+    [198, 18 + low % 2 * 2, high, low].into()
 }
 
 fn deny(lan: &Lan, denied: Denied) {
@@ -39,7 +39,7 @@ fn deny(lan: &Lan, denied: Denied) {
         let mut machine = lan.machine(node);
         let (cause, is_affected): (_, fn(IpAddr) -> bool) = match denied {
             Denied::Nobody => return,
-            Denied::OneNetwork(cause) => (cause, |it| it.to_string().starts_with("198.")),
+            Denied::OneNetwork(cause) => (cause, |it| it != GOOD && it.to_string().starts_with("198.")),
             Denied::AllOtherClients(cause) | Denied::OtherClientsAndNodes(cause) => (cause, |it| it != GOOD),
         };
         (machine.obstacle, machine.is_affected) = (Some((cause, Masquerade)), Some(is_affected));
@@ -154,8 +154,10 @@ fn a_service_steps_up_when_a_client_appears_that_the_obstacle_spares() {
     deny(&lan, Denied::AllOtherClients(Cause::ForwardFilter));
     lan.run(15);
     assert_eq!(lan.machine(0).step(GOOD), Masquerade);
-    lan.machine(1).clients.insert(GOOD, Connects);
-    lan.run(8);
+    lan.machine(1)
+        .clients
+        .extend([GOOD, client(0), client(1)].map(|it| (it, Connects)));
+    lan.run(20);
     run_undisturbed(&mut lan, 60);
     assert_eq!(lan.machine(0).step(CLIENT.into()), Masquerade);
 }
@@ -172,6 +174,46 @@ fn an_obstacle_for_an_arbitrary_address_lowers_the_service_although_clients_were
     lan.machine(2).obstacle = Some((Cause::ForwardFilter, Masquerade));
     lan.run(10);
     assert_eq!(lan.machine(0).ports[0].step, Masquerade);
+}
+
+#[test]
+fn more_clients_than_have_room_lower_the_service_unless_a_filter_admits_others() {
+    for (cause, step, serves_another) in [
+        (Cause::PodRoute, Masquerade, false),
+        (Cause::NodeRoute, KubeProxy, false),
+        (Cause::NodeRoute, KubeProxy, true),
+    ] {
+        let mut lan = Lan::steady(3);
+        lan.machine(2).obstacle = Some((cause, step));
+        lan.machine(2).is_affected = Some(|it| it != GOOD && it.to_string().starts_with("198."));
+        lan.machine(2)
+            .clients
+            .extend((0..200).map(|it| (client(it), Connects)));
+        lan.machine(2)
+            .clients
+            .extend(serves_another.then_some((GOOD, Connects)));
+        lan.run(60);
+        for _ in 0..700 {
+            lan.run(1);
+            assert_eq!(lan.machine(0).ports[0].step, step, "{cause:?}");
+        }
+        lan.machine(2).obstacle = None;
+        lan.run(15);
+        assert_eq!(lan.machine(0).ports[0].step, Direct, "{cause:?}");
+    }
+}
+
+#[test]
+fn a_client_that_needs_kube_proxy_lowers_the_service_while_a_peer_is_older() {
+    let mut lan = Lan::steady(3);
+    lan.machine(2).obstacle = Some((Cause::NodeRoute, KubeProxy));
+    lan.machine(2).is_affected = Some(|it| it == IpAddr::from(CLIENT));
+    for is_older in [false, true, false] {
+        lan.nodes[1].is_older = is_older;
+        lan.restart(1);
+        lan.run(15);
+        assert_eq!(lan.report(2).1.obstacles.contains_key("shop/web"), is_older);
+    }
 }
 
 #[test]
@@ -258,6 +300,21 @@ fn a_blocked_node_costs_only_the_services_that_have_a_pod_on_it() {
         lan.run(5);
         assert_eq!(lan.steps, [Direct, KubeProxy, Direct]);
     }
+}
+
+#[test]
+fn the_lowest_node_isolates_itself_although_its_path_to_a_dead_one_was_open() {
+    let mut lan = Lan::steady(4);
+    lan.set_pods(&[1, 2], &Value::Null);
+    lan.nodes[3].is_silent = true;
+    lan.run(10);
+    block(&lan, [0, 1]);
+    block(&lan, [0, 2]);
+    lan.run(30);
+    assert_eq!(
+        [0, 1, 2].map(|node| lan.report(node).1.all.is_some()),
+        [true, false, false]
+    );
 }
 
 #[test]

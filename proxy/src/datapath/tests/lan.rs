@@ -46,6 +46,8 @@ pub(super) struct Node {
     pub(super) is_hung: bool,
     /// Its rules steer no new flows.
     pub(super) is_expired: bool,
+    /// Its Lease says that it does not follow verdicts about single clients.
+    pub(super) is_older: bool,
     needs_sync: bool,
 }
 
@@ -116,6 +118,7 @@ impl Lan {
             lacks_rules: false,
             is_hung: false,
             is_expired: false,
+            is_older: false,
             needs_sync: true,
         });
         self.machine(number).network.interfaces = vec![interface(0, address(number))];
@@ -252,7 +255,8 @@ impl Lan {
         if std::mem::take(&mut node.needs_sync) || peers != node.peers {
             node.peers.clone_from(&peers);
             proxy.sync(&self.cluster, peers, self.now);
-            if let Some((report, details)) = proxy.report() {
+            if let Some((report, mut details)) = proxy.report() {
+                details.follows_clients &= !node.is_older;
                 let details = Details::new(details, FamilyDetails::default());
                 self.publish(number, Some(view::Report::new(details, [&report])));
             }
