@@ -412,7 +412,7 @@ impl Set {
             // Further UDP sessions can move to another pod while their node is silent.
             Self::Flows | Self::Mirrored | Self::Entries => 65_536,
             // Several times what the proxy's own probes leave there.
-            Self::Results => 16_384,
+            Self::Results => 32_768,
             Self::Attempts
             | Self::Retries
             | Self::Refusals

@@ -19,7 +19,11 @@ use crate::probe::ProbeKind::{Direct, Masqueraded};
 use crate::probe::{Ids, Probe, Results};
 use crate::steering::{Flow, Protocol, Subject};
 
-const MAX_PROBES_PER_TICK: usize = 64;
+const MAX_PROBES_PER_TICK: usize = 128;
+
+/// There is no time for a second trial, so the control is repeated within the first. A pod that loses half of its
+/// packets misses them all once in a million trials.
+const CONTROLS: usize = 17;
 
 /// So many of a pod's ports are tried: those that have had clients, and then the lowest.
 const MAX_PORTS: usize = 4;
@@ -180,12 +184,13 @@ fn attempts(
     if !udp.is_empty() && ports.iter().all(|(client, ..)| client.is_none()) {
         return Vec::new();
     }
-    let mut attempts = vec![Attempt {
+    let control = Attempt {
         purpose: Purpose::ClosedPort,
         kind: Masqueraded,
         subject: suspect,
         endpoint: SocketAddr::new(pod.address, route.port),
-    }];
+    };
+    let mut attempts = vec![control; CONTROLS];
     for (client, frontend, endpoint) in ports.into_iter().take(MAX_PORTS) {
         let client = client.unwrap_or(suspect.client);
         let steps = [

@@ -42,6 +42,8 @@ pub(super) struct Machine {
     pub(super) delay: Duration,
     /// The percentage of SYNs that the pod drops at random, as with a full accept queue.
     pub(super) overload: u64,
+    /// Whether that affects its closed ports too.
+    pub(super) drops_on_all_ports: bool,
     pub(super) has_closed_port: bool,
     /// Further clients.
     pub(super) clients: BTreeMap<IpAddr, Behavior>,
@@ -127,7 +129,7 @@ impl Machine {
         };
         let port = probe.endpoint.map_or(0, |endpoint| endpoint.port());
         let is_open = !self.refuses && (port == 8080 || port == 8443 && !self.has_closed_port);
-        let is_dropped = is_open && self.chance(self.overload);
+        let is_dropped = (is_open || self.drops_on_all_ports) && self.chance(self.overload);
         match self.cause(probe.source.ip(), step) {
             _ if self.has_no_route => &[Returned],
             Some(Cause::ForwardFilter) => &[Returned],

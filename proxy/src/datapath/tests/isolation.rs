@@ -218,14 +218,15 @@ fn a_client_that_needs_kube_proxy_lowers_the_service_while_a_peer_is_older() {
 
 #[test]
 fn a_stalled_or_overloaded_pod_keeps_its_clients_and_its_step() {
-    for overload in [30, 50, 80, 90, 100] {
+    for (overload, drops_on_all_ports) in [(50, true), (50, false), (80, false), (90, false), (100, false)] {
         let mut lan = Lan::steady(3);
         lan.machine(1)
             .clients
             .extend((0..30).map(|it| (client(it), Connects)));
         lan.run(2);
         lan.machine(1).overload = overload;
-        run_undisturbed(&mut lan, 120);
+        lan.machine(1).drops_on_all_ports = drops_on_all_ports;
+        run_undisturbed(&mut lan, if drops_on_all_ports { 600 } else { 120 });
         assert_eq!(lan.machine(1).ports[0].lowered_clients, [].into(), "{overload}%");
     }
 }
