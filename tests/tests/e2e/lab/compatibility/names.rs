@@ -30,6 +30,7 @@ fn annotation_keys_still_exist() -> Result<()> {
         annotation::REBALANCE,
         annotation::POOL_LABEL,
         annotation::SERVICE_ANNOUNCED,
+        annotation::ADVERTISED_EXTERNALLY,
         control_plane::ADDRESSES_ANNOTATION,
         datapath::ANNOTATION,
         datapath::CONDITION,
