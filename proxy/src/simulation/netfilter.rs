@@ -106,7 +106,8 @@ impl Netfilter {
     pub(crate) fn list(&self, set: Set, now: Duration) -> impl Iterator<Item = (Element, Duration)> {
         let all = self.elements.range((set, Element::Number(0))..);
         let own = all.take_while(move |((other, _), _)| *other == set);
-        own.filter_map(move |((_, element), end)| (now < *end).then(|| (*element, *end - now)))
+        let live = own.filter(move |(_, end)| now < **end);
+        live.map(move |((_, element), end)| (*element, *end - now))
     }
 
     /// `None` if the chain returns.
@@ -270,7 +271,7 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
                 Statement::Copy(node) => transit.copy_to(node),
                 Statement::SetMark(_) => transit.is_marked = true,
                 Statement::Reflect(own) => {
-                    (transit.packet.source, transit.packet.destination) = (own, packet.source)
+                    (transit.packet.source, transit.packet.destination) = (own, packet.source);
                 }
                 ref other => panic!("{other:?} is not modeled"),
             }
