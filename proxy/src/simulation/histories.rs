@@ -57,6 +57,8 @@ struct History {
     old_excused: Duration,
     /// From when all proxies know the latest pod.
     agreed: Duration,
+    /// From when the last node that booted knows the sessions of all running nodes.
+    booted: Duration,
     /// Until when each node must not pause, so that no silence lasts for the grace period.
     recovering: Vec<Duration>,
     log: Vec<(Duration, Event)>,
@@ -109,6 +111,7 @@ impl History {
             new_excused: Duration::ZERO,
             old_excused: Duration::ZERO,
             agreed: Duration::ZERO,
+            booted: Duration::ZERO,
             recovering: vec![Duration::ZERO; nodes],
             log: Vec::new(),
         }
@@ -171,8 +174,7 @@ impl History {
                 self.world.pods.retain(|_, pod| pod.node != node);
                 self.world.add_pod(node);
                 self.world.start_proxy(node);
-                self.clients
-                    .exempt_sessions_of(|node| self.world.nodes[node].power == Power::Paused);
+                self.booted = now + RETURN;
             }
             Event::RestartProxy(node) => self.world.start_proxy(node),
             Event::Loss(percent, length) => {
@@ -180,6 +182,10 @@ impl History {
                 self.pending.push((now + length, Event::EndLoss));
             }
             Event::EndLoss => self.world.loss = 0,
+        }
+        if now < self.booted {
+            self.clients
+                .exempt_sessions_of(|node| self.world.nodes[node].power == Power::Paused);
         }
         self.excuse(event);
     }
