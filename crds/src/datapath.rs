@@ -57,7 +57,7 @@ pub enum Fallback {
     ExternalEndpoint(String),
     /// This node has an endpoint, but its proxy does not answer: it is not running, or on another segment.
     ProxyUnreachable(String),
-    /// A port uses this protocol. The Service's TCP and UDP ports are still steered.
+    /// A port uses this protocol. Except with FTP and TFTP, the Service's other ports are still steered.
     UnsupportedProtocol(String),
     /// This entry of `spec.loadBalancerSourceRanges` is not a CIDR.
     InvalidSourceRange(String),

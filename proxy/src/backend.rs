@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use crate::notices::Replays;
 use crate::probe::{Probe, Results};
 use crate::steering::{Flow, Frontend, Host, Interface, Protocol, RuleLease, Steering, Subject};
 
@@ -68,6 +69,15 @@ pub(crate) trait Backend {
 
     /// Forgets flows in the background, so that their next packet is steered as a new flow's.
     fn forget(&mut self, flows: Vec<Stale>);
+
+    /// Starts to look for open flows of these frontends, in the background.
+    fn scan(&mut self, frontends: BTreeSet<Frontend>);
+
+    /// The frontends that may have any, once that scan has ended.
+    fn scanned(&mut self) -> Option<BTreeSet<Frontend>>;
+
+    /// Sends notices in the background. Those that come in meanwhile wait for the next call.
+    fn replay(&mut self, replays: Replays);
 }
 
 /// The node's network configuration.

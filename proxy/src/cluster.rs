@@ -16,12 +16,6 @@ use ferrolb_runtime::index::{Change, Index, ObjectKey};
 
 pub(crate) use self::resolve::{Resolved, Service};
 
-/// So many of the oldest Nodes take connections. Every proxy probes them all, and a search can visit all.
-pub(crate) const MAX_SEARCHED: usize = 32;
-
-/// The Nodes after those, up to this number, only forward to them, so that they can own VIPs.
-const MAX_FORWARDING: usize = 64;
-
 pub(crate) enum Event {
     Node(Change<view::Node>),
     Claim(Change<Vec<view::Holder>>),
@@ -51,24 +45,12 @@ pub(crate) struct Cluster {
 pub(crate) struct Member<'a> {
     pub(crate) name: &'a str,
     pub(crate) address: IpAddr,
-    /// The number of older members.
-    rank: usize,
     /// What its proxy has published.
     pub(crate) details: Option<&'a FamilyDetails>,
     unreachable: Option<&'a BTreeSet<String>>,
-    /// Whether its proxy is too old to publish details and return path probes.
-    pub(crate) is_legacy: bool,
 }
 
 impl Member<'_> {
-    pub(crate) const fn is_searched(&self) -> bool {
-        self.rank < MAX_SEARCHED
-    }
-
-    pub(crate) const fn forwards(&self) -> bool {
-        self.rank < MAX_FORWARDING
-    }
-
     /// Whether its proxy last reported rules in force and no blocked path.
     pub(crate) fn reports_steering(&self) -> bool {
         self.details
@@ -142,7 +124,7 @@ impl Cluster {
         self.nodes.get(&ObjectKey::cluster(name))?.uid.as_deref()
     }
 
-    /// The oldest first, so that a new Node changes the rank of no other.
+    /// The oldest first.
     pub(crate) fn members(&self, family: Family) -> Vec<Member<'_>> {
         let reports: BTreeMap<&str, _> = self
             .reports
@@ -154,20 +136,18 @@ impl Cluster {
             .filter_map(|(key, node)| Some((node.created, key.name.as_str(), node.address(family)?)))
             .collect();
         nodes.sort_unstable();
-        let member = |(rank, (_, name, address))| {
+        let member = |(_, name, address)| {
             let report = reports.get(lease_name(name).as_str()).copied();
             Member {
                 name,
                 address,
-                rank,
                 details: report
                     .and_then(Option::as_ref)
                     .map(|report| report.details.family(family)),
                 unreachable: report.and_then(Option::as_ref).map(|report| &report.unreachable),
-                is_legacy: report.is_some_and(Option::is_none),
             }
         };
-        nodes.into_iter().enumerate().map(member).collect()
+        nodes.into_iter().map(member).collect()
     }
 
     pub(crate) fn vips(&self, family: Family) -> impl Iterator<Item = IpAddr> {

@@ -6,12 +6,15 @@ mod clients;
 mod endpoints;
 mod findings;
 mod freshness;
+mod holders;
 mod host;
 mod monitor;
 mod obstacles;
 mod partition;
 mod paths;
 mod pods;
+mod replication;
+mod retained;
 mod served;
 mod steps;
 #[cfg(test)]
@@ -30,12 +33,15 @@ use tracing::{debug, error, info, warn};
 use self::endpoints::LocalEndpoints;
 use self::findings::Published;
 use self::freshness::Freshness;
+use self::holders::Holders;
 use self::monitor::{Environment, Monitor};
 use self::partition::Partition;
 use self::paths::Paths;
+use self::replication::Replication;
+use self::retained::Retained;
 use self::steps::Knowledge;
 use crate::backend::{Backend, Network, Stale};
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, Member, Resolved};
 use crate::metrics::Metrics;
 use crate::peers::{Link, PeerState, Peers, Target};
 use crate::report;
@@ -65,7 +71,7 @@ pub(crate) struct Config {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum Stage {
     /// Waiting for the lists, and then for the Leases since that time. The previous process's rules are kept in force.
     Starting(Option<Duration>),
     /// Learning the state of all peers and paths. Until then, the previous process's rules stay in force.
@@ -78,7 +84,7 @@ pub(crate) struct Datapath<B> {
     config: Config,
     backend: B,
     metrics: Metrics,
-    phase: Phase,
+    stage: Stage,
     network: Network,
     /// `None` while the datapath is off.
     host: Option<Host>,
@@ -95,6 +101,11 @@ pub(crate) struct Datapath<B> {
     /// The peers as the liveness probes show them, and those among them whose connections are reset.
     peers: Peers,
     dead: BTreeSet<IpAddr>,
+    /// The peers to probe.
+    probed: BTreeSet<IpAddr>,
+    holders: Holders,
+    retained: Retained,
+    replication: Replication,
     link: Link,
     monitor: Monitor,
     lowered: BTreeSet<(Frontend, Step)>,
@@ -120,7 +131,7 @@ impl<B: Backend> Datapath<B> {
             has_steered: backend.was_steering(),
             backend,
             metrics,
-            phase: Phase::Starting(None),
+            stage: Stage::Starting(None),
             network: Network::default(),
             host: None,
             last_host: None,
@@ -130,6 +141,10 @@ impl<B: Backend> Datapath<B> {
             is_listening: false,
             peers: Peers::new(),
             dead: BTreeSet::new(),
+            probed: BTreeSet::new(),
+            holders: Holders::default(),
+            retained: Retained::default(),
+            replication: Replication::default(),
             monitor: Monitor::new(now.subsec_micros() as u16),
             lowered: BTreeSet::new(),
             failing: BTreeSet::new(),
@@ -149,13 +164,13 @@ impl<B: Backend> Datapath<B> {
         if self.standing == Standing::Stale {
             Some("the watches fail, although the API server is up")
         } else {
-            (self.is_listening && self.phase != Phase::Steering).then_some("probing the peers")
+            (self.is_listening && self.stage != Stage::Steering).then_some("probing the peers")
         }
     }
 
     /// This node's address, and what to send from it.
     pub(crate) fn heartbeat(&self, cluster: &Cluster) -> Option<(IpAddr, Heartbeat)> {
-        let is_serving = self.phase == Phase::Steering
+        let is_serving = self.stage == Stage::Steering
             && self.standing == Standing::Serving
             && self.unavailable().is_none();
         let heartbeat = match (is_serving, cluster.is_current()) {
@@ -168,7 +183,7 @@ impl<B: Backend> Datapath<B> {
 
     /// The nodes whose liveness to probe. Empty until the Leases are listed or [`REPORTS_TIMEOUT`] has passed.
     pub(crate) fn peers(&self, cluster: &Cluster) -> Vec<(IpAddr, Target)> {
-        let (Some(host), Phase::Warming | Phase::Steering) = (&self.host, self.phase) else {
+        let (Some(host), Stage::Warming | Stage::Steering) = (&self.host, self.stage) else {
             return Vec::new();
         };
         let members = cluster.members(self.family).into_iter();
@@ -182,8 +197,10 @@ impl<B: Backend> Datapath<B> {
                     .any(|own| own.reports_steering() && !own.reports_unreachable(peer.name))
                 && host.primary.subnet(peer.address).is_some(),
         };
-        let searched = others.into_iter().filter(Member::is_searched);
-        searched.map(|peer| (peer.address, target(peer))).collect()
+        let probed = others
+            .into_iter()
+            .filter(|peer| self.probed.contains(&peer.address));
+        probed.map(|peer| (peer.address, target(peer))).collect()
     }
 
     /// Does the periodic work and returns whether a sync is needed.
@@ -202,6 +219,9 @@ impl<B: Backend> Datapath<B> {
         }
         let stale = self.monitor.clients.take_stale(now);
         self.backend.forget(stale);
+        self.backend.replay(self.replication.take_due(now));
+        needs_sync |=
+            self.holders.tick(now) | self.replication.tick(now) | self.retained.tick(now, &mut self.backend);
         let Some(host) = self.host.as_ref().filter(|_| self.is_listening) else {
             return needs_sync;
         };
@@ -219,7 +239,7 @@ impl<B: Backend> Datapath<B> {
         peers.retain(|node, _| Family::of(*node) == self.family);
         self.metrics.peers(self.family, &peers);
         self.peers = peers;
-        if self.phase == Phase::Steering && !self.peers.values().any(|state| state.is_searched()) {
+        if self.stage == Stage::Steering && !self.peers.values().any(|state| state.is_searched()) {
             // The carrier may return before the next check.
             self.follow_host(cluster);
         }
@@ -229,22 +249,19 @@ impl<B: Backend> Datapath<B> {
                 .unsteered(self.family, cluster.count_services(self.family));
             return false;
         };
-        let mut peers = self.peers.clone();
-        self.monitor.withhold_new(&mut peers);
-        keep_buckets_for_legacy(&members, &mut peers);
+        let around = Environment {
+            host: &host,
+            members: &members,
+            peers: &self.peers,
+        };
+        let mut peers = self.monitor.states(around, &self.probed);
         self.link.evaluate(&mut peers, host.primary.has_carrier);
-        let mut resolved = cluster.resolve(host.address, &members, &peers);
-        let (own, paths) = ((self.config.node.as_str(), &host), &self.monitor.paths);
-        let partition = Partition::new(own, &members, (&peers, paths), cluster.is_current());
-        let knowledge = Knowledge {
+        let around = Environment {
             host: &host,
             members: &members,
             peers: &peers,
-            paths,
-            partition: &partition,
-            clients: &self.monitor.clients,
         };
-        let decisions = knowledge.decide(&mut resolved);
+        let (resolved, decisions) = self.decide(cluster, around, now);
         let mut ports = resolved.ports;
         let endpoints = LocalEndpoints::new(host.address, &ports);
         self.monitor.choose_servers(&ports);
@@ -257,9 +274,8 @@ impl<B: Backend> Datapath<B> {
             routed: &routed,
             host: &host,
             peers: &peers,
-            mirrors: &mirrors(&members, &peers),
             delegates: &delegates,
-            blocked: &Vec::from_iter(partition.blocked.into_keys()),
+            lacks_notices: self.replication.lacks_notices(now, &members, &self.peers),
             standing: self.standing,
             ports: &ports,
         };
@@ -267,6 +283,8 @@ impl<B: Backend> Datapath<B> {
         match &applied {
             Ok(_) => {
                 self.forget_stale(steering, endpoints, &decisions, now);
+                self.replication.update(now, steering);
+                self.backend.replay(self.replication.take_due(now));
                 self.publish(&host, &decisions);
             }
             Err(error) => {
@@ -275,6 +293,40 @@ impl<B: Backend> Datapath<B> {
             }
         }
         applied.unwrap_or(false)
+    }
+
+    /// The ports to steer, with their steps and holders.
+    fn decide<'c>(
+        &mut self,
+        cluster: &'c Cluster,
+        around: Environment<'_>,
+        now: Duration,
+    ) -> (Resolved<'c>, Decisions) {
+        let Environment { host, members, peers } = around;
+        let mut resolved = cluster.resolve(host.address, members, peers);
+        let (own, paths) = ((self.config.node.as_str(), host), &self.monitor.paths);
+        let partition = Partition::new(own, members, (peers, paths), cluster.is_current());
+        let knowledge = Knowledge {
+            host,
+            members,
+            peers,
+            paths,
+            partition: &partition,
+            clients: &self.monitor.clients,
+        };
+        let decisions = knowledge.decide(&mut resolved);
+        self.holders.update(
+            (now, cluster.is_current()),
+            &mut resolved.ports,
+            around,
+            &partition,
+        );
+        self.probed = self
+            .holders
+            .probed(host.address, members, &cluster.hosting(self.family));
+        let has_gap = self.misdirected.is_some() || self.standing == Standing::Stale;
+        self.retained.update(host.address, &resolved.ports, has_gap);
+        (resolved, decisions)
     }
 
     /// Returns whether the standing changed.
@@ -324,7 +376,7 @@ impl<B: Backend> Datapath<B> {
 
     /// Takes over the obstacles that the previous process published. Returns whether it just did.
     fn start(&mut self, cluster: &Cluster, members: &[Member<'_>], now: Duration) -> bool {
-        let Phase::Starting(since) = &mut self.phase else {
+        let Stage::Starting(since) = &mut self.stage else {
             return false;
         };
         if !cluster.has_reports() && now < *since.get_or_insert(now) + REPORTS_TIMEOUT {
@@ -338,7 +390,7 @@ impl<B: Backend> Datapath<B> {
                 }
             }
         }
-        self.phase = Phase::Warming;
+        self.stage = Stage::Warming;
         true
     }
 
@@ -364,6 +416,7 @@ impl<B: Backend> Datapath<B> {
         }
         if needs_sync {
             self.misdirected = Some(Stale::Unreplied);
+            self.replication.note_gap();
             self.listen();
         }
         let clients = ("clients".to_owned(), self.monitor.clients.is_full());
@@ -389,21 +442,25 @@ impl<B: Backend> Datapath<B> {
     /// The host, once everything that its rules depend on is known.
     fn warm_host(&mut self, cluster: &Cluster, members: &[Member<'_>]) -> Option<Host> {
         let host = self.host.clone().filter(|_| self.is_listening)?;
-        let around = Environment {
-            host: &host,
-            members,
-            peers: &self.peers,
-        };
-        if self.phase == Phase::Warming
-            && self
-                .peers(cluster)
-                .iter()
-                .all(|(node, _)| self.peers.contains_key(node))
-            && self.monitor.has_probed(around)
-        {
-            self.phase = Phase::Steering;
+        self.probed = self
+            .holders
+            .probed(host.address, members, &cluster.hosting(self.family));
+        if self.stage == Stage::Warming {
+            let peers = &self.peers;
+            let ports = cluster.resolve(host.address, members, peers).ports;
+            self.retained.update(host.address, &ports, false);
+            if self.probed.iter().all(|node| peers.contains_key(node))
+                && self.monitor.has_probed(Environment {
+                    host: &host,
+                    members,
+                    peers,
+                })
+                && self.retained.is_known()
+            {
+                self.stage = Stage::Steering;
+            }
         }
-        (self.phase == Phase::Steering).then_some(host)
+        (self.stage == Stage::Steering).then_some(host)
     }
 
     /// Leaves out the ports for which a search behind a blocked path could only lose packets.
@@ -455,6 +512,7 @@ impl<B: Backend> Datapath<B> {
         self.metrics.services(self.family, verdicts);
         let (fallbacks, mut details) = report::describe(decisions);
         details.failing = self.monitor.clients.failing();
+        details.retained = Some(self.retained.frontends().map(holders::published).collect());
         details.interfaces = host.interfaces().map(|link| link.name.clone()).collect();
         details.addresses = host::addresses(host, &self.network);
         let cause = details.all.as_ref().map(|all| all.cause);
@@ -508,8 +566,8 @@ impl<B: Backend> Datapath<B> {
 
     fn turn_off(&mut self, reason: Fallback) -> bool {
         (self.host, self.is_listening) = (None, false);
-        if self.phase == Phase::Steering {
-            self.phase = Phase::Warming;
+        if self.stage == Stage::Steering {
+            self.stage = Stage::Warming;
         }
         self.link = Link::new(self.config.grace);
         if self.unavailable() == Some(&reason) {
@@ -543,23 +601,6 @@ impl<B: Backend> Datapath<B> {
         match &self.report {
             Some((FamilyReport::Unavailable(reason), _)) => Some(reason),
             _ => None,
-        }
-    }
-}
-
-fn mirrors(members: &[Member<'_>], peers: &Peers) -> Vec<IpAddr> {
-    let current = members.iter().filter(|member| member.details.is_some());
-    let addresses = current.map(|member| member.address);
-    addresses
-        .filter(|node| peers.get(node).is_some_and(|state| state.is_searched()))
-        .collect()
-}
-
-/// A legacy proxy does not search for UDP sessions. It would take over those of a node whose proxy only restarts.
-fn keep_buckets_for_legacy(members: &[Member<'_>], peers: &mut Peers) {
-    if members.iter().any(|member| member.is_legacy) {
-        for state in peers.values_mut().filter(|state| **state == PeerState::Standby) {
-            *state = PeerState::Up;
         }
     }
 }

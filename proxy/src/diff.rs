@@ -16,6 +16,7 @@ pub(crate) enum Command<'a> {
     /// Deletes all rules.
     FlushTable,
     AddSet(Set),
+    DeleteSet(&'a str),
     FlushSet(Set),
     AddElements(Set, Vec<(&'a Key, &'a Value)>),
     DeleteElements(Set, Vec<(&'a Key, &'a Value)>),
@@ -37,6 +38,7 @@ impl Command<'_> {
             Self::AddChain(chain) | Self::FlushChain(chain) | Self::AddRule(chain, _) => {
                 Some(format!("chain {chain}"))
             }
+            Self::DeleteSet(set) => Some(format!("set {set}")),
             Self::DeleteChain(chain) => Some(format!("chain {chain}")),
         }
     }
@@ -67,6 +69,7 @@ pub(crate) fn update<'a>(old: &'a Ruleset, new: &'a Ruleset) -> Vec<Command<'a>>
         }
     }
     let removed = old.chains.keys().filter(|chain| !new.chains.contains_key(chain));
+    commands.extend(removed.clone().copied().map(Command::FlushChain));
     commands.extend(removed.map(|chain| Command::DeleteChain(chain.to_string())));
     commands
 }

@@ -5,6 +5,7 @@ mod command;
 mod conntrack;
 mod host;
 mod packet;
+mod replay;
 mod set;
 mod statement;
 mod table;
@@ -23,13 +24,19 @@ use tracing::info;
 use self::command::Scope;
 use self::conntrack::Conntrack;
 use self::packet::Sender;
+use self::replay::Replayer;
 use self::table::Table;
 use self::targets::Targets;
 use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, SendError, Stale, Traffic};
+use crate::notices::Replays;
 use crate::plan;
 use crate::probe::{Probe, Results};
-use crate::ruleset::{Chain, Forwarding, Role, Set};
-use crate::steering::{Flow, Host, Protocol, RuleLease, Steering, foreign_address};
+use crate::ruleset::{Forwarding, Role, Set};
+use crate::steering::{Flow, Frontend, Host, Protocol, RuleLease, Steering, foreign_address};
+
+/// After an audit, the next one waits so many times as long as it took, up to a limit.
+const AUDIT_PAUSE_FACTOR: u32 = 20;
+const MAX_AUDIT_PAUSE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Kernel {
     family: Family,
@@ -43,6 +50,8 @@ pub(crate) struct Kernel {
     ingress: Table,
     conntrack: Conntrack,
     sender: Sender,
+    replayer: Replayer,
+    audit_at: Duration,
 }
 
 impl Kernel {
@@ -58,6 +67,8 @@ impl Kernel {
             ingress: table(Role::Ingress)?,
             conntrack: Conntrack::open(family)?,
             sender: Sender::open(family),
+            replayer: Replayer::default(),
+            audit_at: Duration::ZERO,
         })
     }
 
@@ -152,8 +163,20 @@ impl Backend for Kernel {
     }
 
     fn verify(&mut self) -> bool {
+        let started = clock::boottime();
+        // A firewall's reload deletes the whole table, which is cheap to see.
+        if started < self.audit_at
+            && !self
+                .steering
+                .keys(Set::RuleLease(RuleLease::Established))
+                .is_empty()
+        {
+            return true;
+        }
         let tables = [&mut self.steering, &mut self.probes, &mut self.ingress];
-        !tables.map(Table::detect_damage).contains(&true)
+        let is_intact = !tables.map(Table::detect_damage).contains(&true);
+        self.audit_at = started + MAX_AUDIT_PAUSE.min((clock::boottime() - started) * AUDIT_PAUSE_FACTOR);
+        is_intact
     }
 
     fn remove(&mut self) -> Result<()> {
@@ -166,9 +189,9 @@ impl Backend for Kernel {
     }
 
     fn abandon(&mut self) {
-        // The heartbeats stop although the proxies run, so their absence says nothing about the peers. Without rules,
-        // there is no chain to flush.
-        let _ = self.steering.flush(Chain::PreferLocal);
+        // The heartbeats stop although the proxies run, so the rules must not keep all new flows on this node. Without
+        // rules, there is no set to flush.
+        let _ = self.steering.flush(Set::Hosted);
         for table in [&mut self.steering, &mut self.probes, &mut self.ingress] {
             table.abandon();
         }
@@ -245,6 +268,18 @@ impl Backend for Kernel {
 
     fn forget(&mut self, flows: Vec<Stale>) {
         self.conntrack.forget(flows);
+    }
+
+    fn scan(&mut self, frontends: BTreeSet<Frontend>) {
+        self.conntrack.scan(frontends);
+    }
+
+    fn scanned(&mut self) -> Option<BTreeSet<Frontend>> {
+        self.conntrack.scanned()
+    }
+
+    fn replay(&mut self, replays: Replays) {
+        self.replayer.start(self.family, replays);
     }
 }
 

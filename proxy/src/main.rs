@@ -7,18 +7,20 @@
 //!                                +---------------------+ path probes, traffic samples
 //! ```
 //!
-//! The kernel forwards the packets. `docs/datapath.md` describes their path.
+//! The kernel forwards the packets. `docs/contributing/datapath.md` describes their path.
 
 #![forbid(unsafe_code)]
 
 mod app;
 mod args;
 mod backend;
+mod bridge;
 mod cluster;
 mod datapath;
 mod diff;
 mod kernel;
 mod metrics;
+mod notices;
 mod peers;
 mod plan;
 mod policy;

@@ -67,6 +67,16 @@ impl PeerState {
         matches!(self, Self::Joining | Self::Up | Self::Standby | Self::Expired)
     }
 
+    /// Whether it is not searched, but may still have its flows.
+    pub(crate) const fn is_awaited(self) -> bool {
+        matches!(self, Self::Suspect | Self::Answering)
+    }
+
+    /// Whether it has been answering for some seconds.
+    pub(crate) const fn is_steady(self) -> bool {
+        matches!(self, Self::Up | Self::Standby | Self::Expired)
+    }
+
     /// Whether it has stopped answering probes.
     pub(crate) const fn is_silent(self) -> bool {
         matches!(self, Self::Suspect | Self::Down | Self::Unreachable)

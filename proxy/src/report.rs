@@ -47,7 +47,7 @@ impl State {
 /// The decisions in the Lease's two formats: the report's fallbacks, which older controllers read, and the details.
 pub(crate) fn describe(decisions: &Decisions) -> (BTreeMap<String, Fallback>, FamilyDetails) {
     let (mut fallbacks, mut details) = (BTreeMap::new(), FamilyDetails::default());
-    details.follows_clients = true;
+    details.has_flow_tables = true;
     details.all = decisions.isolated.as_ref().map(step_down);
     for decision in &decisions.services {
         let name = || decision.service.clone();

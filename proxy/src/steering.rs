@@ -14,12 +14,10 @@ use crate::peers::{Peers, Priority};
 pub(crate) struct Steering<'a> {
     pub(crate) host: &'a Host,
     pub(crate) peers: &'a Peers,
-    /// The peers to tell about UDP sessions. An older proxy would deliver the copied datagram.
-    pub(crate) mirrors: &'a [IpAddr],
     /// The peers that may steer for this node while it sends no heartbeats.
     pub(crate) delegates: &'a [IpAddr],
-    /// The peers that searches leave out, because the path to them is blocked.
-    pub(crate) blocked: &'a [IpAddr],
+    /// Whether this node may have missed notices. A UDP flow or a client that it does not know may then be an old one.
+    pub(crate) lacks_notices: bool,
     pub(crate) standing: Standing,
     pub(crate) ports: &'a [ServicePort],
     pub(crate) routed: &'a Routed,
@@ -99,8 +97,16 @@ pub(crate) struct ServicePort {
     pub(crate) step: Step,
     /// The clients that need a step of their own.
     pub(crate) lowered_clients: BTreeMap<IpAddr, Step>,
-    /// Whether its flows are also searched for on the nodes in [`Steering::blocked`].
+    /// Whether the nodes behind a blocked path count as holders.
     pub(crate) searches_blocked: bool,
+    /// The nodes that may track its flows, in order of address.
+    pub(crate) holders: Vec<IpAddr>,
+    /// The peers that get this node's notices.
+    pub(crate) audience: Vec<IpAddr>,
+    /// The node that answers ARP or NDP for the VIP, as far as its claim says.
+    pub(crate) owner: Option<IpAddr>,
+    /// It serves DNS over UDP. A resolver that reuses its source ports would look like a client with sessions.
+    pub(crate) is_dns: bool,
     /// The timeout of ClientIP affinity.
     pub(crate) affinity: Option<Duration>,
     /// A router spreads the flows over the nodes that have endpoints.
@@ -119,6 +125,8 @@ pub(crate) struct Endpoint {
     pub(crate) is_ready: bool,
     /// Its node has found that its pod has exited.
     pub(crate) is_failing: bool,
+    /// Its node has only just become a holder, which the other nodes may not know yet.
+    pub(crate) is_new: bool,
 }
 
 /// One port of a VIP.
@@ -188,6 +196,22 @@ impl From<Flow> for Subject {
     }
 }
 
+impl ServicePort {
+    /// Whether its new flows are left to kube-proxy.
+    pub(crate) fn is_fallback(&self) -> bool {
+        self.endpoints.is_empty() || self.step == Step::KubeProxy
+    }
+
+    /// Whether any client's are.
+    pub(crate) fn uses_kube_proxy(&self) -> bool {
+        self.is_fallback() || self.lowered_clients.values().any(|step| *step == Step::KubeProxy)
+    }
+
+    pub(crate) fn has_endpoint_on(&self, node: IpAddr) -> bool {
+        self.endpoints.iter().any(|endpoint| endpoint.node == node)
+    }
+}
+
 impl Host {
     pub(crate) fn interfaces(&self) -> impl Iterator<Item = &Interface> {
         [&self.primary].into_iter().chain(&self.secondary)
@@ -207,6 +231,11 @@ impl Interface {
 }
 
 impl Steering<'_> {
+    /// Whether packets are sent to a peer.
+    pub(crate) fn is_live(&self, node: IpAddr) -> bool {
+        self.peers.get(&node).is_some_and(|state| state.is_searched())
+    }
+
     /// The priority of a node for new flows; `None` if it cannot take any.
     pub(crate) fn priority(&self, node: IpAddr) -> Option<Priority> {
         match self.standing {

@@ -23,7 +23,7 @@ use netlink_packet_netfilter::{
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use nix::sys::socket::{setsockopt, sockopt};
 
-pub use self::field::Field;
+pub use self::field::{Field, Operand};
 
 /// The largest datagram that the kernel sends.
 const RECEIVE_BYTES: usize = 32 * 1024;

@@ -84,13 +84,7 @@ pub(super) fn fallback(fallback: &Fallback, owner: &str, family: Family, is_tota
                 quote(node)
             ),
         ),
-        Fallback::UnsupportedProtocol(name) => (
-            Reason::UnsupportedProtocol,
-            format!(
-                "a port uses {}. The TCP and UDP ports are still steered",
-                quote(name)
-            ),
-        ),
+        Fallback::UnsupportedProtocol(name) => (Reason::UnsupportedProtocol, unsupported(name)),
         Fallback::InvalidSourceRange(range) => (
             Reason::InvalidSourceRange,
             format!("spec.loadBalancerSourceRanges has {}", quote(range)),
@@ -126,6 +120,18 @@ pub(super) fn fallback(fallback: &Fallback, owner: &str, family: Family, is_tota
                 "the kernel of node {owner} rejected the rules with {}. The likely cause is a missing nftables module, SELinux, Linux before 5.9, or a user namespace such as an unprivileged LXC container",
                 quote(error)
             ),
+        ),
+    }
+}
+
+fn unsupported(protocol: &str) -> String {
+    match protocol {
+        "FTP" | "TFTP" => format!(
+            "a port is that of {protocol}, whose conntrack helper works only with kube-proxy. If you use no helper, set the annotation ferrolb.io/datapath=direct"
+        ),
+        _ => format!(
+            "a port uses {}. The TCP and UDP ports are still steered",
+            quote(protocol)
         ),
     }
 }

@@ -197,12 +197,12 @@ reasons! {
             "Give it an address on that network or VLAN, or run the pods on nodes that have one.";
         ProxyUnreachable: Warning, "The pod's node answers no probes.",
             "Run ferrolb-proxy there, on the same segment, and open UDP 7978.";
-        TooManyNodes: Warning, "A pod is outside the 32 oldest Nodes, or the owner outside the 64 oldest.",
-            "Run the pods on older Nodes, and select those in the pool's nodeSelectors.";
+        TooManyNodes: Warning, "A ferrolb-proxy of version 0.4 or older runs, and reaches only the 32 oldest Nodes.",
+            "Finish the upgrade.";
         NoEndpoints: Warning, "The Service has no ready endpoint in a family.",
             "Check its pods and selector.";
         ExternalEndpoint: Warning, "An endpoint is on no node, so only kube-proxy reaches it.";
-        UnsupportedProtocol: Warning, "A port uses SCTP. TCP and UDP are still steered.";
+        UnsupportedProtocol: Warning, "kube-proxy serves an SCTP port, or a whole Service with an FTP or TFTP port.";
         InvalidSourceRange: Warning, "A source range is not a CIDR.", "Write a CIDR such as 10.0.0.0/8.";
         ProxyNotRunning: Warning, "The owner's ferrolb-proxy has not reported for a minute.",
             "Check its ferrolb-proxy pod.";
@@ -428,7 +428,7 @@ reasons! {
         ControlPlaneAddress: Warning, "kube-vip also announces the control plane's address.";
         TimerChanged: Warning, "A BGP timer differs from MetalLB's.", "Check that the router accepts that.";
         FamiliesAssumed: Warning, "A peer's IP families depend on MetalLB's version.";
-        HopsAssumed: Warning, "Older plugins guessed the distance to a router.";
+        HopsAssumed: Warning, "The distance to a router was assumed. No current command reports this.";
         RoutesDiffer: Warning, "FerroLB's BGP routes differ from MetalLB's.";
         SecretNeeded: Warning, "The BGP passwords must be copied to FerroLB's Secret.";
         SessionsRestart: Warning, "The cut-over interrupts the BGP sessions.",
@@ -446,7 +446,7 @@ reasons! {
     "Nodes that stop serving":
     "Further [faults of a NodeState](node-state.md#faults), and the Event of [endpoint withdrawal](ingress.md)." {
         ForwardingDisabled: Error, "IP forwarding is off, so the node cannot pass connections to pods.",
-            "Set these sysctls to 1, also in /etc/sysctl.d.";
+            "Set net.ipv4.conf.INTERFACE.forwarding, or net.ipv6.conf.all.forwarding, to 1, also in /etc/sysctl.d.";
         PodUnreachable: Warning, "These endpoints on the node refuse connections or cannot be reached, although Kubernetes lists them.",
             "Check the pods, the Service's targetPort, the node's kubelet and its firewall.";
         EndpointWithdrawn: Warning, "A pod was marked not ready, because its node is dead.", "Check the node.";

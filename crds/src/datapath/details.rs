@@ -16,13 +16,14 @@ use super::{Cause, Step, StepDown};
 const ANNOTATION: &str = "ferrolb.io/datapath-details";
 
 /// Each of the four maps may take this much of what the report leaves of an object's 256 KiB of annotations.
-const MAX_BYTES_PER_MAP: usize = 13_000;
+const MAX_BYTES_PER_MAP: usize = 11_000;
 
 /// The clients take what all else leaves of those 256 KiB, less room for the annotations' names, up to this per family.
 const MAX_BYTES_FOR_CLIENTS: usize = 60_000;
 const MAX_BYTES_IN_ALL: usize = 255 * 1024;
 
 const MAX_FAILING: usize = 32;
+const MAX_RETAINED: usize = 64;
 
 /// What a proxy publishes beside its [`Report`](super::Report). A proxy without it does not answer path probes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,8 +54,12 @@ pub struct FamilyDetails {
     /// What this node knows about single clients, by `namespace/name`. Only Services with an obstacle are listed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub clients: BTreeMap<String, Clients>,
-    /// Whether the proxy follows its peers' [`Self::clients`].
-    pub follows_clients: bool,
+    /// Whether the proxy keeps flow tables, and follows its peers' [`Self::clients`].
+    pub has_flow_tables: bool,
+    /// The VIPs and ports whose flows this node tracks without having an endpoint, each with whether it uses UDP.
+    /// `None` if that can be any, because they are too many to list or the proxy does not look.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retained: Option<BTreeSet<(SocketAddr, bool)>>,
     /// Up to 32 endpoints on this node whose pods have exited. The other proxies avoid them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub failing: BTreeSet<SocketAddr>,
@@ -171,6 +176,7 @@ impl Details {
             self.truncated |= truncate(&mut family.services, MAX_BYTES_PER_MAP);
             self.truncated |= truncate(&mut family.obstacles, MAX_BYTES_PER_MAP);
             family.failing = family.failing.iter().copied().take(MAX_FAILING).collect();
+            family.retained.take_if(|ports| ports.len() > MAX_RETAINED);
             mem::take(&mut family.clients)
         });
         let used =

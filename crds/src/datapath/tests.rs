@@ -87,7 +87,12 @@ fn a_full_lease_fits_the_limit_on_annotations() {
         services: names().map(|name| (name, down.clone())).collect(),
         obstacles: names().map(|name| (name, obstacle)).collect(),
         clients: names().map(|name| (name, Clients::new("1"))).collect(),
-        follows_clients: true,
+        has_flow_tables: true,
+        retained: Some(
+            (60_000..60_064)
+                .map(|port| (([0x2001_u16; 8], port).into(), false))
+                .collect(),
+        ),
         all: Some(down),
         failing: (60_000..61_000)
             .map(|port| {

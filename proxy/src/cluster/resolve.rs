@@ -8,14 +8,15 @@ use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::{Fallback, Step};
 use ferrolb_runtime::index::ObjectKey;
 
-use super::{Cluster, MAX_SEARCHED, Member, view};
+use super::{Cluster, Member, view};
+use crate::bridge;
 use crate::peers::{PeerState, Peers};
 use crate::steering::{Endpoint, Frontend, ServicePort};
 
 /// What to steer in one IP family.
 #[derive(Debug, Default)]
 pub(crate) struct Resolved<'a> {
-    /// All on the direct path.
+    /// All on the direct path, with the nodes of their endpoints as holders.
     pub(crate) ports: Vec<ServicePort>,
     pub(crate) services: Vec<Service<'a>>,
 }
@@ -51,6 +52,21 @@ impl Service<'_> {
 }
 
 impl Cluster {
+    /// The names of the nodes with an endpoint of a Service that the datapath may steer.
+    pub(crate) fn hosting(&self, family: Family) -> BTreeSet<&str> {
+        let is_enabled = |name: &&ObjectKey| self.services.get(name).is_some_and(|it| it.is_enabled);
+        let services = BTreeSet::from_iter(self.holders(family).map(|it| &it.service).filter(is_enabled));
+        let mut nodes = BTreeSet::new();
+        for (_, slice) in self
+            .slices
+            .iter()
+            .filter(|(_, it)| services.contains(&it.service))
+        {
+            nodes.extend(slice.endpoints.iter().map(|pod| pod.node.as_str()));
+        }
+        nodes
+    }
+
     /// VIPs and ports come from claims only. A Service's status or spec alone cannot capture traffic.
     pub(crate) fn resolve(&self, host: IpAddr, members: &[Member<'_>], peers: &Peers) -> Resolved<'_> {
         let resolver = Resolver::new(self, host, members, peers);
@@ -86,6 +102,7 @@ struct Resolver<'a> {
     family: Family,
     /// Every node, with its address or the reason why it takes no connections.
     nodes: BTreeMap<&'a str, Result<IpAddr, Fallback>>,
+    addresses: BTreeMap<&'a str, IpAddr>,
     slices: BTreeMap<&'a ObjectKey, Vec<&'a view::Slice>>,
 }
 
@@ -95,10 +112,11 @@ impl<'a> Resolver<'a> {
         let mut nodes: BTreeMap<_, _> = names
             .map(|name| (name.as_str(), Err(Fallback::ProxyUnreachable(name.clone()))))
             .collect();
-        for member in members {
+        let max_nodes = bridge::max_nodes(members, peers);
+        for (rank, member) in members.iter().enumerate() {
             let peer = peers.get(&member.address);
-            if !member.is_searched() {
-                nodes.insert(member.name, Err(Fallback::TooManyNodes(MAX_SEARCHED)));
+            if rank >= max_nodes {
+                nodes.insert(member.name, Err(Fallback::TooManyNodes(max_nodes)));
             } else if member.address == host || peer.is_some_and(|peer| *peer != PeerState::Absent) {
                 nodes.insert(member.name, Ok(member.address));
             }
@@ -110,6 +128,10 @@ impl<'a> Resolver<'a> {
         Self {
             family: Family::of(host),
             nodes,
+            addresses: members
+                .iter()
+                .map(|member| (member.name, member.address))
+                .collect(),
             slices,
         }
     }
@@ -128,6 +150,16 @@ impl<'a> Resolver<'a> {
             return (Vec::new(), Some(Fallback::Disabled));
         }
         let mut fallback = service.sources.clone().err().map(Fallback::InvalidSourceRange);
+        let helper = service
+            .ports
+            .iter()
+            .find_map(view::Port::helper)
+            .filter(|_| service.pin.is_none());
+        fallback = fallback.or(helper.map(|name| Fallback::UnsupportedProtocol(name.to_owned())));
+        let owner = holder
+            .owner
+            .as_ref()
+            .and_then(|name| self.addresses.get(name.as_str()));
         let mut ports = Vec::new();
         for port in service
             .ports
@@ -137,6 +169,7 @@ impl<'a> Resolver<'a> {
             // As in kube-proxy, a family without ranges is unrestricted.
             let sources = service.sources.iter().flatten();
             let sources = sources.filter(|range| Family::of(range.addr()) == self.family);
+            let endpoints = self.endpoints(&holder.service, port, &mut fallback);
             ports.push(ServicePort {
                 frontend: Frontend {
                     vip: holder.vip,
@@ -147,10 +180,14 @@ impl<'a> Resolver<'a> {
                 step: Step::Direct,
                 lowered_clients: BTreeMap::new(),
                 searches_blocked: false,
+                holders: Vec::from_iter(BTreeSet::from_iter(endpoints.iter().map(|pod| pod.node))),
+                audience: Vec::new(),
+                owner: owner.copied(),
+                is_dns: port.is_dns(),
                 affinity: service.affinity,
                 arrives_at_endpoints: is_multipath && service.is_local,
                 sources: sources.copied().collect(),
-                endpoints: self.endpoints(&holder.service, port, &mut fallback),
+                endpoints,
             });
         }
         let has_none = ports.iter().all(|port| port.endpoints.is_empty());
@@ -187,6 +224,7 @@ impl<'a> Resolver<'a> {
                         node,
                         is_ready,
                         is_failing: false,
+                        is_new: false,
                     }),
                     _ if !is_ready || fallback.is_some() => {}
                     Some(Err(reason)) => *fallback = Some(reason.clone()),

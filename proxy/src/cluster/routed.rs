@@ -12,7 +12,7 @@ use crate::steering::{Host, Routed, foreign_address};
 impl Cluster {
     /// Whether a router spreads a VIP's flows over the nodes, because no node answers for it.
     pub(super) fn is_multipath(&self, holder: &super::view::Holder) -> bool {
-        !holder.has_owner && self.routers.iter().next().is_some()
+        holder.owner.is_none() && self.routers.iter().next().is_some()
     }
 
     /// Empty without a BGPPeer. `default_source` is the node's address on its default route.

@@ -81,6 +81,11 @@ fn says_why_a_service_is_left_to_kube_proxy() {
             Fallback::UnsupportedProtocol("SCTP".into()),
         ),
         (
+            "/service/spec/ports/0/port",
+            json!(21),
+            Fallback::UnsupportedProtocol("FTP".into()),
+        ),
+        (
             "/service/spec/loadBalancerSourceRanges",
             json!(["lan"]),
             Fallback::InvalidSourceRange("lan".into()),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address::Family;
 use ferrolb_crds::address_claim::{ClaimHolder, ClaimPort, ClaimProtocol};
 use ferrolb_crds::convert::claim::claim_info;
@@ -39,8 +40,8 @@ pub(crate) struct Holder {
     pub(super) service: ObjectKey,
     pub(super) uid: String,
     pub(super) ports: Vec<(Protocol, u16)>,
-    /// A node answers ARP or NDP for the VIP.
-    pub(super) has_owner: bool,
+    /// The node that answers ARP or NDP for the VIP.
+    pub(super) owner: Option<NodeName>,
 }
 
 /// A BGPAdvertisement's prefix lengths for IPv4 and IPv6.
@@ -118,6 +119,22 @@ impl Node {
     }
 }
 
+impl Port {
+    pub(super) fn is_dns(&self) -> bool {
+        self.protocol == Protocol::Udp
+            && (self.number == 53 || self.name.split('-').any(|word| word == "dns"))
+    }
+
+    /// The name of its protocol, if that needs a conntrack helper. The helper must run where the related flows enter.
+    pub(super) const fn helper(&self) -> Option<&'static str> {
+        match (self.protocol, self.number) {
+            (Protocol::Tcp, 21) => Some("FTP"),
+            (Protocol::Udp, 69) => Some("TFTP"),
+            _ => None,
+        }
+    }
+}
+
 impl Slice {
     pub(super) fn target_port(&self, port: &Port) -> Option<u16> {
         let target = self
@@ -177,7 +194,7 @@ pub(crate) fn holders(claim: AddressClaim) -> Vec<Holder> {
         vip,
         service: ObjectKey::namespaced(holder.namespace, holder.name),
         uid: holder.uid,
-        has_owner: info.status_owner.is_some(),
+        owner: info.status_owner.clone(),
         ports: holder.ports.iter().filter_map(port).collect(),
     };
     claim.spec.holders.into_iter().map(holder).collect()

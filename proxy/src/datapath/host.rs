@@ -7,7 +7,7 @@ use ipnet::IpNet;
 
 use super::Config;
 use crate::backend::Network;
-use crate::cluster::{MAX_SEARCHED, Member};
+use crate::cluster::Member;
 use crate::steering::{Host, Interface};
 
 /// The most subnets that a node publishes.
@@ -22,9 +22,6 @@ pub(super) fn describe(
 ) -> Result<Host, Fallback> {
     let own = members.iter().find(|member| member.name == config.node);
     let own = own.ok_or(Fallback::NoNodeAddress)?;
-    if !own.forwards() {
-        return Err(Fallback::TooManyNodes(MAX_SEARCHED));
-    }
     // Only a peer's probes can show that packets reach netfilter.
     if let (Some(name), [_]) = (&network.ebpf_interface, members) {
         return Err(Fallback::EbpfDatapath(name.clone()));
@@ -40,7 +37,6 @@ pub(super) fn describe(
                 || has_vip(&|vip| link.subnet(vip).is_some() && primary.subnet(vip).is_none()))
     };
     let is_exit = |link: &&Interface| link.index == primary.index || link.addresses.iter().any(is_subnet);
-    let forwarding = members.iter().filter(|member| member.forwards());
     Ok(Host {
         address: own.address,
         primary: primary.clone(),
@@ -52,7 +48,7 @@ pub(super) fn describe(
             .filter(is_exit)
             .map(|link| link.index)
             .collect(),
-        nodes: forwarding.map(|member| member.address).collect(),
+        nodes: members.iter().map(|member| member.address).collect(),
         probe_port: config.probe_port,
         heartbeat_timeout: config.heartbeat_timeout,
         masquerade_mark: config.masquerade_mark,

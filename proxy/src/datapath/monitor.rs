@@ -1,6 +1,6 @@
 //! Runs the probes that check the way from clients to pods: between the nodes, and on this node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -98,13 +98,25 @@ impl Monitor {
         targets.all(|(via, target)| !(target.is_alive && self.paths.is_new(via)))
     }
 
-    /// Keeps all traffic away from peers whose path has not been probed.
-    pub(super) fn withhold_new(&self, peers: &mut Peers) {
-        for (node, state) in peers {
-            if state.priority() > Some(Priority::Expired) && self.paths.is_new(*node) {
-                *state = PeerState::Answering;
-            }
+    /// The peers' states, given that some of the `probed` nodes, or the paths to them, have no result yet.
+    ///
+    /// Such a peer gets no traffic, unless both nodes have open paths to others. It is then the last resort, which
+    /// matters when a Service's only pod moves to a node that had none.
+    pub(super) fn states(&self, around: Environment<'_>, probed: &BTreeSet<IpAddr>) -> Peers {
+        let mut peers = around.peers.clone();
+        let has_open_path = peers.keys().any(|node| self.paths.is_open(*node));
+        for member in around.others().filter(|member| self.paths.is_new(member.address)) {
+            let is_trusted = has_open_path && member.reports_steering();
+            let state = match peers.get(&member.address) {
+                None if is_trusted && probed.contains(&member.address) => PeerState::Joining,
+                Some(state) if state.priority() <= Some(Priority::Expired) => continue,
+                Some(_) if is_trusted => PeerState::Joining,
+                Some(_) => PeerState::Answering,
+                None => continue,
+            };
+            peers.insert(member.address, state);
         }
+        peers
     }
 
     fn sample(
@@ -130,7 +142,6 @@ impl Monitor {
                 around.peers.get(&member.address),
                 Some(PeerState::Up | PeerState::Standby)
             ) && self.paths.is_open(member.address)
-                && !member.is_legacy
         };
         Route {
             peer: around.others().find(is_usable).map(|member| member.address),
@@ -144,7 +155,7 @@ impl Monitor {
 impl Environment<'_> {
     fn others(&self) -> impl Iterator<Item = &Member<'_>> {
         let members = self.members.iter();
-        members.filter(|member| member.is_searched() && member.address != self.host.address)
+        members.filter(|member| member.address != self.host.address)
     }
 
     /// Each peer that has or had a proxy, on every steered network.
@@ -162,7 +173,6 @@ impl Environment<'_> {
                 is_alive: *state == PeerState::Answering || state.priority() > Some(Priority::Expired),
                 own_source: is_absent.then_some(self.host.address),
                 is_dead: matches!(state, PeerState::Down | PeerState::Unreachable),
-                is_legacy: member.is_legacy,
             };
             let addresses = member.details.into_iter().flat_map(|details| &details.addresses);
             let secondary = addresses

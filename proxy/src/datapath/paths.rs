@@ -32,8 +32,6 @@ pub(super) struct Target {
     /// Set if it seems to have no rules. Probes then only test this node's output filter, which could be hiding the
     /// peer's answers too, and come from this address so that a refusal goes nowhere else.
     pub(super) own_source: Option<IpAddr>,
-    /// Whether its proxy is too old to return probes. The path then counts as open.
-    pub(super) is_legacy: bool,
 }
 
 /// A path that does not carry steered traffic.
@@ -97,21 +95,10 @@ impl Paths {
         for (via, target) in targets {
             let path = self.0.entry(*via).or_insert_with(|| Path::new(now));
             path.is_dead = target.is_dead;
-            if target.is_legacy {
-                *path = Path {
-                    state: State::Open,
-                    due: Duration::MAX,
-                    ..Path::new(now)
-                };
-                continue;
-            }
             if path.is_waiting {
                 path.evaluate(now, target, results);
             }
-            if path.due == Duration::MAX
-                || path.evidence.is_mounting()
-                || target.is_alive && path.state == State::New
-            {
+            if path.evidence.is_mounting() || target.is_alive && path.state == State::New {
                 path.due = Duration::ZERO;
             }
         }

@@ -13,6 +13,7 @@ use super::findings::{self, Published};
 use super::obstacles::Extent;
 use super::partition::Partition;
 use super::paths::{self, Paths};
+use crate::bridge;
 use crate::cluster::{Member, Resolved, Service};
 use crate::peers::{PeerState, Peers, Priority};
 use crate::steering::{Host, Protocol, ServicePort};
@@ -63,7 +64,7 @@ impl Knowledge<'_> {
         let clients = findings::describe(service.uid, finding, self.clients.offer(service.uid));
         let is_general = finding.is_some_and(|finding| {
             let needs_peers = service.nearest(finding.fault.0) == Step::KubeProxy;
-            finding.extent == Some(Extent::All) || needs_peers && self.has_older_peer()
+            finding.extent == Some(Extent::All) || needs_peers && bridge::is_needed(self.members, self.peers)
         });
         let own = Published {
             general: clients
@@ -255,9 +256,10 @@ impl Knowledge<'_> {
         let is_isolated = self.partition.isolated.is_some();
         let is_forced = match verdict {
             Verdict::Direct => false,
-            Verdict::Unsteerable(reason) => {
-                !matches!(reason, Fallback::Disabled | Fallback::InvalidSourceRange(_))
-            }
+            Verdict::Unsteerable(reason) => !matches!(
+                reason,
+                Fallback::Disabled | Fallback::InvalidSourceRange(_) | Fallback::UnsupportedProtocol(_)
+            ),
             // A local cause also hides whether the peers are alive.
             Verdict::Lowered(Lowered { step, cause, .. }) => {
                 *step == Step::KubeProxy && !paths::is_local(*cause)
@@ -279,7 +281,7 @@ impl Knowledge<'_> {
                 .filter(is_reachable)
                 .map(|(member, _)| member.address),
         );
-        // Affinity needs a search, which would cross the blocked path.
+        // Affinity needs notices, which would cross the blocked path.
         for port in ports
             .iter_mut()
             .filter(|port| !is_isolated || port.affinity.is_none())
@@ -296,14 +298,6 @@ impl Knowledge<'_> {
         }
     }
 
-    /// Whether a peer's proxy cannot leave single clients to kube-proxy.
-    fn has_older_peer(&self) -> bool {
-        self.members.iter().any(|member| {
-            self.state(member.address).is_some_and(PeerState::is_searched)
-                && member.details.is_some_and(|details| !details.follows_clients)
-        })
-    }
-
     fn state(&self, node: IpAddr) -> Option<PeerState> {
         self.peers.get(&node).copied()
     }
@@ -311,8 +305,9 @@ impl Knowledge<'_> {
     /// The nodes that have an endpoint.
     fn hosting(&self, ports: &[ServicePort]) -> Vec<&Member<'_>> {
         let has_endpoint = |member: &&Member<'_>| {
-            let mut endpoints = ports.iter().flat_map(|port| &port.endpoints);
-            endpoints.any(|endpoint| endpoint.node == member.address)
+            ports
+                .iter()
+                .any(|port| port.holders.binary_search(&member.address).is_ok())
         };
         self.members.iter().filter(has_endpoint).collect()
     }

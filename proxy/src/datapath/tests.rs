@@ -326,15 +326,12 @@ fn an_ebpf_interface_matters_only_if_probes_vanish() {
 }
 
 #[test]
-fn released_proxies_get_traffic_without_path_probes() {
+fn proxies_that_return_no_path_probes_leave_their_services_to_kube_proxy() {
     let mut lan = Lan::new(3);
     lan.machine(0).path = Some(Cause::SourceFilter);
     (1..3).for_each(|node| lan.downgrade(node));
-    lan.run(30);
-    assert_eq!(lan.steps, [Direct]);
-    lan.restart(1);
     lan.run(10);
-    assert_eq!(lan.steps, [Direct, KubeProxy]);
+    assert_eq!(lan.steps, [KubeProxy]);
 }
 
 #[test]
@@ -361,21 +358,52 @@ fn of_two_nodes_only_the_one_that_clients_reach_takes_the_other_for_dead() {
 }
 
 #[test]
-fn a_33rd_node_forwards_and_changes_nothing_until_it_has_a_pod() {
-    let mut lan = Lan::new(32);
-    (1..32).for_each(|node| lan.downgrade(node));
-    lan.run(2);
-    let before = lan.machine(0).peers.clone();
-    lan.add_node();
-    lan.run(2);
-    assert_eq!(lan.machine(0).peers, before);
-    assert_eq!(lan.machine(32).peers.len(), 32);
-    assert_eq!(lan.machine(32).ports[0].step, Direct);
-    assert_eq!(lan.steps, [Direct]);
-    lan.set_pods(&[0, 32], &Value::Null);
+fn a_pod_on_the_33rd_node_is_steered_unless_an_older_proxy_runs() {
+    let mut lan = Lan::steady(33);
+    lan.set_pods(&[16, 32], &Value::Null);
     lan.run(1);
+    assert_eq!(lan.steps, [Direct]);
+    lan.nodes[5].is_older = true;
+    lan.restart(5);
+    lan.run(3);
     assert_eq!(fallback(&lan), Some(Fallback::TooManyNodes(32)));
-    assert_eq!(lan.machine(0).ports[0].step, KubeProxy);
+    assert!(lan.machine(0).ports[0].holders.contains(&address(5)));
+}
+
+#[test]
+fn a_node_is_searched_and_probed_for_as_long_as_it_has_flows() {
+    let mut lan = Lan::steady(6);
+    let is_holder = |lan: &Lan| {
+        let machine = lan.machine(4);
+        [
+            machine.ports[0].holders.contains(&address(1)),
+            machine.peers.contains_key(&address(1)),
+        ]
+    };
+    lan.machine(1).has_flows = true;
+    lan.set_pods(&[0, 2], &Value::Null);
+    for second in 0..40 {
+        if second == 20 {
+            lan.restart(1);
+        }
+        lan.run(1);
+        assert_eq!(is_holder(&lan), [true; 2]);
+    }
+    lan.machine(1).has_flows = false;
+    lan.run(15);
+    assert_eq!(is_holder(&lan), [false; 2]);
+    let scans = lan.machine(1).scans;
+    lan.run(30);
+    assert_eq!(lan.machine(1).scans, scans, "conntrack is read without a reason");
+}
+
+#[test]
+fn a_node_whose_proxy_hangs_is_searched_although_it_reports_no_flows() {
+    let mut lan = Lan::steady(3);
+    lan.nodes[1].is_hung = true;
+    lan.set_pods(&[0, 2], &Value::Null);
+    lan.run(60);
+    assert!(lan.machine(0).ports[0].holders.contains(&address(1)));
 }
 
 #[test]

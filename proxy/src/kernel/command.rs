@@ -50,6 +50,13 @@ impl Scope {
                 attributes.push(SetAttribute::Table(self.table()));
                 (Message::NewSet(SetMessage { attributes }), NLM_F_CREATE)
             }
+            Command::DeleteSet(name) => {
+                let attributes = vec![
+                    SetAttribute::Table(self.table()),
+                    SetAttribute::Name((*name).to_owned()),
+                ];
+                (Message::DeleteSet(SetMessage { attributes }), 0)
+            }
             Command::FlushSet(set) => (Message::DeleteSetElement(self.all_elements(*set)), 0),
             Command::AddElements(set, added) => {
                 (Message::NewSetElement(self.elements(*set, added)), NLM_F_CREATE)
@@ -127,8 +134,8 @@ impl Scope {
         let (kind, hook, priority): (_, _, i32) = match chain {
             Chain::Ingress => ("filter", HookNumber::Dev(DevHookNumber::Ingress), 0),
             Chain::RawPrerouting => ("filter", inet(PreRouting), -310),
+            Chain::BeforeConntrack => ("filter", inet(PreRouting), -210),
             Chain::Prerouting => ("filter", inet(PreRouting), -150),
-            Chain::AfterSteering => ("filter", inet(PreRouting), -140),
             Chain::Translate => ("nat", inet(PreRouting), -101),
             Chain::AfterInput => ("filter", inet(LocalIn), 99),
             Chain::Forward => ("filter", inet(Forward), -10),

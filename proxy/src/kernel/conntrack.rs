@@ -6,10 +6,12 @@ use std::{io, mem};
 use ferrolb_core::net::address::Family;
 use ferrolb_runtime::netfilter::Socket;
 use ferrolb_runtime::netfilter::conntrack::{Entry, delete};
+use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_netfilter::NetfilterMessageInner::Conntrack as Request;
 use netlink_packet_netfilter::conntrack::{
     self, ConntrackAttribute as Attribute, ConntrackMessage as Message, IPTuple, ProtoTuple, Status, Tuple,
 };
+use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::warn;
 
@@ -25,6 +27,7 @@ pub(super) struct Conntrack {
     socket: Socket,
     stale: BTreeSet<Stale>,
     running: Option<JoinHandle<()>>,
+    scan: Option<oneshot::Receiver<BTreeSet<Frontend>>>,
 }
 
 impl Conntrack {
@@ -34,6 +37,7 @@ impl Conntrack {
             socket: Socket::open(table_family(family).into())?,
             stale: BTreeSet::new(),
             running: None,
+            scan: None,
         })
     }
 
@@ -47,6 +51,16 @@ impl Conntrack {
             }
         });
         found.as_ref().map_or(FlowState::Unanswered, state)
+    }
+
+    pub(super) fn scan(&mut self, frontends: BTreeSet<Frontend>) {
+        let (family, (result, scan)) = (self.family, oneshot::channel());
+        self.scan = Some(scan);
+        spawn_blocking(move || result.send(with_flows(family, &frontends).unwrap_or(frontends)));
+    }
+
+    pub(super) fn scanned(&mut self) -> Option<BTreeSet<Frontend>> {
+        self.scan.as_mut()?.try_recv().ok()
     }
 
     /// Works in the background, because a dump of a large table is slow. Flows that come in meanwhile wait for
@@ -65,6 +79,20 @@ impl Conntrack {
             }
         }));
     }
+}
+
+/// Those of the frontends that have an open flow.
+fn with_flows(family: Family, frontends: &BTreeSet<Frontend>) -> io::Result<BTreeSet<Frontend>> {
+    let (socket, mut found) = (Socket::open(table_family(family).into())?, BTreeSet::new());
+    socket.request(Request(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
+        if let Request(Message::New(attributes)) = reply
+            && let Some(entry) = Entry::parse(&attributes).as_ref().and_then(tracked)
+            && !entry.is_closed
+        {
+            found.extend(frontends.get(&entry.flow.frontend));
+        }
+    })?;
+    Ok(found)
 }
 
 fn state(entry: &Entry) -> FlowState {

@@ -1,4 +1,4 @@
-//! Encodes path probes and sends them on a raw socket.
+//! Encodes path probes and notices, and sends them on a raw socket.
 //!
 //! The fields that rules read have the same offsets in a TCP header and in a UDP header with its payload.
 
@@ -18,6 +18,7 @@ use crate::backend::SendError;
 use crate::plan::node_id;
 use crate::probe::{Probe, ProbeKind};
 use crate::ruleset::Phase;
+use crate::steering::Flow;
 
 /// The sequence number of every probe. The endpoint's reply acknowledges it.
 pub(super) const SEQUENCE: u32 = 0xfe22_01b0;
@@ -53,16 +54,31 @@ impl Sender {
         }
     }
 
-    /// With a header of our own, the kernel takes the socket address as the next hop.
     pub(super) fn send(&self, probe: &Probe, node: IpAddr, target: u16) -> Result<(), SendError> {
         if probe.via == node {
             return self.inject(&encode(probe, node, Phase::Returned, target), node);
         }
+        self.send_via(&encode(probe, node, Phase::Probe, target), probe.via)
+    }
+
+    pub(super) fn notify(&self, Flow { frontend, client }: Flow, peer: IpAddr) -> Result<(), SendError> {
+        let packet = Packet {
+            source: client,
+            destination: SocketAddr::new(frontend.vip, frontend.port),
+            protocol: frontend.protocol as u8,
+            ttl: Phase::Notice as u8,
+            sequence: SEQUENCE,
+            acknowledgment: 0,
+            flags: SYN,
+            window: 0,
+        };
+        self.send_via(&packet.encode(), peer)
+    }
+
+    /// With a header of our own, the kernel takes the socket address as the next hop.
+    fn send_via(&self, packet: &[u8], peer: IpAddr) -> Result<(), SendError> {
         let socket = self.raw.as_ref().map_err(|_| SendError::Forbidden)?;
-        match socket.send_to(
-            &encode(probe, node, Phase::Probe, target),
-            &SocketAddr::new(probe.via, 0).into(),
-        ) {
+        match socket.send_to(packet, &SocketAddr::new(peer, 0).into()) {
             Ok(_) => Ok(()),
             Err(error) if error.raw_os_error() == Some(libc::EPERM) => Err(SendError::Filtered),
             Err(_) => Err(SendError::Other),

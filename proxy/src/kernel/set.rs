@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use ferrolb_runtime::netfilter::set_types::{self, length};
-use ferrolb_runtime::netfilter::{Family, Field, octets};
+use ferrolb_runtime::netfilter::set_types;
+use ferrolb_runtime::netfilter::{Family, Field, Operand, octets};
 use netlink_packet_netfilter::nftables::{
     self, DataAttribute, SetAttribute, SetDescription, SetElementAttribute, SetFlags, VerdictAttribute,
 };
@@ -53,6 +53,22 @@ pub(super) const fn pin_fields(id: u32) -> [Field; 2] {
     [Field::Source, Field::Number { first: id, count: 1 }]
 }
 
+pub(super) const fn client_key(service: u32) -> [Operand; 2] {
+    [
+        digest(&[Field::Source], service),
+        digest(&[Field::Source], !service),
+    ]
+}
+
+const fn digest(fields: &'static [Field], seed: u32) -> Operand {
+    let modulus = u32::MAX;
+    Operand::Hash {
+        fields,
+        seed,
+        modulus,
+    }
+}
+
 pub(super) fn heartbeat_fields(node: IpAddr) -> [Field; 1] {
     let first = node_id(node);
     [Field::Number { first, count: 1 }]
@@ -63,66 +79,79 @@ pub(super) fn overflow_fields(set: Set) -> [Field; 1] {
     [Field::Number { first, count: 1 }]
 }
 
-pub(super) const fn key_fields(set: Set) -> &'static [Field] {
+pub(super) fn key(set: Set) -> Vec<Operand> {
+    const FRONTEND: &[Field] = &[Field::Destination, Field::Protocol, Field::DestinationPort];
     match set {
-        Set::RuleLease(_) | Set::Strays => &[Field::Interface],
-        Set::Vips | Set::Routed => &[Field::Destination],
+        Set::RuleLease(_) | Set::Strays => Operand::all(&[Field::Interface]),
+        Set::Exits => Operand::all(&[Field::OutputInterface]),
+        Set::Ids => Operand::all(&[Field::Source]),
+        Set::Nodes | Set::Live | Set::Awaited => vec![Operand::Priority],
+        Set::Senders => vec![Operand::SourceMac],
+        Set::Vips | Set::Routed | Set::VipSearches => Operand::all(&[Field::Destination]),
         Set::Frontends
+        | Set::Dns
         | Set::Hosted
         | Set::Masqueraded
         | Set::Fallbacks
-        | Set::SearchedEverywhere
+        | Set::OnlyPods
         | Set::Firewalls
         | Set::Affinities
         | Set::Groups
-        | Set::Pickers => &[Field::Destination, Field::Protocol, Field::DestinationPort],
-        Set::Buckets | Set::Heartbeats | Set::Overflows => &[Field::Number { first: 0, count: 1 }],
-        Set::Endpoints => const { &slot_fields(1) },
-        Set::Pins => const { &pin_fields(0) },
-        Set::Flows | Set::Mirrored | Set::Entries | Set::Attempts | Set::Retries | Set::Refusals => &[
-            Field::Source,
-            Field::SourcePort,
-            Field::Destination,
-            Field::Protocol,
-            Field::DestinationPort,
+        | Set::Searches
+        | Set::Audiences
+        | Set::Pickers => Operand::all(FRONTEND),
+        Set::Holders | Set::Pinnable => [Operand::all(FRONTEND), vec![Operand::Priority]].concat(),
+        Set::Heartbeats | Set::Overflows => Operand::all(&[Field::Number { first: 0, count: 1 }]),
+        Set::Endpoints => Operand::all(&slot_fields(1)),
+        Set::Pins => Operand::all(&pin_fields(0)),
+        Set::Clients => client_key(0).into(),
+        // A whole flow is too long for the key of a map that rules change.
+        Set::Connections | Set::Recent => vec![
+            digest(&[Field::Source, Field::Destination, Field::Protocol], 1),
+            Operand::Field(Field::SourcePort),
+            Operand::Field(Field::DestinationPort),
         ],
-        Set::MasqueradedClients | Set::FallbackClients | Set::Served => &[
-            Field::Source,
-            Field::Destination,
-            Field::Protocol,
-            Field::DestinationPort,
-        ],
-        Set::Results => const { &result_fields(Checkpoint::Returned) },
+        Set::Sessions | Set::OwnSessions | Set::Throttled | Set::Attempts | Set::Retries | Set::Refusals => {
+            Operand::all(&[&[Field::Source, Field::SourcePort], FRONTEND].concat())
+        }
+        Set::MasqueradedClients | Set::FallbackClients | Set::Served => {
+            Operand::all(&[&[Field::Source], FRONTEND].concat())
+        }
+        Set::Results => Operand::all(&result_fields(Checkpoint::Returned)),
     }
 }
 
 pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
-    use SetAttribute::{DataLen, DataType, Description, Flags, Timeout};
-
-    let key = key_fields(set);
-    let value: &[Field] = match set {
-        Set::Buckets => &[Field::Destination],
-        Set::Endpoints => &[Field::Destination, Field::DestinationPort],
-        _ => &[],
+    let value = match set {
+        Set::Endpoints => Operand::all(&[Field::Destination, Field::DestinationPort]),
+        _ => Vec::from_iter(set.has_nodes().then_some(Operand::Priority)),
     };
-    let mut attributes = match set {
-        Set::RuleLease(_) => vec![Flags(SetFlags::Timeout)],
-        Set::Firewalls | Set::Affinities | Set::Groups | Set::Pickers => {
-            vec![Flags(SetFlags::Map), DataType(libc::NFT_DATA_VERDICT)]
-        }
-        Set::Buckets | Set::Endpoints => vec![
-            Flags(SetFlags::Map),
-            DataType(set_types::id(family, value)),
-            DataLen(length(family, value)),
-        ],
-        _ => Vec::new(),
-    };
-    if let Some(elements) = set.capacity() {
-        attributes.push(Flags(SetFlags::Timeout | SetFlags::Eval));
-        attributes.push(Description(vec![SetDescription::Size(elements)]));
-    }
-    attributes.extend(set.timeout().map(|timeout| Timeout(timeout.as_millis() as u64)));
-    attributes.extend(set_types::declaration(family, set.to_string(), key, value));
+    let has_verdicts = matches!(
+        set,
+        Set::Nodes
+            | Set::Firewalls
+            | Set::Affinities
+            | Set::Groups
+            | Set::Searches
+            | Set::VipSearches
+            | Set::Audiences
+            | Set::Pickers
+    );
+    let mut flags = SetFlags::empty();
+    flags.set(SetFlags::Map, has_verdicts || !value.is_empty());
+    flags.set(SetFlags::Timeout, set.timeout().is_some() || !set.is_planned());
+    flags.set(SetFlags::Eval, !set.is_planned());
+    let mut attributes = set_types::declaration_with_value(family, set.to_string(), &key(set), &value);
+    attributes.push(SetAttribute::Flags(flags));
+    attributes.extend(has_verdicts.then_some(SetAttribute::DataType(libc::NFT_DATA_VERDICT)));
+    attributes.extend(
+        set.capacity()
+            .map(|most| SetAttribute::Description(vec![SetDescription::Size(most)])),
+    );
+    attributes.extend(
+        set.timeout()
+            .map(|timeout| SetAttribute::Timeout(timeout.as_millis() as u64)),
+    );
     attributes
 }
 
@@ -137,7 +166,7 @@ pub(super) fn element(key: &Key, value: &Value) -> Vec<SetElementAttribute> {
     let data = match *value {
         Value::None => None,
         Value::Verdict(code) => Some(verdict(code)),
-        Value::Node(node) => Some(DataAttribute::Value(octets(node))),
+        Value::Node(node) => Some(DataAttribute::Value(node_id(node).to_ne_bytes().into())),
         Value::Endpoint(to) => Some(DataAttribute::Value(concatenate(&[
             &octets(to.ip()),
             &to.port().to_be_bytes(),
@@ -150,7 +179,12 @@ pub(super) fn element(key: &Key, value: &Value) -> Vec<SetElementAttribute> {
         .collect()
 }
 
-/// Decodes a key of [`Set::Attempts`], [`Set::Retries`] or [`Set::Refusals`].
+/// Decodes a key of [`Set::Pins`].
+pub(super) fn pin(family: Family, key: &[u8]) -> Option<(IpAddr, u32)> {
+    Some((family.address(key)?, u32::from_ne_bytes(*key.last_chunk()?)))
+}
+
+/// Decodes a key of a set of flows.
 pub(super) fn flow(family: Family, key: &[u8]) -> Option<Flow> {
     let (source, rest) = key.split_at_checked(Field::Source.bytes(family) as usize)?;
     let (source_port, rest) = rest.split_first_chunk::<4>()?;

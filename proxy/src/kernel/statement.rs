@@ -1,22 +1,23 @@
 //! Compiles statements to nftables expressions.
 
 use std::net::{IpAddr, SocketAddr};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use ferrolb_runtime::netfilter::program::{
     ACK, ADD, DELETE, FIN, IPV4_CHECKSUM_OFFSET, Program, RST, STATE_INVALID, STATE_NEW, STATE_UNTRACKED,
     SYN, UPDATE, checksum,
 };
-use ferrolb_runtime::netfilter::{Family, Field, expression, numbers, octets, register, set_types};
+use ferrolb_runtime::netfilter::{Family, Field, Operand, expression, numbers, octets, register};
 use ipnet::IpNet;
 use netlink_packet_core::DefaultNla;
-use netlink_packet_netfilter::nftables::Operator::{Equal, NotEqual};
+use netlink_packet_netfilter::nftables::Operator::{Equal, GreatherThanEqual, LessThanEqual, NotEqual};
 use netlink_packet_netfilter::nftables::{Expressions, Lookup, Meta, MetaKey, Register, RuleAttribute};
 
 use super::packet::{KIND_OFFSET, SENDER_OFFSET, SEQUENCE, TARGET_OFFSET};
 use super::set;
-use crate::ruleset::{BUCKETS, FlowHash, Forwarding, Phase, Rule, Set, Statement, TcpFlags, Verdict};
+use crate::plan::node_id;
+use crate::ruleset::{FlowHash, Forwarding, Phase, Rule, Set, Statement, TcpFlags, Verdict};
 use crate::steering::{Heartbeat, Protocol};
 
 const ICMP_TYPE: Field = Field::transport(0, 1);
@@ -33,9 +34,6 @@ const STATUS_DNAT: u32 = 1 << 5;
 /// Must be the same on all nodes.
 const HASH_SEED: u32 = 0xfe22_01b0;
 
-/// Differs from [`HASH_SEED`], because the clients on one node all have buckets of that node.
-const SHARE_SEED: u32 = 0xfe22_01b1;
-
 /// Maps common ports to unlikely ones.
 const PORT_TOGGLE: u16 = 0xf5a3;
 
@@ -50,8 +48,8 @@ pub(super) fn compile(family: Family, forwarding: Forwarding, rule: &Rule) -> Ru
 fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Program {
     let discard = || set::verdict(Verdict::Drop);
     match *statement {
-        Statement::In(set) => rule.load(set::key_fields(set)).lookup(set, None),
-        Statement::NotIn(set) => rule.load(set::key_fields(set)).is_in(set, false),
+        Statement::In(set) => rule.load_operands(&set::key(set)).lookup(set, None),
+        Statement::NotIn(set) => rule.load_operands(&set::key(set)).is_in(set, false),
         Statement::Ttl(ref range) => rule.within(Field::Ttl, &[*range.start()], &[*range.end()]),
         Statement::Proto(protocol) => rule.protocol(protocol as u8),
         Statement::Tcp(flags) => tcp(rule, flags),
@@ -81,13 +79,22 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::PathProbe(first, last) => path_probe(rule, first as u16, last as u16),
         Statement::ProbeFrom(id) => rule.equals(PROBE_SENDER, &id.to_be_bytes()),
         Statement::ProbeReply => probe_reply(rule),
-        Statement::BucketHas(group, hash, node) => bucket(rule, group, hash).compare(Equal, &octets(node)),
+        Statement::NotTtl(ref range) => ttl_outside(rule, range),
+        Statement::SourcePort(port) => rule.equals(Field::SourcePort, &port.to_be_bytes()),
+        Statement::DestinationPort(port) => rule.equals(Field::DestinationPort, &port.to_be_bytes()),
+        Statement::Selected(node) => rule
+            .load_operands(&[Operand::Priority])
+            .compare(Equal, &node_id(node).to_ne_bytes()),
+        Statement::Select(map) => select(require_key(rule, map).load_operands(&set::key(map)).map(map)),
+        Statement::SelectNode(node) => select(rule.constant(0, &node_id(node).to_ne_bytes())),
+        Statement::Deselect => select(rule.constant(0, &[0; 4])),
+        Statement::SelectClient(id) => select(rule.load_operands(&set::client_key(id)).map(Set::Clients)),
+        Statement::RefreshClient(id, time) => client(rule, id, UPDATE, Some(time)),
+        Statement::RemoveClient(id) => client(rule, id, DELETE, None),
         Statement::Sample => sample(rule),
         Statement::Pinned(id) => rule.load(&set::pin_fields(id)).lookup(Set::Pins, None),
-        Statement::Share(_, 1) => rule,
-        Statement::Share(index, count) => {
-            hashed(rule, &[Field::Source], SHARE_SEED, 0..count).compare(Equal, &index.to_ne_bytes())
-        }
+        Statement::NotPinned(id) => rule.load(&set::pin_fields(id)).is_in(Set::Pins, false),
+        Statement::Share(hash, ref range, parts) => share(rule, hash, range, parts),
         Statement::Unreplied => rule.has_bit(Field::ConntrackState, STATE_NEW),
         Statement::FromOutside => rule.load(&[Field::Interface]).compare(NotEqual, &[0; 4]),
         Statement::ProbeTo(number) => rule.equals(PROBE_TARGET, &number.to_be_bytes()),
@@ -99,11 +106,12 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         // Forwarding decrements the TTL.
         Statement::Enter(phase) => rule.constant(0, &[phase as u8 + 1]).store(Field::Ttl, Vec::new()),
         Statement::Pin(id, timeout) => pin(rule, id, timeout),
+        Statement::Unpin(id) => rule.load(&set::pin_fields(id)).change(Set::Pins, DELETE, None),
         Statement::TogglePort => toggle_port(rule),
-        Statement::Add(set) => keyed(rule, set, ADD),
-        Statement::AddFor(set, time) => rule.load(set::key_fields(set)).change(set, ADD, Some(time)),
-        Statement::Refresh(set) => keyed(rule, set, UPDATE),
-        Statement::Remove(set) => keyed(rule, set, DELETE),
+        Statement::Add(set) => keyed(rule, set, ADD, None),
+        Statement::RefreshFor(set, time) => keyed(rule, set, UPDATE, Some(time)),
+        Statement::Refresh(set) => keyed(rule, set, UPDATE, None),
+        Statement::Remove(set) => keyed(rule, set, DELETE, None),
         Statement::RemoveAttempt => rule.load(&set::REPLY_FIELDS).change(Set::Attempts, DELETE, None),
         Statement::Pass(at) => rule.load(&set::result_fields(at)).change(Set::Results, ADD, None),
         Statement::SetMark(mark) => set_mark(rule, mark),
@@ -112,14 +120,13 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::AllowFragments => allow_fragments(rule),
         Statement::Copy(node) => rule.copy_to(node, forwarding),
         Statement::Forward(node) => rule.copy_to(node, forwarding).verdict(discard()),
-        Statement::ForwardToBucket(group, hash) => bucket(rule, group, hash).copy().verdict(discard()),
         Statement::ForwardToDestination => rule.load(&[Field::Destination]).copy().verdict(discard()),
         Statement::Dnat(protocol, endpoint) => rule.protocol(protocol as u8).endpoint(endpoint).dnat(true),
         Statement::DnatToSlot(slots) => rule.load(&set::slot_fields(slots)).map(Set::Endpoints).dnat(true),
         Statement::Masquerade => rule.then(expression("masq", Vec::new())),
         Statement::Reset => rule.reset(),
         Statement::VerdictMap(set) => rule
-            .load(set::key_fields(set))
+            .load_operands(&set::key(set))
             .lookup(set, Some(Lookup::DestinationRegister(Register::Verdict))),
         Statement::Verdict(verdict) => rule.verdict(set::verdict(verdict)),
     }
@@ -129,6 +136,7 @@ fn tcp(rule: Program, flags: TcpFlags) -> Program {
     match flags {
         TcpFlags::Syn => rule.tcp_flags(SYN | ACK).compare(Equal, &[SYN]),
         TcpFlags::Reset => rule.tcp_flags(RST).compare(NotEqual, &[0]),
+        TcpFlags::FinOrReset => rule.tcp_flags(FIN | RST).compare(NotEqual, &[0]),
         TcpFlags::SynOrReset => rule.tcp_flags(SYN | RST).compare(NotEqual, &[0]),
     }
 }
@@ -217,28 +225,76 @@ fn reflect(rule: Program, address: SocketAddr) -> Program {
         .store(Field::SourcePort, checksum(UDP_CHECKSUM_OFFSET))
 }
 
-/// Loads the node in the flow's bucket.
-fn bucket(rule: Program, group: u32, hash: FlowHash) -> Program {
-    let fields: &[Field] = match hash {
-        FlowHash::Source => &[Field::Source],
-        FlowHash::SourceAndPort => &[Field::Source, Field::SourcePort],
+fn ttl_outside(rule: Program, range: &RangeInclusive<u8>) -> Program {
+    let rule = rule.load(&[Field::Ttl]);
+    if range.start() == range.end() {
+        return rule.compare(NotEqual, &[*range.start()]);
+    }
+    // A nested NFTA_DATA_VALUE of one byte.
+    let value = |kind, ttl| {
+        DefaultNla::new(
+            kind,
+            [5_u16.to_ne_bytes(), 1_u16.to_ne_bytes(), [ttl, 0], [0, 0]].concat(),
+        )
     };
-    hashed(rule, fields, HASH_SEED, group * BUCKETS..(group + 1) * BUCKETS).map(Set::Buckets)
+    // NFTA_RANGE_SREG, _OP, _FROM_DATA, _TO_DATA
+    let mut attributes = numbers(&[(1, register(0).into()), (2, libc::NFT_RANGE_NEQ as u32)]);
+    attributes.extend([value(3, *range.start()), value(4, *range.end())]);
+    rule.then(expression("range", attributes))
 }
 
-/// Loads a number in this range that depends on these fields.
-fn hashed(rule: Program, fields: &[Field], seed: u32, range: Range<u32>) -> Program {
-    let (first, length) = (register(0).into(), set_types::length(rule.family(), fields));
-    // NFTA_HASH_SREG, _DREG, _LEN, _MODULUS, _SEED, _OFFSET
+fn share(rule: Program, hash: FlowHash, range: &Range<u32>, parts: u32) -> Program {
+    if *range == (0..parts) {
+        return rule;
+    }
+    let fields: &[Field] = match hash.includes_port {
+        true => &[Field::Source, Field::SourcePort],
+        false => &[Field::Source],
+    };
+    let (first, seed) = (register(0).into(), HASH_SEED + u32::from(hash.seed));
+    let rule = rule.load_operands(&[Operand::Hash {
+        fields,
+        seed,
+        modulus: parts,
+    }]);
+    if range.len() == 1 {
+        return rule.compare(Equal, &range.start.to_ne_bytes());
+    }
+    // NFTA_BYTEORDER_SREG, _DREG, _OP, _LEN, _SIZE
     let attributes = [
         (1, first),
         (2, first),
-        (3, length),
-        (4, range.end - range.start),
-        (5, seed),
-        (6, range.start),
+        (3, libc::NFT_BYTEORDER_HTON as u32),
+        (4, 4),
+        (5, 4),
     ];
-    rule.load(fields).then(expression("hash", numbers(&attributes)))
+    rule.then(expression("byteorder", numbers(&attributes)))
+        .compare(GreatherThanEqual, &range.start.to_be_bytes())
+        .compare(LessThanEqual, &(range.end - 1).to_be_bytes())
+}
+
+/// Selects the node whose ID is loaded.
+fn select(rule: Program) -> Program {
+    rule.then(Expressions::Meta(vec![
+        Meta::Key(MetaKey::Priority),
+        Meta::SourceRegister(register(0)),
+    ]))
+}
+
+/// Only a packet from an Ethernet interface has a MAC address.
+fn require_key(rule: Program, set: Set) -> Program {
+    if set != Set::Senders {
+        return rule;
+    }
+    // NFTA_META_DREG, _KEY
+    let attributes = numbers(&[(1, register(0).into()), (2, libc::NFT_META_IIFTYPE as u32)]);
+    rule.then(expression("meta", attributes))
+        .compare(Equal, &libc::ARPHRD_ETHER.to_ne_bytes())
+}
+
+fn client(rule: Program, id: u32, operation: u32, timeout: Option<Duration>) -> Program {
+    let key = set::client_key(id);
+    rule.change_map(Set::Clients, (&key, Operand::Priority), operation, timeout)
 }
 
 fn pin(rule: Program, id: u32, timeout: Duration) -> Program {
@@ -246,6 +302,11 @@ fn pin(rule: Program, id: u32, timeout: Duration) -> Program {
         .change(Set::Pins, UPDATE, Some(timeout))
 }
 
-fn keyed(rule: Program, set: Set, operation: u32) -> Program {
-    rule.load(set::key_fields(set)).change(set, operation, None)
+fn keyed(rule: Program, set: Set, operation: u32, timeout: Option<Duration>) -> Program {
+    let (rule, key) = (require_key(rule, set), set::key(set));
+    if set.has_nodes() {
+        rule.change_map(set, (&key, Operand::Priority), operation, timeout)
+    } else {
+        rule.load_operands(&key).change(set, operation, timeout)
+    }
 }

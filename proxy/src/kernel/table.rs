@@ -14,8 +14,9 @@ use tracing::warn;
 
 use super::audit::Audit;
 use super::command::Scope;
+use crate::bridge;
 use crate::diff::{self, Command};
-use crate::ruleset::{Chain, Key, Role, Ruleset, Set, Value};
+use crate::ruleset::{Key, Role, Ruleset, Set, Value};
 use crate::steering::RuleLease;
 
 /// Dropping it leaves the rules in force until their leases expire.
@@ -92,8 +93,8 @@ impl Table {
         self.applied.is_some()
     }
 
-    pub(super) fn flush(&self, chain: Chain) -> Result<()> {
-        self.commit(&[Command::FlushChain(chain)])
+    pub(super) fn flush(&self, set: Set) -> Result<()> {
+        self.commit(&[Command::FlushSet(set)])
     }
 
     /// The keys in a set. One that is missing has none.
@@ -134,7 +135,12 @@ impl Table {
 
     fn reload(&self, new: &Ruleset) -> Result<()> {
         self.commit(&diff::reload(self.scope.role, self.chains(), new))
-            .or_else(|_| self.commit(&diff::recreate(self.scope.role, new)))
+            .or_else(|_| self.commit(&diff::recreate(self.scope.role, new)))?;
+        if self.scope.role == Role::Steering {
+            // This fails unless an older proxy created the table.
+            let _ = self.commit(&bridge::RETIRED_SETS.map(Command::DeleteSet));
+        }
+        Ok(())
     }
 
     /// A failed dump at worst leaves empty chains behind, and the batch that follows reports the cause.

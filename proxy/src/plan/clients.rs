@@ -2,10 +2,10 @@
 
 use ferrolb_crds::datapath::Step;
 
-use crate::ruleset::Statement::{In, NotIn, Proto, Verdict, VerdictMap};
-use crate::ruleset::Verdict::Accept;
+use super::terms::ACCEPT;
+use crate::ruleset::Statement::{In, NotIn};
 use crate::ruleset::{Chain, Key, Rule, Ruleset, Set, Value};
-use crate::steering::{Protocol, ServicePort, Subject};
+use crate::steering::{ServicePort, Subject};
 
 /// Extends a ruleset that has the shared chains.
 pub(super) fn add(ruleset: &mut Ruleset, ports: &[ServicePort]) {
@@ -24,7 +24,8 @@ pub(super) fn add(ruleset: &mut Ruleset, ports: &[ServicePort]) {
     }
     if ruleset.sets.contains_key(&Set::FallbackClients) {
         extend(ruleset, Set::Fallbacks, Set::FallbackClients);
-        hide_endpoints(ruleset);
+        let translate = ruleset.chains.entry(Chain::Translate).or_default();
+        translate.insert(translate.len() - 1, vec![In(Set::FallbackClients), ACCEPT]);
     }
 }
 
@@ -43,29 +44,5 @@ fn extend(ruleset: &mut Ruleset, frontends: Set, clients: Set) {
     };
     for rules in ruleset.chains.values_mut() {
         *rules = rules.drain(..).flat_map(variants).collect();
-    }
-}
-
-/// A frontend that is left to kube-proxy has no buckets, pins or endpoints. These clients must pass them by.
-fn hide_endpoints(ruleset: &mut Ruleset) {
-    for (chain, rules) in &mut ruleset.chains {
-        let mut guarded = Vec::new();
-        for mut rule in rules.drain(..) {
-            match (chain, rule.last()) {
-                (Chain::Steer, Some(VerdictMap(Set::Affinities))) => {
-                    guarded.push(vec![
-                        Proto(Protocol::Tcp),
-                        In(Set::FallbackClients),
-                        Verdict(Accept),
-                    ]);
-                }
-                (_, Some(VerdictMap(Set::Affinities | Set::Pickers))) => {
-                    rule.insert(0, NotIn(Set::FallbackClients));
-                }
-                _ => {}
-            }
-            guarded.push(rule);
-        }
-        *rules = guarded;
     }
 }

@@ -58,6 +58,7 @@ pub(crate) fn port(family: Family, service: usize, pods: &[usize]) -> ServicePor
         node: address(family, 0, node),
         is_ready: true,
         is_failing: false,
+        is_new: false,
     };
     ServicePort {
         frontend: Frontend {
@@ -69,6 +70,14 @@ pub(crate) fn port(family: Family, service: usize, pods: &[usize]) -> ServicePor
         step: Step::Direct,
         lowered_clients: [].into(),
         searches_blocked: false,
+        holders: Vec::from_iter(
+            (0..pods.len())
+                .filter(|node| pods[*node] > 0)
+                .map(|node| address(family, 0, node)),
+        ),
+        audience: Vec::new(),
+        owner: None,
+        is_dns: false,
         affinity: None,
         arrives_at_endpoints: false,
         sources: Vec::new(),

@@ -9,8 +9,8 @@ use ferrolb_core::net::address::Family::V4;
 
 use super::{fixtures, node_id};
 use crate::backend::{FlowState, TrackedFlow};
-use crate::ruleset::{BUCKETS, Chain, Phase, Ruleset, Set, Statement};
-use crate::simulation::netfilter::{Element, INTERFACE, Netfilter, Transit};
+use crate::ruleset::{Chain, Phase, Ruleset, Set, Statement};
+use crate::simulation::netfilter::{CYCLE, Element, INTERFACE, Netfilter, Transit};
 pub(super) use crate::simulation::packet::Kind;
 use crate::simulation::packet::{self, Payload};
 use crate::steering::{Frontend, RuleLease};
@@ -29,7 +29,9 @@ pub(super) struct Packet {
     pub(super) tracked_on: Option<IpAddr>,
     pub(super) invalid_on: Option<IpAddr>,
     pub(super) pinned_on: Option<IpAddr>,
-    /// Whether its node has told all others about the session.
+    /// The node that each node's flow tables have for the flow and its client, by number.
+    pub(super) recorded: [Option<usize>; 5],
+    /// Whether the nodes know it as a session.
     pub(super) is_remembered: bool,
     /// A bit for each node, by its number, whose heartbeats have stopped.
     pub(super) unheard: u8,
@@ -49,8 +51,9 @@ pub(super) fn follow(nodes: &Nodes, mut node: IpAddr, case: Packet) -> (Disposit
     let (mut packet, mut path, mut states) = (case.build(), Vec::new(), BTreeMap::new());
     loop {
         assert!(!path.contains(&(node, packet.ttl)), "loop: {path:?}");
-        path.push((node, packet.ttl));
         let mut transit = Transit::new(Duration::ZERO, packet, 0);
+        transit.sender = path.last().map(|(sender, _)| *sender);
+        path.push((node, packet.ttl));
         transit.is_invalid = case.invalid_on == Some(node);
         transit.entry = (case.tracked_on == Some(node)).then_some(TrackedFlow {
             flow: packet.flow(),
@@ -60,8 +63,8 @@ pub(super) fn follow(nodes: &Nodes, mut node: IpAddr, case: Packet) -> (Disposit
             is_closed: false,
         });
         let netfilter = states.entry(node).or_insert_with(|| case.state(nodes, node));
-        let is_accepted = netfilter.pass(&[Chain::Prerouting], &mut transit);
-        transit.sent.retain(|(_, sent)| sent.ttl != Phase::Mirror as u8);
+        let is_accepted = netfilter.pass(&[Chain::BeforeConntrack, Chain::Prerouting], &mut transit);
+        transit.sent.retain(|(_, sent)| sent.ttl != Phase::Notice as u8);
         let disposition = match transit.sent[..] {
             [] if is_accepted => Disposition::Accepted(node),
             [] => Disposition::Dropped,
@@ -76,10 +79,10 @@ pub(super) fn follow(nodes: &Nodes, mut node: IpAddr, case: Packet) -> (Disposit
     }
 }
 
-/// The pods to which a node translates so many new flows like this one, each from another client of its bucket.
+/// The pods to which a node translates so many new flows like this one, each from another client with the same node.
 pub(super) fn pick(nodes: &Nodes, node: IpAddr, case: Packet, flows: u32) -> Vec<SocketAddr> {
     let translate = |number| {
-        let client = case.client + number * BUCKETS;
+        let client = case.client + number * CYCLE;
         let mut transit = Transit::new(Duration::ZERO, Packet { client, ..case }.build(), number);
         case.state(nodes, node).pass(&[Chain::Translate], &mut transit);
         transit.translation
@@ -108,16 +111,41 @@ impl Packet {
         elements.extend(heard.map(|id| (Set::Heartbeats, Element::Number(id))));
         elements.extend(
             self.is_remembered
-                .then(|| (Set::Flows, Element::Flow(packet.flow()))),
+                .then(|| (Set::Sessions, Element::Flow(packet.flow()))),
         );
-        if self.pinned_on == Some(node) {
-            for statement in ruleset.chains.values().flatten().flatten() {
-                if let Statement::Pinned(id) = statement {
-                    elements.push((Set::Pins, Element::Pin(packet.source.ip(), *id)));
+        let number = nodes.keys().position(|other| *other == node).unwrap();
+        let recorded = self.recorded[number].map(|at| fixtures::address(V4, 0, at));
+        let mut keys = vec![
+            (Set::Connections, Element::Flow(packet.flow())),
+            (Set::Recent, Element::Flow(packet.flow())),
+        ];
+        for statement in ruleset
+            .chains
+            .get(&Chain::Affinity(self.frontend))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            match *statement {
+                Statement::Pinned(id) if self.pinned_on == Some(node) => {
+                    elements.push((Set::Pins, Element::Pin(packet.source.ip(), id)))
                 }
+                Statement::SelectClient(id) => {
+                    keys.push((Set::Clients, Element::Pin(packet.source.ip(), id)))
+                }
+                _ => {}
             }
         }
+        let senders = nodes
+            .keys()
+            .map(|peer| ((Set::Senders, Element::Number(node_id(*peer))), *peer));
+        let records = keys
+            .into_iter()
+            .filter_map(|key| Some((key, recorded.filter(|at| *at != node)?)));
+        let values = BTreeMap::from_iter(senders.chain(records));
+        elements.extend(values.keys());
         Netfilter {
+            nodes: values,
             steering: Some(Rc::clone(ruleset)),
             elements: elements.into_iter().map(|key| (key, Duration::MAX)).collect(),
             is_full: self.are_sets_full,

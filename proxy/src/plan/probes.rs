@@ -5,17 +5,16 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::buckets::node_id;
+use super::node_id;
+use super::terms::{DROP, RETURN, goto, phase};
 use crate::probe::Checkpoint::{AckReturned, Answered, Delivered, Refused, Replied, Returned};
 use crate::probe::ProbeKind::{self, Ack, Direct, Masqueraded, Syn};
 use crate::ruleset::Statement::{
-    self, Dnat, Enter, Forward, LeavesBy, NoTrack, Pass, PathProbe, ProbeFrom, ProbeReply, ProbeTo, Proto,
-    SetMark, Tcp, TogglePort, Ttl, Untracked,
+    self, Dnat, Enter, Forward, HeartbeatTo, LeavesBy, NoTrack, NotTtl, Pass, PathProbe, ProbeFrom,
+    ProbeReply, ProbeTo, Proto, SetMark, Tcp, TogglePort, Ttl, Untracked,
 };
-use crate::ruleset::{Chain, Phase, Rule, Ruleset, TcpFlags, Verdict};
-use crate::steering::{Host, Protocol};
-
-const DROP: Statement = Statement::Verdict(Verdict::Drop);
+use crate::ruleset::{Chain, Phase, Rule, Ruleset, TcpFlags};
+use crate::steering::{Heartbeat, Host, Protocol};
 
 /// `targets` are the endpoints of recent trials, with the numbers that their probes carry. Further trials of these need
 /// no transaction, each of which makes other programs start their reading of the rules again.
@@ -25,35 +24,37 @@ pub(crate) fn ruleset(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Rules
     let has_trials = !targets.is_empty();
     let outbound = || Ttl(Phase::Probe.only());
     let either = || Ttl(Phase::Returned as u8..=Phase::Probe as u8);
-    let bounce = host
-        .nodes
-        .iter()
-        .map(|node| vec![ProbeFrom(node_id(*node)), Enter(Phase::Returned), Forward(*node)]);
+    let bounce = host.nodes.iter().map(|node| {
+        vec![
+            outbound(),
+            ProbeFrom(node_id(*node)),
+            Enter(Phase::Returned),
+            Forward(*node),
+        ]
+    });
+    let record = [
+        vec![outbound(), DROP],
+        vec![returned(), kinds(Ack, Ack), Pass(AckReturned), DROP],
+        vec![returned(), Pass(Returned)],
+        vec![kinds(Syn, if has_trials { Ack } else { Masqueraded }), DROP],
+    ];
+    let own = SocketAddr::new(host.address, host.probe_port);
     let mut chains = vec![
-        // Untracked, like every packet that a node forwards to another.
         (
             Chain::RawOutput,
-            vec![vec![outbound(), kinds(Syn, Masqueraded), NoTrack]],
+            vec![
+                // Untracked, like every packet that a node forwards to another.
+                vec![outbound(), kinds(Syn, Masqueraded), NoTrack],
+                vec![phase(Phase::Notice), NoTrack],
+                // It gets no reply, so a full conntrack table would evict its entry.
+                vec![HeartbeatTo(own, Heartbeat::Serving), NoTrack],
+            ],
         ),
         (
             Chain::RawPrerouting,
             vec![vec![either(), kinds(Syn, Masqueraded), goto(Chain::Probed)]],
         ),
-        (
-            Chain::Probed,
-            vec![
-                vec![outbound(), goto(Chain::Bounce)],
-                vec![returned(), kinds(Ack, Ack), Pass(AckReturned), DROP],
-                vec![returned(), Pass(Returned)],
-                vec![kinds(Syn, if has_trials { Ack } else { Masqueraded }), DROP],
-            ],
-        ),
-        (Chain::Bounce, bounce.chain([vec![DROP]]).collect()),
-        // This table outlasts a rollback, after which the steering table would let these through.
-        (
-            Chain::AfterSteering,
-            vec![vec![Ttl(Phase::Mirror.only()), Proto(Protocol::Udp), DROP]],
-        ),
+        (Chain::Probed, bounce.chain(record).collect()),
     ];
     if host.has_ipvs {
         let hide = || vec![vec![either(), Untracked, kinds(Syn, Masqueraded), TogglePort]];
@@ -61,8 +62,7 @@ pub(crate) fn ruleset(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Rules
     }
     if has_trials {
         chains.extend([
-            (Chain::Translate, translate(host)),
-            (Chain::Targets, to_targets(targets)),
+            (Chain::Translate, translate(host, targets)),
             (Chain::AfterInput, delivered(Phase::Returned as u8)),
             // Only routed probes. Those that this node returns to a peer pass here too.
             (Chain::AfterForward, delivered(Phase::Returned as u8 - 1)),
@@ -75,26 +75,23 @@ pub(crate) fn ruleset(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Rules
     }
 }
 
-fn translate(host: &Host) -> Vec<Rule> {
-    vec![
-        vec![
-            returned(),
-            kinds(Masqueraded, Masqueraded),
-            SetMark(host.masquerade_mark),
-        ],
-        vec![returned(), kinds(Direct, Masqueraded), goto(Chain::Targets)],
-    ]
-}
-
-fn to_targets(targets: &BTreeMap<SocketAddr, u16>) -> Vec<Rule> {
-    let rules = targets.iter().flat_map(|(endpoint, number)| {
-        [Protocol::Tcp, Protocol::Udp].map(|protocol| vec![ProbeTo(*number), Dnat(protocol, *endpoint)])
-    });
-    rules.chain([vec![DROP]]).collect()
-}
-
-const fn goto(chain: Chain) -> Statement {
-    Statement::Verdict(Verdict::Goto(chain))
+fn translate(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Vec<Rule> {
+    let mut rules = vec![
+        vec![NotTtl(Phase::Returned.only()), RETURN],
+        vec![kinds(Masqueraded, Masqueraded), SetMark(host.masquerade_mark)],
+    ];
+    for (endpoint, number) in targets {
+        let to = |protocol| {
+            vec![
+                ProbeTo(*number),
+                kinds(Direct, Masqueraded),
+                Dnat(protocol, *endpoint),
+            ]
+        };
+        rules.extend([Protocol::Tcp, Protocol::Udp].map(to));
+    }
+    rules.push(vec![kinds(Direct, Masqueraded), DROP]);
+    rules
 }
 
 const fn returned() -> Statement {

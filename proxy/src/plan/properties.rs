@@ -1,8 +1,11 @@
 //! Properties of the planned rules. A failure prints its seed, and `PROPTEST_RNG_SEED` fixes one.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use ferrolb_core::net::address::Family::V4;
+use ferrolb_crds::datapath::Step;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -12,7 +15,8 @@ use super::*;
 use crate::peers::PeerState::{
     self, Absent, Answering, Down, Expired, Joining, Standby, Suspect, Unreachable, Up,
 };
-use crate::ruleset::BUCKETS;
+use crate::simulation::netfilter::CYCLE;
+use crate::steering::Protocol;
 
 const NODES: usize = 5;
 
@@ -29,8 +33,9 @@ struct View {
     is_expired: bool,
     /// The clients, by number, that it leaves to kube-proxy.
     fallback_clients: Vec<usize>,
-    /// The nodes behind a blocked path.
-    blocked: Vec<usize>,
+    /// The holders without a pod.
+    retaining: Vec<usize>,
+    lacks_notices: bool,
 }
 
 fn views() -> impl Strategy<Value = Vec<View>> {
@@ -57,13 +62,13 @@ fn views() -> impl Strategy<Value = Vec<View>> {
     let view = (
         states,
         vec(0..3_usize, NODES),
-        any::<[bool; 2]>(),
+        any::<[bool; 3]>(),
         steps,
         forwarding,
     );
     vec(
         view.prop_map(
-            |(states, pods, [has_affinity, arrives_at_endpoints], step, forwarding)| View {
+            |(states, pods, [has_affinity, arrives_at_endpoints, lacks_notices], step, forwarding)| View {
                 states,
                 pods,
                 has_affinity,
@@ -72,7 +77,8 @@ fn views() -> impl Strategy<Value = Vec<View>> {
                 forwarding,
                 is_expired: false,
                 fallback_clients: Vec::new(),
-                blocked: Vec::new(),
+                retaining: Vec::new(),
+                lacks_notices,
             },
         ),
         NODES,
@@ -90,7 +96,8 @@ fn agreed(states: &[PeerState], pods: &[usize]) -> Vec<View> {
             forwarding: Forwarding::Dup,
             is_expired: false,
             fallback_clients: Vec::new(),
-            blocked: Vec::new(),
+            retaining: Vec::new(),
+            lacks_notices: false,
         };
         states.len()
     ]
@@ -110,16 +117,17 @@ fn rulesets(views: &[View]) -> Nodes {
             .iter()
             .map(|client| fixtures::address(V4, 3, *client));
         port.lowered_clients = clients.map(|client| (client, Step::KubeProxy)).collect();
-        port.searches_blocked = view.blocked.iter().any(|node| view.pods[*node] > 0);
+        port.holders.extend(view.retaining.iter().copied().map(node));
+        port.holders.sort();
+        port.audience.clone_from(&port.holders);
         let mut udp = port.clone();
         udp.frontend.protocol = Protocol::Udp;
         let others = Vec::from_iter((0..views.len()).filter(|other| *other != number).map(node));
         let steering = Steering {
             host: &fixtures::host(V4, number),
             peers: &fixtures::peers(V4, number, &view.states),
-            mirrors: &others,
             delegates: &others,
-            blocked: &Vec::from_iter(view.blocked.iter().copied().map(node)),
+            lacks_notices: view.lacks_notices,
             standing: Standing::Serving,
             routed: &crate::steering::Routed::default(),
             ports: &[port, udp],
@@ -133,13 +141,13 @@ fn rulesets(views: &[View]) -> Nodes {
     views.iter().enumerate().map(ruleset).collect()
 }
 
-/// A packet for each bucket, each from another client.
+/// A packet for each value of the hash, each from another client.
 fn packets(kind: Kind) -> impl Iterator<Item = Packet> {
     let mut frontend = fixtures::port(V4, 0, &[]).frontend;
     if kind == Kind::Datagram {
         frontend.protocol = Protocol::Udp;
     }
-    (0..BUCKETS).map(move |client| Packet {
+    (0..CYCLE).map(move |client| Packet {
         kind,
         frontend,
         client,
@@ -148,13 +156,14 @@ fn packets(kind: Kind) -> impl Iterator<Item = Packet> {
         tracked_on: None,
         invalid_on: None,
         pinned_on: None,
-        is_remembered: client % 2 == 0,
+        recorded: [None; NODES],
+        is_remembered: false,
         unheard: 0,
         are_sets_full: false,
     })
 }
 
-/// A SYN for each bucket, each from another port of one client.
+/// A SYN for each value of the hash, each from another port of one client.
 fn one_clients_packets() -> impl Iterator<Item = Packet> {
     packets(Kind::Syn).map(|packet| Packet {
         client: 0,
@@ -180,7 +189,7 @@ fn check_shares(
         }
     }
     let endpoints = fixtures::port(V4, 0, pods).endpoints;
-    let even = f64::from(BUCKETS) / endpoints.len() as f64;
+    let even = f64::from(CYCLE) / endpoints.len() as f64;
     for endpoint in endpoints {
         let got = shares.get(&endpoint.address).copied().unwrap_or_default();
         prop_assert!(
@@ -206,10 +215,9 @@ proptest! {
         mut views in views(),
         (owner, stale, expired) in (0..NODES, 0..NODES * 2, any::<u8>()),
         unheard in prop_oneof![Just(0), any::<u8>()],
-        (blocked, lowered, are_sets_full) in (vec(0..NODES * 2, NODES), any::<u8>(), any::<bool>()),
+        (recorded, lowered, are_sets_full) in (prop::array::uniform(prop::option::of(0..NODES)), any::<u8>(), any::<bool>()),
     ) {
         for (number, view) in views.iter_mut().enumerate() {
-            view.blocked.extend(Some(blocked[number]).filter(|node| *node < NODES));
             view.fallback_clients.extend((0..256).filter(|_| lowered & 1 << number != 0));
             view.is_expired = unheard & expired & 1 << number != 0;
         }
@@ -217,11 +225,10 @@ proptest! {
         for mut packet in [Kind::Syn, Kind::Segment, Kind::Datagram, Kind::IcmpError].into_iter().flat_map(packets) {
             (packet.ttl, packet.invalid_on) = (packet.client as u8, Some(node(stale)));
             (packet.unheard, packet.are_sets_full) = (unheard, are_sets_full);
-            // A node on standby adds a hop at the start and at the end.
-            let extra = if unheard == 0 { 2 } else { 4 };
-            // A datagram for kube-proxy can visit all nodes twice.
-            let rounds = if packet.kind == Kind::Datagram { 2 } else { 1 };
-            prop_assert!(follow(&nodes, node(owner), packet).1 <= rounds * NODES + extra);
+            (packet.recorded, packet.is_remembered) = (recorded, packet.client % 3 != 0);
+            // A node on standby adds a hop.
+            let extra = if unheard == 0 { 2 } else { 3 };
+            prop_assert!(follow(&nodes, node(owner), packet).1 <= NODES + extra);
         }
     }
 
@@ -232,7 +239,7 @@ proptest! {
         state in select(&[Joining, Up, Standby, Expired][..]),
         unheard in any::<u8>(),
     ) {
-        views.iter_mut().for_each(|view| view.states[home] = state);
+        views.iter_mut().for_each(|view| (view.states[home], view.retaining) = (state, vec![home]));
         let nodes = rulesets(&views);
         for mut packet in packets(Kind::Segment).chain(packets(Kind::IcmpError).take(1)) {
             (packet.tracked_on, packet.invalid_on) = (Some(node(home)), Some(node(stale)));
@@ -269,7 +276,7 @@ proptest! {
 
     #[test]
     fn an_out_of_window_segment_causes_no_reset(mut views in views(), owner in 0..NODES, home in 0..NODES) {
-        views.iter_mut().for_each(|view| view.states[home] = Up);
+        views.iter_mut().for_each(|view| (view.states[home], view.retaining) = (Up, vec![home]));
         let nodes = rulesets(&views);
         for mut packet in packets(Kind::Segment) {
             packet.invalid_on = Some(node(home));
@@ -284,12 +291,14 @@ proptest! {
         states in vec(select(&[Suspect, Answering, Joining, Up][..]), NODES),
     ) {
         for (view, state) in views.iter_mut().zip(states) {
-            // A node with the only endpoint takes a datagram without a search.
             (view.states[home], view.pods[home]) = (state, 2);
         }
         let nodes = rulesets(&views);
         for mut packet in packets(Kind::Segment).chain(packets(Kind::Datagram)) {
             (packet.tracked_on, packet.is_remembered) = (Some(node(home)), true);
+            if packet.client % 2 == 0 || packet.kind == Kind::Datagram && views.iter().any(|view| view.step == Step::KubeProxy) {
+                packet.recorded = [Some(home); NODES];
+            }
             let disposition = follow(&nodes, node(owner), packet).0;
             prop_assert!([Disposition::Dropped, Disposition::Accepted(node(home))].contains(&disposition), "{disposition:?}");
         }
@@ -308,7 +317,9 @@ proptest! {
         let nodes = rulesets(&views);
         for mut packet in packets(Kind::Datagram) {
             packet.tracked_on = Some(node(home));
-            packet.is_remembered |= step == Step::KubeProxy;
+            packet.recorded = [Some(home); NODES];
+            packet.recorded[owner].take_if(|_| pods[owner] == 0 && step != Step::KubeProxy);
+            prop_assert!(follow(&nodes, node(owner), packet).1 <= 2);
             prop_assert_eq!(follow(&nodes, node(owner), packet).0, Disposition::Accepted(node(home)));
         }
     }
@@ -318,7 +329,8 @@ proptest! {
         let mut views = agreed(&[Up; NODES], &pods);
         views.iter_mut().for_each(|view| view.step = Step::KubeProxy);
         let nodes = rulesets(&views);
-        for packet in packets(Kind::Syn).chain(packets(Kind::Datagram)) {
+        for mut packet in packets(Kind::Syn).chain(packets(Kind::Datagram)) {
+            packet.recorded = [Some(packet.client as usize % NODES); NODES];
             prop_assert_eq!(follow(&nodes, node(owner), packet).0, Disposition::Accepted(node(owner)));
         }
     }
@@ -336,7 +348,7 @@ proptest! {
         let after = rulesets(&views);
         for mut packet in [Kind::Syn, Kind::Segment, Kind::Datagram].into_iter().flat_map(packets) {
             let is_established = packet.kind == Kind::Segment || packet.kind == Kind::Datagram && packet.client % 4 == 0;
-            packet.tracked_on = is_established.then_some(node(home));
+            (packet.tracked_on, packet.recorded) = (is_established.then_some(node(home)), [is_established.then_some(home); NODES]);
             let expected = match packet.client < 100 && !is_established {
                 true => Disposition::Accepted(node(owner)),
                 false => follow(&before, node(owner), packet).0,
@@ -346,22 +358,19 @@ proptest! {
     }
 
     #[test]
-    fn a_blocked_node_is_visited_only_for_a_service_with_a_pod_on_it(
+    fn a_node_without_a_pod_is_not_visited(
         mut pods in vec(1..3_usize, NODES),
-        (owner, blocked) in (0..NODES, 0..NODES),
-        has_affinity in any::<bool>(),
+        (owner, idle) in (0..NODES, 0..NODES),
+        (has_affinity, lacks_notices) in any::<(bool, bool)>(),
     ) {
-        prop_assume!(owner != blocked);
+        prop_assume!(owner != idle);
+        pods[idle] = 0;
         let mut views = agreed(&[Up; NODES], &pods);
-        views.iter_mut().for_each(|view| (view.blocked, view.step) = (vec![blocked], Step::KubeProxy));
-        let segment = Packet { tracked_on: Some(node(blocked)), ..packets(Kind::Segment).next().unwrap() };
-        prop_assert_eq!(follow(&rulesets(&views), node(owner), segment).0, Disposition::Accepted(node(blocked)));
-        pods[blocked] = 0;
-        let mut views = agreed(&[Up; NODES], &pods);
-        views.iter_mut().for_each(|view| (view.blocked, view.has_affinity) = (vec![blocked], has_affinity));
+        views.iter_mut().for_each(|view| (view.has_affinity, view.lacks_notices) = (has_affinity, lacks_notices));
         let mut nodes = rulesets(&views);
         // Following a packet to this node panics.
-        nodes.remove(&node(blocked));
+        nodes.remove(&node(idle));
+        prop_assert!(packets(Kind::Segment).all(|packet| follow(&nodes, node(owner), packet).0 == Disposition::Reset));
         check_shares(&nodes, owner, &pods, packets(Kind::Syn))?;
         check_shares(&nodes, owner, &pods, packets(Kind::Datagram))?;
     }
@@ -379,15 +388,12 @@ proptest! {
         check_shares(&nodes, owner, &pods, full(Kind::Syn))?;
         check_shares(&nodes, owner, &pods, full(Kind::Datagram))?;
         for packet in full(Kind::Datagram) {
-            let copy = Packet { ttl: crate::ruleset::Phase::Mirror as u8, ..packet };
+            let copy = Packet { ttl: crate::ruleset::Phase::Notice as u8, ..packet };
             prop_assert_eq!(follow(&nodes, node(owner), copy), (Disposition::Dropped, 0));
         }
-        views.iter_mut().for_each(|view| view.step = Step::KubeProxy);
-        let nodes = rulesets(&views);
-        for packet in full(Kind::Datagram).filter(|packet| packet.is_remembered) {
-            let session = Packet { tracked_on: Some(node(home)), ..packet };
+        for packet in full(Kind::Datagram).chain(full(Kind::Segment)) {
+            let session = Packet { tracked_on: Some(node(home)), is_remembered: true, ..packet };
             prop_assert_eq!(follow(&nodes, node(owner), session).0, Disposition::Accepted(node(home)));
-            prop_assert_eq!(follow(&nodes, node(owner), packet).0, Disposition::Dropped);
         }
     }
 
@@ -409,6 +415,8 @@ proptest! {
         let nodes = rulesets(&views);
         for mut packet in packets(Kind::Syn) {
             packet.pinned_on = Some(node(home));
+            // A node that lacks notices searches instead.
+            packet.recorded = [(!views[owner].lacks_notices).then_some(home); NODES];
             prop_assert_eq!(follow(&nodes, node(owner), packet).0, Disposition::Accepted(node(home)));
         }
     }
@@ -417,7 +425,7 @@ proptest! {
     fn each_pod_gets_an_even_share_in_one_hop(pods in vec(0..12_usize, NODES), owner in 0..NODES) {
         prop_assume!(pods.iter().sum::<usize>() > 0);
         let nodes = rulesets(&agreed(&[Up; NODES], &pods));
-        prop_assert!(one_clients_packets().all(|packet| follow(&nodes, node(owner), packet).1 <= 1));
+        prop_assert!(one_clients_packets().chain(packets(Kind::Datagram)).all(|packet| follow(&nodes, node(owner), packet).1 <= 1));
         check_shares(&nodes, owner, &pods, one_clients_packets())?;
     }
 
@@ -426,7 +434,7 @@ proptest! {
         let mut views = agreed(&[Up; NODES], &pods);
         views.iter_mut().for_each(|view| view.arrives_at_endpoints = true);
         let homes = Vec::from_iter((0..NODES).map(|entry| dispositions(&views, entry, Kind::Syn)));
-        let arriving = f64::from(BUCKETS);
+        let arriving = f64::from(CYCLE);
         for (number, own) in homes.iter().enumerate() {
             let is_here = |home: &&Disposition| **home == Disposition::Accepted(node(number));
             let share = arriving * (NODES * pods[number]) as f64 / pods.iter().sum::<usize>() as f64;
@@ -490,6 +498,7 @@ fn a_silent_nodes_udp_sessions_wait_for_the_grace_period_and_new_ones_do_not() {
         let nodes = rulesets(&agreed(&[Up, Up, state], &[1, 1, 1]));
         for mut packet in packets(Kind::Datagram) {
             (packet.tracked_on, packet.is_remembered) = (Some(node(2)), is_remembered);
+            packet.recorded = [(packet.client % 2 == 0).then_some(2); NODES];
             let disposition = follow(&nodes, node(0), packet).0;
             assert_ne!(disposition, Disposition::Accepted(node(2)));
             assert_eq!(
@@ -543,6 +552,7 @@ fn outdated_rules_send_no_connection_to_a_node_that_has_died_since() {
 fn without_any_proxy_a_new_udp_flow_stays_on_the_owner_and_a_session_on_its_node() {
     let nodes = rulesets(&agreed(&[Up; 3], &[1, 1, 1]));
     for mut packet in packets(Kind::Datagram) {
+        packet.is_remembered = packet.client % 2 == 0;
         (packet.unheard, packet.tracked_on) = (0b111, packet.is_remembered.then_some(node(2)));
         let (disposition, hops) = follow(&nodes, node(0), packet);
         assert_eq!(
@@ -550,5 +560,19 @@ fn without_any_proxy_a_new_udp_flow_stays_on_the_owner_and_a_session_on_its_node
             Disposition::Accepted(packet.tracked_on.unwrap_or(node(0)))
         );
         assert_eq!(hops > 0, packet.is_remembered);
+    }
+}
+
+#[test]
+fn a_segment_that_no_node_tracks_goes_to_the_only_pod() {
+    let mut views = agreed(&[Up; 3], &[0, 1, 0]);
+    for (owner, retaining) in [(0, vec![]), (1, vec![]), (0, vec![0, 2])] {
+        views
+            .iter_mut()
+            .for_each(|view| view.retaining.clone_from(&retaining));
+        assert_eq!(
+            dispositions(&views, owner, Kind::Segment)[0],
+            Disposition::Accepted(node(1))
+        );
     }
 }

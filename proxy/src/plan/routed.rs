@@ -49,7 +49,6 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>) {
         let request = vec![
             SourceIn(subnet),
             In(Set::Routed),
-            In(Set::Frontends),
             In(Set::RuleLease(LEASE)),
             Verdict(Jump(Chain::FromLan)),
         ];
@@ -65,7 +64,7 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>) {
         ];
         ruleset
             .chains
-            .entry(Chain::Prerouting)
+            .entry(Chain::Follow)
             .or_default()
             .insert(0, request);
         ruleset.chains.entry(Chain::Postrouting).or_default().push(reply);

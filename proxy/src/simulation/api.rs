@@ -22,6 +22,7 @@ pub(super) const POD_PORT: u16 = 8080;
 pub(super) enum Update {
     /// Each endpoint with the number of its node.
     Endpoints(Vec<(SocketAddr, usize)>),
+    Owner(Option<usize>),
     Lease(usize, Box<(FamilyReport, FamilyDetails)>),
 }
 
@@ -29,23 +30,25 @@ pub(super) fn address(node: usize) -> IpAddr {
     fixtures::address(Family::V4, 0, node)
 }
 
+/// The node with an address.
+pub(super) fn number(address: IpAddr) -> Option<usize> {
+    let IpAddr::V4(address) = address else { return None };
+    let [network @ .., host] = address.octets();
+    (network == [10, 0, 0]).then(|| usize::from(host) - 1)
+}
+
 pub(super) fn name(node: usize) -> String {
     format!("n{node:03}")
 }
 
 /// The lists of the objects that never change, and an empty one of the Leases.
-pub(super) fn lists(nodes: usize) -> [Event; 4] {
+pub(super) fn lists(nodes: usize) -> [Event; 3] {
     let node = |number| {
         let node = json!({"status": {"addresses": [{"type": "InternalIP", "address": address(number)}]}});
         (
             ObjectKey::cluster(name(number)),
             view::node(from_value(node).unwrap()),
         )
-    };
-    let claim = |vip: &str| {
-        let holder = json!({"namespace": "shop", "name": vip, "uid": vip, "ports": ports(PORT)});
-        let claim = json!({"metadata": {"name": vip}, "spec": {"address": vip, "state": "Held", "holders": [holder]}});
-        view::holders(from_value(claim).unwrap())
     };
     let service = |vip: &str| {
         let affinity = if vip == VIPS[1].to_string() {
@@ -59,7 +62,6 @@ pub(super) fn lists(nodes: usize) -> [Event; 4] {
     };
     [
         Event::Node(list((0..nodes).map(node))),
-        Event::Claim(per_service(claim)),
         Event::Service(per_service(service)),
         Event::Report(list([])),
     ]
@@ -78,6 +80,15 @@ impl Update {
                     "endpoints": Vec::from_iter(endpoints.iter().map(endpoint)),
                 });
                 view::slice(from_value(slice).unwrap())
+            })),
+            Self::Owner(node) => Event::Claim(per_service(|vip| {
+                let holder = json!({"namespace": "shop", "name": vip, "uid": vip, "ports": ports(PORT)});
+                let claim = json!({
+                    "metadata": {"name": vip},
+                    "spec": {"address": vip, "state": "Held", "holders": [holder]},
+                    "status": {"owner": node.map(|node| json!({"node": name(node)}))},
+                });
+                view::holders(from_value(claim).unwrap())
             })),
             Self::Lease(node, state) => {
                 let details = Details::new(state.1.clone(), FamilyDetails::default());

@@ -98,7 +98,7 @@ impl History {
         println!("FERROLB_MODEL_SEED={seed}");
         let mut random = StdRng::seed_from_u64(seed);
         let nodes = random.random_range(2..=5);
-        let mut world = World::new(nodes, random);
+        let mut world = World::new(nodes, &Vec::from_iter(0..nodes), random);
         while world.now < RETURN {
             world.step();
         }

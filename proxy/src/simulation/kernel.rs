@@ -14,10 +14,11 @@ use ipnet::IpNet;
 use super::netfilter::{Element, INTERFACE, Netfilter};
 use super::packet::{Kind, Packet, Payload};
 use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, SendError, Stale, Traffic};
+use crate::notices::Replays;
 use crate::plan::{self, node_id};
 use crate::probe::{Probe, ProbeKind, Results};
 use crate::ruleset::{Forwarding, Key, Phase, Ruleset, Set};
-use crate::steering::{Flow, Host, Interface, Protocol, RuleLease, Steering, foreign_address};
+use crate::steering::{Flow, Frontend, Host, Interface, Protocol, RuleLease, Steering, foreign_address};
 
 /// What a node's proxy and its packets share. It lasts until the node loses power.
 #[derive(Default)]
@@ -36,6 +37,7 @@ pub(super) struct Kernel {
     /// The steering table, if this process has installed it.
     applied: Option<Rc<Ruleset>>,
     targets: BTreeMap<SocketAddr, u16>,
+    scan: Option<BTreeSet<Frontend>>,
 }
 
 impl Kernel {
@@ -47,6 +49,7 @@ impl Kernel {
             host: None,
             applied: None,
             targets: BTreeMap::new(),
+            scan: None,
         }
     }
 
@@ -54,7 +57,7 @@ impl Kernel {
     fn elements(&self, set: Set, age: Duration) -> Vec<Element> {
         let machine = self.machine.borrow();
         let all = machine.netfilter.list(set, machine.now);
-        let old = all.filter(|(_, left)| Some(*left + age) <= set.timeout());
+        let old = all.filter(|(_, left)| set.timeout().is_none_or(|timeout| *left + age <= timeout));
         old.map(|(element, _)| element).collect()
     }
 
@@ -238,6 +241,49 @@ impl Backend for Kernel {
         conntrack
             .get(&flow)
             .map_or(FlowState::Unanswered, |entry| entry.state)
+    }
+
+    fn scan(&mut self, frontends: BTreeSet<Frontend>) {
+        let machine = self.machine.borrow();
+        let open = machine
+            .netfilter
+            .conntrack
+            .values()
+            .filter(|entry| !entry.is_closed);
+        self.scan = Some(&frontends & &open.map(|entry| entry.flow.frontend).collect());
+    }
+
+    fn scanned(&mut self) -> Option<BTreeSet<Frontend>> {
+        self.scan.take()
+    }
+
+    fn replay(&mut self, replays: Replays) {
+        if replays.0.is_empty() {
+            return;
+        }
+        let pin = |element| match element {
+            Element::Pin(client, pod) => (client, pod),
+            other => panic!("{other:?} is not a pin"),
+        };
+        let clients = replays.clients(self.elements(Set::Pins, Duration::ZERO).into_iter().map(pin));
+        for flow in self
+            .flows(Set::OwnSessions, Duration::ZERO)
+            .into_iter()
+            .chain(clients)
+        {
+            let packet = Packet {
+                source: flow.client,
+                destination: SocketAddr::new(flow.frontend.vip, flow.frontend.port),
+                kind: match flow.frontend.protocol {
+                    Protocol::Tcp => Kind::Syn,
+                    Protocol::Udp => Kind::Datagram,
+                },
+                ttl: Phase::Notice as u8,
+                payload: Payload::Data(0),
+            };
+            let notices = replays.audience(flow).iter().map(|peer| (*peer, packet));
+            self.machine.borrow_mut().outbox.extend(notices);
+        }
     }
 
     fn forget(&mut self, flows: Vec<Stale>) {

@@ -9,11 +9,13 @@ use super::packet::{Kind, Packet, Payload};
 use crate::backend::{FlowState, TrackedFlow};
 use crate::plan::node_id;
 use crate::probe::Checkpoint;
-use crate::ruleset::{BUCKETS, Chain, FlowHash, Key, Ruleset, Set, Statement, TcpFlags, Value, Verdict};
+use crate::ruleset::{Chain, FlowHash, Key, Ruleset, Set, Statement, TcpFlags, Value, Verdict};
 use crate::steering::{Flow, Heartbeat, Subject};
 
 /// The index of every node's interface.
 pub(crate) const INTERFACE: u32 = 1;
+
+pub(crate) const CYCLE: u32 = 256;
 
 /// The part of a node's kernel that the proxy programs.
 #[derive(Clone, Default)]
@@ -22,6 +24,8 @@ pub(crate) struct Netfilter {
     pub(crate) probes: Option<Rc<Ruleset>>,
     /// The elements that expire, and when they do.
     pub(crate) elements: BTreeMap<(Set, Element), Duration>,
+    /// The values of those that are in maps.
+    pub(crate) nodes: BTreeMap<(Set, Element), IpAddr>,
     pub(crate) conntrack: BTreeMap<Flow, TrackedFlow>,
     /// Whether the sets of [`Set::BOUNDED`] have no room for a further element.
     pub(crate) is_full: bool,
@@ -39,6 +43,9 @@ pub(crate) enum Element {
 /// A packet on its way through one node.
 pub(crate) struct Transit {
     pub(crate) packet: Packet,
+    /// The peer whose MAC address the frame has.
+    pub(crate) sender: Option<IpAddr>,
+    selected: Option<IpAddr>,
     now: Duration,
     /// What a rule that picks at random gets.
     random: u32,
@@ -56,6 +63,8 @@ impl Transit {
     pub(crate) const fn new(now: Duration, packet: Packet, random: u32) -> Self {
         Self {
             packet,
+            sender: None,
+            selected: None,
             now,
             random,
             entry: None,
@@ -67,6 +76,7 @@ impl Transit {
     }
 
     fn copy_to(&mut self, node: IpAddr) {
+        assert_eq!(self.selected, None, "{:?} leaves with a priority", self.packet);
         let ttl = self.packet.ttl - 1;
         self.sent.push((node, Packet { ttl, ..self.packet }));
     }
@@ -98,7 +108,13 @@ impl Netfilter {
                 .iter()
                 .flatten()
                 .filter(|table| table.chains.contains_key(hook));
-            tables.all(|table| self.run(table, *hook, transit) != Some(Verdict::Drop))
+            let goes_on = tables.all(|table| self.run(table, *hook, transit) != Some(Verdict::Drop));
+            assert!(
+                !goes_on || transit.selected.is_none(),
+                "{:?} leaves {hook} with a priority",
+                transit.packet
+            );
+            goes_on
         })
     }
 
@@ -135,7 +151,32 @@ impl Netfilter {
     fn evaluate(&mut self, table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect {
         let holds = self.holds(table, statement, transit);
         let holds = holds.or_else(|| self.update(statement, transit));
+        let holds = holds.or_else(|| self.select(table, statement, transit));
         holds.map_or_else(|| act(table, statement, transit), Effect::from)
+    }
+
+    /// `None` unless the statement selects a node.
+    fn select(&self, table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Option<bool> {
+        let recorded = |set, element| {
+            self.has(set, element, transit.now)
+                .then(|| self.nodes[&(set, element)])
+        };
+        let found = match *statement {
+            Statement::SelectNode(node) => Some(node),
+            Statement::SelectClient(id) => {
+                recorded(Set::Clients, Element::Pin(transit.packet.source.ip(), id))
+            }
+            Statement::Select(map) if map.is_planned() => {
+                lookup(table, map, transit).map(|value| match value {
+                    Value::Node(node) => node,
+                    other => panic!("{other:?} is not a node"),
+                })
+            }
+            Statement::Select(map) => recorded(map, element(map, transit)),
+            _ => return None,
+        };
+        transit.selected = found.or(transit.selected);
+        Some(found.is_some())
     }
 
     /// `None` unless the statement is a condition.
@@ -143,8 +184,8 @@ impl Netfilter {
         let packet = &transit.packet;
         let has = |set, element| self.has(set, element, transit.now);
         let contains = |set: Set| match set.timeout() {
-            Some(_) => has(set, element(set, packet)),
-            None => lookup(table, set, packet).is_some(),
+            Some(_) => has(set, element(set, transit)),
+            None => lookup(table, set, transit).is_some(),
         };
         Some(match *statement {
             Statement::In(set) => contains(set),
@@ -157,9 +198,10 @@ impl Netfilter {
             Statement::FromVip => table
                 .elements(Set::Vips)
                 .contains_key(&Key::Address(packet.source.ip())),
-            Statement::BucketHas(group, hash, node) => bucket(table, group, hash, packet) == Some(node),
-            Statement::Tracked => transit.entry.is_some(),
-            Statement::Unreplied => transit.entry.is_some_and(|it| it.state == FlowState::Unanswered),
+            Statement::NotPinned(id) => !has(Set::Pins, Element::Pin(packet.source.ip(), id)),
+            Statement::Selected(node) => transit.selected == Some(node),
+            Statement::Tracked | Statement::Translated => transit.entry.is_some(),
+            Statement::Unreplied => transit.entry.is_none_or(|it| it.state == FlowState::Unanswered),
             Statement::OutOfWindow => transit.is_invalid && packet.kind == Kind::Segment,
             _ => return matches(statement, packet),
         })
@@ -168,11 +210,15 @@ impl Netfilter {
     /// `None` unless the statement changes a set. It ends the rule if the set is full.
     fn update(&mut self, statement: &Statement, transit: &Transit) -> Option<bool> {
         let (packet, reply) = (&transit.packet, transit.reply_flow());
+        let pin = |id| Element::Pin(packet.source.ip(), id);
         let (set, element, timeout, restarts) = match *statement {
-            Statement::Add(set) => (set, element(set, packet), None, false),
-            Statement::AddFor(set, timeout) => (set, element(set, packet), Some(timeout), false),
-            Statement::Refresh(set) => (set, element(set, packet), None, true),
-            Statement::Pin(id, time) => (Set::Pins, Element::Pin(packet.source.ip(), id), Some(time), true),
+            Statement::Add(set) => (set, element(set, transit), None, false),
+            Statement::RefreshFor(set, timeout) => (set, element(set, transit), Some(timeout), true),
+            Statement::RefreshClient(id, time) => (Set::Clients, pin(id), Some(time), true),
+            Statement::RemoveClient(id) => return Some(self.remove(Set::Clients, pin(id))),
+            Statement::Unpin(id) => return Some(self.remove(Set::Pins, pin(id))),
+            Statement::Refresh(set) => (set, element(set, transit), None, true),
+            Statement::Pin(id, time) => (Set::Pins, pin(id), Some(time), true),
             Statement::Hear(node, time) => {
                 (Set::Heartbeats, Element::Number(node_id(node)), Some(time), true)
             }
@@ -191,7 +237,7 @@ impl Netfilter {
                 None,
                 false,
             ),
-            Statement::Remove(set) => return Some(self.remove(set, element(set, packet))),
+            Statement::Remove(set) => return Some(self.remove(set, element(set, transit))),
             Statement::RemoveAttempt => return Some(self.remove(Set::Attempts, Element::Flow(reply))),
             _ => return None,
         };
@@ -200,6 +246,9 @@ impl Netfilter {
         if has_room && (restarts || !exists) {
             let end = transit.now + timeout.or(set.timeout()).unwrap();
             self.elements.insert((set, element), end);
+        }
+        if has_room && !exists && set.has_nodes() {
+            self.nodes.insert((set, element), transit.selected.unwrap());
         }
         Some(has_room)
     }
@@ -224,14 +273,17 @@ fn matches(statement: &Statement, packet: &Packet) -> Option<bool> {
         (Statement::Ttl(range), _) => range.contains(&packet.ttl),
         (Statement::Proto(protocol), _) => packet.kind != Kind::IcmpError && packet.protocol() == *protocol,
         (Statement::Tcp(TcpFlags::Syn), _) => packet.kind == Kind::Syn,
-        (Statement::Tcp(TcpFlags::Reset), _) => packet.kind == Kind::Reset,
+        (Statement::Tcp(TcpFlags::Reset | TcpFlags::FinOrReset), _) => packet.kind == Kind::Reset,
         (Statement::Tcp(TcpFlags::SynOrReset), _) => {
             matches!(packet.kind, Kind::Syn | Kind::SynAck | Kind::Reset)
         }
         (Statement::MidStream, _) => matches!(packet.kind, Kind::SynAck | Kind::Segment | Kind::Reset),
         (Statement::IcmpError, _) => packet.kind == Kind::IcmpError,
         (Statement::SourceIn(range), _) => range.contains(&packet.source.ip()),
-        (Statement::Share(index, count), _) => number(packet.source.ip()) / BUCKETS % count == *index,
+        (Statement::Share(hash, range, parts), _) => range.contains(&share(*hash, packet, *parts)),
+        (Statement::NotTtl(range), _) => !range.contains(&packet.ttl),
+        (Statement::SourcePort(port), _) => packet.source.port() == *port,
+        (Statement::DestinationPort(port), _) => packet.destination.port() == *port,
         (Statement::Probe(to, lease), _) => has_byte(*to, *lease as u8, *lease as u8),
         (Statement::HeartbeatTo(to, least), _) => has_byte(*to, *least as u8, Heartbeat::Current as u8),
         (Statement::PathProbe(first, last), Payload::Probe(kind, ..)) => {
@@ -253,13 +305,12 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
     let value = match *statement {
         Statement::Forward(node) => Some(Value::Node(node)),
         Statement::ForwardToDestination => Some(Value::Node(packet.destination.ip())),
-        Statement::ForwardToBucket(group, hash) => bucket(table, group, hash, &packet).map(Value::Node),
         Statement::Dnat(protocol, to) => (packet.protocol() == protocol).then_some(Value::Endpoint(to)),
         Statement::DnatToSlot(slots) => {
             let key = Key::Slot(packet.flow().frontend, transit.random % slots);
             table.elements(Set::Endpoints).get(&key).copied()
         }
-        Statement::VerdictMap(set) => lookup(table, set, &packet),
+        Statement::VerdictMap(set) => lookup(table, set, transit),
         Statement::Verdict(verdict) => Some(Value::Verdict(verdict)),
         Statement::Reset => {
             transit.sent.push((packet.source.ip(), packet.reply(Kind::Reset)));
@@ -268,6 +319,7 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
         _ => {
             match *statement {
                 Statement::Enter(phase) => transit.packet.ttl = phase as u8 + 1,
+                Statement::Deselect => transit.selected = None,
                 Statement::Copy(node) => transit.copy_to(node),
                 Statement::SetMark(_) => transit.is_marked = true,
                 Statement::Reflect(own) => {
@@ -294,35 +346,37 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
 }
 
 /// The packet's key in a set whose elements expire.
-const fn element(set: Set, packet: &Packet) -> Element {
+fn element(set: Set, transit: &Transit) -> Element {
     match set {
         Set::RuleLease(_) | Set::Strays => Element::Number(INTERFACE),
-        _ => Element::Flow(packet.flow()),
+        Set::Senders => Element::Number(transit.sender.map_or(0, node_id)),
+        _ => Element::Flow(transit.packet.flow()),
     }
 }
 
-fn lookup(table: &Ruleset, set: Set, packet: &Packet) -> Option<Value> {
+fn lookup(table: &Ruleset, set: Set, transit: &Transit) -> Option<Value> {
+    let packet = &transit.packet;
     let key = match set {
-        Set::Vips => Key::Address(packet.destination.ip()),
+        Set::Exits => Key::Number(INTERFACE),
+        Set::Ids => Key::Address(packet.source.ip()),
+        Set::Nodes | Set::Live | Set::Awaited => Key::Number(node_id(transit.selected?)),
+        Set::Vips | Set::VipSearches => Key::Address(packet.destination.ip()),
         _ if packet.kind == Kind::IcmpError => return None,
+        Set::Holders | Set::Pinnable => Key::Slot(packet.flow().frontend, node_id(transit.selected?)),
         Set::MasqueradedClients | Set::FallbackClients => Key::Client(packet.flow().into()),
         _ => Key::Frontend(packet.flow().frontend),
     };
     table.elements(set).get(&key).copied()
 }
 
-/// The hash is a sum, so that 256 consecutive addresses or ports meet every bucket once.
-fn bucket(table: &Ruleset, group: u32, hash: FlowHash, packet: &Packet) -> Option<IpAddr> {
-    let hash = match hash {
-        FlowHash::Source => number(packet.source.ip()),
-        FlowHash::SourceAndPort => number(packet.source.ip()) + u32::from(packet.source.port()),
-    };
-    match table
-        .elements(Set::Buckets)
-        .get(&Key::Number(group * BUCKETS + hash % BUCKETS))?
-    {
-        Value::Node(node) => Some(*node),
-        other => panic!("{other:?} is not a node"),
+/// The hashes that select nodes are exactly even over [`CYCLE`] consecutive addresses or ports. The one that selects a
+/// pod counts those cycles.
+fn share(hash: FlowHash, packet: &Packet, parts: u32) -> u32 {
+    let sum = number(packet.source.ip()) + u32::from(packet.source.port()) * u32::from(hash.includes_port);
+    match hash.seed {
+        0 => sum * 99 % CYCLE * parts / CYCLE,
+        1 => sum * 181 % CYCLE * parts / CYCLE,
+        _ => sum / CYCLE % parts,
     }
 }
 

@@ -120,14 +120,16 @@ impl Proxy {
         if now >= self.tick_at {
             self.tick_at = now + TICK;
             needs_sync |= self.datapath.tick(&self.cluster, now);
-            for (peer, target) in self.datapath.peers(&self.cluster) {
-                let new = || (Liveness::new(ROUND, GRACE, target.had_rules), Replies::default());
-                self.sessions.entry(peer).or_insert_with(new);
-            }
         }
         if needs_sync {
             self.peers.clone_from(&peers);
             self.datapath.sync(&self.cluster, peers, now);
+            let mut before = mem::take(&mut self.sessions);
+            for (peer, target) in self.datapath.peers(&self.cluster) {
+                let new = || (Liveness::new(ROUND, GRACE, target.had_rules), Replies::default());
+                self.sessions
+                    .insert(peer, before.remove(&peer).unwrap_or_else(new));
+            }
         }
         needs_sync
     }

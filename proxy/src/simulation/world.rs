@@ -20,8 +20,10 @@ use super::packet::{Kind, Packet, Payload};
 use super::proxy::{PROBER_PORT, Proxy, ROUND};
 use crate::backend::{FlowState, TrackedFlow};
 use crate::plan::fixtures;
-use crate::ruleset::Chain::{AfterForward, AfterSteering, Postrouting, Prerouting, RawPrerouting, Translate};
-use crate::ruleset::Forwarding;
+use crate::ruleset::Chain::{
+    AfterForward, BeforeConntrack, Postrouting, Prerouting, RawPrerouting, Translate,
+};
+use crate::ruleset::{Forwarding, Phase};
 use crate::steering::Flow;
 
 /// The most time that an update takes to reach a proxy.
@@ -37,6 +39,10 @@ pub(super) struct World {
     pub(super) pods: BTreeMap<SocketAddr, Pod>,
     /// The percentage of the frames between nodes that are lost.
     pub(super) loss: u32,
+    /// The frames between nodes so far.
+    pub(super) frames: usize,
+    /// The owner that the claims name. They name none with BGP.
+    owner: Option<usize>,
     started_pods: usize,
 }
 
@@ -44,6 +50,7 @@ pub(super) struct Node {
     pub(super) power: Power,
     pub(super) machine: Rc<RefCell<Machine>>,
     pub(super) proxy: Option<Proxy>,
+    pub(super) is_conntrack_full: bool,
     forwarding: Forwarding,
     pub(super) lease: Option<(FamilyReport, FamilyDetails)>,
 }
@@ -56,18 +63,21 @@ pub(super) enum Power {
     Off,
 }
 
-/// A pod that is an endpoint.
 pub(super) struct Pod {
     pub(super) node: usize,
     pub(super) is_running: bool,
+    /// Whether it is an endpoint.
+    pub(super) is_ready: bool,
     connections: BTreeSet<Flow>,
 }
 
 /// What became of a packet and of all its copies.
 #[derive(Debug, Default)]
 pub(super) struct Journey {
-    /// The most hops of any copy, after the node where it entered.
+    /// Its hops after the node where it entered.
     pub(super) hops: usize,
+    /// The nodes that got it, or a notice.
+    pub(super) nodes: Vec<usize>,
     pub(super) deliveries: Vec<Delivery>,
     /// What the client got.
     pub(super) replies: Vec<Kind>,
@@ -82,12 +92,13 @@ pub(super) struct Delivery {
 }
 
 impl World {
-    /// Each node has one pod, and its proxy has just started.
-    pub(super) fn new(nodes: usize, mut random: StdRng) -> Self {
+    /// The proxies have just started. `pods` has the node of each pod.
+    pub(super) fn new(nodes: usize, pods: &[usize], mut random: StdRng) -> Self {
         let node = |_| Node {
             power: Power::On,
             machine: Rc::default(),
             proxy: None,
+            is_conntrack_full: false,
             forwarding: *[Forwarding::Dup, Forwarding::Tee].choose(&mut random).unwrap(),
             lease: None,
         };
@@ -97,9 +108,11 @@ impl World {
             random,
             pods: BTreeMap::new(),
             loss: 0,
+            frames: 0,
+            owner: None,
             started_pods: 0,
         };
-        (0..nodes).for_each(|node| world.add_pod(node));
+        pods.iter().for_each(|node| world.add_pod(*node));
         (0..nodes).for_each(|node| world.start_proxy(node));
         world
     }
@@ -110,6 +123,7 @@ impl World {
         let pod = Pod {
             node,
             is_running: true,
+            is_ready: true,
             connections: BTreeSet::new(),
         };
         self.pods.insert(address, pod);
@@ -121,6 +135,24 @@ impl World {
         self.publish(&self.endpoints());
     }
 
+    /// The pod stops being an endpoint, and keeps its connections.
+    pub(super) fn make_unready(&mut self, pod: SocketAddr) {
+        self.pods.get_mut(&pod).unwrap().is_ready = false;
+        self.publish(&self.endpoints());
+    }
+
+    pub(super) fn set_owner(&mut self, node: usize) {
+        self.owner = Some(node);
+        self.publish(&Update::Owner(self.owner));
+    }
+
+    pub(super) fn run(&mut self, length: Duration) {
+        let end = self.now + length;
+        while self.now < end {
+            self.step();
+        }
+    }
+
     /// Replaces the node's proxy, if it has one.
     pub(super) fn start_proxy(&mut self, number: usize) {
         let node = &self.nodes[number];
@@ -128,9 +160,11 @@ impl World {
         let mut proxy = Proxy::start(self.now, number, self.nodes.len(), kernel);
         let leases = self.nodes.iter().enumerate();
         let leases = leases.filter_map(|(node, it)| Some(Update::Lease(node, it.lease.clone()?.into())));
-        proxy
-            .watches
-            .extend(leases.chain([self.endpoints()]).map(|update| (self.now, update)));
+        proxy.watches.extend(
+            leases
+                .chain([self.endpoints(), Update::Owner(self.owner)])
+                .map(|update| (self.now, update)),
+        );
         self.nodes[number].proxy = Some(proxy);
     }
 
@@ -167,7 +201,11 @@ impl World {
             }
             let outbox = mem::take(&mut self.nodes[number].machine.borrow_mut().outbox);
             for (next_hop, packet) in outbox {
-                self.send(number, next_hop, packet);
+                let journey = self.send(number, next_hop, packet);
+                assert!(
+                    packet.ttl != Phase::Notice as u8 || journey.deliveries.is_empty(),
+                    "D2: {packet:?}"
+                );
             }
         }
     }
@@ -178,14 +216,18 @@ impl World {
         let mut frames = VecDeque::from([(from, next_hop, packet, 0)]);
         while let Some((from, next_hop, packet, hops)) = frames.pop_front() {
             assert!(hops < MAX_HOPS, "D3: {packet:?} loops");
-            let Some(to) = (0..self.nodes.len()).find(|node| api::address(*node) == next_hop) else {
+            let Some(to) = api::number(next_hop) else {
                 journey.replies.push(packet.kind);
                 continue;
             };
-            journey.hops = journey.hops.max(hops);
+            if packet.ttl != Phase::Notice as u8 {
+                journey.hops = journey.hops.max(hops);
+            }
+            journey.nodes.push(to);
+            self.frames += usize::from(to != from);
             if self.nodes[to].power == Power::On && (to == from || !self.random.random_ratio(self.loss, 100))
             {
-                let sent = self.receive(to, packet, &mut journey).into_iter();
+                let sent = self.receive((from, to), packet, &mut journey).into_iter();
                 frames.extend(sent.map(|(next_hop, packet)| (to, next_hop, packet, hops + 1)));
             }
         }
@@ -193,12 +235,23 @@ impl World {
     }
 
     /// Takes a packet through a node's hooks. Returns what the node sends, with the next hops.
-    fn receive(&mut self, number: usize, packet: Packet, journey: &mut Journey) -> Vec<(IpAddr, Packet)> {
+    fn receive(
+        &mut self,
+        (from, number): (usize, usize),
+        packet: Packet,
+        journey: &mut Journey,
+    ) -> Vec<(IpAddr, Packet)> {
         let machine = Rc::clone(&self.nodes[number].machine);
         let netfilter = &mut machine.borrow_mut().netfilter;
         let mut transit = Transit::new(self.now, packet, self.random.random());
+        transit.sender = (from != number).then(|| api::address(from));
+        if !netfilter.pass(&[RawPrerouting, BeforeConntrack], &mut transit) {
+            return transit.sent;
+        }
         transit.entry = netfilter.conntrack.get(&packet.flow()).copied();
-        if !netfilter.pass(&[RawPrerouting, Prerouting, AfterSteering], &mut transit) {
+        let is_tracked = transit.entry.is_some() || packet.destination.port() == PROBER_PORT;
+        if self.nodes[number].is_conntrack_full && !is_tracked || !netfilter.pass(&[Prerouting], &mut transit)
+        {
             return transit.sent;
         }
         if !VIPS.contains(&packet.destination.ip()) {
@@ -246,7 +299,7 @@ impl World {
 
     /// kube-proxy takes a flow that the rules have not translated, and masquerades it to any endpoint.
     fn new_entry(&mut self, transit: &Transit) -> Option<TrackedFlow> {
-        let endpoints = Vec::from_iter(self.pods.keys().copied());
+        let endpoints = Vec::from_iter(self.pods.keys().copied().filter(|pod| self.pods[pod].is_ready));
         let endpoint = transit
             .translation
             .or_else(|| endpoints.choose(&mut self.random).copied())?;
@@ -296,6 +349,7 @@ impl World {
         Update::Endpoints(
             self.pods
                 .iter()
+                .filter(|(_, pod)| pod.is_ready)
                 .map(|(address, pod)| (*address, pod.node))
                 .collect(),
         )

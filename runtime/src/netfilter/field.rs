@@ -5,6 +5,9 @@ use netlink_packet_netfilter::nftables::{Expressions, Meta, MetaKey, Payload};
 
 use super::{Family, expression, numbers, register};
 
+/// The first register of the fields that are hashed.
+const HASH_INPUT: u32 = 4;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field {
     Interface,
@@ -36,6 +39,74 @@ pub enum Field {
         first: u32,
         count: u32,
     },
+}
+
+/// A [`Field`], or one of the values that its closed list lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Operand {
+    Field(Field),
+    /// The traffic control class, which rules can also write.
+    Priority,
+    SourceMac,
+    /// A hash of the fields that is less than `modulus`. It must be within the first four registers.
+    Hash {
+        fields: &'static [Field],
+        seed: u32,
+        modulus: u32,
+    },
+}
+
+impl Operand {
+    /// Converts a list of fields.
+    pub fn all(fields: &[Field]) -> Vec<Self> {
+        fields.iter().copied().map(Self::Field).collect()
+    }
+
+    pub(super) const fn words(self, family: Family) -> u32 {
+        match self {
+            Self::Field(field) => field.words(family),
+            Self::Priority | Self::Hash { .. } => 1,
+            Self::SourceMac => 2,
+        }
+    }
+
+    pub(super) fn load(self, family: Family, word: u32, expressions: &mut Vec<Expressions>) {
+        let to = register(word);
+        let last = match self {
+            Self::Field(field) => field.load(family, word),
+            Self::Hash {
+                fields,
+                seed,
+                modulus,
+            } => {
+                let mut words = 0;
+                for field in fields {
+                    expressions.push(field.load(family, HASH_INPUT + words));
+                    words += field.words(family);
+                }
+                // NFTA_HASH_SREG, _DREG, _LEN, _MODULUS, _SEED
+                let attributes = [
+                    (1, register(HASH_INPUT).into()),
+                    (2, to.into()),
+                    (3, words * 4),
+                    (4, modulus),
+                    (5, seed),
+                ];
+                expression("hash", numbers(&attributes))
+            }
+            Self::Priority => {
+                Expressions::Meta(vec![Meta::DestinationRegister(to), Meta::Key(MetaKey::Priority)])
+            }
+            Self::SourceMac => Expressions::Payload(vec![
+                Payload::Base(libc::NFT_PAYLOAD_LL_HEADER as u32),
+                Payload::Offset(6),
+                Payload::Len(6),
+                Payload::DestinationRegister(to),
+            ]),
+        };
+        expressions.push(last);
+    }
 }
 
 impl Field {

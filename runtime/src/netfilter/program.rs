@@ -14,7 +14,7 @@ use netlink_packet_netfilter::nftables::{
     Register, RuleAttribute,
 };
 
-use super::{Family, Field, expression, numbers, octets, register};
+use super::{Family, Field, Operand, expression, numbers, octets, register};
 
 pub const TCP: u8 = libc::IPPROTO_TCP as u8;
 pub const FIN: u8 = 0x01;
@@ -110,8 +110,34 @@ impl Program {
 
     /// Adds, refreshes or deletes the loaded key.
     pub fn change(self, set: impl Display, operation: u32, timeout: Option<Duration>) -> Self {
-        // NFTA_DYNSET_OP, _SREG_KEY, _SET_NAME, _TIMEOUT
+        self.dynset(set, operation, timeout, None)
+    }
+
+    /// The same in a map. The value of an element that exists does not change.
+    ///
+    /// The key must not exceed 16 bytes, or `nft` 1.0.6 crashes when it loads a saved copy of the rule.
+    pub fn change_map(
+        self,
+        map: impl Display,
+        (key, value): (&[Operand], Operand),
+        operation: u32,
+        timeout: Option<Duration>,
+    ) -> Self {
+        let words = key.iter().map(|part| part.words(self.family)).sum();
+        self.load_operands(&[key, &[value]].concat())
+            .dynset(map, operation, timeout, Some(register(words)))
+    }
+
+    fn dynset(
+        self,
+        set: impl Display,
+        operation: u32,
+        timeout: Option<Duration>,
+        value: Option<Register>,
+    ) -> Self {
+        // NFTA_DYNSET_OP, _SREG_KEY, _SREG_DATA, _SET_NAME, _TIMEOUT
         let mut attributes = numbers(&[(3, operation), (4, register(0).into())]);
+        attributes.extend(numbers(value.map(|value| (5, value.into())).as_slice()));
         attributes.push(DefaultNla::new(1, format!("{set}\0").into()));
         let millis = timeout.map(|timeout| timeout.as_millis() as u64);
         attributes.extend(millis.map(|millis| DefaultNla::new(6, millis.to_be_bytes().into())));
@@ -156,10 +182,14 @@ impl Program {
     }
 
     /// Concatenates fields.
-    pub fn load(mut self, fields: &[Field]) -> Self {
+    pub fn load(self, fields: &[Field]) -> Self {
+        self.load_operands(&Operand::all(fields))
+    }
+
+    pub fn load_operands(mut self, fields: &[Operand]) -> Self {
         let mut word = 0;
         for field in fields {
-            self.expressions.push(field.load(self.family, word));
+            field.load(self.family, word, &mut self.expressions);
             word += field.words(self.family);
         }
         self

@@ -11,9 +11,10 @@ use anyhow::{Result, ensure};
 use ferrolb_crds::datapath::{Cause, Step};
 
 use crate::backend::{Backend, FlowState, Network, SendError, Stale, Traffic};
+use crate::notices::Replays;
 use crate::peers::Peers;
 use crate::probe::{Checkpoint, Probe, ProbeKind, Results};
-use crate::steering::{Flow, Host, RuleLease, ServicePort, Standing, Steering, Subject};
+use crate::steering::{Flow, Frontend, Host, RuleLease, ServicePort, Standing, Steering, Subject};
 
 pub(super) const CLIENT: [u8; 4] = [198, 51, 100, 1];
 
@@ -78,7 +79,10 @@ pub(super) struct Machine {
     pub(super) ports: Vec<ServicePort>,
     pub(super) peers: Peers,
     pub(super) delegates: Vec<IpAddr>,
-    pub(super) blocked: Vec<IpAddr>,
+    /// Whether conntrack has flows of every port.
+    pub(super) has_flows: bool,
+    scan: Option<BTreeSet<Frontend>>,
+    pub(super) scans: usize,
     pub(super) forgotten: BTreeSet<Stale>,
     /// Each with the time when it appears.
     results: Vec<(Duration, u16, Checkpoint)>,
@@ -202,7 +206,7 @@ impl Backend for Fake {
         ensure!(!machine.rejects_rules, "rejected");
         (machine.ports, machine.peers) = (steering.ports.into(), steering.peers.clone());
         (machine.standing, machine.host) = (Some(steering.standing), Some(steering.host.clone()));
-        (machine.delegates, machine.blocked) = (steering.delegates.into(), steering.blocked.into());
+        machine.delegates = steering.delegates.into();
         Ok(true)
     }
 
@@ -294,6 +298,18 @@ impl Backend for Fake {
             None => machine.stalled.unwrap_or(FlowState::Unanswered),
         }
     }
+
+    fn scan(&mut self, mut frontends: BTreeSet<Frontend>) {
+        let mut machine = self.0.borrow_mut();
+        frontends.retain(|_| machine.has_flows);
+        (machine.scan, machine.scans) = (Some(frontends), machine.scans + 1);
+    }
+
+    fn scanned(&mut self) -> Option<BTreeSet<Frontend>> {
+        self.0.borrow_mut().scan.take()
+    }
+
+    fn replay(&mut self, _: Replays) {}
 
     fn forget(&mut self, flows: Vec<Stale>) {
         self.0.borrow_mut().forgotten.extend(flows);

@@ -279,6 +279,7 @@ fn block(lan: &Lan, [one, other]: [usize; 2]) {
 fn a_blocked_node_costs_only_the_services_that_have_a_pod_on_it() {
     for blocked in [1, 2] {
         let (mut lan, open) = (Lan::steady(3), 3 - blocked);
+        lan.machine(blocked).has_flows = true;
         lan.set_pods(&[0, open], &Value::Null);
         block(&lan, [0, blocked]);
         block(&lan, [open, blocked]);
@@ -287,8 +288,8 @@ fn a_blocked_node_costs_only_the_services_that_have_a_pod_on_it() {
             assert_eq!([0, open].map(|node| lan.machine(node).ports[0].step), [Direct; 2]);
         }
         assert_eq!(
-            [0, open].map(|node| lan.machine(node).blocked.clone()),
-            [[address(blocked)]; 2]
+            [0, open].map(|node| lan.machine(node).ports[0].holders.clone()),
+            [[0, open].map(address); 2]
         );
         assert!(lan.report(blocked).1.all.is_some());
         lan.set_pods(&[0, blocked], &Value::Null);
@@ -321,13 +322,14 @@ fn the_lowest_node_isolates_itself_although_its_path_to_a_dead_one_was_open() {
 #[test]
 fn all_nodes_leave_out_the_same_end_of_a_single_blocked_path() {
     let mut lan = Lan::steady(3);
+    lan.machine(2).has_flows = true;
     lan.set_pods(&[0, 1], &Value::Null);
     block(&lan, [0, 2]);
     lan.run(12);
     for _ in 0..30 {
         assert_eq!(
-            [0, 1].map(|node| lan.machine(node).blocked.clone()),
-            [[address(2)]; 2]
+            [0, 1].map(|node| lan.machine(node).ports[0].holders.clone()),
+            [[0, 1].map(address); 2]
         );
         lan.run(1);
     }

@@ -35,7 +35,7 @@ pub(super) struct Lan {
 
 pub(super) struct Node {
     machine: Rc<RefCell<Machine>>,
-    /// `None` for a released proxy, whose rules only answer liveness probes.
+    /// `None` for the oldest released proxy, whose rules only answer liveness probes.
     proxy: Option<Datapath<Fake>>,
     liveness: BTreeMap<IpAddr, Liveness>,
     peers: Peers,
@@ -46,7 +46,7 @@ pub(super) struct Node {
     pub(super) is_hung: bool,
     /// Its rules steer no new flows.
     pub(super) is_expired: bool,
-    /// Its Lease says that it does not follow verdicts about single clients.
+    /// Its Lease is that of a proxy without flow tables.
     pub(super) is_older: bool,
     needs_sync: bool,
 }
@@ -232,6 +232,8 @@ impl Lan {
         if self.now.as_millis().is_multiple_of(TICK.as_millis()) {
             node.needs_sync |= proxy.tick(&self.cluster, self.now);
             let targets = proxy.peers(&self.cluster);
+            node.liveness
+                .retain(|peer, _| targets.iter().any(|(target, _)| target == peer));
             for (peer, target) in targets {
                 node.liveness
                     .entry(peer)
@@ -256,7 +258,8 @@ impl Lan {
             node.peers.clone_from(&peers);
             proxy.sync(&self.cluster, peers, self.now);
             if let Some((report, mut details)) = proxy.report() {
-                details.follows_clients &= !node.is_older;
+                details.has_flow_tables &= !node.is_older;
+                details.retained.take_if(|_| node.is_older);
                 let details = Details::new(details, FamilyDetails::default());
                 self.publish(number, Some(view::Report::new(details, [&report])));
             }

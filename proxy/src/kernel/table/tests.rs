@@ -10,7 +10,7 @@ use nix::sched::{CloneFlags, unshare};
 use super::*;
 use crate::peers::PeerState::{self, Down, Suspect, Up};
 use crate::plan::{self, fixtures};
-use crate::ruleset::Forwarding;
+use crate::ruleset::{Chain, Forwarding};
 use crate::steering::{Host, Protocol, Steering};
 
 const STEERING: Role = Role::Steering;
@@ -34,7 +34,7 @@ fn ruleset_for(forwarding: Forwarding, family: Family, pods: &[usize], states: &
     special.sources = vec![ipnet::IpNet::new(fixtures::address(family, 3, 0), 23).unwrap()];
     let clients =
         [Step::Masquerade, Step::KubeProxy].map(|step| (fixtures::address(family, 3, step as usize), step));
-    (special.lowered_clients, special.searches_blocked) = (clients.into(), true);
+    (special.lowered_clients, special.audience) = (clients.into(), vec![fixtures::address(family, 0, 1)]);
     let mut udp = fixtures::port(family, 0, &[1]);
     (udp.frontend.protocol, udp.step) = (Protocol::Udp, Step::Masquerade);
     let subnet = |network| {
@@ -52,11 +52,15 @@ fn ruleset_for(forwarding: Forwarding, family: Family, pods: &[usize], states: &
         },
         host: &host,
         peers: &fixtures::peers(family, 0, states),
-        mirrors: &[fixtures::address(family, 0, 1)],
         delegates: &[fixtures::address(family, 0, 1)],
-        blocked: &[fixtures::address(family, 0, 1)],
+        lacks_notices: states.contains(&Suspect),
         standing: crate::steering::Standing::Serving,
-        ports: &[fixtures::port(family, 0, pods), special, udp],
+        ports: &[
+            fixtures::port(family, 0, pods),
+            special,
+            udp,
+            fixtures::port(family, 9, &[0, 1]),
+        ],
     };
     plan::plan(steering, forwarding)
 }
@@ -130,6 +134,8 @@ fn the_committed_listing_has_the_rules_for_three_nodes() {
     let mut dns = fixtures::port(family, 1, &[1, 0, 1]);
     (dns.frontend.protocol, dns.frontend.port) = (Protocol::Udp, 53);
     let others = [1, 2].map(|node| fixtures::address(family, 0, node));
+    let mut web = fixtures::port(family, 0, &[1, 1, 1]);
+    (web.audience, dns.audience, dns.is_dns) = (others.into(), others[1..].into(), true);
     let host = Host {
         has_ipvs: false,
         ..fixtures::host(family, 0)
@@ -138,16 +144,13 @@ fn the_committed_listing_has_the_rules_for_three_nodes() {
         routed: &crate::steering::Routed::default(),
         host: &host,
         peers: &fixtures::peers(family, 0, &[Up; 3]),
-        mirrors: &others,
         delegates: &others,
-        blocked: &[],
+        lacks_notices: false,
         standing: crate::steering::Standing::Serving,
-        ports: &[fixtures::port(family, 0, &[1, 1, 1]), dns],
+        ports: &[web, dns],
     };
     let mut ruleset = plan::plan(steering, Forwarding::Dup);
-    ruleset
-        .sets
-        .retain(|set, _| set.timeout().is_none() && *set != Set::Buckets);
+    ruleset.sets.retain(|set, _| set.timeout().is_none());
     open(family).apply(ruleset).unwrap();
     let (text, list) = (shell("nft list ruleset"), || {
         (shell("nft --terse list ruleset"), listing())
@@ -223,9 +226,9 @@ fn repairs_damage_and_leaves_other_tables_alone() {
         "delete table ip ferrolb",
         "flush table ip ferrolb",
         "flush chain ip ferrolb steer",
-        "flush map ip ferrolb buckets",
+        "flush map ip ferrolb nodes",
         "insert rule ip ferrolb prerouting drop",
-        "flush chain ip ferrolb first-node; add rule ip ferrolb first-node drop",
+        "flush chain ip ferrolb first-hop; add rule ip ferrolb first-hop drop",
         "add element ip ferrolb vips { 10.9.9.9 }",
         "delete element ip ferrolb vips { 10.1.0.4 }",
         "add element ip ferrolb routed { 10.9.9.9 }",
@@ -294,4 +297,18 @@ fn new_rules_start_with_a_heartbeat_whose_expiry_is_no_damage() {
     table
         .commit(&diff::update(&serving, &ruleset(Family::V4, &[1], &[Up])))
         .unwrap();
+}
+
+#[test]
+#[ignore = "needs root; run by cargo xtask test"]
+fn an_upgrade_keeps_the_sessions_and_deletes_the_retired_sets() {
+    let mut table = open(Family::V4);
+    shell(
+        "nft 'table ip ferrolb { set buckets { type mark; }; set entries { type mark; }
+            set flows { type ipv4_addr . inet_service . ipv4_addr . inet_proto . inet_service
+                size 65536; flags dynamic,timeout; timeout 1m; elements = { 10.3.0.1 . 1 . 10.1.0.1 . udp . 80 }; }; }'",
+    );
+    table.apply(usual(Family::V4)).unwrap();
+    assert_eq!(table.keys(Set::Sessions).len(), 1);
+    assert!(!shell("nft list sets").contains("buckets"));
 }

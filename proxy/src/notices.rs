@@ -1,0 +1,81 @@
+//! The notices that the proxy itself sends.
+//!
+//! The rules announce a flow or a client only while it sends packets. When a port's nodes change, the proxy announces
+//! the silent ones too.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use crate::plan::{pod_id, service_id};
+use crate::steering::{Flow, Frontend, Protocol, ServicePort, Steering};
+
+/// The source port in a notice about a client. A notice for port 0 would not pass every switch.
+const ANY_PORT: u16 = 1;
+
+/// The ports whose UDP flows and pinned clients to announce.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Replays(pub(crate) BTreeMap<Frontend, Replay>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Replay {
+    audience: Vec<IpAddr>,
+    service: u32,
+    /// The IDs of the pods on this node, if clients are pinned to them.
+    pods: Vec<u32>,
+}
+
+impl Replay {
+    /// `None` if there is nothing to announce, or no peer to tell.
+    pub(crate) fn new(steering: Steering<'_>, port: &ServicePort) -> Option<Self> {
+        let has_sessions = port.frontend.protocol == Protocol::Udp && !port.is_dns;
+        if port.is_fallback() || !has_sessions && port.affinity.is_none() {
+            return None;
+        }
+        let audience = Vec::from_iter(
+            port.audience
+                .iter()
+                .copied()
+                .filter(|node| steering.is_live(*node)),
+        );
+        let has_pins = |node| node == steering.host.address && port.affinity.is_some();
+        let local = steering.usable(port).into_iter().filter(|pod| has_pins(pod.node));
+        (!audience.is_empty()).then(|| Self {
+            audience,
+            service: service_id(port),
+            pods: local
+                .map(|pod| pod_id(port.frontend.vip, pod.address.ip()))
+                .collect(),
+        })
+    }
+}
+
+impl Replays {
+    pub(crate) fn has_pins(&self) -> bool {
+        self.0.values().any(|replay| !replay.pods.is_empty())
+    }
+
+    /// A flow for each pin.
+    pub(crate) fn clients(&self, pins: impl Iterator<Item = (IpAddr, u32)>) -> impl Iterator<Item = Flow> {
+        // One port of each Service will do, and a TCP port leaves no flow behind.
+        let mut ports = BTreeMap::<u32, BTreeMap<u32, Frontend>>::new();
+        for (frontend, replay) in &self.0 {
+            for pod in &replay.pods {
+                ports
+                    .entry(*pod)
+                    .or_default()
+                    .entry(replay.service)
+                    .or_insert(*frontend);
+            }
+        }
+        pins.flat_map(move |(address, pod)| {
+            let client = SocketAddr::new(address, ANY_PORT);
+            let frontends = ports.get(&pod).into_iter().flat_map(BTreeMap::values);
+            Vec::from_iter(frontends.map(|&frontend| Flow { frontend, client }))
+        })
+    }
+
+    /// The peers to tell about a flow.
+    pub(crate) fn audience(&self, flow: Flow) -> &[IpAddr] {
+        self.0.get(&flow.frontend).map_or(&[], |replay| &replay.audience)
+    }
+}

@@ -1,0 +1,97 @@
+//! The chains of a port with session affinity.
+//!
+//! The pod's node pins the client to its pod, and the other nodes record that node. While it is awaited, they
+//! serve the client without pinning it, so that it returns to its pod after a pause.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::flows::NOTICE_INTERVAL;
+use super::ids::{pod_id, service_id};
+use super::terms::{FROM_PEER, IS_LIVE, RETURN, goto, jump, phase};
+use crate::ruleset::Phase::{Notice, Search};
+use crate::ruleset::Set::{Awaited, Clients, Pinnable, Pins, Senders};
+use crate::ruleset::Statement::{
+    Deselect, Dnat, In, NotIn, NotPinned, NoteFull, Pin, Pinned, RefreshClient, RemoveClient, Select,
+    SelectClient, Share, Unpin,
+};
+use crate::ruleset::{Chain, FlowHash, Rule};
+use crate::steering::ServicePort;
+
+/// Independent of the hashes that have selected the node.
+const POD_HASH: FlowHash = FlowHash {
+    includes_port: false,
+    seed: 2,
+};
+
+pub(super) struct Affinity<'a> {
+    pub(super) port: &'a ServicePort,
+    pub(super) timeout: Duration,
+    /// The usable endpoints on this node.
+    pub(super) local: &'a [SocketAddr],
+}
+
+impl Affinity<'_> {
+    /// Records a notice, or takes a new flow to its client's node. Returns if the client has none.
+    pub(super) fn find(&self, group: Chain, lacks_notices: bool) -> Vec<Rule> {
+        let service = service_id(self.port);
+        let record = || RefreshClient(service, self.timeout);
+        let notice = || vec![phase(Notice), Select(Senders), In(Pinnable)];
+        let pods = || self.local.iter().map(|pod| self.id(*pod));
+        let mut rules = vec![vec![phase(Notice), SelectClient(service), In(Awaited), RETURN]];
+        rules.extend(pods().map(|pod| [notice(), vec![Unpin(pod)]].concat()));
+        rules.extend([
+            [notice(), vec![RemoveClient(service), record(), RETURN]].concat(),
+            [notice(), vec![NoteFull(Clients)]].concat(),
+            vec![phase(Notice), RETURN],
+            vec![
+                SelectClient(service),
+                In(Pinnable),
+                IS_LIVE,
+                record(),
+                goto(Chain::Assign),
+            ],
+            vec![SelectClient(service), NotIn(Awaited), RemoveClient(service)],
+            vec![Deselect],
+        ]);
+        rules.extend(pods().map(|pod| vec![Pinned(pod), goto(Chain::Keep)]));
+        if lacks_notices {
+            rules.push(vec![jump(Chain::Search)]);
+        } else {
+            rules.extend([
+                vec![phase(Search), jump(Chain::Search)],
+                vec![FROM_PEER, RETURN],
+                vec![jump(group)],
+                vec![IS_LIVE, record(), RETURN],
+                vec![IS_LIVE, NoteFull(Clients)],
+            ]);
+        }
+        rules
+    }
+
+    /// Translates to the client's pod. The choice depends only on the client's address, so that it also holds while
+    /// there is no room for a pin.
+    pub(super) fn pick(&self, notify: Chain) -> Vec<Rule> {
+        let service = service_id(self.port);
+        let (mut meanwhile, mut overflow) = (vec![vec![SelectClient(service)]], vec![vec![NoteFull(Pins)]]);
+        let (mut pinned, mut unpinned) = (Vec::new(), Vec::new());
+        for (index, pod) in (0..).zip(self.local) {
+            let share = || Share(POD_HASH, index..index + 1, self.local.len() as u32);
+            let (id, dnat) = (self.id(*pod), || Dnat(self.port.frontend.protocol, *pod));
+            meanwhile.push(vec![In(Awaited), share(), Deselect, dnat()]);
+            pinned.push(vec![Pinned(id), Pin(id, self.timeout), dnat()]);
+            unpinned.push(vec![share(), Pin(id, self.timeout), dnat()]);
+            overflow.push(vec![share(), dnat()]);
+        }
+        // A brief pin to the Service's own ID limits the rate of notices.
+        let announce = vec![
+            vec![Deselect, RemoveClient(service)],
+            vec![NotPinned(service), Pin(service, NOTICE_INTERVAL), jump(notify)],
+        ];
+        [meanwhile, announce, pinned, unpinned, overflow].concat()
+    }
+
+    fn id(&self, pod: SocketAddr) -> u32 {
+        pod_id(self.port.frontend.vip, pod.ip())
+    }
+}

@@ -1,0 +1,86 @@
+//! The rules about other nodes: forwarding to them, answering their probes, and delegating to them.
+//!
+//! Rules that hear no heartbeat from their own proxy may be outdated, and the node's pods may have stopped. They leave
+//! every decision to a peer whose heartbeats they do hear.
+
+use std::net::{IpAddr, SocketAddr};
+
+use ferrolb_core::net::address::Family;
+
+use super::node_id;
+use super::terms::{DROP, RETURN, SEND, goto, phase};
+use crate::ruleset::Statement::{
+    Add, Deselect, DestinationPort, Enter, Forward, ForwardToDestination, Hear, Heard, HeartbeatTo, In,
+    NotHeard, NotTtl, Probe, Reflect, Select, SourceIn, SourcePort, Ttl,
+};
+use crate::ruleset::{Chain, Forwarding, Key, Phase, Rule, Ruleset, Set, Value, Verdict};
+use crate::steering::{Heartbeat, RuleLease, Steering, foreign_address};
+
+pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>, forwarding: Forwarding) {
+    let Steering { host, peers, .. } = steering;
+    let nodes = host.nodes.iter().chain(peers.keys()).chain(steering.delegates);
+    for &node in nodes.filter(|node| **node != host.address) {
+        let (id, chain) = (Key::Number(node_id(node)), Chain::Node(node));
+        ruleset.insert(Set::Ids, Key::Address(node), Value::Node(node));
+        ruleset.insert(Set::Nodes, id, Value::Verdict(Verdict::Goto(chain)));
+        ruleset.chains.insert(chain, vec![vec![Deselect, Forward(node)]]);
+        match peers.get(&node) {
+            Some(state) if state.is_searched() => ruleset.insert(Set::Live, id, Value::None),
+            Some(state) if state.is_awaited() => ruleset.insert(Set::Awaited, id, Value::None),
+            _ => {}
+        }
+    }
+    ruleset.chains.extend([
+        (Chain::FromProxy, from_proxy(steering, forwarding)),
+        (Chain::Delegate, delegate(steering.delegates)),
+    ]);
+}
+
+/// Answers liveness probes, and records heartbeats. Those are answered only while this node is on standby.
+fn from_proxy(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
+    let host = steering.host;
+    let own = SocketAddr::new(host.address, host.probe_port);
+    let answer = |condition: Rule| match forwarding {
+        Forwarding::Dup => [condition, vec![Reflect(own), ForwardToDestination]].concat(),
+        Forwarding::Tee => [condition, vec![Select(Set::Ids), Reflect(own), SEND]].concat(),
+    };
+    let probe = |lease| vec![Probe(own, lease), In(Set::RuleLease(lease))];
+    let learn_sender = |ttl, port| vec![Ttl(ttl..=ttl), port, Select(Set::Ids), Add(Set::Senders)];
+    let hear = |node| Hear(node, host.heartbeat_timeout);
+    let mut rules = vec![
+        // For a frontend that this node does not know yet.
+        vec![phase(Phase::Notice), DROP],
+        vec![NotTtl(u8::MAX - 1..=u8::MAX), RETURN],
+        learn_sender(u8::MAX, DestinationPort(own.port())),
+        learn_sender(u8::MAX - 1, SourcePort(own.port())),
+        vec![Deselect, NotTtl(u8::MAX..=u8::MAX), RETURN],
+    ];
+    rules.extend([RuleLease::Established, RuleLease::New].map(probe).map(answer));
+    if forwarding == Forwarding::Tee {
+        // A refusal would tell a node that these rules do not know yet that there are none.
+        rules.extend(RuleLease::ALL.map(|lease| [probe(lease), vec![DROP]].concat()));
+    }
+    for &node in [&host.address].into_iter().chain(steering.delegates) {
+        rules.push(vec![
+            SourceIn(node.into()),
+            HeartbeatTo(own, Heartbeat::Serving),
+            hear(node),
+        ]);
+    }
+    rules.extend([
+        vec![
+            HeartbeatTo(own, Heartbeat::Current),
+            hear(foreign_address(Family::of(host.address))),
+        ],
+        answer(vec![HeartbeatTo(own, Heartbeat::Standby), NotHeard(host.address)]),
+        vec![HeartbeatTo(own, Heartbeat::Standby), DROP],
+    ]);
+    rules
+}
+
+/// Passes a client's packet to a peer whose proxy serves, if there is one.
+fn delegate(peers: &[IpAddr]) -> Vec<Rule> {
+    let exceptions = [Ttl(Phase::FORWARDED), In(Set::Fallbacks)].map(|condition| vec![condition, RETURN]);
+    let to = |peer: &IpAddr| vec![Heard(*peer), Enter(Phase::Delegated), goto(Chain::Node(*peer))];
+    exceptions.into_iter().chain(peers.iter().map(to)).collect()
+}
