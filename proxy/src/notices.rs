@@ -7,10 +7,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::plan::{pod_id, service_id};
-use crate::steering::{Flow, Frontend, Protocol, ServicePort, Steering};
-
-/// The source port in a notice about a client. A notice for port 0 would not pass every switch.
-const ANY_PORT: u16 = 1;
+use crate::steering::{Flow, Frontend, PIN_PORT, Protocol, ServicePort, Steering};
 
 /// The ports whose UDP flows and pinned clients to announce.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +35,11 @@ impl Replay {
                 .filter(|node| steering.is_live(*node)),
         );
         let has_pins = |node| node == steering.host.address && port.affinity.is_some();
-        let local = steering.usable(port).into_iter().filter(|pod| has_pins(pod.node));
+        // The clients of a pod that is ready again may have moved. The peers' notices remove those pins first.
+        let local = steering
+            .usable(port)
+            .into_iter()
+            .filter(|pod| has_pins(pod.node) && !pod.is_new);
         (!audience.is_empty()).then(|| Self {
             audience,
             service: service_id(port),
@@ -68,7 +69,7 @@ impl Replays {
             }
         }
         pins.flat_map(move |(address, pod)| {
-            let client = SocketAddr::new(address, ANY_PORT);
+            let client = SocketAddr::new(address, PIN_PORT);
             let frontends = ports.get(&pod).into_iter().flat_map(BTreeMap::values);
             Vec::from_iter(frontends.map(|&frontend| Flow { frontend, client }))
         })

@@ -12,4 +12,5 @@ mod kernel;
 pub(crate) mod netfilter;
 pub(crate) mod packet;
 mod proxy;
+mod scenarios;
 mod world;

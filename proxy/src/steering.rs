@@ -10,6 +10,9 @@ use ipnet::IpNet;
 
 use crate::peers::{Peers, Priority};
 
+/// The source port of a notice that the proxy sends about a pinned client.
+pub(crate) const PIN_PORT: u16 = 1;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Steering<'a> {
     pub(crate) host: &'a Host,

@@ -143,7 +143,7 @@ fn advance(
         .map_or(Stage::Current, |_| Stage::New(now + WARM_UP));
     let mut before = BTreeMap::from_iter(before.into_iter().flatten());
     let present = port.holders.iter().map(|node| match before.remove(node) {
-        None => (*node, first),
+        None | Some(Stage::Former(_)) => (*node, first),
         Some(Stage::New(end)) if now < end => (*node, Stage::New(end)),
         Some(_) => (*node, Stage::Current),
     });

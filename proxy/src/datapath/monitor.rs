@@ -100,15 +100,15 @@ impl Monitor {
 
     /// The peers' states, given that some of the `probed` nodes, or the paths to them, have no result yet.
     ///
-    /// Such a peer gets no traffic, unless both nodes have open paths to others. It is then the last resort, which
-    /// matters when a Service's only pod moves to a node that had none.
+    /// Such a peer gets no traffic, unless it answers and both nodes have open paths to others. It is then the last
+    /// resort, which matters when a Service's only pod moves to a node that had none.
     pub(super) fn states(&self, around: Environment<'_>, probed: &BTreeSet<IpAddr>) -> Peers {
         let mut peers = around.peers.clone();
         let has_open_path = peers.keys().any(|node| self.paths.is_open(*node));
         for member in around.others().filter(|member| self.paths.is_new(member.address)) {
             let is_trusted = has_open_path && member.reports_steering();
             let state = match peers.get(&member.address) {
-                None if is_trusted && probed.contains(&member.address) => PeerState::Joining,
+                None if is_trusted && probed.contains(&member.address) => PeerState::Answering,
                 Some(state) if state.priority() <= Some(Priority::Expired) => continue,
                 Some(_) if is_trusted => PeerState::Joining,
                 Some(_) => PeerState::Answering,

@@ -42,6 +42,10 @@ impl Conntrack {
     }
 
     pub(super) fn state(&self, flow: Flow) -> FlowState {
+        self.entry(flow).as_ref().map_or(FlowState::Unanswered, state)
+    }
+
+    pub(super) fn entry(&self, flow: Flow) -> Option<Entry> {
         let mut found = None;
         let request = Request(Message::Get(vec![Attribute::CtaTupleOrig(tuple(flow))]));
         // A flow whose first packet was dropped has no entry.
@@ -50,7 +54,7 @@ impl Conntrack {
                 found = Entry::parse(&attributes);
             }
         });
-        found.as_ref().map_or(FlowState::Unanswered, state)
+        found
     }
 
     pub(super) fn scan(&mut self, frontends: BTreeSet<Frontend>) {

@@ -7,6 +7,7 @@ use ferrolb_core::net::address::Family;
 use tracing::warn;
 
 use super::command::Scope;
+use super::conntrack::Conntrack;
 use super::packet::Sender;
 use super::table::Table;
 use super::{set, table_family};
@@ -42,9 +43,15 @@ fn replay(family: Family, replays: &Replays) -> io::Result<()> {
         Table::open(Scope::new(family, Role::Steering))?,
         Sender::open(family),
     );
-    let family = table_family(family);
+    let (conntrack, family) = (Conntrack::open(family)?, table_family(family));
     let flows = table.keys(Set::OwnSessions).into_iter();
-    send(&sender, replays, flows.filter_map(|key| set::flow(family, &key)));
+    let flows = flows.filter_map(|key| set::flow(family, &key));
+    // A flow whose pod is gone may have moved to a peer.
+    send(
+        &sender,
+        replays,
+        flows.filter(|flow| replays.0.contains_key(&flow.frontend) && conntrack.entry(*flow).is_some()),
+    );
     if replays.has_pins() {
         let pins = table.keys(Set::Pins).into_iter();
         send(

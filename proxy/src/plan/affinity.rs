@@ -13,10 +13,10 @@ use crate::ruleset::Phase::{Notice, Search};
 use crate::ruleset::Set::{Awaited, Clients, Pinnable, Pins, Senders};
 use crate::ruleset::Statement::{
     Deselect, Dnat, In, NotIn, NotPinned, NoteFull, Pin, Pinned, RefreshClient, RemoveClient, Select,
-    SelectClient, Share, Unpin,
+    SelectClient, Share, SourcePort, Unpin,
 };
 use crate::ruleset::{Chain, FlowHash, Rule};
-use crate::steering::ServicePort;
+use crate::steering::{PIN_PORT, Protocol, ServicePort};
 
 /// Independent of the hashes that have selected the node.
 const POD_HASH: FlowHash = FlowHash {
@@ -36,14 +36,8 @@ impl Affinity<'_> {
     pub(super) fn find(&self, group: Chain, lacks_notices: bool) -> Vec<Rule> {
         let service = service_id(self.port);
         let record = || RefreshClient(service, self.timeout);
-        let notice = || vec![phase(Notice), Select(Senders), In(Pinnable)];
-        let pods = || self.local.iter().map(|pod| self.id(*pod));
-        let mut rules = vec![vec![phase(Notice), SelectClient(service), In(Awaited), RETURN]];
-        rules.extend(pods().map(|pod| [notice(), vec![Unpin(pod)]].concat()));
+        let mut rules = self.learn();
         rules.extend([
-            [notice(), vec![RemoveClient(service), record(), RETURN]].concat(),
-            [notice(), vec![NoteFull(Clients)]].concat(),
-            vec![phase(Notice), RETURN],
             vec![
                 SelectClient(service),
                 In(Pinnable),
@@ -54,7 +48,7 @@ impl Affinity<'_> {
             vec![SelectClient(service), NotIn(Awaited), RemoveClient(service)],
             vec![Deselect],
         ]);
-        rules.extend(pods().map(|pod| vec![Pinned(pod), goto(Chain::Keep)]));
+        rules.extend(self.pods().map(|pod| vec![Pinned(pod), goto(Chain::Keep)]));
         if lacks_notices {
             rules.push(vec![jump(Chain::Search)]);
         } else {
@@ -89,6 +83,41 @@ impl Affinity<'_> {
             vec![NotPinned(service), Pin(service, NOTICE_INTERVAL), jump(notify)],
         ];
         [meanwhile, announce, pinned, unpinned, overflow].concat()
+    }
+
+    /// A copied datagram may belong to a session that is older than the client's pin, so it moves no client.
+    fn learn(&self) -> Vec<Rule> {
+        let (service, is_udp) = (
+            service_id(self.port),
+            self.port.frontend.protocol == Protocol::Udp,
+        );
+        let record = || RefreshClient(service, self.timeout);
+        let (any, replace) = (
+            [Select(Senders), In(Pinnable)],
+            [RemoveClient(service), record(), RETURN],
+        );
+        let about_pin = [is_udp.then_some(SourcePort(PIN_PORT)).as_slice(), &any].concat();
+        let mut rules = vec![vec![SelectClient(service), In(Awaited), RETURN]];
+        rules.extend(self.pods().map(|pod| [&about_pin[..], &[Unpin(pod)]].concat()));
+        rules.push([&about_pin[..], &replace].concat());
+        if is_udp {
+            rules.extend(self.pods().map(|pod| vec![Pinned(pod), RETURN]));
+            rules.push(vec![
+                SelectClient(service),
+                In(Pinnable),
+                IS_LIVE,
+                record(),
+                RETURN,
+            ]);
+            rules.push([&any[..], &replace].concat());
+        }
+        rules.extend([[&any[..], &[NoteFull(Clients)]].concat(), vec![RETURN]]);
+        rules.iter_mut().for_each(|rule| rule.insert(0, phase(Notice)));
+        rules
+    }
+
+    fn pods(&self) -> impl Iterator<Item = u32> {
+        self.local.iter().map(|pod| self.id(*pod))
     }
 
     fn id(&self, pod: SocketAddr) -> u32 {

@@ -97,7 +97,7 @@ impl Packet {
             destination: SocketAddr::new(self.frontend.vip, self.frontend.port),
             kind: self.kind,
             ttl: self.ttl,
-            payload: Payload::Data(0),
+            payload: Payload::Data,
         }
     }
 

@@ -109,7 +109,7 @@ fn steer(steering: Steering<'_>) -> Vec<Rule> {
         vec![In(Fallbacks), goto(Chain::Decline)],
         vec![Ttl(QuietSearch.onward()), goto(Chain::Keep)],
         vec![VerdictMap(Set::Affinities)],
-        vec![UDP, phase(Search), jump(Chain::Search)],
+        vec![phase(Search), UDP, jump(Chain::Search)],
     ];
     if steering.lacks_notices {
         rules.push(vec![UDP, NotIn(Set::Dns), jump(Chain::Search)]);

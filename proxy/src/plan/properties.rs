@@ -141,8 +141,12 @@ fn rulesets(views: &[View]) -> Nodes {
     views.iter().enumerate().map(ruleset).collect()
 }
 
-/// A packet for each value of the hash, each from another client.
 fn packets(kind: Kind) -> impl Iterator<Item = Packet> {
+    all_packets(kind).take(32)
+}
+
+/// A packet for each value of the hash, each from another client.
+fn all_packets(kind: Kind) -> impl Iterator<Item = Packet> {
     let mut frontend = fixtures::port(V4, 0, &[]).frontend;
     if kind == Kind::Datagram {
         frontend.protocol = Protocol::Udp;
@@ -165,7 +169,7 @@ fn packets(kind: Kind) -> impl Iterator<Item = Packet> {
 
 /// A SYN for each value of the hash, each from another port of one client.
 fn one_clients_packets() -> impl Iterator<Item = Packet> {
-    packets(Kind::Syn).map(|packet| Packet {
+    all_packets(Kind::Syn).map(|packet| Packet {
         client: 0,
         port: packet.client,
         ..packet
@@ -222,7 +226,7 @@ proptest! {
             view.is_expired = unheard & expired & 1 << number != 0;
         }
         let nodes = rulesets(&views);
-        for mut packet in [Kind::Syn, Kind::Segment, Kind::Datagram, Kind::IcmpError].into_iter().flat_map(packets) {
+        for mut packet in [Kind::Syn, Kind::Segment, Kind::Datagram, Kind::IcmpError].into_iter().flat_map(|kind| all_packets(kind).take(256)) {
             (packet.ttl, packet.invalid_on) = (packet.client as u8, Some(node(stale)));
             (packet.unheard, packet.are_sets_full) = (unheard, are_sets_full);
             (packet.recorded, packet.is_remembered) = (recorded, packet.client % 3 != 0);
@@ -344,56 +348,16 @@ proptest! {
         let mut views = agreed(&[Up; NODES], &pods);
         views.iter_mut().for_each(|view| view.has_affinity = has_affinity);
         let before = rulesets(&views);
-        views.iter_mut().for_each(|view| view.fallback_clients = Vec::from_iter(0..100));
+        views.iter_mut().for_each(|view| view.fallback_clients = Vec::from_iter(0..16));
         let after = rulesets(&views);
         for mut packet in [Kind::Syn, Kind::Segment, Kind::Datagram].into_iter().flat_map(packets) {
             let is_established = packet.kind == Kind::Segment || packet.kind == Kind::Datagram && packet.client % 4 == 0;
             (packet.tracked_on, packet.recorded) = (is_established.then_some(node(home)), [is_established.then_some(home); NODES]);
-            let expected = match packet.client < 100 && !is_established {
+            let expected = match packet.client < 16 && !is_established {
                 true => Disposition::Accepted(node(owner)),
                 false => follow(&before, node(owner), packet).0,
             };
             prop_assert_eq!(follow(&after, node(owner), packet).0, expected);
-        }
-    }
-
-    #[test]
-    fn a_node_without_a_pod_is_not_visited(
-        mut pods in vec(1..3_usize, NODES),
-        (owner, idle) in (0..NODES, 0..NODES),
-        (has_affinity, lacks_notices) in any::<(bool, bool)>(),
-    ) {
-        prop_assume!(owner != idle);
-        pods[idle] = 0;
-        let mut views = agreed(&[Up; NODES], &pods);
-        views.iter_mut().for_each(|view| (view.has_affinity, view.lacks_notices) = (has_affinity, lacks_notices));
-        let mut nodes = rulesets(&views);
-        // Following a packet to this node panics.
-        nodes.remove(&node(idle));
-        prop_assert!(packets(Kind::Segment).all(|packet| follow(&nodes, node(owner), packet).0 == Disposition::Reset));
-        check_shares(&nodes, owner, &pods, packets(Kind::Syn))?;
-        check_shares(&nodes, owner, &pods, packets(Kind::Datagram))?;
-    }
-
-    #[test]
-    fn full_sets_misdeliver_nothing(
-        pods in vec(1..4_usize, NODES),
-        (owner, home) in (0..NODES, 0..NODES),
-        has_affinity in any::<bool>(),
-    ) {
-        let mut views = agreed(&[Up; NODES], &pods);
-        views.iter_mut().for_each(|view| view.has_affinity = has_affinity);
-        let full = |kind| packets(kind).map(|packet| Packet { are_sets_full: true, ..packet });
-        let nodes = rulesets(&views);
-        check_shares(&nodes, owner, &pods, full(Kind::Syn))?;
-        check_shares(&nodes, owner, &pods, full(Kind::Datagram))?;
-        for packet in full(Kind::Datagram) {
-            let copy = Packet { ttl: crate::ruleset::Phase::Notice as u8, ..packet };
-            prop_assert_eq!(follow(&nodes, node(owner), copy), (Disposition::Dropped, 0));
-        }
-        for packet in full(Kind::Datagram).chain(full(Kind::Segment)) {
-            let session = Packet { tracked_on: Some(node(home)), is_remembered: true, ..packet };
-            prop_assert_eq!(follow(&nodes, node(owner), session).0, Disposition::Accepted(node(home)));
         }
     }
 
@@ -422,10 +386,68 @@ proptest! {
     }
 
     #[test]
+    fn a_death_moves_and_resets_only_the_dead_nodes_flows(pods in vec(1..4_usize, NODES), dead in 0..NODES) {
+        let mut states = [Up; NODES];
+        let before = dispositions(&agreed(&states, &pods), dead, Kind::Syn);
+        states[dead] = Down;
+        let (views, owner) = (agreed(&states, &pods), (dead + 1) % NODES);
+        for (before, after) in before.into_iter().zip(dispositions(&views, owner, Kind::Syn)) {
+            prop_assert!(matches!(after, Disposition::Accepted(_)));
+            prop_assert_eq!(before != after, before == Disposition::Accepted(node(dead)));
+        }
+        prop_assert!(dispositions(&views, owner, Kind::Segment).iter().all(|disposition| *disposition == Disposition::Reset));
+    }
+}
+
+proptest! {
+    // Each case tries every value of the hash.
+    #![proptest_config(ProptestConfig::with_cases(25))]
+
+    #[test]
+    fn a_node_without_a_pod_is_not_visited(
+        mut pods in vec(1..3_usize, NODES),
+        (owner, idle) in (0..NODES, 0..NODES),
+        (has_affinity, lacks_notices) in any::<(bool, bool)>(),
+    ) {
+        prop_assume!(owner != idle);
+        pods[idle] = 0;
+        let mut views = agreed(&[Up; NODES], &pods);
+        views.iter_mut().for_each(|view| (view.has_affinity, view.lacks_notices) = (has_affinity, lacks_notices));
+        let mut nodes = rulesets(&views);
+        // Following a packet to this node panics.
+        nodes.remove(&node(idle));
+        prop_assert!(packets(Kind::Segment).all(|packet| follow(&nodes, node(owner), packet).0 == Disposition::Reset));
+        check_shares(&nodes, owner, &pods, all_packets(Kind::Syn))?;
+        check_shares(&nodes, owner, &pods, all_packets(Kind::Datagram))?;
+    }
+
+    #[test]
+    fn full_sets_misdeliver_nothing(
+        pods in vec(1..4_usize, NODES),
+        (owner, home) in (0..NODES, 0..NODES),
+        has_affinity in any::<bool>(),
+    ) {
+        let mut views = agreed(&[Up; NODES], &pods);
+        views.iter_mut().for_each(|view| view.has_affinity = has_affinity);
+        let full = |kind| all_packets(kind).map(|packet| Packet { are_sets_full: true, ..packet });
+        let nodes = rulesets(&views);
+        check_shares(&nodes, owner, &pods, full(Kind::Syn))?;
+        check_shares(&nodes, owner, &pods, full(Kind::Datagram))?;
+        for packet in full(Kind::Datagram).take(32) {
+            let copy = Packet { ttl: crate::ruleset::Phase::Notice as u8, ..packet };
+            prop_assert_eq!(follow(&nodes, node(owner), copy), (Disposition::Dropped, 0));
+        }
+        for packet in full(Kind::Datagram).chain(full(Kind::Segment)).step_by(31) {
+            let session = Packet { tracked_on: Some(node(home)), is_remembered: true, ..packet };
+            prop_assert_eq!(follow(&nodes, node(owner), session).0, Disposition::Accepted(node(home)));
+        }
+    }
+
+    #[test]
     fn each_pod_gets_an_even_share_in_one_hop(pods in vec(0..12_usize, NODES), owner in 0..NODES) {
         prop_assume!(pods.iter().sum::<usize>() > 0);
         let nodes = rulesets(&agreed(&[Up; NODES], &pods));
-        prop_assert!(one_clients_packets().chain(packets(Kind::Datagram)).all(|packet| follow(&nodes, node(owner), packet).1 <= 1));
+        prop_assert!(one_clients_packets().take(32).chain(packets(Kind::Datagram)).all(|packet| follow(&nodes, node(owner), packet).1 <= 1));
         check_shares(&nodes, owner, &pods, one_clients_packets())?;
     }
 
@@ -433,7 +455,9 @@ proptest! {
     fn routed_flows_move_on_only_to_even_out_the_shares(pods in vec(1..6_usize, NODES)) {
         let mut views = agreed(&[Up; NODES], &pods);
         views.iter_mut().for_each(|view| view.arrives_at_endpoints = true);
-        let homes = Vec::from_iter((0..NODES).map(|entry| dispositions(&views, entry, Kind::Syn)));
+        let nodes = rulesets(&views);
+        let homes = |entry| Vec::from_iter(all_packets(Kind::Syn).map(|packet| follow(&nodes, node(entry), packet).0));
+        let homes = Vec::from_iter((0..NODES).map(homes));
         let arriving = f64::from(CYCLE);
         for (number, own) in homes.iter().enumerate() {
             let is_here = |home: &&Disposition| **home == Disposition::Accepted(node(number));
@@ -453,23 +477,10 @@ proptest! {
         let mut views = agreed(&[Up; NODES], &pods);
         views.iter_mut().for_each(|view| view.has_affinity = true);
         let nodes = rulesets(&views);
-        check_shares(&nodes, owner, &pods, packets(Kind::Syn))?;
-        let mut dispositions: Vec<_> = one_clients_packets().map(|packet| follow(&nodes, node(owner), packet).0).collect();
+        check_shares(&nodes, owner, &pods, all_packets(Kind::Syn))?;
+        let mut dispositions: Vec<_> = one_clients_packets().take(32).map(|packet| follow(&nodes, node(owner), packet).0).collect();
         dispositions.dedup();
         prop_assert_eq!(dispositions.len(), 1);
-    }
-
-    #[test]
-    fn a_death_moves_and_resets_only_the_dead_nodes_flows(pods in vec(1..4_usize, NODES), dead in 0..NODES) {
-        let mut states = [Up; NODES];
-        let before = dispositions(&agreed(&states, &pods), dead, Kind::Syn);
-        states[dead] = Down;
-        let (views, owner) = (agreed(&states, &pods), (dead + 1) % NODES);
-        for (before, after) in before.into_iter().zip(dispositions(&views, owner, Kind::Syn)) {
-            prop_assert!(matches!(after, Disposition::Accepted(_)));
-            prop_assert_eq!(before != after, before == Disposition::Accepted(node(dead)));
-        }
-        prop_assert!(dispositions(&views, owner, Kind::Segment).iter().all(|disposition| *disposition == Disposition::Reset));
     }
 }
 

@@ -15,6 +15,7 @@ pub(super) const VIPS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(10, 0, 200, 2)),
 ];
 pub(super) const PORT: u16 = 80;
+pub(super) const DNS_PORT: u16 = 53;
 pub(super) const POD_PORT: u16 = 8080;
 
 /// A change that the watches deliver.
@@ -100,7 +101,7 @@ impl Update {
 }
 
 fn ports(port: u16) -> Value {
-    json!([{"protocol": "TCP", "port": port}, {"protocol": "UDP", "port": port}])
+    json!([{"protocol": "TCP", "port": port}, {"protocol": "UDP", "port": port}, {"name": "a", "protocol": "UDP", "port": DNS_PORT}])
 }
 
 /// Each Service is named after its VIP.

@@ -266,11 +266,9 @@ impl Backend for Kernel {
             other => panic!("{other:?} is not a pin"),
         };
         let clients = replays.clients(self.elements(Set::Pins, Duration::ZERO).into_iter().map(pin));
-        for flow in self
-            .flows(Set::OwnSessions, Duration::ZERO)
-            .into_iter()
-            .chain(clients)
-        {
+        let mut flows = self.flows(Set::OwnSessions, Duration::ZERO);
+        flows.retain(|flow| self.machine.borrow().netfilter.conntrack.contains_key(flow));
+        for flow in flows.into_iter().chain(clients) {
             let packet = Packet {
                 source: flow.client,
                 destination: SocketAddr::new(flow.frontend.vip, flow.frontend.port),
@@ -279,7 +277,7 @@ impl Backend for Kernel {
                     Protocol::Udp => Kind::Datagram,
                 },
                 ttl: Phase::Notice as u8,
-                payload: Payload::Data(0),
+                payload: Payload::Data,
             };
             let notices = replays.audience(flow).iter().map(|peer| (*peer, packet));
             self.machine.borrow_mut().outbox.extend(notices);

@@ -15,7 +15,7 @@ use crate::steering::{Flow, Heartbeat, Subject};
 /// The index of every node's interface.
 pub(crate) const INTERFACE: u32 = 1;
 
-pub(crate) const CYCLE: u32 = 256;
+pub(crate) const CYCLE: u32 = 1024;
 
 /// The part of a node's kernel that the proxy programs.
 #[derive(Clone, Default)]
@@ -374,8 +374,8 @@ fn lookup(table: &Ruleset, set: Set, transit: &Transit) -> Option<Value> {
 fn share(hash: FlowHash, packet: &Packet, parts: u32) -> u32 {
     let sum = number(packet.source.ip()) + u32::from(packet.source.port()) * u32::from(hash.includes_port);
     match hash.seed {
-        0 => sum * 99 % CYCLE * parts / CYCLE,
-        1 => sum * 181 % CYCLE * parts / CYCLE,
+        0 => sum * 391 % CYCLE * parts / CYCLE,
+        1 => sum * 723 % CYCLE * parts / CYCLE,
         _ => sum / CYCLE % parts,
     }
 }

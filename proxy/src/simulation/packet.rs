@@ -28,8 +28,8 @@ pub(crate) enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Payload {
-    /// A client's packet with its serial number, or the reply to it.
-    Data(u64),
+    /// A client's packet, or the reply to it.
+    Data,
     /// A liveness probe or a heartbeat.
     Byte(u8),
     /// A path probe or a trial's, with the sender's ID and the number of the endpoint.
@@ -38,6 +38,16 @@ pub(crate) enum Payload {
 }
 
 impl Packet {
+    pub(crate) const fn request(source: SocketAddr, destination: SocketAddr, kind: Kind) -> Self {
+        Self {
+            source,
+            destination,
+            kind,
+            ttl: 64,
+            payload: Payload::Data,
+        }
+    }
+
     pub(crate) const fn protocol(&self) -> Protocol {
         match self.kind {
             Kind::Datagram => Protocol::Udp,

@@ -210,8 +210,12 @@ impl World {
         }
     }
 
-    /// Follows a packet from a node. A client's packet enters as if the owner had sent it to itself.
-    pub(super) fn send(&mut self, from: usize, next_hop: IpAddr, packet: Packet) -> Journey {
+    /// Follows a client's packet.
+    pub(super) fn enter(&mut self, node: usize, packet: Packet) -> Journey {
+        self.send(node, api::address(node), packet)
+    }
+
+    fn send(&mut self, from: usize, next_hop: IpAddr, packet: Packet) -> Journey {
         let mut journey = Journey::default();
         let mut frames = VecDeque::from([(from, next_hop, packet, 0)]);
         while let Some((from, next_hop, packet, hops)) = frames.pop_front() {
@@ -332,7 +336,7 @@ impl World {
             Kind::Datagram => Kind::Datagram,
             Kind::Syn if entry.endpoint == address => {
                 pod.connections
-                    .extend(matches!(packet.payload, Payload::Data(_)).then_some(entry.flow));
+                    .extend(matches!(packet.payload, Payload::Data).then_some(entry.flow));
                 Kind::SynAck
             }
             Kind::Segment if pod.connections.contains(&entry.flow) => Kind::Segment,

@@ -1,0 +1,176 @@
+//! Situations that random histories do not reach.
+
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
+use std::time::Duration;
+
+use ferrolb_core::net::address::Family;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::api::{DNS_PORT, PORT, VIPS};
+use super::packet::{Kind, Packet};
+use super::proxy::{GRACE, ROUND};
+use super::world::{Power, World};
+use crate::plan::fixtures;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The next packet of a flow, and its pod.
+type Held = (Packet, SocketAddr);
+
+fn steady(nodes: usize, pods: &[usize]) -> World {
+    let mut world = World::new(nodes, pods, StdRng::seed_from_u64(0));
+    world.run(SECOND * 6);
+    world
+}
+
+fn request(client: usize, (vip, port): (IpAddr, u16), kind: Kind) -> Packet {
+    Packet::request(
+        (fixtures::address(Family::V4, 3, client), 2000).into(),
+        (vip, port).into(),
+        kind,
+    )
+}
+
+/// Sends one packet of each of some connections and UDP flows. Those with session affinity go on as new flows.
+fn open(world: &mut World, entry: usize, clients: Range<usize>) -> Vec<Held> {
+    let open = |client: usize| {
+        let mut packet = request(
+            client,
+            (VIPS[client % 2], PORT),
+            [Kind::Syn, Kind::Datagram][client / 2 % 2],
+        );
+        let journey = world.enter(entry, packet);
+        assert!(journey.hops <= 1, "D7: {journey:?}");
+        assert!(
+            matches!(journey.deliveries[..], [only] if !only.is_masqueraded),
+            "D4: {journey:?}"
+        );
+        if packet.kind == Kind::Syn && packet.destination.ip() == VIPS[0] {
+            packet.kind = Kind::Segment;
+        }
+        (packet, journey.deliveries[0].pod)
+    };
+    clients.map(open).collect()
+}
+
+/// Checks that all reach their pods, and returns the most hops.
+fn resume(world: &mut World, entry: usize, held: &mut [Held]) -> usize {
+    let resume = |(packet, pod): &mut Held| {
+        if packet.destination.ip() == VIPS[1] {
+            packet.source.set_port(packet.source.port() + 1);
+        }
+        let journey = world.enter(entry, *packet);
+        assert!(
+            matches!(journey.deliveries[..], [only] if only.pod == *pod),
+            "D1: {packet:?} of {pod}: {journey:?}"
+        );
+        journey.hops
+    };
+    held.iter_mut().map(resume).max().unwrap()
+}
+
+#[test]
+fn silent_flows_and_clients_keep_their_pods_through_a_scale_up_and_a_move() {
+    for entry in 0..5 {
+        let mut world = steady(5, &[1, 2]);
+        let mut held = open(&mut world, 0, 0..80);
+        world.add_pod(3);
+        world.run(SECOND * 2);
+        let first = resume(&mut world, entry, &mut held);
+        assert!(first <= 1 || entry != 0, "D7");
+        assert!(resume(&mut world, entry, &mut held) <= 2, "D8");
+        open(&mut world, entry, 80..160);
+    }
+}
+
+#[test]
+fn a_client_returns_to_its_pod_after_a_pause() {
+    let mut world = steady(3, &[0, 1, 2]);
+    let mut held = open(&mut world, 0, 0..80);
+    held.retain(|(packet, _)| packet.kind == Kind::Syn);
+    world.nodes[0].power = Power::Paused;
+    world.run(SECOND * 2);
+    for (mut packet, _) in held.clone() {
+        packet.source.set_port(3000);
+        for kind in [Kind::Syn, Kind::Datagram] {
+            assert_eq!(world.enter(1, Packet { kind, ..packet }).deliveries.len(), 1);
+        }
+    }
+    world.nodes[0].power = Power::On;
+    world.run(SECOND * 3);
+    for entry in 0..3 {
+        resume(&mut world, entry, &mut held);
+    }
+}
+
+#[test]
+fn a_full_conntrack_table_stops_no_established_flow() {
+    let mut world = steady(3, &[0, 1, 2]);
+    let mut held = open(&mut world, 0, 0..80);
+    held.retain(|(packet, _)| packet.destination.ip() == VIPS[0]);
+    world.nodes[0].is_conntrack_full = true;
+    world.run(GRACE * 2);
+    for entry in [0, 1] {
+        assert_eq!(resume(&mut world, entry, &mut held), 1);
+    }
+}
+
+/// On another port than that of DNS, a source port that is soon used again looks like a session.
+#[test]
+fn a_resolver_that_reuses_its_ports_does_not_wait_for_a_dead_node() {
+    for (port, source_ports) in [(DNS_PORT, 100), (PORT, 60_000)] {
+        let mut world = steady(3, &[0, 1, 2]);
+        let failing = |world: &mut World, length: Duration| {
+            let (lookups, mut failed) = (length.div_duration_f64(ROUND) as u32 * 8, 0);
+            for lookup in 0..lookups {
+                if lookup % 8 == 0 {
+                    world.step();
+                }
+                let mut packet = request(0, (VIPS[0], port), Kind::Datagram);
+                packet
+                    .source
+                    .set_port(1024 + world.random.random_range(0..source_ports));
+                failed += u32::from((0..2).any(|_| world.enter(0, packet).replies.is_empty()));
+            }
+            f64::from(failed) / f64::from(lookups)
+        };
+        failing(&mut world, SECOND * 60);
+        world.cut_power(2);
+        assert!(failing(&mut world, SECOND) > 0.0);
+        let share = failing(&mut world, GRACE - SECOND);
+        assert!(share < 0.02, "port {port}: {share}");
+    }
+}
+
+#[test]
+fn a_cluster_of_40_nodes_behaves_like_one_of_three() {
+    compare_with_three_nodes(40);
+}
+
+#[test]
+fn a_cluster_of_250_nodes_behaves_like_one_of_three() {
+    compare_with_three_nodes(250);
+}
+
+fn compare_with_three_nodes(nodes: usize) {
+    let [small, large] = [3, nodes].map(|nodes| {
+        let (owner, next, last) = (nodes / 2, 0, nodes - 1);
+        let mut world = steady(nodes, &[owner, last]);
+        let before = world.frames;
+        world.run(SECOND);
+        let idle = (world.frames - before) as f64 / nodes as f64;
+        let mut held = open(&mut world, owner, 0..80);
+        held.retain(|(_, pod)| world.pods[pod].node == last);
+        world.cut_power(owner);
+        world.run(SECOND / 2 - ROUND);
+        assert_eq!(resume(&mut world, next, &mut held), 1);
+        open(&mut world, next, 80..160);
+        idle
+    });
+    assert!(
+        large <= small * 2.0,
+        "{large} frames a second and node, and {small} of three"
+    );
+}
