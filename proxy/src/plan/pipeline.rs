@@ -145,7 +145,13 @@ fn segment(steering: Steering<'_>) -> Vec<Rule> {
         rules.push(vec![OutOfWindow, goto(Chain::Search)]);
     }
     rules.extend([
-        vec![ENTERS_HERE, Select(Set::Connections), In(Awaited), DROP],
+        // The record stays, although that node may only have relayed the connection.
+        vec![
+            ENTERS_HERE,
+            Select(Set::Connections),
+            In(Awaited),
+            goto(Chain::Search),
+        ],
         vec![ENTERS_HERE, VerdictMap(Set::Groups)],
         vec![ENTERS_HERE, IS_LIVE, goto(Chain::Assign)],
         vec![NotTtl(Final.onward()), jump(Chain::Search)],
@@ -165,7 +171,7 @@ fn datagram() -> Vec<Rule> {
     vec![
         vec![phase(QuietSearch), goto(Chain::Search)],
         vec![Select(Recent), In(Holders), IS_LIVE, Enter(Final), SEND],
-        vec![In(Awaited), In(Holders), In(Sessions), Refresh(Sessions), DROP],
+        vec![In(Awaited), In(Holders), In(Sessions), goto(Chain::Search)],
         vec![Select(Recent), Deselect, RETURN],
         // Its notices came from an unknown MAC address, or found the table full.
         vec![In(Sessions), NotIn(Fallbacks), goto(Chain::Search)],

@@ -84,7 +84,7 @@ impl<'a> Planner<'a> {
         let local = &Vec::from_iter(local.map(|pod| pod.address));
         let affinity = port.affinity.map(|timeout| Affinity { port, timeout, local });
         if let Some(affinity) = &affinity {
-            let nodes = usable.iter().map(|pod| pod.node);
+            let nodes = usable.iter().filter(|pod| !pod.is_new).map(|pod| pod.node);
             let has_pins = |node: &IpAddr| steering.priority(*node) != Some(Priority::Expired);
             self.include_nodes(Set::Pinnable, frontend, nodes.filter(has_pins));
             let find = self.chain(Chain::Affinity(frontend), || {

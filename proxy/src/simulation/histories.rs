@@ -131,7 +131,8 @@ impl History {
         if mode == Mode::Layer2 {
             world.set_owner(0);
         }
-        world.run(RECOVERY + RETURN);
+        // kube-proxy serves until all proxies have rules, so the owner is a holder at first.
+        world.run(Duration::from_secs(15));
         Self {
             mode,
             calm: Duration::ZERO,

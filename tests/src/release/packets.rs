@@ -21,8 +21,8 @@ const PROBE_PORT: u16 = 7978;
 /// A client's TTL, and the TTLs with which a peer forwards.
 const TTLS: [u8; 5] = [64, 203, 202, 201, 200];
 
-/// Source ports per kind of segment, so that the record pins the choice of a flow's node too.
-const FLOWS: usize = 8;
+/// Source ports per kind of segment, so that the hash selects every node.
+const FLOWS: usize = 16;
 
 /// Tells the injected segments from the client's resets.
 const SEQUENCE: [u8; 4] = *b"test";

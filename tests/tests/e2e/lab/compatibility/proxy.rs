@@ -56,8 +56,17 @@ pub(super) async fn check(lab: &Lab, release: &Release) -> Result<()> {
 
     let vips = lab.wait_addresses("dual-stack", 2).await?;
     let new = packets::observe(lab, &vips).await?;
-    let old = release.read("packets.txt")?.lines().map(str::to_owned).collect();
+    let old = release.read("packets.txt")?;
+    let (old, new) = (phases(old.lines()), phases(new.iter().map(String::as_str)));
     check_kept("packets.txt", &old, &new).with_context(|| format!("the proxies sent {new:#?}"))
+}
+
+/// Each way that a kind of segment takes. Which flow takes which depends on the hash, on which versions need not agree.
+fn phases<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
+    let kinds = lines.filter_map(|line| line.split_once(": "));
+    kinds
+        .flat_map(|(kind, ways)| ways.split(' ').map(move |way| format!("{kind}: {way}")))
+        .collect()
 }
 
 fn released_lease(release: &Release) -> Result<Lease> {
