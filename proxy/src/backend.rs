@@ -1,5 +1,7 @@
 //! What the datapath needs from the node. The kernel implements it, and a fake does in tests.
 
+mod notices;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -7,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::notices::Replays;
+pub(crate) use self::notices::{Replay, Replays};
 use crate::probe::{Probe, Results};
 use crate::steering::{Flow, Frontend, Host, Interface, Protocol, RuleLease, Steering, Subject};
 
@@ -156,9 +158,15 @@ pub(crate) struct TrackedFlow {
     pub(crate) state: FlowState,
     pub(crate) is_masqueraded: bool,
     pub(crate) is_closed: bool,
+    /// It is more than a request and its reply.
+    pub(crate) is_assured: bool,
 }
 
 impl TrackedFlow {
+    pub(crate) fn is_translated(&self) -> bool {
+        self.endpoint != SocketAddr::new(self.flow.frontend.vip, self.flow.frontend.port)
+    }
+
     pub(crate) fn is_among(&self, stale: &BTreeSet<Stale>) -> bool {
         let Flow { frontend, client } = self.flow;
         let (is_udp, is_unreplied) = (
@@ -167,12 +175,14 @@ impl TrackedFlow {
         );
         let is_connecting = !is_udp && is_unreplied;
         let is_unfinished = is_udp || self.state != FlowState::Answered;
-        let is_translated = self.endpoint != SocketAddr::new(frontend.vip, frontend.port);
         [
             (is_udp || is_connecting, Stale::Endpoint(frontend, self.endpoint)),
             (is_connecting, Stale::Connecting(self.endpoint)),
             (is_connecting, Stale::Unanswered(frontend)),
-            (is_unreplied && !is_translated, Stale::Untranslated(frontend)),
+            (
+                is_unreplied && !self.is_translated(),
+                Stale::Untranslated(frontend),
+            ),
             (is_unreplied, Stale::Unreplied(frontend)),
             (is_unfinished, Stale::Client(frontend, client.ip())),
             (is_unreplied, Stale::UnansweredClient(frontend, client.ip())),

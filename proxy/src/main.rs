@@ -20,7 +20,6 @@ mod datapath;
 mod diff;
 mod kernel;
 mod metrics;
-mod notices;
 mod peers;
 mod plan;
 mod policy;

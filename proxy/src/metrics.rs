@@ -57,7 +57,7 @@ impl Metrics {
             "Services below the direct path, by step, reason and the node with the obstacle",
             metrics.stepped_down.clone(),
         );
-        registry.register("peers", "Other nodes by state", metrics.peers.clone());
+        registry.register("peers", "Probed nodes by state", metrics.peers.clone());
         registry.register(
             "set_full",
             "Whether a set of flows or clients has lacked room within the last minute",

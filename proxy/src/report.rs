@@ -17,6 +17,7 @@ use tracing::warn;
 use crate::verdict::{Decisions, Lowered, Verdict};
 
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The contents of the Lease.
 #[derive(Clone, PartialEq)]
@@ -86,7 +87,8 @@ fn step_down(lowered: &Lowered) -> StepDown {
     )
 }
 
-/// Writes the report when it changes, and periodically. A failed write waits for the next.
+/// Writes the report when it changes, and periodically. The peers wait for the retained ports, so a failed write is
+/// soon repeated.
 pub(crate) async fn publish(
     leases: Api<Lease>,
     node: String,
@@ -101,6 +103,8 @@ pub(crate) async fn publish(
                     error = ApiError::of(&error).sentence,
                     "Failed to write the proxy's Lease"
                 );
+                sleep(RETRY_INTERVAL).await;
+                continue;
             }
             sleep(MIN_INTERVAL).await;
         }

@@ -122,7 +122,7 @@ impl Node {
 impl Port {
     pub(super) fn is_dns(&self) -> bool {
         self.protocol == Protocol::Udp
-            && (self.number == 53 || self.name.split('-').any(|word| word == "dns"))
+            && (self.number == 53 || matches!(&*self.name, "dns" | "dns-udp" | "udp-dns"))
     }
 
     /// The name of its protocol, if that needs a conntrack helper. The helper must run where the related flows enter.

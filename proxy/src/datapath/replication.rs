@@ -5,10 +5,10 @@ use std::mem;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::backend::{Replay, Replays};
 use crate::bridge;
 use crate::cluster::Member;
-use crate::notices::{Replay, Replays};
-use crate::peers::Peers;
+use crate::peers::{Peers, Priority};
 use crate::steering::{Frontend, Steering};
 
 /// By this time after a gap, the peers have repeated their notices.
@@ -17,8 +17,12 @@ const CATCH_UP: Duration = Duration::from_secs(2);
 /// The pauses before each replay after a change, the first one last. Notices can be lost.
 const PAUSES: [Duration; 3] = [Duration::from_secs(1), Duration::from_millis(100), Duration::ZERO];
 
+/// Less than the time for which the peers remember a session.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(45);
+
 #[derive(Default)]
 pub(super) struct Replication {
+    remind_at: Duration,
     ports: BTreeMap<Frontend, Port>,
     state: State,
 }
@@ -34,7 +38,7 @@ enum State {
 struct Port {
     replay: Replay,
     /// The node of each usable endpoint. These decide where a flow without a notice is expected.
-    nodes: Vec<IpAddr>,
+    nodes: Vec<(IpAddr, Option<Priority>)>,
     pauses: Vec<Duration>,
     last: Duration,
 }
@@ -57,6 +61,8 @@ impl Replication {
             self.state = State::Gap;
         } else if self.state == State::Gap {
             self.state = State::CatchingUp(now + CATCH_UP);
+            // The peers may have had the same gap, or were too old to record clients.
+            self.ports.clear();
         }
         self.state != State::Complete
     }
@@ -81,7 +87,12 @@ impl Replication {
             let Some(replay) = Replay::new(steering, port) else {
                 continue;
             };
-            let nodes = Vec::from_iter(steering.usable(port).iter().map(|pod| pod.node));
+            let nodes = Vec::from_iter(
+                steering
+                    .usable(port)
+                    .iter()
+                    .map(|pod| (pod.node, steering.priority(pod.node))),
+            );
             let same = before
                 .remove(&port.frontend)
                 .filter(|old| old.replay == replay && old.nodes == nodes);
@@ -96,8 +107,14 @@ impl Replication {
     }
 
     pub(super) fn take_due(&mut self, now: Duration) -> Replays {
+        let reminds = now >= self.remind_at;
+        if reminds {
+            self.remind_at = now + REMINDER_INTERVAL;
+        }
         let due = self.ports.iter_mut().filter_map(|(frontend, port)| {
-            port.pauses.pop_if(|pause| now >= port.last + *pause)?;
+            if port.pauses.pop_if(|pause| now >= port.last + *pause).is_none() {
+                return Some((*frontend, reminds.then(|| port.replay.reminder())??));
+            }
             port.last = now;
             Some((*frontend, port.replay.clone()))
         });

@@ -37,6 +37,8 @@ struct Port {
 enum Source {
     Endpoint,
     KubeProxy,
+    /// The port has no endpoint, and kube-proxy may be the first to learn of one.
+    Pending,
     None,
 }
 
@@ -64,6 +66,7 @@ impl Retained {
         for port in ports {
             let source = match port.has_endpoint_on(own) {
                 true => Source::Endpoint,
+                false if port.endpoints.is_empty() => Source::Pending,
                 false if has_gap || port.uses_kube_proxy() => Source::KubeProxy,
                 false => Source::None,
             };

@@ -42,10 +42,6 @@ impl Conntrack {
     }
 
     pub(super) fn state(&self, flow: Flow) -> FlowState {
-        self.entry(flow).as_ref().map_or(FlowState::Unanswered, state)
-    }
-
-    pub(super) fn entry(&self, flow: Flow) -> Option<Entry> {
         let mut found = None;
         let request = Request(Message::Get(vec![Attribute::CtaTupleOrig(tuple(flow))]));
         // A flow whose first packet was dropped has no entry.
@@ -54,7 +50,7 @@ impl Conntrack {
                 found = Entry::parse(&attributes);
             }
         });
-        found
+        found.as_ref().map_or(FlowState::Unanswered, state)
     }
 
     pub(super) fn scan(&mut self, frontends: BTreeSet<Frontend>) {
@@ -87,16 +83,23 @@ impl Conntrack {
 
 /// Those of the frontends that have an open flow.
 fn with_flows(family: Family, frontends: &BTreeSet<Frontend>) -> io::Result<BTreeSet<Frontend>> {
-    let (socket, mut found) = (Socket::open(table_family(family).into())?, BTreeSet::new());
+    let mut found = BTreeSet::new();
+    each_flow(family, |entry| {
+        found.extend(frontends.get(&entry.flow.frontend).filter(|_| !entry.is_closed))
+    })?;
+    Ok(found)
+}
+
+/// Reads the whole table, which can be slow.
+pub(super) fn each_flow(family: Family, mut visit: impl FnMut(TrackedFlow)) -> io::Result<()> {
+    let socket = Socket::open(table_family(family).into())?;
     socket.request(Request(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
         if let Request(Message::New(attributes)) = reply
             && let Some(entry) = Entry::parse(&attributes).as_ref().and_then(tracked)
-            && !entry.is_closed
         {
-            found.extend(frontends.get(&entry.flow.frontend));
+            visit(entry);
         }
-    })?;
-    Ok(found)
+    })
 }
 
 fn state(entry: &Entry) -> FlowState {
@@ -126,6 +129,7 @@ fn tracked(entry: &Entry) -> Option<TrackedFlow> {
         state: state(entry),
         is_masqueraded: entry.status.contains(Status::SrcNat),
         is_closed: entry.is_closed(),
+        is_assured: entry.status.contains(Status::Assured),
     })
 }
 

@@ -111,7 +111,7 @@ pub(super) fn key(set: Set) -> Vec<Operand> {
             Operand::Field(Field::SourcePort),
             Operand::Field(Field::DestinationPort),
         ],
-        Set::Sessions | Set::OwnSessions | Set::Throttled | Set::Attempts | Set::Retries | Set::Refusals => {
+        Set::Sessions | Set::Throttled | Set::Attempts | Set::Retries | Set::Refusals => {
             Operand::all(&[&[Field::Source, Field::SourcePort], FRONTEND].concat())
         }
         Set::MasqueradedClients | Set::FallbackClients | Set::Served => {

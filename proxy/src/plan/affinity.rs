@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use super::flows::NOTICE_INTERVAL;
 use super::ids::{pod_id, service_id};
-use super::terms::{FROM_PEER, IS_LIVE, RETURN, goto, jump, phase};
+use super::terms::{ANY_HOLDER, FROM_PEER, IS_LIVE, RETURN, jump, phase};
 use crate::ruleset::Phase::{Notice, Search};
 use crate::ruleset::Set::{Awaited, Clients, Pinnable, Pins, Senders};
 use crate::ruleset::Statement::{
     Deselect, Dnat, In, NotIn, NotPinned, NoteFull, Pin, Pinned, RefreshClient, RemoveClient, Select,
-    SelectClient, Share, SourcePort, Unpin,
+    SelectClient, SelectNode, Share, SourcePort, Unpin,
 };
 use crate::ruleset::{Chain, FlowHash, Rule};
-use crate::steering::{PIN_PORT, Protocol, ServicePort};
+use crate::steering::{PIN_PORT, Protocol, ServicePort, Steering};
 
 /// Independent of the hashes that have selected the node.
 const POD_HASH: FlowHash = FlowHash {
@@ -32,28 +32,23 @@ pub(super) struct Affinity<'a> {
 }
 
 impl Affinity<'_> {
-    /// Records a notice, or takes a new flow to its client's node. Returns if the client has none.
-    pub(super) fn find(&self, group: Chain, lacks_notices: bool) -> Vec<Rule> {
-        let service = service_id(self.port);
+    /// Records a notice, or selects the node of a new flow's client. It jumps to no chain with a verdict map, because
+    /// many kernels validate every path through the chains.
+    pub(super) fn find(&self, steering: Steering<'_>, group: Chain) -> Vec<Rule> {
+        let (service, own) = (service_id(self.port), steering.host.address);
         let record = || RefreshClient(service, self.timeout);
         let mut rules = self.learn();
         rules.extend([
-            vec![
-                SelectClient(service),
-                In(Pinnable),
-                IS_LIVE,
-                record(),
-                goto(Chain::Assign),
-            ],
+            vec![SelectClient(service), In(Pinnable), IS_LIVE, record(), RETURN],
             vec![SelectClient(service), NotIn(Awaited), RemoveClient(service)],
             vec![Deselect],
         ]);
-        rules.extend(self.pods().map(|pod| vec![Pinned(pod), goto(Chain::Keep)]));
-        if lacks_notices {
-            rules.push(vec![jump(Chain::Search)]);
+        rules.extend(self.pods().map(|pod| vec![Pinned(pod), SelectNode(own), RETURN]));
+        if steering.lacks_notices {
+            rules.push(vec![SelectNode(ANY_HOLDER)]);
         } else {
             rules.extend([
-                vec![phase(Search), jump(Chain::Search)],
+                vec![phase(Search), SelectNode(ANY_HOLDER)],
                 vec![FROM_PEER, RETURN],
                 vec![jump(group)],
                 vec![IS_LIVE, record(), RETURN],

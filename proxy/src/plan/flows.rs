@@ -10,9 +10,7 @@ use super::terms::{
     ACCEPT, DROP, ESTABLISHED_LEASE, FROM_PEER, IS_LIVE, NEW_LEASE, RETURN, SEND, TCP, UDP, goto, jump, phase,
 };
 use crate::ruleset::Phase::{Direct, Final, Notice};
-use crate::ruleset::Set::{
-    Audiences, Connections, Dns, Holders, OwnSessions, Recent, Senders, Sessions, Throttled,
-};
+use crate::ruleset::Set::{Audiences, Connections, Dns, Holders, Recent, Senders, Sessions, Throttled};
 use crate::ruleset::Statement::{
     self, Add, Copy, Deselect, Enter, In, MidStream, NotHeard, NotIn, NoteFull, Refresh, RefreshFor, Remove,
     Select, Tcp, VerdictMap,
@@ -104,10 +102,9 @@ fn keep() -> Vec<Rule> {
         vec![Deselect, Remove(Recent)],
         vec![TCP, Remove(Connections), ACCEPT],
         vec![In(Dns), ACCEPT],
-        vec![Remove(Sessions), Remove(Throttled), phase(Direct), THROTTLE],
+        vec![Remove(Sessions), phase(Direct), THROTTLE],
         vec![jump(Chain::Announce)],
-        vec![Add(OwnSessions), RefreshFor(OwnSessions, UNCONFIRMED), ACCEPT],
-        vec![NoteFull(OwnSessions), ACCEPT],
+        vec![ACCEPT],
     ]
 }
 
@@ -115,13 +112,7 @@ fn keep() -> Vec<Rule> {
 fn announce() -> Vec<Rule> {
     vec![
         vec![In(Throttled), RETURN],
-        vec![
-            Remove(Connections),
-            Remove(Recent),
-            UDP,
-            Remove(Sessions),
-            Refresh(OwnSessions),
-        ],
+        vec![Remove(Connections), Remove(Recent), UDP, Remove(Sessions)],
         vec![THROTTLE, VerdictMap(Audiences)],
         vec![NotIn(Throttled), NoteFull(Throttled)],
     ]
@@ -138,7 +129,7 @@ fn learn() -> Vec<Rule> {
         vec![VerdictMap(Set::Affinities)],
         vec![TCP, DROP],
         vec![In(Dns), DROP],
-        vec![Remove(OwnSessions), In(Sessions), Refresh(Sessions)],
+        vec![In(Sessions), Refresh(Sessions)],
         vec![Select(Recent), Refresh(Sessions)],
         begin_session(),
         vec![NotIn(Sessions), NoteFull(Sessions)],

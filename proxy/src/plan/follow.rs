@@ -61,6 +61,7 @@ pub(super) fn follow(nodes: &Nodes, mut node: IpAddr, case: Packet) -> (Disposit
             state: FlowState::Answered,
             is_masqueraded: false,
             is_closed: false,
+            is_assured: false,
         });
         let netfilter = states.entry(node).or_insert_with(|| case.state(nodes, node));
         let is_accepted = netfilter.pass(&[Chain::BeforeConntrack, Chain::Prerouting], &mut transit);

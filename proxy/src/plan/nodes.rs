@@ -8,10 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 use ferrolb_core::net::address::Family;
 
 use super::node_id;
-use super::terms::{DROP, RETURN, SEND, goto, phase};
+use super::terms::{DROP, RETURN, SEND, goto};
 use crate::ruleset::Statement::{
     Add, Deselect, DestinationPort, Enter, Forward, ForwardToDestination, Hear, Heard, HeartbeatTo, In,
-    NotHeard, NotTtl, Probe, Reflect, Select, SourceIn, SourcePort, Ttl,
+    NotHeard, NotTtl, Probe, Reflect, Select, Selected, SourceIn, SourcePort, Ttl,
 };
 use crate::ruleset::{Chain, Forwarding, Key, Phase, Rule, Ruleset, Set, Value, Verdict};
 use crate::steering::{Heartbeat, RuleLease, Steering, foreign_address};
@@ -48,9 +48,6 @@ fn from_proxy(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
     let learn_sender = |ttl, port| vec![Ttl(ttl..=ttl), port, Select(Set::Ids), Add(Set::Senders)];
     let hear = |node| Hear(node, host.heartbeat_timeout);
     let mut rules = vec![
-        // For a frontend that this node does not know yet.
-        vec![phase(Phase::Notice), DROP],
-        vec![NotTtl(u8::MAX - 1..=u8::MAX), RETURN],
         learn_sender(u8::MAX, DestinationPort(own.port())),
         learn_sender(u8::MAX - 1, SourcePort(own.port())),
         vec![Deselect, NotTtl(u8::MAX..=u8::MAX), RETURN],
@@ -78,9 +75,16 @@ fn from_proxy(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
     rules
 }
 
-/// Passes a client's packet to a peer whose proxy serves, if there is one.
+/// Passes a client's packet to a peer whose proxy serves, if there is one, unless its flow is recorded on such a peer.
 fn delegate(peers: &[IpAddr]) -> Vec<Rule> {
     let exceptions = [Ttl(Phase::FORWARDED), In(Set::Fallbacks)].map(|condition| vec![condition, RETURN]);
     let to = |peer: &IpAddr| vec![Heard(*peer), Enter(Phase::Delegated), goto(Chain::Node(*peer))];
-    exceptions.into_iter().chain(peers.iter().map(to)).collect()
+    let is_there = peers
+        .iter()
+        .map(|peer| vec![Selected(*peer), Heard(*peer), RETURN]);
+    exceptions
+        .into_iter()
+        .chain(is_there)
+        .chain(peers.iter().map(to))
+        .collect()
 }

@@ -8,8 +8,8 @@
 use std::net::IpAddr;
 
 use super::terms::{
-    ACCEPT, DROP, ENTERS_HERE, ESTABLISHED_LEASE, FROM_PEER, IN_SEARCH, IS_LIVE, NEW_LEASE, RETURN, SEND,
-    UDP, goto, jump, phase,
+    ACCEPT, ANY_HOLDER, DROP, ENTERS_HERE, ESTABLISHED_LEASE, FROM_PEER, IN_SEARCH, IS_LIVE, NEW_LEASE,
+    RETURN, SEND, UDP, goto, jump, phase,
 };
 use crate::peers;
 use crate::ruleset::Phase::{self, Direct, Final, Notice, QuietSearch, Search};
@@ -57,7 +57,9 @@ fn before_conntrack() -> Vec<Rule> {
     vec![
         vec![FROM_PEER, ACCEPT],
         vec![In(Set::Frontends), goto(Chain::Follow)],
-        vec![UDP, goto(Chain::FromProxy)],
+        // For a frontend that this node does not know yet.
+        vec![phase(Notice), DROP],
+        vec![Ttl(u8::MAX - 1..=u8::MAX), UDP, goto(Chain::FromProxy)],
     ]
 }
 
@@ -109,6 +111,9 @@ fn steer(steering: Steering<'_>) -> Vec<Rule> {
         vec![In(Fallbacks), goto(Chain::Decline)],
         vec![Ttl(QuietSearch.onward()), goto(Chain::Keep)],
         vec![VerdictMap(Set::Affinities)],
+        vec![IS_LIVE, goto(Chain::Assign)],
+        vec![Selected(steering.host.address), goto(Chain::Keep)],
+        vec![Selected(ANY_HOLDER), jump(Chain::Search)],
         vec![phase(Search), UDP, jump(Chain::Search)],
     ];
     if steering.lacks_notices {

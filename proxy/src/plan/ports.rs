@@ -59,13 +59,12 @@ impl<'a> Planner<'a> {
         if port.is_dns {
             self.include(Set::Dns, frontend);
         }
-        match (frontend.protocol, port.endpoints.as_slice()) {
-            (Protocol::Udp, _) => self.include_nodes(Set::Holders, frontend, port.holders.iter().copied()),
-            (Protocol::Tcp, [only]) => {
-                self.ruleset
-                    .insert(Set::OnlyPods, Key::Frontend(frontend), Value::Node(only.node));
-            }
-            (Protocol::Tcp, _) => {}
+        if frontend.protocol == Protocol::Udp || self.steering.routed.vips.contains(&frontend.vip) {
+            self.include_nodes(Set::Holders, frontend, port.holders.iter().copied());
+        }
+        if let (Protocol::Tcp, [only]) = (frontend.protocol, port.endpoints.as_slice()) {
+            self.ruleset
+                .insert(Set::OnlyPods, Key::Frontend(frontend), Value::Node(only.node));
         }
     }
 
@@ -87,9 +86,7 @@ impl<'a> Planner<'a> {
             let nodes = usable.iter().filter(|pod| !pod.is_new).map(|pod| pod.node);
             let has_pins = |node: &IpAddr| steering.priority(*node) != Some(Priority::Expired);
             self.include_nodes(Set::Pinnable, frontend, nodes.filter(has_pins));
-            let find = self.chain(Chain::Affinity(frontend), || {
-                affinity.find(group, steering.lacks_notices)
-            });
+            let find = self.chain(Chain::Affinity(frontend), || affinity.find(steering, group));
             self.dispatch(Set::Affinities, frontend, find);
         }
         if local.is_empty() {

@@ -16,7 +16,7 @@ use crate::peers::PeerState::{
     self, Absent, Answering, Down, Expired, Joining, Standby, Suspect, Unreachable, Up,
 };
 use crate::simulation::netfilter::CYCLE;
-use crate::steering::Protocol;
+use crate::steering::{Protocol, Routed};
 
 const NODES: usize = 5;
 
@@ -129,7 +129,14 @@ fn rulesets(views: &[View]) -> Nodes {
             delegates: &others,
             lacks_notices: view.lacks_notices,
             standing: Standing::Serving,
-            routed: &crate::steering::Routed::default(),
+            routed: &Routed {
+                vips: view
+                    .arrives_at_endpoints
+                    .then_some(port.frontend.vip)
+                    .into_iter()
+                    .collect(),
+                ..Routed::default()
+            },
             ports: &[port, udp],
         };
         let mut ruleset = plan(steering, view.forwarding);
@@ -586,4 +593,16 @@ fn a_segment_that_no_node_tracks_goes_to_the_only_pod() {
             Disposition::Accepted(node(1))
         );
     }
+}
+
+#[test]
+fn a_routed_connection_stops_passing_a_relay_that_has_lost_its_pod() {
+    let mut views = agreed(&[Up; 3], &[0, 0, 2]);
+    views[0].arrives_at_endpoints = true;
+    let mut packet = packets(Kind::Segment).next().unwrap();
+    (packet.tracked_on, packet.recorded[0]) = (Some(node(2)), Some(1));
+    assert_eq!(
+        follow(&rulesets(&views), node(0), packet),
+        (Disposition::Accepted(node(2)), 1)
+    );
 }

@@ -12,8 +12,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::ruleset::Statement::{
-    DestinationIn, Enter, Forward, FromOutside, FromRouted, FromVip, In, LeavesBy, LeavesWith, SourceIn,
-    Tracked, Translated, Ttl, Verdict,
+    Deselect, DestinationIn, Enter, Forward, FromOutside, FromRouted, FromVip, In, LeavesBy, LeavesWith,
+    NotIn, Remove, Select, SourceIn, Tracked, Translated, Ttl, Verdict,
 };
 use crate::ruleset::Verdict::{Accept, Drop, Jump, Return};
 use crate::ruleset::{Chain, Key, Phase, Rule, Ruleset, Set, Value};
@@ -36,6 +36,22 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>) {
         ruleset.insert(Set::Routed, Key::Address(*vip), Value::None);
     }
     ruleset.chains.insert(Chain::Forward, drop_unserved(host, routed));
+    // An entry node without a pod gets no notices, so its record may name a former holder that only relayed the flow.
+    let outdated = [
+        vec![
+            In(Set::Routed),
+            Select(Set::Connections),
+            NotIn(Set::Holders),
+            Remove(Set::Connections),
+            Remove(Set::Recent),
+        ],
+        vec![Deselect],
+    ];
+    ruleset
+        .chains
+        .entry(Chain::Follow)
+        .or_default()
+        .splice(..0, outdated);
     let Some(router) = routed.router else {
         return;
     };

@@ -1,5 +1,7 @@
 //! Short names for the statements that many rules use.
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use crate::ruleset::Statement::{self, In, NotTtl, Proto, Ttl, VerdictMap};
 use crate::ruleset::{Chain, Phase, Set, Verdict};
 use crate::steering::{Protocol, RuleLease};
@@ -16,6 +18,9 @@ pub(super) const ESTABLISHED_LEASE: Set = Set::RuleLease(RuleLease::Established)
 pub(super) const ENTERS_HERE: Statement = NotTtl(Phase::Direct.onward());
 pub(super) const FROM_PEER: Statement = Ttl(Phase::Direct.onward());
 pub(super) const IN_SEARCH: Statement = Ttl(Phase::QuietSearch as u8..=Phase::Search as u8);
+
+/// Selected instead of a node, to ask for a search.
+pub(super) const ANY_HOLDER: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// The selected node is a live peer.
 pub(super) const IS_LIVE: Statement = In(Set::Live);

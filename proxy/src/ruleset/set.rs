@@ -35,7 +35,7 @@ pub(crate) enum Set {
     /// Single clients of a frontend that are treated as if it were in [`Self::Masqueraded`] or [`Self::Fallbacks`].
     MasqueradedClients,
     FallbackClients,
-    /// A UDP frontend with each of its holders.
+    /// A UDP or routed frontend with each of its holders.
     Holders,
     /// A frontend with session affinity, with each node that keeps its clients.
     Pinnable,
@@ -68,8 +68,6 @@ pub(crate) enum Set {
     Pins,
     /// The UDP flows on other nodes that wait for a silent one.
     Sessions,
-    /// The UDP flows on this node.
-    OwnSessions,
     /// The flows that were announced or refreshed within the last second.
     Throttled,
     /// Flows to local endpoints that have had no reply yet.
@@ -92,17 +90,16 @@ pub(crate) enum Set {
 
 impl Set {
     /// The sets that traffic can fill. The rules add to the others at a limited rate.
-    pub(crate) const BOUNDED: [Self; 7] = [
+    pub(crate) const BOUNDED: [Self; 6] = [
         Self::Pins,
         Self::Sessions,
         Self::Throttled,
         Self::Connections,
         Self::Recent,
         Self::Clients,
-        Self::OwnSessions,
     ];
 
-    pub(super) const STEERING: [Self; 42] = [
+    pub(super) const STEERING: [Self; 41] = [
         Self::RuleLease(RuleLease::New),
         Self::RuleLease(RuleLease::Established),
         Self::Exits,
@@ -136,7 +133,6 @@ impl Set {
         Self::Senders,
         Self::Pins,
         Self::Sessions,
-        Self::OwnSessions,
         Self::Throttled,
         Self::Attempts,
         Self::Retries,
@@ -166,7 +162,7 @@ impl Set {
         Some(match self {
             // Further flows are found by their hash or by a search. Further clients of Services with affinity keep
             // their pods only while the endpoints stay the same.
-            Self::Connections | Self::Recent | Self::OwnSessions | Self::Clients | Self::Pins => 262_144,
+            Self::Connections | Self::Recent | Self::Clients | Self::Pins => 262_144,
             // Further UDP sessions can move to another pod while their node is silent.
             Self::Sessions | Self::Throttled => 65_536,
             // Several times what the proxy's own probes leave there.
@@ -190,7 +186,7 @@ impl Set {
             // A connection that the server resets, or whose client vanishes, takes up room for this long.
             Self::Connections => 3600,
             // As long as conntrack keeps a UDP stream.
-            Self::Recent | Self::OwnSessions => 120,
+            Self::Recent => 120,
             // Longer than the usual intervals between keepalives, and between scrapes.
             Self::Sessions | Self::Overflows | Self::Senders => 60,
             // The rules use a shorter timeout. The default stays as released, so that an upgrade keeps the table.
@@ -245,7 +241,6 @@ impl fmt::Display for Set {
             Self::Senders => "senders",
             Self::Pins => "pins",
             Self::Sessions => "flows",
-            Self::OwnSessions => "own-flows",
             Self::Throttled => "mirrored",
             Self::Attempts => "attempts",
             Self::Retries => "retries",

@@ -13,8 +13,7 @@ use ipnet::IpNet;
 
 use super::netfilter::{Element, INTERFACE, Netfilter};
 use super::packet::{Kind, Packet, Payload};
-use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, SendError, Stale, Traffic};
-use crate::notices::Replays;
+use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, Replays, SendError, Stale, Traffic};
 use crate::plan::{self, node_id};
 use crate::probe::{Probe, ProbeKind, Results};
 use crate::ruleset::{Forwarding, Key, Phase, Ruleset, Set};
@@ -266,9 +265,15 @@ impl Backend for Kernel {
             other => panic!("{other:?} is not a pin"),
         };
         let clients = replays.clients(self.elements(Set::Pins, Duration::ZERO).into_iter().map(pin));
-        let mut flows = self.flows(Set::OwnSessions, Duration::ZERO);
-        flows.retain(|flow| self.machine.borrow().netfilter.conntrack.contains_key(flow));
-        for flow in flows.into_iter().chain(clients) {
+        let (tracked, elsewhere) = (
+            self.machine.borrow().netfilter.conntrack.clone(),
+            self.flows(Set::Sessions, Duration::ZERO),
+        );
+        let flows = tracked.values().filter(|entry| replays.includes(entry));
+        let flows = flows
+            .map(|entry| entry.flow)
+            .filter(|flow| !elsewhere.contains(flow));
+        for flow in clients.chain(flows) {
             let packet = Packet {
                 source: flow.client,
                 destination: SocketAddr::new(flow.frontend.vip, flow.frontend.port),

@@ -360,7 +360,7 @@ fn lookup(table: &Ruleset, set: Set, transit: &Transit) -> Option<Value> {
         Set::Exits => Key::Number(INTERFACE),
         Set::Ids => Key::Address(packet.source.ip()),
         Set::Nodes | Set::Live | Set::Awaited => Key::Number(node_id(transit.selected?)),
-        Set::Vips | Set::VipSearches => Key::Address(packet.destination.ip()),
+        Set::Vips | Set::Routed | Set::VipSearches => Key::Address(packet.destination.ip()),
         _ if packet.kind == Kind::IcmpError => return None,
         Set::Holders | Set::Pinnable => Key::Slot(packet.flow().frontend, node_id(transit.selected?)),
         Set::MasqueradedClients | Set::FallbackClients => Key::Client(packet.flow().into()),

@@ -86,6 +86,31 @@ fn silent_flows_and_clients_keep_their_pods_through_a_scale_up_and_a_move() {
 }
 
 #[test]
+fn a_udp_flow_that_only_its_server_keeps_alive_keeps_its_pod() {
+    let mut world = steady(3, &[0, 1]);
+    let mut held = open(&mut world, 0, 0..80);
+    for node in &world.nodes {
+        let conntrack = &mut node.machine.borrow_mut().netfilter.conntrack;
+        conntrack.values_mut().for_each(|entry| entry.is_assured = true);
+    }
+    world.run(SECOND * 40);
+    world.add_pod(2);
+    world.run(SECOND * 150);
+    resume(&mut world, 0, &mut held);
+}
+
+#[test]
+fn an_owner_whose_proxy_has_stopped_keeps_sending_established_flows_directly() {
+    let mut world = steady(4, &[2, 3]);
+    world.set_owner(0);
+    let mut held = open(&mut world, 0, 0..80);
+    held.retain(|(packet, _)| packet.destination.ip() == VIPS[0]);
+    world.nodes[0].proxy = None;
+    world.run(SECOND * 2);
+    assert_eq!(resume(&mut world, 0, &mut held), 1);
+}
+
+#[test]
 fn a_client_returns_to_its_pod_after_a_pause() {
     let mut world = steady(3, &[0, 1, 2]);
     let mut held = open(&mut world, 0, 0..80);

@@ -313,6 +313,7 @@ impl World {
             state: FlowState::Unanswered,
             is_masqueraded: transit.is_marked || transit.translation.is_none(),
             is_closed: false,
+            is_assured: false,
         })
     }
 

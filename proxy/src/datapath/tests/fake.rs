@@ -10,8 +10,7 @@ use std::{io, mem};
 use anyhow::{Result, ensure};
 use ferrolb_crds::datapath::{Cause, Step};
 
-use crate::backend::{Backend, FlowState, Network, SendError, Stale, Traffic};
-use crate::notices::Replays;
+use crate::backend::{Backend, FlowState, Network, Replays, SendError, Stale, Traffic};
 use crate::peers::Peers;
 use crate::probe::{Checkpoint, Probe, ProbeKind, Results};
 use crate::steering::{Flow, Frontend, Host, RuleLease, ServicePort, Standing, Steering, Subject};

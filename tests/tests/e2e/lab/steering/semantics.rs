@@ -163,7 +163,7 @@ fn slice(node: &str, family: &str, addresses: impl IntoIterator<Item = String>) 
     })
 }
 
-/// The client stays with its pod although its bucket moves to another node.
+/// The client stays with its pod although its hash selects another node.
 async fn affinity(lab: &Lab) -> Result<()> {
     let client = lab.remote_host()?;
     lab.patch_service(WEB, &json!({"spec": {"sessionAffinity": "ClientIP"}}))

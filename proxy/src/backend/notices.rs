@@ -1,11 +1,12 @@
 //! The notices that the proxy itself sends.
 //!
 //! The rules announce a flow or a client only while it sends packets. When a port's nodes change, the proxy announces
-//! the silent ones too.
+//! the silent ones too. It keeps announcing the UDP flows that last, because the server may keep those alive alone.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use super::TrackedFlow;
 use crate::plan::{pod_id, service_id};
 use crate::steering::{Flow, Frontend, PIN_PORT, Protocol, ServicePort, Steering};
 
@@ -16,12 +17,29 @@ pub(crate) struct Replays(pub(crate) BTreeMap<Frontend, Replay>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Replay {
     audience: Vec<IpAddr>,
+    flows: Flows,
     service: u32,
     /// The IDs of the pods on this node, if clients are pinned to them.
     pods: Vec<u32>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Flows {
+    None,
+    Lasting,
+    All,
+}
+
 impl Replay {
+    /// What to repeat while nothing changes.
+    pub(crate) fn reminder(&self) -> Option<Self> {
+        (self.flows == Flows::All).then(|| Self {
+            flows: Flows::Lasting,
+            pods: Vec::new(),
+            ..self.clone()
+        })
+    }
+
     /// `None` if there is nothing to announce, or no peer to tell.
     pub(crate) fn new(steering: Steering<'_>, port: &ServicePort) -> Option<Self> {
         let has_sessions = port.frontend.protocol == Protocol::Udp && !port.is_dns;
@@ -42,6 +60,7 @@ impl Replay {
             .filter(|pod| has_pins(pod.node) && !pod.is_new);
         (!audience.is_empty()).then(|| Self {
             audience,
+            flows: if has_sessions { Flows::All } else { Flows::None },
             service: service_id(port),
             pods: local
                 .map(|pod| pod_id(port.frontend.vip, pod.address.ip()))
@@ -51,6 +70,27 @@ impl Replay {
 }
 
 impl Replays {
+    /// A reminder replaces no other replay.
+    pub(crate) fn merge(&mut self, mut later: Self) {
+        later
+            .0
+            .retain(|frontend, replay| replay.flows != Flows::Lasting || !self.0.contains_key(frontend));
+        self.0.append(&mut later.0);
+    }
+
+    pub(crate) fn has_flows(&self) -> bool {
+        self.0.values().any(|replay| replay.flows != Flows::None)
+    }
+
+    /// Whether to announce a flow, unless a peer has announced it since.
+    pub(crate) fn includes(&self, entry: &TrackedFlow) -> bool {
+        let flows = self
+            .0
+            .get(&entry.flow.frontend)
+            .map_or(Flows::None, |replay| replay.flows);
+        entry.is_translated() && (flows == Flows::All || flows == Flows::Lasting && entry.is_assured)
+    }
+
     pub(crate) fn has_pins(&self) -> bool {
         self.0.values().any(|replay| !replay.pods.is_empty())
     }
