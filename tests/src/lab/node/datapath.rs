@@ -59,20 +59,30 @@ impl Node {
 
     /// Waits until the proxy is ready and has this many peers up in each IP family.
     pub async fn wait_datapath(&self, peers: usize) -> Result<()> {
+        self.wait_peers(peers, peers).await
+    }
+
+    /// Also accepts as few as `least` peers, if the proxy probes no others.
+    async fn wait_peers(&self, least: usize, peers: usize) -> Result<()> {
         let netns = self.netns()?;
-        let what = format!("the proxy of {} is ready with {peers} peers", self.name());
+        let what = format!("the proxy of {} is ready with {least} peers", self.name());
         eventually(RECONCILE, &what, async || {
             if self.site.kind != NodeKind::Pods {
                 self.with_datapath(Process::check_running)?;
             }
             product::check_ready(&netns, ADMIN).await?;
             let page = self.datapath_metrics().await?;
-            let samples: Vec<_> = page
-                .lines()
-                .filter(|line| line.contains("state=\"up\""))
-                .collect();
-            let is_complete = samples.iter().all(|line| line.ends_with(&format!(" {peers}")));
-            ensure!(samples.len() == 2 && is_complete, "{samples:?}");
+            for family in ["IPv4", "IPv6"] {
+                let prefix = format!("ferrolb_proxy_peers{{family=\"{family}\",state=");
+                let samples = Vec::from_iter(page.lines().filter_map(|line| line.strip_prefix(&prefix)));
+                let up = samples.iter().find_map(|sample| sample.strip_prefix("\"up\"} "));
+                let up: usize = up.context("it reports no peers")?.parse()?;
+                let are_all_up = samples.iter().filter(|sample| !sample.ends_with(" 0")).count() == 1;
+                ensure!(
+                    up == peers || (are_all_up && (least..peers).contains(&up)),
+                    "{family}: {samples:?}"
+                );
+            }
             Ok(())
         })
         .await
@@ -132,10 +142,14 @@ impl Lab {
         .await
     }
 
-    /// Waits until every proxy sends new connections to all nodes.
+    /// Waits until every proxy has all the peers up that it probes. These are at least its two neighbors, and all nodes
+    /// if each has a pod.
     pub async fn wait_datapath(&self) -> Result<()> {
+        let peers = self.nodes().len().saturating_sub(1);
+        let all_have_pods = self.nodes().iter().all(|node| !node.state.lock().pods.is_empty());
+        let least = if all_have_pods { peers } else { peers.min(2) };
         for node in self.nodes() {
-            node.wait_datapath(self.nodes().len() - 1).await?;
+            node.wait_peers(least, peers).await?;
         }
         Ok(())
     }
