@@ -2,9 +2,11 @@
 //!
 //! Each row of [`table`] causes its trouble for a steered Service and, at the same time, for a twin with the same pods
 //! that is left to kube-proxy. Uninvolved clients use both throughout. They must fare no worse through the datapath,
-//! and the proxies must neither change the Service's step nor exclude a pod.
+//! and the proxies must neither change the Service's step nor exclude a pod. The rows of [`flows`] count hops, and
+//! test what flows survive.
 
 mod bystanders;
+mod flows;
 mod programs;
 mod swarm;
 mod table;
@@ -23,7 +25,10 @@ async fn a_vanishing_and_a_denied_client_harm_no_other() -> Result<()> {
 }
 
 mod full {
-    use super::{Result, check, table};
+    use ferrolb_tests::bgp::{Failover, Software};
+    use ferrolb_tests::survival::Stage;
+
+    use super::{Result, check, flows, select, table};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn clients_in_trouble() -> Result<()> {
@@ -44,13 +49,50 @@ mod full {
     async fn full_sets_and_unanswered_flows() -> Result<()> {
         check(table::RESOURCES).await
     }
+
+    /// With five nodes, a search is longer than the limits, and one node is uninvolved.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn packets_go_straight_in_layer_2() -> Result<()> {
+        check_flows(5, flows::HOPS).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn packets_go_straight_behind_a_router() -> Result<()> {
+        let rows = select(flows::HOPS, |row| row.0)?;
+        let stage = Stage::start_routed(&[]).await?;
+        stage.start_speakers().await?;
+        let router = stage.start_router(Software::Frr, Failover::NextHops).await?;
+        stage.wait_next_hops(&router).await?;
+        flows::check(stage.lab(), Some(&router), &rows).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn forgotten_related_and_reused_flows() -> Result<()> {
+        check_flows(3, flows::TRACKING).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn flows_survive_a_full_conntrack_table() -> Result<()> {
+        check_flows(3, flows::FULL_CONNTRACK).await
+    }
+
+    async fn check_flows(nodes: u8, rows: &[flows::Row]) -> Result<()> {
+        let rows = select(rows, |row| row.0)?;
+        flows::check(&flows::start_lab(nodes).await?, None, &rows).await
+    }
 }
 
-/// Tries the rows in one lab. `FERROLB_ROW` selects those whose name contains it.
-async fn check(rows: &[Row]) -> Result<()> {
+/// The rows whose name contains `FERROLB_ROW`.
+fn select<T>(rows: &[T], name: fn(&T) -> &str) -> Result<Vec<&T>> {
     let filter = std::env::var("FERROLB_ROW").unwrap_or_default();
-    let rows: Vec<_> = rows.iter().filter(|row| row.name.contains(&filter)).collect();
+    let rows: Vec<_> = rows.iter().filter(|row| name(row).contains(&filter)).collect();
     ensure!(!rows.is_empty(), "no row of this test matches FERROLB_ROW");
+    Ok(rows)
+}
+
+/// Tries the selected rows in one lab.
+async fn check(rows: &[Row]) -> Result<()> {
+    let rows = select(rows, |row| row.name)?;
     // In iptables mode, kube-proxy remembers only 100 clients per pod, and so would be easy to match.
     let site = Site::start(Wiring::Plain, ProxyMode::Nftables).await?;
     site.lab

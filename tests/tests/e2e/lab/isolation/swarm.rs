@@ -52,6 +52,14 @@ pub(super) fn add_addresses(lab: &Lab) -> Result<()> {
     ])
 }
 
+/// An address from those prefixes, in the VIP's IP family.
+pub(super) fn address(vip: IpAddr, host: u16) -> IpAddr {
+    match vip {
+        IpAddr::V4(_) => IpAddr::from(Ipv4Addr::new(198, 18, (host >> 8) as u8, host as u8)),
+        IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0x18, 0, 0, 0, 0, host).into(),
+    }
+}
+
 impl Swarm {
     pub(super) async fn run(self, lab: &Lab, vips: &Twins<Vec<IpAddr>>) -> Result<Twins<Fates>> {
         let (logs, mut clients) = (Twins::<Log<Result<(), ErrorKind>>>::default(), Vec::new());
@@ -60,10 +68,7 @@ impl Swarm {
             let delay = self.period * number as u32 / self.flows as u32;
             for (length, (vips, log)) in (1..).zip(vips.iter().zip(&logs)) {
                 for &vip in vips {
-                    let source = match vip {
-                        IpAddr::V4(_) => IpAddr::from(Ipv4Addr::new(198, 18, (host >> 8) as u8, host as u8)),
-                        IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0x18, 0, 0, 0, 0, host).into(),
-                    };
+                    let source = address(vip, host);
                     let turn = async move || {
                         let result = timeout(self.patience, self.flow(source, vip, length)).await;
                         let kind = |error: anyhow::Error| {

@@ -128,11 +128,10 @@ const BUSY_POD: Row = Row {
     ..STICKY
 };
 
-/// New UDP flows visit every node, so a node's bad link delays or loses them although it has no pod.
+/// n3 has neither a VIP nor a pod, so its link must not matter.
 const BAD_LINK: Row = Row {
     pods: WITHOUT_N3,
     patience: Duration::from_secs(3),
-    excused: (&[Kind::Lookup], Duration::MAX),
     ..PLAIN
 };
 
@@ -270,12 +269,17 @@ pub(super) const RESOURCES: &[Row] = &[
             include_str!("../networks/scripts/source_filter.sh"),
         ))],
         undo: &[Switch("nft delete table bridge imitation")],
-        excused: (&[Kind::Request, Kind::Lookup], DETECTION),
+        excused: (&[Kind::Request], DETECTION),
         ..BAD_LINK
     },
     Row {
         name: "the set flows is full",
         trouble: Trouble::FullSet("flows"),
+        ..PLAIN
+    },
+    Row {
+        name: "the set own-flows is full",
+        trouble: Trouble::FullSet("own-flows"),
         ..PLAIN
     },
     Row {
@@ -286,6 +290,21 @@ pub(super) const RESOURCES: &[Row] = &[
     Row {
         name: "the set pins is full",
         trouble: Trouble::FullSet("pins"),
+        ..STICKY
+    },
+    Row {
+        name: "the map connections is full",
+        trouble: Trouble::FullSet("connections"),
+        ..PLAIN
+    },
+    Row {
+        name: "the map recent is full",
+        trouble: Trouble::FullSet("recent"),
+        ..PLAIN
+    },
+    Row {
+        name: "the map client-nodes is full",
+        trouble: Trouble::FullSet("client-nodes"),
         ..STICKY
     },
     Row {

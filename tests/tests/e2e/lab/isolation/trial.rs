@@ -148,7 +148,7 @@ impl Trial<'_> {
         // The metric does not name the Service.
         let is_any_lowered = self.row.step != Step::Direct || self.row.trouble == Trouble::Blocked;
         loop {
-            let reason = self.reason(&self.names[1]).await?;
+            let reason = reason(self.lab, &self.names[1]).await?;
             if reason != reason_of(self.row.step) {
                 reports.insert(format!("the condition was {reason}"));
             }
@@ -213,7 +213,7 @@ impl Trial<'_> {
     pub(super) async fn wait_step(&self, step: Step) -> Result<()> {
         self.wait_served(&self.vips[1], step == Step::Direct).await?;
         eventually(SETTLING, "the condition shows the step", async || {
-            let reason = self.reason(&self.names[1]).await?;
+            let reason = reason(self.lab, &self.names[1]).await?;
             ensure!(reason == reason_of(step), "the reason is {reason}");
             Ok(())
         })
@@ -246,21 +246,6 @@ impl Trial<'_> {
         .await
     }
 
-    /// The reason in a Service's datapath condition.
-    pub(super) async fn reason(&self, service: &str) -> Result<String> {
-        let service = Api::<Service>::default_namespaced(self.lab.client())
-            .get(service)
-            .await?;
-        let conditions = service
-            .status
-            .and_then(|status| status.conditions)
-            .unwrap_or_default();
-        let condition = conditions
-            .into_iter()
-            .find(|condition| condition.type_ == CONDITION);
-        Ok(condition.context("the Service has no datapath condition")?.reason)
-    }
-
     /// All proxies' samples of a metric that are not zero, in lower case.
     pub(super) async fn samples(&self, name: &str) -> Result<Vec<String>> {
         let mut samples = Vec::new();
@@ -278,6 +263,21 @@ impl Trial<'_> {
         let [twin, steered] = &self.names;
         self.site.change(changes, Client::Routed, [steered, twin]).await
     }
+}
+
+/// The reason in a Service's datapath condition.
+pub(super) async fn reason(lab: &Lab, service: &str) -> Result<String> {
+    let service = Api::<Service>::default_namespaced(lab.client())
+        .get(service)
+        .await?;
+    let conditions = service
+        .status
+        .and_then(|status| status.conditions)
+        .unwrap_or_default();
+    let condition = conditions
+        .into_iter()
+        .find(|condition| condition.type_ == CONDITION);
+    Ok(condition.context("the Service has no datapath condition")?.reason)
 }
 
 fn reason_of(step: Step) -> &'static str {

@@ -18,10 +18,11 @@ use socket2::{Domain, Socket, Type};
 use tokio::time::{sleep, timeout};
 
 use super::bystanders::Bystanders;
+use super::flows::STARTUP;
 use super::programs::{self, DATA_PORT, PORT, SYSLOG_PORT, Wrk};
 use super::swarm::{Fates, Swarm};
 use super::table::{EVERYWHERE, OBSTACLE};
-use super::trial::{Trial, Twins};
+use super::trial::{Trial, Twins, reason};
 use crate::lab::networks::table::REMOVE_FORWARD_POLICY;
 
 /// How long the proxies may take to detect a real obstacle. Trouble that must not be taken for one lasts as long.
@@ -52,7 +53,7 @@ pub(super) enum Trouble {
     Loss,
     /// n3's switch port has a source filter, so a third Service, which has a pod there, must fall back.
     Blocked,
-    /// This IPv4 set is full on every node before the bystanders start.
+    /// This IPv4 set or map is full on every node before the bystanders start.
     FullSet(&'static str),
     /// The steered Service takes the name and the addresses of one that was deleted while it was lowered.
     Replaced,
@@ -107,13 +108,17 @@ impl Trial<'_> {
         }
         match self.row.trouble {
             Trouble::FullSet(set) => self.fill(set),
+            Trouble::Queue | Trouble::Loss | Trouble::Blocked => {
+                sleep(STARTUP).await;
+                Ok(())
+            }
             Trouble::Replaced => {
                 self.lab.kubectl(["delete", "service", &self.names[1]])?;
                 self.change(&[REMOVE_FORWARD_POLICY]).await?;
                 let vips = self.create(1).await?;
                 ensure!(vips == self.vips[1], "the new Service got {vips:?}");
                 eventually(REACTION, "the new Service has endpoints", async || {
-                    ensure!(self.reason(&self.names[1]).await? != "NoEndpoints");
+                    ensure!(reason(self.lab, &self.names[1]).await? != "NoEndpoints");
                     Ok(())
                 })
                 .await
@@ -336,7 +341,7 @@ impl Trial<'_> {
         self.wait_served(&self.wait_announced("third").await?, false)
             .await?;
         eventually(DETECTION, "the third Service falls back", async || {
-            let reason = self.reason("third").await?;
+            let reason = reason(self.lab, "third").await?;
             ensure!(reason == "SourceFilter", "the reason is {reason}");
             Ok(())
         })
@@ -348,15 +353,15 @@ impl Trial<'_> {
 
     /// Replaces a set's elements with as many as it holds.
     fn fill(&self, set: &str) -> Result<()> {
-        let path = self.lab.home().path("elements.nft");
+        let (path, kind) = (self.lab.home().path("elements.nft"), kind(set));
         let declaration = self
             .lab
             .node("n1")?
-            .exec("nft", &["-t", "list", "set", "ip", "ferrolb", set])?;
+            .exec("nft", &["-t", "list", kind, "ip", "ferrolb", set])?;
         let elements =
             Vec::from_iter((0..number_after(&declaration, "size")?).map(|number| element(set, number)));
         let commands = format!(
-            "flush set ip ferrolb {set}\nadd element ip ferrolb {set} {{ {} }}\n",
+            "flush {kind} ip ferrolb {set}\nadd element ip ferrolb {set} {{ {} }}\n",
             elements.join(",\n")
         );
         std::fs::write(&path, commands)?;
@@ -381,7 +386,7 @@ impl Trial<'_> {
             // The kernel reports a full set as ENFILE.
             ensure!(error.to_string().contains("Too many open files"), error);
             // nft reads all elements for most commands, which would take many seconds.
-            node.exec("nft", &[&format!("flush set ip ferrolb {set}")])?;
+            node.exec("nft", &[&format!("flush {} ip ferrolb {set}", kind(set))])?;
         }
         Ok("no node's set takes another element".to_owned())
     }
@@ -464,15 +469,24 @@ fn number_after(text: &str, name: &str) -> Result<usize> {
     Ok(number.with_context(|| format!("no {name} in {text}"))?.parse()?)
 }
 
+/// nft's keyword for a set.
+fn kind(set: &str) -> &'static str {
+    match set {
+        "connections" | "recent" | "client-nodes" => "map",
+        _ => "set",
+    }
+}
+
 /// A set element that matches no packet of the lab.
 fn element(set: &str, number: usize) -> String {
     let source = Ipv4Addr::from(0xf000_0000 + number as u32);
-    let rest = if set == "pins" {
-        "1"
-    } else {
-        "1 . 192.0.2.250 . udp . 1"
-    };
-    format!("{source} . {rest} timeout 10m")
+    match set {
+        "pins" => format!("{source} . 1 timeout 10m"),
+        // These keys start with a hash.
+        "connections" | "recent" => format!("{number} . 1 . 1 timeout 10m : 1"),
+        "client-nodes" => format!("{number} . 1 timeout 10m : 1"),
+        _ => format!("{source} . 1 . 192.0.2.250 . udp . 1 timeout 10m"),
+    }
 }
 
 /// The ID that each nftables transaction in the namespace increments.
