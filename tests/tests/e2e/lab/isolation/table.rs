@@ -278,11 +278,6 @@ pub(super) const RESOURCES: &[Row] = &[
         ..PLAIN
     },
     Row {
-        name: "the set own-flows is full",
-        trouble: Trouble::FullSet("own-flows"),
-        ..PLAIN
-    },
-    Row {
         name: "the set mirrored is full",
         trouble: Trouble::FullSet("mirrored"),
         ..PLAIN
