@@ -35,7 +35,7 @@ pub enum Bench {
     Wire(wire::Args),
     /// Allocation latency, throughput and memory, compared with plain API writes.
     Allocate(allocate::Args),
-    /// The datapath's throughput and latency compared with kube-proxy, and its cost with many Services.
+    /// The datapath's speed compared with kube-proxy, and its cost with many Services, nodes and flows.
     Datapath(datapath::Args),
     /// Outage of the control plane VIP when a node, its API server or etcd fails, compared with keepalived.
     ControlPlane(control_plane::Args),

@@ -78,6 +78,7 @@ pub mod traffic;
 mod workload;
 pub mod writes;
 
+pub(crate) use self::app::APP_PORT;
 pub use self::eventually::{as_soon_as, eventually, throughout};
 pub use self::owners::Owned;
 pub use self::setup::{VIPS, WEB};

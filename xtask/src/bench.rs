@@ -35,7 +35,7 @@ enum Benchmark {
     Wire,
     /// Allocation latency, throughput and memory, compared with plain API writes.
     Allocate,
-    /// The datapath's throughput and latency compared with kube-proxy, and its cost with many Services.
+    /// The datapath's speed compared with kube-proxy, and its cost with many Services, nodes and flows.
     Datapath,
     /// Outage of the control plane VIP when a node, its API server or etcd fails, compared with keepalived.
     ControlPlane,
@@ -81,7 +81,11 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
             binaries::build_lab(workspace, &[binaries::PLUGIN])?;
             artifacts.add_plugin()?;
         }
-        Benchmark::Rest | Benchmark::Restart | Benchmark::Wire | Benchmark::Datapath => {}
+        Benchmark::Datapath => {
+            artifacts.add(&debian::WEB)?;
+            artifacts.add(&debian::DNS)?;
+        }
+        Benchmark::Rest | Benchmark::Restart | Benchmark::Wire => {}
     }
     lab::run(workspace, Some(&artifacts), &arguments)
 }

@@ -99,6 +99,7 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
         artifacts.add(&debian::BROWSER)?;
     }
     if full || args.ignores_default_filter() {
+        artifacts.add(&debian::DNS)?;
         artifacts.add_kubeadm_images()?;
         artifacts.add_example_images()?;
     }

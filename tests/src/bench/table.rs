@@ -59,17 +59,23 @@ impl Table {
     /// Describes the rows of one unit that miss their budget.
     pub(super) fn excesses(&self, unit: &str) -> Vec<String> {
         let rows = self.0.iter().filter(|row| row.unit == unit);
-        rows.filter_map(|row| {
-            let (verb, limit) = match row.budget.filter(|budget| !budget.allows(row.measured))? {
-                Budget::AtMost(limit) => ("exceeds", limit),
-                Budget::AtLeast(limit) => ("is below", limit),
-            };
-            Some(format!(
-                "{}: {:.2} {unit} {verb} {limit} {unit}",
-                row.name, row.measured
-            ))
-        })
-        .collect()
+        rows.filter_map(Row::excess).collect()
+    }
+
+    /// Describes every row that misses its budget.
+    pub(super) fn all_excesses(&self) -> Vec<String> {
+        self.0.iter().filter_map(Row::excess).collect()
+    }
+}
+
+impl Row {
+    fn excess(&self) -> Option<String> {
+        let (name, measured, unit) = (&self.name, self.measured, self.unit);
+        let (verb, limit) = match self.budget.filter(|budget| !budget.allows(measured))? {
+            Budget::AtMost(limit) => ("exceeds", limit),
+            Budget::AtLeast(limit) => ("is below", limit),
+        };
+        Some(format!("{name}: {measured:.2} {unit} {verb} {limit} {unit}"))
     }
 }
 
@@ -111,6 +117,7 @@ mod tests {
         table.row_at_least("at minimum", 1.2, "x", 1.2);
         table.row_at_least("under", 1.1, "x", 1.2);
         assert_eq!(table.excesses("x"), ["under: 1.10 x is below 1.2 x"]);
+        assert_eq!(table.all_excesses().len(), 3);
     }
 
     #[test]

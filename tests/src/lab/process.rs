@@ -163,12 +163,25 @@ impl Process {
 
     /// Resident memory in KiB.
     pub fn resident_kib(&self) -> Result<u64> {
+        self.status_kib("VmRSS")
+    }
+
+    /// The most resident memory that it has had, in KiB.
+    pub(crate) fn peak_resident_kib(&self) -> Result<u64> {
+        self.status_kib("VmHWM")
+    }
+
+    fn status_kib(&self, field: &str) -> Result<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid()))
             .with_context(|| format!("{} is gone", self.name))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
         let number = line.and_then(|rest| rest.split_whitespace().next());
-        let number = number.with_context(|| format!("no VmRSS for {}", self.name))?;
-        number.parse().with_context(|| format!("invalid VmRSS: {number}"))
+        let number = number.with_context(|| format!("no {field} for {}", self.name))?;
+        number
+            .parse()
+            .with_context(|| format!("invalid {field}: {number}"))
     }
 
     /// The CPU time of all threads, with nanosecond resolution.

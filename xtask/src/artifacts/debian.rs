@@ -54,6 +54,12 @@ pub(crate) const WEB: Programs = Programs {
     unpacked: &[Unpacked::with_libraries("nginx", &["nginx"])],
 };
 
+/// A DNS server for pods, and a load generator.
+pub(crate) const DNS: Programs = Programs {
+    installed: &[("dnsmasq", "dnsmasq-base"), ("dnsperf", "dnsperf")],
+    unpacked: &[],
+};
+
 /// FRR, BIRD 2 and OpenBGPD.
 pub(crate) const ROUTERS: Programs = Programs {
     installed: &[],

@@ -8,6 +8,7 @@ use ferrolb_core::net::address::Family;
 use k8s_openapi::jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use crate::lab::netns::Netns;
 use crate::lab::process::{Launch, Process};
@@ -81,22 +82,30 @@ impl Proxy {
             self.process.check_running()?;
             let known = self.applied()?.last().map(|applied| applied.services);
             ensure!(known == Some(total), "it knows {known:?}");
-            let steered = self.list_map("groups")?.matches("jump").count();
-            ensure!(steered == usize::from(services), "it steers {steered}");
+            let steered = self.elements("map", "groups")?.len();
+            ensure!(
+                steered == usize::from(services),
+                "it steers {steered}, and leaves {} to kube-proxy",
+                self.elements("set", "fallbacks")?.len()
+            );
             Ok(())
         })
         .await
     }
 
-    /// Whether the kernel sends any new flows to this node.
+    /// Whether the kernel forwards packets to this node.
     pub(super) fn uses(&self, node: IpAddr) -> Result<bool> {
-        let node = node.to_string();
-        let buckets = self.list_map("buckets")?;
-        Ok(buckets.split([' ', ',', '\n']).any(|word| word == node))
+        let (ids, live) = (self.elements("map", "node-ids")?, self.elements("set", "live")?);
+        Ok(live.iter().any(|id| ids.contains(&json!([node, id]))))
     }
 
-    fn list_map(&self, name: &str) -> Result<String> {
-        self.netns.exec("nft", &["list", "map", "ip", "ferrolb", name])
+    fn elements(&self, kind: &str, name: &str) -> Result<Vec<Value>> {
+        let listing = self
+            .netns
+            .exec("nft", &["-j", "list", kind, "ip", "ferrolb", name])?;
+        let listing: Value = serde_json::from_str(&listing)?;
+        let elements = listing.pointer(&format!("/nftables/1/{kind}/elem"));
+        Ok(elements.and_then(Value::as_array).cloned().unwrap_or_default())
     }
 
     fn lines<T: DeserializeOwned>(&self, event: &str) -> Result<Vec<T>> {

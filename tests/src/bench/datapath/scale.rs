@@ -190,9 +190,8 @@ impl Cluster {
                 let mut changes = proxy.peer_changes()?.into_iter();
                 let last = changes.rfind(|change| change.peer == address);
                 let state = last.context("it has not been probed")?.state;
-                // A node on standby has buckets for Services without other endpoints.
-                ensure!(state != "standby", "it is on standby");
-                ensure!(proxy.uses(address)?, "it has no buckets");
+                ensure!(state == "up", "it is {state}");
+                ensure!(proxy.uses(address)?, "the rules do not forward to it");
                 Ok(())
             })
             .await?;
@@ -231,7 +230,7 @@ async fn wait_steering(proxies: &[Proxy], services: u16) -> Result<()> {
 }
 
 /// Cycles through the 26 ways to place up to two pods on each node, because Services with the same placement share
-/// their buckets. The addresses receive no traffic.
+/// a chain. The addresses receive no traffic.
 fn endpoints(service: u16) -> impl Iterator<Item = (&'static str, Ipv4Addr)> {
     let placement = usize::from(service % 26 + 1);
     let nodes = MEASURED.into_iter().zip([1, 3, 9]);

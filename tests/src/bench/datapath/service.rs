@@ -14,8 +14,8 @@ use super::tcp::Connection;
 use crate::lab::claims::claim;
 use crate::lab::{Lab, eventually};
 
-const APP: &str = "bench";
-const PORT: u16 = 80;
+pub(super) const APP: &str = "bench";
+pub(super) const PORT: u16 = 80;
 const TARGET_PORT: u16 = 5201;
 
 /// In the benchmark range (RFC 2544).
@@ -39,7 +39,7 @@ impl Pod {
         Ok(Self {
             node: node.to_owned(),
             address,
-            listener: netns.run(|| Ok(TcpListener::bind((address, TARGET_PORT))?))?,
+            listener: netns.run(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, TARGET_PORT))?))?,
         })
     }
 }
@@ -75,12 +75,16 @@ impl Target<'_> {
     pub(super) async fn wait_reachable(&self, lab: &Lab) -> Result<()> {
         let client = lab.client_host()?;
         eventually(TIMEOUT, &format!("{} is reachable", self.address()), async || {
-            // A failed attempt can leave a connection in a listener's queue.
-            while self.next_connection(Duration::ZERO).is_ok() {}
-            let attempts = || (0..30).try_for_each(|_| Connection::open(self).map(drop));
-            client.netns().run(attempts)
+            client.netns().run(|| self.sample_endpoints()).map(drop)
         })
         .await
+    }
+
+    /// The endpoints of a few new connections. Must run in the client's namespace.
+    pub(super) fn sample_endpoints(&self) -> Result<Vec<IpAddr>> {
+        // A failed attempt can leave a connection in a listener's queue.
+        while self.next_connection(Duration::ZERO).is_ok() {}
+        (0..30).map(|_| Connection::open(self)?.endpoint()).collect()
     }
 
     pub(super) fn address(&self) -> SocketAddr {

@@ -4,7 +4,7 @@
 //! that call's duration is the packet's cost.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::{IpAddr, Shutdown, TcpStream};
 use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -62,6 +62,11 @@ impl Connection {
             server,
             handshake: Duration::ZERO,
         })
+    }
+
+    /// The address that the VIP was translated to.
+    pub(super) fn endpoint(&self) -> Result<IpAddr> {
+        Ok(self.server.local_addr()?.ip())
     }
 
     /// Sends until the window ends, and returns the bytes that arrived within it.

@@ -7,13 +7,12 @@ use anyhow::Result;
 use super::proxy::Proxy;
 use super::service::{Path, Pod, Target};
 use super::tcp::{self, Direction};
-use super::{Comparison, NODES};
+use super::{Comparison, NODES, SIDES};
 use crate::bench::table::Table;
 use crate::lab::kube_proxy::ProxyMode;
 use crate::lab::{Lab, product};
 
 const STEERED: [&str; 3] = ["n1", "n2", "n3"];
-const SIDES: [&str; 2] = ["datapath", "kube-proxy"];
 
 /// Slow enough that the links are the bottleneck, not the CPUs.
 const LINK_LIMIT: &str = "root tbf rate 200mbit burst 128kb latency 20ms";

@@ -76,6 +76,21 @@ async fn datapath_scale_meets_its_budget() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn datapath_rates_meet_their_budget() -> Result<()> {
+    run(&["datapath", "--stages=rates"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn datapath_on_60_nodes_meets_its_budget() -> Result<()> {
+    run(&["datapath", "--stages=nodes"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn datapath_churn_meets_its_budget() -> Result<()> {
+    run(&["datapath", "--stages=churn,flows"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn control_plane_vip_meets_its_budget() -> Result<()> {
     // With four rounds, each event meets both IP families.
     run(&["control-plane", "--rounds=4", "--keepalived-rounds=1"]).await

@@ -1,0 +1,190 @@
+//! Measures what must not grow with the cluster. Each node runs a speaker and a proxy, and no kube-proxy.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tokio::time::sleep;
+
+use super::announced::{DNS, ECHO, HTTP, POOL, Service};
+use super::switch;
+use crate::bench::table::Table;
+use crate::lab::traffic::{Log, Rate, Traffic};
+use crate::lab::{APP_PORT, Lab, clock, eventually, product};
+use crate::timeouts::SETTLING;
+
+/// The size that idle traffic is compared with.
+const SMALLEST: u8 = 3;
+
+const OWNER: &str = "n1";
+
+/// Every node probes each node that has a pod, so more would saturate a small machine.
+const HOSTS: [&str; 5] = [OWNER, "n2", "n3", "n4", "n5"];
+
+const CONNECTIONS: usize = 100;
+
+/// One to the owner, and one to the pod's node.
+const FRAMES: Option<f64> = Some(2.0);
+
+/// For the gossip about joining nodes to die down.
+const CALM: Duration = Duration::from_secs(8);
+
+/// Between the starts of two speakers, which leaves the API server CPU time to answer each.
+const STAGGER: Duration = Duration::from_millis(400);
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Cluster<'a> {
+    lab: &'a Lab,
+    service: Service<'a>,
+    newest: &'a str,
+}
+
+pub(super) async fn measure(table: &mut Table, sizes: &[u8]) -> Result<()> {
+    let idle = measure_size(table, SMALLEST).await?;
+    for &size in sizes.iter().filter(|size| **size != SMALLEST) {
+        let ratio = measure_size(table, size).await? / idle;
+        table.row(
+            format!("{size} nodes: idle frames vs. {SMALLEST} nodes"),
+            ratio,
+            "x",
+            Some(2.0),
+        );
+    }
+    Ok(())
+}
+
+/// Returns the idle frames per second and node.
+async fn measure_size(table: &mut Table, size: u8) -> Result<f64> {
+    println!("A cluster of {size} nodes.");
+    let builder = Lab::builder().bare_nodes(size).pool(&[POOL]);
+    let lab = builder.controllers(1, &[]).start().await?;
+    // The proxies start first. Beside 60 joining speakers, their watches would time out on a small machine.
+    lab.start_datapath(&[]).await?;
+    for node in lab.nodes() {
+        node.launch_speaker(product::speaker(lab.home(), node, &[])?)?;
+        sleep(STAGGER).await;
+    }
+    for node in lab.nodes() {
+        node.wait_speaker_ready().await?;
+    }
+    let cluster = Cluster {
+        lab: &lab,
+        service: Service::create(&lab, "bench", "Cluster", [APP_PORT; 2]).await?,
+        newest: &format!("n{size}"),
+    };
+    let idle = cluster.measure_two_pods(table).await?;
+    let frames = cluster.frames_after_scale_up().await?;
+    let what = format!("packet of the worst of {CONNECTIONS} connections after a scale-up");
+    table.row(cluster.label(&what), frames, "frames", FRAMES);
+    let outage = cluster.outage().await?.as_secs_f64() * 1e3;
+    table.row(
+        cluster.label("outage when an owner with a pod dies"),
+        outage,
+        "ms",
+        Some(500.0),
+    );
+    Ok(idle)
+}
+
+impl Cluster<'_> {
+    /// The owner has neither pod, so it forwards every packet.
+    async fn measure_two_pods(&self, table: &mut Table) -> Result<f64> {
+        let Self { lab, service, newest } = self;
+        self.place(&["n2", newest]).await?;
+        sleep(CALM).await;
+        let idle = switch::frame_rate(lab, Duration::from_secs(4)).await?;
+        table.row(self.label("idle frames per node"), idle, "/s", None);
+        let replies = service.query(DNS)?;
+        let steered = replies
+            .iter()
+            .filter(|(node, keeps_source)| node == newest && *keeps_source);
+        let share = 100.0 * steered.count() as f64 / replies.len() as f64;
+        // Five standard deviations below an even share.
+        table.row_at_least(
+            &self.label("queries steered to the newest node"),
+            share,
+            "%",
+            25.0,
+        );
+        // On other ports, a flow's node also sends notices to the Service's other nodes.
+        for (port, budget) in [(DNS, FRAMES), (ECHO, None)] {
+            let frames = switch::frames_per_packet(lab, "udp", || service.query(port)).await?;
+            table.row(
+                self.label(&format!("worst UDP query to port {port}")),
+                frames,
+                "frames",
+                budget,
+            );
+        }
+        Ok(idle)
+    }
+
+    async fn frames_after_scale_up(&self) -> Result<f64> {
+        let mut hosts = Vec::from_iter(HOSTS.into_iter().take(self.lab.nodes().len() - 1));
+        self.place(&hosts).await?;
+        let server = SocketAddr::new(self.service.vip, HTTP);
+        let connect = |_| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?);
+        let connections: Vec<_> = self
+            .lab
+            .remote_host()?
+            .netns()
+            .run(|| (0..CONNECTIONS).map(connect).collect())?;
+        connections.iter().try_for_each(request)?;
+        hosts.push(self.newest);
+        self.place(&hosts).await?;
+        switch::frames_per_packet(self.lab, "tcp", || connections.iter().try_for_each(request)).await
+    }
+
+    /// The time from the power cut to the first new connection after the last failed one.
+    async fn outage(&self) -> Result<Duration> {
+        let (server, log) = (SocketAddr::new(self.service.vip, HTTP), Log::default());
+        let connect = move |_| TcpStream::connect_timeout(&server, Duration::from_millis(200)).is_ok();
+        let rate = Rate::every(Duration::from_millis(5));
+        let traffic = Traffic::at_rate_blocking(self.lab.remote_host()?.netns(), rate, &log, connect);
+        let connects = async || log.last_start(|is_ok| *is_ok).context("no connection succeeded");
+        eventually(TIMEOUT, "the client connects", connects).await?;
+        let owner = self.lab.owned(server.ip()).await?.node;
+        ensure!(owner == OWNER, "the VIP has moved to {owner} without a fault");
+        let cut = clock::now();
+        self.lab.node(OWNER)?.power_off().await?;
+        let failed = eventually(SETTLING, "connections succeed for 2 s", async || {
+            let failed = log.last_start(|is_ok| !is_ok).filter(|failed| *failed > cut);
+            let failed = failed.context("the power cut had no effect")?;
+            ensure!(failed.elapsed() > Duration::from_secs(2), "they still fail");
+            Ok(failed)
+        })
+        .await?;
+        traffic.finish()?;
+        let recovered = log
+            .attempts()
+            .iter()
+            .map(|attempt| attempt.started)
+            .find(|started| *started > failed);
+        Ok(recovered.context("the client has stalled")? - cut)
+    }
+
+    async fn place(&self, nodes: &[&str]) -> Result<()> {
+        self.service.place(nodes).await?;
+        self.lab
+            .hand_over(self.service.vip, self.lab.node(OWNER)?)
+            .await?;
+        self.service.wait_served(nodes, true, SETTLING).await
+    }
+
+    fn label(&self, what: &str) -> String {
+        format!("{} nodes: {what}", self.lab.nodes().len())
+    }
+}
+
+fn request(mut stream: &TcpStream) -> Result<()> {
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: bench\r\n\r\n")?;
+    let mut response = Vec::new();
+    BufReader::new(stream)
+        .read_until(b'}', &mut response)
+        .context("a connection broke")?;
+    ensure!(response.ends_with(b"}"), "a pod closed its connection");
+    Ok(())
+}

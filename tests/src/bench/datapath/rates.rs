@@ -1,0 +1,148 @@
+//! Compares request rates with kube-proxy's. Both serve the same pods through the same owner.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+use super::announced::{POOL, Service};
+use super::service::APP;
+use super::{Comparison, SIDES};
+use crate::bench::table::Table;
+use crate::lab::Lab;
+use crate::lab::process::{Launch, Process};
+use crate::timeouts::SETTLING;
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+const OWNER: [&str; 1] = ["n1"];
+
+const NGINX: u16 = 9080;
+const DNSMASQ: u16 = 9053;
+
+/// Connections or sockets. Chance moves a node's share by 5 points (one standard deviation), anew in each sample.
+const CLIENTS: u32 = 96;
+
+const BUDGET: f64 = 0.95;
+
+#[derive(Clone, Copy)]
+enum Load {
+    Requests,
+    Connections,
+    Queries,
+}
+
+pub(super) async fn measure(table: &mut Table, pairs: u32) -> Result<()> {
+    let builder = Lab::builder().process_nodes(3).keep_nodes_ready().pool(&[POOL]);
+    let lab = builder
+        .candidates(&OWNER)
+        .controllers(1, &[])
+        .speakers(&[])
+        .start()
+        .await?;
+    let servers = NODES.iter().map(|node| start_servers(&lab, node));
+    let _servers = servers.collect::<Result<Vec<_>>>()?;
+    fs::write(lab.home().path("queries"), "bench.test A\n")?;
+    lab.start_datapath(&[]).await?;
+    compare(table, &lab, "Cluster", pairs).await?;
+    compare(table, &lab, "Local", pairs.div_ceil(3)).await
+}
+
+async fn compare(table: &mut Table, lab: &Lab, policy: &str, pairs: u32) -> Result<()> {
+    println!("Rates under policy {policy}, {pairs} pairs each.");
+    let [direct, baseline] = SIDES.map(|side| format!("{side}-{}", policy.to_lowercase()));
+    let services = [
+        Service::create(lab, &direct, policy, [NGINX, DNSMASQ]).await?,
+        Service::create(lab, &baseline, policy, [NGINX, DNSMASQ]).await?,
+    ];
+    let opt_out = json!({"metadata": {"annotations": {"ferrolb.io/datapath": "false"}}});
+    lab.patch_service(&baseline, &opt_out).await?;
+    for service in &services {
+        service.place(&NODES).await?;
+    }
+    let ([direct, baseline], is_local) = (&services, policy == "Local");
+    direct.wait_served(&NODES, true, SETTLING).await?;
+    baseline
+        .wait_served(if is_local { &OWNER } else { &NODES }, is_local, SETTLING)
+        .await?;
+    for (load, what) in [
+        (Load::Requests, "keep-alive requests"),
+        (Load::Connections, "new connections"),
+        (Load::Queries, "DNS queries"),
+    ] {
+        let what = format!("{what} under policy {policy}");
+        let rates = Comparison::of(pairs, [direct, baseline], |service| load.rate(lab, service))?;
+        // After a fallback, kube-proxy would have been compared with itself.
+        direct.wait_served(&NODES, true, Duration::from_secs(2)).await?;
+        rates.report(table, &what, SIDES, "/s");
+        let what = format!("{what} vs. kube-proxy");
+        if is_local {
+            table.row(what, rates.ratio, "x", None);
+        } else {
+            table.row_at_least(&what, rates.ratio, "x", BUDGET);
+        }
+    }
+    Ok(())
+}
+
+impl Load {
+    /// Completed exchanges per second, over about 400 ms.
+    fn rate(self, lab: &Lab, service: &Service<'_>) -> Result<f64> {
+        let (vip, queries) = (service.vip, lab.home().path("queries"));
+        // wrk's own limit is in whole seconds.
+        let wrk = format!("timeout --preserve-status -s INT 0.36 wrk -t1 -c{CLIENTS} http://{vip}/");
+        let (command, label) = match self {
+            Self::Requests => (wrk, "Requests/sec:"),
+            Self::Connections => (format!("{wrk} -H 'Connection: close'"), "Requests/sec:"),
+            Self::Queries => (
+                format!(
+                    "dnsperf -l0.4 -t1 -c{CLIENTS} -q{CLIENTS} -s {vip} -d '{}'",
+                    queries.display()
+                ),
+                "Queries per second:",
+            ),
+        };
+        let report = lab.remote_host()?.exec("sh", &["-c", &command])?;
+        let field = |label| {
+            report
+                .lines()
+                .find_map(|line| line.trim().strip_prefix(label).map(str::trim))
+        };
+        let lost = field("Queries lost:").filter(|count| !count.starts_with("0 "));
+        if let Some(failures) = field("Socket errors:").or(lost) {
+            println!("`{command}` had failures: {failures}");
+        }
+        let rate = field(label)
+            .and_then(|rate| rate.parse().ok())
+            .filter(|rate| *rate > 0.0);
+        ensure!(field("Non-2xx").is_none(), "nginx returned errors: {report}");
+        rate.with_context(|| format!("`{command}` was not served: {report}"))
+    }
+}
+
+/// Starts a pod with nginx and dnsmasq.
+fn start_servers(lab: &Lab, node: &str) -> Result<[Process; 2]> {
+    lab.node(node)?.start_app(APP)?;
+    let (netns, _) = lab.node(node)?.app_network(APP)?;
+    let name = format!("nginx-{node}");
+    let directory = lab.home().path(&name).display().to_string();
+    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path {directory};"));
+    let configuration = format!(
+        "daemon off; master_process off; pid {directory}.pid; events {{ worker_connections 8192; }}
+        http {{ access_log off; keepalive_requests 1000000; {} server {{ listen {NGINX}; return 200 ok; }} }}",
+        paths.concat()
+    );
+    let path = format!("{directory}.conf");
+    fs::write(&path, configuration)?;
+    let nginx = Launch::new(name, &netns, lab.artifacts().nginx()).args(["-e", "stderr", "-c", &path]);
+    let dnsmasq = Launch::new(format!("dnsmasq-{node}"), &netns, "dnsmasq")
+        .args([
+            "--no-daemon",
+            "--conf-file=/dev/null",
+            "--no-resolv",
+            "--no-hosts",
+        ])
+        .args(["--host-record=bench.test,192.0.2.1", &format!("--port={DNSMASQ}")]);
+    Ok([nginx.start(lab.home())?, dnsmasq.start(lab.home())?])
+}
