@@ -33,8 +33,8 @@ use crate::probe::{Probe, Results};
 use crate::ruleset::{Forwarding, Role, Set};
 use crate::steering::{Flow, Frontend, Host, Protocol, RuleLease, Steering, foreign_address};
 
-/// After an audit, the next one waits so many times as long as it took, up to a limit.
-const AUDIT_PAUSE_FACTOR: u32 = 20;
+/// The pause between audits for each rule and element, so that they take a small share of the time.
+const AUDIT_PAUSE: Duration = Duration::from_micros(100);
 const MAX_AUDIT_PAUSE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Kernel {
@@ -174,7 +174,7 @@ impl Backend for Kernel {
         }
         let tables = [&mut self.steering, &mut self.probes, &mut self.ingress];
         let is_intact = !tables.map(Table::detect_damage).contains(&true);
-        self.audit_at = started + MAX_AUDIT_PAUSE.min((clock::boottime() - started) * AUDIT_PAUSE_FACTOR);
+        self.audit_at = started + MAX_AUDIT_PAUSE.min(AUDIT_PAUSE * self.steering.size());
         is_intact
     }
 

@@ -113,7 +113,8 @@ impl Replication {
         }
         let due = self.ports.iter_mut().filter_map(|(frontend, port)| {
             if port.pauses.pop_if(|pause| now >= port.last + *pause).is_none() {
-                return Some((*frontend, reminds.then(|| port.replay.reminder())??));
+                let reminder = reminds.then(|| port.replay.reminder()).flatten();
+                return reminder.map(|replay| (*frontend, replay));
             }
             port.last = now;
             Some((*frontend, port.replay.clone()))

@@ -85,7 +85,7 @@ impl Conntrack {
 fn with_flows(family: Family, frontends: &BTreeSet<Frontend>) -> io::Result<BTreeSet<Frontend>> {
     let mut found = BTreeSet::new();
     each_flow(family, |entry| {
-        found.extend(frontends.get(&entry.flow.frontend).filter(|_| !entry.is_closed))
+        found.extend(frontends.get(&entry.flow.frontend).filter(|_| !entry.is_closed));
     })?;
     Ok(found)
 }

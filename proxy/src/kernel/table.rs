@@ -16,7 +16,7 @@ use super::audit::Audit;
 use super::command::Scope;
 use crate::bridge;
 use crate::diff::{self, Command};
-use crate::ruleset::{Key, Role, Ruleset, Set, Value};
+use crate::ruleset::{Elements, Key, Role, Ruleset, Set, Value};
 use crate::steering::RuleLease;
 
 /// Dropping it leaves the rules in force until their leases expire.
@@ -91,6 +91,19 @@ impl Table {
 
     pub(super) const fn is_applied(&self) -> bool {
         self.applied.is_some()
+    }
+
+    /// The number of rules and planned elements.
+    pub(super) fn size(&self) -> u32 {
+        self.applied.as_ref().map_or(0, |applied| {
+            let elements = applied.sets.values().map(Elements::len);
+            applied
+                .chains
+                .values()
+                .map(Vec::len)
+                .chain(elements)
+                .sum::<usize>() as u32
+        })
     }
 
     pub(super) fn flush(&self, set: Set) -> Result<()> {

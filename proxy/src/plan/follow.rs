@@ -129,10 +129,10 @@ impl Packet {
         {
             match *statement {
                 Statement::Pinned(id) if self.pinned_on == Some(node) => {
-                    elements.push((Set::Pins, Element::Pin(packet.source.ip(), id)))
+                    elements.push((Set::Pins, Element::Pin(packet.source.ip(), id)));
                 }
                 Statement::SelectClient(id) => {
-                    keys.push((Set::Clients, Element::Pin(packet.source.ip(), id)))
+                    keys.push((Set::Clients, Element::Pin(packet.source.ip(), id)));
                 }
                 _ => {}
             }
