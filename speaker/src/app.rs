@@ -232,10 +232,13 @@ fn start<S: Source>(
             async move { match key_file.follow(new_keys).await {} },
         );
         if let Some(url) = settings.proxy_health_url {
+            let mut health = new_health.subscribe();
             supervisor.spawn(
                 "proxy health",
                 async move { match url.follow(new_health).await {} },
             );
+            // A node that has just booted would otherwise count as healthy, and could take VIPs that it cannot serve.
+            health.changed().await.context("the health check exited")?;
         }
         supervisor.spawn("netlink", async move { match netlink::run(interfaces).await {} });
         supervisor.spawn("announcer", async move { match announcer.run().await {} });

@@ -52,11 +52,12 @@ impl ProxyHealthUrl {
         self.0.iter().map(show).collect()
     }
 
-    /// Polls forever and publishes changes in health. One unhealthy proxy makes the node unhealthy.
+    /// Polls forever and publishes the first result and every change. One unhealthy proxy makes the node unhealthy.
     pub(crate) async fn follow(self, is_unhealthy: watch::Sender<bool>) -> Infallible {
         let Self(urls) = self;
         let client = Client::builder(TokioExecutor::new()).build_http();
         let mut trackers: Vec<Tracker> = urls.iter().map(|_| Tracker::default()).collect();
+        let mut is_first = true;
         loop {
             let checks = join_all(urls.iter().map(|url| check(&client, url))).await;
             let mut failing = None;
@@ -81,8 +82,10 @@ impl ProxyHealthUrl {
                     tracing::info!(event = "proxy_healthy", url, "The node's proxy is healthy again");
                     is_unhealthy.send_replace(false);
                 }
+                (false, None) if is_first => is_unhealthy.send_modify(|_| {}),
                 (false, None) | (true, Some(_)) => {}
             }
+            is_first = false;
             sleep(INTERVAL).await;
         }
     }
@@ -185,7 +188,7 @@ mod tests {
         let follow = async move { match url.follow(sender).await {} };
         let seen = async {
             let mut seen = Vec::new();
-            while seen.len() < 2 {
+            while seen.len() < 3 {
                 receiver.changed().await.expect("it goes on asking");
                 seen.push(*receiver.borrow_and_update());
             }
@@ -195,7 +198,7 @@ mod tests {
             () = follow => {}
             () = answer(listener, &statuses) => {}
             () = answer(healthy, &["200 OK"]) => {}
-            seen = seen => assert_eq!(seen, [true, false]),
+            seen = seen => assert_eq!(seen, [false, true, false]),
         }
     }
 }

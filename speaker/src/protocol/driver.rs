@@ -128,6 +128,8 @@ impl<'a> Driver<'a> {
 
     /// Runs until the boot ends.
     pub(super) async fn run(mut self) -> End {
+        self.inputs
+            .set_proxy_health(*self.ports.is_proxy_unhealthy.borrow_and_update());
         self.update_cluster_state();
         self.ports.routing.mark_changed();
         loop {
