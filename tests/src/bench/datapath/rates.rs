@@ -20,7 +20,7 @@ const OWNER: [&str; 1] = ["n1"];
 const NGINX: u16 = 9080;
 const DNSMASQ: u16 = 9053;
 
-/// Connections or sockets. Chance moves a node's share by 5 points (one standard deviation), anew in each sample.
+/// Connections or sockets. Chance moves a node's share by 5 points (one standard deviation) in each sample.
 const CLIENTS: u32 = 96;
 
 const BUDGET: f64 = 0.95;
