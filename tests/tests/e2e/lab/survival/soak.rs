@@ -83,7 +83,7 @@ async fn random_faults_break_no_connection_and_leak_nothing() -> Result<()> {
         overlaps: Vec::new(),
     };
     let unreliable = UnreliableClients::start(&stage)?;
-    let (rules, started) = (count_rules(&stage)?, clock::now());
+    let (rules, started) = (count_steady_rules(&stage).await?, clock::now());
     let mut memory = Vec::new();
     while started.elapsed() < duration {
         if let Err(error) = soak.step().await {
@@ -266,6 +266,17 @@ impl Soak<'_> {
     }
 }
 
+/// A proxy has further rules for its first 2 s.
+async fn count_steady_rules(stage: &Stage) -> Result<Vec<usize>> {
+    eventually(Duration::from_secs(30), "the rules stay the same", async || {
+        let before = count_rules(stage)?;
+        sleep(Duration::from_secs(3)).await;
+        ensure!(count_rules(stage)? == before);
+        Ok(before)
+    })
+    .await
+}
+
 /// The number of chains, rules, sets and elements on each node.
 fn count_rules(stage: &Stage) -> Result<Vec<usize>> {
     let mut counts = Vec::new();
@@ -275,8 +286,8 @@ fn count_rules(stage: &Stage) -> Result<Vec<usize>> {
             let table = node.exec("nft", &["--json", "list", "table", family, "ferrolb"])?;
             let table: Value = serde_json::from_str(&table)?;
             for object in table["nftables"].as_array().context("nft listed no objects")? {
-                // The traffic fills the sets that have a maximum size, and their elements expire.
-                if object["set"]["size"].is_number() {
+                // The traffic fills the sets and maps that have a maximum size, and their elements expire.
+                if object["set"]["size"].is_number() || object["map"]["size"].is_number() {
                     continue;
                 }
                 let elements = ["set", "map"].map(|kind| object[kind]["elem"].as_array().map_or(0, Vec::len));
