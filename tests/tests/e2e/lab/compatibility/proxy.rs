@@ -55,10 +55,13 @@ pub(super) async fn check(lab: &Lab, release: &Release) -> Result<()> {
     lab.kubectl(["wait", "service/dual-stack", condition, "--timeout=60s"])?;
 
     let vips = lab.wait_addresses("dual-stack", 2).await?;
-    let new = packets::observe(lab, &vips).await?;
-    let old = release.read("packets.txt")?;
-    let (old, new) = (phases(old.lines()), phases(new.iter().map(String::as_str)));
-    check_kept("packets.txt", &old, &new).with_context(|| format!("the proxies sent {new:#?}"))
+    let old = phases(release.read("packets.txt")?.lines());
+    // A node gets no new flows just after it has become a holder, or while its proxy is short of CPU time.
+    eventually(SETTLING, "the segments take the released ways", async || {
+        let new = phases(packets::observe(lab, &vips).await?.iter().map(String::as_str));
+        check_kept("packets.txt", &old, &new).with_context(|| format!("the proxies sent {new:#?}"))
+    })
+    .await
 }
 
 /// Each way that a kind of segment takes. Which flow takes which depends on the hash, on which versions need not agree.
