@@ -219,8 +219,13 @@ async fn pages(controller: &Controller) -> Result<()> {
         })
         .await?;
     }
-    let state = controller.state().await?;
-    assert_eq!(state["claims"][0]["heldBy"], "waiting/web");
+    // The page lists the watched claims, and that watch may be behind the Service's.
+    let state = eventually(RECONCILE, "the page lists the claim", async || {
+        let state = controller.state().await?;
+        ensure!(state["claims"][0]["heldBy"] == "waiting/web", "{state}");
+        Ok(state)
+    })
+    .await?;
     assert_eq!(state["decisions"][0]["addresses"], json!(["10.29.0.0"]));
     let nowhere = controller.admin("/nowhere").await?;
     ensure!(

@@ -45,6 +45,8 @@ async fn traffic_leaves_a_node_that_hangs_or_cannot_forward() -> Result<()> {
     stage.enable_datapath().await?;
     let (lab, node) = (stage.lab(), stage.node(0)?);
     let traffic = stage.traffic(&stage.vips(), super::LOAD).await?;
+    // A pod with a UDP port is judged by its TCP ports only once the proxy, which samples every second, has seen them serve.
+    traffic.wait_attempts(25).await?;
     for fault in SAMPLE {
         fault.inflict(lab, node).await?;
         traffic
