@@ -38,7 +38,7 @@ mod timing;
 mod vip;
 mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -153,6 +153,16 @@ impl Ownership {
             self.vips
                 .requeue(stances.keys().chain(self.cluster.stances.keys()).copied());
             self.cluster.stances = stances;
+            self.takeovers.invalidate_ranking();
+            self.reconcile(now);
+        }
+    }
+
+    /// Replaces the links that do not reach their network. Their nodes own its VIPs only as a last resort.
+    pub(crate) fn set_cut_off(&mut self, now: Time, links: BTreeSet<(NodeName, IfIndex)>) {
+        if self.cluster.cut_off != links && !self.lifecycle.has_left() {
+            self.cluster.cut_off = links;
+            self.vips.requeue(self.cluster.state().claims.keys().copied());
             self.takeovers.invalidate_ranking();
             self.reconcile(now);
         }

@@ -30,12 +30,15 @@ use crate::wire::Frame;
 mod grace;
 mod notices;
 mod output;
+mod reachability;
 mod route_metric;
 
 use grace::Grace;
 pub use grace::PAUSE_MEMORY;
 use notices::{Notice, Notices};
 pub use output::{Event, Output};
+pub use reachability::Gateways;
+use reachability::{Reachability, Report};
 use route_metric::RouteMetric;
 pub use route_metric::Routing;
 
@@ -56,6 +59,7 @@ pub struct Speaker {
     grace: Grace,
     route_metric: RouteMetric,
     notices: Notices,
+    reachability: Reachability,
     step: Step,
     /// Datagrams received in this turn.
     received: usize,
@@ -107,6 +111,7 @@ impl Speaker {
             grace: Grace::new(detection.has_grace()),
             route_metric: RouteMetric::new(),
             notices: Notices::default(),
+            reachability: Reachability::default(),
             step: Step::Idle,
             received: 0,
             has_backlog: false,
@@ -154,6 +159,17 @@ impl Speaker {
         self.grace.handle_cluster_state(now, &self.ownership);
         self.route_metric.retain(|node| self.grace.knows(node));
         self.notices.retain(|node| self.grace.knows(node));
+        self.reachability.note_cluster_change();
+    }
+
+    /// Replaces the pools' gateways, which show whether this node reaches a second network.
+    pub fn set_gateways(&mut self, gateways: Gateways) {
+        self.reachability.set_gateways(gateways);
+    }
+
+    /// The links that have a carrier, but do not reach the hosts that answer a peer on the same network.
+    pub fn cut_off_links(&self) -> impl Iterator<Item = IfIndex> {
+        self.reachability.cut_off()
     }
 
     /// Replaces the Services that the datapath steers. Their VIPs are taken over without a grace period.
@@ -197,19 +213,26 @@ impl Speaker {
         self.grace.poll_pause()
     }
 
-    /// The next ARP or NDP request for a silent peer's own address. Send them all after each turn.
+    /// The next ARP or NDP request for a silent peer's own address, or for a host on a second network. Send them all
+    /// after each turn.
     pub fn poll_kernel_probe(&mut self) -> Option<(IfIndex, Frame)> {
-        self.grace.poll_probe()
+        self.grace.poll_probe().or_else(|| self.reachability.poll_probe())
     }
 
     /// The addresses about which [`Self::handle_kernel_reply`] expects frames.
     pub fn probed_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.grace.probed_addresses()
+        self.grace.probed_addresses().chain(self.reachability.addresses())
     }
 
     /// Handles a frame that may answer a [kernel probe](Self::poll_kernel_probe). Pass all of them before a turn.
     pub fn handle_kernel_reply(&mut self, frame: &[u8]) {
         self.grace.handle_frame(frame, &self.ownership);
+    }
+
+    /// [`Self::handle_kernel_reply`] with the link that received the frame, which the probes of second networks need.
+    pub fn handle_kernel_reply_on(&mut self, link: IfIndex, frame: &[u8]) {
+        self.handle_kernel_reply(frame);
+        self.reachability.handle_frame(link, frame, &self.ownership);
     }
 
     /// Records an ARP request or neighbor solicitation for a VIP.
@@ -293,6 +316,7 @@ impl Speaker {
             self.grace.poll_timeout(),
             self.route_metric.poll_timeout(),
             self.notices.poll_timeout(),
+            self.reachability.poll_timeout(),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -335,6 +359,11 @@ impl Speaker {
             }
             Step::OwnershipTimers => {
                 self.advance_waits(clock());
+                self.reachability.advance(clock(), &mut self.ownership);
+                while let Some((peer, report)) = self.reachability.poll_report() {
+                    // The next round repeats it.
+                    _ = self.membership.send(&peer, &report.encode());
+                }
                 if self.ownership.poll_timeout().is_some_and(|at| at <= clock()) {
                     self.ownership.handle_timeout(clock());
                 }
@@ -448,15 +477,25 @@ impl Speaker {
     fn receive_message(&mut self, now: Time, from: NodeName, boot: Boot, bytes: &[u8]) {
         self.note_contact(now, &from, boot);
         if let Some(Extension { id, data }) = Extension::decode(bytes) {
-            if id != notices::EXTENSION {
-                self.report(Event::UnknownExtension(from, id));
-            } else if let Some(notice) = Notice::decode(data) {
+            if id == notices::EXTENSION
+                && let Some(notice) = Notice::decode(data)
+            {
                 self.receive_notice(now, &from, boot, notice);
-            } else {
+            } else if id == reachability::EXTENSION
+                && let Some(report) = Report::decode(data)
+            {
+                self.reachability
+                    .handle_report(now, &from, report, &self.ownership);
+            } else if matches!(id, notices::EXTENSION | reachability::EXTENSION) {
                 self.report(Event::UnreadableMessage(from));
+            } else {
+                self.report(Event::UnknownExtension(from, id));
             }
         } else if let Some(message) = Message::decode(bytes) {
             self.report_handover(&from, &message);
+            if matches!(message, Message::Facts(_)) {
+                self.reachability.note_cluster_change();
+            }
             self.ownership.handle_message(now, &from, boot, message);
         } else {
             self.report(Event::UnreadableMessage(from));

@@ -12,6 +12,7 @@ pub mod control_plane;
 pub mod convert;
 pub mod datapath;
 pub mod entry;
+pub mod gateways;
 pub mod manifest;
 pub mod node_state;
 

@@ -5,11 +5,12 @@ use std::net::IpAddr;
 
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::interface::{IfIndex, Interface, Links, MacAddress};
-use ferrolb_core::placement::candidate::EligibilityRules;
+use ferrolb_core::placement::candidate::{EligibilityRules, network_link};
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::placement::rank::Preference;
 use ferrolb_core::reason::Reason;
 use ferrolb_crds::convert::{claim, endpoints, node, pool};
+use ferrolb_crds::node_state::FaultReason;
 use ipnet::IpNet;
 
 use crate::snapshot::Snapshot;
@@ -120,6 +121,25 @@ impl<'a> Placement<'a> {
             interfaces: selected.map(|link| link.name.clone()).collect(),
             is_near: rules.is_near(address, &node, links),
         })
+    }
+
+    /// A node's link to an address's network, and all its links.
+    pub(crate) fn network_link(&self, address: IpAddr, node: &str) -> Option<(&Interface, &[Interface])> {
+        let (usable, away) = self.links.get(node)?;
+        Some((
+            network_link(&self.cluster, address, Links { usable, away })?,
+            usable,
+        ))
+    }
+
+    /// The name of that link, if the node reports that it does not reach the network.
+    pub(crate) fn cut_off_link(&self, address: IpAddr, node: &str) -> Option<&str> {
+        let names = self
+            .snapshot
+            .states
+            .fault(node, FaultReason::NetworkUnreachable)?;
+        let (link, _) = self.network_link(address, node)?;
+        names.contains(&link.name).then_some(&link.name)
     }
 
     pub(crate) fn has_candidate(&self, address: IpAddr) -> bool {

@@ -8,6 +8,7 @@ mod endpoints;
 pub(crate) mod external_ips;
 pub(crate) mod filters;
 mod installation;
+pub(crate) mod networks;
 pub(crate) mod nodes;
 
 use std::cell::LazyCell;
@@ -76,6 +77,8 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     }
     findings.extend(of_requests(snapshot, services()));
     findings.extend(datapath::check(services()));
+    findings.extend(networks::check(snapshot));
+    findings.retain(|finding| !networks::is_symptom(snapshot, finding));
     findings.extend_from_slice(&snapshot.skipped);
     finding::sort(&mut findings);
     findings

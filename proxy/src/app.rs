@@ -17,9 +17,10 @@ use tokio::time::{Instant, interval, sleep_until};
 use tracing::{error, info};
 
 use crate::args::Args;
+use crate::cluster::uninstall::is_uninstalled;
 use crate::cluster::{self, Cluster, Event};
-use crate::datapath::{Datapath, TICK};
-use crate::kernel::Kernel;
+use crate::datapath::{Config, Datapath, TICK};
+use crate::kernel::{Kernel, ReplyRouting};
 use crate::metrics::Metrics;
 use crate::peers::{Prober, Targets};
 use crate::report::{self, State};
@@ -46,18 +47,9 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let metrics = Metrics::register(&mut registry);
     let (reports, reported) = watch::channel(None);
     let (config, is_current) = (args.config(), watch::Sender::new(false));
-    let datapath = |family| -> Result<Datapath<Kernel>> {
-        let kernel =
-            Kernel::open(family).context("cannot open a netfilter socket; the kernel needs nf_tables")?;
-        Ok(Datapath::new(
-            family,
-            config.clone(),
-            kernel,
-            metrics.clone(),
-            clock::boottime(),
-        ))
-    };
-    let proxy = Proxy {
+    let datapath = |family| open_datapath(family, config.clone(), metrics.clone());
+    let replies = |family| ReplyRouting::open(family).context("cannot open a netlink socket");
+    let mut proxy = Proxy {
         node: &args.node_name,
         events: cluster::watch::start(
             &client,
@@ -71,12 +63,13 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         prober: Prober::start(args.probe_port, args.probe_interval(), config.grace)
             .context("starting the prober")?,
         datapaths: [datapath(Family::V4)?, datapath(Family::V6)?],
+        replies: [replies(Family::V4)?, replies(Family::V6)?],
         metrics: metrics.clone(),
         reports,
         rules: readiness.guard("first sync"),
     };
     let mut supervisor = serve(&args, registry, readiness).await?;
-    let leases = kube::Api::namespaced(client, &args.client.namespace);
+    let leases = kube::Api::namespaced(client.clone(), &args.client.namespace);
     supervisor.spawn(
         "report",
         report::publish(leases, args.node_name.clone(), reported),
@@ -85,8 +78,20 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         result = supervisor.run(&shutdown) => result?,
         result = proxy.run() => result?,
     }
+    // Unlike the steering rules, routes cannot expire.
+    if proxy.replies.iter().any(ReplyRouting::is_installed)
+        && is_uninstalled(client, &args.client.namespace).await
+    {
+        proxy.replies.iter_mut().try_for_each(ReplyRouting::remove)?;
+    }
     info!(event = "stopped", "Stopped");
     Ok(())
+}
+
+fn open_datapath(family: Family, config: Config, metrics: Metrics) -> Result<Datapath<Kernel>> {
+    let kernel =
+        Kernel::open(family).context("cannot open a netfilter socket; the kernel needs nf_tables")?;
+    Ok(Datapath::new(family, config, kernel, metrics, clock::boottime()))
 }
 
 async fn serve(args: &Args, registry: Registry, readiness: Readiness) -> Result<Supervisor> {
@@ -120,13 +125,14 @@ struct Proxy<'a> {
     is_current: watch::Sender<bool>,
     prober: Prober,
     datapaths: [Datapath<Kernel>; 2],
+    replies: [ReplyRouting; 2],
     metrics: Metrics,
     reports: watch::Sender<Option<State>>,
     rules: Guard,
 }
 
 impl Proxy<'_> {
-    async fn run(mut self) -> Result<()> {
+    async fn run(&mut self) -> Result<()> {
         let mut maintenance = interval(TICK);
         let (mut needs_sync, mut paused_until) = (false, Instant::now());
         loop {
@@ -153,12 +159,16 @@ impl Proxy<'_> {
     }
 
     fn maintain(&mut self) -> bool {
-        let needs_sync = self
-            .datapaths
-            .each_mut()
-            .map(|datapath| datapath.tick(&self.cluster, clock::boottime()));
+        let mut needs_sync = false;
+        for ((datapath, replies), family) in self.datapaths.iter_mut().zip(&mut self.replies).zip(Family::ALL)
+        {
+            needs_sync |= datapath.tick(&self.cluster, clock::boottime());
+            if let Some(wanted) = self.cluster.gateways(family) {
+                needs_sync |= replies.update(clock::boottime(), datapath.host(), &wanted);
+            }
+        }
         self.publish_health();
-        needs_sync.contains(&true)
+        needs_sync
     }
 
     /// Tells the prober, and through `/readyz` the speaker, whether this node can serve.
@@ -196,7 +206,9 @@ impl Proxy<'_> {
                 self.metrics.applied(elapsed);
             }
         }
-        if let [Some(ipv4), Some(ipv6)] = self.datapaths.each_ref().map(Datapath::report) {
+        if let [Some(mut ipv4), Some(mut ipv6)] = self.datapaths.each_ref().map(Datapath::report) {
+            [ipv4.1.unused_gateways, ipv6.1.unused_gateways] =
+                self.replies.each_ref().map(ReplyRouting::unused);
             let state = State {
                 report: Report::new(ipv4.0, ipv6.0),
                 details: Details::new(ipv4.1, ipv6.1),

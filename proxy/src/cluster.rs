@@ -4,6 +4,7 @@ mod resolve;
 mod routed;
 #[cfg(test)]
 mod tests;
+pub(crate) mod uninstall;
 pub(crate) mod view;
 pub(crate) mod watch;
 
@@ -15,6 +16,7 @@ use ferrolb_crds::datapath::{FamilyDetails, lease_name};
 use ferrolb_runtime::index::{Change, Index, ObjectKey};
 
 pub(crate) use self::resolve::{Resolved, Service};
+use crate::gateways::Wanted;
 
 pub(crate) enum Event {
     Node(Change<view::Node>),
@@ -22,6 +24,8 @@ pub(crate) enum Event {
     Service(Change<view::Service>),
     Slice(Change<view::Slice>),
     Report(Change<Option<view::Report>>),
+    /// A pool's gateways.
+    Pool(Change<Vec<IpAddr>>),
     Router(Change<Option<IpAddr>>),
     Aggregation(Change<view::Aggregation>),
     /// Whether the API server answered a request, also with a refusal, while the watches failed.
@@ -35,6 +39,7 @@ pub(crate) struct Cluster {
     services: Index<view::Service>,
     slices: Index<view::Slice>,
     reports: Index<Option<view::Report>>,
+    pools: Index<Vec<IpAddr>>,
     routers: Index<Option<IpAddr>>,
     aggregations: Index<view::Aggregation>,
     has_answered: bool,
@@ -82,6 +87,10 @@ impl Cluster {
             Event::Claim(change) => !self.claims.absorb(change).is_empty(),
             Event::Service(change) => !self.services.absorb(change).is_empty(),
             Event::Report(change) => !self.reports.absorb(change).is_empty(),
+            Event::Pool(change) => {
+                self.pools.absorb(change);
+                false
+            }
             Event::Router(change) => !self.routers.absorb(change).is_empty(),
             Event::Aggregation(change) => !self.aggregations.absorb(change).is_empty(),
             Event::Answered(has_answered) => {
@@ -152,6 +161,22 @@ impl Cluster {
 
     pub(crate) fn vips(&self, family: Family) -> impl Iterator<Item = IpAddr> {
         self.holders(family).map(|holder| holder.vip)
+    }
+
+    /// The VIPs whose pool has a gateway of this family; `None` until that is known.
+    pub(crate) fn gateways(&self, family: Family) -> Option<Vec<Wanted<'_>>> {
+        let mut wanted = Vec::new();
+        for (key, gateways) in self.pools.iter() {
+            for &gateway in gateways.iter().filter(|it| Family::of(**it) == family) {
+                let holders = self.holders(family).filter(|holder| holder.pool == key.name);
+                wanted.extend(holders.map(|holder| Wanted {
+                    vip: holder.vip,
+                    pool: &holder.pool,
+                    gateway,
+                }));
+            }
+        }
+        (self.is_listed() && self.pools.is_listed()).then_some(wanted)
     }
 
     /// The name and UID of each Service with a VIP.

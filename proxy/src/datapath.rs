@@ -154,6 +154,11 @@ impl<B: Backend> Datapath<B> {
         }
     }
 
+    /// `None` while the datapath is off.
+    pub(crate) const fn host(&self) -> Option<&Host> {
+        self.host.as_ref()
+    }
+
     /// `None` until the first sync.
     pub(crate) fn report(&self) -> Option<(FamilyReport, FamilyDetails)> {
         self.report.clone()

@@ -18,6 +18,7 @@ mod bridge;
 mod cluster;
 mod datapath;
 mod diff;
+mod gateways;
 mod kernel;
 mod metrics;
 mod peers;

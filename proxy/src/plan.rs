@@ -16,6 +16,7 @@ mod ports;
 pub(crate) mod probes;
 #[cfg(test)]
 mod properties;
+pub(crate) mod replies;
 mod routed;
 mod terms;
 

@@ -16,6 +16,9 @@ pub(crate) use self::set::Set;
 use crate::probe::{Checkpoint, ProbeKind};
 use crate::steering::{Frontend, Heartbeat, Protocol, RuleLease, Subject};
 
+/// The bits of packet and connection marks that the routing of replies uses. kube-proxy and Calico use higher ones.
+pub(crate) const MARK_MASK: u32 = 0x1fff;
+
 /// Chains and set elements. The sets themselves are fixed, because load time is quadratic in their number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ruleset {
@@ -51,6 +54,8 @@ pub(crate) enum Role {
     Probes,
     /// Of the netdev family, for IPv4 only.
     Ingress,
+    /// Exists only while a pool's gateway is in use.
+    Replies,
 }
 
 impl Role {
@@ -59,6 +64,7 @@ impl Role {
             Self::Steering => "ferrolb",
             Self::Probes => "ferrolb-probe",
             Self::Ingress => "ferrolb-ingress",
+            Self::Replies => "ferrolb-replies",
         }
     }
 
@@ -67,6 +73,7 @@ impl Role {
             Self::Steering => &Set::STEERING,
             Self::Probes => &[Set::Results],
             Self::Ingress => &[],
+            Self::Replies => &[Set::Gateways],
         }
     }
 }
@@ -149,7 +156,13 @@ pub(crate) enum Statement {
     LeavesBy(u32),
     /// The output interface has this lease.
     LeavesWith(RuleLease),
+    /// The index of the input interface.
+    ArrivesBy(u32),
     HasMark(u32),
+    /// The packet's mark has this value under this mask.
+    Marked(u32, u32),
+    /// The packet is a reply in a connection with this mark.
+    RepliesTo(u32),
     /// This node has a conntrack entry for the flow.
     Tracked,
     /// Conntrack ignores the packet, as it does all that [`Self::Forward`] sends.
@@ -228,6 +241,9 @@ pub(crate) enum Statement {
     /// Sends a copy of the packet to a node.
     Copy(IpAddr),
     SetMark(u32),
+    /// These replace the bits of [`MARK_MASK`].
+    ReplaceMark(u32),
+    ReplaceConnectionMark(u32),
     NoTrack,
     /// Swaps the addresses and ports of a liveness probe for this address.
     Reflect(SocketAddr),

@@ -20,9 +20,9 @@ use std::time::Duration;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::membership::Detection;
 use ferrolb_core::net::address::Family;
+use ferrolb_crds::AddressClaim;
 use ferrolb_crds::convert::endpoints;
 use ferrolb_crds::convert::node::{NodeRules, node_info};
-use ferrolb_crds::{AddressClaim, AddressPool};
 use ferrolb_runtime::client;
 use ferrolb_runtime::readiness::{Guard, Readiness};
 use ferrolb_runtime::watch::{Watch, WatchMetrics, follow};
@@ -218,8 +218,8 @@ impl ApiLoop {
             ApiEvent::Claims,
             sink(),
         ));
-        let pools = Watch::<AddressPool>::new(Api::all(self.client.clone()), pools, &self.watch_metrics)
-            .when_unknown(CRDS_HINT);
+        let pools =
+            Watch::new(Api::all(self.client.clone()), pools, &self.watch_metrics).when_unknown(CRDS_HINT);
         tokio::spawn(follow(pools, |pool| pool_view(&pool), ApiEvent::Pools, sink()));
         let nodes = Watch::<Node>::new(Api::all(self.client.clone()), nodes, &self.watch_metrics);
         let (rules, record_uid) = (self.node_rules, self.node_state.uid_recorder());
@@ -247,6 +247,7 @@ impl ApiLoop {
         }
         if is_about_pools {
             self.ports.pooled.send_replace(self.index.pooled().into());
+            self.ports.gateways.send_replace(self.index.gateways());
         }
         self.publish_soon();
     }

@@ -41,6 +41,8 @@ pub(crate) struct Sample {
     pub(crate) without_udp: BTreeSet<NodeName>,
     pub(crate) interfaces: Arc<Interfaces>,
     pub(crate) unserved: BTreeSet<IfIndex>,
+    /// The links that do not reach their network.
+    pub(crate) cut_off: BTreeSet<IfIndex>,
     pub(crate) is_proxy_unhealthy: bool,
 }
 

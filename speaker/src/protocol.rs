@@ -20,7 +20,7 @@ use ferrolb_core::membership::{Config, Detection, Keys};
 use ferrolb_core::placement::protection::Protection;
 use ferrolb_core::placement::stance::Stances;
 use ferrolb_core::responder::plan::Plan;
-use ferrolb_core::speaker::Routing;
+use ferrolb_core::speaker::{Gateways, Routing};
 use ferrolb_runtime::clock;
 use ferrolb_runtime::shutdown::Shutdown;
 use k8s_openapi::jiff::Timestamp;
@@ -84,6 +84,7 @@ pub(crate) struct Ports {
     pub(crate) kernel_probes: KernelProbes,
     pub(crate) protection: watch::Receiver<Arc<Protection>>,
     pub(crate) stances: watch::Receiver<Stances>,
+    pub(crate) gateways: watch::Receiver<Gateways>,
     pub(crate) routing: watch::Receiver<Option<Routing>>,
     pub(crate) last_pause: watch::Sender<Option<Timestamp>>,
     pub(crate) route_metric: watch::Sender<Option<u32>>,

@@ -19,7 +19,7 @@ use ferrolb_core::placement::protection::Protection;
 use ferrolb_core::placement::stance::Stances;
 use ferrolb_core::reason::MoveReason;
 use ferrolb_core::responder::plan::Plan;
-use ferrolb_core::speaker::{Routing, Speaker};
+use ferrolb_core::speaker::{Gateways, Routing, Speaker};
 use ferrolb_core::time::Time;
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::shutdown::Shutdown;
@@ -86,6 +86,8 @@ pub(crate) struct SourcePorts {
     pub(crate) cluster: Mailbox<ApiState>,
     /// Read together with the next snapshot.
     pub(crate) stances: watch::Sender<Stances>,
+    /// Read together with the next snapshot.
+    pub(crate) gateways: watch::Sender<Gateways>,
     /// The addresses of all pools, for detecting overlap with a DHCP range.
     pub(crate) pooled: watch::Sender<Arc<AddressSet>>,
     /// A source that stores no status can leave these unread.

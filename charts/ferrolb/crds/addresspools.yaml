@@ -248,6 +248,24 @@ spec:
                     rule: "!(self.split('-').size() == 2 && isIP(self.split('-')[0].trim()) && isIP(self.split('-')[1].trim())) || self.contains(':') || [[0, 1].map(end, [0, 1, 2, 3].map(i, int(self.split('-')[end].trim().split('.')[i]) * [16777216, 65536, 256, 1][i]).sum())].all(n, n[0] <= n[1])"
                 maxItems: 256
                 type: array
+              gateways:
+                description: >-
+                  The router's addresses on the pool's network, at most one per IP family.
+                  Replies to clients on other networks go there instead of following the node's routes.
+                  Needs the datapath.
+                items:
+                  maxLength: 64
+                  type: string
+                  x-kubernetes-validations:
+                  - messageExpression: "'\"' + self + '\" must be one unicast address without a prefix length or zone, such as 192.168.30.1 or fe80::1'"
+                    rule: >-
+                      isIP(self) && (ip(self).isGlobalUnicast() || (ip(self).family() == 6 &&
+                      ip(self).isLinkLocalUnicast()))
+                maxItems: 2
+                type: array
+                x-kubernetes-validations:
+                - messageExpression: "'\"' + self[0] + '\" and \"' + self[1] + '\" are of the same IP family; keep one of them'"
+                  rule: self.size() < 2 || self[0].contains(':') != self[1].contains(':')
               layer2:
                 description: >-
                   Nodes and interfaces that announce the addresses. If omitted, any node can

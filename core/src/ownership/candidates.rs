@@ -1,7 +1,7 @@
 //! Computes which nodes are candidates for a VIP.
 //!
 //! [`crate::placement::candidate`] decides whether one node is eligible. This module compares the eligible nodes and keeps the
-//! best: those on the VIP's subnet, then those with a healthy proxy, then those whose Node is Ready.
+//! best: those on the VIP's subnet, then those that reach it, then those with a healthy proxy, then those whose Node is Ready.
 
 use std::net::IpAddr;
 
@@ -14,8 +14,8 @@ use super::wire::message::Stage;
 use crate::k8s::node::NodeName;
 use crate::k8s::service::TrafficPolicy;
 use crate::net::address::Family;
-use crate::net::interface::IfIndex;
-use crate::placement::candidate::EligibilityRules;
+use crate::net::interface::{IfIndex, Links};
+use crate::placement::candidate::{EligibilityRules, network_link};
 use crate::placement::cluster_state::ClusterState;
 use crate::placement::interfaces::allowed_on_node;
 use crate::placement::rank::{Load, Preference, Rank};
@@ -38,11 +38,14 @@ pub(crate) struct Candidates<'a> {
 struct Fitness {
     /// The node has the VIP's subnet, or its interfaces are configured explicitly.
     is_on_link: bool,
+    /// The node has not found that it is cut off from the VIP's network.
+    is_connected: bool,
     is_proxy_healthy: bool,
 }
 
 const BEST: Fitness = Fitness {
     is_on_link: true,
+    is_connected: true,
     is_proxy_healthy: true,
 };
 
@@ -94,7 +97,9 @@ impl<'a> Candidates<'a> {
         match fitter.into_iter().flatten().map(|(_, fitness)| fitness).max() {
             None if self.defers_to_ready_peer(vip) => Err(Withheld::NodeNotReady),
             None => Ok(interfaces),
-            Some(fitter) if fitter.is_on_link && !own.is_on_link => Err(Withheld::NoInterface),
+            Some(fitter) if (fitter.is_on_link, fitter.is_connected) > (own.is_on_link, own.is_connected) => {
+                Err(Withheld::NoInterface)
+            }
             Some(_) if self.is_owner && self.stance(vip) == Some(Stance::Keep) => Ok(interfaces),
             Some(_) => Err(Withheld::ProxyUnhealthy),
         }
@@ -170,8 +175,19 @@ impl<'a> Candidates<'a> {
             is_on_link: self
                 .rules()
                 .is_near(vip, self.local(), self.cluster_state().links()),
+            is_connected: self.is_connected(vip, self.local(), self.cluster_state().links()),
             is_proxy_healthy: !self.cluster_state().is_proxy_unhealthy,
         }
+    }
+
+    fn is_connected(self, vip: IpAddr, node: &NodeName, links: Links<'_>) -> bool {
+        let is_used =
+            |index| network_link(self.cluster_state(), vip, links).is_some_and(|it| it.index == index);
+        !self
+            .view
+            .cut_off
+            .iter()
+            .any(|(name, index)| name == node && is_used(*index))
     }
 
     /// The candidates among this node and the peers in the given stages.
@@ -226,6 +242,7 @@ impl<'a> Candidates<'a> {
             let links = profile.links();
             let fitness = Fitness {
                 is_on_link: rules.is_near(vip, node, links),
+                is_connected: self.is_connected(vip, node, links),
                 is_proxy_healthy: !profile.is_proxy_unhealthy,
             };
             let is_eligible = || match rules.interfaces_given(host, vip, node, links) {

@@ -173,6 +173,10 @@ impl Ownership {
         links.filter(|link| published.iter().any(|it| it.index == link.index))
     }
 
+    pub(crate) fn has_stance(&self, vip: IpAddr) -> bool {
+        self.cluster.stances.contains_key(&vip)
+    }
+
     pub(crate) const fn node(&self) -> &NodeName {
         self.peers.local()
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::k8s::node::NodeName;
-use crate::net::interface::{IfIndex, Links};
+use crate::net::interface::{IfIndex, Interface, Links};
 use crate::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, NodeInfo};
 use crate::placement::eligibility::Eligibility;
 use crate::placement::interfaces;
@@ -196,6 +196,19 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
                 || claim.holders.is_empty()
         })
     }
+}
+
+/// A node's link to the network of a VIP: the one with its subnet, or else the only one that its pool names.
+pub fn network_link<'a>(cluster: &ClusterState, vip: IpAddr, links: Links<'a>) -> Option<&'a Interface> {
+    let advertisements = cluster.pools.get(&cluster.claims.get(&vip)?.pool)?;
+    let allowed = links.usable.iter().filter(|link| {
+        advertisements.iter().any(|it| {
+            (interfaces::contains(link, vip) || interfaces::chooses(&it.interfaces))
+                && interfaces::admits(&it.interfaces, &link.name)
+        })
+    });
+    let on_subnet = allowed.clone().find(|link| interfaces::contains(link, vip));
+    on_subnet.or_else(|| allowed.clone().next().filter(|_| allowed.count() == 1))
 }
 
 fn selects(advertisement: &Advertisement, node: &NodeInfo) -> bool {

@@ -180,7 +180,7 @@ reasons! {
         StatefulFirewall: Warning, "A firewall between the nodes, such as Proxmox's, sees only one direction.",
             "Turn it off on the nodes' network devices, or let it accept packets in the state INVALID (Proxmox: nf_conntrack_allow_invalid).";
         SourceFilter: Warning, "A hypervisor or switch drops packets with a client's address.",
-            "Allow the nodes to send from any address.";
+            "Allow the nodes to send from any address. On a second network, also check that their ports carry the VLAN.";
         OutputFilter: Warning, "The node's egress policy drops untracked packets.",
             "Accept packets in the state UNTRACKED in the node's output chain.";
         ProbesUnavailable: Warning, "ferrolb-proxy lacks NET_RAW.",
@@ -450,5 +450,15 @@ reasons! {
         PodUnreachable: Warning, "These endpoints on the node refuse connections or cannot be reached, although Kubernetes lists them.",
             "Check the pods, the Service's targetPort, the node's kubelet and its firewall.";
         EndpointWithdrawn: Warning, "A pod was marked not ready, because its node is dead.", "Check the node.";
+    }
+
+    "Second networks":
+    "Faults of a NodeState and findings of the plugin about [addresses on a VLAN](vlans.md)." {
+        NetworkUnreachable: Error, "These interfaces have a carrier, but do not reach the hosts that other nodes reach on the same network.",
+            "Allow the VLAN on the node's switch port and on its hypervisor's bridge. Until then, the node owns that network's addresses only as a last resort.";
+        GatewayUnused: Warning, "Replies follow the node's own routes instead of the pool's gateway.",
+            "Set the pool's spec.gateways to the router's addresses on the pool's network, and give every node an address there.";
+        AsymmetricReplies: Warning, "Replies to clients on other networks leave by another interface than their requests arrive on, so a router may drop them.",
+            "Set the pool's spec.gateways to the router's addresses on that network, and the chart value datapath.enabled to true. Ignore this if you have your own routing rules.";
     }
 }

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::kernel::KernelProbe;
-pub(super) use self::kernel::Target;
+pub(super) use self::kernel::{Target, parse_reply};
 use crate::k8s::node::{Boot, NodeName};
 use crate::membership::{Departure, Membership};
 use crate::net::interface::IfIndex;
@@ -302,7 +302,7 @@ impl Grace {
 
     /// Handles a received ARP or NDP frame.
     pub(super) fn handle_frame(&mut self, frame: &[u8], ownership: &Ownership) {
-        let Some((mac, address)) = kernel::parse_reply(frame) else {
+        let Some((mac, address)) = parse_reply(frame) else {
             return;
         };
         for (node, peer) in &mut self.peers {

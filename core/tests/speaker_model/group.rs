@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use ferrolb_core::k8s::node::Boot;
 use ferrolb_core::membership::Detection;
-use ferrolb_core::net::interface::MacAddress;
+use ferrolb_core::net::interface::{Interface, MacAddress};
 use ferrolb_core::ownership::{DesiredStatus, NamedOwner};
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::placement::protection::Protection;
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_core::speaker::{Event, Output, Routing, Speaker};
 use ferrolb_core::time::Time;
+use ferrolb_core::wire::Frame;
 use ferrolb_core::wire::arp::{self, ArpPacket};
 use ferrolb_core::wire::ethernet::EthernetFrame;
 use rand::RngExt;
@@ -37,6 +38,9 @@ pub(crate) struct Group {
     pub(crate) protection: Arc<Protection>,
     /// The BGP sessions of every node.
     pub(crate) routing: Option<Routing>,
+    /// The requests that nodes have sent on their second link, for the caller to answer.
+    pub(crate) second_link_probes: Vec<(usize, Frame)>,
+    second_links: BTreeMap<usize, Interface>,
     size: usize,
     /// Each node's failover profile.
     detections: Vec<Detection>,
@@ -68,6 +72,8 @@ impl Group {
             stored_metrics: BTreeMap::new(),
             protection: Arc::default(),
             routing: None,
+            second_link_probes: Vec::new(),
+            second_links: BTreeMap::new(),
             size,
             detections: detections.iter().copied().cycle().take(size).collect(),
             seed,
@@ -140,6 +146,25 @@ impl Group {
         }
     }
 
+    /// Gives nodes a link that carries no gossip, and changes the state of the API server.
+    pub(crate) fn add_network(
+        &mut self,
+        links: BTreeMap<usize, Interface>,
+        change: impl FnOnce(&mut ClusterState),
+    ) {
+        self.second_links = links;
+        for index in 0..self.size {
+            self.cluster.nodes.entry(name(index)).or_default().internal_ip =
+                Some(mk_interface(index).addresses[0].addr());
+        }
+        change(&mut self.cluster);
+        (0..self.size).for_each(|index| self.update_cluster_state(index));
+    }
+
+    pub(crate) fn speaker(&mut self, index: usize) -> Option<&mut Speaker> {
+        Some(&mut self.nodes.get_mut(&index)?.speaker)
+    }
+
     /// Drains a node.
     pub(crate) fn take_out_of_service(&mut self, index: usize) {
         self.cluster
@@ -161,7 +186,10 @@ impl Group {
     fn update_cluster_state(&mut self, index: usize) {
         let interface = Some(mk_interface(index)).filter(|_| !self.unplugged.contains(&index));
         let cluster = ClusterState {
-            interfaces: Vec::from_iter(interface),
+            interfaces: interface
+                .into_iter()
+                .chain(self.second_links.get(&index).cloned())
+                .collect(),
             ..self.cluster.clone()
         };
         let now = self.net.now;
@@ -290,7 +318,11 @@ impl Group {
     }
 
     fn answer_kernel_probes(&mut self, from: usize) {
-        while let Some((_, frame)) = self.node(from).speaker.poll_kernel_probe() {
+        while let Some((link, frame)) = self.node(from).speaker.poll_kernel_probe() {
+            if link != mk_interface(from).index {
+                self.second_link_probes.push((from, frame));
+                continue;
+            }
             let frame = EthernetFrame::parse(frame.as_bytes()).expect("a frame");
             let request = ArpPacket::parse(frame.payload).expect("an ARP request");
             assert_eq!(

@@ -23,6 +23,7 @@ const MAX_BYTES_FOR_CLIENTS: usize = 60_000;
 const MAX_BYTES_IN_ALL: usize = 255 * 1024;
 
 const MAX_FAILING: usize = 32;
+const MAX_GATEWAYS: usize = 4;
 const MAX_RETAINED: usize = 64;
 
 /// What a proxy publishes beside its [`Report`](super::Report). A proxy without it does not answer path probes.
@@ -63,6 +64,9 @@ pub struct FamilyDetails {
     /// Up to 32 endpoints on this node whose pods have exited. The other proxies avoid them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub failing: BTreeSet<SocketAddr>,
+    /// Up to four gateways of pools that this node cannot use, each described for the user.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unused_gateways: Vec<String>,
 }
 
 /// An obstacle between a client and the pods on one node.
@@ -176,6 +180,7 @@ impl Details {
             self.truncated |= truncate(&mut family.services, MAX_BYTES_PER_MAP);
             self.truncated |= truncate(&mut family.obstacles, MAX_BYTES_PER_MAP);
             family.failing = family.failing.iter().copied().take(MAX_FAILING).collect();
+            family.unused_gateways.truncate(MAX_GATEWAYS);
             family.retained.take_if(|ports| ports.len() > MAX_RETAINED);
             mem::take(&mut family.clients)
         });

@@ -49,6 +49,10 @@ pub enum FaultReason {
     ForwardingDisabled,
     /// Endpoints on the node that the datapath avoids.
     PodUnreachable,
+    /// Interfaces that are cut off from their network.
+    NetworkUnreachable,
+    /// Gateways that the datapath cannot use, each with its pool and the cause.
+    GatewayUnused,
 }
 
 impl Fault {
@@ -87,6 +91,8 @@ impl FaultReason {
             Self::DhcpConflict => const { of(Reason::DhcpConflict) },
             Self::ForwardingDisabled => const { of(Reason::ForwardingDisabled) },
             Self::PodUnreachable => const { of(Reason::PodUnreachable) },
+            Self::NetworkUnreachable => const { of(Reason::NetworkUnreachable) },
+            Self::GatewayUnused => const { of(Reason::GatewayUnused) },
             Self::BgpSessionDown => const { of(Reason::BgpSessionDown) },
         }
     }

@@ -254,6 +254,8 @@ impl Explanation {
         if let Some(claim) = claim {
             findings.extend(problems::of_claim(snapshot, address, claim));
             findings.extend(problems::of_subnet(snapshot, address, claim));
+            findings.extend(problems::networks::of_address(snapshot, placement, address));
+            findings.retain(|finding| !problems::networks::is_symptom(snapshot, finding));
         }
         let state = describe_state(claim, pool.is_some());
         let is_held = claim.is_some_and(|claim| !claim.spec.holders.is_empty());

@@ -37,6 +37,7 @@ pub(crate) struct Node {
 #[derive(PartialEq)]
 pub(crate) struct Holder {
     pub(super) vip: IpAddr,
+    pub(super) pool: String,
     pub(super) service: ObjectKey,
     pub(super) uid: String,
     pub(super) ports: Vec<(Protocol, u16)>,
@@ -192,6 +193,7 @@ pub(crate) fn holders(claim: AddressClaim) -> Vec<Holder> {
     };
     let holder = |holder: ClaimHolder| Holder {
         vip,
+        pool: info.pool.clone(),
         service: ObjectKey::namespaced(holder.namespace, holder.name),
         uid: holder.uid,
         owner: info.status_owner.clone(),

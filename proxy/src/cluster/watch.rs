@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ferrolb_crds::datapath::LEASE_LABEL;
-use ferrolb_crds::{BGPAdvertisement, BGPPeer};
+use ferrolb_crds::{AddressPool, BGPAdvertisement, BGPPeer, gateways};
 use ferrolb_runtime::error::{ApiError, Reason};
 use ferrolb_runtime::parsed::Parsed;
 use ferrolb_runtime::readiness::Readiness;
@@ -52,26 +52,34 @@ pub(crate) fn start(
         .labels("!service.kubernetes.io/headless");
     tokio::spawn(follow(slices, view::slice, Event::Slice, sink.clone()));
 
-    // Older manifests have neither these CRDs nor the permissions.
-    let bgp = |kind| {
-        let optional = Readiness::new().guard("list of BGP objects");
-        Watch::new(Api::all_with(client.clone(), kind), optional, metrics).optional()
+    // Older manifests lack the permissions for these, and some also the CRDs.
+    let optional = |kind: ApiResource| {
+        let guard = Readiness::new().guard("list of pools and BGP objects");
+        (
+            Watch::new(Api::all_with(client.clone(), &kind), guard, metrics).optional(),
+            kind,
+        )
     };
-    let (peer, advertisement) = (
-        ApiResource::erase::<BGPPeer>(&()),
-        ApiResource::erase::<BGPAdvertisement>(&()),
-    );
-    let (peers, advertisements) = (bgp(&peer), bgp(&advertisement));
+    let (pools, kind) = optional(ApiResource::erase::<AddressPool>(&()));
+    tokio::spawn(follow_dynamic(
+        pools,
+        kind,
+        |pool| gateways::of_pool(&pool.data),
+        Event::Pool,
+        sink.clone(),
+    ));
+    let (peers, kind) = optional(ApiResource::erase::<BGPPeer>(&()));
     tokio::spawn(follow_dynamic(
         peers,
-        peer,
+        kind,
         view::router,
         Event::Router,
         sink.clone(),
     ));
+    let (advertisements, kind) = optional(ApiResource::erase::<BGPAdvertisement>(&()));
     tokio::spawn(follow_dynamic(
         advertisements,
-        advertisement,
+        kind,
         view::aggregation,
         Event::Aggregation,
         sink.clone(),

@@ -144,6 +144,10 @@ impl Scope {
             Chain::AfterIpvs => ("filter", inet(LocalOut), -97),
             Chain::AfterForward => ("filter", inet(PostRouting), 99),
             Chain::Masquerade => ("nat", inet(PostRouting), 101),
+            Chain::MarkRequests => ("filter", inet(PreRouting), -160),
+            // After a firewall's reverse path check.
+            Chain::MarkReplies => ("filter", inet(PreRouting), 200),
+            Chain::MarkOwnReplies => ("route", inet(LocalOut), -140),
             Chain::Postrouting => ("filter", inet(PostRouting), 110),
             _ => return Vec::new(),
         };

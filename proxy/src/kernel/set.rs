@@ -87,7 +87,7 @@ pub(super) fn key(set: Set) -> Vec<Operand> {
         Set::Ids => Operand::all(&[Field::Source]),
         Set::Nodes | Set::Live | Set::Awaited => vec![Operand::Priority],
         Set::Senders => vec![Operand::SourceMac],
-        Set::Vips | Set::Routed | Set::VipSearches => Operand::all(&[Field::Destination]),
+        Set::Vips | Set::Routed | Set::VipSearches | Set::Gateways => Operand::all(&[Field::Destination]),
         Set::Frontends
         | Set::Dns
         | Set::Hosted
@@ -134,6 +134,7 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
             | Set::Groups
             | Set::Searches
             | Set::VipSearches
+            | Set::Gateways
             | Set::Audiences
             | Set::Pickers
     );

@@ -17,7 +17,7 @@ use netlink_packet_netfilter::nftables::{Expressions, Lookup, Meta, MetaKey, Reg
 use super::packet::{KIND_OFFSET, SENDER_OFFSET, SEQUENCE, TARGET_OFFSET};
 use super::set;
 use crate::plan::node_id;
-use crate::ruleset::{FlowHash, Forwarding, Phase, Rule, Set, Statement, TcpFlags, Verdict};
+use crate::ruleset::{FlowHash, Forwarding, MARK_MASK, Phase, Rule, Set, Statement, TcpFlags, Verdict};
 use crate::steering::{Heartbeat, Protocol};
 
 const ICMP_TYPE: Field = Field::transport(0, 1);
@@ -64,6 +64,11 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::OriginallyToVip => rule.load(&[Field::OriginalDestination]).lookup(Set::Vips, None),
         Statement::LeavesBy(index) => rule.equals(Field::OutputInterface, &index.to_ne_bytes()),
         Statement::HasMark(mark) => rule.has_bit(Field::Mark, mark),
+        Statement::Marked(mark, mask) => rule
+            .masked(Field::Mark, &mask.to_ne_bytes())
+            .compare(Equal, &mark.to_ne_bytes()),
+        Statement::RepliesTo(mark) => replies_to(rule, mark),
+        Statement::ArrivesBy(index) => rule.equals(Field::Interface, &index.to_ne_bytes()),
         Statement::Tracked => rule.has_bit(Field::ConntrackStatus, STATUS_CONFIRMED),
         Statement::Untracked => rule.has_bit(Field::ConntrackState, STATE_UNTRACKED),
         Statement::MidStream => rule.tcp_flags(SYN | ACK).compare(NotEqual, &[SYN]),
@@ -114,7 +119,9 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::Remove(set) => keyed(rule, set, DELETE, None),
         Statement::RemoveAttempt => rule.load(&set::REPLY_FIELDS).change(Set::Attempts, DELETE, None),
         Statement::Pass(at) => rule.load(&set::result_fields(at)).change(Set::Results, ADD, None),
-        Statement::SetMark(mark) => set_mark(rule, mark),
+        Statement::SetMark(mark) => set_mark(rule, mark, mark),
+        Statement::ReplaceMark(mark) => set_mark(rule, mark, MARK_MASK),
+        Statement::ReplaceConnectionMark(mark) => set_connection_mark(rule, mark),
         Statement::NoTrack => rule.then(expression("notrack", Vec::new())),
         Statement::Reflect(address) => reflect(rule, address),
         Statement::AllowFragments => allow_fragments(rule),
@@ -175,10 +182,25 @@ fn toggle_port(rule: Program) -> Program {
         .store(Field::DestinationPort, Vec::new())
 }
 
-fn set_mark(rule: Program, mark: u32) -> Program {
+fn replies_to(rule: Program, mark: u32) -> Program {
+    rule.load_operands(&[Operand::ConntrackMark])
+        .bitwise(&MARK_MASK.to_ne_bytes(), &[0; 4])
+        .compare(Equal, &mark.to_ne_bytes())
+        .equals(Field::ConntrackDirection, &[1])
+}
+
+fn set_connection_mark(rule: Program, mark: u32) -> Program {
+    // NFTA_CT_KEY, _SREG
+    let store = numbers(&[(2, libc::NFT_CT_MARK as u32), (4, register(0).into())]);
+    rule.load_operands(&[Operand::ConntrackMark])
+        .bitwise(&(!MARK_MASK).to_ne_bytes(), &mark.to_ne_bytes())
+        .then(expression("ct", store))
+}
+
+fn set_mark(rule: Program, mark: u32, mask: u32) -> Program {
     let store = vec![Meta::Key(MetaKey::Mark), Meta::SourceRegister(register(0))];
     rule.load(&[Field::Mark])
-        .bitwise(&(!mark).to_ne_bytes(), &mark.to_ne_bytes())
+        .bitwise(&(!mask).to_ne_bytes(), &mark.to_ne_bytes())
         .then(Expressions::Meta(store))
 }
 

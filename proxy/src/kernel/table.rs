@@ -34,7 +34,9 @@ impl Table {
         Ok(Self {
             socket: match scope.role {
                 Role::Ingress => Socket::open(NetfilterProtoFamily::NetDev)?,
-                Role::Steering | Role::Probes => Socket::open(super::table_family(scope.family).into())?,
+                Role::Steering | Role::Probes | Role::Replies => {
+                    Socket::open(super::table_family(scope.family).into())?
+                }
             },
             scope,
             applied: None,
@@ -91,6 +93,10 @@ impl Table {
 
     pub(super) const fn is_applied(&self) -> bool {
         self.applied.is_some()
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        !self.chains().is_empty()
     }
 
     /// The number of rules and planned elements.

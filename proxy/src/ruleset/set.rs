@@ -50,6 +50,8 @@ pub(crate) enum Set {
     /// Frontend, or VIP, to the chain that selects the next node of a search.
     Searches,
     VipSearches,
+    /// VIP to the chain that marks its connections for a gateway.
+    Gateways,
     /// Frontend to the chain that sends notices.
     Audiences,
     /// Frontend to the chain that picks a local endpoint.
@@ -232,6 +234,7 @@ impl fmt::Display for Set {
             Self::Groups => "groups",
             Self::Searches => "searches",
             Self::VipSearches => "vip-searches",
+            Self::Gateways => "gateways",
             Self::Audiences => "audiences",
             Self::Pickers => "pickers",
             Self::Endpoints => "endpoints",

@@ -49,6 +49,7 @@ pub enum Operand {
     /// The traffic control class, which rules can also write.
     Priority,
     SourceMac,
+    ConntrackMark,
     /// A hash of the fields that is less than `modulus`. It must be within the first four registers.
     Hash {
         fields: &'static [Field],
@@ -66,7 +67,7 @@ impl Operand {
     pub(super) const fn words(self, family: Family) -> u32 {
         match self {
             Self::Field(field) => field.words(family),
-            Self::Priority | Self::Hash { .. } => 1,
+            Self::Priority | Self::ConntrackMark | Self::Hash { .. } => 1,
             Self::SourceMac => 2,
         }
     }
@@ -97,6 +98,10 @@ impl Operand {
             }
             Self::Priority => {
                 Expressions::Meta(vec![Meta::DestinationRegister(to), Meta::Key(MetaKey::Priority)])
+            }
+            // NFTA_CT_DREG, _KEY
+            Self::ConntrackMark => {
+                expression("ct", numbers(&[(1, to.into()), (2, libc::NFT_CT_MARK as u32)]))
             }
             Self::SourceMac => Expressions::Payload(vec![
                 Payload::Base(libc::NFT_PAYLOAD_LL_HEADER as u32),

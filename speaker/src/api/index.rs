@@ -15,12 +15,14 @@ use ferrolb_core::net::range::AddressRange;
 use ferrolb_core::ownership::NamedOwner;
 use ferrolb_core::placement::address::Address;
 use ferrolb_core::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, NodeInfo};
+use ferrolb_core::speaker::Gateways;
 use ferrolb_crds::annotation::{REBALANCE, is_set};
 use ferrolb_crds::convert::claim;
 use ferrolb_crds::convert::endpoints::{SliceInfo, serving_nodes};
 use ferrolb_crds::convert::pool::advertisements;
 use ferrolb_crds::entry::AddressEntry;
-use ferrolb_crds::{AddressClaim, AddressPool, AddressPoolSpec};
+use ferrolb_crds::gateways::PoolWithGateways;
+use ferrolb_crds::{AddressClaim, AddressPoolSpec};
 use ferrolb_runtime::index::{Change, Index, ObjectKey};
 
 use super::status::Observed;
@@ -50,6 +52,7 @@ pub(crate) struct PoolView {
     labels: Labels,
     is_rebalanced: bool,
     addresses: AddressSet,
+    gateways: Vec<IpAddr>,
 }
 
 /// The sync state of the watches.
@@ -92,8 +95,10 @@ pub(crate) fn claim_view(object: &AddressClaim) -> ClaimView {
 }
 
 /// Reduces a pool.
-pub(crate) fn pool_view(object: &AddressPool) -> PoolView {
+pub(crate) fn pool_view(pool: &PoolWithGateways) -> PoolView {
+    let object = &pool.pool;
     PoolView {
+        gateways: pool.gateways.clone(),
         advertisements: advertisements(&object.spec),
         labels: object.metadata.labels.clone().unwrap_or_default(),
         is_rebalanced: is_set(&object.metadata, REBALANCE),
@@ -201,6 +206,13 @@ impl ApiIndex {
             all.extend(&pool.addresses);
         }
         all
+    }
+
+    pub(crate) fn gateways(&self) -> Gateways {
+        let pools = self.pools.iter().filter(|(_, pool)| !pool.gateways.is_empty());
+        pools
+            .map(|(key, pool)| (key.name.clone(), pool.gateways.clone()))
+            .collect()
     }
 
     /// The name and the labels of each pool, and whether it has `layer2` entries.

@@ -125,7 +125,7 @@ impl Publisher {
         let now = Time::from_origin(clock::boottime());
         let proxy = self.proxy.borrow();
         self.collector
-            .record_failing(now, proxy.failing(clock::timestamp()));
+            .record_proxy_faults(now, proxy.faults(clock::timestamp()));
         let forwarding = |is_unhealthy| proxy.forwarding(is_unhealthy, clock::timestamp());
         let report = self.collector.update(now, observations, cluster, forwarding);
         let desired = report

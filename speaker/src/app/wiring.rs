@@ -102,12 +102,14 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
     let (protection, protection_watch) = watch::channel(Arc::default());
     let (routing, routing_watch) = watch::channel(None);
     let (stances, stances_watch) = watch::channel(Default::default());
+    let (gateways, gateways_watch) = watch::channel(Default::default());
     let last_pause = watch::Sender::default();
     let route_metric = watch::Sender::default();
     let ports = SourcePorts {
         protection,
         routing,
         stances,
+        gateways,
         last_pause: last_pause.clone(),
         route_metric: route_metric.clone(),
         cluster: cluster.clone(),
@@ -154,6 +156,7 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         protection: protection_watch,
         routing: routing_watch,
         stances: stances_watch,
+        gateways: gateways_watch,
         last_pause,
         route_metric,
         reports,

@@ -389,6 +389,8 @@ impl<'a> Driver<'a> {
         self.telemetry
             .membership(membership, self.ports.addresses.bound.port(), now);
         self.telemetry.state_source(ownership);
+        self.telemetry
+            .cut_off(self.speaker.cut_off_links().collect(), self.inputs.interfaces());
         self.ports.guards.update(membership, ownership, now);
         if self.ports.members.receiver_count() > 0 && ownership.is_synced() {
             self.ports
@@ -407,6 +409,7 @@ impl<'a> Driver<'a> {
             without_udp: membership.heard_in_frames(now).cloned().collect(),
             interfaces,
             unserved: self.ports.unserved.borrow().clone(),
+            cut_off: self.speaker.cut_off_links().collect(),
             is_proxy_unhealthy: *self.ports.is_proxy_unhealthy.borrow(),
         })
     }
@@ -450,6 +453,7 @@ impl<'a> Driver<'a> {
             self.ports.guards.netlink();
             let stances = self.ports.stances.borrow().clone();
             self.speaker.set_stances(now(), stances);
+            self.speaker.set_gateways(self.ports.gateways.borrow().clone());
             self.speaker.handle_cluster_state(now(), cluster);
         }
         self.report_soon();

@@ -1,4 +1,4 @@
-//! The packet sockets with which the protocol thread probes the kernels of silent peers.
+//! The packet sockets with which the protocol thread probes the kernels of silent peers, and second networks.
 //!
 //! The announcer's probes would not do: they are rate-limited, and a reply is needed within 50 ms.
 
@@ -12,7 +12,7 @@ const MAX_FRAMES: usize = 256;
 /// Room for an ARP reply or a neighbor advertisement.
 const BUFFER: usize = 256;
 
-/// One socket for ARP and one for NDP. They receive nothing while no peer is probed.
+/// One socket for ARP and one for NDP. They receive nothing while no host is probed.
 pub(crate) struct KernelProbes(Vec<PacketSocket>);
 
 impl KernelProbes {
@@ -29,7 +29,10 @@ impl KernelProbes {
             for _ in 0..MAX_FRAMES {
                 match socket.try_receive(&mut buffer) {
                     Ok(received) => {
-                        speaker.handle_kernel_reply(buffer.get(..received.length).unwrap_or_default());
+                        speaker.handle_kernel_reply_on(
+                            received.interface,
+                            buffer.get(..received.length).unwrap_or_default(),
+                        );
                     }
                     // The kernel reports a link going down once.
                     Err(error) if Failure::of(&error).is_some() => {}

@@ -26,5 +26,6 @@ mod steering;
 mod subnets;
 pub(crate) mod survival;
 mod unannounced;
+mod vlans;
 mod vm;
 mod wire;

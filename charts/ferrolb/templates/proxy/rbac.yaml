@@ -17,7 +17,7 @@ metadata:
 rules:
 - {apiGroups: [""], resources: [nodes, services], verbs: [list, watch]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
-- {apiGroups: [ferrolb.io], resources: [addressclaims, bgppeers, bgpadvertisements], verbs: [list, watch]}
+- {apiGroups: [ferrolb.io], resources: [addressclaims, addresspools, bgppeers, bgpadvertisements], verbs: [list, watch]}
 ---
 # Each proxy reports its state in a Lease, and follows the others'. The admission policy confines its writes to its own.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -29,6 +29,8 @@ metadata:
     {{- include "ferrolb.labels" . | nindent 4 }}
 rules:
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list, watch, create, patch]}
+# An exiting proxy removes the routes to the pools' gateways if its DaemonSet is gone.
+- {apiGroups: [apps], resources: [daemonsets], resourceNames: [ferrolb-proxy], verbs: [get]}
 {{- if include "ferrolb.openshift" . }}
 # OwnerReferencesPermissionEnforcement requires this of a client that changes the owner of an existing Lease.
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [delete]}

@@ -37,6 +37,8 @@ pub(crate) struct ClusterView {
     segments: OnceLock<BTreeSet<IfIndex>>,
     pub(crate) substitutes: Substitutes,
     pub(crate) stances: Stances,
+    /// The links, of this node and its peers, that have a carrier but do not reach their network.
+    pub(crate) cut_off: BTreeSet<(NodeName, IfIndex)>,
 }
 
 impl ClusterView {
@@ -52,6 +54,7 @@ impl ClusterView {
             segments: OnceLock::new(),
             substitutes: Substitutes::default(),
             stances: Stances::new(),
+            cut_off: BTreeSet::new(),
         }
     }
 

@@ -123,7 +123,7 @@ impl KernelProbe {
 }
 
 /// The source MAC address of an ARP reply or neighbor advertisement, and the address that it resolves.
-pub(super) fn parse_reply(frame: &[u8]) -> Option<(MacAddress, IpAddr)> {
+pub(in crate::speaker) fn parse_reply(frame: &[u8]) -> Option<(MacAddress, IpAddr)> {
     let frame = EthernetFrame::parse(frame).ok()?;
     let address = match frame.ether_type {
         ETHER_TYPE_ARP => {

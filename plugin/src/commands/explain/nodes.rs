@@ -83,7 +83,9 @@ fn describe_candidate(snapshot: &Snapshot, placement: &Placement<'_>, address: I
         return "Can take over, if it has a matching interface. No NodeState lists its interfaces".to_owned();
     };
     let mut text = format!("Can take over on {}", list(attachment.interfaces));
-    if snapshot.states.fault(node, FaultReason::ProxyUnhealthy).is_some() {
+    if let Some(link) = placement.cut_off_link(address, node) {
+        text += &format!(". {link} does not reach the address's network, so it is only a last resort");
+    } else if snapshot.states.fault(node, FaultReason::ProxyUnhealthy).is_some() {
         text += ". Its service proxy is unhealthy, so it is only a last resort";
     } else if !attachment.is_near {
         text += ". It is not on the address's subnet, so it is only a last resort";

@@ -1,7 +1,7 @@
 //! Derives the contents of the `NodeState` from observations and cluster state, without I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use ferrolb_core::k8s::node::NodeName;
@@ -106,11 +106,10 @@ impl Collector {
         Some(report.summarized())
     }
 
-    /// Records the endpoints that this node's proxy avoids. Call it before [`Self::update`].
-    pub(super) fn record_failing(&mut self, now: Time, endpoints: &[SocketAddr]) {
-        for endpoint in endpoints {
-            self.faults
-                .raise(now, FaultReason::PodUnreachable, Some(endpoint.to_string()));
+    /// Records the faults that this node's proxy reports. Call it before [`Self::update`].
+    pub(super) fn record_proxy_faults(&mut self, now: Time, faults: &[(FaultReason, String)]) {
+        for (reason, subject) in faults {
+            self.faults.raise(now, *reason, Some(subject.clone()));
         }
     }
 
@@ -174,12 +173,13 @@ impl Collector {
         {
             raise(FaultReason::NodeAddressMissing, Some(address.to_string()));
         }
-        for link in sample
-            .unserved
-            .iter()
-            .filter_map(|index| sample.interfaces.get(*index))
-        {
-            raise(FaultReason::InterfaceFailed, Some(link.name.clone()));
+        for (reason, links) in [
+            (FaultReason::InterfaceFailed, &sample.unserved),
+            (FaultReason::NetworkUnreachable, &sample.cut_off),
+        ] {
+            for link in links.iter().filter_map(|index| sample.interfaces.get(*index)) {
+                raise(reason, Some(link.name.clone()));
+            }
         }
         if sample.is_proxy_unhealthy {
             raise(FaultReason::ProxyUnhealthy, None);

@@ -1,6 +1,5 @@
 //! Follows the Lease of this node's `ferrolb-proxy`, which holds the forwarding path.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::net::address::Family;
 use ferrolb_core::placement::protection::Protection;
 use ferrolb_crds::datapath::{Details, Fallback, FamilyReport, RENEW_INTERVAL, Report, Step, lease_name};
-use ferrolb_crds::node_state::Forwarding;
+use ferrolb_crds::node_state::{FaultReason, Forwarding};
 use ferrolb_runtime::backoff::Backoff;
 use ferrolb_runtime::index::Index;
 use ferrolb_runtime::parsed::Parsed;
@@ -34,7 +33,7 @@ pub(super) struct ProxyReport {
     /// By this node's clock.
     renewed_at: Timestamp,
     forwarding: Vec<Forwarding>,
-    failing: Vec<SocketAddr>,
+    faults: Vec<(FaultReason, String)>,
     protection: Arc<Protection>,
 }
 
@@ -43,24 +42,27 @@ impl ProxyReport {
         let forwarding = Forwarding::from_lease(&lease);
         let protection = protection(&lease).into();
         let details = Details::from_lease(&lease).unwrap_or_default();
-        let failing = Family::ALL
-            .into_iter()
-            .flat_map(|family| &details.family(family).failing);
+        let mut faults = Vec::new();
+        for family in Family::ALL.map(|family| details.family(family)) {
+            let (pods, gateways) = (family.failing.iter(), family.unused_gateways.iter());
+            faults.extend(pods.map(|pod| (FaultReason::PodUnreachable, pod.to_string())));
+            faults.extend(gateways.map(|text| (FaultReason::GatewayUnused, text.clone())));
+        }
         let renewed_at = lease.spec.and_then(|spec| spec.renew_time);
         Self {
             renewed_at: renewed_at.map(|time| time.0).unwrap_or_default(),
             forwarding,
-            failing: failing.copied().collect(),
+            faults,
             protection,
         }
     }
 
-    /// The endpoints on this node that take no connections, unless the Lease has expired.
-    pub(super) fn failing(&self, now: Timestamp) -> &[SocketAddr] {
+    /// Each with its subject, unless the Lease has expired.
+    pub(super) fn faults(&self, now: Timestamp) -> &[(FaultReason, String)] {
         if self.has_stopped(true, now) {
             &[]
         } else {
-            &self.failing
+            &self.faults
         }
     }
 

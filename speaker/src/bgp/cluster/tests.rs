@@ -117,6 +117,7 @@ impl Fixture {
         let (stop, stopping) = shutdown::channel();
         stop.request();
         let ports = SourcePorts {
+            gateways: watch::Sender::default(),
             protection: watch::Sender::default(),
             routing: watch::Sender::default(),
             silent_peers: watch::Sender::default(),

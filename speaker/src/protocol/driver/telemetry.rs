@@ -1,7 +1,10 @@
 //! Turns the speaker's events and state changes into logs and metrics.
 
+use std::collections::BTreeSet;
+
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::membership::{Membership, Peer, Rejected};
+use ferrolb_core::net::interface::IfIndex;
 use ferrolb_core::ownership::Ownership;
 use ferrolb_core::reason::Withheld;
 use ferrolb_core::speaker::Event;
@@ -9,6 +12,7 @@ use ferrolb_core::time::Time;
 
 use super::WARN_INTERVAL;
 use super::unreadable::Unreadable;
+use crate::netlink::Interfaces;
 use crate::protocol::metrics::ProtocolMetrics;
 
 /// The metrics, and the state that keeps log lines from repeating.
@@ -18,6 +22,7 @@ pub(super) struct Telemetry {
     /// The peer that last supplied cluster state in place of the API server.
     state_source: Option<NodeName>,
     last_resort: Option<Withheld>,
+    cut_off: BTreeSet<IfIndex>,
     decrypt_failed: Throttle,
     udp_blocked: Throttle,
     probe_failed: Throttle,
@@ -34,6 +39,7 @@ impl Telemetry {
             metrics,
             state_source: None,
             last_resort: None,
+            cut_off: BTreeSet::new(),
             decrypt_failed: Throttle::default(),
             udp_blocked: Throttle::default(),
             probe_failed: Throttle::default(),
@@ -92,6 +98,21 @@ impl Telemetry {
             Event::UnreadableMessage(member) => self.unreadable.message(&member, now),
             Event::UnreadableSnapshot(member) => self.unreadable.snapshot(&member, now),
         }
+    }
+
+    pub(super) fn cut_off(&mut self, links: BTreeSet<IfIndex>, interfaces: &Interfaces) {
+        for link in links
+            .symmetric_difference(&self.cut_off)
+            .filter_map(|index| interfaces.get(*index))
+        {
+            tracing::warn!(
+                event = "reachability_changed",
+                interface = link.name,
+                is_cut_off = links.contains(&link.index),
+                "An interface lost or regained the network that other nodes reach"
+            );
+        }
+        self.cut_off = links;
     }
 
     /// Counts a rejected datagram. Warns about a wrong secret or format; other rejections are routine.

@@ -120,6 +120,7 @@ fn proxy_reads_its_inputs_and_writes_only_leases() {
         "services",
         "endpointslices.discovery.k8s.io",
         "addressclaims.ferrolb.io",
+        "addresspools.ferrolb.io",
         "bgppeers.ferrolb.io",
         "bgpadvertisements.ferrolb.io",
     ];
@@ -135,6 +136,7 @@ fn proxy_reads_its_inputs_and_writes_only_leases() {
         "watch leases.coordination.k8s.io",
         "create leases.coordination.k8s.io",
         "patch leases.coordination.k8s.io",
+        "get daemonsets.apps called ferrolb-proxy",
     ];
     assert_eq!(granted(&rendered, "Role", "ferrolb-proxy"), words(&leases));
     let speaker = [&leases[..2], &SPEAKER_AT_HOME].concat();

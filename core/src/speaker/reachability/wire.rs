@@ -1,0 +1,76 @@
+//! Gossip extension 2. See `docs/contributing/gossip.md`.
+
+use std::net::IpAddr;
+
+use crate::codec::{Wire, append, decode_exact, wire_types};
+use crate::net::interface::IfIndex;
+use crate::ownership::Extension;
+
+/// The extension's ID.
+pub(in crate::speaker) const EXTENSION: u32 = 2;
+
+/// A network is named by any of its VIPs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::speaker) struct Report {
+    /// The networks for which the sender wants the receiver's witness.
+    pub(super) asks: Vec<IpAddr>,
+    pub(super) witnesses: Vec<Witness>,
+    /// The sender's links that do not reach their network.
+    pub(super) cut_off: Vec<IfIndex>,
+}
+
+/// A host on a VIP's network that has answered the sender's last round of probes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Witness {
+    pub(super) vip: IpAddr,
+    pub(super) address: IpAddr,
+}
+
+wire_types! {
+    struct Data for Report { asks: Vec<IpAddr>, witnesses: Vec<WitnessData>, cut_off: Vec<u32> }
+    struct WitnessData for Witness { vip: IpAddr, address: IpAddr }
+}
+
+impl Report {
+    pub(in crate::speaker) fn encode(&self) -> Vec<u8> {
+        let data = &append(Vec::new(), &Data::from_internal(self));
+        Extension { id: EXTENSION, data }.encode()
+    }
+
+    /// Decodes the extension's data.
+    pub(in crate::speaker) fn decode(data: &[u8]) -> Option<Self> {
+        decode_exact(data).map(Data::into_internal)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::networks::MAX_NETWORKS;
+    use super::{Extension, IfIndex, Report, Witness};
+
+    fn report(vip: &str, address: &str, link: u32, networks: usize) -> Report {
+        let (vip, address) = (vip.parse().unwrap(), address.parse().unwrap());
+        Report {
+            asks: vec![vip; networks],
+            witnesses: vec![Witness { vip, address }; networks],
+            cut_off: vec![IfIndex(link); networks],
+        }
+    }
+
+    #[test]
+    fn matches_golden_bytes() {
+        let report = report("10.0.0.9", "10.0.0.1", 300, 1);
+        let bytes = b"\x7f\x02\x01\0\x0a\0\0\x09\x01\0\x0a\0\0\x09\0\x0a\0\0\x01\x01\xac\x02";
+        assert_eq!(report.encode(), bytes);
+        assert_eq!(
+            Report::decode(Extension::decode(bytes).unwrap().data),
+            Some(report)
+        );
+    }
+
+    #[test]
+    fn the_longest_report_fits_in_a_message() {
+        let report = report("2001:db8::9", "fe80::1", u32::MAX, MAX_NETWORKS);
+        assert!(report.encode().len() <= crate::membership::MAX_MESSAGE);
+    }
+}

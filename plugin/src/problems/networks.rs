@@ -1,0 +1,165 @@
+//! Finds what keeps the requests or replies of an address on a second network from their way.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ferrolb_core::net::address::Family;
+use ferrolb_core::net::subnet::{self, is_link_local};
+use ferrolb_core::placement::interfaces::contains;
+use ferrolb_crds::node_state::FaultReason;
+
+use super::nodes;
+use crate::finding::{Finding, Reason};
+use crate::output::list;
+use crate::placement::Placement;
+use crate::snapshot::Snapshot;
+
+/// The findings about replies, one per pool and IP family.
+pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
+    let (placement, mut seen) = (Placement::of(snapshot), BTreeSet::new());
+    let findings = snapshot.claims.keys().filter_map(|address| {
+        of_replies(snapshot, &placement, *address)
+            .filter(|it| seen.insert((it.object.clone(), address.is_ipv4())))
+    });
+    findings.collect()
+}
+
+/// Also has the faults of all nodes on the address's network, because any of them may send its replies.
+pub(crate) fn of_address(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(of_replies(snapshot, placement, address));
+    let has_gateway = gateway(snapshot, address).is_some();
+    for node in snapshot.nodes.keys() {
+        let is_cut_off = placement.cut_off_link(address, node).is_some();
+        let applies = |it: &Finding| {
+            it.is(Reason::NetworkUnreachable) && is_cut_off || it.is(Reason::GatewayUnused) && has_gateway
+        };
+        findings.extend(nodes::of_node(snapshot, node).into_iter().filter(applies));
+    }
+    findings
+}
+
+/// To the datapath's probes, a missing VLAN looks like an IP filter.
+pub(crate) fn is_symptom(snapshot: &Snapshot, finding: &Finding) -> bool {
+    let is_cut_off = |node: &String| {
+        snapshot
+            .states
+            .fault(node, FaultReason::NetworkUnreachable)
+            .is_some()
+    };
+    finding.is(Reason::SourceFilter) && snapshot.nodes.keys().any(is_cut_off)
+}
+
+fn gateway(snapshot: &Snapshot, address: IpAddr) -> Option<IpAddr> {
+    let gateways = snapshot
+        .gateways
+        .get(snapshot.claims.get(&address)?.spec.pool.as_ref()?)?;
+    gateways
+        .iter()
+        .copied()
+        .find(|it| Family::of(*it) == Family::of(address))
+}
+
+fn of_replies(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -> Option<Finding> {
+    let object = format!(
+        "AddressPool {}",
+        snapshot.claims.get(&address)?.spec.pool.as_ref()?
+    );
+    let (owner, family) = (snapshot.owner(address)?, Family::of(address));
+    let (report, links) = (
+        snapshot.states.current.get(owner)?,
+        placement.network_link(address, owner),
+    );
+    let Some(gateway) = gateway(snapshot, address) else {
+        let (link, all) = links?;
+        let defaults = all.iter().filter(|it| it.default_routes.contains(&family));
+        let others =
+            Vec::from_iter(defaults.filter(|it| it.index != link.index && !it.shares_lan(link, family)));
+        let message = format!(
+            "Requests for {address} arrive on {} of {owner}, but replies to clients on other networks can leave by {}, which has a default route. A router that filters by interface drops them.",
+            link.name,
+            list(others.iter().map(|it| &it.name))
+        );
+        let is_main = report
+            .network
+            .interfaces
+            .iter()
+            .any(|it| it.name == link.name && it.internal_ip.is_some());
+        let is_symmetric = others.is_empty() || is_main && link.default_routes.contains(&family);
+        return (!is_symmetric).then(|| Finding::new(Reason::AsymmetricReplies, object, message));
+    };
+    let unused = |cause: &str| {
+        Finding::new(
+            Reason::GatewayUnused,
+            &object,
+            format!("{gateway} in spec.gateways has no effect, because {cause}."),
+        )
+    };
+    match links.filter(|(link, _)| contains(link, address)) {
+        _ if !report.settings.datapath => {
+            Some(unused("the datapath is off").with_fix("Set the chart value datapath.enabled to true."))
+        }
+        None => Some(unused(&format!(
+            "{owner} has no address in the subnet of {address}"
+        ))),
+        Some((link, _)) if contains(link, gateway) || is_link_local(gateway) => None,
+        Some((link, _)) => {
+            let subnet = subnet::smallest(link.addresses.iter().copied(), address)?;
+            Some(unused(&format!("it is outside the pool's network {subnet}")))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::finding::reasons;
+    use crate::snapshot::fixture::{assert_has, merged, pool, reporting, state};
+
+    fn on_a_vlan(gateways: &[&str], datapath: bool) -> Vec<Finding> {
+        let interfaces: Value = json!([
+            {"name": "eth0", "macAddress": "", "subnets": ["10.0.0.0/24"], "defaultRoutes": ["IPv4"]},
+            {"name": "vlan30", "macAddress": "", "subnets": ["192.0.2.0/24"]},
+        ]);
+        let change = json!({"network": {"interfaces": interfaces}, "settings": {"datapath": datapath}});
+        let mut snapshot = reporting(&[merged(state("n1", &[]), change)]);
+        snapshot.add(&pool(json!({"gateways": gateways})));
+        check(&snapshot)
+    }
+
+    #[test]
+    fn one_network_and_a_working_gateway_have_no_finding() {
+        assert_eq!(check(&reporting(&[state("n1", &[])])), []);
+        assert_eq!(on_a_vlan(&["192.0.2.1", "fe80::1"], true), []);
+    }
+
+    #[test]
+    fn names_why_replies_take_another_interface() {
+        for (gateways, datapath, reason, parts) in [
+            (&[][..], true, "AsymmetricReplies", ["on vlan30 of n1", "by eth0"]),
+            (
+                &["fe80::1"],
+                true,
+                "AsymmetricReplies",
+                ["on vlan30 of n1", "by eth0"],
+            ),
+            (
+                &["192.0.2.1"],
+                false,
+                "GatewayUnused",
+                ["192.0.2.1 in spec.gateways", "datapath is off"],
+            ),
+            (
+                &["10.0.0.1"],
+                true,
+                "GatewayUnused",
+                ["10.0.0.1 in spec.gateways", "192.0.2.0/24"],
+            ),
+        ] {
+            let findings = on_a_vlan(gateways, datapath);
+            assert_eq!(reasons(&findings), [reason]);
+            assert_has(&findings[0].message, &parts);
+        }
+    }
+}

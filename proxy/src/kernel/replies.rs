@@ -1,0 +1,100 @@
+//! Installs the marks and routes for the pools' gateways of one IP family. They stay in force across a restart.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use ferrolb_core::net::address::Family;
+use tracing::warn;
+
+use super::command::Scope;
+use super::table::Table;
+use super::{routing, rtnetlink};
+use crate::gateways::{Exits, Gateways, Wanted};
+use crate::plan::replies;
+use crate::ruleset::Role;
+use crate::steering::Host;
+
+pub(crate) struct ReplyRouting {
+    gateways: Gateways,
+    table: Table,
+    socket: rtnetlink::Socket,
+    /// Whether this process or an earlier one has left anything in the kernel.
+    is_installed: bool,
+    unused: BTreeSet<String>,
+}
+
+impl ReplyRouting {
+    pub(crate) fn open(family: Family) -> io::Result<Self> {
+        let (table, socket) = (
+            Table::open(Scope::new(family, Role::Replies))?,
+            rtnetlink::Socket::open()?,
+        );
+        Ok(Self {
+            gateways: Gateways::default(),
+            is_installed: table.exists() || routing::exists(&socket, family),
+            table,
+            socket,
+            unused: BTreeSet::new(),
+        })
+    }
+
+    pub(crate) const fn is_installed(&self) -> bool {
+        self.is_installed
+    }
+
+    /// Describes the gateways that this node cannot use.
+    pub(crate) fn unused(&self) -> Vec<String> {
+        self.unused.iter().cloned().collect()
+    }
+
+    /// Returns whether [`Self::unused`] changed. Without a host, as while the node lacks its address, the routes stay.
+    pub(crate) fn update(&mut self, now: Duration, host: Option<&Host>, wanted: &[Wanted<'_>]) -> bool {
+        let describe = |problem: &str| {
+            wanted
+                .first()
+                .map(|it| format!("{} of pool {} {problem}", it.gateway, it.pool))
+        };
+        let mut unused = BTreeSet::new();
+        if let Some(host) = host {
+            let exits;
+            (exits, unused) = self.gateways.decide(now, host, wanted, |link, address| {
+                self.socket.resolve(link, address)
+            });
+            if let Err(error) = self.install(host, &exits) {
+                unused.extend(describe(&format!("was rejected by the kernel: {error:#}")));
+            }
+        } else {
+            unused.extend(describe("needs the datapath, which is off for this IP family"));
+        }
+        for gateway in unused.difference(&self.unused) {
+            warn!(
+                event = "gateway_unused",
+                gateway, "Replies follow the node's own routes instead of a pool's gateway"
+            );
+        }
+        std::mem::replace(&mut self.unused, unused) != self.unused
+    }
+
+    fn install(&mut self, host: &Host, exits: &Exits<'_>) -> Result<()> {
+        if exits.is_empty() {
+            return self.remove();
+        }
+        self.is_installed = true;
+        let entries = replies::routing(exits, routing::is_strict);
+        routing::apply(&self.socket, self.table.scope.family, &entries).context("policy routing")?;
+        self.table.detect_damage();
+        self.table.apply(replies::ruleset(host, exits)).map(drop)
+    }
+
+    pub(crate) fn remove(&mut self) -> Result<()> {
+        if self.is_installed {
+            self.table.delete()?;
+            routing::apply(&self.socket, self.table.scope.family, &BTreeSet::new())
+                .context("policy routing")?;
+            self.is_installed = false;
+        }
+        Ok(())
+    }
+}

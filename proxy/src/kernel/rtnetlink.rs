@@ -1,0 +1,115 @@
+//! A routing netlink socket. The kernel handles a request within the system call, so nothing here waits.
+
+use std::io;
+use std::net::IpAddr;
+
+use ferrolb_core::net::address::Family;
+use netlink_packet_core::{
+    DefaultNla, Emitable, NLA_F_NESTED, NLM_F_CREATE, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer,
+    NetlinkHeader,
+};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::link::LinkHeader;
+use netlink_packet_route::neighbour::{
+    NeighbourAttribute, NeighbourFlags, NeighbourHeader, NeighbourMessage, NeighbourState,
+};
+
+/// The largest datagram that the kernel sends.
+const RECEIVE_BYTES: usize = 32 * 1024;
+
+const IFLA_INET_CONF: u16 = 1;
+const IPV4_DEVCONF_SRC_VMARK: u16 = 24;
+
+pub(super) struct Socket(netlink_sys::Socket);
+
+impl Socket {
+    pub(super) fn open() -> io::Result<Self> {
+        let socket = netlink_sys::Socket::new(netlink_sys::protocols::NETLINK_ROUTE)?;
+        socket.set_non_blocking(true)?;
+        // The kernel then filters dumps by the request's header.
+        socket.set_netlink_get_strict_chk(true)?;
+        Ok(Self(socket))
+    }
+
+    /// Returns the payloads of the replies.
+    pub(super) fn request(&self, kind: u16, flags: u16, payload: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+        let mut header = NetlinkHeader::default();
+        (header.message_type, header.flags) = (kind, NLM_F_REQUEST | flags);
+        header.length = (header.buffer_len() + payload.len()) as u32;
+        self.0.send(&[&encode(&header), payload].concat(), 0)?;
+        let (mut replies, mut datagram) = (Vec::new(), Vec::with_capacity(RECEIVE_BYTES));
+        loop {
+            datagram.clear();
+            match self.0.recv(&mut datagram, 0) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(replies),
+                received => received?,
+            };
+            let mut rest = datagram.as_slice();
+            while let Ok(frame) = NetlinkBuffer::new_checked(rest) {
+                match (frame.message_type(), frame.payload().first_chunk()) {
+                    (NLMSG_ERROR, Some(code)) => {
+                        return Err(io::Error::from_raw_os_error(-i32::from_ne_bytes(*code)));
+                    }
+                    (NLMSG_DONE, _) => {}
+                    _ => replies.push(frame.payload().to_vec()),
+                }
+                rest = rest
+                    .get(frame.length().next_multiple_of(4) as usize..)
+                    .unwrap_or_default();
+            }
+        }
+    }
+
+    /// Whether the kernel has a neighbor's MAC address. Makes it resolve or confirm the address, as a packet would.
+    pub(super) fn resolve(&self, link: u32, address: IpAddr) -> bool {
+        use NeighbourState::{Failed, Incomplete, Stale};
+
+        let mut message = NeighbourMessage::default();
+        message.header.family = address_family(Family::of(address));
+        message.header.ifindex = link;
+        message
+            .attributes
+            .push(NeighbourAttribute::Destination(address.into()));
+        let replies = self
+            .request(libc::RTM_GETNEIGH, 0, &encode(&message))
+            .unwrap_or_default();
+        let header = replies
+            .first()
+            .and_then(|reply| NeighbourHeader::parse(reply).ok());
+        let state = header.map_or(Failed, |header| header.state);
+        let is_resolved = !matches!(state, Failed | Incomplete | NeighbourState::None);
+        if !is_resolved || state == Stale {
+            message.header.flags = NeighbourFlags::Use;
+            // After a failure, the neighbor stays unresolved.
+            let _ = self.request(libc::RTM_NEWNEIGH, NLM_F_CREATE, &encode(&message));
+        }
+        is_resolved
+    }
+
+    /// Sets `src_valid_mark`. A container's `/proc/sys` is read-only, and the library cannot encode a zero.
+    pub(super) fn set_source_marks(&self, link: &str, is_on: bool) -> io::Result<()> {
+        let attribute = |value: Vec<u8>, kind: u16| encode(&DefaultNla::new(kind, value));
+        let value = attribute(u32::from(is_on).to_ne_bytes().into(), IPV4_DEVCONF_SRC_VMARK);
+        let nests =
+            [IFLA_INET_CONF, libc::AF_INET as u16, libc::IFLA_AF_SPEC].map(|kind| kind | NLA_F_NESTED);
+        let parts = [
+            encode(&LinkHeader::default()),
+            attribute(format!("{link}\0").into(), libc::IFLA_IFNAME),
+            nests.into_iter().fold(value, attribute),
+        ];
+        self.request(libc::RTM_SETLINK, 0, &parts.concat()).map(drop)
+    }
+}
+
+pub(super) fn encode(message: &impl Emitable) -> Vec<u8> {
+    let mut bytes = vec![0; message.buffer_len()];
+    message.emit(&mut bytes);
+    bytes
+}
+
+pub(super) const fn address_family(family: Family) -> AddressFamily {
+    match family {
+        Family::V4 => AddressFamily::Inet,
+        Family::V6 => AddressFamily::Inet6,
+    }
+}

@@ -1,0 +1,123 @@
+//! A node whose port lacks the VLAN gives up that network's VIPs, and only those.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use ferrolb_tests::lab::host::Host;
+use ferrolb_tests::lab::{VIPS, as_soon_as, clock, eventually, throughout};
+use ferrolb_tests::survival::{Held, Protocol};
+
+use super::site::{GATEWAYS, Site, VLAN_VIPS};
+
+const MOVE_LIMIT: Duration = Duration::from_secs(5);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_nodes_without_the_datapath() -> Result<()> {
+    let site = Site::start(2).await?;
+    let router = site.lab.router()?;
+    site.set_port(11, false)?;
+    site.start_ferrolb(false).await?;
+    check_cut_off(&site, &router).await?;
+    site.set_port(11, true)?;
+    lose_and_regain(&site, &router).await?;
+
+    let epochs = async || {
+        let statuses = futures::future::try_join_all(VLAN_VIPS.map(|vip| site.lab.claim_status(vip))).await?;
+        anyhow::Ok(Vec::from_iter(statuses.iter().map(|status| status.epoch)))
+    };
+    let before = epochs().await?;
+    let isolate = ["leg11", "leg12"].map(|port| format!("link set {port} type bridge_slave isolated on"));
+    site.lab.bridge()?.ip(&[&isolate[0], &isolate[1]])?;
+    for is_router_up in [true, false, true] {
+        site.set_port(1, is_router_up)?;
+        throughout(
+            MOVE_LIMIT * 3 / 2,
+            "nothing moves between isolated ports",
+            async || {
+                ensure!(epochs().await? == before);
+                Ok(())
+            },
+        )
+        .await?;
+    }
+    site.set_gateways(&GATEWAYS).await?;
+    site.wait_finding("doctor", &["GatewayUnused", "the datapath is off"])
+        .await?;
+    site.wait_served(&router, &VLAN_VIPS, None).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_with_the_datapath() -> Result<()> {
+    let site = Site::start(3).await?;
+    let remote = site.lab.remote_host()?;
+    site.set_port(11, false)?;
+    site.start_ferrolb(true).await?;
+    site.set_gateways(&GATEWAYS).await?;
+    site.wait_served(&remote, &VLAN_VIPS, None).await?;
+    site.set_port(11, true)?;
+    move_to_n1(&site, &VLAN_VIPS).await?;
+    site.wait_served(&remote, &VLAN_VIPS, Some(true)).await?;
+    let mut held = Held::open(&remote, &VLAN_VIPS, &[Protocol::Tcp, Protocol::Udp]).await?;
+    held.forget_node("n1");
+    lose_and_regain(&site, &remote).await?;
+    let lost = held.lost(site.timeout).await;
+    ensure!(held.count() > 0 && lost.is_empty(), "{lost:#?}");
+    Ok(())
+}
+
+pub(super) async fn lose_and_regain(site: &Site, client: &Host) -> Result<()> {
+    move_to_n1(site, &[VIPS, VLAN_VIPS].concat()).await?;
+    site.wait_served(client, &VLAN_VIPS, None).await?;
+    let other = site.lab.claim_status(VIPS[0]).await?.epoch;
+    site.set_port(11, false)?;
+    check_cut_off(site, client).await?;
+    ensure!(
+        site.lab.claim_status(VIPS[0]).await?.epoch == other,
+        "the other VIP moved"
+    );
+    site.set_port(11, true)?;
+    move_to_n1(site, &VLAN_VIPS).await?;
+    site.wait_served(client, &VLAN_VIPS, None).await
+}
+
+async fn check_cut_off(site: &Site, client: &Host) -> Result<()> {
+    let since = clock::now();
+    for vip in VLAN_VIPS {
+        as_soon_as(site.timeout, "the VIP leaves n1", async || {
+            ensure!(site.lab.owner(vip).await?.is_some_and(|owner| owner != "n1"));
+            Ok(())
+        })
+        .await?;
+    }
+    let moved = clock::now() - since;
+    site.wait_served(client, &VLAN_VIPS, None).await?;
+    println!(
+        "moved after {moved:.1?}; all pods served after {:.1?}",
+        clock::now() - since
+    );
+    ensure!(moved <= MOVE_LIMIT, "the move took {moved:?}");
+    for command in ["doctor", "explain dmz"] {
+        let report = site
+            .wait_finding(command, &["NetworkUnreachable", "Node n1", "vlan30"])
+            .await?;
+        ensure!(
+            !report.contains("SourceFilter") && !report.contains("Node n2"),
+            "{report}"
+        );
+    }
+    Ok(())
+}
+
+/// A preferred node would wait longer after each move.
+pub(super) async fn move_to_n1(site: &Site, vips: &[IpAddr]) -> Result<()> {
+    let lab = &site.lab;
+    eventually(site.timeout, "n1 has no fault", || {
+        lab.wait_node_state("n1", |it| it.faults.is_empty())
+    })
+    .await?;
+    for vip in vips {
+        lab.hand_over(*vip, lab.node("n1")?).await?;
+    }
+    Ok(())
+}
