@@ -101,7 +101,7 @@ pub(crate) struct Network {
 pub(crate) enum SendError {
     /// The process may not send probes.
     Forbidden,
-    /// The node's firewall dropped the probe.
+    /// The node's firewall or queueing discipline drops forwarded packets.
     Filtered,
     Other,
 }

@@ -5,6 +5,7 @@ mod command;
 mod conntrack;
 mod host;
 mod packet;
+mod qdisc;
 mod replay;
 mod replies;
 mod routing;
@@ -27,6 +28,7 @@ use tracing::info;
 use self::command::Scope;
 use self::conntrack::Conntrack;
 use self::packet::Sender;
+use self::qdisc::Qdiscs;
 use self::replay::Replayer;
 pub(crate) use self::replies::ReplyRouting;
 use self::table::Table;
@@ -53,6 +55,7 @@ pub(crate) struct Kernel {
     ingress: Table,
     conntrack: Conntrack,
     sender: Sender,
+    qdiscs: Qdiscs,
     replayer: Replayer,
     audit_at: Duration,
 }
@@ -70,6 +73,7 @@ impl Kernel {
             ingress: table(Role::Ingress)?,
             conntrack: Conntrack::open(family)?,
             sender: Sender::open(family),
+            qdiscs: Qdiscs::open()?,
             replayer: Replayer::default(),
             audit_at: Duration::ZERO,
         })
@@ -124,6 +128,7 @@ impl Kernel {
 
 impl Backend for Kernel {
     fn discover(&mut self) -> io::Result<Network> {
+        self.qdiscs.check();
         host::discover(self.family)
     }
 
@@ -202,6 +207,10 @@ impl Backend for Kernel {
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError> {
         let node = self.node.as_ref().ok_or(SendError::Other)?.0.address;
+        // The probe itself would pass, because it has no timestamp.
+        if self.qdiscs.is_dropping() && probe.via != node {
+            return Err(SendError::Filtered);
+        }
         let (target, is_new) = probe
             .endpoint
             .map_or((0, false), |endpoint| self.targets.touch(endpoint));

@@ -31,7 +31,7 @@ pub(super) fn step_down(step_down: &StepDown, owner: &str, family: Family) -> St
             "{family} packets with a client's source address do not pass between the nodes {owner} and {node}. The likely cause is a hypervisor's IP filter or a switch's IP source guard"
         ),
         Cause::OutputFilter => format!(
-            "the firewall of node {node} drops the untracked {family} packets that the proxy sends. The likely cause is an egress default-deny policy"
+            "node {node} drops the untracked {family} packets that the proxy sends. The likely cause is an egress default-deny policy, or the queueing discipline fq"
         ),
         Cause::ProbesUnavailable => format!(
             "the proxy on node {node} cannot send path probes. The likely cause is that its container lacks the capability NET_RAW"

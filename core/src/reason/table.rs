@@ -181,8 +181,8 @@ reasons! {
             "Turn it off on the nodes' network devices, or let it accept packets in the state INVALID (Proxmox: nf_conntrack_allow_invalid).";
         SourceFilter: Warning, "A hypervisor or switch drops packets with a client's address.",
             "Allow the nodes to send from any address. On a second network, also check that their ports carry the VLAN.";
-        OutputFilter: Warning, "The node's egress policy drops untracked packets.",
-            "Accept packets in the state UNTRACKED in the node's output chain.";
+        OutputFilter: Warning, "The node's egress policy, or the queueing discipline fq, drops the packets that it forwards.",
+            "Accept packets in the state UNTRACKED in the node's output chain. If the proxy logs qdisc_drops, replace fq with fq_codel.";
         ProbesUnavailable: Warning, "ferrolb-proxy lacks NET_RAW.",
             "Add it beside NET_ADMIN, also in datapath.securityContext if that lists capabilities, and allow it in any admission policy.";
         ForwardFilter: Warning, "Docker, ufw, a NetworkPolicy or strict rp_filter drops clients' packets.",
