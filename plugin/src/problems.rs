@@ -28,6 +28,7 @@ pub(crate) use self::installation::{absence, of_installation};
 use crate::finding::{self, Finding, Reason, Severity};
 use crate::forecast::{Decision, Forecast};
 use crate::output::list;
+use crate::placement::Placement;
 use crate::routing::Routing;
 use crate::snapshot::{self, Snapshot, service_condition};
 
@@ -76,9 +77,10 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
         findings.push(Finding::new(Reason::Unreadable, object, &it.error));
     }
     findings.extend(of_requests(snapshot, services()));
-    findings.extend(datapath::check(services()));
-    findings.extend(networks::check(snapshot));
-    findings.retain(|finding| !networks::is_symptom(snapshot, finding));
+    let placement = Placement::of(snapshot);
+    let unexplained = services().filter(|(_, it)| !networks::explains_step(snapshot, &placement, it));
+    findings.extend(datapath::check(unexplained));
+    findings.extend(networks::check(snapshot, &placement));
     findings.extend_from_slice(&snapshot.skipped);
     finding::sort(&mut findings);
     findings

@@ -78,13 +78,22 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         result = supervisor.run(&shutdown) => result?,
         result = proxy.run() => result?,
     }
-    // Unlike the steering rules, routes cannot expire.
-    if proxy.replies.iter().any(ReplyRouting::is_installed)
-        && is_uninstalled(client, &args.client.namespace).await
-    {
-        proxy.replies.iter_mut().try_for_each(ReplyRouting::remove)?;
-    }
+    leave_routes(&mut proxy.replies, client, &args.client.namespace).await?;
     info!(event = "stopped", "Stopped");
+    Ok(())
+}
+
+/// Unlike the steering rules, routes cannot expire.
+async fn leave_routes(replies: &mut [ReplyRouting], client: kube::Client, namespace: &str) -> Result<()> {
+    if replies.iter().any(ReplyRouting::is_installed) {
+        if is_uninstalled(client, namespace).await {
+            return replies.iter_mut().try_for_each(ReplyRouting::remove);
+        }
+        info!(
+            event = "routes_kept",
+            "Keeping the routes to the pools' gateways for the next process"
+        );
+    }
     Ok(())
 }
 

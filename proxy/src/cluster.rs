@@ -168,11 +168,17 @@ impl Cluster {
         let mut wanted = Vec::new();
         for (key, gateways) in self.pools.iter() {
             for &gateway in gateways.iter().filter(|it| Family::of(**it) == family) {
+                let nodes = self
+                    .members(family)
+                    .into_iter()
+                    .filter_map(|node| node.address_on(gateway));
+                let is_in_cluster = nodes.chain(self.vips(family)).any(|address| address == gateway);
                 let holders = self.holders(family).filter(|holder| holder.pool == key.name);
                 wanted.extend(holders.map(|holder| Wanted {
                     vip: holder.vip,
                     pool: &holder.pool,
                     gateway,
+                    is_in_cluster,
                 }));
             }
         }

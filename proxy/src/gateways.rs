@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ferrolb_core::net::subnet::is_link_local;
+use ferrolb_core::net::subnet::{is_link_local, keeping};
 
 use crate::plan::node_id;
 use crate::steering::{Host, Interface};
@@ -15,12 +15,17 @@ use crate::steering::{Host, Interface};
 /// How long a gateway may be unresolved before it counts as silent. The kernel also drops the entries of working ones.
 const SILENT_AFTER: Duration = Duration::from_secs(4);
 
+/// The marks have five bits for an exit's number.
+const MAX_EXITS: u8 = 32;
+
 /// A VIP whose pool has a gateway of its family.
 #[derive(Clone, Copy)]
 pub(crate) struct Wanted<'a> {
     pub(crate) vip: IpAddr,
     pub(crate) pool: &'a str,
     pub(crate) gateway: IpAddr,
+    /// The gateway is a VIP or a node's address.
+    pub(crate) is_in_cluster: bool,
 }
 
 /// A gateway in use.
@@ -45,6 +50,21 @@ struct History {
     since: Duration,
 }
 
+impl Wanted<'_> {
+    pub(crate) fn describe(&self, problem: &str) -> String {
+        format!("pool {} ({} {problem})", self.pool, self.gateway)
+    }
+
+    /// Why the gateway cannot be a router on this link.
+    fn mistake(&self, link: &Interface) -> Option<&'static str> {
+        match link.subnet(self.gateway) {
+            None => (!is_link_local(self.gateway)).then_some("is outside the subnets of"),
+            Some(own) if keeping(own, self.gateway).is_some() => Some("is no host address on"),
+            Some(_) => self.is_in_cluster.then_some("belongs to a node or a Service on"),
+        }
+    }
+}
+
 impl Gateways {
     /// Also describes the gateways that cannot be used. `resolve` tells whether the kernel has a neighbor's MAC address.
     pub(crate) fn decide<'h>(
@@ -55,22 +75,26 @@ impl Gateways {
         mut resolve: impl FnMut(u32, IpAddr) -> bool,
     ) -> (Exits<'h>, BTreeSet<String>) {
         let mut groups = BTreeMap::new();
-        for &Wanted { vip, pool, gateway } in wanted {
+        for wanted in wanted {
             // Connections to the node's own address are not only a Service's.
-            let is_on = |link: &&Interface| link.subnet(vip).is_some_and(|own| own.addr() != vip);
+            let is_on = |link: &&Interface| {
+                link.subnet(wanted.vip)
+                    .is_some_and(|own| own.addr() != wanted.vip)
+            };
             if let Some(link) = host.interfaces().find(is_on) {
-                let (.., vips) = groups
-                    .entry((link.index, gateway))
-                    .or_insert((link, pool, Vec::new()));
-                vips.push(vip);
+                let (.., vips) =
+                    groups
+                        .entry((link.index, wanted.gateway))
+                        .or_insert((link, wanted, Vec::new()));
+                vips.push(wanted.vip);
             }
         }
         self.0.retain(|key, _| groups.contains_key(key));
         let (mut exits, mut unused) = (Exits::new(), BTreeSet::new());
-        for (key @ (index, gateway), (link, pool, vips)) in groups {
-            let describe = |problem| format!("{gateway} of pool {pool} {problem} {}", link.name);
-            if link.subnet(gateway).is_none() && !is_link_local(gateway) {
-                unused.insert(describe("is outside the subnets of"));
+        for (key @ (index, gateway), (link, wanted, vips)) in groups {
+            let describe = |problem| wanted.describe(&format!("{problem} {}", link.name));
+            if let Some(problem) = wanted.mistake(link) {
+                unused.insert(describe(problem));
                 continue;
             }
             let current = History {
@@ -82,10 +106,10 @@ impl Gateways {
                 *history = current;
             }
             let first = (node_id(gateway) ^ index) as u8;
-            let mut numbers = (0..=u8::MAX).map(|offset| first.wrapping_add(offset));
+            let mut numbers = (0..MAX_EXITS).map(|offset| first.wrapping_add(offset) % MAX_EXITS);
             match numbers.find(|number| !exits.contains_key(number)) {
                 _ if now >= history.since + SILENT_AFTER => _ = unused.insert(describe("does not answer on")),
-                None => _ = unused.insert(describe("exceeds the limit of 256 gateways on")),
+                None => _ = unused.insert(describe("exceeds the node's limit of 32 gateways, on")),
                 Some(number) => exits.extend(
                     history
                         .has_answered
@@ -116,6 +140,7 @@ mod tests {
         let wanted = [Wanted {
             vip: vip.parse().unwrap(),
             pool: "dmz",
+            is_in_cluster: gateway == vip,
             gateway: gateway.parse().unwrap(),
         }];
         let mut gateways = Gateways::default();
@@ -140,7 +165,7 @@ mod tests {
             (9, false),
             (10, true),
         ];
-        let silent = "192.168.30.1 of pool dmz does not answer on vlan30";
+        let silent = "pool dmz (192.168.30.1 does not answer on vlan30)";
         let expected = [(0, ""), (0, silent), (1, ""), (1, ""), (0, silent), (1, "")];
         assert_eq!(
             run("192.168.30.200", "192.168.30.1", &answers),
@@ -149,14 +174,26 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_must_be_on_the_link_of_its_vip() {
+    fn a_gateway_must_be_another_host_on_the_link_of_its_vip() {
         for (vip, gateway, vips, text) in [
             ("2001:db8:30::200", "fe80::1", 1, ""),
             (
                 "192.168.30.200",
                 "10.0.0.254",
                 0,
-                "10.0.0.254 of pool dmz is outside the subnets of vlan30",
+                "pool dmz (10.0.0.254 is outside the subnets of vlan30)",
+            ),
+            (
+                "192.168.30.200",
+                "192.168.30.255",
+                0,
+                "pool dmz (192.168.30.255 is no host address on vlan30)",
+            ),
+            (
+                "192.168.30.200",
+                "192.168.30.200",
+                0,
+                "pool dmz (192.168.30.200 belongs to a node or a Service on vlan30)",
             ),
             ("192.168.40.200", "192.168.30.1", 0, ""),
             ("192.168.30.11", "192.168.30.1", 0, ""),

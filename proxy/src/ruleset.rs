@@ -16,8 +16,9 @@ pub(crate) use self::set::Set;
 use crate::probe::{Checkpoint, ProbeKind};
 use crate::steering::{Frontend, Heartbeat, Protocol, RuleLease, Subject};
 
-/// The bits of packet and connection marks that the routing of replies uses. kube-proxy and Calico use higher ones.
-pub(crate) const MARK_MASK: u32 = 0x1fff;
+/// The bits of packet and connection marks that the routing of replies uses. kube-proxy and Calico use higher ones, and
+/// Talos's KubeSpan those in the gap.
+pub(crate) const MARK_MASK: u32 = 0x1f1f;
 
 /// Chains and set elements. The sets themselves are fixed, because load time is quadratic in their number.
 #[derive(Clone, Debug, PartialEq, Eq)]

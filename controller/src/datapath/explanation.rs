@@ -28,7 +28,7 @@ pub(super) fn step_down(step_down: &StepDown, owner: &str, family: Family) -> St
             "only the first segment of a steered {family} connection passes between the nodes {owner} and {node}. The likely cause is Proxmox's firewall or another stateful firewall between the nodes, which sees one direction only"
         ),
         Cause::SourceFilter => format!(
-            "{family} packets with a client's source address do not pass between the nodes {owner} and {node}. The likely cause is a hypervisor's IP filter or a switch's IP source guard"
+            "{family} packets with a client's source address do not pass between the nodes {owner} and {node}. The likely cause is a hypervisor's IP filter, a switch's IP source guard or, on a second network, a port that lacks the VLAN"
         ),
         Cause::OutputFilter => format!(
             "node {node} drops the untracked {family} packets that the proxy sends. The likely cause is an egress default-deny policy, or the queueing discipline fq"

@@ -454,7 +454,7 @@ reasons! {
 
     "Second networks":
     "Faults of a NodeState and findings of the plugin about [addresses on a VLAN](vlans.md)." {
-        NetworkUnreachable: Error, "These interfaces have a carrier, but do not reach the hosts that other nodes reach on the same network.",
+        NetworkUnreachable: Error, "An interface has a carrier, but does not reach the hosts that other nodes reach on the same network.",
             "Allow the VLAN on the node's switch port and on its hypervisor's bridge. Until then, the node owns that network's addresses only as a last resort.";
         GatewayUnused: Warning, "Replies follow the node's own routes instead of the pool's gateway.",
             "Set the pool's spec.gateways to the router's addresses on the pool's network, and give every node an address there.";

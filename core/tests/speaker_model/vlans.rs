@@ -323,6 +323,15 @@ fn a_router_that_restarts_returns_no_vip_to_a_node_that_is_cut_off() {
 }
 
 #[test]
+fn a_repaired_node_recovers_although_the_host_that_it_missed_is_gone() {
+    let mut vlan = Vlan::new(PLAIN, 0);
+    vlan.cut_off([0]);
+    (vlan.is_router_up, vlan.cut) = (false, BTreeSet::new());
+    vlan.run(Duration::from_secs(12));
+    assert_eq!(vlan.verdicts(), BTreeSet::new());
+}
+
+#[test]
 fn peers_are_the_witnesses_on_a_network_without_a_router() {
     let mut vlan = Vlan::new(
         Layout {

@@ -209,7 +209,9 @@ impl Explanation {
         findings.extend(problems::of_annotations(key, service, &projected));
         let traffic = problems::of_traffic(snapshot, key, service, &addresses, Severity::Error);
         findings.extend(traffic);
-        findings.extend(problems::datapath::check([(key, service)]));
+        if !problems::networks::explains_step(snapshot, placement, service) {
+            findings.extend(problems::datapath::check([(key, service)]));
+        }
         let mut unreachable_nodes = Vec::new();
         for node in &endpoint_nodes {
             if let Some(finding) = problems::nodes::unreachable(snapshot, node) {
@@ -254,8 +256,6 @@ impl Explanation {
         if let Some(claim) = claim {
             findings.extend(problems::of_claim(snapshot, address, claim));
             findings.extend(problems::of_subnet(snapshot, address, claim));
-            findings.extend(problems::networks::of_address(snapshot, placement, address));
-            findings.retain(|finding| !problems::networks::is_symptom(snapshot, finding));
         }
         let state = describe_state(claim, pool.is_some());
         let is_held = claim.is_some_and(|claim| !claim.spec.holders.is_empty());
@@ -265,9 +265,7 @@ impl Explanation {
             .collect();
         nodes.sort_by_key(|node| !node.role.serves());
         let owner = snapshot.announcement(address);
-        if let Some(owner) = owner {
-            findings.extend(problems::nodes::of_node(snapshot, &owner.node));
-        }
+        findings.extend(problems::networks::of_address(snapshot, placement, address));
         self.addresses.push(AddressReport {
             address,
             pool,

@@ -1,4 +1,4 @@
-//! Finds what keeps the requests or replies of an address on a second network from their way.
+//! Finds the problems of addresses on a second network: nodes that are cut off, and replies that take another interface.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -6,47 +6,56 @@ use std::net::IpAddr;
 use ferrolb_core::net::address::Family;
 use ferrolb_core::net::subnet::{self, is_link_local};
 use ferrolb_core::placement::interfaces::contains;
-use ferrolb_crds::node_state::FaultReason;
+use ferrolb_crds::datapath::CONDITION;
+use k8s_openapi::api::core::v1::Service;
 
 use super::nodes;
 use crate::finding::{Finding, Reason};
 use crate::output::list;
 use crate::placement::Placement;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Snapshot, ingress, service_condition};
 
 /// The findings about replies, one per pool and IP family.
-pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
-    let (placement, mut seen) = (Placement::of(snapshot), BTreeSet::new());
+pub(super) fn check(snapshot: &Snapshot, placement: &Placement<'_>) -> Vec<Finding> {
+    let mut seen = BTreeSet::new();
     let findings = snapshot.claims.keys().filter_map(|address| {
-        of_replies(snapshot, &placement, *address)
+        of_replies(snapshot, placement, *address)
             .filter(|it| seen.insert((it.object.clone(), address.is_ipv4())))
     });
     findings.collect()
 }
 
-/// Also has the faults of all nodes on the address's network, because any of them may send its replies.
+/// Also has the owner's faults, and those of other nodes that concern this address's network or gateway.
 pub(crate) fn of_address(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -> Vec<Finding> {
     let mut findings = Vec::from_iter(of_replies(snapshot, placement, address));
-    let has_gateway = gateway(snapshot, address).is_some();
+    let pool = snapshot
+        .claims
+        .get(&address)
+        .and_then(|claim| claim.spec.pool.as_ref());
+    let subject = pool
+        .zip(gateway(snapshot, address))
+        .map(|(pool, gateway)| format!("pool {pool} ({gateway} "));
     for node in snapshot.nodes.keys() {
-        let is_cut_off = placement.cut_off_link(address, node).is_some();
-        let applies = |it: &Finding| {
-            it.is(Reason::NetworkUnreachable) && is_cut_off || it.is(Reason::GatewayUnused) && has_gateway
+        let applies = |it: &Finding| match Reason::from_code(&it.reason) {
+            Some(Reason::NetworkUnreachable) => placement.cut_off_link(address, node).is_some(),
+            Some(Reason::GatewayUnused) => subject.as_ref().is_some_and(|text| it.message.contains(text)),
+            _ => snapshot.owner(address) == Some(node),
         };
         findings.extend(nodes::of_node(snapshot, node).into_iter().filter(applies));
     }
     findings
 }
 
-/// To the datapath's probes, a missing VLAN looks like an IP filter.
-pub(crate) fn is_symptom(snapshot: &Snapshot, finding: &Finding) -> bool {
-    let is_cut_off = |node: &String| {
+/// Whether a Service has stepped down because a node is cut off from its network. That looks like an IP filter.
+pub(crate) fn explains_step(snapshot: &Snapshot, placement: &Placement<'_>, service: &Service) -> bool {
+    let is_cut_off = |address| {
         snapshot
-            .states
-            .fault(node, FaultReason::NetworkUnreachable)
-            .is_some()
+            .nodes
+            .keys()
+            .any(|node| placement.cut_off_link(address, node).is_some())
     };
-    finding.is(Reason::SourceFilter) && snapshot.nodes.keys().any(is_cut_off)
+    service_condition(service, CONDITION).is_some_and(|it| it.reason == Reason::SourceFilter.as_str())
+        && ingress(service).into_iter().any(is_cut_off)
 }
 
 fn gateway(snapshot: &Snapshot, address: IpAddr) -> Option<IpAddr> {
@@ -116,6 +125,10 @@ mod tests {
     use super::*;
     use crate::finding::reasons;
     use crate::snapshot::fixture::{assert_has, merged, pool, reporting, state};
+
+    fn check(snapshot: &Snapshot) -> Vec<Finding> {
+        super::check(snapshot, &Placement::of(snapshot))
+    }
 
     fn on_a_vlan(gateways: &[&str], datapath: bool) -> Vec<Finding> {
         let interfaces: Value = json!([

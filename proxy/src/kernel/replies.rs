@@ -51,11 +51,7 @@ impl ReplyRouting {
 
     /// Returns whether [`Self::unused`] changed. Without a host, as while the node lacks its address, the routes stay.
     pub(crate) fn update(&mut self, now: Duration, host: Option<&Host>, wanted: &[Wanted<'_>]) -> bool {
-        let describe = |problem: &str| {
-            wanted
-                .first()
-                .map(|it| format!("{} of pool {} {problem}", it.gateway, it.pool))
-        };
+        let describe = |problem: &str| wanted.first().map(|it| it.describe(problem));
         let mut unused = BTreeSet::new();
         if let Some(host) = host {
             let exits;

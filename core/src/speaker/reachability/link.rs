@@ -60,8 +60,8 @@ pub(super) struct Link {
     last_control: Option<IpAddr>,
     /// The rounds that contradict `verdict`.
     streak: u8,
-    /// The kind of witness that this node misses, and when that expires.
-    verdict: Option<(Kind, Time)>,
+    /// The best that this node has heard while it was cut off, and when the verdict expires. Anything better ends it.
+    verdict: Option<(Option<Kind>, Time)>,
 }
 
 impl Link {
@@ -128,10 +128,11 @@ impl Link {
         self.last_control = better.map(|(_, address)| address);
         let was_probed =
             |(_, address): &(Kind, IpAddr)| self.targets.get(address).is_some_and(|it| it.is_probed);
-        let missed = better.filter(was_probed).map(|(kind, _)| (kind, now + LIFETIME));
+        let best = heard.max(self.verdict.and_then(|(best, _)| best));
+        let missed = better.filter(was_probed).map(|_| (best, now + LIFETIME));
         self.streak = match (self.verdict, missed) {
             (None, Some(_)) => self.streak + 1,
-            (Some((kind, _)), None) if heard >= Some(kind) => self.streak + 1,
+            (Some((before, _)), None) if heard > before => self.streak + 1,
             // A peer's answer may have been lost.
             (None, None) if heard.is_none() => self.streak.saturating_sub(1),
             _ => 0,
@@ -139,7 +140,7 @@ impl Link {
         if self.streak >= CONFIRMATIONS || self.verdict.is_some_and(|(_, until)| until <= now) {
             (self.verdict, self.streak) = (missed, 0);
         } else if self.is_cut_off() {
-            self.verdict = self.verdict.max(missed);
+            self.verdict = missed.or(self.verdict);
         }
     }
 

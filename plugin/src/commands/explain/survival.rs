@@ -78,7 +78,10 @@ impl Survival {
 /// A node that announces an address, or could take it over. A last resort counts once the others are gone.
 fn entry_node(snapshot: &Snapshot, address: IpAddr) -> Option<String> {
     let (placement, routing) = (Placement::of(snapshot), Routing::of(snapshot));
-    let nodes = snapshot.nodes.keys();
+    let nodes = snapshot
+        .nodes
+        .keys()
+        .filter(|node| placement.cut_off_link(address, node).is_none());
     let mut reports = nodes.map(|node| NodeReport::of(snapshot, &placement, &routing, address, node));
     let found = reports.find(|report| report.role.can_serve());
     Some(found?.node)

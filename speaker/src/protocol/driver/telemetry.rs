@@ -105,12 +105,19 @@ impl Telemetry {
             .symmetric_difference(&self.cut_off)
             .filter_map(|index| interfaces.get(*index))
         {
-            tracing::warn!(
-                event = "reachability_changed",
-                interface = link.name,
-                is_cut_off = links.contains(&link.index),
-                "An interface lost or regained the network that other nodes reach"
-            );
+            if links.contains(&link.index) {
+                tracing::warn!(
+                    event = "network_unreachable",
+                    interface = link.name,
+                    "An interface does not reach the hosts that other nodes reach"
+                );
+            } else {
+                tracing::info!(
+                    event = "network_reachable",
+                    interface = link.name,
+                    "An interface is no longer cut off from its network"
+                );
+            }
         }
         self.cut_off = links;
     }

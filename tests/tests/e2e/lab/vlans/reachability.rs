@@ -4,11 +4,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use ferrolb_crds::node_state::FaultReason;
 use ferrolb_tests::lab::host::Host;
 use ferrolb_tests::lab::{VIPS, as_soon_as, clock, eventually, throughout};
 use ferrolb_tests::survival::{Held, Protocol};
 
 use super::site::{GATEWAYS, Site, VLAN_VIPS};
+use crate::plugin::Plugin;
 
 const MOVE_LIMIT: Duration = Duration::from_secs(5);
 
@@ -97,6 +99,11 @@ async fn check_cut_off(site: &Site, client: &Host) -> Result<()> {
         clock::now() - since
     );
     ensure!(moved <= MOVE_LIMIT, "the move took {moved:?}");
+    site.lab
+        .wait_fault("n1", FaultReason::NetworkUnreachable, &["vlan30"])
+        .await?;
+    let other = tokio::task::block_in_place(|| Plugin::of(&site.lab).json("explain lan"))?;
+    ensure!(!other.to_string().contains("NetworkUnreachable"), "{other}");
     for command in ["doctor", "explain dmz"] {
         let report = site
             .wait_finding(command, &["NetworkUnreachable", "Node n1", "vlan30"])

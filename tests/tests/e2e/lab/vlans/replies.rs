@@ -69,7 +69,7 @@ async fn a_wrong_gateway_breaks_nothing_and_an_uninstall_removes_the_routes() ->
         .await?;
     site.wait_finding(
         "explain dmz",
-        &["2001:db8:2::99 of pool dmz does not answer on vlan30"],
+        &["pool dmz (2001:db8:2::99 does not answer on vlan30)"],
     )
     .await?;
     assert_eq!(routing(node)?, before);
