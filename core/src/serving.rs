@@ -141,13 +141,10 @@ impl Address {
         }
     }
 
-    /// Speakers diagnose layer 2 if the address has it. Only a missing endpoint then also concerns BGP.
+    /// If the address has both modes, [`crate::bgp::plan::Planner::combined_reason`] has chosen the reason.
     fn reported_about_bgp(&self) -> Option<Unannounced> {
-        self.reported.filter(|reason| match reason {
-            Unannounced::NoLocalEndpoint => true,
-            Unannounced::SpeakerDown | Unannounced::NoEligibleNode => !self.has_layer2,
-            _ => false,
-        })
+        self.reported
+            .filter(|reason| reason.covers_bgp() || *reason == Unannounced::SpeakerDown && !self.has_layer2)
     }
 }
 

@@ -308,6 +308,7 @@ impl ApiLoop {
             self.check_kernel();
         }
         self.bgp.tick();
+        self.writer.report(self.bgp.revised_diagnoses());
         let conditions = self
             .bgp
             .conditions(|is_wanted| self.index.with_speaker_conditions(is_wanted));

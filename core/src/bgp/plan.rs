@@ -17,6 +17,8 @@ use crate::k8s::node::NodeName;
 use crate::k8s::selector::Labels;
 use crate::k8s::service::TrafficPolicy;
 use crate::net::address::Family;
+use crate::net::interface::Links;
+use crate::placement::candidate::EligibilityRules;
 use crate::placement::cluster_state::{ClaimInfo, ClusterState, NodeInfo};
 use crate::placement::eligibility::Eligibility;
 use crate::reason::{Unannounced, Withheld};
@@ -188,7 +190,44 @@ impl<'a> Planner<'a> {
     /// `None` also if its Services have no endpoints, or if no running speaker is selected. The controller reports the
     /// latter, because there is no session then.
     pub fn unannounced(&self, address: IpAddr) -> Option<Unannounced> {
-        let (vip, mut reasons) = (self.vip(address).ok()?, BTreeSet::new());
+        let vip = self.vip(address).ok()?;
+        let reason = self.obstacle(vip)?;
+        let is_eligible = |node| self.check_eligible(vip, node).is_ok();
+        Some(match self.cluster.nodes.keys().any(is_eligible) {
+            true => Unannounced::SpeakerDown,
+            false => reason,
+        })
+    }
+
+    /// The reason to report for an address that has no owner on layer 2, given the election's diagnosis.
+    ///
+    /// A claim has one reason for both modes, and the controller sees only the BGP sessions. So while there is a
+    /// session, the reason is `NoLocalEndpoint` or `NoEligibleNode` exactly if no speaker advertises the address.
+    pub fn combined_reason(&self, address: IpAddr, layer2: Unannounced) -> Unannounced {
+        let Ok(vip) = self.vip(address) else {
+            return layer2;
+        };
+        if !layer2.covers_bgp() {
+            return self.obstacle(vip).unwrap_or(layer2);
+        }
+        // An advertiser is eligible and has a speaker, so it is either not selected for layer 2 or lacks an interface.
+        let rules = EligibilityRules::new(self.cluster, |node| self.speakers.contains_key(node));
+        let unknown = Links {
+            usable: &[],
+            away: &[],
+        };
+        let advertisers = self.speakers.keys().filter(|node| self.check(vip, node).is_ok());
+        let reasons = advertisers.map(|node| match rules.interfaces_of(address, node, unknown) {
+            Err(Withheld::NodeNotSelected) => Unannounced::NodeNotSelected,
+            Err(Withheld::InvalidSelector) => Unannounced::InvalidSelector,
+            _ => Unannounced::NoInterface,
+        });
+        reasons.min().unwrap_or(layer2)
+    }
+
+    /// Why the selected speakers withhold a VIP. `None` if one advertises it, or none is selected.
+    fn obstacle(&self, vip: Vip<'_>) -> Option<Unannounced> {
+        let mut reasons = BTreeSet::new();
         for node in self.speakers.keys() {
             reasons.extend(match self.check(vip, node).err()? {
                 Withheld::NodeUnknown | Withheld::NodeNotSelected => None,
@@ -196,13 +235,7 @@ impl<'a> Planner<'a> {
                 _ => Some(Unannounced::NoEligibleNode),
             });
         }
-        let is_eligible = |node| self.check_eligible(vip, node).is_ok();
-        reasons
-            .first()
-            .map(|reason| match self.cluster.nodes.keys().any(is_eligible) {
-                true => Unannounced::SpeakerDown,
-                false => *reason,
-            })
+        reasons.pop_first()
     }
 
     fn vips(&self) -> impl Iterator<Item = Vip<'_>> {

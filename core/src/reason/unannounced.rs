@@ -57,6 +57,11 @@ impl Unannounced {
         )
     }
 
+    /// Whether this reason, on a claim with both layer 2 and BGP, means that no session carries the address either.
+    pub(crate) const fn covers_bgp(self) -> bool {
+        matches!(self, Self::NoLocalEndpoint | Self::NoEligibleNode)
+    }
+
     /// The cause and the fix.
     pub fn message(self, address: IpAddr, pool: &str) -> String {
         let cause = match self {

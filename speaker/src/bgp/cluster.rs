@@ -11,6 +11,7 @@ mod sessions;
 mod startup;
 #[cfg(test)]
 mod tests;
+mod unowned;
 mod unrouted;
 mod watched;
 
@@ -19,7 +20,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ferrolb_core::bgp::next_hops;
-use ferrolb_core::bgp::plan::Config;
+use ferrolb_core::bgp::plan::{Config, Planner};
 use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::k8s::selector::Labels;
@@ -36,6 +37,7 @@ use self::pools::Pools;
 pub(crate) use self::sessions::HANDOVER_DELAY;
 pub(crate) use self::sessions::Sessions;
 use self::startup::Startup;
+use self::unowned::Unowned;
 use self::unrouted::Unrouted;
 use super::Snapshot;
 use crate::source::Reports;
@@ -52,6 +54,7 @@ pub(crate) struct Bgp {
     sessions: Sessions,
     /// The pools that only BGP advertises.
     exclusive: BTreeSet<String>,
+    unowned: Unowned,
     unrouted: Unrouted,
     /// The floating next hops in the election.
     next_hops: BTreeSet<IpAddr>,
@@ -69,6 +72,7 @@ impl Bgp {
             fresh: FreshEndpoints::default(),
             sessions,
             exclusive: BTreeSet::new(),
+            unowned: Unowned::default(),
             unrouted: Unrouted::default(),
             next_hops: BTreeSet::new(),
             startup,
@@ -99,7 +103,8 @@ impl Bgp {
         let exclusive = self.pools.without_layer2().filter(|pool| config.advertises(pool));
         self.exclusive = exclusive.map(str::to_owned).collect();
         self.next_hops = next_hops::add_claims(&config, cluster);
-        let mut routed = if targets.is_empty() && self.exclusive.is_empty() {
+        // A speaker without sessions may still have to diagnose the routes of the others.
+        let mut routed = if config.peers.is_empty() && targets.is_empty() {
             ClusterState::default()
         } else {
             cluster.clone()
@@ -164,7 +169,8 @@ impl Bgp {
     }
 
     /// Drops the reports about floating next hops, which have no status. The announcer logs their conflicts.
-    pub(crate) fn filter_reports(&self, reports: &mut Reports) {
+    /// Also adjusts the diagnoses of the VIPs that have both modes.
+    pub(crate) fn filter_reports(&mut self, reports: &mut Reports) {
         for address in &self.next_hops {
             let desired = reports.get_mut(address).and_then(Option::take);
             if let Some(diagnosis) = desired.as_ref().and_then(|desired| desired.diagnosis.as_ref()) {
@@ -177,6 +183,20 @@ impl Bgp {
                 );
             }
         }
+        if self.unowned.record(reports) {
+            reports.extend(self.revised_diagnoses());
+        }
+    }
+
+    /// The diagnoses of layer 2 that BGP has changed since they were reported. Call it periodically.
+    pub(crate) fn revised_diagnoses(&mut self) -> Reports {
+        if self.unowned.is_empty() {
+            return Reports::new();
+        }
+        let speakers = self.sessions.speakers_if_reporter().unwrap_or_default();
+        let snapshot = Arc::clone(&self.sessions.snapshots().borrow());
+        self.unowned
+            .revise(&Planner::new(&snapshot.config, &snapshot.cluster, &speakers))
     }
 
     /// The sessions, for the NodeState and `/debug/state`.

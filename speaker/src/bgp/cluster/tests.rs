@@ -315,3 +315,54 @@ async fn an_invalid_peer_is_reported_and_keeps_its_last_valid_version() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_layer2_diagnosis_follows_the_routes_of_other_nodes() {
+    let peer = mk_peer("nodeSelectors", json!([{"matchLabels": {"rack": "a"}}]));
+    let (mut fixture, vip) = (Fixture::new(&mk_script(&peer)), ip(LAYER2));
+    let n2 = NodeInfo {
+        labels: [("rack".to_owned(), "a".to_owned())].into(),
+        network_unavailable: true,
+        ..NodeInfo::default()
+    };
+    fixture
+        .index
+        .absorb(ApiEvent::Nodes(reset([("n1", NodeInfo::default()), ("n2", n2)])));
+    fixture
+        .index
+        .absorb(ApiEvent::Pools(Change::Delete(ObjectKey::cluster("routed"))));
+    fixture.run(1).await;
+    let Fixture { mut bgp, ports, .. } = fixture;
+    let set_speaker = |node: &str| {
+        ports
+            .members
+            .send_modify(|it| (it.is_reporter, it.speakers) = (true, [(node.into(), true)].into()));
+    };
+    let diagnosis = |reports: Reports| reports.get(&vip)?.as_ref()?.diagnosis.clone();
+    let after = async |bgp: &mut Bgp, node, seconds| {
+        set_speaker(node);
+        assert!(bgp.revised_diagnoses().is_empty());
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        diagnosis(bgp.revised_diagnoses())
+    };
+
+    set_speaker("n2");
+    let layer2 = Condition::new(false, "NoInterface", "details".to_owned());
+    let mut reports = Reports::from([(vip, Some(Desired::unannounced(layer2.clone().into()).into()))]);
+    bgp.filter_reports(&mut reports);
+    let first = diagnosis(reports).unwrap();
+    assert_eq!(first.reason, "NoEligibleNode");
+    assert!(first.message.ends_with("details"));
+
+    for node in ["n1", "n2"] {
+        assert_eq!(after(&mut bgp, node, 4).await, None, "n2's speaker only restarts");
+    }
+    let second = after(&mut bgp, "n1", 5).await.unwrap();
+    assert!(
+        second.says_same(&layer2) && second.since > first.since,
+        "{second:?}"
+    );
+
+    bgp.filter_reports(&mut Reports::from([(vip, None)]));
+    assert_eq!(after(&mut bgp, "n2", 60).await, None, "the VIP has an owner");
+}

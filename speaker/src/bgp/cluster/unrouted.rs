@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::bgp::Snapshot;
 
 /// How long a reason must hold, so that a speaker's restart causes no condition.
-const DELAY: Duration = Duration::from_secs(5);
+pub(super) const DELAY: Duration = Duration::from_secs(5);
 
 /// The addresses that no speaker advertises, and when each condition is due.
 #[derive(Default)]

@@ -31,6 +31,8 @@ struct World {
     /// The nodes that have each property.
     speakers: Vec<NodeName>,
     selected: Vec<NodeName>,
+    routed: Vec<NodeName>,
+    networked: Vec<NodeName>,
     plugged_in: Vec<NodeName>,
     connected: Vec<NodeName>,
     endpoints: Vec<NodeName>,
@@ -39,15 +41,25 @@ struct World {
 fn worlds() -> impl Strategy<Value = World> {
     let nodes = |least: usize| prop::sample::subsequence(NAMES.map(NodeName::from).to_vec(), least..=3);
     // A Service without any endpoint is not FerroLB's fault, and gets no condition.
-    (any::<[bool; 3]>(), [0, 0, 0, 0, 1].map(nodes)).prop_map(|(flags, sets)| {
+    (any::<[bool; 3]>(), [0, 0, 0, 2, 0, 0, 1].map(nodes)).prop_map(|(flags, sets)| {
         let [has_layer2, has_bgp, is_local] = flags;
-        let [speakers, selected, plugged_in, connected, endpoints] = sets;
+        let [
+            speakers,
+            selected,
+            routed,
+            networked,
+            plugged_in,
+            connected,
+            endpoints,
+        ] = sets;
         World {
             has_layer2,
             has_bgp,
             is_local,
             speakers,
             selected,
+            routed,
+            networked,
             plugged_in,
             connected,
             endpoints,
@@ -59,9 +71,9 @@ fn vip() -> IpAddr {
     VIP.parse().unwrap()
 }
 
-fn selectors() -> Vec<Selector> {
+fn selectors(label: &str) -> Vec<Selector> {
     vec![Selector {
-        requirements: vec![Requirement::Exists("selected".to_owned())],
+        requirements: vec![Requirement::Exists(label.to_owned())],
     }]
 }
 
@@ -83,7 +95,7 @@ impl World {
         };
         let entry = |name: &str| Advertisement {
             name: name.to_owned(),
-            node_selectors: selectors(),
+            node_selectors: selectors("selected"),
             interfaces: Vec::new(),
             preferred_nodes: Vec::new(),
         };
@@ -97,18 +109,17 @@ impl World {
             move_to: None,
         };
         let node = |name: NodeName| {
-            let label = self
-                .selected
-                .contains(&name)
-                .then(|| ("selected".to_owned(), String::new()));
-            (
-                name,
-                NodeInfo {
-                    ready: true,
-                    labels: label.into_iter().collect(),
-                    ..NodeInfo::default()
-                },
-            )
+            let labels = [("selected", &self.selected), ("routed", &self.routed)].into_iter();
+            let labels = labels.filter(|(_, nodes)| nodes.contains(&name));
+            let info = NodeInfo {
+                ready: true,
+                network_unavailable: !self.networked.contains(&name),
+                labels: labels
+                    .map(|(label, _)| (label.to_owned(), String::new()))
+                    .collect(),
+                ..NodeInfo::default()
+            };
+            (name, info)
         };
         let hosts = self
             .endpoints
@@ -152,8 +163,8 @@ impl World {
         ownership
     }
 
-    /// Whether a node answers ARP after 12 s, and the claim's status.
-    fn elect(&self) -> (bool, Value) {
+    /// Whether a node answers ARP after 12 s, and the diagnosis.
+    fn elect(&self) -> (bool, Option<Unannounced>) {
         let mut group = Vec::from_iter((11..).zip(&self.speakers).map(|node| self.start(node)));
         let mut diagnoses = Diagnoses::default();
         for time in (0..12_000).step_by(100).map(Time::from_millis) {
@@ -180,26 +191,21 @@ impl World {
                 );
             }
         }
-        match group
+        let is_answered = group
             .iter()
-            .any(|speaker| !speaker.plan().announcements.is_empty())
-        {
-            true => (true, owned()),
-            false => (
-                false,
-                status(
-                    diagnoses
-                        .conditions()
-                        .next()
-                        .map(|(_, condition)| condition.reason.as_str()),
-                ),
-            ),
-        }
+            .any(|speaker| !speaker.plan().announcements.is_empty());
+        let diagnosis = diagnoses.conditions().next();
+        (
+            is_answered,
+            diagnosis.map(|(_, it)| Unannounced::from_code(&it.reason)),
+        )
     }
 
     /// Whether the cluster has the fault that a reason names.
     fn has_cause(&self, reason: Unannounced) -> bool {
-        let any_lacks = |nodes: &[NodeName]| self.selected.iter().any(|node| !nodes.contains(node));
+        let layer2 = self.selected.iter().filter(|_| self.has_layer2);
+        let selected = layer2.chain(self.routed.iter().filter(|_| self.has_bgp));
+        let any_lacks = |nodes: &[NodeName]| selected.clone().any(|node| !nodes.contains(node));
         match reason {
             Unannounced::NoAdvertisement => !self.has_layer2 && !self.has_bgp,
             Unannounced::NoLocalEndpoint => self.is_local && any_lacks(&self.endpoints),
@@ -208,9 +214,10 @@ impl World {
                 any_lacks(&self.speakers) || !self.has_layer2 && any_lacks(&self.connected)
             }
             Unannounced::NodeNotSelected => self.selected.is_empty(),
+            Unannounced::NoEligibleNode => self.networked.len() < NAMES.len(),
             Unannounced::NoSpeaker => self.speakers.is_empty(),
             Unannounced::NoBGPSession => {
-                self.has_bgp && !self.with_session().any(|node| self.selected.contains(node))
+                self.has_bgp && !self.with_session().any(|node| self.routed.contains(node))
             }
             _ => false,
         }
@@ -222,11 +229,11 @@ impl World {
             .filter(|node| self.has_bgp && self.speakers.contains(node))
     }
 
-    /// Whether the router has a route, and the status of a BGP-only claim.
-    fn route(&self) -> (bool, Value) {
+    /// Whether the router has a route, and the status of the claim if it has no owner.
+    fn route(&self, diagnosis: Option<Unannounced>) -> (bool, Value) {
         let peer = Peer::new("router", [192, 0, 2, 254].into(), 64512, 64513);
         let mut advertisement = config::Advertisement::new("routed");
-        advertisement.node_selectors = selectors();
+        advertisement.node_selectors = selectors("routed");
         let mut config = plan::Config::default();
         config.peers.push(peer.clone());
         config.advertisements.push(advertisement);
@@ -240,10 +247,11 @@ impl World {
         let has_route = speakers
             .keys()
             .any(|node| !planner.plan(node, &peer, &next_hops).routes.is_empty());
-        (
-            has_route,
-            status(planner.unannounced(vip()).map(Unannounced::as_str)),
-        )
+        let reason = match self.has_bgp && !self.has_layer2 {
+            true => planner.unannounced(vip()),
+            false => diagnosis.map(|layer2| planner.combined_reason(vip(), layer2)),
+        };
+        (has_route, status(reason.map(Unannounced::as_str)))
     }
 }
 
@@ -251,24 +259,63 @@ fn status(reason: Option<&str>) -> Value {
     reason.map_or(json!({}), |reason| reported(ANNOUNCED, "False", reason))
 }
 
+fn check(world: &World) {
+    let (is_answered, diagnosis) = world.elect();
+    let (has_route, unowned) = world.route(diagnosis);
+    let mut cluster = Cluster::with_pool(&world.entries(), if is_answered { owned() } else { unowned });
+    if world.has_bgp {
+        cluster.add_bgp();
+        cluster.set_pod(
+            "speaker",
+            world.with_session().any(|node| world.routed.contains(node)),
+        );
+    }
+    let (writes, is_served) = (cluster.run(15), is_answered || has_route);
+    let has_condition = cluster
+        .cache
+        .services
+        .iter()
+        .any(|(_, service)| service.announced.is_some());
+    assert_eq!(
+        (has_condition, cluster.reasons.is_empty()),
+        (!is_served, is_served),
+        "{writes:?} {world:?}"
+    );
+    assert!(
+        cluster.reasons.iter().all(|reason| world.has_cause(*reason)),
+        "{:?}",
+        cluster.reasons
+    );
+    assert!(cluster.run(5).is_empty(), "the condition should be stable");
+}
+
+/// Random clusters rarely have both modes, a session and no owner.
+#[test]
+fn the_condition_is_right_for_any_two_nodes_with_both_modes_and_policy_local() {
+    for bits in 0..=u8::MAX {
+        let both = || ["n1", "n2"].map(NodeName::from).to_vec();
+        let [selected, networked, plugged_in, connected] = [0, 2, 4, 6].map(|first| {
+            let nodes = (first..).zip(both()).filter(|(bit, _)| bits & (1 << bit) != 0);
+            nodes.map(|(_, node)| node).collect()
+        });
+        check(&World {
+            has_layer2: true,
+            has_bgp: true,
+            is_local: true,
+            speakers: both(),
+            selected,
+            routed: both(),
+            networked,
+            plugged_in,
+            connected,
+            endpoints: vec!["n1".into()],
+        });
+    }
+}
+
 proptest! {
     #[test]
     fn a_service_has_the_condition_exactly_while_no_node_serves_it(world in worlds()) {
-        // A claim with both modes carries only the diagnosis of layer 2. Under policy Local, that says nothing about
-        // the route of a node without an interface.
-        let lacks_interface = world.with_session().any(|node| !world.plugged_in.contains(node));
-        prop_assume!(!(world.has_layer2 && world.is_local && lacks_interface));
-        let ((is_answered, elected), (has_route, routed)) = (world.elect(), world.route());
-        let status = if world.has_bgp && !world.has_layer2 { routed } else { elected };
-        let mut cluster = Cluster::with_pool(&world.entries(), status);
-        if world.has_bgp {
-            cluster.add_bgp();
-            cluster.set_pod("speaker", world.with_session().any(|node| world.selected.contains(node)));
-        }
-        let (writes, is_served) = (cluster.run(15), is_answered || has_route);
-        let has_condition = cluster.cache.services.iter().any(|(_, service)| service.announced.is_some());
-        prop_assert_eq!((has_condition, cluster.reasons.is_empty()), (!is_served, is_served), "{:?}", writes);
-        prop_assert!(cluster.reasons.iter().all(|reason| world.has_cause(*reason)), "{:?}", cluster.reasons);
-        prop_assert!(cluster.run(5).is_empty(), "the condition should be stable");
+        check(&world);
     }
 }
