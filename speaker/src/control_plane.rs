@@ -202,7 +202,7 @@ impl Driver {
                 .announcements
                 .get(address)
                 .filter(|_| answering.contains_key(address));
-            (*address, vip.observe(&self.args, announcement))
+            (*address, vip.observe(now, &self.args, announcement))
         });
         let handlings = self.policy.update(now, &members, locals.collect());
         for (vip, handling) in self.vips.values_mut().zip(handlings.values()) {

@@ -4,8 +4,45 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
+use ferrolb_core::time::Time;
 use ferrolb_runtime::netfilter::Family;
+use socket2::{Domain, Socket, Type};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Checks without blocking whether another host serves such ports.
+#[derive(Default)]
+pub(super) struct Probe {
+    sockets: Vec<Socket>,
+    next_at: Time,
+}
+
+impl Probe {
+    /// Replaces the connection attempts if that is due. Returns whether one has succeeded since the last call.
+    pub(super) fn poll(&mut self, now: Time, vip: IpAddr, ports: &BTreeSet<u16>) -> bool {
+        let is_connected = self.sockets.iter().any(|socket| socket.peer_addr().is_ok());
+        if is_connected {
+            self.sockets.clear();
+        }
+        if self.next_at <= now {
+            self.next_at = now + PROBE_INTERVAL;
+            self.sockets = ports
+                .iter()
+                .filter_map(|port| connect((vip, *port).into()))
+                .collect();
+        }
+        is_connected
+    }
+}
+
+fn connect(address: SocketAddr) -> Option<Socket> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None).ok()?;
+    // After any other error than EINPROGRESS, the socket never gets a peer.
+    let _pending = socket.connect(&address.into());
+    Some(socket)
+}
 
 /// The ports on which a program listens on the VIP, and none on the node's address.
 pub(super) fn only_on(vip: IpAddr, node_address: IpAddr) -> BTreeSet<u16> {
@@ -57,5 +94,18 @@ mod tests {
         assert_eq!(only_on(vip, own), [port].into());
         let _other = TcpListener::bind((own, port)).unwrap();
         assert_eq!(only_on(vip, own), [].into());
+    }
+
+    #[test]
+    fn probe_counts_an_accepted_connection_once_and_a_refused_one_never() {
+        let vip = IpAddr::from([127, 0, 54, 12]);
+        let listener = TcpListener::bind((vip, 0)).unwrap();
+        let (ports, mut probe) = ([listener.local_addr().unwrap().port()].into(), Probe::default());
+        let mut poll = |millis| probe.poll(Time::from_millis(millis), vip, &ports);
+        assert!(!poll(0));
+        let _accepted = listener.accept().unwrap();
+        assert_eq!([500, 1_000].map(&mut poll), [true, false]);
+        drop(listener);
+        assert_eq!([2_000, 2_500, 4_000].map(poll), [false; 3]);
     }
 }

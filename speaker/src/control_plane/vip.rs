@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use anyhow::Context as _;
 use ferrolb_core::net::interface::MacAddress;
 use ferrolb_core::responder::plan::Announcement;
+use ferrolb_core::time::Time;
 use ferrolb_crds::control_plane::Fault;
 use ferrolb_runtime::netfilter::Family;
 
@@ -25,6 +26,7 @@ pub(super) struct Vip {
     firewall: Firewall,
     link: Option<Link>,
     unmapped: BTreeSet<u16>,
+    holder_probe: Option<listeners::Probe>,
     /// Another host that the election found using the VIP.
     conflicting_host: Option<MacAddress>,
     is_missing_from_certificate: bool,
@@ -39,6 +41,7 @@ impl Vip {
             firewall: Firewall::open(Family::of(address)).context("opening a netfilter socket")?,
             link: None,
             unmapped: BTreeSet::new(),
+            holder_probe: None,
             conflicting_host: None,
             is_missing_from_certificate: false,
             is_refused: false,
@@ -69,25 +72,31 @@ impl Vip {
         links::faults(self.address, patterns, interfaces, self.link.as_ref())
     }
 
-    pub(super) fn observe(&mut self, args: &Args, announcement: Option<&Announcement>) -> Local {
+    pub(super) fn observe(&mut self, now: Time, args: &Args, announcement: Option<&Announcement>) -> Local {
         let (own, ports) = (self.node_address().filter(|_| args.take_over), args.ports());
         self.unmapped = own
             .map(|own| listeners::only_on(self.address, own))
             .unwrap_or_default();
         self.unmapped
             .retain(|port| ports.of_api_server().all(|mapped| mapped != *port));
+        let probe = self.holder_probe.as_mut();
+        let has_reached_holder = probe.is_some_and(|it| it.poll(now, self.address, &self.unmapped));
         Local {
             announcement: announcement.cloned(),
             node_address: self.node_address(),
             is_refused: self.is_refused,
             is_on_interface: self.link.as_ref().is_some_and(|link| link.has_vip),
             has_unmapped_ports: !self.unmapped.is_empty(),
+            has_reached_holder,
         }
     }
 
     /// Brings the rules up to date, and returns the faults that do not concern the link.
     pub(super) fn deliver(&mut self, ports: Ports, handling: &Handling) -> Faults {
         let vip = self.address;
+        self.holder_probe = handling
+            .probes_holder
+            .then(|| self.holder_probe.take().unwrap_or_default());
         if let Some(node) = &handling.abandoned {
             tracing::warn!(
                 event = "previous_owner_gone",

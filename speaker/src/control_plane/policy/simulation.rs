@@ -133,6 +133,51 @@ fn unmapped_ports_do_not_withhold_a_vip_that_no_node_holds() {
     assert_eq!(site.owners(), [1; 2]);
 }
 
+#[test]
+fn survivors_with_unmapped_ports_take_over_only_once_the_holder_is_dead() {
+    for_each_holder(|site, holder| {
+        site.kill(holder);
+        site.run(TAKE_OVER_DELAY * 2);
+        assert!(
+            site.connections.iter().all(|it| !it.has_moved),
+            "only the holder's pod is down"
+        );
+        site.old_program = Some(OldProgram {
+            holder: None,
+            has_unmapped_ports: true,
+        });
+        assert_replaced_within(site, holder, TAKE_OVER_DELAY + millis(2_000));
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_does_not_take_the_holder_for_dead() {
+    for_each_holder(|site, holder| {
+        let node = (holder + 1) % NODES.len();
+        fail(site, node, Failed, FOREVER);
+        site.net.partition([node], NODES);
+        site.run(TAKE_OVER_DELAY * 2);
+        assert_undisturbed(site);
+    });
+}
+
+/// The holder owns the VIPs, and all nodes have unmapped ports.
+fn for_each_holder(test: impl Fn(&mut Site, usize)) {
+    for_each_seed(sized(3, 30), |seed| {
+        let mut site = Site::new(seed);
+        let holder = site.net.rng.random_range(NODES);
+        site.old_program = Some(OldProgram {
+            holder: Some(holder),
+            has_unmapped_ports: true,
+        });
+        NODES.for_each(|node| site.start(node));
+        site.run(millis(15_000));
+        assert_eq!(site.owners(), [holder; 2]);
+        site.connect();
+        test(&mut site, holder);
+    });
+}
+
 /// Nodes that start together share the VIPs. Otherwise the first has both.
 fn for_each_site(test: impl Fn(&mut Site)) {
     for_each_seed(sized(4, 60), |seed| {

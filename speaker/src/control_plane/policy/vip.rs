@@ -7,7 +7,7 @@ use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::responder::plan::Announcement;
 use ferrolb_core::time::Time;
 
-use super::cluster::Candidacy;
+use super::cluster::{Candidacy, TAKE_OVER_DELAY};
 use super::health::Phase;
 use super::previous::{Presence, Previous};
 use crate::control_plane::links;
@@ -15,6 +15,7 @@ use crate::source::Members;
 
 /// What this node observes about a VIP.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
 pub(crate) struct Local {
     /// Set while this node answers ARP or NDP for the VIP.
     pub(crate) announcement: Option<Announcement>,
@@ -26,6 +27,8 @@ pub(crate) struct Local {
     pub(crate) is_on_interface: bool,
     /// Another program listens on ports of the VIP itself.
     pub(crate) has_unmapped_ports: bool,
+    /// Another host has just accepted a connection to such a port. See [`Handling::probes_holder`].
+    pub(crate) has_reached_holder: bool,
 }
 
 /// How this node treats the packets for a VIP.
@@ -36,6 +39,8 @@ pub(crate) struct Handling {
     pub(crate) relay: Option<Relay>,
     /// The previous owner, in the one update that stops waiting for it.
     pub(crate) abandoned: Option<NodeName>,
+    /// A holder has left the gossip, so only a connection to an unmapped port can tell whether it still serves.
+    pub(crate) probes_holder: bool,
 }
 
 /// Where the owner sends the segments of connections that it does not know.
@@ -59,6 +64,8 @@ pub(super) struct Vip {
     peers: BTreeMap<NodeName, IpAddr>,
     /// The peers that had the VIP on an interface when last heard. It stays there while their program is down.
     holders: BTreeSet<NodeName>,
+    /// When the holders that have left the gossip count as dead.
+    holders_expire_at: Option<Time>,
     /// The election reports the peers only once it has synced, and takes unowned VIPs in that same step.
     knows_peers: bool,
 }
@@ -73,6 +80,7 @@ impl Vip {
             live: BTreeMap::new(),
             peers: BTreeMap::new(),
             holders: BTreeSet::new(),
+            holders_expire_at: None,
             knows_peers: false,
         }
     }
@@ -88,6 +96,7 @@ impl Vip {
         self.previous
             .set_announcement(now, &self.node, self.local.announcement.as_ref());
         self.follow_peers(now, members);
+        self.expire_holders(now, is_alone && phase != Phase::Serving);
         if self.local.is_on_interface {
             self.previous.keep_vip();
         }
@@ -111,6 +120,7 @@ impl Vip {
             phase,
             relay: relay.or(self.previous.is_contested().then_some(hold)),
             abandoned,
+            probes_holder: self.holders_expire_at.is_some() && !self.local.is_on_interface,
         }
     }
 
@@ -136,7 +146,25 @@ impl Vip {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.previous.poll_timeout()
+        self.previous
+            .poll_timeout()
+            .into_iter()
+            .chain(self.holders_expire_at)
+            .min()
+    }
+
+    /// Forgets the holders that neither gossip nor serve, or no survivor would ever take the VIP. Their silence proves
+    /// nothing while this node is cut off.
+    fn expire_holders(&mut self, now: Time, is_cut_off: bool) {
+        if is_cut_off || self.local.has_reached_holder {
+            self.holders_expire_at = None;
+        }
+        let deadline = self.holders_expire_at.unwrap_or(now + TAKE_OVER_DELAY);
+        let is_live = |node: &NodeName| self.live.contains_key(node);
+        if deadline <= now {
+            self.holders.retain(is_live);
+        }
+        self.holders_expire_at = (!self.holders.iter().all(is_live)).then_some(deadline);
     }
 
     fn follow_peers(&mut self, now: Time, members: &Members) {

@@ -22,7 +22,7 @@ mod site;
 mod take_over;
 
 /// Each row's name is its `Debug` text. Rows that need the same API server flags are adjacent.
-const ROWS: [(Situation, Suite); 33] = [
+const ROWS: [(Situation, Suite); 34] = [
     (Ports(Filter::Firewalld), Suite::Default),
     (Ports(Filter::Ufw), Suite::Default),
     (Away(Silent, 1, Plain), Suite::Default),
@@ -47,6 +47,7 @@ const ROWS: [(Situation, Suite); 33] = [
     (KubeVip(Plain), Suite::Default),
     (KubeVip(DropsInvalid), Suite::Full),
     (KeepalivedWithHaproxy, Suite::Default),
+    (KeepalivedMasterDies, Suite::Full),
     (EtcdFollowerHangs(Access::Token), Suite::Default),
     (EtcdLeaderHangs(Access::Token), Suite::Full),
     (EtcdFollowerHangs(Access::Refused), Suite::Default),
@@ -72,6 +73,7 @@ enum Situation {
     Death(Hypervisor),
     KubeVip(Hypervisor),
     KeepalivedWithHaproxy,
+    KeepalivedMasterDies,
     EtcdFollowerHangs(Access),
     EtcdLeaderHangs(Access),
     ShutdownWithDelay,
@@ -137,6 +139,7 @@ async fn check(site: &mut Site<'_>, situation: Situation) -> Result<()> {
         Death(_) => connections::are_reset_after_a_death(site).await,
         KubeVip(_) => take_over::from_kube_vip(site).await,
         KeepalivedWithHaproxy => take_over::from_keepalived(site).await,
+        KeepalivedMasterDies => take_over::from_a_dead_master(site).await,
         EtcdFollowerHangs(access) => health::etcd_hangs(site, access, site.others[0]).await,
         EtcdLeaderHangs(access) => health::etcd_hangs(site, access, site.first).await,
         ShutdownWithDelay => health::shut_down(site, Access::Token).await,

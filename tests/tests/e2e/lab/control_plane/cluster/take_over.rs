@@ -10,6 +10,7 @@ use ferrolb_crds::control_plane::{API_SERVER_PORT, Fault};
 use ferrolb_tests::lab::frames::FramePort;
 use ferrolb_tests::lab::ha::{HaNode, Mark, VIP4, VIP6, VIPS};
 use ferrolb_tests::lab::keepalived::{Daemon, virtual_routers};
+use ferrolb_tests::lab::process::Process;
 use ferrolb_tests::lab::{eventually, throughout};
 use ferrolb_tests::timeouts::REACTION;
 
@@ -19,6 +20,9 @@ const HAPROXY_PORT: u16 = 8443;
 
 /// Longer than a program takes to start and announce a free address.
 const START: Duration = Duration::from_secs(4);
+
+/// Longer than the programs wait for a master that neither gossips nor serves.
+const EXPIRY: Duration = Duration::from_secs(35);
 
 /// kube-vip is imitated: it puts the VIPs on an interface, and leaves them there when it stops.
 pub(super) async fn from_kube_vip(site: &mut Site<'_>) -> Result<()> {
@@ -73,7 +77,7 @@ async fn announce(node: &HaNode) -> Result<()> {
 }
 
 /// As Kubespray describes it: HAProxy listens on another port of the VIP itself, on every node.
-pub(super) async fn from_keepalived(site: &mut Site<'_>) -> Result<()> {
+async fn start_keepalived(site: &mut Site<'_>) -> Result<Vec<(Daemon, Process)>> {
     site.start_without_programs().await?;
     let (lab, mut old) = (site.lab, Vec::new());
     let servers = lab.nodes().iter();
@@ -104,6 +108,11 @@ pub(super) async fn from_keepalived(site: &mut Site<'_>) -> Result<()> {
         check_only_first_answers(site, Duration::ZERO).await
     })
     .await?;
+    Ok(old)
+}
+
+pub(super) async fn from_keepalived(site: &mut Site<'_>) -> Result<()> {
+    let (lab, old) = (site.lab, start_keepalived(site).await?);
     let requests = start_requests(&site.client()?.with_port(HAPROXY_PORT)).await?;
     let began = Mark::now();
 
@@ -132,6 +141,31 @@ pub(super) async fn from_keepalived(site: &mut Site<'_>) -> Result<()> {
     ensure!(site.first.vips_on_interfaces()?.is_empty());
     site.wait_owns(site.first).await?;
     check_none_failed(requests, began).await
+}
+
+/// HAProxy's port is not mapped, so the other nodes leave the VIPs to the master for as long as it serves that port.
+pub(super) async fn from_a_dead_master(site: &mut Site<'_>) -> Result<()> {
+    let lab = site.lab;
+    let (keepalived, haproxies): (Vec<_>, Vec<_>) = start_keepalived(site).await?.into_iter().unzip();
+    lab.start_programs(&["--take-over", &site.token])?;
+    check_only_first_answers(site, START).await?;
+    site.first.program().kill()?;
+    check_only_first_answers(site, EXPIRY).await?;
+
+    for daemon in keepalived.into_iter().rev() {
+        daemon.stop().await?;
+    }
+    eventually(EXPIRY + REACTION, "a survivor answers", async || {
+        for vip in VIPS {
+            ensure!(lab.answering(vip).await? != site.first, "n1 still has {vip}");
+        }
+        Ok(())
+    })
+    .await?;
+    for haproxy in haproxies {
+        haproxy.kill()?;
+    }
+    site.stop_programs()
 }
 
 async fn check_only_first_answers(site: &Site<'_>, duration: Duration) -> Result<()> {
