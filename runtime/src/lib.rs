@@ -25,6 +25,10 @@ pub mod logging;
 #[allow(missing_docs, reason = "the names are those of nftables")]
 pub mod netfilter;
 pub mod parsed;
+// Not part of the stable API.
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub mod qos;
 pub mod readiness;
 pub mod shutdown;
 pub mod supervisor;

@@ -6,6 +6,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use ferrolb_core::membership::MAX_DATAGRAM;
+use ferrolb_runtime::qos;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -163,6 +164,7 @@ fn open(address: SocketAddr) -> io::Result<BoundGossip> {
     if address.is_ipv6() {
         socket.set_only_v6(!is_mapped)?;
     }
+    qos::prioritize(&socket, address.ip())?;
     socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
@@ -254,5 +256,15 @@ mod tests {
             "{error}"
         );
         assert!(error.contains("stop the process that uses the port"), "{error}");
+    }
+
+    #[test]
+    fn gossip_has_priority_in_both_families() {
+        for address in ["127.0.0.1:0", "[::1]:0", "[::]:0"] {
+            let address: SocketAddr = address.parse().unwrap();
+            let socket = Socket::from(open(address).unwrap().socket);
+            assert_eq!((socket.priority().unwrap(), socket.tos_v4().unwrap()), (6, 0xc0));
+            assert!(address.is_ipv4() || socket.tclass_v6().unwrap() == 0xc0);
+        }
     }
 }

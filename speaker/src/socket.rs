@@ -17,6 +17,7 @@ use ferrolb_core::net::interface::IfIndex;
 use ferrolb_core::responder::PacketType;
 use ferrolb_core::wire::ethernet::{ETHER_TYPE_ARP, ETHER_TYPE_IPV4, ETHER_TYPE_IPV6};
 use ferrolb_core::wire::gossip::ETHER_TYPE_GOSSIP;
+use ferrolb_runtime::qos;
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
@@ -223,7 +224,14 @@ impl SocketPool {
         listen: Listen,
         index: IfIndex,
     ) -> Result<PacketSocket, (Socket, io::Error)> {
+        // Frames carry the heartbeats where UDP is blocked. Replies to clients must not share their queue.
+        let priority = if listen == Listen::Gossip {
+            qos::PRIORITY
+        } else {
+            0
+        };
         let hear = || {
+            socket.set_priority(priority.into())?;
             sys::bind(&socket, ether_type, index)?;
             drain(&socket)?;
             filter::attach(&socket, listen, &Subjects::default())
@@ -438,6 +446,18 @@ mod tests {
             (IfIndex(2), PacketType::OtherHost),
         ] {
             assert_eq!(received.seen_on(index).packet_type, expected, "on {index:?}");
+        }
+    }
+
+    #[test]
+    fn a_reused_socket_has_priority_only_for_gossip() {
+        // A stand-in that needs no privileges. It cannot be bound, so it comes back.
+        let mut socket = Socket::new(Domain::UNIX, Type::DGRAM, None).unwrap();
+        for (listen, expected) in [(Listen::Gossip, 6), (Listen::Arp, 0)] {
+            (socket, _) = SocketPool::empty()
+                .listen(socket, listen.ether_type(), listen, EVERY_INTERFACE)
+                .unwrap_err();
+            assert_eq!(socket.priority().unwrap(), expected);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 use std::{io, mem, thread};
 
-use ferrolb_runtime::clock;
+use ferrolb_runtime::{clock, qos};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::watch;
 use tracing::info;
@@ -224,7 +224,24 @@ fn connect(source: IpAddr, peer: SocketAddr) -> io::Result<UdpSocket> {
         SocketAddr::V4(_) => socket.set_ttl_v4(255)?,
         SocketAddr::V6(_) => socket.set_unicast_hops_v6(255)?,
     }
+    qos::prioritize(&socket, source)?;
     socket.bind(&SocketAddr::new(source, 0).into())?;
     socket.connect(&peer.into())?;
     Ok(socket.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probes_have_priority_in_both_families() {
+        for address in ["127.0.0.1:0", "[::1]:0"] {
+            let address: SocketAddr = address.parse().unwrap();
+            let peer = UdpSocket::bind(address).unwrap();
+            let socket = Socket::from(connect(address.ip(), peer.local_addr().unwrap()).unwrap());
+            assert_eq!((socket.priority().unwrap(), socket.tos_v4().unwrap()), (6, 0xc0));
+            assert!(address.is_ipv4() || socket.tclass_v6().unwrap() == 0xc0);
+        }
+    }
 }

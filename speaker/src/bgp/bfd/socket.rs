@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 
 use ferrolb_core::bgp::bfd::TTL;
+use ferrolb_runtime::qos;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::io::Interest;
@@ -18,9 +19,6 @@ pub(super) const FIRST_SOURCE_PORT: u16 = 0xc000;
 
 /// Random source ports to try.
 const BIND_ATTEMPTS: usize = 64;
-
-/// DSCP CS6, the class of routing protocols.
-const NETWORK_CONTROL: u32 = 0xc0;
 
 /// Receives the packets for one local address and port.
 #[derive(Debug)]
@@ -127,11 +125,10 @@ fn source_socket(local: IpAddr) -> io::Result<Socket> {
     let socket = udp(local)?;
     if local.is_ipv4() {
         socket.set_ttl_v4(TTL.into())?;
-        socket.set_tos_v4(NETWORK_CONTROL)?;
     } else {
         socket.set_unicast_hops_v6(TTL.into())?;
-        socket.set_tclass_v6(NETWORK_CONTROL)?;
     }
+    qos::prioritize(&socket, local)?;
     // The socket is never read. The kernel rounds up to its minimum.
     socket.set_recv_buffer_size(0)?;
     for _ in 0..BIND_ATTEMPTS {
@@ -150,4 +147,19 @@ fn source_socket(local: IpAddr) -> io::Result<Socket> {
 fn udp(local: IpAddr) -> io::Result<Socket> {
     let domain = Domain::for_address(SocketAddr::new(local, 0));
     Socket::new(domain, Type::DGRAM.nonblocking(), Some(Protocol::UDP))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packets_have_priority_in_both_families() {
+        for address in ["127.0.0.1:0", "[::1]:0"] {
+            let address: SocketAddr = address.parse().unwrap();
+            let socket = source_socket(address.ip()).unwrap();
+            assert_eq!((socket.priority().unwrap(), socket.tos_v4().unwrap()), (6, 0xc0));
+            assert!(address.is_ipv4() || socket.tclass_v6().unwrap() == 0xc0);
+        }
+    }
 }
