@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::warn;
 
-use self::detector::{Action, Detector, Member, ROUND};
+use self::detector::{Action, Answer, Detector, Member, ROUND};
 use self::pods::PodWriter;
 use crate::events::EventQueue;
 use crate::untyped::{is_true, items, text};
@@ -66,7 +66,7 @@ pub(crate) async fn run(client: Client, namespaces: Vec<String>, metrics: WatchM
     };
     let mut writer = PodWriter::new(client, namespaces, events);
     let mut detector = Detector::default();
-    let mut probes = JoinSet::<Option<String>>::new();
+    let mut probes = JoinSet::<Option<(String, Answer)>>::new();
     let mut rounds = interval(ROUND);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let now = || Time::from_origin(clock::boottime());
@@ -74,8 +74,8 @@ pub(crate) async fn run(client: Client, namespaces: Vec<String>, metrics: WatchM
         tokio::select! {
             // Signs of life come before decisions.
             biased;
-            Some(result) = probes.join_next() => if let Ok(Some(node)) = result {
-                detector.answered(node);
+            Some(result) = probes.join_next() => if let Ok(Some((node, answer))) = result {
+                detector.answered(node, answer);
             },
             update = updates.recv() => match update {
                 Some(update) => cluster.apply(now(), update, &mut detector),
@@ -190,13 +190,10 @@ fn ready_kubelet(node: &DynamicObject) -> Option<SocketAddr> {
     is_true(node, "Ready").then_some(address)
 }
 
-/// Returns the node if its kernel answers. Firewalls usually open the kubelet's port to pods, for metrics.
-async fn probe(kubelet: Option<SocketAddr>, node: String) -> Option<String> {
-    let error = timeout(PROBE_TIMEOUT, TcpStream::connect(kubelet?))
-        .await
-        .ok()?
-        .err();
-    error
-        .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)
-        .then_some(node)
+/// Returns the node with its answer, if any. Firewalls usually open the kubelet's port to pods, for metrics.
+async fn probe(kubelet: Option<SocketAddr>, node: String) -> Option<(String, Answer)> {
+    match timeout(PROBE_TIMEOUT, TcpStream::connect(kubelet?)).await.ok()? {
+        Ok(_) => Some((node, Answer::Accepted)),
+        Err(error) => (error.kind() == ErrorKind::ConnectionRefused).then_some((node, Answer::Refused)),
+    }
 }

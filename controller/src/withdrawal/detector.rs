@@ -9,7 +9,7 @@
 //! | Its speaker reports a witness silent | A partition in which it reaches the API server |
 //! | Its kubelet renews its Lease | The same without a speaker |
 //!
-//! A round counts only if two witnesses answer the same probe, so neither a firewall nor the controller's own isolation
+//! A round counts only if two witnesses accept the same probe, so neither a firewall nor the controller's own isolation
 //! or stall looks like a death. A node is withdrawn once per suspicion, so the controller never fights its kubelet.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +33,7 @@ const ALIVE_FOR: Duration = Duration::from_secs(15);
 /// A renewal that arrives this early in a suspicion may have been sent before the failure.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 
-/// Two witnesses must answer, because one may be the controller's own node.
+/// Two witnesses must accept, because one may be the controller's own node.
 const ANSWERING_WITNESSES: usize = 2;
 const PROBED_WITNESSES: usize = 3;
 
@@ -48,17 +48,24 @@ pub(super) struct Member<'a> {
 pub(super) enum Action {
     /// Connect to the node, and call [`Detector::answered`] if it answers.
     Probe(String),
-    /// The witnesses of this suspect do not answer, so its silence proves nothing.
+    /// The witnesses of this suspect accept no probe, so its silence or refusal proves nothing.
     Warn(String),
     Restore(String),
     Withdraw(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    Accepted,
+    /// By the node's kernel, or by a filter on the way: kube-router rejects what a NetworkPolicy denies.
+    Refused,
 }
 
 #[derive(Default)]
 pub(super) struct Detector {
     suspects: BTreeMap<String, Suspect>,
     /// The nodes that have answered since the last round.
-    answers: BTreeSet<String>,
+    answers: BTreeMap<String, Answer>,
 }
 
 #[derive(Default)]
@@ -70,7 +77,7 @@ struct Suspect {
     alive_until: Time,
     /// `None` before the first probe.
     silent_rounds: Option<u32>,
-    /// Consecutive rounds that too few witnesses answered.
+    /// Consecutive rounds that too few witnesses accepted.
     uncounted_rounds: u32,
 }
 
@@ -122,17 +129,18 @@ impl Detector {
         }
     }
 
-    pub(super) fn answered(&mut self, node: String) {
-        self.answers.insert(node);
+    pub(super) fn answered(&mut self, node: String, answer: Answer) {
+        self.answers.insert(node, answer);
     }
 
     /// Evaluates the last round of probes and starts the next.
     pub(super) fn round(&mut self, now: Time) -> BTreeSet<Action> {
         let answers = mem::take(&mut self.answers);
+        let accepts = |node: &String| answers.get(node) == Some(&Answer::Accepted);
         let mut actions = BTreeSet::new();
         self.suspects.retain(|node, suspect| {
             // An answer before the first probe is left over from an earlier suspicion.
-            let has_answered = suspect.silent_rounds.is_some() && answers.contains(node);
+            let has_answered = suspect.silent_rounds.is_some() && answers.contains_key(node);
             if suspect.witnesses.is_empty() {
                 // Either the node is back, or its witnesses have restarted.
                 let action = if has_answered {
@@ -146,22 +154,23 @@ impl Detector {
             if suspect.is_withdrawn() {
                 return true;
             }
-            if has_answered || suspect.reports_a_witness {
+            let is_counted = suspect.witnesses.iter().filter(|it| accepts(it)).count() >= ANSWERING_WITNESSES;
+            if has_answered && (is_counted || accepts(node)) || suspect.reports_a_witness {
                 suspect.alive_until = now + ALIVE_FOR;
             }
             if now < suspect.alive_until {
                 (suspect.silent_rounds, suspect.uncounted_rounds) = (None, 0);
                 return true;
             }
-            let answering = suspect.witnesses.iter().filter(|it| answers.contains(*it));
-            let counted = u32::from(answering.count() >= ANSWERING_WITNESSES);
-            suspect.silent_rounds = Some(suspect.silent_rounds.map_or(0, |rounds| rounds + counted));
-            if counted == 0 {
+            // A refusal that may be a filter's still interrupts the silence.
+            let silent_rounds = suspect.silent_rounds.filter(|_| !has_answered);
+            suspect.silent_rounds = Some(silent_rounds.map_or(0, |rounds| rounds + u32::from(is_counted)));
+            if is_counted {
+                suspect.uncounted_rounds = 0;
+            } else {
                 suspect.uncounted_rounds = suspect.uncounted_rounds.saturating_add(1);
                 actions
                     .extend((suspect.uncounted_rounds == SILENT_ROUNDS).then(|| Action::Warn(node.clone())));
-            } else {
-                suspect.uncounted_rounds = 0;
             }
             if suspect.is_withdrawn() {
                 actions.insert(Action::Withdraw(node.clone()));

@@ -15,6 +15,14 @@ enum Fault {
     PartitionedWithoutSpeaker,
     /// The speaker is down, and the controller reaches only its own node.
     ProbesBlocked,
+    /// The same with a filter that rejects the probes.
+    ProbesRejected,
+    /// The speaker is down, and filters drop the probes of the node and reject the others.
+    WitnessesRejected,
+    /// Only the node's kernel runs.
+    KubeletDown,
+    /// The same, and its refusals never arrive in the same round as the witnesses' answers.
+    KubeletDownWithJitter,
 }
 
 struct Model {
@@ -52,13 +60,16 @@ impl Model {
             if elapsed == if fault == Fault::None { 10 } else { 0 } {
                 self.report(now, fault);
             }
-            if self.round.is_multiple_of(100) && !matches!(fault, Fault::Silent | Fault::SwitchDown) {
+            if self.round.is_multiple_of(100) && renews(fault) {
                 self.detector.renewed(now, "0");
             }
             for action in self.detector.round(now) {
                 match action {
-                    Action::Probe(node) if answers(fault, &node) => self.detector.answered(node),
-                    Action::Probe(_) => {}
+                    Action::Probe(node) => {
+                        if let Some(answer) = answer(fault, &node, self.round) {
+                            self.detector.answered(node, answer);
+                        }
+                    }
                     Action::Withdraw(node) => {
                         assert_eq!(node, "0");
                         self.withdrawn.push(self.round);
@@ -95,13 +106,28 @@ impl Model {
     }
 }
 
-fn answers(fault: Fault, node: &str) -> bool {
-    match fault {
-        Fault::None | Fault::SpeakerDown | Fault::GossipBlocked => true,
-        Fault::Silent | Fault::Partitioned | Fault::PartitionedWithoutSpeaker => node != "0",
-        Fault::ProbesBlocked => node == "1",
-        Fault::SwitchDown => false,
-    }
+fn renews(fault: Fault) -> bool {
+    !matches!(
+        fault,
+        Fault::Silent | Fault::SwitchDown | Fault::KubeletDown | Fault::KubeletDownWithJitter
+    )
+}
+
+fn answer(fault: Fault, node: &str, round: u32) -> Option<Answer> {
+    let is_odd = round % 2 == 1;
+    let (accepts, refuses) = match fault {
+        Fault::None | Fault::SpeakerDown | Fault::GossipBlocked => (true, false),
+        Fault::Silent | Fault::Partitioned | Fault::PartitionedWithoutSpeaker => (node != "0", false),
+        Fault::ProbesBlocked => (node == "1", false),
+        Fault::ProbesRejected => (node == "1", true),
+        Fault::WitnessesRejected => (false, node != "0"),
+        Fault::KubeletDown => (node != "0", true),
+        Fault::KubeletDownWithJitter => (node != "0" && is_odd, node == "0" && !is_odd),
+        Fault::SwitchDown => (false, false),
+    };
+    accepts
+        .then_some(Answer::Accepted)
+        .or(refuses.then_some(Answer::Refused))
 }
 
 #[test]
@@ -113,6 +139,8 @@ fn no_sequence_of_three_faults_withdraws_a_live_node_or_hides_a_later_death() {
         Fault::SwitchDown,
         Fault::Partitioned,
         Fault::ProbesBlocked,
+        Fault::ProbesRejected,
+        Fault::KubeletDown,
     ];
     let steps = Vec::from_iter(faults.iter().flat_map(|fault| [(*fault, 3), (*fault, 170)]));
     let pairs = steps
@@ -191,12 +219,23 @@ fn retries_only_while_the_node_is_silent() {
 }
 
 #[test]
-fn warns_once_if_the_witnesses_do_not_answer() {
+fn warns_once_if_the_witnesses_do_not_accept() {
     for (fault, warnings) in [
         (Fault::ProbesBlocked, 1),
+        (Fault::ProbesRejected, 1),
+        (Fault::WitnessesRejected, 1),
+        (Fault::KubeletDown, 0),
+        (Fault::KubeletDownWithJitter, 0),
         (Fault::Silent, 0),
         (Fault::SpeakerDown, 0),
     ] {
         assert_eq!(Model::new(3).run(fault, 99).warnings, warnings, "{fault:?}");
+    }
+}
+
+#[test]
+fn refusals_never_lead_to_a_withdrawal() {
+    for fault in [Fault::WitnessesRejected, Fault::KubeletDownWithJitter] {
+        assert!(Model::new(3).run(fault, 600).withdrawn.is_empty(), "{fault:?}");
     }
 }
