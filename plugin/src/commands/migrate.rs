@@ -105,15 +105,18 @@ impl Migration {
     /// Frees the source's objects once they are read, because they need more memory than the pools.
     fn of(product: &Product, source: &mut Source) -> Result<Self> {
         let (config, unknown_state) = ((product.read)(source)?, source.unknown_state());
+        let pool_object = source.objects.iter().find(|it| (product.has_pools)(it));
+        let pool_object = pool_object.map(manifests::Manifest::describe);
         source.objects = Vec::new();
-        let needs_no_pool = config.needs_no_pool;
+        let why_no_pool = config.why_no_pool;
         let (pools, bgp, mut findings) = convert::objects(config)?;
         findings.extend(source.findings.iter().cloned());
         if pools.is_empty() {
             findings.sort_by_key(|finding| finding.severity);
             return Ok(Self {
                 findings,
-                conclusion: needs_no_pool.map_or_else(|| nothing_found(product, source), str::to_owned),
+                conclusion: why_no_pool
+                    .map_or_else(|| nothing_found(product, source, pool_object), str::to_owned),
                 ..Self::default()
             });
         }
@@ -179,12 +182,16 @@ fn with_placeholder_fixes(result: Result<Migration>) -> Result<Migration> {
     Ok(migration)
 }
 
-fn nothing_found(product: &Product, source: &Source) -> String {
+/// `pool_object` describes an object that could have defined a pool.
+fn nothing_found(product: &Product, source: &Source, pool_object: Option<String>) -> String {
     let fix = match source.is_cluster {
         true => "Check the kubectl context, or pass its namespace with -n",
         false => "Pass each directory that has pools with -f, or run without -f to read the cluster",
     };
-    format!("found no {} of {}. {fix}", product.pool_kinds, product.title)
+    match pool_object {
+        Some(object) => format!("{object} yields no pool, and no other was found. {fix}"),
+        None => format!("found no {} of {}. {fix}", product.pool_kinds, product.title),
+    }
 }
 
 /// Claims from an earlier trial. The controller treats their addresses as its own, even without a pool.

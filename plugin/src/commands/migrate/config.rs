@@ -18,8 +18,8 @@ const MAX_LAYER2: usize = 64;
 pub(super) struct Config {
     pub(super) pools: Vec<Pool>,
     pub(super) bgp: BgpConfig,
-    /// The message for an installation that needs no pool.
-    pub(super) needs_no_pool: Option<&'static str>,
+    /// The message if there is no pool although the input is complete.
+    pub(super) why_no_pool: Option<&'static str>,
     pub(super) findings: Vec<Finding>,
 }
 

@@ -87,6 +87,7 @@ fn read(source: &Source) -> Result<Config> {
     let agents = Agents::read(source, &mut findings);
     findings.extend(source.values.iter().filter_map(unknown_values));
     let mut ranges = provider::read(source, &agents, &mut findings)?;
+    let why_no_pool = why_no_pool(&ranges, &agents, &findings);
     let division = divide(&mut ranges, &agents, &mut findings);
     let mut statics = Statics::default();
     for (key, service) in source
@@ -139,10 +140,26 @@ fn read(source: &Source) -> Result<Config> {
     Ok(Config {
         pools,
         findings,
-        needs_no_pool: needs_no_pool
-            .then_some("kube-vip serves only the control plane, so there is no pool to convert"),
+        why_no_pool,
         ..Config::default()
     })
+}
+
+/// The explanation in case no pool results. Only the control plane's address can leave all `ranges` empty.
+fn why_no_pool(ranges: &[Ranges], agents: &Agents, findings: &[Finding]) -> Option<&'static str> {
+    if agents.role == Role::ControlPlaneOnly {
+        Some("kube-vip serves only the control plane, so there is no pool to convert")
+    } else if !ranges.is_empty() {
+        Some(
+            "kube-vip's only range is the control plane's address, which FerroLB gives to no Service. Add free addresses to the range and run this again, or create an AddressPool",
+        )
+    } else if findings.iter().any(|it| it.is(Reason::Dhcp)) {
+        Some(
+            "kube-vip gets its addresses only by DHCP. Create an AddressPool with addresses outside the DHCP range",
+        )
+    } else {
+        None
+    }
 }
 
 fn unknown_values(values: &Values) -> Option<Finding> {
@@ -177,7 +194,11 @@ fn divide(all: &mut [Ranges], agents: &Agents, findings: &mut Vec<Finding>) -> D
             .iter()
             .flat_map(|it| division.assign(*it, position))
             .collect();
-        if entry.ranges != usable {
+        if usable.is_empty() {
+            let message = "It has only the control plane's address, so it gets no pool.";
+            let finding = Finding::new(Reason::NotCarriedOver, &entry.origin, message);
+            findings.push(finding.with_fix("Add free addresses for its Services."));
+        } else if entry.ranges != usable {
             let message = format!(
                 "Its addresses overlap those of another key, so the pool {:?} gets only: {}.",
                 entry.name,

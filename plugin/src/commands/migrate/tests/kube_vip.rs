@@ -358,3 +358,33 @@ fn broken_or_ambiguous_ranges_get_an_error() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn says_why_the_ranges_that_it_found_yield_no_pool() {
+    let agent = "kind: Pod\nspec: {containers: [{image: kube-vip/kube-vip, env: [{name: cp_enable, value: 'true'}, \
+                 {name: svc_enable, value: 'true'}, {name: address, value: 10.0.0.1}]}]}\n";
+    let values = |data| format!("---\ncm: {{data: {{{data}}}}}\n");
+    let provider = "---\nkind: Deployment\nspec: {template: {spec: {containers: [{image: kube-vip/kube-vip-cloud-provider, \
+                    env: [{name: KUBEVIP_CONFIG_MAP, value: other}]}]}}}\n";
+    let shared = "only range is the control plane's address";
+    for (ranges, expected) in [
+        (config_map("cidr-global: 10.0.0.1/32"), shared),
+        (values("range-shop: 10.0.0.1-10.0.0.1"), shared),
+        (config_map("cidr-global: 0.0.0.0/32"), "only by DHCP"),
+        (
+            config_map("cidr-global: 10.0.1.0/28") + provider,
+            "ConfigMap kubevip yields no pool",
+        ),
+    ] {
+        let error = convert(&KUBE_VIP, &format!("{agent}{ranges}"))
+            .unwrap_err()
+            .to_string();
+        assert_has(error, &[expected, "!found no"]);
+    }
+    let ranges = config_map("cidr-global: 10.0.0.0/28, cidr-shop: 10.0.0.1/32");
+    let texts = [
+        "cidr-shop (NotCarriedOver): It has only the control plane's",
+        "!cidr-global (",
+    ];
+    assert_reports(&migrate(&format!("{agent}{ranges}")), &texts);
+}
