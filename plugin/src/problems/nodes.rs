@@ -24,7 +24,7 @@ pub(crate) fn of_node(snapshot: &Snapshot, node: &str) -> Vec<Finding> {
         return vec![finding];
     }
     let Some(report) = snapshot.states.current.get(node) else {
-        return Vec::from_iter(not_ready(snapshot, node));
+        return Vec::from_iter(not_ready(snapshot, node).or_else(|| silent_kubelet(snapshot, node)));
     };
     // Without forwarding, no pod is reachable.
     let forwards = snapshot
@@ -37,7 +37,9 @@ pub(crate) fn of_node(snapshot: &Snapshot, node: &str) -> Vec<Finding> {
         .filter(|fault| forwards || fault.reason != FaultReason::PodUnreachable.as_str())
         .filter(|fault| !super::bgp::is_explained(report, fault));
     let faults = faults.filter_map(|fault| of_fault(snapshot, node, fault));
-    faults
+    silent_kubelet(snapshot, node)
+        .into_iter()
+        .chain(faults)
         .chain(missed_peers(snapshot, node, report))
         .chain(pause_grace(node, report))
         .collect()
@@ -100,6 +102,20 @@ fn not_ready(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     let message = "It is NotReady or out of service, so its pods get no traffic.";
     let fix = format!("Check that it is up and connected: kubectl describe node {node}");
     (!is_ready).then(|| Finding::new(Reason::NodeNotReady, format!("Node {node}"), message).with_fix(fix))
+}
+
+/// In a shutdown, the speaker leaves as it does for a restart, so its peers report it missing only after a minute.
+/// Only a warning, because a node serves without its kubelet.
+fn silent_kubelet(snapshot: &Snapshot, node: &str) -> Option<Finding> {
+    let seconds = snapshot.health.silent_kubelets.get(node)?.as_secs();
+    let message =
+        format!("Its kubelet has not renewed its Lease for {seconds} s. The node may have been shut down.");
+    let fix = "Check that the node is up, and that its kubelet runs and reaches the API server.";
+    Some(
+        Finding::new(Reason::NodeUnreachable, format!("Node {node}"), message)
+            .into_warning()
+            .with_fix(fix),
+    )
 }
 
 fn of_fault(snapshot: &Snapshot, node: &str, fault: &Fault) -> Option<Finding> {
@@ -175,6 +191,7 @@ mod tests {
 
     use super::*;
     use crate::snapshot::fixture::{merged, node_at, reporting, state, with};
+    use crate::snapshot::health::Health;
 
     fn faulty(state: Value, reason: FaultReason, subjects: &[&str]) -> Value {
         let fault = Fault::new(reason, subjects.iter().map(ToString::to_string));
@@ -182,7 +199,11 @@ mod tests {
     }
 
     fn found(states: &[Value]) -> Vec<String> {
-        let findings = check(&reporting(states)).into_iter();
+        describe(&reporting(states))
+    }
+
+    fn describe(snapshot: &Snapshot) -> Vec<String> {
+        let findings = check(snapshot).into_iter();
         findings
             .map(|it| format!("{:?} {} {}", it.severity, it.object, it.reason))
             .collect()
@@ -281,5 +302,46 @@ mod tests {
             findings.iter().map(|it| &it.object).eq(["Nodes n1, n3"]),
             "{findings:?}"
         );
+    }
+
+    /// The findings if n3's Lease is `age` seconds older than n1's. The nodes' own clocks are wrong.
+    fn with_lease(mut snapshot: Snapshot, namespace: &str, duration: u32, age: u32) -> Vec<String> {
+        let leases = [("n1", 59, 2030), ("n3", 59 - age, 2020)].map(|(name, second, year)| {
+            let writes = json!([{"time": format!("2026-01-01T00:00:{second:02}Z")}]);
+            let metadata = json!({"name": name, "namespace": namespace, "managedFields": writes});
+            let renewed = format!("{year}-01-01T00:00:00.000000Z");
+            let spec = json!({"leaseDurationSeconds": duration, "renewTime": renewed});
+            serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+        });
+        snapshot.health = Health::of(&snapshot, &leases);
+        describe(&snapshot)
+    }
+
+    #[test]
+    fn reports_a_node_that_was_shut_down_once_and_before_it_is_not_ready() {
+        let heard = reporting(&["n1", "n2", "n3"].map(|node| state(node, &[])));
+        let missed = reporting(&[state("n1", &["n3"]), state("n3", &[])]);
+        let unready = merged(node_at("n3", "192.0.2.13"), json!({"status": {"conditions": []}}));
+        for (snapshot, expected) in [
+            (heard, "Warning Node n3 NodeUnreachable"),
+            (reporting(&[]), "Warning Node n3 NodeUnreachable"),
+            (missed, "Error Node n3 NodeUnreachable"),
+            (with(&[unready]), "Warning Node n3 NodeNotReady"),
+        ] {
+            assert_eq!(with_lease(snapshot, "kube-node-lease", 40, 15), [expected]);
+        }
+    }
+
+    #[test]
+    fn a_late_renewal_a_longer_interval_or_another_programs_lease_is_no_shutdown() {
+        for (namespace, duration, age) in [
+            ("kube-node-lease", 40, 14),
+            ("kube-node-lease", 4, 14),
+            ("kube-node-lease", 200, 54),
+            ("storage", 40, 59),
+        ] {
+            let findings = with_lease(reporting(&[]), namespace, duration, age);
+            assert_eq!(findings, [""; 0], "{namespace} {duration} {age}");
+        }
     }
 }

@@ -20,6 +20,12 @@ const CONTROLLER_LEASE: &str = "ferrolb-controller";
 /// The controller applies the same limit to the proxies' Leases.
 const STALE_AFTER: Duration = RENEW_INTERVAL.saturating_mul(3);
 
+/// A kubelet renews its Lease four times per Lease duration, which is 40 s by default.
+const KUBELET_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Covers jitter, a slow write, and times in whole seconds.
+const KUBELET_SLACK: Duration = Duration::from_secs(5);
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
     /// Addresses are allocated, but no speaker is left to announce them. The claims' status is then stale.
@@ -28,6 +34,8 @@ pub(crate) struct Health {
     pub(crate) lost_addresses: BTreeMap<String, Vec<IpAddr>>,
     /// By node, the interfaces whose traffic its proxy steers. Nodes that steer nothing are absent.
     pub(crate) steered: BTreeMap<String, BTreeSet<String>>,
+    /// By node, the age of its kubelet's Lease if a renewal is overdue.
+    pub(crate) silent_kubelets: BTreeMap<String, Duration>,
 }
 
 impl Health {
@@ -62,6 +70,7 @@ impl Health {
                 && (installation.workload("controller").is_some() || !may_run),
             lost_addresses: lost_addresses(snapshot, &proxies),
             steered: steered(snapshot, &proxies),
+            silent_kubelets: leases.iter().filter_map(|it| silent_kubelet(it, now?)).collect(),
         }
     }
 }
@@ -71,6 +80,14 @@ fn written_at(lease: &Lease) -> Option<Timestamp> {
     let writes = lease.managed_fields().iter();
     let last = writes.filter_map(|write| Some(write.time.as_ref()?.0)).max();
     last.or_else(|| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0))
+}
+
+fn silent_kubelet(lease: &Lease, now: Timestamp) -> Option<(String, Duration)> {
+    let seconds = lease.spec.as_ref()?.lease_duration_seconds?;
+    let interval = KUBELET_INTERVAL.max(Duration::from_secs(seconds.try_into().ok()?) / 4);
+    let age = now.duration_since(written_at(lease)?).unsigned_abs();
+    (lease.namespace()? == "kube-node-lease" && age >= interval + KUBELET_SLACK)
+        .then(|| (lease.name_any(), age))
 }
 
 fn is_held(lease: &Lease) -> bool {
