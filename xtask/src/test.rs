@@ -59,7 +59,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     if needs_cluster {
         prepare(workspace, args, full)?.pass_to(&mut nextest);
     }
-    // The strict time limits assume an idle machine.
+    // The strict time limits assume an idle machine. Only the full profile runs their tests alone.
     if std::env::var_os("FERROLB_STRICT").is_some() {
         nextest.env("NEXTEST_TEST_THREADS", "1");
     }
@@ -129,7 +129,9 @@ impl Args {
             .args(["--cargo-profile", Profile::Lab.name()]);
         binaries::configure_lab(&mut command);
         if full {
-            command.arg("--profile=full").env("FERROLB_FULL", "1");
+            command
+                .arg("--profile=full")
+                .envs([("FERROLB_FULL", "1"), ("FERROLB_STRICT", "1")]);
         } else {
             // Every Go program inherits GOGC, and trades memory for less garbage collection.
             command.env("FERROLB_LAB_LEAN", "1").env("GOGC", "400");

@@ -25,7 +25,6 @@ mod pure;
 const POOL_NAME: &str = "bench";
 /// Part of 198.18.0.0/15, which is reserved for benchmarks (RFC 2544).
 const POOL: &str = "198.18.0.0/16";
-const MEMORY_UNIT: &str = "MiB";
 /// The API server's speed varies so much that a single pair of runs can give a ratio of 0.8 or 1.3.
 const BULK_ROUNDS: u8 = 3;
 
@@ -51,7 +50,7 @@ struct Bulk {
     round: u8,
 }
 
-/// Measures and prints a table. Only ratios and memory are enforced: times depend on machine speed.
+/// Runs the benchmark and fails if a budget is exceeded.
 pub(super) async fn run(args: Args) -> Result<()> {
     let mut table = Table::default();
     println!("Allocator only, without an API server.");
@@ -80,7 +79,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
     }
     println!();
     print!("{table}");
-    super::verdict(&["x", MEMORY_UNIT].map(|unit| table.excesses(unit)).concat())
+    super::verdict(&table.excesses())
 }
 
 fn measure_allocator(table: &mut Table, program: &Path) -> Result<()> {
@@ -223,12 +222,7 @@ async fn take_turns(lab: &Lab, controller: &mut Controller, bulk: &mut Bulk) -> 
 
 fn measure_memory(table: &mut Table, controller: &Controller, when: &str, budget: Option<f64>) -> Result<()> {
     let resident = mebibytes(controller.process()?.resident_kib()?);
-    table.row(
-        format!("controller memory with {when}"),
-        resident,
-        MEMORY_UNIT,
-        budget,
-    );
+    table.row(format!("controller memory with {when}"), resident, "MiB", budget);
     Ok(())
 }
 

@@ -39,7 +39,8 @@ Three nodes with the datapath and a pod each advertise to a router that runs the
 it has four flows (policies Cluster and Local, IPv4 and IPv6). Each holds 15 TCP connections and opens a new one every
 10 ms. A dying node loses its power and its link in turn. An outage lasts from the fault to the first new connection
 after the last failed one, in the worst flow. A held connection is broken if it is reset or silent for 11.8 s. The hold
-time is 9 s, and BFD's detection time is 3 times 100 ms. The baseline is BIRD on the nodes, with the same datapath.";
+time is 9 s, and BFD's detection time is 3 times 100 ms. The baseline is BIRD on the nodes, with the same datapath.
+The datapath's reset grace period is 0 instead of the default 5 s.";
 
 /// Benchmark options.
 #[derive(clap::Args, Clone, Debug)]
@@ -117,8 +118,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
     events.print()?;
     print!("\n{table}");
     result?;
-    let excesses = ["nodes", "x", "ms", "MiB"].map(|unit| table.excesses(unit));
-    super::verdict(&[events.excesses()?, excesses.concat()].concat())
+    super::verdict(&[events.excesses()?, table.excesses()].concat())
 }
 
 async fn measure_traffic(args: &Args, table: &mut Table, events: &mut Events) -> Result<()> {

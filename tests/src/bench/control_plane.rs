@@ -37,7 +37,7 @@ than 500 ms. Rounds alternate between IPv4 and IPv6.";
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
     /// Rounds per event; the two link cuts take half of them each, as do the two outages; 0 skips FerroLB.
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, default_value_t = 20)]
     rounds: usize,
     /// Rounds per event with keepalived, for comparison; 0 skips them.
     #[arg(long, default_value_t = 5)]
@@ -98,7 +98,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
         println!("{summary}");
     }
     println!("\n{memory}");
-    super::verdict(&[results.excesses, memory.excesses("MiB")].concat())
+    super::verdict(&[results.excesses, memory.excesses()].concat())
 }
 
 async fn start_cluster(shutdown_delay: &str) -> Result<HaLab> {

@@ -75,7 +75,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
     let result = AssertUnwindSafe(measure(&mut table, &args)).catch_unwind().await;
     print!("\n{table}");
     result.unwrap_or_else(|panic| resume_unwind(panic))?;
-    super::verdict(&table.all_excesses())
+    super::verdict(&table.excesses())
 }
 
 async fn measure(table: &mut Table, args: &Args) -> Result<()> {

@@ -57,10 +57,10 @@ pub struct Args {
     #[arg(long, default_value_t = 5)]
     keepalived_rounds: u32,
     /// Rounds with a pod on every node, TCP connections and the datapath; 0 skips them.
-    #[arg(long, default_value_t = 4)]
+    #[arg(long, default_value_t = 10)]
     datapath_rounds: usize,
     /// Such rounds without the datapath, for comparison; 0 skips them.
-    #[arg(long, default_value_t = 2)]
+    #[arg(long, default_value_t = 10)]
     kube_proxy_rounds: usize,
     /// Run only the rounds with the datapath, with the rapid profile and 5 ms probes, and measure idle CPU use.
     #[arg(long, conflicts_with_all = ["fault", "rounds", "kube_proxy_rounds"])]

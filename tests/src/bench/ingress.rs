@@ -31,5 +31,5 @@ pub(super) async fn run() -> Result<()> {
         table.row(name("slowest success"), outcome.slowest.as_secs_f64(), "s", None);
     }
     println!("{table}");
-    verdict(&table.excesses("s"))
+    verdict(&table.excesses())
 }

@@ -56,14 +56,8 @@ impl Table {
         });
     }
 
-    /// Describes the rows of one unit that miss their budget.
-    pub(super) fn excesses(&self, unit: &str) -> Vec<String> {
-        let rows = self.0.iter().filter(|row| row.unit == unit);
-        rows.filter_map(Row::excess).collect()
-    }
-
     /// Describes every row that misses its budget.
-    pub(super) fn all_excesses(&self) -> Vec<String> {
+    pub(super) fn excesses(&self) -> Vec<String> {
         self.0.iter().filter_map(Row::excess).collect()
     }
 }
@@ -107,17 +101,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn excesses_are_the_rows_of_a_unit_over_budget() {
+    fn every_missed_budget_is_an_excess() {
         let mut table = Table::default();
         table.row("at budget", 15.0, "MiB", Some(15.0));
         table.row("over", 16.0, "MiB", Some(15.0));
         table.row("no budget", 99.0, "MiB", None);
         table.row("other unit", 2.0, "s", Some(1.0));
-        assert_eq!(table.excesses("MiB"), ["over: 16.00 MiB exceeds 15 MiB"]);
         table.row_at_least("at minimum", 1.2, "x", 1.2);
         table.row_at_least("under", 1.1, "x", 1.2);
-        assert_eq!(table.excesses("x"), ["under: 1.10 x is below 1.2 x"]);
-        assert_eq!(table.all_excesses().len(), 3);
+        assert_eq!(
+            table.excesses(),
+            [
+                "over: 16.00 MiB exceeds 15 MiB",
+                "other unit: 2.00 s exceeds 1 s",
+                "under: 1.10 x is below 1.2 x"
+            ]
+        );
     }
 
     #[test]

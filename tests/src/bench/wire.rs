@@ -38,7 +38,7 @@ pub struct Args {
     /// Requests per latency measurement.
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(100..))]
     rounds: u32,
-    /// Takeovers of one VIP. Bulk takeovers are repeated as often, but at most three times.
+    /// Takeovers of one VIP. Bulk takeovers are repeated as often, but at most ten times.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     takeovers: u16,
 }
@@ -50,7 +50,7 @@ struct Line {
     vip: Option<IpAddr>,
 }
 
-/// Measures and prints a table. Only ratios and memory are enforced: times depend on machine speed.
+/// Runs the benchmark and fails if a budget is exceeded.
 pub(super) async fn run(args: Args) -> Result<()> {
     let mut table = Table::default();
     println!("Takeover.");
@@ -62,7 +62,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
         replies::measure(&mut table, vips, args.rounds).await?;
     }
     print!("{table}");
-    super::verdict(&["x", "MiB"].map(|unit| table.excesses(unit)).concat())
+    super::verdict(&table.excesses())
 }
 
 /// The log lines of a node's speaker with this event, newest first.

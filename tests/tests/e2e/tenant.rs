@@ -19,7 +19,7 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
 /// Returns the product's target if `FERROLB_STRICT` marks the machine as idle, and the relaxed limit
-/// otherwise.
+/// otherwise. `--full` sets it, so list each caller in `.config/nextest.toml` among the tests that run alone.
 pub(crate) fn bound(promised: Duration, busy: Duration) -> Duration {
     match std::env::var_os("FERROLB_STRICT") {
         Some(_) => promised,

@@ -22,7 +22,7 @@ use crate::lab::{Lab, clock, eventually};
 
 /// The size and the most rounds of the bulk takeover.
 const VIPS: u16 = 1000;
-const BULK_ROUNDS: usize = 3;
+const BULK_ROUNDS: usize = 10;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

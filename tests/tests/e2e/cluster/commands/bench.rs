@@ -1,4 +1,4 @@
-//! Short runs of the benchmarks, which exit non-zero when they miss an enforced budget.
+//! Short runs of the benchmarks, which exit non-zero when they miss a budget.
 //!
 //! These tests need release binaries and an otherwise idle machine.
 
@@ -39,9 +39,8 @@ async fn failover_meets_its_budget() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rest_benchmark_sees_no_api_writes() -> Result<()> {
-    // CPU use depends on machine speed, so its budget is lifted.
-    run(&["rest", "--nodes=2", "--members=3", "--max-cpu-percent=100"]).await
+async fn idle_speakers_meet_their_budget() -> Result<()> {
+    run(&["rest", "--nodes=2", "--members=3"]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,7 +55,6 @@ async fn allocation_meets_its_budget() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replies_for_10000_vips_meet_their_budget() -> Result<()> {
-    // Takeover times are not enforced.
     run(&["wire", "--vips=10000", "--takeovers=1"]).await
 }
 
