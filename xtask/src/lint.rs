@@ -11,17 +11,18 @@ mod deny;
 mod eslint;
 mod graph;
 mod modules;
+mod workflows;
 
-/// Check formatting, Clippy, ESLint, dependencies, licenses, docs, generated files and crate layering.
+/// Check formatting, Clippy, ESLint, workflows, dependencies, licenses, docs, generated files and crate layering.
 #[derive(clap::Args, Default)]
 pub(crate) struct Args {
-    /// Only the checks whose name contains this text.
+    /// Only the checks whose name contains this text. `advisories` needs the internet, and runs only when named.
     filter: Option<String>,
 }
 
 type Check = fn(&Workspace) -> Result<()>;
 
-const CHECKS: [(&str, Check); 14] = [
+const CHECKS: [(&str, Check); 15] = [
     ("format", format),
     ("every source file is compiled", modules::check),
     ("dependency layering", graph::check),
@@ -30,6 +31,7 @@ const CHECKS: [(&str, Check); 14] = [
     ("every page is in the site", docs::check),
     ("unused dependencies", unused_dependencies),
     ("licenses, bans and sources", deny::check),
+    ("workflows", workflows::check),
     ("eslint", eslint::check),
     ("clippy", clippy),
     ("each crate alone", alone),
@@ -38,6 +40,8 @@ const CHECKS: [(&str, Check); 14] = [
     ("docs", rustdoc),
 ];
 
+const ADVISORIES: (&str, Check) = ("advisories", deny::check_advisories);
+
 /// Runs the command.
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let wanted = |name: &str| {
@@ -45,9 +49,16 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
             .as_ref()
             .is_none_or(|text| name.contains(text.as_str()))
     };
-    let checks: Vec<_> = CHECKS.into_iter().filter(|(name, _)| wanted(name)).collect();
+    let mut checks: Vec<_> = CHECKS.into_iter().filter(|(name, _)| wanted(name)).collect();
+    if args.filter.as_deref() == Some(ADVISORIES.0) {
+        checks.push(ADVISORIES);
+    }
     if checks.is_empty() {
-        let names: Vec<_> = CHECKS.iter().map(|(name, _)| *name).collect();
+        let names: Vec<_> = CHECKS
+            .iter()
+            .chain([&ADVISORIES])
+            .map(|(name, _)| *name)
+            .collect();
         bail!(
             "no check matches {:?}; the checks are: {}",
             args.filter.as_deref().unwrap_or_default(),

@@ -1,6 +1,4 @@
-//! Checks licenses, banned crates and sources with cargo-deny, offline.
-//!
-//! Advisories need internet access, so run them separately with `cargo deny check advisories`.
+//! Checks the dependencies with cargo-deny, which is installed if needed.
 
 use std::process::Command;
 
@@ -9,7 +7,16 @@ use anyhow::Result;
 use crate::workspace::Workspace;
 use crate::{process, tools};
 
-/// Runs the check, installing cargo-deny if needed.
+/// Downloads the advisory database, and fails on an affected or yanked crate.
+pub(crate) fn check_advisories(workspace: &Workspace) -> Result<()> {
+    let mut deny = Command::new(tools::DENY.ensure(workspace)?);
+    process::run(
+        deny.args(["--locked", "check", "advisories"])
+            .current_dir(workspace.root()),
+    )
+}
+
+/// Checks licenses, banned crates and sources, offline.
 pub(crate) fn check(workspace: &Workspace) -> Result<()> {
     let deny = tools::DENY.ensure(workspace)?;
     // The offline check cannot download crates itself.
