@@ -32,6 +32,7 @@ mod mutants;
 mod preflight;
 mod process;
 mod registry;
+mod rehearse;
 mod release;
 mod test;
 mod toolchain;
@@ -64,6 +65,7 @@ enum Command {
     Ci(ci::Args),
     Image(image::Args),
     Dist(dist::Args),
+    Rehearse(rehearse::Args),
     Cluster(cluster::Args),
     Mutants(mutants::Args),
     Compat(compat::Args),
@@ -84,6 +86,7 @@ fn run(cli: Cli) -> Result<()> {
     match cli.command {
         Command::Install(args) => install::run(&workspace, &args),
         Command::Dist(args) => dist::run(&workspace, &args),
+        Command::Rehearse(args) => rehearse::run(&workspace, &args),
         Command::Demo(args) => demo::run(&workspace, &args),
         Command::Test(args) => test::run(&workspace, &args),
         Command::Lint(args) => lint::run(&workspace, &args),
@@ -127,6 +130,7 @@ mod tests {
             "image",
             "install",
             "dist",
+            "rehearse",
             "mutants",
             "compat record",
             "compat api",

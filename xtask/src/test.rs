@@ -106,9 +106,7 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
     if args.vm {
         artifacts.add_guests()?;
     }
-    process::step("building the tests", || {
-        process::run(&mut binaries::lab_build(workspace, &TARGETS))
-    })?;
+    build(workspace)?;
     if full {
         artifacts.add_allocations()?;
     }
@@ -120,9 +118,16 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, full: bool) -> Result<Arti
     Ok(artifacts)
 }
 
+/// Builds all tests and the binaries that they start.
+pub(crate) fn build(workspace: &Workspace) -> Result<()> {
+    process::step("building the tests", || {
+        process::run(&mut binaries::lab_build(workspace, &TARGETS))
+    })
+}
+
 impl Args {
     /// `cargo nextest VERB` for the selected tests.
-    fn nextest(&self, workspace: &Workspace, verb: &str, full: bool) -> Result<Command> {
+    pub(crate) fn nextest(&self, workspace: &Workspace, verb: &str, full: bool) -> Result<Command> {
         let mut command = workspace.command(&tools::NEXTEST.ensure(workspace)?, &["nextest", verb]);
         command
             .args(TARGETS)

@@ -1,4 +1,4 @@
-//! `cargo xtask install` and `dist`, with nodes that have no FerroLB image.
+//! `cargo xtask install`, `dist` and `rehearse`, with nodes that have no FerroLB image.
 
 use std::path::Path;
 
@@ -15,6 +15,7 @@ use crate::shell;
 
 mod dist;
 mod registry;
+mod release;
 mod ssh;
 
 const POOL: &str = "192.0.2.200-192.0.2.240";

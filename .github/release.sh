@@ -1,0 +1,115 @@
+#!/usr/bin/env bash
+# The steps around `cargo xtask dist` that the release workflow and `cargo xtask rehearse` share. They are not in
+# xtask, so that the job with write access compiles nothing and no build script sees its token.
+set -euo pipefail
+
+usage='usage: release.sh STEP
+  version [TAG]            Print the version. Fail unless TAG and the changelog name it.
+  notes REGISTRY REPO_URL  Print the release notes.
+  push REGISTRY            Push the images and the chart in the current directory.
+  pull REGISTRY            Check that they can be pulled without credentials.'
+
+root=$(dirname "$0")/..
+version=$(sed -n 's/^version: //p' "$root/charts/ferrolb/Chart.yaml")
+images=(ferrolb-{controller,speaker,proxy})
+
+fail() {
+  echo "$*" >&2
+  exit 1
+}
+
+use_registry() {
+  registry=$1
+  chart=oci://$registry/charts/ferrolb
+  case $registry in
+    127.0.0.1:*) tls=false plain_http=true ;;
+    *) tls=true plain_http=false ;;
+  esac
+}
+
+check_tag() {
+  [ "$1" = "v$version" ] || fail "The chart's version is $version, so the tag must be v$version, not $1."
+  local newest
+  newest=$(grep --max-count=1 '^## ' "$root/CHANGELOG.md")
+  [ "$newest" = "## $version" ] || fail "The first section of CHANGELOG.md must be '## $version', not '$newest'."
+}
+
+# Prints the newest changelog section: its upgrade steps for 1, and the rest for 0.
+changelog() {
+  awk -v wanted="$1" '
+    /^## / { section++; next }
+    /^### / { steps = /^### Upgrade steps/; if (steps) next }
+    section == 1 && steps + 0 == wanted
+  ' "$root/CHANGELOG.md"
+}
+
+notes() {
+  # A release's page has no relative links.
+  sed -E -e 's|\]\(#|](CHANGELOG.md#|g' -e "s|\]\(([^):]+)\)|]($1/blob/v$version/\1)|g" << EOF
+## Install
+
+Check the [requirements](docs/installation.md#requirements), and choose unused addresses of your LAN outside the DHCP range.
+**With k3s, Talos, Cilium or another load balancer, read the [quick start](docs/quick-start.md) first.**
+
+\`\`\`sh
+helm install ferrolb $chart --version $version -n ferrolb-system --create-namespace \\
+  --set 'addressPools[0].name=home,addressPools[0].addresses={192.168.1.200-192.168.1.240}' --set datapath.enabled=true
+\`\`\`
+
+For the kubectl plugin, unpack your platform's \`kubectl-ferrolb\` archive below into your PATH.
+
+## Upgrade
+
+If you skip a version, first follow its steps in the [changelog](CHANGELOG.md).
+$(changelog 1)
+
+This keeps your settings, except that it selects the released images instead of those of \`cargo xtask install\` or a mirror:
+
+\`\`\`sh
+helm upgrade ferrolb $chart --version $version -n ferrolb-system --reset-then-reuse-values \\
+  --set image.repository=$registry,image.tag=
+\`\`\`
+
+Upgrade the plugin and the [control plane VIP](docs/control-plane.md#upgrade) separately. To go back, run:
+
+\`\`\`sh
+helm rollback ferrolb -n ferrolb-system
+\`\`\`
+
+## Changes
+$(changelog 0)
+EOF
+}
+
+push() {
+  sha256sum --check --quiet SHA256SUMS
+  for name in "${images[@]}"; do
+    skopeo copy --all --retry-times=3 --dest-tls-verify="$tls" "oci-archive:$name.tar" "docker://$registry/$name:$version"
+  done
+  # Last, so that a published chart never lacks its images.
+  helm push --plain-http="$plain_http" "ferrolb-$version.tgz" "${chart%/*}"
+}
+
+pull() {
+  local failed=()
+  work=$(mktemp -d)
+  trap 'rm -r "$work"' EXIT
+  for name in "${images[@]}"; do
+    skopeo copy --all --src-no-creds --src-tls-verify="$tls" "docker://$registry/$name:$version" "oci:$work/$name" ||
+      failed+=("$name")
+  done
+  DOCKER_CONFIG=$work HELM_REGISTRY_CONFIG=$work/config.json \
+    helm pull --plain-http="$plain_http" "$chart" --version "$version" --destination "$work" || failed+=(charts/ferrolb)
+  [ "${#failed[@]}" = 0 ] || fail "Cannot pull from $registry without credentials: ${failed[*]}." \
+    "New GHCR packages are private. On the owner's GitHub page, open Packages > NAME > Package settings >" \
+    "Change visibility > Public for each, and re-run this job."
+}
+
+case ${1:-}:$# in
+  version:1) echo "$version" ;;
+  version:2) check_tag "$2"; echo "$version" ;;
+  notes:3) use_registry "$2"; notes "$3" ;;
+  push:2) use_registry "$2"; push ;;
+  pull:2) use_registry "$2"; pull ;;
+  *) fail "$usage" ;;
+esac
