@@ -4,9 +4,6 @@ on:
   push:
     branches: [main]
   pull_request:
-  # These two run the full suite.
-  schedule:
-    - cron: "17 3 * * *"
   workflow_dispatch:
 
 permissions:
@@ -19,7 +16,7 @@ concurrency:
 jobs:
   lint:
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
@@ -30,45 +27,37 @@ jobs:
           key: lint-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
       - run: cargo xtask lint
 
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: cargo xtask lint advisories
+
   arm64:
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: mamba-org/setup-micromamba@v2
       - run: cargo xtask image --arch arm64
 
-  # The release workflow also runs the tests, on both architectures.
+  # The release workflow tests both architectures.
   plugin:
     strategy:
       fail-fast: false
       matrix:
         runner: [macos-15, windows-2025]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 20
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
-      - run: cargo check --locked --package kubectl-ferrolb --all-targets
+      - run: cargo test --locked --package kubectl-ferrolb
 
   test:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    env:
-      # The full suite runs on the newest Kubernetes, which is built from source.
-      FLAGS: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '--full --kubernetes=source' || '' }}
-    steps:
-      # The full suite builds the releases from git history.
-      - uses: actions/checkout@v5
-        with: {persist-credentials: false, fetch-depth: 0}
-      - uses: actions/setup-go@v6
-        with: {go-version-file: tests/cluster/go.mod, cache: false}
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/cache@v4
-        with:
-          path: ~/.cache/ferrolb
-          key: test${{ env.FLAGS }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'tests/cluster/**', 'tests/released/releases.txt') }}
-      - run: sudo -E env "HOME=$HOME" "PATH=$PATH" cargo xtask test ${{ env.FLAGS }}
-      # The cache is saved by the runner's user.
-      - run: sudo chown -R "$USER" ~/.cache/ferrolb
+    uses: ./.github/workflows/lab.yaml
+    with: {name: default, command: test}

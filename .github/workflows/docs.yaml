@@ -1,4 +1,4 @@
-# Publishes the documentation of main. In the repository's settings, set the source of Pages to GitHub Actions.
+# Builds the documentation of main. To publish it too, set the source of Pages to GitHub Actions in the repository's settings.
 name: docs
 on:
   push:
@@ -26,6 +26,7 @@ jobs:
 
   publish:
     needs: build
+    if: github.event.repository.has_pages
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions: {pages: write, id-token: write}

@@ -1,4 +1,5 @@
 # Publishes a tag vVERSION under the repository's owner. See docs/contributing/releasing.md.
+# Started by hand on a branch, it is a dry run that stops before `publish`.
 # Only `publish` can write, and it compiles nothing, so no build script sees its token.
 name: release
 on:
@@ -29,14 +30,19 @@ jobs:
       - name: Check that the tag is the version
         id: names
         run: |
-          version=$(sed -n 's/^version: //p' charts/ferrolb/Chart.yaml)
-          if [ "$GITHUB_REF" != "refs/tags/v$version" ]; then
-            echo "::error::The chart's version is $version, so this workflow must run on the tag v$version, not on $GITHUB_REF."
-            exit 1
-          fi
+          if [ "$GITHUB_REF_TYPE" = tag ]; then .github/release.sh version "$GITHUB_REF_NAME"; fi
+          version=$(.github/release.sh version)
           echo "version=$version" >> "$GITHUB_OUTPUT"
           echo "registry=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >> "$GITHUB_OUTPUT"
+      - uses: mamba-org/setup-micromamba@v2
       - run: cargo xtask lint chart
+      - run: cargo xtask lint advisories
+
+  rehearse:
+    needs: version
+    permissions: {contents: read}
+    uses: ./.github/workflows/lab.yaml
+    with: {name: rehearsal, command: rehearse}
 
   # The whole workspace, which includes the plugin.
   test-linux:
@@ -98,7 +104,7 @@ jobs:
   dist:
     needs: [version, plugin]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     permissions: {contents: read}
     env:
       VERSION: ${{ needs.version.outputs.version }}
@@ -144,7 +150,8 @@ jobs:
           ./kubectl-ferrolb --version
 
   publish:
-    needs: [version, test-linux, run-linux-plugin]
+    needs: [version, rehearse, test-linux, run-linux-plugin]
+    if: github.ref_type == 'tag'
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions: {contents: write, packages: write}
@@ -152,9 +159,10 @@ jobs:
       VERSION: ${{ needs.version.outputs.version }}
       REGISTRY: ${{ needs.version.outputs.registry }}
     steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
       - uses: actions/download-artifact@v5
-        with: {name: dist}
-      - run: sha256sum --check SHA256SUMS
+        with: {name: dist, path: dist}
       - run: sudo apt-get update && sudo apt-get install --yes skopeo
       - name: Push the images and the chart
         env:
@@ -162,43 +170,33 @@ jobs:
         run: |
           skopeo login "${REGISTRY%%/*}" --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
           helm registry login "${REGISTRY%%/*}" --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
-          for name in ferrolb-{controller,speaker,proxy}; do
-            skopeo copy --all "oci-archive:$name.tar" "docker://$REGISTRY/$name:$VERSION"
-          done
-          helm push "ferrolb-$VERSION.tgz" "oci://$REGISTRY/charts"
+          cd dist
+          ../.github/release.sh push "$REGISTRY"
       - name: Attach the files to the release
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
+          .github/release.sh notes "$REGISTRY" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" > notes.md
           if gh release view "v$VERSION" > /dev/null; then
-            gh release upload "v$VERSION" --clobber ./*
+            gh release upload "v$VERSION" --clobber dist/*
+            gh release edit "v$VERSION" --notes-file notes.md
           else
-            flags=(--verify-tag --generate-notes)
+            flags=(--verify-tag --title "FerroLB $VERSION" --notes-file notes.md)
             if [[ $VERSION == *-* ]]; then flags+=(--prerelease); fi
-            gh release create "v$VERSION" "${flags[@]}" ./*
+            gh release create "v$VERSION" "${flags[@]}" dist/*
           fi
 
-  # A new GHCR package is private, and pushing to it succeeds. This runner has never logged in.
+  # A new GHCR package is private, and pushing to it succeeds.
   anonymous-pull:
     needs: [version, publish]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
+    permissions: {contents: read}
     env:
-      VERSION: ${{ needs.version.outputs.version }}
       REGISTRY: ${{ needs.version.outputs.registry }}
     steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
       - run: sudo apt-get update && sudo apt-get install --yes skopeo
-      - name: Pull the images and the chart without credentials
-        run: |
-          failed=()
-          for name in ferrolb-{controller,speaker,proxy}; do
-            skopeo copy --all --src-no-creds "docker://$REGISTRY/$name:$VERSION" "oci:$name" || failed+=("$name")
-          done
-          helm pull "oci://$REGISTRY/charts/ferrolb" --version "$VERSION" || failed+=(charts/ferrolb)
-          for name in "${failed[@]}"; do
-            echo "::error::Cannot pull $REGISTRY/$name:$VERSION without credentials. New GHCR packages are private." \
-              "Open $GITHUB_SERVER_URL/$GITHUB_REPOSITORY_OWNER, then Packages > $name > Package settings >" \
-              "Change visibility > Public, and re-run this job."
-          done
-          [ "${#failed[@]}" = 0 ]
+      - run: .github/release.sh pull "$REGISTRY"

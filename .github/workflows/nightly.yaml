@@ -1,0 +1,42 @@
+# `cargo xtask test --full`, split so that each job also has time for its cold builds.
+name: nightly
+on:
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+
+jobs:
+  test:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {name: api, command: test --full --tier=unit --tier=property --tier=model --tier=scripted --tier=api}
+          - {name: lab, command: test --full --tier=lab}
+          - {name: cluster, command: test --full --tier=cluster}
+          # Not the full suite, which needs the kubeadm of a prebuilt version.
+          - {name: newest-kubernetes, command: test --kubernetes=source}
+    uses: ./.github/workflows/lab.yaml
+    with:
+      name: ${{ matrix.name }}
+      command: ${{ matrix.command }}
+
+  check:
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [compat api, lint advisories]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false, fetch-depth: 0}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: cargo xtask ${{ matrix.command }}
