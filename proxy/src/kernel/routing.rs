@@ -57,10 +57,10 @@ pub(super) fn apply(socket: &Socket, family: Family, entries: &BTreeSet<Entry>) 
         };
         match missing.get(entry) {
             Some(Message::Route(route)) => {
-                _ = socket.request(libc::RTM_NEWROUTE, NLM_F_CREATE, &encode(route))?
+                socket.request(libc::RTM_NEWROUTE, NLM_F_CREATE, &encode(route))?;
             }
             Some(Message::Rule(rule)) => {
-                _ = socket.request(libc::RTM_NEWRULE, NLM_F_CREATE, &encode(rule))?
+                socket.request(libc::RTM_NEWRULE, NLM_F_CREATE, &encode(rule))?;
             }
             None => {}
         }
