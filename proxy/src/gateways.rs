@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ferrolb_core::net::subnet::{is_link_local, keeping};
+use ferrolb_runtime::netfilter::octets;
 
-use crate::plan::node_id;
 use crate::steering::{Host, Interface};
 
 /// How long a gateway may be unresolved before it counts as silent. The kernel also drops the entries of working ones.
@@ -105,7 +105,7 @@ impl Gateways {
             if current.has_answered {
                 *history = current;
             }
-            let first = (node_id(gateway) ^ index) as u8;
+            let first = octets(gateway).into_iter().fold(index as u8, u8::wrapping_add);
             let mut numbers = (0..MAX_EXITS).map(|offset| first.wrapping_add(offset) % MAX_EXITS);
             match numbers.find(|number| !exits.contains_key(number)) {
                 _ if now >= history.since + SILENT_AFTER => _ = unused.insert(describe("does not answer on")),
