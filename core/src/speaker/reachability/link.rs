@@ -44,6 +44,7 @@ struct Target {
     mac: Option<MacAddress>,
     /// The rounds since its last reply.
     misses: u32,
+    has_answered: bool,
     is_probed: bool,
 }
 
@@ -169,10 +170,13 @@ impl Link {
             if self.targets.contains_key(&address) {
                 continue;
             }
-            let Target { mac, misses, .. } = old.remove(&address).unwrap_or_default();
-            let misses = mac.map_or(misses.wrapping_add(1), |_| 0);
+            let before = old.remove(&address).unwrap_or_default();
+            let (mac, has_answered) = (before.mac, before.has_answered || before.mac.is_some());
+            let misses = mac.map_or(before.misses.wrapping_add(1), |_| 0);
+            // A router that restarts must be a witness again as soon as it is back.
+            let is_awaited = has_answered && self.kind(address) == Kind::Router;
             let is_control = self.last_control == Some(address);
-            let is_probed = is_control || misses <= RETRIES || misses.is_multiple_of(BACKOFF);
+            let is_probed = is_control || is_awaited || misses <= RETRIES || misses.is_multiple_of(BACKOFF);
             // Loss on a busy link must not add up to a verdict.
             let copies = usize::from(is_probed) + usize::from(is_control && !self.is_cut_off());
             frames.extend(std::iter::repeat_n(self.request(address, mac), copies));
@@ -181,6 +185,7 @@ impl Link {
                 Target {
                     mac: None,
                     misses,
+                    has_answered,
                     is_probed,
                 },
             );
