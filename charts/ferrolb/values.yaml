@@ -176,7 +176,7 @@ speaker:
   metricsBind: ""
   # Avoid a CPU limit: peers mistake a throttled speaker for a failed one.
   resources:
-    requests: {cpu: 20m, memory: 32Mi}
+    requests: {cpu: 100m, memory: 32Mi}
     limits: {memory: 128Mi}
 
 datapath:
@@ -214,5 +214,5 @@ datapath:
   tolerations: []
   affinity: {}
   resources:
-    requests: {cpu: 20m, memory: 32Mi}
+    requests: {cpu: 100m, memory: 32Mi}
     limits: {memory: 256Mi}
