@@ -1,5 +1,6 @@
 //! `cargo xtask compat`: records a release, and compares the crates' public API with the releases'.
 
+use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
@@ -88,7 +89,9 @@ pub(crate) fn check_api(workspace: &Workspace) -> Result<()> {
 /// ignore `Cargo.lock` and build the dependencies once per crate.
 fn rustdoc(workspace: &Workspace, name: &str, source: PathBuf) -> Result<PathBuf> {
     // Its own target directory, because RUSTC_BOOTSTRAP invalidates other builds.
-    let tree = workspace.other(source, workspace.target().join("public-api").join(name));
+    let tree = workspace.other(source, workspace.target().join("public-api"));
+    // The trees share their dependencies, but Cargo would mistake one tree's crates for another's.
+    process::run(&mut tree.cargo(&["clean", "--quiet", "--workspace"]))?;
     let mut doc = tree.cargo(&["doc", "--quiet", "--locked", "--lib", "--no-deps"]);
     doc.args(LIBRARIES.iter().flat_map(|name| ["--package", name]))
         .env("RUSTC_BOOTSTRAP", "1")
@@ -97,5 +100,10 @@ fn rustdoc(workspace: &Workspace, name: &str, source: PathBuf) -> Result<PathBuf
     process::step(&format!("extracting the public API of {name}"), || {
         process::run(&mut doc)
     })?;
-    Ok(tree.target().join("doc"))
+    let directory = tree.target().join(name);
+    if directory.exists() {
+        fs::remove_dir_all(&directory)?;
+    }
+    fs::rename(tree.target().join("doc"), &directory)?;
+    Ok(directory)
 }

@@ -70,15 +70,19 @@ impl Release {
     /// Returns a cached directory with the release's `source/`, binaries and `images/`.
     pub(crate) fn build(&self, workspace: &Workspace) -> Result<PathBuf> {
         let directory = self.directory(workspace);
-        // In a shared target directory, Cargo would mistake the working tree's crates for the release's.
-        let release = workspace.other(self.check_out(workspace)?, directory.join("target"));
+        let release = workspace.other(self.check_out(workspace)?, directory.with_file_name("target"));
         let _lock = workspace.lock_cache()?;
         let images = self.images();
         let programs = images.iter().copied().chain(self.has("plugin").then_some(PLUGIN));
         create_once(&directory.join("images"), |draft| {
+            // The releases share their dependencies, but Cargo would mistake one release's crates for another's.
+            let mut clean = release.cargo(&["clean", "--quiet", "--workspace", "--profile=lab"]);
+            binaries::configure_lab(clean.args(LAB_PROFILE));
+            process::run(&mut clean)?;
             let mut build = binaries::lab_build(&release, &LAB_PROFILE);
-            build.arg("--locked").env("FERROLB_COMMIT", self.commit);
-            build.args(programs.clone().flat_map(|name| ["--package", name]));
+            build.args(["--locked", "--workspace"]);
+            build.envs([("FERROLB_COMMIT", self.commit), ("CARGO_INCREMENTAL", "0")]);
+            build.args(programs.clone().flat_map(|name| ["--bin", name]));
             process::step(&format!("building release {} (once)", self.name), || {
                 process::run(&mut build)
             })?;
@@ -86,7 +90,7 @@ impl Release {
                 fs::copy(Profile::Lab.directory(&release).join(name), directory.join(name))?;
             }
             image::pack(&directory, Arch::HOST, &images, self.commit, draft)?;
-            Ok(fs::remove_dir_all(release.target())?)
+            Ok(())
         })?;
         Ok(directory)
     }
