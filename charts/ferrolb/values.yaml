@@ -174,7 +174,8 @@ speaker:
   # IP address and port that serve /metrics on each node, such as "[::]:7982". If empty, metrics are available
   # only on the admin port, 127.0.0.1:7981.
   metricsBind: ""
-  # Avoid a CPU limit: peers mistake a throttled speaker for a failed one.
+  # Avoid a CPU limit: peers mistake a throttled speaker for a failed one. A request of 20m gets the lowest
+  # CPU weight, with which a busy pod can stall the speaker for seconds.
   resources:
     requests: {cpu: 100m, memory: 32Mi}
     limits: {memory: 128Mi}

@@ -10,7 +10,7 @@ use ferrolb_runtime::admin::{self, Pages};
 use ferrolb_runtime::readiness::{Guard, Readiness};
 use ferrolb_runtime::supervisor::Supervisor;
 use ferrolb_runtime::watch::WatchMetrics;
-use ferrolb_runtime::{client, clock, logging, shutdown};
+use ferrolb_runtime::{client, clock, logging, memory, shutdown};
 use prometheus_client::registry::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, sleep_until};
@@ -40,6 +40,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         version = ferrolb_runtime::VERSION,
         "Starting"
     );
+    memory::lock_code();
     let shutdown = shutdown::on_signals().context("installing signal handlers")?;
     let client = client::connect(&args.client).await?;
     let readiness = Readiness::new();

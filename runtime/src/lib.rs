@@ -3,8 +3,6 @@
 //!
 //! This crate contains no load balancer logic.
 
-#![forbid(unsafe_code)]
-
 pub mod admin;
 pub mod args;
 pub mod backoff;
@@ -19,6 +17,10 @@ pub mod index;
 pub mod latest;
 pub mod lease;
 pub mod logging;
+// Not part of the stable API.
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub mod memory;
 // Not part of the stable API.
 #[cfg(feature = "netfilter")]
 #[doc(hidden)]

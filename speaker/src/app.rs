@@ -88,6 +88,7 @@ pub(crate) fn run_source<S: Source>(
     open_source: impl Future<Output = anyhow::Result<S>>,
 ) -> anyhow::Result<()> {
     let prepared = prepare(settings, open_source)?;
+    ferrolb_runtime::memory::lock_code();
     // Must precede the first thread, which would keep its privileges.
     let dropped = match S::ROLE {
         Role::Services => privileges::drop_all()?,

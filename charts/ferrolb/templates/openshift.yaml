@@ -1,7 +1,7 @@
 {{- if include "ferrolb.openshift" . }}
-{{- $needs := dict "speaker" (list "NET_RAW" "SETUID" "SETGID") }}
+{{- $needs := dict "speaker" (list "NET_RAW" "SETUID" "SETGID" "IPC_LOCK") }}
 {{- if (.Values.datapath).enabled }}
-{{- $_ := set $needs "proxy" (list "NET_ADMIN" "NET_RAW") }}
+{{- $_ := set $needs "proxy" (list "NET_ADMIN" "NET_RAW" "IPC_LOCK") }}
 {{- end }}
 {{- range $component, $capabilities := $needs }}
 ---

@@ -49,5 +49,5 @@ spec:
         {{- end }}
         {{- include "ferrolb.hostProbes" $adminPort | nindent 8 }}
         resources: {{- .Values.datapath.resources | default dict | toYaml | nindent 10 }}
-        securityContext: {{- include "ferrolb.securityContext" (list $pod "NET_ADMIN" "NET_RAW") | nindent 10 }}
+        securityContext: {{- include "ferrolb.securityContext" (list $pod "NET_ADMIN" "NET_RAW" "IPC_LOCK") | nindent 10 }}
 {{- end }}

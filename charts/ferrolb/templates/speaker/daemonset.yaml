@@ -85,7 +85,7 @@ spec:
         {{- include "ferrolb.hostProbes" $adminPort | nindent 8 }}
         resources: {{ toYaml .Values.speaker.resources | nindent 10 }}
         # Root opens the packet sockets, then becomes 65534 without any capability, for good.
-        securityContext: {{- include "ferrolb.securityContext" (list $pod "NET_RAW" "SETUID" "SETGID") | nindent 10 }}
+        securityContext: {{- include "ferrolb.securityContext" (list $pod "NET_RAW" "SETUID" "SETGID" "IPC_LOCK") | nindent 10 }}
         volumeMounts:
         - {name: gossip, mountPath: /etc/ferrolb/gossip, readOnly: true}
       volumes:

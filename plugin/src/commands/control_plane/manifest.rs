@@ -104,14 +104,14 @@ fn container(flags: &ControlPlane, addresses: &[IpAddr]) -> Value {
         {"name": "metrics", "containerPort": METRICS_PORT},
         {"name": "gossip", "containerPort": GOSSIP_PORT, "protocol": "UDP"},
     ]);
-    // No CPU limit, because peers mistake a throttled pod for a failed one.
-    let resources = json!({"requests": {"cpu": "10m", "memory": "16Mi"}, "limits": {"memory": "128Mi"}});
+    // No CPU limit, because peers mistake a throttled pod for a failed one. A smaller request would get the lowest weight.
+    let resources = json!({"requests": {"cpu": "100m", "memory": "16Mi"}, "limits": {"memory": "128Mi"}});
     let security = json!({
         "runAsUser": 0,
         "runAsGroup": 0,
         "allowPrivilegeEscalation": false,
         "readOnlyRootFilesystem": true,
-        "capabilities": {"drop": ["ALL"], "add": ["NET_RAW", "NET_ADMIN"]},
+        "capabilities": {"drop": ["ALL"], "add": ["NET_RAW", "NET_ADMIN", "IPC_LOCK"]},
     });
     json!({
         "name": "control-plane",

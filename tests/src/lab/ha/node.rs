@@ -17,7 +17,7 @@ use crate::lab::process::{Launch, Process};
 use crate::lab::{control_plane, machine};
 
 /// The capabilities of the program's pod, as `setpriv` takes them.
-const CAPABILITIES: &str = "+net_raw,+net_admin";
+const CAPABILITIES: &str = "+net_raw,+net_admin,+ipc_lock";
 
 /// A control plane node.
 #[derive(Debug)]

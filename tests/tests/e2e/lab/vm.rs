@@ -3,6 +3,7 @@
 mod arm64;
 mod ipvs;
 mod links;
+mod memory;
 
 use std::net::IpAddr;
 

@@ -92,7 +92,7 @@ fn speakers_check_the_proxy_beside_any_other_health_endpoint() -> Result<()> {
 
 #[test]
 fn may_write_rules_and_send_probes_also_on_openshift() -> Result<()> {
-    let expected = json!(["NET_ADMIN", "NET_RAW"]);
+    let expected = json!(["NET_ADMIN", "NET_RAW", "IPC_LOCK"]);
     let container = container(&render(&DAEMON_SET)?)?;
     assert_eq!(container["securityContext"]["capabilities"]["add"], expected);
     let rendered = render(&["--set=datapath.enabled=true,openshift=true"])?;
