@@ -19,6 +19,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{admin, check_kept, each_release, plugin, proxy};
+use crate::suite::sized;
 
 /// Fields that the API server assigns, and that a client cannot restore.
 const SERVER_FIELDS: [(&str, &[&str]); 2] = [
@@ -60,7 +61,8 @@ fn check_deserialization(release: &Release) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_objects_keep_their_addresses_and_programs_their_output() -> Result<()> {
-    for release in Release::all() {
+    // The newest release has the most parts.
+    for release in Release::all().skip(sized(Release::all().count() - 1, 0)) {
         let checked = check_programs(&release).await;
         checked.with_context(|| format!("release {}", release.name))?;
     }
