@@ -227,7 +227,7 @@ async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
         workloads::metallb_speakers_run(&lab).await?,
         "the first block stopped MetalLB's speakers"
     );
-    let printed = fs::read_to_string(plugin.file("ferrolb.yaml"))?;
+    let printed = fs::read_to_string(plugin.file("pools.yaml"))?;
     ensure!(
         !format!("{objects}{printed}{refused:?}{prepared:?}").contains("hunter2"),
         "a password was printed"
