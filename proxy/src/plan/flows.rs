@@ -24,8 +24,9 @@ const UNCONFIRMED: Duration = Duration::from_secs(30);
 /// How long [`Recent`] has a TCP connection.
 const BRIEFLY: Duration = Duration::from_secs(10);
 
-/// How long a new UDP flow counts as a session. A lost notice is repeated within this time.
-const NEW_SESSION: Duration = Duration::from_secs(3);
+/// How long a new UDP flow counts as a session. An outage can begin just before its first renewal, and last for the
+/// default grace period.
+const NEW_SESSION: Duration = Duration::from_secs(6);
 
 pub(super) const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 

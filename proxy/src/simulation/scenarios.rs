@@ -111,6 +111,23 @@ fn an_owner_whose_proxy_has_stopped_keeps_sending_established_flows_directly() {
 }
 
 #[test]
+fn a_new_udp_flow_that_falls_silent_waits_for_its_node_throughout_the_grace_period() {
+    let mut world = steady(3, &[0, 1, 2]);
+    let mut held = open(&mut world, 0, 0..80);
+    held.retain(|(packet, _)| packet.kind == Kind::Datagram && packet.destination.ip() == VIPS[0]);
+    world.run(SECOND);
+    world.nodes[1].power = Power::Paused;
+    world.run(GRACE * 9 / 10);
+    let waiting = held
+        .iter()
+        .filter(|(packet, _)| world.enter(0, *packet).deliveries.is_empty());
+    assert_ne!(waiting.count(), 0);
+    world.nodes[1].power = Power::On;
+    world.run(SECOND * 3);
+    resume(&mut world, 0, &mut held);
+}
+
+#[test]
 fn a_client_returns_to_its_pod_after_a_pause() {
     let mut world = steady(3, &[0, 1, 2]);
     let mut held = open(&mut world, 0, 0..80);
