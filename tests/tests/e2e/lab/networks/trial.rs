@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use ferrolb_crds::datapath::{ANNOTATION, Step};
+use ferrolb_crds::datapath::{ANNOTATION, Cause, Step};
 use ferrolb_tests::lab::host::Host;
 use ferrolb_tests::lab::{clock, eventually};
 use ferrolb_tests::survival::{APP, Held, Protocol};
@@ -184,6 +184,9 @@ impl<'a> Trial<'a> {
 
     async fn check_steady(&self) -> Result<()> {
         let Expected { step, cause, .. } = self.row.expected;
+        if cause == Some(Cause::TopologyHints) {
+            self.wait_hints().await?;
+        }
         let rounds = cause.map_or(DIRECT_ROUNDS, |_| STEADY_ROUNDS);
         let (steered, twin) = tokio::try_join!(self.steered.next(rounds), self.twin.next(rounds))?;
         steered.check_step(step, self.row.policy)?;
@@ -199,6 +202,18 @@ impl<'a> Trial<'a> {
             "requests reached {reached:?} instead of {wanted:?}"
         );
         self.reports(self.row.expected).check_condition().await
+    }
+
+    /// kube-proxy learns the hints of each Service and IP family separately, and may do so after the step has changed.
+    async fn wait_hints(&self) -> Result<()> {
+        eventually(SETTLING, "kube-proxy leaves out the other zone", async || {
+            for requests in [&self.steered, &self.twin] {
+                let sample = requests.latest(STEADY_ROUNDS)?;
+                ensure!(sample.nodes().iter().all(|nodes| nodes.len() < NODES.len()));
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Compares the requests since the onset with the twin's.
