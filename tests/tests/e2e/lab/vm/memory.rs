@@ -27,7 +27,8 @@ async fn reclaim_evicts_no_code_of_the_speaker_or_the_proxy() -> Result<()> {
         .start(lab.home())?;
     wait_resolved(&lab, &VIPS, "n1").await?;
     node.start_datapath()?;
-    eventually(EMULATED, "the proxy is ready", || node.wait_datapath(0)).await?;
+    let is_ready = async || node.exec("/run/bin/wget", &["-qO-", "http://127.0.0.1:7983/readyz"]);
+    eventually(EMULATED, "the proxy is ready", is_ready).await?;
     let resident = |program: &str| -> Result<u32> {
         let script = format!("awk '/^RssFile/ {{ print $2 }}' /proc/$(pidof -s {program})/status");
         Ok(node.exec("sh", &["-c", &script])?.trim().parse()?)
