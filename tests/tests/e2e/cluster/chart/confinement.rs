@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use ferrolb_tests::lab::Lab;
 
-/// NET_RAW, SETUID, SETGID and IPC_LOCK, which the speaker starts with. Shrinking the bounding set would need another
+/// NET_RAW, SETUID, SETGID and `IPC_LOCK`, which the speaker starts with. Shrinking the bounding set would need another
 /// capability, and `no_new_privs` makes the set harmless.
 const BOUNDING_SPEAKER: &str = "00000000000060c0";
 
