@@ -104,7 +104,7 @@ fn container(flags: &ControlPlane, addresses: &[IpAddr]) -> Value {
         {"name": "metrics", "containerPort": METRICS_PORT},
         {"name": "gossip", "containerPort": GOSSIP_PORT, "protocol": "UDP"},
     ]);
-    // No CPU limit, because peers mistake a throttled pod for a failed one. A smaller request would get the lowest weight.
+    // No CPU limit, because peers mistake a throttled pod for a failed one.
     let resources = json!({"requests": {"cpu": "100m", "memory": "16Mi"}, "limits": {"memory": "128Mi"}});
     let security = json!({
         "runAsUser": 0,
