@@ -38,6 +38,20 @@ pub(super) fn check(lab: &Lab) -> Result<()> {
             can_read_token(&process).with_context(|| program.to_owned())?;
         }
     }
+    let speakers = processes(lab, "ferrolb-speaker")?;
+    speakers.iter().try_for_each(|speaker| has_locked_code(speaker))
+}
+
+/// Checks that the confinement has let the program lock its code in memory.
+fn has_locked_code(process: &Path) -> Result<()> {
+    let status = fs::read_to_string(process.join("status"))?;
+    let size = |name| -> Result<u64> {
+        let field = status.lines().find_map(|line| line.strip_prefix(name));
+        let field = field.with_context(|| format!("the process status lacks {name}"))?;
+        Ok(field.trim_end_matches("kB").trim().parse()?)
+    };
+    let (locked, code) = (size("VmLck:")?, size("VmExe:")?);
+    ensure!(locked >= code, "{locked} KiB are locked, and the code has {code}");
     Ok(())
 }
 
