@@ -53,8 +53,7 @@ pub(crate) fn add_rules(ruleset: &mut Ruleset) {
         .iter()
         .take_while(|rule| **rule != [VerdictMap(Set::Firewalls)])
         .count();
-    rules.insert(
-        before + 1,
-        vec![Ttl(UNASSIGNED..=UNASSIGNED), Verdict(Goto(Chain::Assign))],
-    );
+    for (at, action) in (before + 1..).zip([VerdictMap(Set::Groups), Verdict(Goto(Chain::Assign))]) {
+        rules.insert(at, vec![Ttl(UNASSIGNED..=UNASSIGNED), action]);
+    }
 }

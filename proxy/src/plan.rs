@@ -23,7 +23,7 @@ mod terms;
 pub(crate) use self::ids::{node_id, pod_id, service_id};
 use self::ports::Planner;
 use crate::bridge;
-use crate::ruleset::Statement::AllowFragments;
+use crate::ruleset::Statement::{AllowFragments, In, VerdictMap};
 use crate::ruleset::{Chain, Forwarding, Key, Ruleset, Set, Value};
 use crate::steering::{RuleLease, Standing, Steering};
 
@@ -55,7 +55,22 @@ pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
     }
     clients::add(&mut ruleset, ports);
     routed::add(&mut ruleset, steering);
+    omit_unused(&mut ruleset);
     ruleset
+}
+
+/// Removes the rules that begin with a lookup in one of the sets that most clusters leave empty. Each would delay every
+/// new flow.
+fn omit_unused(ruleset: &mut Ruleset) {
+    for set in [Set::Firewalls, Set::Fallbacks, Set::Masqueraded] {
+        if ruleset.elements(set).is_empty() {
+            for rules in ruleset.chains.values_mut() {
+                rules.retain(
+                    |rule| !matches!(rule.first(), Some(In(first) | VerdictMap(first)) if *first == set),
+                );
+            }
+        }
+    }
 }
 
 /// The ingress table. Forwarding sets Don't Fragment, which would lose a datagram that exceeds the pod's MTU.

@@ -80,11 +80,10 @@ fn follow() -> Vec<Rule> {
     ]
 }
 
-/// Gives a flow to the selected peer, or else to the node that its hash selects.
+/// Gives a flow to the selected node, or keeps it unless that is a live peer.
 fn assign() -> Vec<Rule> {
     let send = || vec![goto(Chain::FirstHop)];
     vec![
-        vec![NotIn(Set::Live), VerdictMap(Set::Groups)],
         vec![NotIn(Set::Live), goto(Chain::Keep)],
         vec![FROM_PEER, Enter(Final), SEND],
         [vec![TCP], replace(Connections, UNCONFIRMED), send()].concat(),

@@ -53,9 +53,11 @@ fn known(mark: Option<u32>) -> Vec<Rule> {
 /// The first packet of a flow that stays on this node.
 fn translate(host: &Host) -> Vec<Rule> {
     vec![
-        vec![In(Set::Hosted), In(NEW_LEASE), Sample, Add(Set::Attempts)],
-        vec![In(Set::Masqueraded), In(NEW_LEASE), SetMark(host.masquerade_mark)],
-        vec![In(NEW_LEASE), VerdictMap(Set::Pickers)],
+        // A single lookup can miss while the lease is renewed.
+        vec![NotIn(NEW_LEASE), NotIn(NEW_LEASE), ACCEPT],
+        vec![In(Set::Hosted), Sample, Add(Set::Attempts)],
+        vec![In(Set::Masqueraded), SetMark(host.masquerade_mark)],
+        vec![VerdictMap(Set::Pickers)],
     ]
 }
 

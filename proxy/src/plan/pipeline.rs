@@ -110,12 +110,16 @@ fn steer(steering: Steering<'_>) -> Vec<Rule> {
         vec![VerdictMap(Set::Firewalls)],
         vec![In(Fallbacks), goto(Chain::Decline)],
         vec![Ttl(QuietSearch.onward()), goto(Chain::Keep)],
-        vec![VerdictMap(Set::Affinities)],
-        vec![IS_LIVE, goto(Chain::Assign)],
-        vec![Selected(steering.host.address), goto(Chain::Keep)],
-        vec![Selected(ANY_HOLDER), jump(Chain::Search)],
-        vec![phase(Search), UDP, jump(Chain::Search)],
     ];
+    if steering.ports.iter().any(|port| port.affinity.is_some()) {
+        rules.extend([
+            vec![VerdictMap(Set::Affinities)],
+            vec![IS_LIVE, goto(Chain::Assign)],
+            vec![Selected(steering.host.address), goto(Chain::Keep)],
+            vec![Selected(ANY_HOLDER), jump(Chain::Search)],
+        ]);
+    }
+    rules.push(vec![phase(Search), UDP, jump(Chain::Search)]);
     if steering.lacks_notices {
         rules.push(vec![UDP, NotIn(Set::Dns), jump(Chain::Search)]);
     }
@@ -129,7 +133,7 @@ fn steer(steering: Steering<'_>) -> Vec<Rule> {
             goto(Chain::Keep),
         ]);
     }
-    rules.push(vec![goto(Chain::Assign)]);
+    rules.extend([vec![VerdictMap(Set::Groups)], vec![goto(Chain::Assign)]]);
     rules
 }
 
