@@ -48,7 +48,9 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let metrics = Metrics::register(&mut registry);
     let (reports, reported) = watch::channel(None);
     let (config, is_current) = (args.config(), watch::Sender::new(false));
-    let datapath = |family| open_datapath(family, config.clone(), metrics.clone());
+    let prober =
+        Prober::start(args.probe_port, args.probe_interval(), config.grace).context("starting the prober")?;
+    let datapath = |family| open_datapath(family, config.clone(), metrics.clone(), &prober);
     let replies = |family| ReplyRouting::open(family).context("cannot open a netlink socket");
     let mut proxy = Proxy {
         node: &args.node_name,
@@ -61,9 +63,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         ),
         is_current,
         cluster: Cluster::default(),
-        prober: Prober::start(args.probe_port, args.probe_interval(), config.grace)
-            .context("starting the prober")?,
         datapaths: [datapath(Family::V4)?, datapath(Family::V6)?],
+        prober,
         replies: [replies(Family::V4)?, replies(Family::V6)?],
         metrics: metrics.clone(),
         reports,
@@ -98,9 +99,14 @@ async fn leave_routes(replies: &mut [ReplyRouting], client: kube::Client, namesp
     Ok(())
 }
 
-fn open_datapath(family: Family, config: Config, metrics: Metrics) -> Result<Datapath<Kernel>> {
-    let kernel =
-        Kernel::open(family).context("cannot open a netfilter socket; the kernel needs nf_tables")?;
+fn open_datapath(
+    family: Family,
+    config: Config,
+    metrics: Metrics,
+    prober: &Prober,
+) -> Result<Datapath<Kernel>> {
+    let kernel = Kernel::open(family, prober.peers.clone())
+        .context("cannot open a netfilter socket; the kernel needs nf_tables")?;
     Ok(Datapath::new(family, config, kernel, metrics, clock::boottime()))
 }
 

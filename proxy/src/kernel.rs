@@ -23,6 +23,7 @@ use std::time::Duration;
 use anyhow::Result;
 use ferrolb_core::net::address::Family;
 use ferrolb_runtime::{clock, netfilter};
+use tokio::sync::watch;
 use tracing::info;
 
 use self::command::Scope;
@@ -34,6 +35,7 @@ pub(crate) use self::replies::ReplyRouting;
 use self::table::Table;
 use self::targets::Targets;
 use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, Replays, SendError, Stale, Traffic};
+use crate::peers::Peers;
 use crate::plan;
 use crate::probe::{Probe, Results};
 use crate::ruleset::{Forwarding, Role, Set};
@@ -58,10 +60,12 @@ pub(crate) struct Kernel {
     qdiscs: Qdiscs,
     replayer: Replayer,
     audit_at: Duration,
+    /// A change interrupts an audit, which would otherwise delay the removal of a dead node.
+    peers: watch::Receiver<Peers>,
 }
 
 impl Kernel {
-    pub(crate) fn open(family: Family) -> io::Result<Self> {
+    pub(crate) fn open(family: Family, peers: watch::Receiver<Peers>) -> io::Result<Self> {
         let table = |role| Table::open(Scope::new(family, role));
         Ok(Self {
             family,
@@ -76,6 +80,7 @@ impl Kernel {
             qdiscs: Qdiscs::open()?,
             replayer: Replayer::default(),
             audit_at: Duration::ZERO,
+            peers,
         })
     }
 
@@ -182,9 +187,13 @@ impl Backend for Kernel {
             return true;
         }
         let tables = [&mut self.steering, &mut self.probes, &mut self.ingress];
-        let is_intact = !tables.map(Table::detect_damage).contains(&true);
-        self.audit_at = started + MAX_AUDIT_PAUSE.min(AUDIT_PAUSE * self.steering.size());
-        is_intact
+        self.peers.mark_unchanged();
+        let is_interrupted = || self.peers.has_changed().unwrap_or(false);
+        let are_damaged = tables.map(|table| table.detect_damage_until(is_interrupted));
+        if !is_interrupted() {
+            self.audit_at = started + MAX_AUDIT_PAUSE.min(AUDIT_PAUSE * self.steering.size());
+        }
+        !are_damaged.contains(&true)
     }
 
     fn remove(&mut self) -> Result<()> {

@@ -22,20 +22,28 @@ pub(super) struct Audit<'a> {
 }
 
 impl Audit<'_> {
-    pub(super) fn matches(&self, ruleset: &Ruleset) -> io::Result<bool> {
+    /// `None` if `should_stop` has ended the audit. It is asked after each set.
+    pub(super) fn matches(
+        &self,
+        ruleset: &Ruleset,
+        should_stop: impl Fn() -> bool,
+    ) -> io::Result<Option<bool>> {
         for set in self.scope.role.sets().iter().filter(|set| set.is_planned()) {
             let planned = ruleset.elements(*set).iter();
             let planned = planned.filter_map(|(key, value)| entry(set::element(key, value)));
             if self.elements(*set)? != planned.collect() {
-                return Ok(false);
+                return Ok(Some(false));
+            }
+            if should_stop() {
+                return Ok(None);
             }
         }
         let drops = |policy: &Option<u32>| *policy == Some(libc::NF_DROP as u32);
-        Ok(
+        Ok(Some(
             self.has_only_own_rules(ruleset.chains.values().map(Vec::len).sum())?
                 && !self.chains()?.values().any(drops)
                 && !self.is_dormant()?,
-        )
+        ))
     }
 
     /// The name of each chain, with its policy if it has a hook.

@@ -134,15 +134,24 @@ impl Table {
     /// Returns true if another program has changed the table. The next
     /// [`Self::apply`] then reloads the table.
     pub(super) fn detect_damage(&mut self) -> bool {
+        self.detect_damage_until(|| false)
+    }
+
+    /// The same, but returns false once `should_stop` is true. The next call then starts over.
+    pub(super) fn detect_damage_until(&mut self, should_stop: impl Fn() -> bool) -> bool {
         let generation = self.socket.generation();
         if generation.is_some() && mem::replace(&mut self.checked, generation) == generation {
             return false;
         }
-        let is_damaged = self
-            .applied
-            .as_ref()
-            .is_some_and(|applied| !self.audit().matches(applied).unwrap_or(false));
-        self.applied.take_if(|_| is_damaged).is_some()
+        let Some(applied) = &self.applied else {
+            return false;
+        };
+        match self.audit().matches(applied, should_stop) {
+            Ok(Some(true)) => {}
+            Ok(None) => self.checked = None,
+            Ok(Some(false)) | Err(_) => self.applied = None,
+        }
+        self.applied.is_none()
     }
 
     const fn audit(&self) -> Audit<'_> {

@@ -123,6 +123,16 @@ fn nft_can_save_and_restore_the_tables() {
     }
 }
 
+#[test]
+#[ignore = "needs root; run by cargo xtask test"]
+fn an_interrupted_audit_is_repeated() {
+    let mut table = open(Family::V4);
+    table.apply(usual(Family::V4)).unwrap();
+    shell("nft flush chain ip ferrolb steer");
+    assert!(!table.detect_damage_until(|| true), "the rules are read last");
+    assert!(table.detect_damage());
+}
+
 /// Both sides pass through the same `nft`, so its version does not matter.
 #[test]
 #[ignore = "needs root; run by cargo xtask test"]
