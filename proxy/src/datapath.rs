@@ -249,7 +249,8 @@ impl<B: Backend> Datapath<B> {
             self.follow_host(cluster);
         }
         let members = cluster.members(self.family);
-        let Some(host) = self.warm_host(cluster, &members) else {
+        let hosting = cluster.hosting(self.family);
+        let Some(host) = self.warm_host(cluster, &members, &hosting) else {
             self.metrics
                 .unsteered(self.family, cluster.count_services(self.family));
             return false;
@@ -267,6 +268,7 @@ impl<B: Backend> Datapath<B> {
             peers: &peers,
         };
         let (resolved, decisions) = self.decide(cluster, around, now);
+        self.probed = self.holders.probed(host.address, &members, &hosting);
         let mut ports = resolved.ports;
         let endpoints = LocalEndpoints::new(host.address, &ports);
         self.monitor.choose_servers(&ports);
@@ -326,9 +328,6 @@ impl<B: Backend> Datapath<B> {
             around,
             &partition,
         );
-        self.probed = self
-            .holders
-            .probed(host.address, members, &cluster.hosting(self.family));
         let has_gap = self.misdirected.is_some() || self.standing == Standing::Stale;
         self.retained.update(host.address, &resolved.ports, has_gap);
         (resolved, decisions)
@@ -445,11 +444,14 @@ impl<B: Backend> Datapath<B> {
     }
 
     /// The host, once everything that its rules depend on is known.
-    fn warm_host(&mut self, cluster: &Cluster, members: &[Member<'_>]) -> Option<Host> {
+    fn warm_host(
+        &mut self,
+        cluster: &Cluster,
+        members: &[Member<'_>],
+        hosting: &BTreeSet<&str>,
+    ) -> Option<Host> {
         let host = self.host.clone().filter(|_| self.is_listening)?;
-        self.probed = self
-            .holders
-            .probed(host.address, members, &cluster.hosting(self.family));
+        self.probed = self.holders.probed(host.address, members, hosting);
         if self.stage == Stage::Warming {
             let peers = &self.peers;
             let ports = cluster.resolve(host.address, members, peers).ports;
