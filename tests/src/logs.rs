@@ -34,6 +34,7 @@ const EVENTS: &[&str] = &[
     "rules_applied",
     "stall_detected",
     "stall_recovered",
+    "standing_changed",
     "state_synced",
     "step_changed",
     "unset_class_ignored",

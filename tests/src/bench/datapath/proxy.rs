@@ -71,6 +71,12 @@ impl Proxy {
         self.lines("peer_changed")
     }
 
+    pub(super) fn check_never_on_standby(&self) -> Result<()> {
+        let changes: Vec<Value> = self.lines("standing_changed")?;
+        ensure!(changes.is_empty(), "{} logged {changes:?}", self.process.name());
+        Ok(())
+    }
+
     pub(super) fn resident_mib(&self) -> Result<f64> {
         Ok(self.process.resident_kib()? as f64 / 1024.0)
     }

@@ -22,6 +22,13 @@ const MEASURED: [&str; 3] = ["n1", "n2", "n3"];
 const BASELINE: [&str; 2] = ["n4", "n5"];
 const BASELINE_SERVICES: u16 = 2;
 
+/// Drops the heartbeats that would tell the baseline nodes that the API server is up. They would go on standby, which
+/// adds a hop to every packet.
+const HIDE_API_SERVER: &str = "table bridge bench { chain forward {
+    type filter hook forward priority 0
+    udp dport 7978 @th,64,8 5 oifname { n4, n5 } drop
+}; }";
+
 const FAILURE_SERVICES: u16 = 1_000;
 const FAILURES: usize = 10;
 
@@ -52,6 +59,7 @@ impl Cluster {
             target.create(&cluster.lab).await?;
         }
         wait_steering(&cluster.baseline, BASELINE_SERVICES).await?;
+        cluster.lab.bridge()?.exec("nft", &[HIDE_API_SERVER])?;
         for node in BASELINE {
             cluster.lab.node(node)?.cut_management()?;
         }
@@ -117,7 +125,8 @@ impl Cluster {
                 );
             }
             Ok(())
-        })
+        })?;
+        self.baseline.iter().try_for_each(Proxy::check_never_on_standby)
     }
 
     /// Returns the milliseconds from the detection of the failure until the kernel has the new rules.
