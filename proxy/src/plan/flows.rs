@@ -80,7 +80,7 @@ fn follow() -> Vec<Rule> {
     ]
 }
 
-/// Gives a flow to the selected node, or keeps it unless that is a live peer.
+/// Forwards a flow to the selected node if that is a live peer, and otherwise keeps it.
 fn assign() -> Vec<Rule> {
     let send = || vec![goto(Chain::FirstHop)];
     vec![
