@@ -1,5 +1,8 @@
 //! Startup and the event loop.
 
+mod args;
+mod lease;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,14 +19,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, sleep_until};
 use tracing::{error, info};
 
-use crate::args::Args;
+pub(crate) use self::args::Args;
+use self::lease::State;
 use crate::cluster::uninstall::is_uninstalled;
 use crate::cluster::{self, Cluster, Event};
-use crate::datapath::{Config, Datapath, TICK};
+use crate::datapath::Metrics;
+use crate::datapath::{Config, Datapath};
+use crate::health::TICK;
+use crate::health::peers::{Prober, Targets};
 use crate::kernel::{Kernel, ReplyRouting};
-use crate::metrics::Metrics;
-use crate::peers::{Prober, Targets};
-use crate::report::{self, State};
 
 /// After a sync, changes in the cluster wait so many times as long as it took. Changes of peers never wait.
 const PAUSE_FACTOR: u32 = 4;
@@ -72,10 +76,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     };
     let mut supervisor = serve(&args, registry, readiness).await?;
     let leases = kube::Api::namespaced(client.clone(), &args.client.namespace);
-    supervisor.spawn(
-        "report",
-        report::publish(leases, args.node_name.clone(), reported),
-    );
+    supervisor.spawn("report", lease::publish(leases, args.node_name.clone(), reported));
     tokio::select! {
         result = supervisor.run(&shutdown) => result?,
         result = proxy.run() => result?,

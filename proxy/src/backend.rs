@@ -1,6 +1,7 @@
 //! What the datapath needs from the node. The kernel implements it, and a fake does in tests.
 
 mod notices;
+pub(crate) mod probe;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,8 +11,8 @@ use std::time::Duration;
 use anyhow::Result;
 
 pub(crate) use self::notices::{Replay, Replays};
-use crate::probe::{Probe, Results};
-use crate::steering::{Flow, Frontend, Host, Interface, Protocol, RuleLease, Steering, Subject};
+use self::probe::{Probe, Results};
+use crate::steering::{Flow, Frontend, Host, Interface, Permit, Protocol, Steering, Subject};
 
 /// A pod on the same node answers a SYN within a millisecond, unless the node must resolve its address first.
 pub(crate) const PROMPT_REPLY: Duration = Duration::from_millis(100);
@@ -27,14 +28,14 @@ pub(crate) trait Backend {
     fn listen(&mut self, host: &Host) -> Result<()>;
 
     /// Takes effect atomically, and returns whether it changed anything. After an error, the previous steering
-    /// stays in force until its leases expire.
+    /// stays in force until its permits expire.
     fn apply(&mut self, steering: Steering<'_>) -> Result<bool>;
 
-    /// Renews the leases. After an error, the next [`Self::apply`] installs everything again.
+    /// Renews the permits. After an error, the next [`Self::apply`] installs everything again.
     fn renew(&mut self) -> Result<()>;
 
-    /// Grants a lease to the previous process's rules, unless all their leases have expired.
-    fn renew_inherited(&mut self, lease: RuleLease) -> Result<()>;
+    /// Grants a permit to the previous process's rules, unless all their permits have expired.
+    fn renew_inherited(&mut self, permit: Permit) -> Result<()>;
 
     /// Returns false if another program has changed the rules. They are installed again by the next
     /// [`Self::listen`] and [`Self::apply`].
@@ -42,7 +43,7 @@ pub(crate) trait Backend {
 
     fn remove(&mut self) -> Result<()>;
 
-    /// Leaves the rules in force until their leases expire.
+    /// Leaves the rules in force until their permits expire.
     fn abandon(&mut self);
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError>;

@@ -1,5 +1,6 @@
 //! The cluster's state, and the Service ports that follow from it.
 
+pub(crate) mod older_proxies;
 mod resolve;
 mod routed;
 #[cfg(test)]
@@ -16,7 +17,7 @@ use ferrolb_crds::datapath::{FamilyDetails, lease_name};
 use ferrolb_runtime::index::{Change, Index, ObjectKey};
 
 pub(crate) use self::resolve::{Resolved, Service};
-use crate::gateways::Wanted;
+use crate::steering::gateways::Wanted;
 
 pub(crate) enum Event {
     Node(Change<view::Node>),

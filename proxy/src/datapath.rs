@@ -2,60 +2,39 @@
 //!
 //! It reads no clock and opens no socket. Time is an argument, and every effect goes through [`Backend`].
 
-mod clients;
-mod endpoints;
-mod findings;
-mod freshness;
-mod holders;
+mod decision;
 mod host;
-mod monitor;
-mod obstacles;
-mod partition;
-mod paths;
-mod pods;
-mod replication;
-mod retained;
-mod served;
+mod metrics;
+mod report;
 mod steps;
 #[cfg(test)]
 mod tests;
-mod trial;
+mod upkeep;
 
 use std::collections::BTreeSet;
-use std::mem;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::datapath::{Cause, Fallback, FamilyDetails, FamilyReport, Step};
+use ferrolb_crds::datapath::{Fallback, FamilyDetails, FamilyReport};
 use tracing::{debug, error, info, warn};
 
-use self::endpoints::LocalEndpoints;
-use self::findings::Published;
-use self::freshness::Freshness;
-use self::holders::Holders;
-use self::monitor::{Environment, Monitor};
-use self::partition::Partition;
-use self::paths::Paths;
-use self::replication::Replication;
-use self::retained::Retained;
+use self::decision::Decisions;
+use self::host::{Change, LocalNode};
+pub(crate) use self::metrics::Metrics;
+use self::report::Report;
 use self::steps::Knowledge;
-use crate::backend::{Backend, Network, Stale};
+use self::upkeep::Upkeep;
+use crate::backend::Backend;
 use crate::cluster::{Cluster, Member, Resolved};
-use crate::metrics::Metrics;
-use crate::peers::{Link, PeerState, Peers, Target};
-use crate::report;
-use crate::steering::{Frontend, Heartbeat, Host, Protocol, RuleLease, ServicePort, Standing, Steering};
-use crate::verdict::Decisions;
-
-/// The interval of [`Datapath::tick`].
-pub(crate) const TICK: Duration = Duration::from_millis(250);
-
-/// The interval between looks at the interfaces, the rules and the traffic.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The interval between lease renewals, and between retries of rejected rules.
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+use crate::flows::{Applied, Flows};
+use crate::health::clients::LocalEndpoints;
+use crate::health::clients::findings::Published;
+use crate::health::paths::Paths;
+use crate::health::peers::Target;
+use crate::health::{BEHIND, Environment, Health};
+use crate::steering::peers::Peers;
+use crate::steering::{Heartbeat, Host, Standing, Steering};
 
 /// How long the first sync waits for the list of Leases, which hold the known obstacles.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -85,35 +64,15 @@ pub(crate) struct Datapath<B> {
     backend: B,
     metrics: Metrics,
     stage: Stage,
-    network: Network,
-    /// `None` while the datapath is off.
-    host: Option<Host>,
-    /// The latest host, also while the datapath is off.
-    last_host: Option<Host>,
-    freshness: Freshness,
-    standing: Standing,
-    /// The flows to forget, if packets may have met no rules or another program's since the last sync.
-    misdirected: Option<fn(Frontend) -> Stale>,
     /// Whether the back end has accepted the rules for probes.
     is_listening: bool,
-    /// Whether any connection may be on another node than its VIP's owner.
-    has_steered: bool,
-    /// The peers as the liveness probes show them, and those among them whose connections are reset.
+    /// The peers as the liveness probes show them.
     peers: Peers,
-    dead: BTreeSet<IpAddr>,
-    /// The peers to probe.
-    probed: BTreeSet<IpAddr>,
-    holders: Holders,
-    retained: Retained,
-    replication: Replication,
-    link: Link,
-    monitor: Monitor,
-    lowered: BTreeSet<(Frontend, Step)>,
-    /// The local endpoints that the rules avoid.
-    failing: BTreeSet<SocketAddr>,
-    check_at: Duration,
-    renew_at: Duration,
-    report: Option<(FamilyReport, FamilyDetails)>,
+    node: LocalNode,
+    health: Health,
+    flows: Flows,
+    upkeep: Upkeep,
+    report: Report,
 }
 
 impl<B: Backend> Datapath<B> {
@@ -126,48 +85,34 @@ impl<B: Backend> Datapath<B> {
     ) -> Self {
         Self {
             family,
-            link: Link::new(config.grace),
+            health: Health::new(family, config.grace, now.subsec_micros() as u16),
+            flows: Flows::new(backend.was_steering()),
             config,
-            has_steered: backend.was_steering(),
             backend,
             metrics,
             stage: Stage::Starting(None),
-            network: Network::default(),
-            host: None,
-            last_host: None,
-            freshness: Freshness::default(),
-            standing: Standing::Serving,
-            misdirected: Some(Stale::Untranslated),
             is_listening: false,
             peers: Peers::new(),
-            dead: BTreeSet::new(),
-            probed: BTreeSet::new(),
-            holders: Holders::default(),
-            retained: Retained::default(),
-            replication: Replication::default(),
-            monitor: Monitor::new(now.subsec_micros() as u16),
-            lowered: BTreeSet::new(),
-            failing: BTreeSet::new(),
-            check_at: now,
-            renew_at: now + CHECK_INTERVAL,
-            report: None,
+            node: LocalNode::default(),
+            upkeep: Upkeep::new(family, now),
+            report: Report::default(),
         }
     }
 
     /// `None` while the datapath is off.
-    pub(crate) const fn host(&self) -> Option<&Host> {
-        self.host.as_ref()
+    pub(crate) fn host(&self) -> Option<&Host> {
+        self.node.host()
     }
 
     /// `None` until the first sync.
     pub(crate) fn report(&self) -> Option<(FamilyReport, FamilyDetails)> {
-        self.report.clone()
+        self.report.get()
     }
 
     /// Why the node should own no VIP, if the datapath gives a reason after its first sync.
     pub(crate) fn unready(&self) -> Option<&'static str> {
-        if self.standing == Standing::Stale {
-            Some("the watches fail, although the API server is up")
+        if self.health.standing() == Standing::Stale {
+            Some(BEHIND)
         } else {
             (self.is_listening && self.stage != Stage::Steering).then_some("probing the peers")
         }
@@ -176,19 +121,19 @@ impl<B: Backend> Datapath<B> {
     /// This node's address, and what to send from it.
     pub(crate) fn heartbeat(&self, cluster: &Cluster) -> Option<(IpAddr, Heartbeat)> {
         let is_serving = self.stage == Stage::Steering
-            && self.standing == Standing::Serving
-            && self.unavailable().is_none();
+            && self.health.standing() == Standing::Serving
+            && self.report.unavailable().is_none();
         let heartbeat = match (is_serving, cluster.is_current()) {
             (true, true) => Heartbeat::Current,
             (true, false) => Heartbeat::Serving,
             (false, _) => Heartbeat::Standby,
         };
-        Some((self.host.as_ref()?.address, heartbeat))
+        Some((self.node.host()?.address, heartbeat))
     }
 
     /// The nodes whose liveness to probe. Empty until the Leases are listed or [`REPORTS_TIMEOUT`] has passed.
     pub(crate) fn peers(&self, cluster: &Cluster) -> Vec<(IpAddr, Target)> {
-        let (Some(host), Stage::Warming | Stage::Steering) = (&self.host, self.stage) else {
+        let (Some(host), Stage::Warming | Stage::Steering) = (self.node.host(), self.stage) else {
             return Vec::new();
         };
         let members = cluster.members(self.family).into_iter();
@@ -204,30 +149,33 @@ impl<B: Backend> Datapath<B> {
         };
         let probed = others
             .into_iter()
-            .filter(|peer| self.probed.contains(&peer.address));
+            .filter(|peer| self.flows.probed().contains(&peer.address));
         probed.map(|peer| (peer.address, target(peer))).collect()
     }
 
     /// Does the periodic work and returns whether a sync is needed.
     pub(crate) fn tick(&mut self, cluster: &Cluster, now: Duration) -> bool {
-        let mut needs_sync = self.update_standing(cluster, now);
+        let mut needs_sync =
+            self.health
+                .update_standing(now, cluster, self.node.forwards(), &mut self.backend);
         if !cluster.is_listed() {
-            self.renew_inherited(now);
+            self.upkeep.renew_inherited(
+                now,
+                self.flows.has_steered(),
+                self.health.standing(),
+                &mut self.backend,
+            );
             return false;
         }
         let members = cluster.members(self.family);
         needs_sync |= self.start(cluster, &members, now);
-        let is_check_due = now >= self.check_at;
+        let is_check_due = self.upkeep.is_check_due(now);
         if is_check_due {
-            self.check_at = now + CHECK_INTERVAL;
             needs_sync |= self.check(cluster, now);
         }
-        let stale = self.monitor.clients.take_stale(now);
-        self.backend.forget(stale);
-        self.backend.replay(self.replication.take_due(now));
-        needs_sync |=
-            self.holders.tick(now) | self.replication.tick(now) | self.retained.tick(now, &mut self.backend);
-        let Some(host) = self.host.as_ref().filter(|_| self.is_listening) else {
+        self.backend.forget(self.health.take_stale(now));
+        needs_sync |= self.flows.tick(now, &mut self.backend);
+        let Some(host) = self.node.host().filter(|_| self.is_listening) else {
             return needs_sync;
         };
         let around = Environment {
@@ -235,8 +183,7 @@ impl<B: Backend> Datapath<B> {
             members: &members,
             peers: &self.peers,
         };
-        needs_sync |= self.monitor.tick(now, around, &mut self.backend, is_check_due);
-        needs_sync | self.link.tick(now, || self.backend.has_strays())
+        needs_sync | self.health.tick(now, around, &mut self.backend, is_check_due)
     }
 
     /// Decides and applies the steering. Returns whether that changed any rule.
@@ -260,40 +207,35 @@ impl<B: Backend> Datapath<B> {
             members: &members,
             peers: &self.peers,
         };
-        let mut peers = self.monitor.states(around, &self.probed);
-        self.link.evaluate(&mut peers, host.primary.has_carrier);
+        let peers = self.health.states(around, self.flows.probed());
         let around = Environment {
             host: &host,
             members: &members,
             peers: &peers,
         };
         let (resolved, decisions) = self.decide(cluster, around, now);
-        self.probed = self.holders.probed(host.address, &members, &hosting);
+        self.flows.choose_probed(host.address, &members, &hosting);
         let mut ports = resolved.ports;
         let endpoints = LocalEndpoints::new(host.address, &ports);
-        self.monitor.choose_servers(&ports);
-        self.release_unreachable(&mut ports, &peers, &decisions);
-        let mut routed = cluster.routed(&host, self.network.default_source);
+        self.health.choose_servers(&ports);
+        self.flows
+            .release_unreachable(&mut ports, &peers, decisions.isolated.as_ref());
+        let mut routed = cluster.routed(&host, self.node.network().default_source);
         // What blocks the packets between nodes would block those to the router.
         routed.router.take_if(|_| decisions.isolated.is_some());
-        let delegates = delegates(&members, &self.monitor.paths, &decisions);
+        let delegates = delegates(&members, self.health.paths(), &decisions);
         let steering = Steering {
             routed: &routed,
             host: &host,
             peers: &peers,
             delegates: &delegates,
-            lacks_notices: self.replication.lacks_notices(now, &members, &self.peers),
-            standing: self.standing,
+            lacks_notices: self.flows.lacks_notices(now, &members, &self.peers),
+            standing: self.health.standing(),
             ports: &ports,
         };
         let applied = self.backend.apply(steering);
         match &applied {
-            Ok(_) => {
-                self.forget_stale(steering, endpoints, &decisions, now);
-                self.replication.update(now, steering);
-                self.backend.replay(self.replication.take_due(now));
-                self.publish(&host, &decisions);
-            }
+            Ok(_) => self.follow_rules(now, steering, endpoints, &decisions),
             Err(error) => {
                 self.metrics.unsteered(self.family, resolved.services.len());
                 self.rejected(error);
@@ -311,71 +253,25 @@ impl<B: Backend> Datapath<B> {
     ) -> (Resolved<'c>, Decisions) {
         let Environment { host, members, peers } = around;
         let mut resolved = cluster.resolve(host.address, members, peers);
-        let (own, paths) = ((self.config.node.as_str(), host), &self.monitor.paths);
-        let partition = Partition::new(own, members, (peers, paths), cluster.is_current());
+        let partition = self
+            .health
+            .partition(&self.config.node, around, cluster.is_current());
         let knowledge = Knowledge {
             host,
             members,
             peers,
-            paths,
+            paths: self.health.paths(),
             partition: &partition,
-            clients: &self.monitor.clients,
+            clients: self.health.clients(),
         };
         let decisions = knowledge.decide(&mut resolved);
-        self.holders.update(
+        self.flows.locate(
             (now, cluster.is_current()),
             &mut resolved.ports,
-            around,
+            (around, self.health.standing()),
             &partition,
         );
-        let has_gap = self.misdirected.is_some() || self.standing == Standing::Stale;
-        self.retained.update(host.address, &resolved.ports, has_gap);
         (resolved, decisions)
-    }
-
-    /// Returns whether the standing changed.
-    fn update_standing(&mut self, cluster: &Cluster, now: Duration) -> bool {
-        let is_behind =
-            !cluster.is_current() && (cluster.is_locked_out() || self.backend.hears_current_proxy());
-        let forwards = |host: &Host| !self.network.not_forwarding.contains(&host.primary.index);
-        let (standing, reason) = match self.freshness.update(now, is_behind) {
-            Standing::Serving if self.host.as_ref().is_none_or(forwards) => (Standing::Serving, None),
-            Standing::Serving => (Standing::Standby, Some("IP forwarding is off")),
-            behind => (behind, Some("the watches fail, although the API server is up")),
-        };
-        let has_changed = mem::replace(&mut self.standing, standing) != standing;
-        if has_changed {
-            warn!(
-                event = "standing_changed",
-                family = self.family.as_str(),
-                ?standing,
-                reason,
-                "This node's priority for new connections changed"
-            );
-        }
-        has_changed
-    }
-
-    /// Without lists, the previous process's rules are the best available: unlike kube-proxy's, they avoid dead nodes.
-    fn renew_inherited(&mut self, now: Duration) {
-        if now < self.renew_at {
-            return;
-        }
-        self.renew_at = now + RENEW_INTERVAL;
-        if self.has_steered && !self.backend.was_steering() {
-            warn!(
-                event = "rules_damaged",
-                family = self.family.as_str(),
-                "The previous process's rules were deleted, and cannot be restored without the API server"
-            );
-        }
-        for lease in RuleLease::ALL {
-            if (lease == RuleLease::Established || self.standing != Standing::Stale)
-                && let Err(error) = self.backend.renew_inherited(lease)
-            {
-                warn!(event = "update_rejected", family = self.family.as_str(), %error, "Failed to renew the leases of the previous process's rules");
-            }
-        }
     }
 
     /// Takes over the obstacles that the previous process published. Returns whether it just did.
@@ -390,7 +286,7 @@ impl<B: Backend> Datapath<B> {
         if let Some(details) = own.and_then(|own| own.details) {
             for (name, uid) in cluster.service_uids(self.family) {
                 if let Some(finding) = Published::read(details, &name.to_string(), uid).finding() {
-                    self.monitor.clients.restore(now, uid, finding);
+                    self.health.restore(now, uid, finding);
                 }
             }
         }
@@ -401,29 +297,15 @@ impl<B: Backend> Datapath<B> {
     /// Follows the host, and repairs and renews the rules. Returns whether a sync is needed.
     fn check(&mut self, cluster: &Cluster, now: Duration) -> bool {
         let family = self.family.as_str();
-        let mut needs_sync = false;
-        if !self.backend.verify() {
-            warn!(
-                event = "rules_damaged",
-                family, "The table was changed externally; reloading it"
-            );
-            self.metrics.repaired();
-            needs_sync = true;
-        }
-        if now >= self.renew_at {
-            self.renew_at = now + RENEW_INTERVAL;
-            if let Err(error) = self.backend.renew() {
-                warn!(event = "update_rejected", family, %error, "Failed to renew the rules' leases; reloading the table");
-                needs_sync = true;
-            }
-            needs_sync |= matches!(self.unavailable(), Some(Fallback::RulesRejected(_)));
-        }
+        let is_rejected = matches!(self.report.unavailable(), Some(Fallback::RulesRejected(_)));
+        let needs_sync = self
+            .upkeep
+            .check(now, is_rejected, &mut self.backend, &self.metrics);
         if needs_sync {
-            self.misdirected = Some(Stale::Unreplied);
-            self.replication.note_gap();
+            self.flows.note_damage();
             self.listen();
         }
-        let clients = ("clients".to_owned(), self.monitor.clients.is_full());
+        let clients = ("clients".to_owned(), self.health.clients().is_full());
         for (set, is_full) in self.backend.overflows().into_iter().chain([clients]) {
             if self.metrics.set_full(self.family, &set, is_full) {
                 warn!(
@@ -436,7 +318,7 @@ impl<B: Backend> Datapath<B> {
     }
 
     fn listen(&mut self) {
-        let result = self.host.as_ref().map(|host| self.backend.listen(host));
+        let result = self.node.host().map(|host| self.backend.listen(host));
         self.is_listening = matches!(result, Some(Ok(())));
         if let Some(Err(error)) = result {
             self.rejected(&error);
@@ -450,19 +332,18 @@ impl<B: Backend> Datapath<B> {
         members: &[Member<'_>],
         hosting: &BTreeSet<&str>,
     ) -> Option<Host> {
-        let host = self.host.clone().filter(|_| self.is_listening)?;
-        self.probed = self.holders.probed(host.address, members, hosting);
+        let host = self.node.host().cloned().filter(|_| self.is_listening)?;
+        self.flows.choose_probed(host.address, members, hosting);
         if self.stage == Stage::Warming {
             let peers = &self.peers;
             let ports = cluster.resolve(host.address, members, peers).ports;
-            self.retained.update(host.address, &ports, false);
-            if self.probed.iter().all(|node| peers.contains_key(node))
-                && self.monitor.has_probed(Environment {
+            if self.flows.warm_up(host.address, &ports)
+                && self.flows.probed().iter().all(|node| peers.contains_key(node))
+                && self.health.has_probed(Environment {
                     host: &host,
                     members,
                     peers,
                 })
-                && self.retained.is_known()
             {
                 self.stage = Stage::Steering;
             }
@@ -470,75 +351,26 @@ impl<B: Backend> Datapath<B> {
         (self.stage == Stage::Steering).then_some(host)
     }
 
-    /// Leaves out the ports for which a search behind a blocked path could only lose packets.
-    fn release_unreachable(&mut self, ports: &mut Vec<ServicePort>, peers: &Peers, decisions: &Decisions) {
-        let Some(blocked) = &decisions.isolated else {
-            self.has_steered |= peers.values().any(|state| state.is_searched());
-            return;
-        };
-        // A TCP connection may work although the probes fail. A UDP session can continue through kube-proxy.
-        let passes_udp = paths::passes_udp(blocked.cause);
-        ports.retain(|port| {
-            port.step != Step::KubeProxy
-                || self.has_steered && (port.frontend.protocol == Protocol::Tcp || passes_udp)
-        });
-    }
-
-    fn forget_stale(
+    /// Brings conntrack, the peers and the report in line with rules that have just come into force.
+    fn follow_rules(
         &mut self,
-        applied: Steering<'_>,
-        endpoints: LocalEndpoints,
-        new: &Decisions,
         now: Duration,
+        steering: Steering<'_>,
+        endpoints: LocalEndpoints,
+        decisions: &Decisions,
     ) {
-        let mut stale = self.monitor.clients.set_endpoints(endpoints);
-        stale.extend(self.monitor.clients.take_stale(now));
-        let lowered = new.lowered.difference(&self.lowered);
-        stale.extend(lowered.map(|(frontend, _)| Stale::Unanswered(*frontend)));
-        self.lowered.clone_from(&new.lowered);
-        let failing = self.monitor.clients.failing();
-        stale.extend(failing.difference(&self.failing).copied().map(Stale::Connecting));
-        self.failing = failing;
-        if let Some(flows) = self.misdirected.take() {
-            stale.extend(applied.ports.iter().map(|port| flows(port.frontend)));
-        }
-        let dead = applied
-            .peers
-            .iter()
-            .filter(|(_, state)| **state == PeerState::Down);
-        let dead: BTreeSet<IpAddr> = dead.map(|(node, _)| *node).collect();
-        if !dead.is_subset(&self.dead) {
-            stale.extend(applied.ports.iter().map(|port| Stale::Closed(port.frontend.vip)));
-        }
-        self.dead = dead;
-        self.backend.forget(stale);
-    }
-
-    fn publish(&mut self, host: &Host, decisions: &Decisions) {
-        let verdicts = decisions.services.iter().map(|decision| &decision.verdict);
-        self.metrics.services(self.family, verdicts);
-        let (fallbacks, mut details) = report::describe(decisions);
-        details.failing = self.monitor.clients.failing();
-        details.retained = Some(self.retained.frontends().map(holders::published).collect());
-        details.interfaces = host.interfaces().map(|link| link.name.clone()).collect();
-        details.addresses = host::addresses(host, &self.network);
-        let cause = details.all.as_ref().map(|all| all.cause);
-        let report = match &self.network.ebpf_interface {
-            Some(name) if cause == Some(Cause::SourceFilter) => {
-                FamilyReport::Unavailable(Fallback::EbpfDatapath(name.clone()))
-            }
-            _ => FamilyReport::Steering {
-                interface: host.primary.name.clone(),
-                fallbacks,
-            },
+        let mut stale = self.health.set_endpoints(endpoints);
+        stale.extend(self.health.take_stale(now));
+        let applied = Applied {
+            steering,
+            lowered: decisions.lowered.clone(),
+            failing: self.health.clients().failing(),
         };
-        let before = self.report.take().map(|(_, details)| details).unwrap_or_default();
-        log_steps(self.family, &before, &details);
-        for endpoint in details.failing.symmetric_difference(&before.failing) {
-            let is_failing = details.failing.contains(endpoint);
-            info!(event = "endpoint_changed", %endpoint, is_failing, "An endpoint stopped or resumed taking connections");
-        }
-        self.report = Some((report, details));
+        self.flows.follow(now, applied, stale, &mut self.backend);
+        let handlings = decisions.services.iter().map(|decision| &decision.handling);
+        self.metrics.services(self.family, handlings);
+        self.report
+            .update((&self.node, steering.host), decisions, &self.health, &self.flows);
     }
 
     /// Follows the node's address, interfaces and carrier. Returns whether they changed.
@@ -550,34 +382,23 @@ impl<B: Backend> Datapath<B> {
                 return false;
             }
         };
-        let has_vip = |matches: &dyn Fn(IpAddr) -> bool| cluster.vips(self.family).any(matches);
-        let found = host::describe(&self.config, &network, &cluster.members(self.family), has_vip);
-        let before = mem::replace(&mut self.network, network);
-        match found {
+        match self.node.update(&self.config, network, cluster, self.family) {
             Err(reason) => self.turn_off(reason),
-            Ok(mut host) => {
-                if let Some(last) = &self.last_host {
-                    host.away = host::away(last, &self.network);
-                }
-                self.last_host = Some(host.clone());
-                let has_moved = host::addresses(&host, &before) != host::addresses(&host, &self.network)
-                    || before.default_source != self.network.default_source;
-                let has_changed = self.host.replace(host) != self.host;
-                if has_changed {
-                    self.listen();
-                }
-                has_changed || has_moved
+            Ok(Change::Host) => {
+                self.listen();
+                true
             }
+            Ok(change) => change != Change::None,
         }
     }
 
     fn turn_off(&mut self, reason: Fallback) -> bool {
-        (self.host, self.is_listening) = (None, false);
+        self.is_listening = false;
         if self.stage == Stage::Steering {
             self.stage = Stage::Warming;
         }
-        self.link = Link::new(self.config.grace);
-        if self.unavailable() == Some(&reason) {
+        self.health.reset_link();
+        if self.report.unavailable() == Some(&reason) {
             return false;
         }
         info!(
@@ -591,24 +412,17 @@ impl<B: Backend> Datapath<B> {
         if reason == Fallback::NoNodeAddress {
             self.backend.abandon();
         } else if let Err(error) = self.backend.remove() {
-            debug!(%error, "Failed to delete the table; its leases will expire");
+            debug!(%error, "Failed to delete the table; its permits will expire");
         }
-        self.report = Some((FamilyReport::Unavailable(reason), FamilyDetails::default()));
+        self.report.set_unavailable(reason);
         true
     }
 
     fn rejected(&mut self, error: &anyhow::Error) {
-        error!(event = "rules_rejected", family = self.family.as_str(), %error, "The kernel rejected the rules; the previous ones stay in force until their leases expire");
+        error!(event = "rules_rejected", family = self.family.as_str(), %error, "The kernel rejected the rules; the previous ones stay in force until their permits expire");
         self.metrics.rejected();
         let reason = Fallback::RulesRejected(error.to_string());
-        self.report = Some((FamilyReport::Unavailable(reason), FamilyDetails::default()));
-    }
-
-    fn unavailable(&self) -> Option<&Fallback> {
-        match &self.report {
-            Some((FamilyReport::Unavailable(reason), _)) => Some(reason),
-            _ => None,
-        }
+        self.report.set_unavailable(reason);
     }
 }
 
@@ -620,24 +434,4 @@ fn delegates(members: &[Member<'_>], paths: &Paths, decisions: &Decisions) -> Ve
     let open = members.iter().filter(is_open).map(|member| member.address);
     let sorted = BTreeSet::from_iter(open.filter(|node| paths.is_open(*node)));
     sorted.into_iter().collect()
-}
-
-fn log_steps(family: Family, before: &FamilyDetails, after: &FamilyDetails) {
-    let names: BTreeSet<&String> = before.services.keys().chain(after.services.keys()).collect();
-    let services = names
-        .into_iter()
-        .map(|name| (name.as_str(), before.step_down(name), after.step_down(name)));
-    for (service, old, new) in services.chain([("*", before.all.as_ref(), after.all.as_ref())]) {
-        if old != new {
-            info!(
-                event = "step_changed",
-                family = family.as_str(),
-                service,
-                step = new.map_or(Step::Direct, |down| down.step).as_str(),
-                reason = new.map(|down| down.cause.as_str()),
-                obstacle_node = new.map(|down| down.node.as_str()),
-                "The path of new connections changed"
-            );
-        }
-    }
 }

@@ -34,12 +34,13 @@ use self::replay::Replayer;
 pub(crate) use self::replies::ReplyRouting;
 use self::table::Table;
 use self::targets::Targets;
+use crate::backend::probe::{Probe, Results};
 use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, Replays, SendError, Stale, Traffic};
-use crate::peers::Peers;
-use crate::plan;
-use crate::probe::{Probe, Results};
-use crate::ruleset::{Forwarding, Role, Set};
-use crate::steering::{Flow, Frontend, Host, Protocol, RuleLease, Steering, foreign_address};
+use crate::rules::plan;
+use crate::rules::{Forwarding, Role, Set};
+use crate::steering::ids::node_id;
+use crate::steering::peers::Peers;
+use crate::steering::{Flow, Frontend, Host, Permit, Protocol, Steering, foreign_address};
 
 /// The pause between audits for each rule and element, so that they take a small share of the time.
 const AUDIT_PAUSE: Duration = Duration::from_micros(100);
@@ -171,19 +172,14 @@ impl Backend for Kernel {
         self.steering.renew().and(trials)
     }
 
-    fn renew_inherited(&mut self, lease: RuleLease) -> Result<()> {
-        self.steering.renew_inherited(lease)
+    fn renew_inherited(&mut self, permit: Permit) -> Result<()> {
+        self.steering.renew_inherited(permit)
     }
 
     fn verify(&mut self) -> bool {
         let started = clock::boottime();
         // A firewall's reload deletes the whole table, which is cheap to see.
-        if started < self.audit_at
-            && !self
-                .steering
-                .keys(Set::RuleLease(RuleLease::Established))
-                .is_empty()
-        {
+        if started < self.audit_at && !self.steering.keys(Set::Permit(Permit::Established)).is_empty() {
             return true;
         }
         let tables = [&mut self.steering, &mut self.probes, &mut self.ingress];
@@ -275,7 +271,7 @@ impl Backend for Kernel {
     }
 
     fn hears_current_proxy(&mut self) -> bool {
-        let key = plan::node_id(foreign_address(self.family)).to_ne_bytes();
+        let key = node_id(foreign_address(self.family)).to_ne_bytes();
         self.steering.keys(Set::Heartbeats).contains(&key.into())
     }
 

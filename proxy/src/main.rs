@@ -1,36 +1,34 @@
 //! `ferrolb-proxy`: steers each connection to the node of its pod, so that it survives the loss of any other.
 //!
-//! ```text
-//!  watches --> cluster --+               steering
-//!                        +--> datapath ------------> kernel: plan --> ruleset --> diff --> nftables
-//!  liveness --> peers ---+       ^                     |
-//!                                +---------------------+ path probes, traffic samples
-//! ```
+//! Each component imports only those below it.
+//!
+//! | Component | Job |
+//! |---|---|
+//! | `app` | Flags, the event loop and the Lease |
+//! | `kernel` | Implements `backend` with nftables, conntrack and raw sockets |
+//! | `rules` | Turns a `steering` into nftables rules |
+//! | `datapath` | The state machine of one IP family; chooses each Service's step |
+//! | `flows` | Which nodes may have a port's flows, and which flows to announce or forget |
+//! | `health` | The detectors: peers, paths, clients and pods |
+//! | `cluster` | The watches, and the Service ports that follow from them |
+//! | `backend` | What the state machine needs from the node |
+//! | `steering` | What a node should do with its traffic; the terms that all components share |
 //!
 //! The kernel forwards the packets. `docs/contributing/datapath.md` describes their path.
 
 #![forbid(unsafe_code)]
 
 mod app;
-mod args;
 mod backend;
-mod bridge;
 mod cluster;
 mod datapath;
-mod diff;
-mod gateways;
+mod flows;
+mod health;
 mod kernel;
-mod metrics;
-mod peers;
-mod plan;
-mod policy;
-mod probe;
-mod report;
-mod ruleset;
+mod rules;
 #[cfg(test)]
 mod simulation;
 mod steering;
-mod verdict;
 
 use std::process::ExitCode;
 
@@ -43,7 +41,7 @@ static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let Err(error) = app::run(args::Args::parse()).await else {
+    let Err(error) = app::run(app::Args::parse()).await else {
         return ExitCode::SUCCESS;
     };
     let error = ferrolb_runtime::error::chain(error.as_ref());

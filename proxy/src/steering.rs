@@ -1,17 +1,21 @@
 //! Describes what one node should do with the traffic of one IP family, in terms of no particular back end.
 
+pub(crate) mod gateways;
+pub(crate) mod ids;
+pub(crate) mod peers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::datapath::Step;
+use ferrolb_crds::datapath::{Cause, Step};
 use ipnet::IpNet;
 
-use crate::peers::{Peers, Priority};
+use self::peers::{Peers, Priority};
 
-/// The source port of a notice that the proxy sends about a pinned client.
-pub(crate) const PIN_PORT: u16 = 1;
+/// The source port of a notice that the proxy sends about a bound client.
+pub(crate) const BINDING_PORT: u16 = 1;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Steering<'a> {
@@ -120,6 +124,15 @@ pub(crate) struct ServicePort {
     pub(crate) endpoints: Vec<Endpoint>,
 }
 
+/// A step that a pin or an obstacle decides.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Lowered {
+    pub(crate) step: Step,
+    pub(crate) cause: Cause,
+    /// The node that has the obstacle, or the far end of a blocked path. `None` if the Service itself is the cause.
+    pub(crate) node: Option<String>,
+}
+
 /// An endpoint that is ready, or terminating and still serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Endpoint {
@@ -162,9 +175,9 @@ pub(crate) struct Subject {
 }
 
 /// A permission to steer that expires unless the proxy renews it. Steering therefore survives a restart, but not
-/// an uninstall. The discriminant is the payload of the liveness probe for this lease.
+/// an uninstall. The discriminant is the payload of the liveness probe for this permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RuleLease {
+pub(crate) enum Permit {
     /// Enables steering of new flows.
     New = 1,
     /// Enables steering of established TCP connections.
@@ -179,7 +192,7 @@ pub(crate) const fn foreign_address(family: Family) -> IpAddr {
     }
 }
 
-impl RuleLease {
+impl Permit {
     pub(crate) const ALL: [Self; 2] = [Self::New, Self::Established];
 
     pub(crate) const fn duration(self) -> Duration {
@@ -196,6 +209,13 @@ impl From<Flow> for Subject {
             frontend: flow.frontend,
             client: flow.client.ip(),
         }
+    }
+}
+
+impl Lowered {
+    pub(crate) fn new(step: Step, cause: Cause, node: Option<&str>) -> Self {
+        let node = node.map(str::to_owned);
+        Self { step, cause, node }
     }
 }
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::TrackedFlow;
-use crate::plan::{pod_id, service_id};
-use crate::steering::{Flow, Frontend, PIN_PORT, Protocol, ServicePort, Steering};
+use crate::steering::ids::{pod_id, service_id};
+use crate::steering::{BINDING_PORT, Flow, Frontend, Protocol, ServicePort, Steering};
 
-/// The ports whose UDP flows and pinned clients to announce.
+/// The ports whose UDP flows and bound clients to announce.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replays(pub(crate) BTreeMap<Frontend, Replay>);
 
@@ -19,7 +19,7 @@ pub(crate) struct Replay {
     audience: Vec<IpAddr>,
     flows: Flows,
     service: u32,
-    /// The IDs of the pods on this node, if clients are pinned to them.
+    /// The IDs of the pods on this node, if clients are bound to them.
     pods: Vec<u32>,
 }
 
@@ -52,12 +52,12 @@ impl Replay {
                 .copied()
                 .filter(|node| steering.is_live(*node)),
         );
-        let has_pins = |node| node == steering.host.address && port.affinity.is_some();
-        // The clients of a pod that is ready again may have moved. The peers' notices remove those pins first.
+        let has_bindings = |node| node == steering.host.address && port.affinity.is_some();
+        // The clients of a pod that is ready again may have moved. The peers' notices remove those bindings first.
         let local = steering
             .usable(port)
             .into_iter()
-            .filter(|pod| has_pins(pod.node) && !pod.is_new);
+            .filter(|pod| has_bindings(pod.node) && !pod.is_new);
         (!audience.is_empty()).then(|| Self {
             audience,
             flows: if has_sessions { Flows::All } else { Flows::None },
@@ -91,12 +91,15 @@ impl Replays {
         entry.is_translated() && (flows == Flows::All || flows == Flows::Lasting && entry.is_assured)
     }
 
-    pub(crate) fn has_pins(&self) -> bool {
+    pub(crate) fn has_bindings(&self) -> bool {
         self.0.values().any(|replay| !replay.pods.is_empty())
     }
 
-    /// A flow for each pin.
-    pub(crate) fn clients(&self, pins: impl Iterator<Item = (IpAddr, u32)>) -> impl Iterator<Item = Flow> {
+    /// A flow for each binding.
+    pub(crate) fn clients(
+        &self,
+        bindings: impl Iterator<Item = (IpAddr, u32)>,
+    ) -> impl Iterator<Item = Flow> {
         // One port of each Service will do, and a TCP port leaves no flow behind.
         let mut ports = BTreeMap::<u32, BTreeMap<u32, Frontend>>::new();
         for (frontend, replay) in &self.0 {
@@ -108,8 +111,8 @@ impl Replays {
                     .or_insert(*frontend);
             }
         }
-        pins.flat_map(move |(address, pod)| {
-            let client = SocketAddr::new(address, PIN_PORT);
+        bindings.flat_map(move |(address, pod)| {
+            let client = SocketAddr::new(address, BINDING_PORT);
             let frontends = ports.get(&pod).into_iter().flat_map(BTreeMap::values);
             Vec::from_iter(frontends.map(|&frontend| Flow { frontend, client }))
         })

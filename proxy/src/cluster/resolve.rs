@@ -8,9 +8,9 @@ use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::{Fallback, Step};
 use ferrolb_runtime::index::ObjectKey;
 
+use super::older_proxies;
 use super::{Cluster, Member, view};
-use crate::bridge;
-use crate::peers::{PeerState, Peers};
+use crate::steering::peers::{PeerState, Peers};
 use crate::steering::{Endpoint, Frontend, ServicePort};
 
 /// What to steer in one IP family.
@@ -112,7 +112,7 @@ impl<'a> Resolver<'a> {
         let mut nodes: BTreeMap<_, _> = names
             .map(|name| (name.as_str(), Err(Fallback::ProxyUnreachable(name.clone()))))
             .collect();
-        let max_nodes = bridge::max_nodes(members, peers);
+        let max_nodes = older_proxies::max_nodes(members, peers);
         for (rank, member) in members.iter().enumerate() {
             let peer = peers.get(&member.address);
             if rank >= max_nodes {

@@ -5,8 +5,8 @@ use serde_json::{Value, from_value, json};
 use ferrolb_crds::datapath::Fallback;
 
 use super::*;
-use crate::peers::PeerState;
 use crate::steering::ServicePort;
+use crate::steering::peers::PeerState;
 
 struct Resolved {
     ports: Vec<ServicePort>,

@@ -1,20 +1,85 @@
 //! Derives this node's part in the datapath from its network configuration.
 
+use std::mem;
 use std::net::IpAddr;
 
+use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::Fallback;
 use ipnet::IpNet;
 
 use super::Config;
 use crate::backend::Network;
-use crate::cluster::Member;
+use crate::cluster::{Cluster, Member};
 use crate::steering::{Host, Interface};
 
 /// The most subnets that a node publishes.
 const MAX_SUBNETS: usize = 16;
 
+#[derive(Default)]
+pub(super) struct LocalNode {
+    network: Network,
+    /// The latest host, also while the datapath is off.
+    host: Option<Host>,
+    is_on: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    None,
+    /// Only the published addresses or the default route.
+    Addresses,
+    Host,
+}
+
+impl LocalNode {
+    /// `None` while the datapath is off.
+    pub(super) fn host(&self) -> Option<&Host> {
+        self.host.as_ref().filter(|_| self.is_on)
+    }
+
+    pub(super) const fn network(&self) -> &Network {
+        &self.network
+    }
+
+    pub(super) fn forwards(&self) -> bool {
+        self.host()
+            .is_none_or(|host| !self.network.not_forwarding.contains(&host.primary.index))
+    }
+
+    pub(super) fn addresses(&self, host: &Host) -> Vec<IpNet> {
+        addresses(host, &self.network)
+    }
+
+    /// The error is why the datapath is off.
+    pub(super) fn update(
+        &mut self,
+        config: &Config,
+        network: Network,
+        cluster: &Cluster,
+        family: Family,
+    ) -> Result<Change, Fallback> {
+        let has_vip = |matches: &dyn Fn(IpAddr) -> bool| cluster.vips(family).any(matches);
+        let found = describe(config, &network, &cluster.members(family), has_vip);
+        let before = mem::replace(&mut self.network, network);
+        let was_on = mem::replace(&mut self.is_on, found.is_ok());
+        let mut host = found?;
+        if let Some(last) = &self.host {
+            host.away = away(last, &self.network);
+        }
+        let has_moved = addresses(&host, &before) != self.addresses(&host)
+            || before.default_source != self.network.default_source;
+        Ok(if self.host.replace(host) != self.host || !was_on {
+            Change::Host
+        } else if has_moved {
+            Change::Addresses
+        } else {
+            Change::None
+        })
+    }
+}
+
 /// The error is why this node cannot steer. `has_vip` tells whether a VIP matches a condition.
-pub(super) fn describe(
+fn describe(
     config: &Config,
     network: &Network,
     members: &[Member<'_>],
@@ -58,7 +123,7 @@ pub(super) fn describe(
 }
 
 /// The steered interfaces of `before` that have no address now.
-pub(super) fn away(before: &Host, network: &Network) -> Vec<u32> {
+fn away(before: &Host, network: &Network) -> Vec<u32> {
     let steered = before
         .secondary
         .iter()
@@ -69,7 +134,7 @@ pub(super) fn away(before: &Host, network: &Network) -> Vec<u32> {
 }
 
 /// One address in each of the node's subnets, those of the steered interfaces first.
-pub(super) fn addresses(host: &Host, network: &Network) -> Vec<IpNet> {
+fn addresses(host: &Host, network: &Network) -> Vec<IpNet> {
     let links = host.interfaces().chain(&network.interfaces);
     let mut addresses: Vec<IpNet> = Vec::new();
     for address in links

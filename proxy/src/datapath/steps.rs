@@ -8,16 +8,16 @@ use std::net::IpAddr;
 
 use ferrolb_crds::datapath::{Cause, Fallback, Obstacle, Step};
 
-use super::clients::ClientMonitor;
-use super::findings::{self, Published};
-use super::obstacles::Extent;
-use super::partition::Partition;
-use super::paths::{self, Paths};
-use crate::bridge;
+use super::decision::{Decision, Decisions, Handling};
+use crate::cluster::older_proxies;
 use crate::cluster::{Member, Resolved, Service};
-use crate::peers::{PeerState, Peers, Priority};
-use crate::steering::{Host, Protocol, ServicePort};
-use crate::verdict::{Decision, Decisions, Lowered, Verdict};
+use crate::health::clients::ClientMonitor;
+use crate::health::clients::Extent;
+use crate::health::clients::findings::{self, Published};
+use crate::health::partition::Partition;
+use crate::health::paths::{self, Paths};
+use crate::steering::peers::{PeerState, Peers, Priority};
+use crate::steering::{Host, Lowered, Protocol, ServicePort};
 
 /// What this node knows about the way to the pods.
 pub(super) struct Knowledge<'a> {
@@ -43,7 +43,7 @@ impl Knowledge<'_> {
         for service in &resolved.services {
             let ports = resolved.ports.get_mut(service.ports.clone()).unwrap_or_default();
             let decision = self.decide_service(service, ports);
-            if matches!(decision.verdict, Verdict::Lowered(_)) {
+            if matches!(decision.handling, Handling::Lowered(_)) {
                 let lowered = ports.iter().filter(|port| port.step != Step::Direct);
                 decisions
                     .lowered
@@ -64,7 +64,8 @@ impl Knowledge<'_> {
         let clients = findings::describe(service.uid, finding, self.clients.offer(service.uid));
         let is_general = finding.is_some_and(|finding| {
             let needs_peers = service.nearest(finding.fault.0) == Step::KubeProxy;
-            finding.extent == Some(Extent::All) || needs_peers && bridge::is_needed(self.members, self.peers)
+            finding.extent == Some(Extent::All)
+                || needs_peers && older_proxies::is_needed(self.members, self.peers)
         });
         let own = Published {
             general: clients
@@ -84,24 +85,24 @@ impl Knowledge<'_> {
                 _ => None,
             });
         let found = Vec::from_iter(found);
-        let verdict = self.verdict(service, &hosting, &found);
+        let handling = self.handling(service, &hosting, &found);
         for port in ports.iter_mut() {
-            port.step = verdict.step();
+            port.step = handling.step();
         }
         let for_known_clients = self.lower_clients(service, ports, &found);
-        self.bypass_failed_pods(service, &verdict, ports, &found);
+        self.bypass_failed_pods(service, &handling, ports, &found);
         for port in ports.iter_mut() {
             port.searches_blocked = self.searches_blocked(service, port);
         }
-        let verdict = match (self.only_gone_proxy(&hosting), verdict) {
+        let handling = match (self.only_gone_proxy(&hosting), handling) {
             // The flows are still steered, because that node may pass its own to this one.
-            (Some(gone), verdict) if verdict.step() != Step::KubeProxy => Verdict::Unsteerable(gone),
-            (_, Verdict::Direct) => for_known_clients.map_or(Verdict::Direct, Verdict::Lowered),
-            (_, verdict) => verdict,
+            (Some(gone), handling) if handling.step() != Step::KubeProxy => Handling::Unsteerable(gone),
+            (_, Handling::Direct) => for_known_clients.map_or(Handling::Direct, Handling::Lowered),
+            (_, handling) => handling,
         };
         Decision {
             service: name,
-            verdict,
+            handling,
             other_protocol: service.other_protocol.map(str::to_owned),
             obstacle: own.general,
             clients,
@@ -122,7 +123,7 @@ impl Knowledge<'_> {
         }
     }
 
-    fn verdict(&self, service: &Service<'_>, hosting: &[&Member<'_>], found: &Findings<'_>) -> Verdict {
+    fn handling(&self, service: &Service<'_>, hosting: &[&Member<'_>], found: &Findings<'_>) -> Handling {
         let isolated = self.partition.isolated.as_ref();
         let fallback = service.fallback.clone();
         let fallback = fallback.or_else(|| self.unverified(service, hosting));
@@ -130,7 +131,7 @@ impl Knowledge<'_> {
         let is_isolated = isolated.is_some() && service.pin.is_none();
         let is_symptom = |reason: &Fallback| is_isolated && matches!(reason, Fallback::ProxyUnreachable(_));
         if let Some(fallback) = fallback.filter(|reason| !is_symptom(reason)) {
-            return Verdict::Unsteerable(fallback);
+            return Handling::Unsteerable(fallback);
         }
         let lowered = match service.pin {
             Some(Step::Direct) if isolated.is_none() => None,
@@ -148,7 +149,7 @@ impl Knowledge<'_> {
                 blocked.cloned().chain(obstacles).max()
             }
         };
-        lowered.map_or(Verdict::Direct, Verdict::Lowered)
+        lowered.map_or(Handling::Direct, Handling::Lowered)
     }
 
     /// What keeps all clients from the pods on one node.
@@ -235,7 +236,7 @@ impl Knowledge<'_> {
 
     /// Whether kube-proxy would send connections to a pod that may not serve. Under policy Local it uses only this node.
     fn has_failed_pod(&self, service: &Service<'_>, ports: &[ServicePort]) -> bool {
-        // A proxy's restart must not move clients that kube-proxy has pinned to their pods.
+        // A proxy's restart must not move clients that kube-proxy has bound to their pods.
         let has_affinity = ports.iter().any(|port| port.affinity.is_some());
         let is_in_doubt = |state: PeerState| {
             state.is_silent() || state == PeerState::Expired || state == PeerState::Standby && !has_affinity
@@ -249,19 +250,19 @@ impl Knowledge<'_> {
     fn bypass_failed_pods(
         &self,
         service: &Service<'_>,
-        verdict: &Verdict,
+        handling: &Handling,
         ports: &mut [ServicePort],
         found: &Findings<'_>,
     ) {
         let is_isolated = self.partition.isolated.is_some();
-        let is_forced = match verdict {
-            Verdict::Direct => false,
-            Verdict::Unsteerable(reason) => !matches!(
+        let is_forced = match handling {
+            Handling::Direct => false,
+            Handling::Unsteerable(reason) => !matches!(
                 reason,
                 Fallback::Disabled | Fallback::InvalidSourceRange(_) | Fallback::UnsupportedProtocol(_)
             ),
             // A local cause also hides whether the peers are alive.
-            Verdict::Lowered(Lowered { step, cause, .. }) => {
+            Handling::Lowered(Lowered { step, cause, .. }) => {
                 *step == Step::KubeProxy && !paths::is_local(*cause)
             }
         };

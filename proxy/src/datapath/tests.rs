@@ -6,13 +6,16 @@ mod lan;
 mod serving;
 
 use ferrolb_crds::datapath::Step::{Direct, KubeProxy, Masquerade};
-use ferrolb_crds::datapath::StepDown;
+use ferrolb_crds::datapath::{Cause, Step, StepDown};
 use serde_json::{Value, json};
 
 use self::fake::CLIENT;
 use self::lan::{GRACE, Lan, address, interface};
 use super::*;
-use crate::backend::FlowState;
+use crate::backend::{FlowState, Stale};
+use crate::health::TICK;
+use crate::steering::Permit;
+use crate::steering::peers::PeerState;
 
 const PATH_CAUSES: [Cause; 4] = [
     Cause::StatefulFirewall,

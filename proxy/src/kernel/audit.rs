@@ -13,7 +13,7 @@ use netlink_packet_netfilter::nftables::{
 
 use super::command::{OWN_RULE, Scope};
 use super::set;
-use crate::ruleset::{Ruleset, Set};
+use crate::rules::{Ruleset, Set};
 
 /// Reads one table.
 pub(super) struct Audit<'a> {

@@ -13,8 +13,8 @@ use netlink_packet_netfilter::nftables::{
 };
 
 use super::{set, statement, table_family};
-use crate::diff::Command;
-use crate::ruleset::{Chain, Forwarding, Key, Role, Set, Value};
+use crate::rules::diff::Command;
+use crate::rules::{Chain, Forwarding, Key, Role, Set, Value};
 
 /// Marks the proxy's rules. It is an attribute of a type that `nft` does not know, so saved or edited rules lack it.
 pub(super) const OWN_RULE: [u8; 3] = [0xfe, 1, 1];

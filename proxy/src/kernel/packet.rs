@@ -15,10 +15,10 @@ use nix::sys::socket::{LinkAddr, MsgFlags, sendto};
 use socket2::{Domain, Socket, Type};
 
 use crate::backend::SendError;
-use crate::plan::node_id;
-use crate::probe::{Probe, ProbeKind};
-use crate::ruleset::Phase;
+use crate::backend::probe::{Probe, ProbeKind};
+use crate::rules::Phase;
 use crate::steering::Flow;
+use crate::steering::ids::node_id;
 
 /// The sequence number of every probe. The endpoint's reply acknowledges it.
 pub(super) const SEQUENCE: u32 = 0xfe22_01b0;

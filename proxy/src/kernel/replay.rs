@@ -1,4 +1,4 @@
-//! Reads this node's UDP flows and pins, and sends their notices.
+//! Reads this node's UDP flows and bindings, and sends their notices.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::packet::Sender;
 use super::table::Table;
 use super::{set, table_family};
 use crate::backend::Replays;
-use crate::ruleset::{Role, Set};
+use crate::rules::{Role, Set};
 use crate::steering::Flow;
 
 /// So many notices a millisecond take a quarter of a 100 Mbit/s link.
@@ -33,7 +33,7 @@ impl Replayer {
             return;
         }
         let replays = mem::take(&mut self.pending);
-        let report = |error: io::Error| warn!(event = "replay_failed", %error, "Failed to tell the peers about idle UDP flows and pinned clients");
+        let report = |error: io::Error| warn!(event = "replay_failed", %error, "Failed to tell the peers about idle UDP flows and bound clients");
         let work = move || replay(family, &replays).unwrap_or_else(report);
         self.running = thread::Builder::new().spawn(work).map_err(report).ok();
     }
@@ -56,10 +56,10 @@ fn replay(family: Family, replays: &Replays) -> io::Result<()> {
             }
         }
     };
-    if replays.has_pins() {
-        let pins = table.keys(Set::Pins).into_iter();
+    if replays.has_bindings() {
+        let bindings = table.keys(Set::Bindings).into_iter();
         replays
-            .clients(pins.filter_map(|key| set::pin(table_family(family), &key)))
+            .clients(bindings.filter_map(|key| set::binding(table_family(family), &key)))
             .for_each(&mut send);
     }
     if replays.has_flows() {

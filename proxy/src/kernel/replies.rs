@@ -11,10 +11,10 @@ use tracing::warn;
 use super::command::Scope;
 use super::table::Table;
 use super::{routing, rtnetlink};
-use crate::gateways::{Exits, Gateways, Wanted};
-use crate::plan::replies;
-use crate::ruleset::Role;
+use crate::rules::Role;
+use crate::rules::plan::replies;
 use crate::steering::Host;
+use crate::steering::gateways::{Exits, Gateways, Wanted};
 
 pub(crate) struct ReplyRouting {
     gateways: Gateways,

@@ -11,7 +11,7 @@ use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, R
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
 use super::rtnetlink::{Socket, address_family, encode};
-use crate::plan::replies::Entry;
+use crate::rules::plan::replies::Entry;
 
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(251);
 

@@ -8,9 +8,9 @@ use netlink_packet_netfilter::nftables::{
     self, DataAttribute, SetAttribute, SetDescription, SetElementAttribute, SetFlags, VerdictAttribute,
 };
 
-use crate::plan::node_id;
-use crate::probe::Checkpoint;
-use crate::ruleset::{Key, Set, Value, Verdict};
+use crate::backend::probe::Checkpoint;
+use crate::rules::{Action, Key, Set, Value};
+use crate::steering::ids::node_id;
 use crate::steering::{Flow, Frontend, Protocol, Subject};
 
 /// The key of the client that a packet replies to.
@@ -49,7 +49,7 @@ pub(super) const fn slot_fields(count: u32) -> [Field; 4] {
     ]
 }
 
-pub(super) const fn pin_fields(id: u32) -> [Field; 2] {
+pub(super) const fn binding_fields(id: u32) -> [Field; 2] {
     [Field::Source, Field::Number { first: id, count: 1 }]
 }
 
@@ -82,7 +82,7 @@ pub(super) fn overflow_fields(set: Set) -> [Field; 1] {
 pub(super) fn key(set: Set) -> Vec<Operand> {
     const FRONTEND: &[Field] = &[Field::Destination, Field::Protocol, Field::DestinationPort];
     match set {
-        Set::RuleLease(_) | Set::Strays => Operand::all(&[Field::Interface]),
+        Set::Permit(_) | Set::Strays => Operand::all(&[Field::Interface]),
         Set::Exits => Operand::all(&[Field::OutputInterface]),
         Set::Ids => Operand::all(&[Field::Source]),
         Set::Nodes | Set::Live | Set::Awaited => vec![Operand::Priority],
@@ -100,10 +100,10 @@ pub(super) fn key(set: Set) -> Vec<Operand> {
         | Set::Searches
         | Set::Audiences
         | Set::Pickers => Operand::all(FRONTEND),
-        Set::Holders | Set::Pinnable => [Operand::all(FRONTEND), vec![Operand::Priority]].concat(),
+        Set::Holders | Set::Bindable => [Operand::all(FRONTEND), vec![Operand::Priority]].concat(),
         Set::Heartbeats | Set::Overflows => Operand::all(&[Field::Number { first: 0, count: 1 }]),
         Set::Endpoints => Operand::all(&slot_fields(1)),
-        Set::Pins => Operand::all(&pin_fields(0)),
+        Set::Bindings => Operand::all(&binding_fields(0)),
         Set::Clients => client_key(0).into(),
         // A whole flow is too long for the key of a map that rules change.
         Set::Connections | Set::Recent => vec![
@@ -126,7 +126,7 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
         Set::Endpoints => Operand::all(&[Field::Destination, Field::DestinationPort]),
         _ => Vec::from_iter(set.has_nodes().then_some(Operand::Priority)),
     };
-    let has_verdicts = matches!(
+    let has_actions = matches!(
         set,
         Set::Nodes
             | Set::Firewalls
@@ -139,12 +139,12 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
             | Set::Pickers
     );
     let mut flags = SetFlags::empty();
-    flags.set(SetFlags::Map, has_verdicts || !value.is_empty());
+    flags.set(SetFlags::Map, has_actions || !value.is_empty());
     flags.set(SetFlags::Timeout, set.timeout().is_some() || !set.is_planned());
     flags.set(SetFlags::Eval, !set.is_planned());
     let mut attributes = set_types::declaration_with_value(family, set.to_string(), &key(set), &value);
     attributes.push(SetAttribute::Flags(flags));
-    attributes.extend(has_verdicts.then_some(SetAttribute::DataType(libc::NFT_DATA_VERDICT)));
+    attributes.extend(has_actions.then_some(SetAttribute::DataType(libc::NFT_DATA_VERDICT)));
     attributes.extend(
         set.capacity()
             .map(|most| SetAttribute::Description(vec![SetDescription::Size(most)])),
@@ -166,7 +166,7 @@ pub(super) fn element(key: &Key, value: &Value) -> Vec<SetElementAttribute> {
     };
     let data = match *value {
         Value::None => None,
-        Value::Verdict(code) => Some(verdict(code)),
+        Value::Action(code) => Some(action(code)),
         Value::Node(node) => Some(DataAttribute::Value(node_id(node).to_ne_bytes().into())),
         Value::Endpoint(to) => Some(DataAttribute::Value(concatenate(&[
             &octets(to.ip()),
@@ -180,8 +180,8 @@ pub(super) fn element(key: &Key, value: &Value) -> Vec<SetElementAttribute> {
         .collect()
 }
 
-/// Decodes a key of [`Set::Pins`].
-pub(super) fn pin(family: Family, key: &[u8]) -> Option<(IpAddr, u32)> {
+/// Decodes a key of [`Set::Bindings`].
+pub(super) fn binding(family: Family, key: &[u8]) -> Option<(IpAddr, u32)> {
     Some((family.address(key)?, u32::from_ne_bytes(*key.last_chunk()?)))
 }
 
@@ -230,13 +230,13 @@ fn port(bytes: &[u8]) -> Option<u16> {
     bytes.first_chunk().copied().map(u16::from_be_bytes)
 }
 
-pub(super) fn verdict(verdict: Verdict) -> DataAttribute {
-    let (code, chain) = match verdict {
-        Verdict::Accept => (nftables::Verdict::Other(libc::NF_ACCEPT as u32), None),
-        Verdict::Drop => (nftables::Verdict::Other(libc::NF_DROP as u32), None),
-        Verdict::Return => (nftables::Verdict::Return, None),
-        Verdict::Jump(chain) => (nftables::Verdict::Jump, Some(chain)),
-        Verdict::Goto(chain) => (nftables::Verdict::Goto, Some(chain)),
+pub(super) fn action(action: Action) -> DataAttribute {
+    let (code, chain) = match action {
+        Action::Accept => (nftables::Verdict::Other(libc::NF_ACCEPT as u32), None),
+        Action::Drop => (nftables::Verdict::Other(libc::NF_DROP as u32), None),
+        Action::Return => (nftables::Verdict::Return, None),
+        Action::Jump(chain) => (nftables::Verdict::Jump, Some(chain)),
+        Action::Goto(chain) => (nftables::Verdict::Goto, Some(chain)),
     };
     let chain = chain.map(|chain| VerdictAttribute::Chain(chain.to_string()));
     DataAttribute::Verdict([VerdictAttribute::Code(code)].into_iter().chain(chain).collect())

@@ -16,8 +16,8 @@ use netlink_packet_netfilter::nftables::{Expressions, Lookup, Meta, MetaKey, Reg
 
 use super::packet::{KIND_OFFSET, SENDER_OFFSET, SEQUENCE, TARGET_OFFSET};
 use super::set;
-use crate::plan::node_id;
-use crate::ruleset::{FlowHash, Forwarding, MARK_MASK, Phase, Rule, Set, Statement, TcpFlags, Verdict};
+use crate::rules::{Action, FlowHash, Forwarding, MARK_MASK, Phase, Rule, Set, Statement, TcpFlags};
+use crate::steering::ids::node_id;
 use crate::steering::{Heartbeat, Protocol};
 
 const ICMP_TYPE: Field = Field::transport(0, 1);
@@ -46,7 +46,7 @@ pub(super) fn compile(family: Family, forwarding: Forwarding, rule: &Rule) -> Ru
 
 #[expect(clippy::too_many_lines, reason = "one line per statement")]
 fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Program {
-    let discard = || set::verdict(Verdict::Drop);
+    let discard = || set::action(Action::Drop);
     match *statement {
         Statement::In(set) => rule.load_operands(&set::key(set)).lookup(set, None),
         Statement::NotIn(set) => rule.load_operands(&set::key(set)).is_in(set, false),
@@ -57,9 +57,9 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::DestinationIn(range) => in_range(rule, Field::Destination, range),
         Statement::FromRouted => rule.load(&[Field::Source]).lookup(Set::Routed, None),
         Statement::Translated => rule.has_bit(Field::ConntrackStatus, STATUS_DNAT),
-        Statement::LeavesWith(lease) => rule
+        Statement::LeavesWith(permit) => rule
             .load(&[Field::OutputInterface])
-            .lookup(Set::RuleLease(lease), None),
+            .lookup(Set::Permit(permit), None),
         Statement::FromVip => rule.load(&[Field::Source]).lookup(Set::Vips, None),
         Statement::OriginallyToVip => rule.load(&[Field::OriginalDestination]).lookup(Set::Vips, None),
         Statement::LeavesBy(index) => rule.equals(Field::OutputInterface, &index.to_ne_bytes()),
@@ -74,7 +74,7 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::MidStream => rule.tcp_flags(SYN | ACK).compare(NotEqual, &[SYN]),
         Statement::OutOfWindow => out_of_window(rule),
         Statement::IcmpError => icmp_error(rule),
-        Statement::Probe(address, lease) => probe(rule, address, lease as u8, lease as u8),
+        Statement::Probe(address, permit) => probe(rule, address, permit as u8, permit as u8),
         Statement::HeartbeatTo(address, least) => probe(rule, address, least as u8, Heartbeat::Current as u8),
         Statement::Heard(node) => heartbeat_key(rule, node).is_in(Set::Heartbeats, true),
         Statement::NotHeard(node) => heartbeat_key(rule, node).is_in(Set::Heartbeats, false),
@@ -97,8 +97,8 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::RefreshClient(id, time) => client(rule, id, UPDATE, Some(time)),
         Statement::RemoveClient(id) => client(rule, id, DELETE, None),
         Statement::Sample => sample(rule),
-        Statement::Pinned(id) => rule.load(&set::pin_fields(id)).lookup(Set::Pins, None),
-        Statement::NotPinned(id) => rule.load(&set::pin_fields(id)).is_in(Set::Pins, false),
+        Statement::Bound(id) => rule.load(&set::binding_fields(id)).lookup(Set::Bindings, None),
+        Statement::NotBound(id) => rule.load(&set::binding_fields(id)).is_in(Set::Bindings, false),
         Statement::Share(hash, ref range, parts) => share(rule, hash, range, parts),
         Statement::Unreplied => rule.has_bit(Field::ConntrackState, STATE_NEW),
         Statement::FromOutside => rule.load(&[Field::Interface]).compare(NotEqual, &[0; 4]),
@@ -110,8 +110,10 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         }
         // Forwarding decrements the TTL.
         Statement::Enter(phase) => rule.constant(0, &[phase as u8 + 1]).store(Field::Ttl, Vec::new()),
-        Statement::Pin(id, timeout) => pin(rule, id, timeout),
-        Statement::Unpin(id) => rule.load(&set::pin_fields(id)).change(Set::Pins, DELETE, None),
+        Statement::Bind(id, timeout) => binding(rule, id, timeout),
+        Statement::Unbind(id) => rule
+            .load(&set::binding_fields(id))
+            .change(Set::Bindings, DELETE, None),
         Statement::TogglePort => toggle_port(rule),
         Statement::Add(set) => keyed(rule, set, ADD, None),
         Statement::RefreshFor(set, time) => keyed(rule, set, UPDATE, Some(time)),
@@ -132,10 +134,10 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::DnatToSlot(slots) => rule.load(&set::slot_fields(slots)).map(Set::Endpoints).dnat(true),
         Statement::Masquerade => rule.then(expression("masq", Vec::new())),
         Statement::Reset => rule.reset(),
-        Statement::VerdictMap(set) => rule
+        Statement::Dispatch(set) => rule
             .load_operands(&set::key(set))
             .lookup(set, Some(Lookup::DestinationRegister(Register::Verdict))),
-        Statement::Verdict(verdict) => rule.verdict(set::verdict(verdict)),
+        Statement::Action(action) => rule.verdict(set::action(action)),
     }
 }
 
@@ -319,9 +321,9 @@ fn client(rule: Program, id: u32, operation: u32, timeout: Option<Duration>) -> 
     rule.change_map(Set::Clients, (&key, Operand::Priority), operation, timeout)
 }
 
-fn pin(rule: Program, id: u32, timeout: Duration) -> Program {
-    rule.load(&set::pin_fields(id))
-        .change(Set::Pins, UPDATE, Some(timeout))
+fn binding(rule: Program, id: u32, timeout: Duration) -> Program {
+    rule.load(&set::binding_fields(id))
+        .change(Set::Bindings, UPDATE, Some(timeout))
 }
 
 fn keyed(rule: Program, set: Set, operation: u32, timeout: Option<Duration>) -> Program {

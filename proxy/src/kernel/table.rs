@@ -14,12 +14,14 @@ use tracing::warn;
 
 use super::audit::Audit;
 use super::command::Scope;
-use crate::bridge;
-use crate::diff::{self, Command};
-use crate::ruleset::{Elements, Key, Role, Ruleset, Set, Value};
-use crate::steering::RuleLease;
+use crate::rules::diff::{self, Command};
+use crate::rules::{Elements, Key, Role, Ruleset, Set, Value};
+use crate::steering::Permit;
 
-/// Dropping it leaves the rules in force until their leases expire.
+/// The sets that only proxies of version 0.4 use.
+const RETIRED_SETS: [&str; 2] = ["buckets", "entries"];
+
+/// Dropping it leaves the rules in force until their permits expire.
 pub(super) struct Table {
     pub(super) scope: Scope,
     socket: Socket,
@@ -45,7 +47,7 @@ impl Table {
     }
 
     /// Installs a ruleset atomically and returns whether that changed anything. After an error the previous
-    /// rules stay in force, but their leases are no longer renewed.
+    /// rules stay in force, but their permits are no longer renewed.
     pub(super) fn apply(&mut self, new: Ruleset) -> Result<bool> {
         match self.applied.take() {
             Some(old) if old == new => {
@@ -62,7 +64,7 @@ impl Table {
         Ok(true)
     }
 
-    /// Renews the leases. After an error, the next [`Self::apply`] reloads the table.
+    /// Renews the permits. After an error, the next [`Self::apply`] reloads the table.
     pub(super) fn renew(&mut self) -> Result<()> {
         let renewed = self
             .applied
@@ -71,11 +73,11 @@ impl Table {
         renewed.inspect_err(|_| self.abandon())
     }
 
-    /// Grants a lease on the interfaces for which another process's longest lease is still in force.
-    pub(super) fn renew_inherited(&self, lease: RuleLease) -> Result<()> {
-        let set = Set::RuleLease(lease);
+    /// Grants a permit on the interfaces for which another process's longest permit is still in force.
+    pub(super) fn renew_inherited(&self, permit: Permit) -> Result<()> {
+        let set = Set::Permit(permit);
         let indexes = self
-            .keys(Set::RuleLease(RuleLease::Established))
+            .keys(Set::Permit(Permit::Established))
             .into_iter()
             .filter_map(|key| key.try_into().ok());
         let keys = Vec::from_iter(indexes.map(|index| Key::Number(u32::from_ne_bytes(index))));
@@ -86,7 +88,7 @@ impl Table {
         self.commit(&[Command::FlushSet(set), Command::AddElements(set, elements)])
     }
 
-    /// Leaves the rules in force without renewing their leases.
+    /// Leaves the rules in force without renewing their permits.
     pub(super) fn abandon(&mut self) {
         self.applied = None;
     }
@@ -166,7 +168,7 @@ impl Table {
             .or_else(|_| self.commit(&diff::recreate(self.scope.role, new)))?;
         if self.scope.role == Role::Steering {
             // This fails unless an older proxy created the table.
-            let _ = self.commit(&bridge::RETIRED_SETS.map(Command::DeleteSet));
+            let _ = self.commit(&RETIRED_SETS.map(Command::DeleteSet));
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// For how many lease renewals an endpoint's rules outlast its last trial. A pod repeats its SYN-ACK for a minute.
+/// For how many permit renewals an endpoint's rules outlast its last trial. A pod repeats its SYN-ACK for a minute.
 const RENEWALS: u32 = 8;
 
 #[derive(Default)]
@@ -27,7 +27,7 @@ impl Targets {
         (number, known.is_none())
     }
 
-    /// Call this at every lease renewal.
+    /// Call this at every permit renewal.
     pub(super) fn age(&mut self) {
         self.known.retain(|_, (_, renewals)| {
             *renewals -= 1;

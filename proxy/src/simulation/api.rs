@@ -8,7 +8,7 @@ use ferrolb_runtime::index::{Change, ObjectKey};
 use serde_json::{Value, from_value, json};
 
 use crate::cluster::{Event, view};
-use crate::plan::fixtures;
+use crate::rules::plan::fixtures;
 
 pub(super) const VIPS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(10, 0, 200, 1)),

@@ -10,7 +10,7 @@ use rand::RngExt;
 use super::api::{PORT, VIPS};
 use super::packet::{Kind, Packet};
 use super::world::{Delivery, Journey, World};
-use crate::plan::fixtures;
+use crate::rules::plan::fixtures;
 
 const FLOWS: usize = 40;
 const ADDRESSES: usize = 64;
@@ -155,7 +155,7 @@ impl Flow {
             "D9: {}",
             context()
         );
-        // The client may have been pinned through another entry node.
+        // The client may have been bound through another entry node.
         let is_direct = self.is_undisturbed && self.packet.destination.ip() != VIPS[1];
         assert!(journey.hops <= 1 || !is_direct, "D7: {}", context());
         let is_learning = self.answers > 0 && world.now < since + LEARNING;

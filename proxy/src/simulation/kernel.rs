@@ -13,11 +13,12 @@ use ipnet::IpNet;
 
 use super::netfilter::{Element, INTERFACE, Netfilter};
 use super::packet::{Kind, Packet, Payload};
+use crate::backend::probe::{Probe, ProbeKind, Results};
 use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, Replays, SendError, Stale, Traffic};
-use crate::plan::{self, node_id};
-use crate::probe::{Probe, ProbeKind, Results};
-use crate::ruleset::{Forwarding, Key, Phase, Ruleset, Set};
-use crate::steering::{Flow, Frontend, Host, Interface, Protocol, RuleLease, Steering, foreign_address};
+use crate::rules::plan;
+use crate::rules::{Forwarding, Key, Phase, Ruleset, Set};
+use crate::steering::ids::node_id;
+use crate::steering::{Flow, Frontend, Host, Interface, Permit, Protocol, Steering, foreign_address};
 
 /// What a node's proxy and its packets share. It lasts until the node loses power.
 #[derive(Default)]
@@ -111,11 +112,7 @@ impl Backend for Kernel {
     fn apply(&mut self, steering: Steering<'_>) -> Result<bool> {
         let new = Rc::new(plan::plan(steering, self.forwarding));
         let old = self.applied.replace(Rc::clone(&new));
-        for set in RuleLease::ALL
-            .map(Set::RuleLease)
-            .into_iter()
-            .chain([Set::Heartbeats])
-        {
+        for set in Permit::ALL.map(Set::Permit).into_iter().chain([Set::Heartbeats]) {
             if old
                 .as_ref()
                 .is_none_or(|old| old.elements(set) != new.elements(set))
@@ -128,19 +125,19 @@ impl Backend for Kernel {
     }
 
     fn renew(&mut self) -> Result<()> {
-        for (applied, lease) in self
+        for (applied, permit) in self
             .applied
             .iter()
-            .flat_map(|it| RuleLease::ALL.map(|lease| (it, lease)))
+            .flat_map(|it| Permit::ALL.map(|permit| (it, permit)))
         {
-            self.add_elements(applied, Set::RuleLease(lease));
+            self.add_elements(applied, Set::Permit(permit));
         }
         Ok(())
     }
 
-    fn renew_inherited(&mut self, lease: RuleLease) -> Result<()> {
+    fn renew_inherited(&mut self, permit: Permit) -> Result<()> {
         let inherited = self.machine.borrow().netfilter.steering.clone();
-        inherited.inspect(|rules| self.add_elements(rules, Set::RuleLease(lease)));
+        inherited.inspect(|rules| self.add_elements(rules, Set::Permit(permit)));
         Ok(())
     }
 
@@ -260,11 +257,15 @@ impl Backend for Kernel {
         if replays.0.is_empty() {
             return;
         }
-        let pin = |element| match element {
-            Element::Pin(client, pod) => (client, pod),
-            other => panic!("{other:?} is not a pin"),
+        let binding = |element| match element {
+            Element::Binding(client, pod) => (client, pod),
+            other => panic!("{other:?} is not a binding"),
         };
-        let clients = replays.clients(self.elements(Set::Pins, Duration::ZERO).into_iter().map(pin));
+        let clients = replays.clients(
+            self.elements(Set::Bindings, Duration::ZERO)
+                .into_iter()
+                .map(binding),
+        );
         let (tracked, elsewhere) = (
             self.machine.borrow().netfilter.conntrack.clone(),
             self.flows(Set::Sessions, Duration::ZERO),

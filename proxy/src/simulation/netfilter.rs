@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::packet::{Kind, Packet, Payload};
+use crate::backend::probe::Checkpoint;
 use crate::backend::{FlowState, TrackedFlow};
-use crate::plan::node_id;
-use crate::probe::Checkpoint;
-use crate::ruleset::{Chain, FlowHash, Key, Ruleset, Set, Statement, TcpFlags, Value, Verdict};
+use crate::rules::{Action, Chain, FlowHash, Key, Ruleset, Set, Statement, TcpFlags, Value};
+use crate::steering::ids::node_id;
 use crate::steering::{Flow, Heartbeat, Subject};
 
 /// The index of every node's interface.
@@ -36,7 +36,7 @@ pub(crate) enum Element {
     Number(u32),
     Flow(Flow),
     Client(Subject),
-    Pin(IpAddr, u32),
+    Binding(IpAddr, u32),
     Result(u16, Checkpoint),
 }
 
@@ -90,7 +90,7 @@ impl Transit {
 enum Effect {
     Continue,
     EndRule,
-    Verdict(Verdict),
+    Action(Action),
 }
 
 impl From<bool> for Effect {
@@ -108,7 +108,7 @@ impl Netfilter {
                 .iter()
                 .flatten()
                 .filter(|table| table.chains.contains_key(hook));
-            let goes_on = tables.all(|table| self.run(table, *hook, transit) != Some(Verdict::Drop));
+            let goes_on = tables.all(|table| self.run(table, *hook, transit) != Some(Action::Drop));
             assert!(
                 !goes_on || transit.selected.is_none(),
                 "{:?} leaves {hook} with a priority",
@@ -127,20 +127,20 @@ impl Netfilter {
     }
 
     /// `None` if the chain returns.
-    fn run(&mut self, table: &Ruleset, chain: Chain, transit: &mut Transit) -> Option<Verdict> {
+    fn run(&mut self, table: &Ruleset, chain: Chain, transit: &mut Transit) -> Option<Action> {
         for rule in &table.chains[&chain] {
             for statement in rule {
                 match self.evaluate(table, statement, transit) {
                     Effect::Continue => continue,
                     Effect::EndRule => {}
-                    Effect::Verdict(Verdict::Return) => return None,
-                    Effect::Verdict(Verdict::Goto(next)) => return self.run(table, next, transit),
-                    Effect::Verdict(Verdict::Jump(next)) => {
-                        if let Some(verdict) = self.run(table, next, transit) {
-                            return Some(verdict);
+                    Effect::Action(Action::Return) => return None,
+                    Effect::Action(Action::Goto(next)) => return self.run(table, next, transit),
+                    Effect::Action(Action::Jump(next)) => {
+                        if let Some(action) = self.run(table, next, transit) {
+                            return Some(action);
                         }
                     }
-                    Effect::Verdict(verdict) => return Some(verdict),
+                    Effect::Action(action) => return Some(action),
                 }
                 break;
             }
@@ -164,7 +164,7 @@ impl Netfilter {
         let found = match *statement {
             Statement::SelectNode(node) => Some(node),
             Statement::SelectClient(id) => {
-                recorded(Set::Clients, Element::Pin(transit.packet.source.ip(), id))
+                recorded(Set::Clients, Element::Binding(transit.packet.source.ip(), id))
             }
             Statement::Select(map) if map.is_planned() => {
                 lookup(table, map, transit).map(|value| match value {
@@ -190,15 +190,15 @@ impl Netfilter {
         Some(match *statement {
             Statement::In(set) => contains(set),
             Statement::NotIn(set) => !contains(set),
-            Statement::LeavesWith(lease) => contains(Set::RuleLease(lease)),
+            Statement::LeavesWith(permit) => contains(Set::Permit(permit)),
             Statement::Heard(node) => has(Set::Heartbeats, Element::Number(node_id(node))),
             Statement::NotHeard(node) => !has(Set::Heartbeats, Element::Number(node_id(node))),
             Statement::RepliesToAttempt => has(Set::Attempts, Element::Flow(transit.reply_flow())),
-            Statement::Pinned(id) => has(Set::Pins, Element::Pin(packet.source.ip(), id)),
+            Statement::Bound(id) => has(Set::Bindings, Element::Binding(packet.source.ip(), id)),
             Statement::FromVip => table
                 .elements(Set::Vips)
                 .contains_key(&Key::Address(packet.source.ip())),
-            Statement::NotPinned(id) => !has(Set::Pins, Element::Pin(packet.source.ip(), id)),
+            Statement::NotBound(id) => !has(Set::Bindings, Element::Binding(packet.source.ip(), id)),
             Statement::Selected(node) => transit.selected == Some(node),
             Statement::Tracked | Statement::Translated => transit.entry.is_some(),
             Statement::Unreplied => transit.entry.is_none_or(|it| it.state == FlowState::Unanswered),
@@ -210,15 +210,15 @@ impl Netfilter {
     /// `None` unless the statement changes a set. It ends the rule if the set is full.
     fn update(&mut self, statement: &Statement, transit: &Transit) -> Option<bool> {
         let (packet, reply) = (&transit.packet, transit.reply_flow());
-        let pin = |id| Element::Pin(packet.source.ip(), id);
+        let binding = |id| Element::Binding(packet.source.ip(), id);
         let (set, element, timeout, restarts) = match *statement {
             Statement::Add(set) => (set, element(set, transit), None, false),
             Statement::RefreshFor(set, timeout) => (set, element(set, transit), Some(timeout), true),
-            Statement::RefreshClient(id, time) => (Set::Clients, pin(id), Some(time), true),
-            Statement::RemoveClient(id) => return Some(self.remove(Set::Clients, pin(id))),
-            Statement::Unpin(id) => return Some(self.remove(Set::Pins, pin(id))),
+            Statement::RefreshClient(id, time) => (Set::Clients, binding(id), Some(time), true),
+            Statement::RemoveClient(id) => return Some(self.remove(Set::Clients, binding(id))),
+            Statement::Unbind(id) => return Some(self.remove(Set::Bindings, binding(id))),
             Statement::Refresh(set) => (set, element(set, transit), None, true),
-            Statement::Pin(id, time) => (Set::Pins, pin(id), Some(time), true),
+            Statement::Bind(id, time) => (Set::Bindings, binding(id), Some(time), true),
             Statement::Hear(node, time) => {
                 (Set::Heartbeats, Element::Number(node_id(node)), Some(time), true)
             }
@@ -284,7 +284,7 @@ fn matches(statement: &Statement, packet: &Packet) -> Option<bool> {
         (Statement::NotTtl(range), _) => !range.contains(&packet.ttl),
         (Statement::SourcePort(port), _) => packet.source.port() == *port,
         (Statement::DestinationPort(port), _) => packet.destination.port() == *port,
-        (Statement::Probe(to, lease), _) => has_byte(*to, *lease as u8, *lease as u8),
+        (Statement::Probe(to, permit), _) => has_byte(*to, *permit as u8, *permit as u8),
         (Statement::HeartbeatTo(to, least), _) => has_byte(*to, *least as u8, Heartbeat::Current as u8),
         (Statement::PathProbe(first, last), Payload::Probe(kind, ..)) => {
             (*first as u16..=*last as u16).contains(&(kind as u16))
@@ -310,11 +310,11 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
             let key = Key::Slot(packet.flow().frontend, transit.random % slots);
             table.elements(Set::Endpoints).get(&key).copied()
         }
-        Statement::VerdictMap(set) => lookup(table, set, transit),
-        Statement::Verdict(verdict) => Some(Value::Verdict(verdict)),
+        Statement::Dispatch(set) => lookup(table, set, transit),
+        Statement::Action(action) => Some(Value::Action(action)),
         Statement::Reset => {
             transit.sent.push((packet.source.ip(), packet.reply(Kind::Reset)));
-            Some(Value::Verdict(Verdict::Drop))
+            Some(Value::Action(Action::Drop))
         }
         _ => {
             match *statement {
@@ -333,14 +333,14 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
     match value {
         None => Effect::EndRule,
         Some(Value::None) => Effect::Continue,
-        Some(Value::Verdict(verdict)) => Effect::Verdict(verdict),
+        Some(Value::Action(action)) => Effect::Action(action),
         Some(Value::Node(node)) => {
             transit.copy_to(node);
-            Effect::Verdict(Verdict::Drop)
+            Effect::Action(Action::Drop)
         }
         Some(Value::Endpoint(endpoint)) => {
             transit.translation = Some(endpoint);
-            Effect::Verdict(Verdict::Accept)
+            Effect::Action(Action::Accept)
         }
     }
 }
@@ -348,7 +348,7 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
 /// The packet's key in a set whose elements expire.
 fn element(set: Set, transit: &Transit) -> Element {
     match set {
-        Set::RuleLease(_) | Set::Strays => Element::Number(INTERFACE),
+        Set::Permit(_) | Set::Strays => Element::Number(INTERFACE),
         Set::Senders => Element::Number(transit.sender.map_or(0, node_id)),
         _ => Element::Flow(transit.packet.flow()),
     }
@@ -362,7 +362,7 @@ fn lookup(table: &Ruleset, set: Set, transit: &Transit) -> Option<Value> {
         Set::Nodes | Set::Live | Set::Awaited => Key::Number(node_id(transit.selected?)),
         Set::Vips | Set::Routed | Set::VipSearches => Key::Address(packet.destination.ip()),
         _ if packet.kind == Kind::IcmpError => return None,
-        Set::Holders | Set::Pinnable => Key::Slot(packet.flow().frontend, node_id(transit.selected?)),
+        Set::Holders | Set::Bindable => Key::Slot(packet.flow().frontend, node_id(transit.selected?)),
         Set::MasqueradedClients | Set::FallbackClients => Key::Client(packet.flow().into()),
         _ => Key::Frontend(packet.flow().frontend),
     };

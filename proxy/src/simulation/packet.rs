@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::probe::ProbeKind;
+use crate::backend::probe::ProbeKind;
 use crate::steering::{Flow, Frontend, Protocol};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,10 +12,12 @@ use super::api::{self, Update};
 use super::kernel::Kernel;
 use super::packet::{Kind, Packet, Payload};
 use crate::cluster::Cluster;
-use crate::datapath::{Config, Datapath, TICK};
-use crate::metrics::Metrics;
-use crate::peers::{Liveness, Peers, Replies, heartbeat_interval, heartbeat_timeout};
-use crate::steering::{Heartbeat, RuleLease};
+use crate::datapath::Metrics;
+use crate::datapath::{Config, Datapath};
+use crate::health::TICK;
+use crate::health::peers::{Liveness, Replies, heartbeat_interval, heartbeat_timeout};
+use crate::steering::peers::Peers;
+use crate::steering::{Heartbeat, Permit};
 
 /// The defaults of the probe interval, which is also the model's time step, and of the grace period and the port.
 pub(super) const ROUND: Duration = Duration::from_millis(40);
@@ -73,7 +75,7 @@ impl Proxy {
         let serving = heartbeat.filter(|beat| *beat != Heartbeat::Standby);
         let mut bytes = Vec::from_iter(serving.map(|beat| (own, beat as u8)));
         for (peer, (liveness, _)) in &self.sessions {
-            let probes = liveness.probes().iter().map(|lease| *lease as u8);
+            let probes = liveness.probes().iter().map(|permit| *permit as u8);
             bytes.extend(
                 probes
                     .chain(heartbeat.map(|beat| beat as u8))
@@ -99,8 +101,8 @@ impl Proxy {
                 replies.is_refused = true;
             } else {
                 replies
-                    .leases
-                    .extend(RuleLease::ALL.into_iter().find(|lease| *lease as u8 == byte));
+                    .permits
+                    .extend(Permit::ALL.into_iter().find(|permit| *permit as u8 == byte));
                 replies.is_standby |= byte >= Heartbeat::Standby as u8;
             }
         }

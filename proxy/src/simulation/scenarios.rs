@@ -12,7 +12,7 @@ use super::api::{DNS_PORT, PORT, VIPS};
 use super::packet::{Kind, Packet};
 use super::proxy::{GRACE, ROUND};
 use super::world::{Power, World};
-use crate::plan::fixtures;
+use crate::rules::plan::fixtures;
 
 const SECOND: Duration = Duration::from_secs(1);
 

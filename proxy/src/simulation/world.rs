@@ -19,11 +19,9 @@ use super::netfilter::Transit;
 use super::packet::{Kind, Packet, Payload};
 use super::proxy::{PROBER_PORT, Proxy, ROUND};
 use crate::backend::{FlowState, TrackedFlow};
-use crate::plan::fixtures;
-use crate::ruleset::Chain::{
-    AfterForward, BeforeConntrack, Postrouting, Prerouting, RawPrerouting, Translate,
-};
-use crate::ruleset::{Forwarding, Phase};
+use crate::rules::Chain::{AfterForward, BeforeConntrack, Postrouting, Prerouting, RawPrerouting, Translate};
+use crate::rules::plan::fixtures;
+use crate::rules::{Forwarding, Phase};
 use crate::steering::Flow;
 
 /// The most time that an update takes to reach a proxy.

@@ -10,10 +10,10 @@ use std::{io, mem};
 use anyhow::{Result, ensure};
 use ferrolb_crds::datapath::{Cause, Step};
 
+use crate::backend::probe::{Checkpoint, Probe, ProbeKind, Results};
 use crate::backend::{Backend, FlowState, Network, Replays, SendError, Stale, Traffic};
-use crate::peers::Peers;
-use crate::probe::{Checkpoint, Probe, ProbeKind, Results};
-use crate::steering::{Flow, Frontend, Host, RuleLease, ServicePort, Standing, Steering, Subject};
+use crate::steering::peers::Peers;
+use crate::steering::{Flow, Frontend, Host, Permit, ServicePort, Standing, Steering, Subject};
 
 pub(super) const CLIENT: [u8; 4] = [198, 51, 100, 1];
 
@@ -70,8 +70,8 @@ pub(super) struct Machine {
     pub(super) refuses: bool,
     pub(super) hears_current_proxy: bool,
     pub(super) is_damaged: bool,
-    /// The previous process's leases that were renewed.
-    pub(super) inherited: BTreeSet<RuleLease>,
+    /// The previous process's permits that were renewed.
+    pub(super) inherited: BTreeSet<Permit>,
     pub(super) standing: Option<Standing>,
     pub(super) host: Option<Host>,
     /// The steering in force.
@@ -214,8 +214,8 @@ impl Backend for Fake {
         Ok(())
     }
 
-    fn renew_inherited(&mut self, lease: RuleLease) -> Result<()> {
-        self.0.borrow_mut().inherited.insert(lease);
+    fn renew_inherited(&mut self, permit: Permit) -> Result<()> {
+        self.0.borrow_mut().inherited.insert(permit);
         Ok(())
     }
 

@@ -15,10 +15,12 @@ use serde_json::{Value, from_value, json};
 
 use super::fake::{CLIENT, Fake, Machine};
 use crate::cluster::{Cluster, Event, view};
-use crate::datapath::{Config, Datapath, TICK};
-use crate::metrics::Metrics;
-use crate::peers::{Liveness, Peers, Replies, heartbeat_timeout};
-use crate::steering::{Heartbeat, Interface, RuleLease};
+use crate::datapath::Metrics;
+use crate::datapath::{Config, Datapath};
+use crate::health::TICK;
+use crate::health::peers::{Liveness, Replies, heartbeat_timeout};
+use crate::steering::peers::Peers;
+use crate::steering::{Heartbeat, Interface, Permit};
 
 const ROUND: Duration = Duration::from_millis(50);
 pub(super) const GRACE: Duration = Duration::from_secs(5);
@@ -244,10 +246,10 @@ impl Lan {
         for (peer, liveness) in &mut node.liveness {
             let is_refused = refusing.contains(peer);
             let answers = !node.is_silent && !silent.contains(peer) && !is_refused;
-            let is_leased =
-                |lease: &RuleLease| answers && (*lease != RuleLease::New || !expired.contains(peer));
+            let is_permitted =
+                |permit: &Permit| answers && (*permit != Permit::New || !expired.contains(peer));
             let replies = Replies {
-                leases: RuleLease::ALL.into_iter().filter(is_leased).collect(),
+                permits: Permit::ALL.into_iter().filter(is_permitted).collect(),
                 is_refused,
                 is_standby: answers && hung.contains(peer),
             };

@@ -86,7 +86,7 @@ fn a_proxy_steps_back_only_if_the_api_server_works_for_others() {
 fn a_proxy_without_lists_keeps_the_previous_rules_in_force_during_an_outage() {
     let mut lan = Lan::steady(3);
     lan.forget_cluster();
-    for (is_locked_out, expected) in [(false, &RuleLease::ALL[..]), (true, &[RuleLease::Established])] {
+    for (is_locked_out, expected) in [(false, &Permit::ALL[..]), (true, &[Permit::Established])] {
         lan.absorb(Event::Answered(is_locked_out));
         lan.run(1_000);
         lan.machine(0).inherited.clear();

@@ -8,9 +8,9 @@ use ferrolb_crds::datapath::Step;
 use nix::sched::{CloneFlags, unshare};
 
 use super::*;
-use crate::peers::PeerState::{self, Down, Suspect, Up};
-use crate::plan::{self, fixtures};
-use crate::ruleset::{Chain, Forwarding};
+use crate::rules::plan::{self, fixtures};
+use crate::rules::{Chain, Forwarding};
+use crate::steering::peers::PeerState::{self, Down, Suspect, Up};
 use crate::steering::{Host, Protocol, Steering};
 
 const STEERING: Role = Role::Steering;
@@ -139,7 +139,7 @@ fn an_interrupted_audit_is_repeated() {
 fn the_committed_listing_has_the_rules_for_three_nodes() {
     let (family, path) = (
         Family::V4,
-        concat!(env!("CARGO_MANIFEST_DIR"), "/src/plan/three-nodes.nft"),
+        concat!(env!("CARGO_MANIFEST_DIR"), "/src/rules/plan/three-nodes.nft"),
     );
     let mut dns = fixtures::port(family, 1, &[1, 0, 1]);
     (dns.frontend.protocol, dns.frontend.port) = (Protocol::Udp, 53);
@@ -273,7 +273,7 @@ fn changes_to_other_tables_are_no_damage() {
 
 #[test]
 #[ignore = "needs root; run by cargo xtask test"]
-fn a_new_process_renews_the_leases_unless_all_have_expired() {
+fn a_new_process_renews_the_permits_unless_all_have_expired() {
     open(Family::V4).apply(usual(Family::V4)).unwrap();
     let new = Table::open(Scope::new(Family::V4, STEERING)).unwrap();
     for (remaining, expected) in [
@@ -283,9 +283,9 @@ fn a_new_process_renews_the_leases_unless_all_have_expired() {
         shell(&format!(
             "nft 'flush set ip ferrolb lease-new; flush set ip ferrolb lease-established; {remaining}'"
         ));
-        for lease in RuleLease::ALL {
-            new.renew_inherited(lease).unwrap();
-            let set = Set::RuleLease(lease);
+        for permit in Permit::ALL {
+            new.renew_inherited(permit).unwrap();
+            let set = Set::Permit(permit);
             assert_eq!(new.keys(set).len(), expected);
             assert!(new.keys_expiring(set, Duration::from_secs(20)).is_empty());
         }

@@ -14,7 +14,7 @@ const PROXY: &str = "ferrolb_proxy_";
 const SOURCES: [(&str, &[&str]); 9] = [
     ("controller/src/metrics.rs", &[CONTROLLER]),
     ("controller/src/events.rs", &[CONTROLLER]),
-    ("proxy/src/metrics.rs", &[PROXY]),
+    ("proxy/src/datapath/metrics.rs", &[PROXY]),
     ("speaker/src/protocol/metrics.rs", &[SPEAKER]),
     ("speaker/src/api/metrics.rs", &[SPEAKER]),
     ("speaker/src/bgp/metrics.rs", &[SPEAKER]),

@@ -1,0 +1,94 @@
+//! Keeps installed rules in force: checks them for damage, and renews their permits.
+
+use std::time::Duration;
+
+use ferrolb_core::net::address::Family;
+use tracing::warn;
+
+use super::metrics::Metrics;
+use crate::backend::Backend;
+use crate::steering::{Permit, Standing};
+
+/// The interval between looks at the interfaces, the rules and the traffic.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval between permit renewals, and between retries of rejected rules.
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) struct Upkeep {
+    family: Family,
+    check_at: Duration,
+    renew_at: Duration,
+}
+
+impl Upkeep {
+    pub(super) fn new(family: Family, now: Duration) -> Self {
+        Self {
+            family,
+            check_at: now,
+            renew_at: now + CHECK_INTERVAL,
+        }
+    }
+
+    pub(super) fn is_check_due(&self, now: Duration) -> bool {
+        now >= self.check_at
+    }
+
+    /// Returns whether the rules must be installed again. `is_rejected` tells whether the kernel rejected the latest.
+    pub(super) fn check(
+        &mut self,
+        now: Duration,
+        is_rejected: bool,
+        backend: &mut impl Backend,
+        metrics: &Metrics,
+    ) -> bool {
+        self.check_at = now + CHECK_INTERVAL;
+        let family = self.family.as_str();
+        let mut needs_reload = false;
+        if !backend.verify() {
+            warn!(
+                event = "rules_damaged",
+                family, "The table was changed externally; reloading it"
+            );
+            metrics.repaired();
+            needs_reload = true;
+        }
+        if now >= self.renew_at {
+            self.renew_at = now + RENEW_INTERVAL;
+            if let Err(error) = backend.renew() {
+                warn!(event = "update_rejected", family, %error, "Failed to renew the rules' permits; reloading the table");
+                needs_reload = true;
+            }
+            needs_reload |= is_rejected;
+        }
+        needs_reload
+    }
+
+    /// Without lists, the previous process's rules are the best available: unlike kube-proxy's, they avoid dead nodes.
+    pub(super) fn renew_inherited(
+        &mut self,
+        now: Duration,
+        has_steered: bool,
+        standing: Standing,
+        backend: &mut impl Backend,
+    ) {
+        if now < self.renew_at {
+            return;
+        }
+        self.renew_at = now + RENEW_INTERVAL;
+        if has_steered && !backend.was_steering() {
+            warn!(
+                event = "rules_damaged",
+                family = self.family.as_str(),
+                "The previous process's rules were deleted, and cannot be restored without the API server"
+            );
+        }
+        for permit in Permit::ALL {
+            if (permit == Permit::Established || standing != Standing::Stale)
+                && let Err(error) = backend.renew_inherited(permit)
+            {
+                warn!(event = "update_rejected", family = self.family.as_str(), %error, "Failed to renew the permits of the previous process's rules");
+            }
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! Watches the clients of this node's pods: which are served, which fail, and what trials find out about them.
+
+mod endpoints;
+pub(crate) mod findings;
+mod obstacles;
+mod pods;
+mod served;
+mod trial;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ferrolb_crds::datapath::{Cause, FamilyDetails};
+use tracing::{info, warn};
+
+pub(crate) use self::endpoints::LocalEndpoints;
+use self::obstacles::Obstacles;
+pub(crate) use self::obstacles::{Extent, Finding};
+use self::pods::PodChecks;
+use self::served::ServedClients;
+pub(super) use self::trial::Route;
+use super::evidence::LIFETIME;
+use crate::backend::probe::{Ids, Probe, Results};
+use crate::backend::{Backend, FlowState, Stale, Traffic};
+use crate::steering::{Flow, Protocol, Subject};
+
+const MAX_LOOKUPS: usize = 256;
+
+/// Until the owner follows a step down, the client's packets create further flows here.
+const FORGET_AGAIN_AFTER: Duration = Duration::from_secs(3);
+
+/// The interval between warnings about connections that fail for no reason that a probe can show.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(crate) struct ClientMonitor {
+    endpoints: LocalEndpoints,
+    served: ServedClients,
+    obstacles: Obstacles,
+    pods: PodChecks,
+    /// By Service UID, as of the last sample. That limits the nftables transactions that clients can cause.
+    findings: BTreeMap<String, Finding>,
+    /// For each Service that has an obstacle anywhere, a client that this node serves, and when it was chosen.
+    offers: BTreeMap<String, (Subject, Duration)>,
+    /// The flows to forget once the next findings are in force.
+    caught: Vec<Stale>,
+    /// The flows to forget, and when.
+    stale: BTreeSet<(Duration, Stale)>,
+    samples: usize,
+    warn_at: Duration,
+}
+
+impl ClientMonitor {
+    pub(crate) fn finding(&self, service: &str) -> Option<&Finding> {
+        self.findings.get(service)
+    }
+
+    /// A client for the peers to imitate.
+    pub(crate) fn offer(&self, service: &str) -> Option<Subject> {
+        Some(self.offers.get(service)?.0)
+    }
+
+    pub(crate) fn failing(&self) -> BTreeSet<SocketAddr> {
+        self.pods.failing(&self.endpoints)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.obstacles.is_full()
+    }
+
+    /// Takes over what the previous process found.
+    pub(super) fn restore(&mut self, now: Duration, service: &str, finding: Finding) {
+        self.obstacles.restore(now, service, &finding);
+        self.findings.insert(service.to_owned(), finding);
+    }
+
+    /// Follows the rules in force. Returns the flows of the endpoints that are gone.
+    pub(super) fn set_endpoints(&mut self, endpoints: LocalEndpoints) -> Vec<Stale> {
+        self.served.retain(&endpoints);
+        self.obstacles.retain(&endpoints);
+        self.pods.retain(&endpoints);
+        self.endpoints.replace(endpoints)
+    }
+
+    /// The flows that an obstacle has caught. Forget them only once the step down is in force.
+    pub(super) fn take_stale(&mut self, now: Duration) -> Vec<Stale> {
+        let due = self.stale.extract_if(.., |(at, _)| *at <= now);
+        due.map(|(_, flows)| flows).collect()
+    }
+
+    pub(super) fn awaits_results(&self) -> bool {
+        self.obstacles.awaits_results() || self.pods.awaits_results()
+    }
+
+    /// Ends the trials whose probes have returned.
+    pub(super) fn evaluate(&mut self, now: Duration, results: &Results, backend: &impl Backend) {
+        let caught = self
+            .obstacles
+            .evaluate(now, results, &self.endpoints, &mut self.served);
+        self.caught.extend(caught);
+        self.pods.evaluate(now, results, |pod| backend.has_route(pod));
+    }
+
+    /// Takes a sample of the traffic, once a second. Returns whether the findings or the offers have changed.
+    pub(super) fn sample(
+        &mut self,
+        now: Duration,
+        (traffic, peers): (&Traffic, &[&FamilyDetails]),
+        route: Route,
+        mut state: impl FnMut(Flow) -> FlowState,
+    ) -> bool {
+        self.samples = self.samples.wrapping_add(1);
+        self.served.record(&traffic.served, self.samples, &self.endpoints);
+        self.obstacles.yield_to(now, &traffic.served, &self.endpoints);
+        let mut unexplained = None;
+        for &flow in share(&traffic.unanswered, self.samples) {
+            let (state, is_tcp) = (state(flow), flow.frontend.protocol == Protocol::Tcp);
+            // Replies may leave by another interface and arrive all the same.
+            if !(is_tcp && state == FlowState::Answered) {
+                self.obstacles.suspect(now, flow.into(), &self.endpoints);
+                self.stale
+                    .extend(self.caught_flow(flow, state).map(|flow| (now, flow)));
+            }
+            // Trials without a peer miss filters that depend on the interface.
+            if route.peer.is_none() && is_tcp && state == FlowState::Unanswered {
+                unexplained = Some(flow);
+            }
+        }
+        if now >= self.warn_at {
+            let mut retried = share(&traffic.retried, self.samples).copied();
+            let half_open = retried.find(|flow| state(*flow) == FlowState::HalfOpen);
+            self.warn(now, half_open.or(unexplained));
+        }
+        self.exchange(now, peers) | self.update_findings(now)
+    }
+
+    /// Starts the trials that are due.
+    pub(super) fn probe(
+        &mut self,
+        now: Duration,
+        route: Route,
+        ids: &mut Ids,
+        backend: &mut impl Backend,
+    ) -> Vec<Probe> {
+        let known = (&self.endpoints, &self.served);
+        let mut probes = self.obstacles.probe(now, route, known, ids);
+        // A trial without a peer can fail a reverse path filter that clients pass.
+        if route.peer.is_some() && !self.endpoints.is_empty() {
+            self.pods
+                .suspect(now, &backend.failed_connections(), &self.endpoints);
+            probes.extend(self.pods.probe(now, route, known, ids));
+        }
+        probes
+    }
+
+    /// A flow without a recent reply that began on the direct path, and whose client has left that path.
+    fn caught_flow(&self, flow: Flow, state: FlowState) -> Option<Stale> {
+        let finding = self.finding(self.endpoints.service(flow.frontend)?)?;
+        let is_covered =
+            finding.extent == Some(Extent::All) || finding.clients.contains_key(&flow.client.ip());
+        // Behind a filter, a session that has had replies may only be sending keepalives.
+        let is_stuck = state == FlowState::Unanswered || finding.fault.1 != Cause::ForwardFilter;
+        (is_covered && is_stuck).then_some(match finding.fault.1 {
+            // Masquerading does not help, so that includes what this node's kube-proxy took during the change of step.
+            Cause::NodeRoute => Stale::Client(flow.frontend, flow.client.ip()),
+            _ => Stale::Direct(flow),
+        })
+    }
+
+    /// A client with a bad connection looks the same as a filter beyond the node, so this changes no step.
+    fn warn(&mut self, now: Duration, flow: Option<Flow>) {
+        if let Some(Flow { frontend, client }) = flow {
+            self.warn_at = now + WARNING_INTERVAL;
+            warn!(
+                event = "connections_failing",
+                %frontend,
+                %client,
+                "Handshakes through this node do not finish; if that affects many clients, check the firewalls between them and this node"
+            );
+        }
+    }
+
+    /// Tries the peers' obstacles here too, because a step up would otherwise expose them, and trades served clients.
+    fn exchange(&mut self, now: Duration, peers: &[&FamilyDetails]) -> bool {
+        let published = || peers.iter().flat_map(|details| details.clients.values());
+        let general = peers.iter().flat_map(|details| details.obstacles.values());
+        for obstacle in general.chain(published().filter_map(|clients| clients.obstacle.as_ref())) {
+            self.obstacles.suspect(now, obstacle.into(), &self.endpoints);
+        }
+        let (mut controls, mut affected) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+        for clients in published() {
+            let service = clients.uid.as_str();
+            controls
+                .entry(service)
+                .or_default()
+                .extend(clients.served.as_ref().map(Subject::from));
+            if clients.obstacle.is_some() {
+                affected.entry(service).or_default().push(&clients.steps);
+            }
+        }
+        self.obstacles
+            .set_controls(|service| controls.get(service).cloned().unwrap_or_default());
+        let offer = |(service, steps): (&str, Vec<&BTreeMap<_, _>>)| {
+            let is_spared = |subject: &Subject| steps.iter().all(|all| !all.contains_key(&subject.client));
+            let known = self.offers.get(service).copied();
+            let kept = known.filter(|(subject, at)| is_spared(subject) && now < *at + LIFETIME);
+            let offer = kept.or_else(|| Some((self.served.of(service).find(is_spared)?, now)))?;
+            Some((service.to_owned(), offer))
+        };
+        let offers = affected.into_iter().filter_map(offer).collect();
+        let has_changed = self.offers != offers;
+        self.offers = offers;
+        has_changed
+    }
+
+    fn update_findings(&mut self, now: Duration) -> bool {
+        let findings = self.obstacles.findings();
+        for (service, finding) in &findings {
+            let known = self.findings.get(service).map(|known| &known.clients);
+            let is_new = |(client, step): &(_, _)| known.and_then(|known| known.get(*client)) != Some(*step);
+            for (client, step) in finding.clients.iter().filter(is_new) {
+                info!(
+                    event = "client_step_changed",
+                    vip = %finding.subject.frontend.vip,
+                    %client,
+                    step = step.as_str(),
+                    reason = finding.fault.1.as_str(),
+                    "A client cannot reach this node's pods directly"
+                );
+            }
+        }
+        for flows in self.caught.drain(..) {
+            self.stale
+                .extend([(now, flows), (now + FORGET_AGAIN_AFTER, flows)]);
+        }
+        let has_changed = self.findings != findings;
+        self.findings = findings;
+        has_changed
+    }
+}
+
+/// A bounded part of the flows, and another one in the next sample.
+fn share(flows: &BTreeSet<Flow>, sample: usize) -> impl Iterator<Item = &Flow> {
+    let parts = flows.len().div_ceil(MAX_LOOKUPS).max(1);
+    flows.iter().skip(sample % parts).step_by(parts)
+}

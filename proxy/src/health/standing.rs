@@ -1,0 +1,62 @@
+//! Decides whether this node should get new flows: it must forward, and not have missed changes that its peers know of.
+//!
+//! An API server outage does not count, because every proxy and kube-proxy is then equally outdated.
+
+use std::mem;
+use std::time::Duration;
+
+use ferrolb_core::net::address::Family;
+use tracing::warn;
+
+use crate::steering::Standing;
+
+/// Proxies notice an outage, and its end, at slightly different times.
+const STANDBY_AFTER: Duration = Duration::from_secs(2);
+
+/// A peer may take a watch's whole timeout to notice that the API server hangs.
+const STALE_AFTER: Duration = Duration::from_secs(70);
+
+pub(crate) const BEHIND: &str = "the watches fail, although the API server is up";
+
+pub(super) struct OwnStanding {
+    family: Family,
+    current: Standing,
+    behind_since: Option<Duration>,
+}
+
+impl OwnStanding {
+    pub(super) const fn new(family: Family) -> Self {
+        Self {
+            family,
+            current: Standing::Serving,
+            behind_since: None,
+        }
+    }
+
+    pub(super) const fn current(&self) -> Standing {
+        self.current
+    }
+
+    /// `is_behind` while this proxy's watches fail although the API server works for others. Returns whether the
+    /// standing changed.
+    pub(super) fn update(&mut self, now: Duration, is_behind: bool, forwards: bool) -> bool {
+        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now));
+        let (standing, reason) = match self.behind_since {
+            Some(since) if now >= since + STALE_AFTER => (Standing::Stale, Some(BEHIND)),
+            Some(since) if now >= since + STANDBY_AFTER => (Standing::Standby, Some(BEHIND)),
+            _ if forwards => (Standing::Serving, None),
+            _ => (Standing::Standby, Some("IP forwarding is off")),
+        };
+        let has_changed = mem::replace(&mut self.current, standing) != standing;
+        if has_changed {
+            warn!(
+                event = "standing_changed",
+                family = self.family.as_str(),
+                ?standing,
+                reason,
+                "This node's priority for new connections changed"
+            );
+        }
+        has_changed
+    }
+}

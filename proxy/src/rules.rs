@@ -1,0 +1,303 @@
+//! The contents of one nftables table, in the datapath's own terms.
+
+mod chain;
+pub(crate) mod diff;
+pub(crate) mod plan;
+mod set;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::{Range, RangeInclusive};
+use std::time::Duration;
+
+pub(crate) use ferrolb_runtime::netfilter::program::Forwarding;
+use ipnet::IpNet;
+
+pub(crate) use self::chain::Chain;
+pub(crate) use self::set::Set;
+use crate::backend::probe::{Checkpoint, ProbeKind};
+use crate::steering::{Frontend, Heartbeat, Permit, Protocol, Subject};
+
+/// The bits of packet and connection marks that the routing of replies uses. kube-proxy and Calico use higher ones, and
+/// Talos's KubeSpan those in the gap.
+pub(crate) const MARK_MASK: u32 = 0x1f1f;
+
+/// Chains and set elements. The sets themselves are fixed, because load time is quadratic in their number.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Ruleset {
+    pub(crate) chains: BTreeMap<Chain, Vec<Rule>>,
+    pub(crate) sets: BTreeMap<Set, Elements>,
+}
+
+pub(crate) type Elements = BTreeMap<Key, Value>;
+
+/// Statements are evaluated in order until a match fails or one gives an action.
+pub(crate) type Rule = Vec<Statement>;
+
+impl Ruleset {
+    pub(crate) const EMPTY: Self = Self {
+        chains: BTreeMap::new(),
+        sets: BTreeMap::new(),
+    };
+
+    pub(crate) fn insert(&mut self, set: Set, key: Key, value: Value) {
+        self.sets.entry(set).or_default().insert(key, value);
+    }
+
+    pub(crate) fn elements(&self, set: Set) -> &Elements {
+        static EMPTY: Elements = Elements::new();
+        self.sets.get(&set).unwrap_or(&EMPTY)
+    }
+}
+
+/// One of the proxy's tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Steering,
+    Probes,
+    /// Of the netdev family, for IPv4 only.
+    Ingress,
+    /// Exists only while a pool's gateway is in use.
+    Replies,
+}
+
+impl Role {
+    pub(crate) const fn table(self) -> &'static str {
+        match self {
+            Self::Steering => "ferrolb",
+            Self::Probes => "ferrolb-probe",
+            Self::Ingress => "ferrolb-ingress",
+            Self::Replies => "ferrolb-replies",
+        }
+    }
+
+    pub(crate) const fn sets(self) -> &'static [Set] {
+        match self {
+            Self::Steering => &Set::STEERING,
+            Self::Probes => &[Set::Results],
+            Self::Ingress => &[],
+            Self::Replies => &[Set::Gateways],
+        }
+    }
+}
+
+/// Why a peer forwarded a packet. A client's packet only advances, from `Delegated` to `Final`.
+///
+/// The discriminant is the TTL on the wire, so it is frozen. Clients start at 64, 128 or 255 and would need
+/// over 40 hops to arrive with one of these. A node that routes the packet instead also advances its phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// A path probe on its way to a peer.
+    Probe = 210,
+    /// A path probe on its way back. Skipping a value shows that the peer's kernel lets rules set the TTL.
+    Returned = 208,
+    /// A client's packet from a node on standby. The receiver becomes its entry node.
+    Delegated = 190,
+    /// The entry node expects the flow on the receiver.
+    Direct = 203,
+    /// The packet visits the holders in order of address until one tracks the flow.
+    Search = 202,
+    /// A search whose last node drops the packet.
+    QuietSearch = 201,
+    /// The packet must not be forwarded again.
+    Final = 200,
+    /// A copy that only tells the receiver that its flow is on the sender.
+    Notice = 171,
+    /// A packet of a client on the LAN, on its way to the router. It comes back as any client's.
+    ToRouter = 63,
+}
+
+impl Phase {
+    /// What is left of the last phase after three nodes have routed the packet.
+    const LOWEST_TTL: u8 = Self::Final as u8 - 3;
+
+    /// The TTLs of packets that a peer has forwarded, also after two nodes have routed them.
+    pub(crate) const FORWARDED: RangeInclusive<u8> = Self::Delegated as u8 - 2..=Self::Direct as u8;
+
+    pub(crate) const fn only(self) -> RangeInclusive<u8> {
+        self as u8..=self as u8
+    }
+
+    /// The TTLs of this phase and all later ones.
+    pub(crate) const fn onward(self) -> RangeInclusive<u8> {
+        Self::LOWEST_TTL..=self as u8
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TcpFlags {
+    /// SYN without ACK.
+    Syn,
+    Reset,
+    SynOrReset,
+    FinOrReset,
+}
+
+/// Statements share one variable, the selected node. nftables has no variables, so it is kept in the packet's priority,
+/// which the rules clear before the packet goes on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Statement {
+    /// The packet's key is in the set.
+    In(Set),
+    NotIn(Set),
+    Ttl(RangeInclusive<u8>),
+    NotTtl(RangeInclusive<u8>),
+    Proto(Protocol),
+    SourcePort(u16),
+    DestinationPort(u16),
+    Tcp(TcpFlags),
+    SourceIn(IpNet),
+    DestinationIn(IpNet),
+    FromVip,
+    /// The source is in [`Set::Routed`].
+    FromRouted,
+    /// The flow's destination is translated.
+    Translated,
+    /// The destination before DNAT was a VIP.
+    OriginallyToVip,
+    /// The index of the output interface.
+    LeavesBy(u32),
+    /// The output interface has this permit.
+    LeavesWith(Permit),
+    /// The index of the input interface.
+    ArrivesBy(u32),
+    HasMark(u32),
+    /// The packet's mark has this value under this mask.
+    Marked(u32, u32),
+    /// The packet is a reply in a connection with this mark.
+    RepliesTo(u32),
+    /// This node has a conntrack entry for the flow.
+    Tracked,
+    /// Conntrack ignores the packet, as it does all that [`Self::Forward`] sends.
+    Untracked,
+    /// A TCP segment other than the first.
+    MidStream,
+    /// A plain TCP segment that contradicts this node's conntrack entry.
+    OutOfWindow,
+    /// Destination Unreachable or Packet Too Big.
+    IcmpError,
+    /// A liveness probe from the local segment for this address and permit.
+    Probe(SocketAddr, Permit),
+    /// A heartbeat from the local segment for this address, of this kind or a greater one.
+    HeartbeatTo(SocketAddr, Heartbeat),
+    /// This node's proxy has lately sent a heartbeat that says that it serves.
+    Heard(IpAddr),
+    NotHeard(IpAddr),
+    /// The packet replies to a flow in [`Set::Attempts`].
+    RepliesToAttempt,
+    /// A path probe of one of these two kinds, or of one between them.
+    PathProbe(ProbeKind, ProbeKind),
+    /// A path probe from the node with this ID.
+    ProbeFrom(u32),
+    /// An endpoint's reply to a path probe.
+    ProbeReply,
+    /// The hash falls into this range of so many equal parts.
+    Share(FlowHash, Range<u32>, u32),
+    Selected(IpAddr),
+    /// Matches a few hundred times a second at most.
+    Sample,
+    /// The client is bound to the endpoint with this ID.
+    Bound(u32),
+    NotBound(u32),
+    /// The flow has had no reply.
+    Unreplied,
+    /// The packet came in by an interface, so no program on this node has sent it.
+    FromOutside,
+    /// A trial's probe for the endpoint with this number.
+    ProbeTo(u16),
+
+    /// Selects the node that a map has for the packet, or ends the rule.
+    Select(Set),
+    SelectNode(IpAddr),
+    Deselect,
+    /// Like `Select`, `RefreshFor` and `Remove`, for [`Set::Clients`] and the Service with this ID.
+    SelectClient(u32),
+    RefreshClient(u32, Duration),
+    RemoveClient(u32),
+    /// Sets the TTL so that the packet is in this phase once forwarded.
+    Enter(Phase),
+    /// Binds the client to the endpoint with this ID.
+    Bind(u32, Duration),
+    Unbind(u32),
+    /// Scrambles the destination port, or restores it.
+    TogglePort,
+    /// Adds the packet's key to a set, or to a map with the selected node. An element that exists keeps its node.
+    /// Like every statement that adds an element, it ends the rule if the set is full.
+    Add(Set),
+    /// Adds the key, or restarts the timeout of an element that exists.
+    Refresh(Set),
+    /// The same, for this long instead of the set's timeout.
+    RefreshFor(Set, Duration),
+    Remove(Set),
+    /// Removes the flow that this packet replies to from [`Set::Attempts`].
+    RemoveAttempt,
+    /// Adds the flow that this packet replies to to [`Set::Refusals`].
+    AddRefusal,
+    /// Adds the client that this packet replies to to [`Set::Served`].
+    AddServed,
+    /// Records in [`Set::Overflows`] that one of [`Set::BOUNDED`] is full.
+    NoteFull(Set),
+    /// Makes [`Self::Heard`] match for this long.
+    Hear(IpAddr, Duration),
+    /// Records that a path probe, or the reply to it, has reached this point.
+    Pass(Checkpoint),
+    /// Sends a copy of the packet to a node.
+    Copy(IpAddr),
+    SetMark(u32),
+    /// These replace the bits of [`MARK_MASK`].
+    ReplaceMark(u32),
+    ReplaceConnectionMark(u32),
+    NoTrack,
+    /// Swaps the addresses and ports of a liveness probe for this address.
+    Reflect(SocketAddr),
+    /// Clears Don't Fragment in a forwarded IPv4 datagram.
+    AllowFragments,
+
+    /// Sends the packet to a node with its addresses unchanged.
+    Forward(IpAddr),
+    /// Sends the packet on without passing the forward hook.
+    ForwardToDestination,
+    Dnat(Protocol, SocketAddr),
+    /// Translates to a random one of the frontend's slots, of which there are so many.
+    DnatToSlot(u32),
+    Masquerade,
+    Reset,
+    /// Applies the action that the map has for the packet, if any.
+    Dispatch(Set),
+    Action(Action),
+}
+
+/// A hash of the client's address. It is the same on all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FlowHash {
+    pub(crate) includes_port: bool,
+    /// Choices with different seeds are independent.
+    pub(crate) seed: u8,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Accept,
+    Drop,
+    Return,
+    Jump(Chain),
+    Goto(Chain),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Key {
+    Number(u32),
+    Address(IpAddr),
+    Frontend(Frontend),
+    /// With the number of a local endpoint, or a node's ID.
+    Slot(Frontend, u32),
+    Client(Subject),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Value {
+    None,
+    Action(Action),
+    Node(IpAddr),
+    Endpoint(SocketAddr),
+}

@@ -1,0 +1,259 @@
+//! The sets and maps, with their limits and their names in the kernel.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::steering::Permit;
+
+/// The proxy fills those up to `Endpoints`, and the rules fill the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Set {
+    /// The index of each steered interface.
+    Permit(Permit),
+    /// The index of each interface that replies can leave by.
+    Exits,
+    /// A node's address to its ID.
+    Ids,
+    /// The selected node to the chain that forwards to it.
+    Nodes,
+    /// The peers that packets are sent to.
+    Live,
+    /// The peers whose flows wait, because they may only be paused.
+    Awaited,
+    Vips,
+    /// The VIPs that arrive through a router.
+    Routed,
+    Frontends,
+    /// Frontends whose UDP flows never become sessions.
+    Dns,
+    /// Frontends whose new flows can go to an endpoint on this node.
+    Hosted,
+    /// Those of them that are masqueraded.
+    Masqueraded,
+    /// Frontends whose new flows are left to kube-proxy.
+    Fallbacks,
+    /// Single clients of a frontend that are treated as if it were in [`Self::Masqueraded`] or [`Self::Fallbacks`].
+    MasqueradedClients,
+    FallbackClients,
+    /// A UDP or routed frontend with each of its holders.
+    Holders,
+    /// A frontend with session affinity, with each node that keeps its clients.
+    Bindable,
+    /// A TCP frontend with one endpoint to that endpoint's node.
+    OnlyPods,
+    /// Frontend to the chain that checks its source ranges.
+    Firewalls,
+    /// Frontend to the chain that finds a client's node.
+    Affinities,
+    /// Frontend to the chain that selects the node of a new flow.
+    Groups,
+    /// Frontend, or VIP, to the chain that selects the next node of a search.
+    Searches,
+    VipSearches,
+    /// VIP to the chain that marks its connections for a gateway.
+    Gateways,
+    /// Frontend to the chain that sends notices.
+    Audiences,
+    /// Frontend to the chain that picks a local endpoint.
+    Pickers,
+    /// Frontend and slot to a local endpoint.
+    Endpoints,
+    /// Flow table: an open TCP connection to its node.
+    Connections,
+    /// Flow table: a UDP flow, or a TCP connection that is closing or had a notice, to its node.
+    Recent,
+    /// Flow table: a client and the ID of a Service with session affinity to their node.
+    Clients,
+    /// A peer's MAC address to that peer.
+    Senders,
+    /// A client and the ID of its local endpoint.
+    Bindings,
+    /// The UDP flows on other nodes that wait for a silent one.
+    Sessions,
+    /// The flows that were announced or refreshed within the last second.
+    Throttled,
+    /// Flows to local endpoints that have had no reply yet.
+    Attempts,
+    /// Connections to local endpoints whose SYN came again.
+    Retries,
+    /// Connections to local endpoints whose SYN got a reset.
+    Refusals,
+    /// Clients of a frontend that have lately had a reply.
+    Served,
+    /// The positions in [`Self::BOUNDED`] of the sets that have lately lacked room.
+    Overflows,
+    /// The IDs of the nodes whose proxies serve. That of the foreign address stands for any whose watches work.
+    Heartbeats,
+    /// The interfaces on which segments of unknown connections arrive while no peer answers.
+    Strays,
+    /// ID of a path probe and a checkpoint that it passed.
+    Results,
+}
+
+impl Set {
+    /// The sets that traffic can fill. The rules add to the others at a limited rate.
+    pub(crate) const BOUNDED: [Self; 6] = [
+        Self::Bindings,
+        Self::Sessions,
+        Self::Throttled,
+        Self::Connections,
+        Self::Recent,
+        Self::Clients,
+    ];
+
+    pub(super) const STEERING: [Self; 41] = [
+        Self::Permit(Permit::New),
+        Self::Permit(Permit::Established),
+        Self::Exits,
+        Self::Ids,
+        Self::Nodes,
+        Self::Live,
+        Self::Awaited,
+        Self::Vips,
+        Self::Routed,
+        Self::Frontends,
+        Self::Dns,
+        Self::Hosted,
+        Self::Masqueraded,
+        Self::Fallbacks,
+        Self::MasqueradedClients,
+        Self::FallbackClients,
+        Self::Holders,
+        Self::Bindable,
+        Self::OnlyPods,
+        Self::Firewalls,
+        Self::Affinities,
+        Self::Groups,
+        Self::Searches,
+        Self::VipSearches,
+        Self::Audiences,
+        Self::Pickers,
+        Self::Endpoints,
+        Self::Connections,
+        Self::Recent,
+        Self::Clients,
+        Self::Senders,
+        Self::Bindings,
+        Self::Sessions,
+        Self::Throttled,
+        Self::Attempts,
+        Self::Retries,
+        Self::Refusals,
+        Self::Served,
+        Self::Overflows,
+        Self::Heartbeats,
+        Self::Strays,
+    ];
+
+    /// Whether its elements are part of the ruleset. Those of the other sets follow the traffic and expire, and a
+    /// ruleset has at most their initial ones.
+    pub(crate) const fn is_planned(self) -> bool {
+        self.capacity().is_none()
+    }
+
+    /// Whether it is a map whose values are nodes.
+    pub(crate) const fn has_nodes(self) -> bool {
+        matches!(
+            self,
+            Self::Ids | Self::OnlyPods | Self::Connections | Self::Recent | Self::Clients | Self::Senders
+        )
+    }
+
+    /// The most elements of a set that follows the traffic.
+    pub(crate) const fn capacity(self) -> Option<u32> {
+        Some(match self {
+            // Further flows are found by their hash or by a search. Further clients of Services with affinity keep
+            // their pods only while the endpoints stay the same.
+            Self::Connections | Self::Recent | Self::Clients | Self::Bindings => 262_144,
+            // Further UDP sessions can move to another pod while their node is silent.
+            Self::Sessions | Self::Throttled => 65_536,
+            // Several times what the proxy's own probes leave there.
+            Self::Results => 32_768,
+            Self::Senders
+            | Self::Attempts
+            | Self::Retries
+            | Self::Refusals
+            | Self::Served
+            | Self::Overflows
+            | Self::Heartbeats
+            | Self::Strays => 4096,
+            _ => return None,
+        })
+    }
+
+    /// How long an element lasts, unless the rule that adds it says otherwise.
+    pub(crate) const fn timeout(self) -> Option<Duration> {
+        Some(Duration::from_secs(match self {
+            Self::Permit(permit) => return Some(permit.duration()),
+            // A connection that the server resets, or whose client vanishes, takes up room for this long.
+            Self::Connections => 3600,
+            // As long as conntrack keeps a UDP stream.
+            Self::Recent => 120,
+            // Longer than the usual intervals between keepalives, and between scrapes.
+            Self::Sessions | Self::Overflows | Self::Senders => 60,
+            // The rules use a shorter timeout. The default stays as released, so that an upgrade keeps the table.
+            Self::Throttled => 10,
+            // Long enough for a busy proxy to read a sample, or the result of a probe.
+            Self::Attempts
+            | Self::Retries
+            | Self::Refusals
+            | Self::Heartbeats
+            | Self::Strays
+            | Self::Results => 3,
+            // Just enough for each element to be in one sample.
+            Self::Served => 2,
+            _ => return None,
+        }))
+    }
+}
+
+/// The names are as released, so that an upgrade keeps the sets' elements.
+impl fmt::Display for Set {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Permit(Permit::New) => "lease-new",
+            Self::Permit(Permit::Established) => "lease-established",
+            Self::Exits => "exits",
+            Self::Ids => "node-ids",
+            Self::Nodes => "nodes",
+            Self::Live => "live",
+            Self::Awaited => "awaited",
+            Self::Vips => "vips",
+            Self::Routed => "routed",
+            Self::Frontends => "frontends",
+            Self::Dns => "dns",
+            Self::Hosted => "hosted",
+            Self::Masqueraded => "masqueraded",
+            Self::Fallbacks => "fallbacks",
+            Self::MasqueradedClients => "masqueraded-clients",
+            Self::FallbackClients => "fallback-clients",
+            Self::Holders => "holders",
+            Self::Bindable => "pinnable",
+            Self::OnlyPods => "only-pods",
+            Self::Firewalls => "firewalls",
+            Self::Affinities => "affinities",
+            Self::Groups => "groups",
+            Self::Searches => "searches",
+            Self::VipSearches => "vip-searches",
+            Self::Gateways => "gateways",
+            Self::Audiences => "audiences",
+            Self::Pickers => "pickers",
+            Self::Endpoints => "endpoints",
+            Self::Connections => "connections",
+            Self::Recent => "recent",
+            Self::Clients => "client-nodes",
+            Self::Senders => "senders",
+            Self::Bindings => "pins",
+            Self::Sessions => "flows",
+            Self::Throttled => "mirrored",
+            Self::Attempts => "attempts",
+            Self::Retries => "retries",
+            Self::Refusals => "refusals",
+            Self::Served => "served",
+            Self::Overflows => "overflows",
+            Self::Heartbeats => "heartbeats",
+            Self::Strays => "strays",
+            Self::Results => "results",
+        })
+    }
+}
