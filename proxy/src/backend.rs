@@ -62,6 +62,9 @@ pub(crate) trait Backend {
     /// Connections to this node's endpoints that were lately refused, or whose SYN has had no prompt reply.
     fn failed_connections(&mut self) -> BTreeSet<Flow>;
 
+    /// The UDP flows from outside that this node has left to kube-proxy.
+    fn diverted(&mut self) -> BTreeSet<Flow>;
+
     /// Whether any proxy's heartbeats say that its watches work.
     fn hears_current_proxy(&mut self) -> bool;
 
@@ -114,7 +117,7 @@ pub(crate) struct Traffic {
     pub(crate) unanswered: BTreeSet<Flow>,
     /// The client repeated its SYN over a second ago.
     pub(crate) retried: BTreeSet<Flow>,
-    /// A SYN-ACK or a datagram has left for the client.
+    /// A SYN-ACK or a datagram has left for the client, or it is active although it alone is left to kube-proxy.
     pub(crate) served: BTreeSet<Subject>,
 }
 
@@ -128,10 +131,12 @@ pub(crate) enum FlowState {
 }
 
 /// Selects flows to forget.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stale {
     /// UDP sessions and unanswered SYNs of a removed endpoint. An established TCP connection ends by itself.
     Endpoint(Frontend, SocketAddr),
+    /// Those of every endpoint but these.
+    OtherEndpoints(Frontend, BTreeSet<SocketAddr>),
     /// The unanswered SYNs to a failing endpoint, whose retransmissions would go there too.
     Connecting(SocketAddr),
     /// Unanswered SYNs.
@@ -146,6 +151,8 @@ pub(crate) enum Stale {
     UnansweredClient(Frontend, IpAddr),
     /// A UDP session or an unfinished handshake, unless it is masqueraded.
     Direct(Flow),
+    /// A flow, if it is masqueraded.
+    Masqueraded(Flow),
     /// Closed TCP connections to a VIP. They would hide a later connection from the same port from a search.
     Closed(IpAddr),
 }
@@ -188,9 +195,19 @@ impl TrackedFlow {
             (is_unfinished, Stale::Client(frontend, client.ip())),
             (is_unreplied, Stale::UnansweredClient(frontend, client.ip())),
             (is_unfinished && !self.is_masqueraded, Stale::Direct(self.flow)),
+            (self.is_masqueraded, Stale::Masqueraded(self.flow)),
             (self.is_closed, Stale::Closed(frontend.vip)),
         ]
         .iter()
         .any(|(applies, flows)| *applies && stale.contains(flows))
+            || (is_udp || is_connecting) && self.has_other_endpoint(stale)
+    }
+
+    fn has_other_endpoint(&self, stale: &BTreeSet<Stale>) -> bool {
+        let first = stale
+            .range(Stale::OtherEndpoints(self.flow.frontend, BTreeSet::new())..)
+            .next();
+        self.is_translated()
+            && matches!(first, Some(Stale::OtherEndpoints(frontend, kept)) if *frontend == self.flow.frontend && !kept.contains(&self.endpoint))
     }
 }

@@ -126,7 +126,7 @@ impl Flows {
         backend: &mut impl Backend,
     ) {
         self.replication.update(now, applied.steering);
-        stale.extend(self.cleanup.update(applied));
+        stale.extend(self.cleanup.update(applied, || backend.diverted()));
         backend.forget(stale);
         backend.replay(self.replication.take_due(now));
     }

@@ -71,7 +71,7 @@ impl Kernel {
         Ok(Self {
             family,
             node: None,
-            targets: Targets::default(),
+            targets: Targets::new(),
             results_overflow: None,
             steering: table(Role::Steering)?,
             probes: table(Role::Probes)?,
@@ -106,19 +106,17 @@ impl Kernel {
 
     /// Only IPv4 has the Don't Fragment bit, and only a datagram can be too large for a pod.
     fn apply_ingress(&mut self, steering: Steering<'_>) -> Result<()> {
-        let has_udp = steering
-            .ports
-            .iter()
-            .any(|port| port.frontend.protocol == Protocol::Udp);
-        if self.family == Family::V6 || !(has_udp || self.ingress.is_applied()) {
+        let ruleset = plan::ingress(steering.host, steering.ports);
+        if self.family == Family::V6 || ruleset.chains.is_empty() && !self.ingress.is_applied() {
             return Ok(());
         }
-        let device = Some(steering.host.primary.name.clone());
-        if self.ingress.scope.device != device {
-            self.ingress.scope.device = device;
+        let links = steering.host.interfaces();
+        let devices = links.map(|link| (link.index, link.name.clone())).collect();
+        if self.ingress.scope.devices != devices {
+            self.ingress.scope.devices = devices;
             self.ingress.delete()?;
         }
-        self.ingress.apply(plan::ingress()).map(drop)
+        self.ingress.apply(ruleset).map(drop)
     }
 
     /// Those that have been in the set for at least this long.
@@ -268,6 +266,10 @@ impl Backend for Kernel {
         flows.retain(|flow| flow.frontend.protocol == Protocol::Tcp);
         flows.append(&mut self.flows(Set::Refusals, Duration::ZERO));
         flows
+    }
+
+    fn diverted(&mut self) -> BTreeSet<Flow> {
+        self.flows(Set::Diverted, Duration::ZERO)
     }
 
     fn hears_current_proxy(&mut self) -> bool {

@@ -22,6 +22,9 @@ use crate::steering::{Frontend, Heartbeat, Permit, Protocol, Subject};
 /// Talos's KubeSpan those in the gap.
 pub(crate) const MARK_MASK: u32 = 0x1f1f;
 
+/// Takes the place of a probe's sender in the notices that the proxy sends itself.
+pub(crate) const NOTICE_TAG: u32 = 0xfe22_01b1;
+
 /// Chains and set elements. The sets themselves are fixed, because load time is quadratic in their number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ruleset {
@@ -74,8 +77,8 @@ impl Role {
     pub(crate) const fn sets(self) -> &'static [Set] {
         match self {
             Self::Steering => &Set::STEERING,
-            Self::Probes => &[Set::Results],
-            Self::Ingress => &[],
+            Self::Probes => &[Set::Trials, Set::Results],
+            Self::Ingress => &[Set::Vips],
             Self::Replies => &[Set::Gateways],
         }
     }
@@ -85,6 +88,8 @@ impl Role {
 ///
 /// The discriminant is the TTL on the wire, so it is frozen. Clients start at 64, 128 or 255 and would need
 /// over 40 hops to arrive with one of these. A node that routes the packet instead also advances its phase.
+///
+/// A client can choose any TTL, so a phase must decide only the way of the packet's own flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// A path probe on its way to a peer.
@@ -183,8 +188,11 @@ pub(crate) enum Statement {
     /// This node's proxy has lately sent a heartbeat that says that it serves.
     Heard(IpAddr),
     NotHeard(IpAddr),
-    /// The packet replies to a flow in [`Set::Attempts`].
-    RepliesToAttempt,
+    /// The packet replies to a flow in this set.
+    RepliesToFlowIn(Set),
+    /// A probe with the same ID has reached this point.
+    HasPassed(Checkpoint),
+    FromLoopback,
     /// A path probe of one of these two kinds, or of one between them.
     PathProbe(ProbeKind, ProbeKind),
     /// A path probe from the node with this ID.
@@ -210,6 +218,8 @@ pub(crate) enum Statement {
     Select(Set),
     SelectNode(IpAddr),
     Deselect,
+    /// Deselects, and gives the packet the priority of network control traffic.
+    Prioritize,
     /// Like `Select`, `RefreshFor` and `Remove`, for [`Set::Clients`] and the Service with this ID.
     SelectClient(u32),
     RefreshClient(u32, Duration),
@@ -250,7 +260,7 @@ pub(crate) enum Statement {
     NoTrack,
     /// Swaps the addresses and ports of a liveness probe for this address.
     Reflect(SocketAddr),
-    /// Clears Don't Fragment in a forwarded IPv4 datagram.
+    /// Clears Don't Fragment in a forwarded IPv4 datagram for a VIP.
     AllowFragments,
 
     /// Sends the packet to a node with its addresses unchanged.

@@ -1,13 +1,14 @@
 //! Decides which conntrack entries a change of the rules has made stale.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::net::{IpAddr, SocketAddr};
 
 use ferrolb_crds::datapath::Step;
 
 use crate::backend::Stale;
-use crate::steering::peers::PeerState;
-use crate::steering::{Frontend, Steering};
+use crate::steering::peers::{PeerState, Priority};
+use crate::steering::{Flow, Frontend, Protocol, Steering};
 
 /// What has just come into force.
 pub(crate) struct Applied<'a> {
@@ -36,6 +37,8 @@ pub(super) struct Cleanup {
     failing: BTreeSet<SocketAddr>,
     /// The peers whose connections are reset.
     dead: BTreeSet<IpAddr>,
+    /// The endpoints on live nodes of each UDP port.
+    live: BTreeMap<Frontend, BTreeSet<SocketAddr>>,
 }
 
 impl Cleanup {
@@ -48,7 +51,11 @@ impl Cleanup {
         self.rules != Rules::Own
     }
 
-    pub(super) fn update(&mut self, applied: Applied<'_>) -> Vec<Stale> {
+    pub(super) fn update(
+        &mut self,
+        applied: Applied<'_>,
+        diverted: impl FnOnce() -> BTreeSet<Flow>,
+    ) -> Vec<Stale> {
         let Applied {
             steering,
             lowered,
@@ -60,6 +67,24 @@ impl Cleanup {
             Rules::Damaged => frontends().map(Stale::Unreplied).collect(),
             Rules::Own => Vec::new(),
         };
+        if self.has_gap() {
+            // Those rules may have translated flows to endpoints that this process has never known. The list of a
+            // port that cannot be steered may lack some.
+            let known = steering.ports.iter().filter(|port| port.step != Step::KubeProxy);
+            stale.extend(known.map(|port| {
+                Stale::OtherEndpoints(
+                    port.frontend,
+                    port.endpoints.iter().map(|pod| pod.address).collect(),
+                )
+            }));
+        }
+        let restored = self.find_restored(steering);
+        if !restored.is_empty() {
+            let flows = diverted()
+                .into_iter()
+                .filter(|flow| restored.contains(&flow.frontend));
+            stale.extend(flows.map(Stale::Masqueraded));
+        }
         let just_lowered = lowered.difference(&self.lowered);
         stale.extend(just_lowered.map(|(frontend, _)| Stale::Unanswered(*frontend)));
         stale.extend(failing.difference(&self.failing).copied().map(Stale::Connecting));
@@ -73,5 +98,30 @@ impl Cleanup {
         }
         (self.rules, self.lowered, self.failing, self.dead) = (Rules::Own, lowered, failing, dead);
         stale
+    }
+
+    /// The UDP ports on the direct path whose live endpoints are all new or back. A flow that kube-proxy took in
+    /// between would hide its client's address for as long as it lasts.
+    fn find_restored(&mut self, steering: Steering<'_>) -> BTreeSet<Frontend> {
+        let (before, mut restored) = (mem::take(&mut self.live), BTreeSet::new());
+        for port in steering
+            .ports
+            .iter()
+            .filter(|port| port.frontend.protocol == Protocol::Udp)
+        {
+            let live = port
+                .endpoints
+                .iter()
+                .filter(|pod| steering.priority(pod.node) > Some(Priority::Expired));
+            let live = BTreeSet::from_iter(live.map(|pod| pod.address));
+            let are_new = before
+                .get(&port.frontend)
+                .is_some_and(|old| old.is_disjoint(&live));
+            if are_new && !live.is_empty() && port.step == Step::Direct {
+                restored.insert(port.frontend);
+            }
+            self.live.insert(port.frontend, live);
+        }
+        restored
     }
 }

@@ -12,7 +12,7 @@ use crate::cluster::Member;
 use crate::cluster::older_proxies;
 use crate::health::Environment;
 use crate::health::partition::Partition;
-use crate::steering::peers::PeerState;
+use crate::steering::peers::{PeerState, Peers};
 use crate::steering::{Frontend, Protocol, ServicePort};
 
 /// The time for the other nodes to learn of a new holder, and to send it their notices.
@@ -26,6 +26,10 @@ pub(super) struct Holders {
     ports: BTreeMap<Frontend, Vec<(IpAddr, Stage)>>,
     /// The holders and audiences of all ports.
     involved: BTreeSet<IpAddr>,
+    /// The peers whose proxies have not served since a port appeared. Their rules may not know the port, and would
+    /// deliver its notices.
+    unaware: BTreeSet<(Frontend, IpAddr)>,
+    has_run: bool,
     due: Option<Duration>,
 }
 
@@ -81,7 +85,9 @@ impl Holders {
         around: Environment<'_>,
         partition: &Partition,
     ) {
-        let (own, mut before) = (around.host.address, mem::take(self).ports);
+        self.find_unaware(ports, around.peers);
+        let (own, mut before) = (around.host.address, mem::take(&mut self.ports));
+        (self.involved, self.due) = (BTreeSet::new(), None);
         let members = BTreeMap::from_iter(around.members.iter().map(|member| (member.address, member)));
         let retaining = Vec::from_iter(around.members.iter().filter(|member| may_retain(member)));
         let has_reported = |node| {
@@ -113,9 +119,10 @@ impl Holders {
             self.involved.extend(holders.iter().chain(&audience));
             holders.retain(|node| port.searches_blocked || !partition.blocked.contains_key(node));
             audience.retain(|node| {
-                members
-                    .get(node)
-                    .is_some_and(|member| older_proxies::takes_notices(member, port.frontend.protocol))
+                !self.unaware.contains(&(port.frontend, *node))
+                    && members
+                        .get(node)
+                        .is_some_and(|member| older_proxies::takes_notices(member, port.frontend.protocol))
             });
             (port.holders, port.audience) = (Vec::from_iter(holders), Vec::from_iter(audience));
             for (node, stage) in &stages {
@@ -127,6 +134,23 @@ impl Holders {
                 }
             }
             self.ports.insert(port.frontend, stages);
+        }
+    }
+
+    fn find_unaware(&mut self, ports: &[ServicePort], peers: &Peers) {
+        self.unaware.retain(|(frontend, node)| {
+            self.ports.contains_key(frontend) && peers.get(node) != Some(&PeerState::Up)
+        });
+        if mem::replace(&mut self.has_run, true) {
+            let new = ports
+                .iter()
+                .map(|port| port.frontend)
+                .filter(|it| !self.ports.contains_key(it));
+            for (node, state) in peers {
+                if matches!(state, PeerState::Standby | PeerState::Expired) {
+                    self.unaware.extend(new.clone().map(|frontend| (frontend, *node)));
+                }
+            }
         }
     }
 }

@@ -111,8 +111,16 @@ impl ClientMonitor {
         mut state: impl FnMut(Flow) -> FlowState,
     ) -> bool {
         self.samples = self.samples.wrapping_add(1);
-        self.served.record(&traffic.served, self.samples, &self.endpoints);
-        self.obstacles.yield_to(now, &traffic.served, &self.endpoints);
+        let failing = traffic.unanswered.iter().map(|flow| Subject::from(*flow));
+        self.obstacles.note_active(
+            now,
+            failing.chain(traffic.served.iter().copied()),
+            &self.endpoints,
+        );
+        let mut served = traffic.served.clone();
+        served.retain(|subject| !self.endpoints.is_fallback_client(*subject));
+        self.served.record(&served, self.samples, &self.endpoints);
+        self.obstacles.yield_to(now, &served, &self.endpoints);
         let mut unexplained = None;
         for &flow in share(&traffic.unanswered, self.samples) {
             let (state, is_tcp) = (state(flow), flow.frontend.protocol == Protocol::Tcp);
@@ -161,11 +169,18 @@ impl ClientMonitor {
             finding.extent == Some(Extent::All) || finding.clients.contains_key(&flow.client.ip());
         // Behind a filter, a session that has had replies may only be sending keepalives.
         let is_stuck = state == FlowState::Unanswered || finding.fault.1 != Cause::ForwardFilter;
-        (is_covered && is_stuck).then_some(match finding.fault.1 {
-            // Masquerading does not help, so that includes what this node's kube-proxy took during the change of step.
-            Cause::NodeRoute => Stale::Client(flow.frontend, flow.client.ip()),
-            _ => Stale::Direct(flow),
-        })
+        // The flows of a pinned Service would only take the same path again.
+        if !is_covered || !is_stuck || self.endpoints.is_direct(flow.into()) {
+            return None;
+        }
+        Some(
+            if finding.fault.1 == Cause::NodeRoute && self.endpoints.is_fallback_client(flow.into()) {
+                // Masquerading does not help, so that includes what this node's kube-proxy took during the change of step.
+                Stale::Client(flow.frontend, flow.client.ip())
+            } else {
+                Stale::Direct(flow)
+            },
+        )
     }
 
     /// A client with a bad connection looks the same as a filter beyond the node, so this changes no step.
@@ -232,7 +247,7 @@ impl ClientMonitor {
         }
         for flows in self.caught.drain(..) {
             self.stale
-                .extend([(now, flows), (now + FORGET_AGAIN_AFTER, flows)]);
+                .extend([(now, flows.clone()), (now + FORGET_AGAIN_AFTER, flows)]);
         }
         let has_changed = self.findings != findings;
         self.findings = findings;

@@ -5,7 +5,8 @@
 //! 3. An answer counts until [`MAX_DELAY`] has passed, so late is not lost.
 //! 4. A verdict covers only the [`Scope`] that was tested. The more it changes, the more evidence it needs.
 //! 5. Success outweighs failure, also that of real traffic: it discards all failures that are not yet a verdict.
-//! 6. A verdict ends when its experiment passes or stops confirming it, and leaves no history.
+//! 6. A verdict ends when its experiment passes or stops confirming it, and leaves no history. One about a client
+//!    also ends when that client has left.
 
 use std::time::Duration;
 
@@ -79,7 +80,7 @@ impl<F: Copy + PartialEq> Evidence<F> {
         }
     }
 
-    /// A verdict that another process has reached.
+    /// A verdict that was reached earlier, and counts as just confirmed.
     pub(crate) const fn inherit(scope: Scope, now: Duration, fault: F) -> Self {
         Self {
             scope,

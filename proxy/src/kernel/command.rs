@@ -1,5 +1,7 @@
 //! Encodes commands as netlink messages. Each names one of FerroLB's tables, so none can affect another.
 
+use std::collections::BTreeMap;
+
 use ferrolb_core::net::address::Family;
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterMessageInner;
@@ -24,8 +26,8 @@ pub(super) struct Scope {
     pub(super) family: Family,
     pub(super) role: Role,
     pub(super) forwarding: Forwarding,
-    /// The interface that [`Chain::Ingress`] is attached to.
-    pub(super) device: Option<String>,
+    /// The names of the interfaces of [`Chain::Ingress`], by index.
+    pub(super) devices: BTreeMap<u32, String>,
 }
 
 impl Scope {
@@ -34,7 +36,7 @@ impl Scope {
             family,
             role,
             forwarding: Forwarding::Dup,
-            device: None,
+            devices: BTreeMap::new(),
         }
     }
 
@@ -132,7 +134,7 @@ impl Scope {
     fn hook(&self, chain: Chain) -> Vec<ChainAttribute> {
         let inet = HookNumber::Inet;
         let (kind, hook, priority): (_, _, i32) = match chain {
-            Chain::Ingress => ("filter", HookNumber::Dev(DevHookNumber::Ingress), 0),
+            Chain::Ingress(_) => ("filter", HookNumber::Dev(DevHookNumber::Ingress), 0),
             Chain::RawPrerouting => ("filter", inet(PreRouting), -310),
             Chain::BeforeConntrack => ("filter", inet(PreRouting), -210),
             Chain::Prerouting => ("filter", inet(PreRouting), -150),
@@ -152,7 +154,9 @@ impl Scope {
             _ => return Vec::new(),
         };
         let mut hook = vec![Hook::Number(hook), Hook::Priority(priority.cast_unsigned())];
-        hook.extend(self.device.clone().map(Hook::NetDeviceName));
+        if let Chain::Ingress(index) = chain {
+            hook.extend(self.devices.get(&index).cloned().map(Hook::NetDeviceName));
+        }
         vec![
             ChainAttribute::Type(kind.into()),
             ChainAttribute::Hook(hook),

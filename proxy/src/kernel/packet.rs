@@ -16,7 +16,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::backend::SendError;
 use crate::backend::probe::{Probe, ProbeKind};
-use crate::rules::Phase;
+use crate::rules::{NOTICE_TAG, Phase};
 use crate::steering::Flow;
 use crate::steering::ids::node_id;
 
@@ -68,7 +68,7 @@ impl Sender {
             protocol: frontend.protocol as u8,
             ttl: Phase::Notice as u8,
             sequence: SEQUENCE,
-            acknowledgment: 0,
+            acknowledgment: NOTICE_TAG,
             flags: SYN,
             window: 0,
         };

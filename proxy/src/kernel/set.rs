@@ -111,9 +111,13 @@ pub(super) fn key(set: Set) -> Vec<Operand> {
             Operand::Field(Field::SourcePort),
             Operand::Field(Field::DestinationPort),
         ],
-        Set::Sessions | Set::Throttled | Set::Attempts | Set::Retries | Set::Refusals => {
-            Operand::all(&[&[Field::Source, Field::SourcePort], FRONTEND].concat())
-        }
+        Set::Sessions
+        | Set::Throttled
+        | Set::Diverted
+        | Set::Trials
+        | Set::Attempts
+        | Set::Retries
+        | Set::Refusals => Operand::all(&[&[Field::Source, Field::SourcePort], FRONTEND].concat()),
         Set::MasqueradedClients | Set::FallbackClients | Set::Served => {
             Operand::all(&[&[Field::Source], FRONTEND].concat())
         }

@@ -28,6 +28,12 @@ const PROBE_TARGET: Field = Field::transport(TARGET_OFFSET, 2);
 const DONT_FRAGMENT: u16 = 0x4000;
 const UDP_CHECKSUM_OFFSET: u32 = 6;
 
+/// The same in every network namespace.
+const LOOPBACK_INDEX: u32 = 1;
+
+/// `TC_PRIO_INTERACTIVE`, which the probes have too.
+const CONTROL_PRIORITY: u32 = 6;
+
 const STATUS_CONFIRMED: u32 = 1 << 3;
 const STATUS_DNAT: u32 = 1 << 5;
 
@@ -79,7 +85,9 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::Heard(node) => heartbeat_key(rule, node).is_in(Set::Heartbeats, true),
         Statement::NotHeard(node) => heartbeat_key(rule, node).is_in(Set::Heartbeats, false),
         Statement::Hear(node, time) => heartbeat_key(rule, node).change(Set::Heartbeats, UPDATE, Some(time)),
-        Statement::RepliesToAttempt => rule.load(&set::REPLY_FIELDS).lookup(Set::Attempts, None),
+        Statement::RepliesToFlowIn(set) => rule.load(&set::REPLY_FIELDS).lookup(set, None),
+        Statement::HasPassed(at) => rule.load(&set::result_fields(at)).lookup(Set::Results, None),
+        Statement::FromLoopback => rule.equals(Field::Interface, &LOOPBACK_INDEX.to_ne_bytes()),
         Statement::AddRefusal => rule.load(&set::REPLY_FIELDS).change(Set::Refusals, ADD, None),
         Statement::PathProbe(first, last) => path_probe(rule, first as u16, last as u16),
         Statement::ProbeFrom(id) => rule.equals(PROBE_SENDER, &id.to_be_bytes()),
@@ -93,6 +101,7 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::Select(map) => select(require_key(rule, map).load_operands(&set::key(map)).map(map)),
         Statement::SelectNode(node) => select(rule.constant(0, &node_id(node).to_ne_bytes())),
         Statement::Deselect => select(rule.constant(0, &[0; 4])),
+        Statement::Prioritize => select(rule.constant(0, &CONTROL_PRIORITY.to_ne_bytes())),
         Statement::SelectClient(id) => select(rule.load_operands(&set::client_key(id)).map(Set::Clients)),
         Statement::RefreshClient(id, time) => client(rule, id, UPDATE, Some(time)),
         Statement::RemoveClient(id) => client(rule, id, DELETE, None),
@@ -211,6 +220,8 @@ fn allow_fragments(rule: Program) -> Program {
     rule.equals(Field::EtherType, &(libc::ETH_P_IP as u16).to_be_bytes())
         .protocol(Protocol::Udp as u8)
         .within(Field::Ttl, &[*ttls.start()], &[*ttls.end()])
+        .load(&[Field::Destination])
+        .lookup(Set::Vips, None)
         .masked(Field::Fragmentation, &(!DONT_FRAGMENT).to_be_bytes())
         .store(Field::Fragmentation, checksum(IPV4_CHECKSUM_OFFSET))
 }

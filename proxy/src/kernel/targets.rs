@@ -1,12 +1,12 @@
 //! Numbers the endpoints of recent trials, so that a probe can name its endpoint to the rules.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
 /// For how many permit renewals an endpoint's rules outlast its last trial. A pod repeats its SYN-ACK for a minute.
 const RENEWALS: u32 = 8;
 
-#[derive(Default)]
 pub(super) struct Targets {
     /// Each endpoint's number and remaining renewals.
     known: BTreeMap<SocketAddr, (u16, u32)>,
@@ -14,6 +14,14 @@ pub(super) struct Targets {
 }
 
 impl Targets {
+    /// The numbers start at random, so that a client cannot name an endpoint.
+    pub(super) fn new() -> Self {
+        Self {
+            known: BTreeMap::new(),
+            last: RandomState::new().hash_one(()) as u16,
+        }
+    }
+
     /// Returns the endpoint's number, and whether it is new.
     pub(super) fn touch(&mut self, endpoint: SocketAddr) -> (u16, bool) {
         let known = self.known.get(&endpoint).map(|(number, _)| *number);

@@ -10,7 +10,8 @@ use crate::steering::{Frontend, Protocol};
 /// Those up to `Postrouting` have a hook. The planner documents each chain with its rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Chain {
-    Ingress,
+    /// With the index of its interface.
+    Ingress(u32),
     RawPrerouting,
     BeforeConntrack,
     Prerouting,
@@ -27,7 +28,8 @@ pub(crate) enum Chain {
     MarkOwnReplies,
     Postrouting,
     Probed,
-    FromProxy,
+    Returned,
+    ProbePort,
     FromLan,
     Follow,
     FirstHop,
@@ -39,6 +41,7 @@ pub(crate) enum Chain {
     Assign,
     Keep,
     Decline,
+    FallbackClient,
     Known,
     Announce,
     Learn,
@@ -57,7 +60,7 @@ pub(crate) enum Chain {
 impl fmt::Display for Chain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Ingress => f.write_str("ingress"),
+            Self::Ingress(index) => write!(f, "ingress-{index}"),
             Self::RawPrerouting => f.write_str("raw-prerouting"),
             Self::BeforeConntrack => f.write_str("before-conntrack"),
             Self::Prerouting => f.write_str("prerouting"),
@@ -74,7 +77,8 @@ impl fmt::Display for Chain {
             Self::MarkOwnReplies => f.write_str("mark-own-replies"),
             Self::Postrouting => f.write_str("postrouting"),
             Self::Probed => f.write_str("probed"),
-            Self::FromProxy => f.write_str("from-proxy"),
+            Self::Returned => f.write_str("returned"),
+            Self::ProbePort => f.write_str("probe-port"),
             Self::FromLan => f.write_str("from-lan"),
             Self::Follow => f.write_str("follow"),
             Self::FirstHop => f.write_str("first-hop"),
@@ -86,6 +90,7 @@ impl fmt::Display for Chain {
             Self::Assign => f.write_str("assign"),
             Self::Keep => f.write_str("keep"),
             Self::Decline => f.write_str("decline"),
+            Self::FallbackClient => f.write_str("fallback-client"),
             Self::Known => f.write_str("known"),
             Self::Announce => f.write_str("announce"),
             Self::Learn => f.write_str("learn"),

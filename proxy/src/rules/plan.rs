@@ -23,7 +23,7 @@ use self::ports::Planner;
 use super::Statement::{AllowFragments, Dispatch, In};
 use super::{Chain, Forwarding, Key, Ruleset, Set, Value};
 use crate::steering::ids::node_id;
-use crate::steering::{Permit, Standing, Steering};
+use crate::steering::{Host, Interface, Permit, Protocol, ServicePort, Standing, Steering};
 
 /// The steering table.
 pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
@@ -70,9 +70,17 @@ fn omit_unused(ruleset: &mut Ruleset) {
 
 /// The ingress table. Forwarding sets Don't Fragment, which would lose a datagram that exceeds the pod's MTU.
 /// Newer kernels let only the netdev family clear it.
-pub(crate) fn ingress() -> Ruleset {
-    Ruleset {
-        chains: [(Chain::Ingress, vec![vec![AllowFragments]])].into(),
-        ..Ruleset::EMPTY
+pub(crate) fn ingress(host: &Host, ports: &[ServicePort]) -> Ruleset {
+    let mut ruleset = Ruleset::EMPTY;
+    for port in ports
+        .iter()
+        .filter(|port| port.frontend.protocol == Protocol::Udp)
+    {
+        ruleset.insert(Set::Vips, Key::Address(port.frontend.vip), Value::None);
     }
+    if !ruleset.sets.is_empty() {
+        let chain = |link: &Interface| (Chain::Ingress(link.index), vec![vec![AllowFragments]]);
+        ruleset.chains.extend(host.interfaces().map(chain));
+    }
+    ruleset
 }

@@ -72,13 +72,15 @@ pub(crate) enum Set {
     Sessions,
     /// The flows that were announced or refreshed within the last second.
     Throttled,
+    /// The UDP flows from outside that this node has left to kube-proxy.
+    Diverted,
     /// Flows to local endpoints that have had no reply yet.
     Attempts,
     /// Connections to local endpoints whose SYN came again.
     Retries,
     /// Connections to local endpoints whose SYN got a reset.
     Refusals,
-    /// Clients of a frontend that have lately had a reply.
+    /// Clients of a frontend that have lately had a reply, or were left to kube-proxy as one of [`Self::FallbackClients`].
     Served,
     /// The positions in [`Self::BOUNDED`] of the sets that have lately lacked room.
     Overflows,
@@ -86,6 +88,8 @@ pub(crate) enum Set {
     Heartbeats,
     /// The interfaces on which segments of unknown connections arrive while no peer answers.
     Strays,
+    /// The flows of the trials that this node has just sent.
+    Trials,
     /// ID of a path probe and a checkpoint that it passed.
     Results,
 }
@@ -101,7 +105,7 @@ impl Set {
         Self::Clients,
     ];
 
-    pub(super) const STEERING: [Self; 41] = [
+    pub(super) const STEERING: [Self; 42] = [
         Self::Permit(Permit::New),
         Self::Permit(Permit::Established),
         Self::Exits,
@@ -136,6 +140,7 @@ impl Set {
         Self::Bindings,
         Self::Sessions,
         Self::Throttled,
+        Self::Diverted,
         Self::Attempts,
         Self::Retries,
         Self::Refusals,
@@ -167,8 +172,10 @@ impl Set {
             Self::Connections | Self::Recent | Self::Clients | Self::Bindings => 262_144,
             // Further UDP sessions can move to another pod while their node is silent.
             Self::Sessions | Self::Throttled => 65_536,
+            // Further ones stay with kube-proxy.
+            Self::Diverted => 65_536,
             // Several times what the proxy's own probes leave there.
-            Self::Results => 32_768,
+            Self::Trials | Self::Results => 32_768,
             Self::Senders
             | Self::Attempts
             | Self::Retries
@@ -185,13 +192,12 @@ impl Set {
     pub(crate) const fn timeout(self) -> Option<Duration> {
         Some(Duration::from_secs(match self {
             Self::Permit(permit) => return Some(permit.duration()),
-            // A connection that the server resets, or whose client vanishes, takes up room for this long.
-            Self::Connections => 3600,
             // As long as conntrack keeps a UDP stream.
-            Self::Recent => 120,
+            Self::Recent | Self::Diverted => 120,
             // Longer than the usual intervals between keepalives, and between scrapes.
             Self::Sessions | Self::Overflows | Self::Senders => 60,
-            // The rules use a shorter timeout. The default stays as released, so that an upgrade keeps the table.
+            // The rules use shorter timeouts. The defaults stay as released, so that an upgrade keeps the table.
+            Self::Connections => 3600,
             Self::Throttled => 10,
             // Long enough for a busy proxy to read a sample, or the result of a probe.
             Self::Attempts
@@ -199,6 +205,7 @@ impl Set {
             | Self::Refusals
             | Self::Heartbeats
             | Self::Strays
+            | Self::Trials
             | Self::Results => 3,
             // Just enough for each element to be in one sample.
             Self::Served => 2,
@@ -253,6 +260,8 @@ impl fmt::Display for Set {
             Self::Overflows => "overflows",
             Self::Heartbeats => "heartbeats",
             Self::Strays => "strays",
+            Self::Diverted => "diverted",
+            Self::Trials => "trials",
             Self::Results => "results",
         })
     }

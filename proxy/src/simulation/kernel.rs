@@ -223,6 +223,10 @@ impl Backend for Kernel {
         &flows | &self.flows(Set::Refusals, Duration::ZERO)
     }
 
+    fn diverted(&mut self) -> BTreeSet<Flow> {
+        self.flows(Set::Diverted, Duration::ZERO)
+    }
+
     fn hears_current_proxy(&mut self) -> bool {
         let any = Element::Number(node_id(foreign_address(Family::V4)));
         self.elements(Set::Heartbeats, Duration::ZERO).contains(&any)

@@ -193,7 +193,9 @@ impl Netfilter {
             Statement::LeavesWith(permit) => contains(Set::Permit(permit)),
             Statement::Heard(node) => has(Set::Heartbeats, Element::Number(node_id(node))),
             Statement::NotHeard(node) => !has(Set::Heartbeats, Element::Number(node_id(node))),
-            Statement::RepliesToAttempt => has(Set::Attempts, Element::Flow(transit.reply_flow())),
+            Statement::RepliesToFlowIn(set) => has(set, Element::Flow(transit.reply_flow())),
+            Statement::HasPassed(at) => has(Set::Results, Element::Result(packet.source.port(), at)),
+            Statement::FromLoopback => transit.sender.is_none(),
             Statement::Bound(id) => has(Set::Bindings, Element::Binding(packet.source.ip(), id)),
             Statement::FromVip => table
                 .elements(Set::Vips)
@@ -319,7 +321,8 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
         _ => {
             match *statement {
                 Statement::Enter(phase) => transit.packet.ttl = phase as u8 + 1,
-                Statement::Deselect => transit.selected = None,
+                Statement::Deselect | Statement::Prioritize => transit.selected = None,
+                Statement::NoTrack => {}
                 Statement::Copy(node) => transit.copy_to(node),
                 Statement::SetMark(_) => transit.is_marked = true,
                 Statement::Reflect(own) => {

@@ -19,7 +19,9 @@ use super::netfilter::Transit;
 use super::packet::{Kind, Packet, Payload};
 use super::proxy::{PROBER_PORT, Proxy, ROUND};
 use crate::backend::{FlowState, TrackedFlow};
-use crate::rules::Chain::{AfterForward, BeforeConntrack, Postrouting, Prerouting, RawPrerouting, Translate};
+use crate::rules::Chain::{
+    AfterForward, BeforeConntrack, Postrouting, Prerouting, RawOutput, RawPrerouting, Translate,
+};
 use crate::rules::plan::fixtures;
 use crate::rules::{Forwarding, Phase};
 use crate::steering::Flow;
@@ -199,6 +201,11 @@ impl World {
             }
             let outbox = mem::take(&mut self.nodes[number].machine.borrow_mut().outbox);
             for (next_hop, packet) in outbox {
+                self.nodes[number]
+                    .machine
+                    .borrow_mut()
+                    .netfilter
+                    .pass(&[RawOutput], &mut Transit::new(now, packet, 0));
                 let journey = self.send(number, next_hop, packet);
                 assert!(
                     packet.ttl != Phase::Notice as u8 || journey.deliveries.is_empty(),

@@ -156,6 +156,14 @@ impl Machine {
         let (mut traffic, mut refused) = (Traffic::default(), BTreeSet::new());
         for (client, behavior) in clients {
             let (step, is_closed) = (self.step(client), behavior == Behavior::TriesClosedPort);
+            let declined = self
+                .ports
+                .first()
+                .filter(|port| step == Step::KubeProxy && port.lowered_clients.contains_key(&client));
+            traffic.served.extend(declined.map(|port| Subject {
+                frontend: port.frontend,
+                client,
+            }));
             let Some(port) = self
                 .ports
                 .get(usize::from(is_closed))
@@ -228,6 +236,10 @@ impl Backend for Fake {
     fn failed_connections(&mut self) -> BTreeSet<Flow> {
         let (traffic, refused) = self.0.borrow_mut().sample();
         &traffic.unanswered | &refused
+    }
+
+    fn diverted(&mut self) -> BTreeSet<Flow> {
+        BTreeSet::new()
     }
 
     fn hears_current_proxy(&mut self) -> bool {

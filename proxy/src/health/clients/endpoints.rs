@@ -14,7 +14,7 @@ pub(crate) struct LocalEndpoints(BTreeMap<Frontend, Port>);
 struct Port {
     service: String,
     step: Step,
-    lowered_clients: BTreeSet<IpAddr>,
+    lowered_clients: BTreeMap<IpAddr, Step>,
     endpoints: Vec<SocketAddr>,
 }
 
@@ -25,7 +25,7 @@ impl LocalEndpoints {
             let known = Port {
                 service: port.service.clone(),
                 step: port.step,
-                lowered_clients: port.lowered_clients.keys().copied().collect(),
+                lowered_clients: port.lowered_clients.clone(),
                 endpoints: local.map(|endpoint| endpoint.address).collect(),
             };
             (port.frontend, known)
@@ -49,7 +49,13 @@ impl LocalEndpoints {
     /// Whether the client's new flows take the direct path.
     pub(super) fn is_direct(&self, Subject { frontend, client }: Subject) -> bool {
         let port = self.0.get(&frontend);
-        port.is_some_and(|port| port.step == Step::Direct && !port.lowered_clients.contains(&client))
+        port.is_some_and(|port| port.step == Step::Direct && !port.lowered_clients.contains_key(&client))
+    }
+
+    /// Whether a verdict about this client leaves its new flows to kube-proxy.
+    pub(super) fn is_fallback_client(&self, Subject { frontend, client }: Subject) -> bool {
+        let port = self.0.get(&frontend);
+        port.is_some_and(|port| port.lowered_clients.get(&client) == Some(&Step::KubeProxy))
     }
 
     /// A pod's endpoints behind a VIP, those for TCP first.

@@ -38,6 +38,7 @@ impl<'a> Published<'a> {
             subject: (&obstacle).into(),
             fault: (obstacle.step, obstacle.cause),
             clients,
+            is_idle: false,
             extent: match self.general {
                 Some(_) => Some(Extent::All),
                 None => is_reported.then_some(Extent::KnownClients),
@@ -55,7 +56,9 @@ pub(crate) fn describe(uid: &str, finding: Option<&Finding>, served: Option<Subj
     });
     if let Some(finding) = finding {
         let ((step, cause), (server, udp)) = (finding.fault, server(finding.subject.frontend));
-        clients.obstacle = Some(Obstacle::new(step, cause, finding.subject.client, server, udp));
+        // The peers imitate the obstacle's client.
+        clients.obstacle = (!finding.is_idle || finding.extent == Some(Extent::All))
+            .then(|| Obstacle::new(step, cause, finding.subject.client, server, udp));
         clients.steps.clone_from(&finding.clients);
         clients.spares_none = finding.extent.is_some();
     }

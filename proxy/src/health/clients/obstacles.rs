@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::{Cause, Step};
 
 use self::case::Case;
@@ -24,7 +25,7 @@ use super::trial::{Route, Trial};
 use crate::backend::Stale;
 use crate::backend::probe::{Ids, Probe, Results};
 use crate::health::evidence::{Evidence, Outcome, Scope};
-use crate::steering::{Protocol, Subject};
+use crate::steering::{Protocol, Subject, foreign_address};
 
 /// These bound the work that a scan or a one-way protocol causes. Suspicions and verdicts have a budget each.
 const MAX_CASES_PER_SERVICE: usize = 256;
@@ -51,6 +52,8 @@ pub(crate) struct Finding {
     pub(crate) subject: Subject,
     pub(crate) fault: Fault,
     pub(crate) clients: BTreeMap<IpAddr, Step>,
+    /// Whether none of them has had traffic lately.
+    pub(crate) is_idle: bool,
     /// `None` while another client is, or may be, served directly.
     pub(crate) extent: Option<Extent>,
 }
@@ -75,7 +78,9 @@ impl Obstacles {
 
     /// Whether any Service has more clients with an obstacle than it has room for.
     pub(super) fn is_full(&self) -> bool {
-        self.0.values().any(Cases::is_full)
+        self.0
+            .values()
+            .any(|cases| cases.is_full() && !cases.all.values().any(Case::is_idle))
     }
 
     /// Takes over what the previous process found.
@@ -101,6 +106,24 @@ impl Obstacles {
             let cases = self.cases(service);
             if cases.all.len() < MAX_CASES_PER_SERVICE {
                 cases.all.entry(subject).or_insert(Case::new(now, None));
+            }
+        }
+    }
+
+    /// Takes real clients that have just had traffic. A client has one step on all ports of its Service.
+    pub(super) fn note_active(
+        &mut self,
+        now: Duration,
+        active: impl Iterator<Item = Subject>,
+        endpoints: &LocalEndpoints,
+    ) {
+        let active = active.filter_map(|it| Some((endpoints.service(it.frontend)?, it.client)));
+        let active = BTreeSet::from_iter(active.filter(|(service, _)| self.0.contains_key(*service)));
+        for (service, cases) in &mut self.0 {
+            for (subject, case) in &mut cases.all {
+                if active.contains(&(service, subject.client)) {
+                    case.note_active(now);
+                }
             }
         }
     }
@@ -230,9 +253,15 @@ impl Cases {
         all.filter_map(|(subject, case)| Some((*subject, case.verdict()?, case.since())))
     }
 
-    /// The oldest of the verdicts with the lowest step.
+    fn is_idle(&self, subject: Subject) -> bool {
+        self.all.get(&subject).is_some_and(Case::is_idle)
+    }
+
+    /// The oldest of the verdicts with the lowest step, if possible about an active client.
     fn main(&self) -> Option<(Subject, Fault)> {
-        let order = |(_, (step, _), since): &(_, Fault, Duration)| (*step, Duration::MAX - *since);
+        let order = |(subject, (step, _), since): &(_, Fault, Duration)| {
+            (!self.is_idle(*subject), *step, Duration::MAX - *since)
+        };
         let (subject, fault, _) = self.verdicts().max_by_key(order)?;
         Some((subject, fault))
     }
@@ -248,6 +277,7 @@ impl Cases {
             subject,
             fault,
             clients,
+            is_idle: self.is_idle(subject),
             extent: self.extent(),
         })
     }
@@ -315,7 +345,9 @@ impl Cases {
         }
         let (_, cause) = case.verdict().filter(|fault| Some(*fault) != before)?;
         if self.verdicts().count() > MAX_VERDICTS_PER_SERVICE {
-            let (oldest, ..) = self.verdicts().min_by_key(|(.., since)| *since)?;
+            let (oldest, ..) = self
+                .verdicts()
+                .min_by_key(|(subject, _, since)| (!self.is_idle(*subject), *since))?;
             self.all.remove(&oldest);
         }
         // A filter may still pass established sessions. A wrong route spares none, although each has had replies.
@@ -329,13 +361,23 @@ impl Cases {
     fn admits(&self, now: Duration, step: Step) -> bool {
         let is_covered =
             self.extent() == Some(Extent::All) && self.main().is_some_and(|(_, (known, _))| known >= step);
-        let is_old = |(.., since): (_, _, Duration)| now >= since + REPLACEABLE_AFTER;
+        let is_old =
+            |(subject, _, since): (_, _, Duration)| self.is_idle(subject) || now >= since + REPLACEABLE_AFTER;
         !is_covered && (!self.is_full() || self.verdicts().any(is_old))
     }
 
     fn expire(&mut self, now: Duration) {
         self.all.retain(|_, case| case.expire(now));
         self.extent.expire(now);
+        // An obstacle that all clients meet outlasts them, and an arbitrary address shows when it is gone.
+        if self.extent.verdict() == Some(Extent::All)
+            && let Some((main, _)) = self.main().filter(|(main, _)| self.is_idle(*main))
+            && let Some(mut case) = self.all.remove(&main)
+        {
+            let client = foreign_address(Family::of(main.client));
+            case.note_active(now);
+            self.all.insert(Subject { client, ..main }, case);
+        }
         if self.main().is_none() {
             self.extent = Evidence::new(Scope::Service);
         }

@@ -160,7 +160,10 @@ impl Session {
                     replies.permits.extend(answered);
                     replies.is_standby |= payload >= [Heartbeat::Standby as u8];
                 }
-                Some(Err(error)) if is_refusal(&error) => replies.is_refused = true,
+                // An ICMP error, which any host can send, must not hide the answers behind it.
+                Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => {
+                    replies.is_refused |= is_refusal(&error)
+                }
                 Some(Err(_)) | None => break,
             }
         }

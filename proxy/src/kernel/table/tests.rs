@@ -99,17 +99,19 @@ fn nft_can_save_and_restore_the_tables() {
         tables
             .extend([Role::Probes, Role::Ingress].map(|role| Table::open(Scope::new(family, role)).unwrap()));
         tables[2].scope = Scope {
-            device: Some("lo".to_owned()),
+            devices: [(1, "lo".to_owned())].into(),
             ..Scope::new(Family::V4, Role::Ingress)
         };
         let host = fixtures::host(family, 0);
+        let mut udp = fixtures::port(Family::V4, 0, &[1]);
+        udp.frontend.protocol = Protocol::Udp;
         let rulesets = [
             ruleset(family, &[2, 1], &states),
             plan::probes::ruleset(
                 &host,
                 &[((fixtures::address(family, 2, 0), 8080).into(), 1)].into(),
             ),
-            plan::ingress(),
+            plan::ingress(&host, &[udp]),
         ];
         for (table, ruleset) in tables.iter_mut().zip(rulesets) {
             table.apply(ruleset).unwrap();

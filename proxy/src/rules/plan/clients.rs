@@ -2,18 +2,20 @@
 
 use ferrolb_crds::datapath::Step;
 
-use super::terms::ACCEPT;
-use crate::rules::Statement::{In, NotIn};
-use crate::rules::{Chain, Key, Rule, Ruleset, Set, Value};
+use super::flows::THROTTLE;
+use super::terms::{DROP, ESTABLISHED_PERMIT, UDP, goto, phase};
+use crate::rules::Statement::{Add, Dispatch, In, MidStream, NotIn, Sample};
+use crate::rules::{Chain, Key, Phase, Rule, Ruleset, Set, Value};
 use crate::steering::{ServicePort, Subject};
 
 /// Extends a ruleset that has the shared chains.
 pub(super) fn add(ruleset: &mut Ruleset, ports: &[ServicePort]) {
     for port in ports {
-        for (&client, step) in port.lowered_clients.iter().filter(|(_, step)| **step > port.step) {
+        for (&client, step) in &port.lowered_clients {
             let set = match step {
-                Step::Masquerade => Set::MasqueradedClients,
-                _ => Set::FallbackClients,
+                Step::KubeProxy => Set::FallbackClients,
+                Step::Masquerade if port.step == Step::Direct => Set::MasqueradedClients,
+                _ => continue,
             };
             let frontend = port.frontend;
             ruleset.insert(set, Key::Client(Subject { frontend, client }), Value::None);
@@ -24,8 +26,39 @@ pub(super) fn add(ruleset: &mut Ruleset, ports: &[ServicePort]) {
     }
     if ruleset.sets.contains_key(&Set::FallbackClients) {
         extend(ruleset, Set::Fallbacks, Set::FallbackClients);
-        let translate = ruleset.chains.entry(Chain::Translate).or_default();
-        translate.insert(translate.len() - 1, vec![In(Set::FallbackClients), ACCEPT]);
+        watch_fallback_clients(ruleset);
+    }
+}
+
+/// Tells the holders that a client on kube-proxy is still active, so that its verdict lasts.
+///
+/// Its flows are not sampled, because their replies may arrive through a tunnel. The exception is a flow that a peer
+/// still sends here.
+fn watch_fallback_clients(ruleset: &mut Ruleset) {
+    let rules = vec![
+        vec![
+            UDP,
+            phase(Phase::Direct),
+            NotIn(Set::Throttled),
+            Sample,
+            Add(Set::Attempts),
+            THROTTLE,
+        ],
+        vec![NotIn(Set::Served), Add(Set::Served), Dispatch(Set::Audiences)],
+    ];
+    ruleset.chains.insert(Chain::FallbackClient, rules);
+    let is_client = [In(Set::FallbackClients), In(ESTABLISHED_PERMIT)];
+    for (chain, action) in [
+        (Chain::Known, vec![goto(Chain::FallbackClient)]),
+        (Chain::Translate, vec![goto(Chain::FallbackClient)]),
+        (Chain::Learn, vec![Add(Set::Served), DROP]),
+    ] {
+        let rules = ruleset.chains.entry(chain).or_default();
+        let at = rules
+            .iter()
+            .position(|rule| *rule == [MidStream, DROP])
+            .map_or(0, |at| at + 1);
+        rules.insert(at, [&is_client[..], &action].concat());
     }
 }
 

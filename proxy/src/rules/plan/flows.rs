@@ -22,6 +22,10 @@ use crate::steering::Host;
 /// How long a flow is remembered after its first packet. Conntrack does the same for UDP.
 const UNCONFIRMED: Duration = Duration::from_secs(30);
 
+/// How long an idle TCP connection is remembered; its hash or a search finds it later. The entry node does not see the
+/// server's reset, so a connection that ends that way takes up room for as long.
+const IDLE: Duration = Duration::from_secs(300);
+
 /// How long [`Recent`] has a TCP connection.
 const BRIEFLY: Duration = Duration::from_secs(10);
 
@@ -31,7 +35,7 @@ const NEW_SESSION: Duration = Duration::from_secs(6);
 
 pub(super) const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
-const THROTTLE: Statement = RefreshFor(Throttled, NOTICE_INTERVAL);
+pub(super) const THROTTLE: Statement = RefreshFor(Throttled, NOTICE_INTERVAL);
 
 pub(super) fn chains(host: &Host) -> [(Chain, Vec<Rule>); 6] {
     let first_hop = vec![
@@ -67,7 +71,13 @@ fn follow() -> Vec<Rule> {
             Remove(Connections),
             RefreshFor(Recent, BRIEFLY),
         ],
-        vec![TCP, Select(Connections), IS_LIVE, Refresh(Connections), send()],
+        vec![
+            TCP,
+            Select(Connections),
+            IS_LIVE,
+            RefreshFor(Connections, IDLE),
+            send(),
+        ],
         vec![TCP, Select(Recent), IS_LIVE, RefreshFor(Recent, BRIEFLY), send()],
         vec![TCP, Deselect, ACCEPT],
         vec![Select(Recent)],
@@ -124,6 +134,7 @@ fn learn() -> Vec<Rule> {
     let from_sender = |map, timeout| [vec![Select(Senders)], replace(map, timeout)].concat();
     vec![
         vec![NotIn(ESTABLISHED_PERMIT), DROP],
+        vec![Dispatch(Set::Firewalls)],
         [vec![MidStream], from_sender(Connections, UNCONFIRMED)].concat(),
         [vec![MidStream], from_sender(Recent, BRIEFLY)].concat(),
         vec![MidStream, DROP],

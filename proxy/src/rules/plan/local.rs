@@ -2,10 +2,12 @@
 
 use ferrolb_crds::datapath::Step;
 
+use super::flows::THROTTLE;
 use super::terms::{ACCEPT, ESTABLISHED_PERMIT, NEW_PERMIT, RETURN, TCP, UDP, goto, jump};
 use crate::rules::Statement::{
     Add, AddRefusal, AddServed, Dispatch, FromVip, HasMark, In, LeavesWith, Masquerade, NotIn,
-    OriginallyToVip, RemoveAttempt, RepliesToAttempt, Sample, SetMark, Tcp, Tracked, Translated, Unreplied,
+    OriginallyToVip, Refresh, RemoveAttempt, RepliesToFlowIn, Sample, SetMark, Tcp, Tracked, Translated,
+    Unreplied,
 };
 use crate::rules::{Chain, Rule, Set, TcpFlags};
 use crate::steering::{Host, Permit, ServicePort};
@@ -35,11 +37,23 @@ fn known(mark: Option<u32>) -> Vec<Rule> {
     let mut rules = vec![
         vec![NotIn(Set::Frontends), ACCEPT],
         vec![NotIn(ESTABLISHED_PERMIT), ACCEPT],
-        vec![UDP, In(Set::Hosted), Sample, Add(Set::Attempts)],
         vec![Tcp(TcpFlags::Syn), In(Set::Hosted), Sample, Add(Set::Retries)],
     ];
     // Until a reply makes the flow established, a forward policy admits only its marked packets.
     rules.extend(mark.map(|mark| vec![Unreplied, In(Set::Masqueraded), SetMark(mark)]));
+    rules.extend([
+        // Each flow is sampled once a second, because the kernel is slow to collect many deleted copies of one element.
+        vec![UDP, In(Set::Throttled), ACCEPT],
+        vec![
+            UDP,
+            In(Set::Hosted),
+            Sample,
+            Add(Set::Attempts),
+            In(Set::Dns),
+            THROTTLE,
+        ],
+        vec![UDP, In(Set::Diverted), Refresh(Set::Diverted)],
+    ]);
     rules.push(vec![
         UDP,
         NotIn(Set::Dns),
@@ -58,6 +72,7 @@ fn translate(host: &Host) -> Vec<Rule> {
         vec![In(Set::Hosted), Sample, Add(Set::Attempts)],
         vec![In(Set::Masqueraded), SetMark(host.masquerade_mark)],
         vec![Dispatch(Set::Pickers)],
+        vec![UDP, In(Set::Frontends), NotIn(Set::Dns), Refresh(Set::Diverted)],
     ]
 }
 
@@ -74,7 +89,7 @@ fn postrouting() -> Vec<Rule> {
 fn reply() -> Vec<Rule> {
     let served = |protocol| vec![protocol, Sample, LeavesWith(Permit::New), AddServed];
     vec![
-        vec![Tcp(TcpFlags::Reset), RepliesToAttempt, AddRefusal],
+        vec![Tcp(TcpFlags::Reset), RepliesToFlowIn(Set::Attempts), AddRefusal],
         vec![NotIn(Set::Exits), RETURN],
         vec![RemoveAttempt],
         vec![Tcp(TcpFlags::Reset), RETURN],

@@ -7,10 +7,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use ferrolb_core::net::address::Family;
 
-use super::terms::{DROP, RETURN, SEND, goto};
+use super::probes::is_own_trial;
+use super::terms::{DROP, ESTABLISHED_PERMIT, LEARN_SENDER, RETURN, SEND, TCP, UDP, goto};
 use crate::rules::Statement::{
-    Add, Deselect, DestinationPort, Enter, Forward, ForwardToDestination, Hear, Heard, HeartbeatTo, In,
-    NotHeard, NotTtl, Probe, Reflect, Select, Selected, SourceIn, SourcePort, Ttl,
+    Deselect, Enter, Forward, ForwardToDestination, Hear, Heard, HeartbeatTo, In, NotHeard, NotTtl,
+    Prioritize, Probe, Reflect, Select, Selected, SourceIn, Ttl,
 };
 use crate::rules::{Action, Chain, Forwarding, Key, Phase, Rule, Ruleset, Set, Value};
 use crate::steering::ids::node_id;
@@ -23,7 +24,16 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>, forwarding: For
         let (id, chain) = (Key::Number(node_id(node)), Chain::Node(node));
         ruleset.insert(Set::Ids, Key::Address(node), Value::Node(node));
         ruleset.insert(Set::Nodes, id, Value::Action(Action::Goto(chain)));
-        ruleset.chains.insert(chain, vec![vec![Deselect, Forward(node)]]);
+        // With TEE, the answers to the node's probes take this way too.
+        let answer =
+            (forwarding == Forwarding::Tee).then(|| vec![Ttl(u8::MAX..=u8::MAX), Prioritize, Forward(node)]);
+        ruleset.chains.insert(
+            chain,
+            answer
+                .into_iter()
+                .chain([vec![Deselect, Forward(node)]])
+                .collect(),
+        );
         match peers.get(&node) {
             Some(state) if state.is_searched() => ruleset.insert(Set::Live, id, Value::None),
             Some(state) if state.is_awaited() => ruleset.insert(Set::Awaited, id, Value::None),
@@ -31,26 +41,28 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>, forwarding: For
         }
     }
     ruleset.chains.extend([
-        (Chain::FromProxy, from_proxy(steering, forwarding)),
+        (Chain::ProbePort, probe_port(steering, forwarding)),
         (Chain::Delegate, delegate(steering.delegates)),
     ]);
 }
 
 /// Answers liveness probes, and records heartbeats. Those are answered only while this node is on standby.
-fn from_proxy(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
+/// Both have a TTL of 255, which no routed packet has (RFC 5082).
+fn probe_port(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
     let host = steering.host;
     let own = SocketAddr::new(host.address, host.probe_port);
     let answer = |condition: Rule| match forwarding {
-        Forwarding::Dup => [condition, vec![Reflect(own), ForwardToDestination]].concat(),
+        Forwarding::Dup => [condition, vec![Reflect(own), Prioritize, ForwardToDestination]].concat(),
         Forwarding::Tee => [condition, vec![Select(Set::Ids), Reflect(own), SEND]].concat(),
     };
     let probe = |permit| vec![Probe(own, permit), In(Set::Permit(permit))];
-    let learn_sender = |ttl, port| vec![Ttl(ttl..=ttl), port, Select(Set::Ids), Add(Set::Senders)];
     let hear = |node| Hear(node, host.heartbeat_timeout);
     let mut rules = vec![
-        learn_sender(u8::MAX, DestinationPort(own.port())),
-        learn_sender(u8::MAX - 1, SourcePort(own.port())),
-        vec![Deselect, NotTtl(u8::MAX..=u8::MAX), RETURN],
+        [is_own_trial(host), vec![RETURN]].concat(),
+        // A trial leaves a conntrack entry to a pod, which the client that it imitated must not use.
+        vec![TCP, In(Set::Vips), In(ESTABLISHED_PERMIT), DROP],
+        vec![NotTtl(u8::MAX..=u8::MAX), RETURN],
+        [vec![UDP], LEARN_SENDER.into()].concat(),
     ];
     rules.extend([Permit::Established, Permit::New].map(probe).map(answer));
     if forwarding == Forwarding::Tee {
@@ -67,6 +79,8 @@ fn from_proxy(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
     rules.extend([
         vec![
             HeartbeatTo(own, Heartbeat::Current),
+            Select(Set::Ids),
+            Deselect,
             hear(foreign_address(Family::of(host.address))),
         ],
         answer(vec![HeartbeatTo(own, Heartbeat::Standby), NotHeard(host.address)]),

@@ -8,15 +8,15 @@
 use std::net::IpAddr;
 
 use super::terms::{
-    ACCEPT, ANY_HOLDER, DROP, ENTERS_HERE, ESTABLISHED_PERMIT, FROM_PEER, IN_SEARCH, IS_LIVE, NEW_PERMIT,
-    RETURN, SEND, UDP, goto, jump, phase,
+    ACCEPT, ANY_HOLDER, DROP, ENTERS_HERE, ESTABLISHED_PERMIT, FROM_PEER, IN_SEARCH, IS_LIVE, LEARN_SENDER,
+    NEW_PERMIT, RETURN, SEND, UDP, goto, jump, phase,
 };
 use crate::rules::Phase::{self, Direct, Final, Notice, QuietSearch, Search};
 use crate::rules::Set::{Awaited, Fallbacks, Holders, OnlyPods, Recent, Sessions};
 use crate::rules::Statement::{
-    Deselect, Dispatch, Enter, ForwardToDestination, FromVip, IcmpError, In, MidStream, NotHeard, NotIn,
-    NotTtl, OutOfWindow, Refresh, Remove, Reset, Select, SelectNode, Selected, Tcp, TogglePort, Tracked, Ttl,
-    Unreplied, Untracked,
+    Deselect, DestinationPort, Dispatch, Enter, ForwardToDestination, FromVip, IcmpError, In, MidStream,
+    NotHeard, NotIn, NotTtl, OutOfWindow, Refresh, Remove, Reset, Select, SelectNode, Selected, SourcePort,
+    Tcp, TogglePort, Tracked, Ttl, Unreplied, Untracked,
 };
 use crate::rules::{Chain, Forwarding, Rule, Set, TcpFlags};
 use crate::steering::peers;
@@ -32,7 +32,7 @@ pub(super) fn chains(
     everywhere: Chain,
 ) -> Vec<(Chain, Vec<Rule>)> {
     let mut chains = vec![
-        (Chain::BeforeConntrack, before_conntrack()),
+        (Chain::BeforeConntrack, before_conntrack(steering.host.probe_port)),
         (Chain::Prerouting, prerouting(forwarding)),
         (Chain::Steer, steer(steering)),
         (Chain::Segment, segment(steering)),
@@ -56,13 +56,21 @@ pub(super) fn next_holder(steering: Steering<'_>, holders: &[IpAddr]) -> Vec<Rul
     ]
 }
 
-fn before_conntrack() -> Vec<Rule> {
+fn before_conntrack(probe_port: u16) -> Vec<Rule> {
     vec![
+        vec![
+            DestinationPort(probe_port),
+            NotIn(Set::Frontends),
+            goto(Chain::ProbePort),
+        ],
         vec![FROM_PEER, ACCEPT],
         vec![In(Set::Frontends), goto(Chain::Follow)],
-        // For a frontend that this node does not know yet.
-        vec![phase(Notice), DROP],
-        vec![Ttl(u8::MAX - 1..=u8::MAX), UDP, goto(Chain::FromProxy)],
+        // The answer to a liveness probe.
+        [
+            vec![Ttl(u8::MAX - 1..=u8::MAX - 1), UDP, SourcePort(probe_port)],
+            LEARN_SENDER.into(),
+        ]
+        .concat(),
     ]
 }
 
@@ -150,7 +158,8 @@ fn steer(steering: Steering<'_>) -> Vec<Rule> {
 fn segment(steering: Steering<'_>) -> Vec<Rule> {
     let Steering { host, peers, .. } = steering;
     let is_alone = !peers.values().any(|state| state.is_searched());
-    let mut rules = Vec::from_iter(is_alone.then(|| vec![Refresh(Set::Strays)]));
+    let mut rules = vec![vec![Dispatch(Set::Firewalls)]];
+    rules.extend(is_alone.then(|| vec![Refresh(Set::Strays)]));
     // The connection's node keeps sending notices for as long as its segments arrive in a search.
     rules.push(vec![
         phase(Direct),
@@ -174,7 +183,7 @@ fn segment(steering: Steering<'_>) -> Vec<Rule> {
         vec![ENTERS_HERE, IS_LIVE, goto(Chain::Assign)],
         vec![NotTtl(Final.onward()), jump(Chain::Search)],
         // No node tracks it, but a Service's only pod may still have it.
-        vec![Select(OnlyPods), Dispatch(Set::Firewalls)],
+        vec![Select(OnlyPods)],
         vec![Selected(host.address), Unreplied, Deselect, ACCEPT],
         vec![Selected(host.address), Reset],
         vec![Ttl(Final.onward()), DROP],

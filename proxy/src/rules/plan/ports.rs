@@ -50,6 +50,7 @@ impl<'a> Planner<'a> {
     fn add_established(&mut self, port: &ServicePort) {
         let frontend = port.frontend;
         self.include(Set::Frontends, frontend);
+        self.restrict_sources(port);
         let search = self.search(&port.holders);
         self.dispatch(Set::Searches, frontend, search);
         if !port.audience.is_empty() {
@@ -74,7 +75,6 @@ impl<'a> Planner<'a> {
         if port.is_fallback() {
             return self.include(Set::Fallbacks, frontend);
         }
-        self.restrict_sources(port);
         let usable = steering.usable(port);
         let group = Group::new(steering, port, &usable);
         let group = self.chain(group.chain(), || group.rules(steering));
@@ -105,7 +105,8 @@ impl<'a> Planner<'a> {
         self.dispatch(Set::Pickers, frontend, pick);
     }
 
-    /// Our DNAT precedes kube-proxy's, which therefore cannot enforce the ranges.
+    /// Our DNAT precedes kube-proxy's, which therefore cannot enforce the ranges. They also keep denied clients out of the
+    /// flow tables.
     fn restrict_sources(&mut self, port: &ServicePort) {
         if !port.sources.is_empty() {
             let allow = port.sources.iter().map(|range| vec![SourceIn(*range), RETURN]);

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::rules::Statement::{self, Dispatch, In, NotTtl, Proto, Ttl};
+use crate::rules::Statement::{self, Add, Deselect, Dispatch, In, NotTtl, Proto, Select, Ttl};
 use crate::rules::{Action, Chain, Phase, Set};
 use crate::steering::{Permit, Protocol};
 
@@ -24,6 +24,9 @@ pub(super) const ANY_HOLDER: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// The selected node is a live peer.
 pub(super) const IS_LIVE: Statement = In(Set::Live);
+
+/// Records the MAC address of a packet from a peer's own address.
+pub(super) const LEARN_SENDER: [Statement; 3] = [Select(Set::Ids), Add(Set::Senders), Deselect];
 
 /// Forwards to the selected node.
 pub(super) const SEND: Statement = Dispatch(Set::Nodes);

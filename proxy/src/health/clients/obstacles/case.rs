@@ -11,6 +11,12 @@ use crate::health::evidence::{Evidence, Outcome, Scope};
 /// How long a cleared client is not suspected again.
 const REST: Duration = Duration::from_secs(10);
 
+/// A client without traffic for this long is no longer imitated, and its verdict makes room for any other.
+const IDLE_AFTER: Duration = Duration::from_secs(60);
+
+/// Its verdict ends only after this long, because finding the obstacle again would delay it for seconds.
+const GONE_AFTER: Duration = Duration::from_secs(600);
+
 /// A suspicion is tried on so many endpoints at most.
 const MAX_ENDPOINTS: usize = 8;
 
@@ -24,6 +30,9 @@ pub(super) struct Case {
     evidence: Evidence<Fault>,
     /// When the suspicion arose or last grew. That of a verdict is when it was reached.
     since: Duration,
+    /// When the client last had traffic.
+    active: Duration,
+    is_idle: bool,
     trial: Option<Trial<Purpose>>,
     /// When the last trial started; `None` if the next is due at once.
     tried: Option<Duration>,
@@ -41,6 +50,8 @@ impl Case {
                 None => Evidence::new(Scope::Client),
             },
             since: now,
+            active: now,
+            is_idle: false,
             trial: None,
             tried: None,
             is_cleared: false,
@@ -61,6 +72,17 @@ impl Case {
         self.since
     }
 
+    pub(super) const fn is_idle(&self) -> bool {
+        self.is_idle
+    }
+
+    pub(super) const fn note_active(&mut self, now: Duration) {
+        if let (true, Some(fault)) = (self.is_idle, self.verdict()) {
+            self.evidence = Evidence::inherit(Scope::Client, now, fault);
+        }
+        (self.active, self.is_idle) = (now, false);
+    }
+
     pub(super) const fn is_running(&self) -> bool {
         self.trial.is_some()
     }
@@ -76,7 +98,7 @@ impl Case {
     /// Since when a trial is due, if a verdict is checked at this interval.
     pub(super) fn due(&self, now: Duration, interval: Duration) -> Option<Duration> {
         let due = self.tried.map_or(self.since, |tried| tried + interval);
-        (!self.is_cleared && self.trial.is_none() && due <= now).then_some(due)
+        (!self.is_cleared && !self.is_idle && self.trial.is_none() && due <= now).then_some(due)
     }
 
     pub(super) fn start(&mut self, now: Duration, trial: Trial<Purpose>) {
@@ -119,6 +141,10 @@ impl Case {
 
     /// Returns whether the case goes on.
     pub(super) fn expire(&mut self, now: Duration) -> bool {
+        self.is_idle = now >= self.active + IDLE_AFTER;
+        if self.is_idle {
+            return self.verdict().is_some() && now < self.active + GONE_AFTER;
+        }
         self.evidence.expire(now);
         self.verdict().is_some() || self.is_running() || now < self.since + REST
     }
