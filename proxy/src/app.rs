@@ -182,6 +182,8 @@ impl Proxy<'_> {
             needs_sync |= datapath.tick(&self.cluster, clock::boottime());
             if let Some(wanted) = self.cluster.gateways(family) {
                 needs_sync |= replies.update(clock::boottime(), datapath.host(), &wanted);
+            } else {
+                replies.repair_inherited();
             }
         }
         self.publish_health();

@@ -147,6 +147,8 @@ impl Scope {
             Chain::AfterForward => ("filter", inet(PostRouting), 99),
             Chain::Masquerade => ("nat", inet(PostRouting), 101),
             Chain::MarkRequests => ("filter", inet(PreRouting), -160),
+            // At -150, some firewalls check the reverse path, and wg-quick overwrites the mark.
+            Chain::MarkRequestsAgain => ("filter", inet(PreRouting), -149),
             // After a firewall's reverse path check.
             Chain::MarkReplies => ("filter", inet(PreRouting), 200),
             Chain::MarkOwnReplies => ("route", inet(LocalOut), -140),

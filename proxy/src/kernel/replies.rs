@@ -9,8 +9,9 @@ use ferrolb_core::net::address::Family;
 use tracing::warn;
 
 use super::command::Scope;
+use super::routing::{self, Routing};
+use super::rtnetlink;
 use super::table::Table;
-use super::{routing, rtnetlink};
 use crate::rules::Role;
 use crate::rules::plan::replies;
 use crate::steering::Host;
@@ -19,6 +20,7 @@ use crate::steering::gateways::{Exits, Gateways, Wanted};
 pub(crate) struct ReplyRouting {
     gateways: Gateways,
     table: Table,
+    routing: Routing,
     socket: rtnetlink::Socket,
     /// Whether this process or an earlier one has left anything in the kernel.
     is_installed: bool,
@@ -31,9 +33,11 @@ impl ReplyRouting {
             Table::open(Scope::new(family, Role::Replies))?,
             rtnetlink::Socket::open()?,
         );
+        let routing = Routing::inherit(&socket, family);
         Ok(Self {
             gateways: Gateways::default(),
-            is_installed: table.exists() || routing::exists(&socket, family),
+            is_installed: table.exists() || routing.has_inherited(),
+            routing,
             table,
             socket,
             unused: BTreeSet::new(),
@@ -47,6 +51,11 @@ impl ReplyRouting {
     /// Describes the gateways that this node cannot use.
     pub(crate) fn unused(&self) -> Vec<String> {
         self.unused.iter().cloned().collect()
+    }
+
+    /// Keeps the previous process's routes and routing rules while the pools are unknown, as in an API server outage.
+    pub(crate) fn repair_inherited(&self) {
+        self.routing.repair_inherited(&self.socket);
     }
 
     /// Returns whether [`Self::unused`] changed. Without a host, as while the node lacks its address, the routes stay.
@@ -79,7 +88,9 @@ impl ReplyRouting {
         }
         self.is_installed = true;
         let entries = replies::routing(exits, routing::is_strict);
-        routing::apply(&self.socket, self.table.scope.family, &entries).context("policy routing")?;
+        self.routing
+            .apply(&self.socket, &entries)
+            .context("policy routing")?;
         self.table.detect_damage();
         self.table.apply(replies::ruleset(host, exits)).map(drop)
     }
@@ -87,7 +98,8 @@ impl ReplyRouting {
     pub(crate) fn remove(&mut self) -> Result<()> {
         if self.is_installed {
             self.table.delete()?;
-            routing::apply(&self.socket, self.table.scope.family, &BTreeSet::new())
+            self.routing
+                .apply(&self.socket, &BTreeSet::new())
                 .context("policy routing")?;
             self.is_installed = false;
         }

@@ -7,8 +7,10 @@ use ferrolb_core::net::address::Family;
 use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, Parseable};
 use netlink_packet_route::AddressFamily;
-use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
-use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteFlags, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
 
 use super::rtnetlink::{Socket, address_family, encode};
 use crate::rules::plan::replies::Entry;
@@ -32,41 +34,93 @@ pub(super) fn is_strict(link: &str) -> bool {
     setting(link, "rp_filter").max(setting("all", "rp_filter")) == 1
 }
 
-pub(super) fn exists(socket: &Socket, family: Family) -> bool {
-    list(socket, address_family(family)).is_ok_and(|entries| !entries.is_empty())
+/// The policy routing of one IP family. Network managers and a link that goes down remove its entries.
+pub(super) struct Routing {
+    family: AddressFamily,
+    /// What the previous process left, until this one has a plan.
+    inherited: Vec<Message>,
+    /// The interfaces on which FerroLB turned `src_valid_mark` on. The rules that record it can be removed too.
+    marked_links: BTreeSet<String>,
 }
 
-/// Adds what is missing, and deletes the rest. Network managers and a link that goes down remove entries too.
-pub(super) fn apply(socket: &Socket, family: Family, entries: &BTreeSet<Entry>) -> io::Result<()> {
-    let family = address_family(family);
-    let mut missing = BTreeMap::from_iter(entries.iter().map(|entry| (entry, Message::new(family, entry))));
-    for present in list(socket, family)? {
-        if missing
-            .extract_if(.., |_, wanted| present.includes(wanted))
-            .count()
-            == 0
+impl Routing {
+    pub(super) fn inherit(socket: &Socket, family: Family) -> Self {
+        let family = address_family(family);
+        let mut inherited = list(socket, family).unwrap_or_default();
+        for message in &mut inherited {
+            // The kernel reports state in the flags, and refuses them in a request.
+            match message {
+                Message::Route(route) => route.header.flags = RouteFlags::empty(),
+                Message::Rule(rule) => rule.header.flags = RuleFlags::empty(),
+            }
+        }
+        // A gateway's route needs the one to its subnet.
+        inherited.sort_by_key(
+            |it| !matches!(it, Message::Route(route) if route.header.destination_prefix_length > 0),
+        );
+        Self {
+            family,
+            marked_links: inherited.iter().filter_map(Message::marked_link).collect(),
+            inherited,
+        }
+    }
+
+    pub(super) const fn has_inherited(&self) -> bool {
+        !self.inherited.is_empty()
+    }
+
+    pub(super) fn repair_inherited(&self, socket: &Socket) {
+        if self.has_inherited()
+            && let Ok(present) = list(socket, self.family)
         {
-            present.delete(socket)?;
+            let is_missing = |wanted: &&Message| !present.iter().any(|it| it.includes(wanted));
+            for message in self.inherited.iter().filter(is_missing) {
+                // A route fails while its link is down, and the next call tries again.
+                let _ = message.add(socket);
+            }
         }
     }
-    for entry in entries {
-        let needs_marks = match entry {
-            Entry::SourceMarks(link) if setting(link, "src_valid_mark") != 0 => continue,
-            Entry::SourceMarks(link) => Some(link),
-            _ => None,
-        };
-        match missing.get(entry) {
-            Some(Message::Route(route)) => {
-                socket.request(libc::RTM_NEWROUTE, NLM_F_CREATE, &encode(route))?;
+
+    /// Adds what is missing, and deletes the rest.
+    pub(super) fn apply(&mut self, socket: &Socket, entries: &BTreeSet<Entry>) -> io::Result<()> {
+        self.inherited.clear();
+        for link in self.marked_links.clone() {
+            if !entries.contains(&Entry::SourceMarks(link.clone())) {
+                if has_source_marks(&link) {
+                    socket.set_source_marks(&link, false)?;
+                }
+                self.marked_links.remove(&link);
             }
-            Some(Message::Rule(rule)) => {
-                socket.request(libc::RTM_NEWRULE, NLM_F_CREATE, &encode(rule))?;
-            }
-            None => {}
         }
-        needs_marks.map_or(Ok(()), |link| socket.set_source_marks(link, true))?;
+        let mut missing = BTreeMap::from_iter(
+            entries
+                .iter()
+                .map(|entry| (entry, Message::new(self.family, entry))),
+        );
+        for present in list(socket, self.family)? {
+            if missing
+                .extract_if(.., |_, wanted| present.includes(wanted))
+                .count()
+                == 0
+            {
+                present.delete(socket)?;
+            }
+        }
+        for entry in entries {
+            let needs_marks = match entry {
+                Entry::SourceMarks(link) if !has_source_marks(link) => Some(link),
+                // Another program turned it on.
+                Entry::SourceMarks(link) if !self.marked_links.contains(link) => continue,
+                _ => None,
+            };
+            missing.get(entry).map_or(Ok(()), |message| message.add(socket))?;
+            if let Some(link) = needs_marks {
+                socket.set_source_marks(link, true)?;
+                self.marked_links.insert(link.clone());
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// The routes come first, because a rule is harmless without them.
@@ -150,21 +204,37 @@ impl Message {
         }
     }
 
-    fn delete(&self, socket: &Socket) -> io::Result<()> {
-        let rule = match self {
-            Self::Route(route) => return socket.request(libc::RTM_DELROUTE, 0, &encode(route)).map(drop),
-            Self::Rule(rule) => rule,
-        };
-        for attribute in &rule.attributes {
-            if let RuleAttribute::Iifname(link) = attribute
-                && rule.attributes.contains(&RuleAttribute::Priority(SOURCE_MARKS))
-                && setting(link, "src_valid_mark") != 0
-            {
-                socket.set_source_marks(link, false)?;
-            }
-        }
-        socket.request(libc::RTM_DELRULE, 0, &encode(rule)).map(drop)
+    /// The interface that a [`SOURCE_MARKS`] rule names.
+    fn marked_link(&self) -> Option<String> {
+        let Self::Rule(rule) = self else { return None };
+        let is_record = rule.attributes.contains(&RuleAttribute::Priority(SOURCE_MARKS));
+        rule.attributes.iter().find_map(|attribute| match attribute {
+            RuleAttribute::Iifname(link) if is_record => Some(link.clone()),
+            _ => None,
+        })
     }
+
+    fn add(&self, socket: &Socket) -> io::Result<()> {
+        match self {
+            Self::Route(route) => socket
+                .request(libc::RTM_NEWROUTE, NLM_F_CREATE, &encode(route))
+                .map(drop),
+            Self::Rule(rule) => socket
+                .request(libc::RTM_NEWRULE, NLM_F_CREATE, &encode(rule))
+                .map(drop),
+        }
+    }
+
+    fn delete(&self, socket: &Socket) -> io::Result<()> {
+        match self {
+            Self::Route(route) => socket.request(libc::RTM_DELROUTE, 0, &encode(route)).map(drop),
+            Self::Rule(rule) => socket.request(libc::RTM_DELRULE, 0, &encode(rule)).map(drop),
+        }
+    }
+}
+
+fn has_source_marks(link: &str) -> bool {
+    setting(link, "src_valid_mark") != 0
 }
 
 /// 0 for an interface that is gone.

@@ -59,7 +59,9 @@ pub(crate) fn ruleset(host: &Host, exits: &Exits<'_>) -> Ruleset {
     let requests = host
         .interfaces()
         .map(|link| vec![ArrivesBy(link.index), Dispatch(Set::Gateways)]);
-    ruleset.chains.insert(Chain::MarkRequests, requests.collect());
+    let requests = Vec::from_iter(requests);
+    ruleset.chains.insert(Chain::MarkRequests, requests.clone());
+    ruleset.chains.insert(Chain::MarkRequestsAgain, requests);
     for (&number, exit) in exits {
         let [packet, connection] = [PACKET_MARK, CONNECTION_MARK].map(|base| base + u32::from(number));
         let (own, link) = (Chain::Gateway(number), exit.link.index);

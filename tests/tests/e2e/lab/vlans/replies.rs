@@ -4,8 +4,9 @@ use anyhow::{Context, Result, ensure};
 use ferrolb_tests::lab::node::Node;
 use ferrolb_tests::lab::process::{Launch, Process};
 use ferrolb_tests::lab::product::NAMESPACE;
-use ferrolb_tests::lab::{Lab, VIPS};
+use ferrolb_tests::lab::{Lab, VIPS, eventually};
 use ferrolb_tests::survival::{Held, Protocol};
+use ferrolb_tests::timeouts::REACTION;
 use serde_json::json;
 
 use super::reachability::move_to_n1;
@@ -103,6 +104,74 @@ async fn a_wrong_gateway_breaks_nothing_and_an_uninstall_removes_the_routes() ->
     node.term_datapath().await?;
     assert_eq!(routing(node)?, before);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_routing_returns_also_after_a_restart_in_an_api_outage() -> Result<()> {
+    /// As systemd-networkd does when it restarts.
+    const DELETE: &str = "for family in -4 -6; do
+        ip $family route flush table all protocol 251; ip $family rule flush protocol 251
+    done";
+
+    let site = start_strict().await?;
+    let (lab, node) = (&site.lab, site.lab.node("n1")?);
+    let installed = routing(node)?;
+    ensure!(installed.contains("793:"), "{installed}");
+    let delete_and_wait = async || {
+        node.with_datapath(Process::freeze)?;
+        node.exec("sh", &["-ec", DELETE])?;
+        ensure!(!routing(node)?.contains("proto 251"));
+        node.with_datapath(Process::thaw)?;
+        eventually(REACTION, "the routing is back", async || {
+            let present = routing(node)?;
+            ensure!(present == installed, "{present}");
+            Ok(())
+        })
+        .await
+    };
+    delete_and_wait().await?;
+
+    lab.api_server().freeze()?;
+    node.kill_datapath()?;
+    node.start_datapath()?;
+    eventually(REACTION, "the proxy runs", || node.datapath_metrics()).await?;
+    delete_and_wait().await?;
+    lab.api_server().thaw()?;
+    lab.wait_datapath().await?;
+
+    // Without a DaemonSet, this is an uninstall.
+    node.exec("sh", &["-ec", DELETE])?;
+    node.term_datapath().await?;
+    let left = routing(node)?;
+    ensure!(
+        left.contains("vlan30/src_valid_mark:0") && !left.contains("proto 251"),
+        "{left}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_pass_the_reverse_path_filter_although_a_vpn_overwrites_their_mark() -> Result<()> {
+    const WG_QUICK: &str = "table inet wg-quick { chain premangle { type filter hook prerouting priority -150
+        meta l4proto udp meta mark set ct mark
+    }; }";
+
+    let site = start_strict().await?;
+    site.lab.node("n1")?.exec("nft", &[WG_QUICK])?;
+    Held::open(&site.lab.remote_host()?, &VLAN_VIPS, &[Protocol::Udp])
+        .await
+        .map(drop)
+}
+
+/// One node that uses the gateways, and filters by the reverse path.
+async fn start_strict() -> Result<Site> {
+    let site = Site::start(1).await?;
+    site.lab.node("n1")?.exec("sh", &["-ec", STRICT_RP_FILTER])?;
+    site.start_ferrolb(true).await?;
+    site.set_gateways(&GATEWAYS).await?;
+    site.wait_served(&site.lab.remote_host()?, &VLAN_VIPS, None)
+        .await?;
+    Ok(site)
 }
 
 fn reject_malformed_gateways(lab: &Lab) -> Result<()> {
