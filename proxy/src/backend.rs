@@ -117,8 +117,10 @@ pub(crate) struct Traffic {
     pub(crate) unanswered: BTreeSet<Flow>,
     /// The client repeated its SYN over a second ago.
     pub(crate) retried: BTreeSet<Flow>,
-    /// A SYN-ACK or a datagram has left for the client, or it is active although it alone is left to kube-proxy.
+    /// A SYN-ACK or the reply to a datagram has left for the client, or it is active although it alone is left to kube-proxy.
     pub(crate) served: BTreeSet<Subject>,
+    /// The client has repeated a SYN or sent a datagram, and the reply waits for ARP or NDP.
+    pub(crate) unresolved: BTreeSet<Subject>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -40,7 +40,7 @@ use crate::rules::plan;
 use crate::rules::{Forwarding, Role, Set};
 use crate::steering::ids::node_id;
 use crate::steering::peers::Peers;
-use crate::steering::{Flow, Frontend, Host, Permit, Protocol, Steering, foreign_address};
+use crate::steering::{Flow, Frontend, Host, Permit, Protocol, Steering, Subject, foreign_address};
 
 /// The pause between audits for each rule and element, so that they take a small share of the time.
 const AUDIT_PAUSE: Duration = Duration::from_micros(100);
@@ -59,6 +59,7 @@ pub(crate) struct Kernel {
     conntrack: Conntrack,
     sender: Sender,
     qdiscs: Qdiscs,
+    neighbors: rtnetlink::Socket,
     replayer: Replayer,
     audit_at: Duration,
     /// A change interrupts an audit, which would otherwise delay the removal of a dead node.
@@ -79,6 +80,7 @@ impl Kernel {
             conntrack: Conntrack::open(family)?,
             sender: Sender::open(family),
             qdiscs: Qdiscs::open()?,
+            neighbors: rtnetlink::Socket::open()?,
             replayer: Replayer::default(),
             audit_at: Duration::ZERO,
             peers,
@@ -117,6 +119,11 @@ impl Kernel {
             self.ingress.delete()?;
         }
         self.ingress.apply(ruleset).map(drop)
+    }
+
+    fn is_resolving(&self, client: IpAddr) -> bool {
+        let mut links = self.node.iter().flat_map(|(host, _)| host.interfaces());
+        links.any(|link| link.subnet(client).is_some() && self.neighbors.is_resolving(link.index, client))
     }
 
     /// Those that have been in the set for at least this long.
@@ -251,13 +258,23 @@ impl Backend for Kernel {
 
     fn traffic(&mut self) -> Traffic {
         let served = self.steering.keys(Set::Served);
+        let served = BTreeSet::from_iter(
+            served
+                .iter()
+                .filter_map(|key| set::subject(table_family(self.family), key)),
+        );
+        let retried = self.flows(Set::Retries, Duration::from_secs(1));
+        // A pod also repeats its SYN-ACK to a client that has vanished.
+        let udp = served
+            .iter()
+            .copied()
+            .filter(|it| it.frontend.protocol == Protocol::Udp);
+        let senders = udp.chain(retried.iter().copied().map(Subject::from));
         Traffic {
             unanswered: self.flows(Set::Attempts, Duration::from_secs(1)),
-            retried: self.flows(Set::Retries, Duration::from_secs(1)),
-            served: served
-                .iter()
-                .filter_map(|key| set::subject(table_family(self.family), key))
-                .collect(),
+            unresolved: senders.filter(|it| self.is_resolving(it.client)).collect(),
+            retried,
+            served,
         }
     }
 

@@ -6,6 +6,7 @@ mod obstacles;
 mod pods;
 mod served;
 mod trial;
+mod unresolved;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,6 +21,7 @@ pub(crate) use self::obstacles::{Extent, Finding};
 use self::pods::PodChecks;
 use self::served::ServedClients;
 pub(super) use self::trial::Route;
+use self::unresolved::UnresolvedClients;
 use super::evidence::LIFETIME;
 use crate::backend::probe::{Ids, Probe, Results};
 use crate::backend::{Backend, FlowState, Stale, Traffic};
@@ -49,6 +51,8 @@ pub(crate) struct ClientMonitor {
     stale: BTreeSet<(Duration, Stale)>,
     samples: usize,
     warn_at: Duration,
+    unresolved: UnresolvedClients,
+    warn_of_unresolved_at: Duration,
 }
 
 impl ClientMonitor {
@@ -135,6 +139,7 @@ impl ClientMonitor {
                 unexplained = Some(flow);
             }
         }
+        self.warn_of_unresolved(now, &traffic.unresolved);
         if now >= self.warn_at {
             let mut retried = share(&traffic.retried, self.samples).copied();
             let half_open = retried.find(|flow| state(*flow) == FlowState::HalfOpen);
@@ -192,6 +197,24 @@ impl ClientMonitor {
                 %frontend,
                 %client,
                 "Handshakes through this node do not finish; if that affects many clients, check the firewalls between them and this node"
+            );
+        }
+    }
+
+    /// It has an interval of its own, because the same client causes the less specific warning first.
+    fn warn_of_unresolved(&mut self, now: Duration, sample: &BTreeSet<Subject>) {
+        if let Some(Subject { frontend, client }) = self.unresolved.confirm(now, sample)
+            && now >= self.warn_of_unresolved_at
+        {
+            self.warn_of_unresolved_at = now + WARNING_INTERVAL;
+            warn!(
+                event = "connections_failing",
+                %frontend,
+                %client,
+                likely_cause = "macvlan",
+                "A client keeps sending but does not answer this node's ARP or NDP, as on a macvlan or macvtap interface of \
+                 this node; route its address through a macvlan interface on the host, or set ferrolb.io/datapath=kube-proxy \
+                 on the Service and announce its address from other nodes"
             );
         }
     }

@@ -64,19 +64,8 @@ impl Socket {
     pub(super) fn resolve(&self, link: u32, address: IpAddr) -> bool {
         use NeighbourState::{Failed, Incomplete, Stale};
 
-        let mut message = NeighbourMessage::default();
-        message.header.family = address_family(Family::of(address));
-        message.header.ifindex = link;
-        message
-            .attributes
-            .push(NeighbourAttribute::Destination(address.into()));
-        let replies = self
-            .request(libc::RTM_GETNEIGH, 0, &encode(&message))
-            .unwrap_or_default();
-        let header = replies
-            .first()
-            .and_then(|reply| NeighbourHeader::parse(reply).ok());
-        let state = header.map_or(Failed, |header| header.state);
+        let mut message = neighbor(link, address);
+        let state = self.neighbor_state(&message);
         let is_resolved = !matches!(state, Failed | Incomplete | NeighbourState::None);
         if !is_resolved || state == Stale {
             message.header.flags = NeighbourFlags::Use;
@@ -84,6 +73,21 @@ impl Socket {
             let _ = self.request(libc::RTM_NEWNEIGH, NLM_F_CREATE, &encode(&message));
         }
         is_resolved
+    }
+
+    /// Whether packets wait for a neighbor's MAC address. A failed entry proves less, because it outlasts its route.
+    pub(super) fn is_resolving(&self, link: u32, address: IpAddr) -> bool {
+        self.neighbor_state(&neighbor(link, address)) == NeighbourState::Incomplete
+    }
+
+    fn neighbor_state(&self, neighbor: &NeighbourMessage) -> NeighbourState {
+        let replies = self
+            .request(libc::RTM_GETNEIGH, 0, &encode(neighbor))
+            .unwrap_or_default();
+        let header = replies
+            .first()
+            .and_then(|reply| NeighbourHeader::parse(reply).ok());
+        header.map_or(NeighbourState::Failed, |header| header.state)
     }
 
     /// Sets `src_valid_mark`. A container's `/proc/sys` is read-only, and the library cannot encode a zero.
@@ -99,6 +103,16 @@ impl Socket {
         ];
         self.request(libc::RTM_SETLINK, 0, &parts.concat()).map(drop)
     }
+}
+
+fn neighbor(link: u32, address: IpAddr) -> NeighbourMessage {
+    let mut message = NeighbourMessage::default();
+    message.header.family = address_family(Family::of(address));
+    message.header.ifindex = link;
+    message
+        .attributes
+        .push(NeighbourAttribute::Destination(address.into()));
+    message
 }
 
 pub(super) fn encode(message: &impl Emitable) -> Vec<u8> {

@@ -207,6 +207,7 @@ impl Backend for Kernel {
             other => panic!("{other:?} is not a client"),
         };
         Traffic {
+            unresolved: BTreeSet::new(),
             unanswered: self.flows(Set::Attempts, Duration::from_secs(1)),
             retried: self.flows(Set::Retries, Duration::from_secs(1)),
             served: self

@@ -87,13 +87,14 @@ fn postrouting() -> Vec<Rule> {
 /// A reply counts only if it leaves by an Ethernet interface, and a client only on a steered one, because pods are
 /// clients too. Each protocol has a sampling limit of its own.
 fn reply() -> Vec<Rule> {
-    let served = |protocol| vec![protocol, Sample, LeavesWith(Permit::New), AddServed];
+    let served = |replies: &[_]| [replies, &[Sample, LeavesWith(Permit::New), AddServed]].concat();
     vec![
         vec![Tcp(TcpFlags::Reset), RepliesToFlowIn(Set::Attempts), AddRefusal],
         vec![NotIn(Set::Exits), RETURN],
+        // A pod may keep sending to a client that has vanished.
+        served(&[UDP, RepliesToFlowIn(Set::Attempts)]),
         vec![RemoveAttempt],
         vec![Tcp(TcpFlags::Reset), RETURN],
-        served(TCP),
-        served(UDP),
+        served(&[TCP]),
     ]
 }

@@ -1,0 +1,55 @@
+//! Finds clients on the node's own link whose requests arrive, but whose MAC address the node cannot resolve.
+//!
+//! That is typical of a macvlan or macvtap interface on this node, which the kernel isolates from its parent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::steering::Subject;
+
+/// The last packets of a client that has vanished leave the samples within this time.
+const CONFIRM_AFTER: Duration = Duration::from_secs(5);
+
+/// Longer than the pauses between a client's first retries.
+const FORGET_AFTER: Duration = Duration::from_secs(30);
+
+/// When each was first seen unresolved.
+#[derive(Default)]
+pub(super) struct UnresolvedClients(BTreeMap<Subject, Duration>);
+
+impl UnresolvedClients {
+    /// Returns a client of the sample that has kept sending while unresolved.
+    pub(super) fn confirm(&mut self, now: Duration, sample: &BTreeSet<Subject>) -> Option<Subject> {
+        self.0.retain(|_, since| now < *since + FORGET_AFTER);
+        let mut clients = sample.iter().copied();
+        clients.find(|client| now >= *self.0.entry(*client).or_insert(now) + CONFIRM_AFTER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::steering::{Frontend, Protocol};
+
+    #[test]
+    fn confirms_a_client_that_keeps_sending_but_not_one_that_vanishes_twice() {
+        let frontend = Frontend {
+            vip: [192, 0, 2, 200].into(),
+            protocol: Protocol::Udp,
+            port: 53,
+        };
+        let sample = [Subject {
+            frontend,
+            client: [192, 0, 2, 7].into(),
+        }]
+        .into();
+        let confirmed_at = |seconds: [u64; 4]| {
+            let mut clients = UnresolvedClients::default();
+            seconds
+                .into_iter()
+                .find(|at| clients.confirm(Duration::from_secs(*at), &sample).is_some())
+        };
+        assert_eq!(confirmed_at([0, 1, 5, 6]), Some(5));
+        assert_eq!(confirmed_at([0, 4, 60, 64]), None);
+    }
+}
