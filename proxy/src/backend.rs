@@ -62,7 +62,7 @@ pub(crate) trait Backend {
     /// Connections to this node's endpoints that were lately refused, or whose SYN has had no prompt reply.
     fn failed_connections(&mut self) -> BTreeSet<Flow>;
 
-    /// The UDP flows from outside that this node has left to kube-proxy.
+    /// The UDP flows from outside that this node has left to kube-proxy for lack of an endpoint.
     fn diverted(&mut self) -> BTreeSet<Flow>;
 
     /// Whether any proxy's heartbeats say that its watches work.

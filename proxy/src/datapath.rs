@@ -364,6 +364,7 @@ impl<B: Backend> Datapath<B> {
         let applied = Applied {
             steering,
             lowered: decisions.lowered.clone(),
+            taken_back: &decisions.taken_back,
             failing: self.health.clients().failing(),
         };
         self.flows.follow(now, applied, stale, &mut self.backend);

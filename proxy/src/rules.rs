@@ -34,7 +34,7 @@ pub(crate) struct Ruleset {
 
 pub(crate) type Elements = BTreeMap<Key, Value>;
 
-/// Statements are evaluated in order until a match fails or one gives an action.
+/// Statements are evaluated in order until a match fails or one decides about the packet.
 pub(crate) type Rule = Vec<Statement>;
 
 impl Ruleset {
@@ -160,6 +160,8 @@ pub(crate) enum Statement {
     Translated,
     /// The destination before DNAT was a VIP.
     OriginallyToVip,
+    /// The flow, or the one that an ICMP error quotes, goes to this UDP port.
+    OriginallyToUdpPort(u16),
     /// The index of the output interface.
     LeavesBy(u32),
     /// The output interface has this permit.

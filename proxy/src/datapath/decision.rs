@@ -35,6 +35,8 @@ pub(crate) struct Decisions {
     pub(crate) services: Vec<Decision>,
     /// The frontends that an obstacle or a pin keeps below the direct path.
     pub(crate) lowered: BTreeSet<(Frontend, Step)>,
+    /// The frontends that are masqueraded only while kube-proxy would use a failed pod.
+    pub(crate) taken_back: BTreeSet<Frontend>,
 }
 
 impl Handling {

@@ -49,6 +49,10 @@ impl Knowledge<'_> {
                     .lowered
                     .extend(lowered.map(|port| (port.frontend, port.step)));
             }
+            if decision.handling.step() == Step::KubeProxy {
+                let taken_back = ports.iter().filter(|port| port.step == Step::Masquerade);
+                decisions.taken_back.extend(taken_back.map(|port| port.frontend));
+            }
             decisions.services.push(decision);
         }
         decisions

@@ -15,6 +15,8 @@ pub(crate) struct Applied<'a> {
     pub(crate) steering: Steering<'a>,
     /// The frontends that an obstacle or a pin keeps below the direct path.
     pub(crate) lowered: BTreeSet<(Frontend, Step)>,
+    /// Those that are taken back from kube-proxy, with only some of their endpoints.
+    pub(crate) taken_back: &'a BTreeSet<Frontend>,
     /// The local endpoints that the rules avoid.
     pub(crate) failing: BTreeSet<SocketAddr>,
 }
@@ -37,7 +39,7 @@ pub(super) struct Cleanup {
     failing: BTreeSet<SocketAddr>,
     /// The peers whose connections are reset.
     dead: BTreeSet<IpAddr>,
-    /// The endpoints on live nodes of each UDP port.
+    /// The endpoints on live nodes of each UDP port on the direct path.
     live: BTreeMap<Frontend, BTreeSet<SocketAddr>>,
 }
 
@@ -59,6 +61,7 @@ impl Cleanup {
         let Applied {
             steering,
             lowered,
+            taken_back,
             failing,
         } = applied;
         let frontends = || steering.ports.iter().map(|port| port.frontend);
@@ -67,10 +70,13 @@ impl Cleanup {
             Rules::Damaged => frontends().map(Stale::Unreplied).collect(),
             Rules::Own => Vec::new(),
         };
-        if self.has_gap() {
+        if self.rules == Rules::Inherited {
             // Those rules may have translated flows to endpoints that this process has never known. The list of a
             // port that cannot be steered may lack some.
-            let known = steering.ports.iter().filter(|port| port.step != Step::KubeProxy);
+            let known = steering
+                .ports
+                .iter()
+                .filter(|port| port.step != Step::KubeProxy && !taken_back.contains(&port.frontend));
             stale.extend(known.map(|port| {
                 Stale::OtherEndpoints(
                     port.frontend,
@@ -107,7 +113,7 @@ impl Cleanup {
         for port in steering
             .ports
             .iter()
-            .filter(|port| port.frontend.protocol == Protocol::Udp)
+            .filter(|port| port.frontend.protocol == Protocol::Udp && port.step == Step::Direct)
         {
             let live = port
                 .endpoints
@@ -116,8 +122,8 @@ impl Cleanup {
             let live = BTreeSet::from_iter(live.map(|pod| pod.address));
             let are_new = before
                 .get(&port.frontend)
-                .is_some_and(|old| old.is_disjoint(&live));
-            if are_new && !live.is_empty() && port.step == Step::Direct {
+                .is_none_or(|old| old.is_disjoint(&live));
+            if are_new && !live.is_empty() {
                 restored.insert(port.frontend);
             }
             self.live.insert(port.frontend, live);

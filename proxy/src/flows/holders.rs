@@ -113,7 +113,8 @@ impl Holders {
                     .map(|member| member.address),
             );
             let mut audience = BTreeSet::new();
-            if holders.contains(&own) {
+            // Any entry node reports the traffic of the clients that it leaves to kube-proxy.
+            if holders.contains(&own) || !port.lowered_clients.is_empty() {
                 audience.extend(holders.iter().chain(&port.owner).filter(|node| **node != own));
             }
             self.involved.extend(holders.iter().chain(&audience));
@@ -147,7 +148,7 @@ impl Holders {
                 .map(|port| port.frontend)
                 .filter(|it| !self.ports.contains_key(it));
             for (node, state) in peers {
-                if matches!(state, PeerState::Standby | PeerState::Expired) {
+                if *state != PeerState::Up {
                     self.unaware.extend(new.clone().map(|frontend| (frontend, *node)));
                 }
             }

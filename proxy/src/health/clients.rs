@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::{Cause, FamilyDetails};
 use tracing::{info, warn};
 
@@ -25,7 +26,7 @@ use self::unresolved::UnresolvedClients;
 use super::evidence::LIFETIME;
 use crate::backend::probe::{Ids, Probe, Results};
 use crate::backend::{Backend, FlowState, Stale, Traffic};
-use crate::steering::{Flow, Protocol, Subject};
+use crate::steering::{Flow, Protocol, Subject, foreign_address};
 
 const MAX_LOOKUPS: usize = 256;
 
@@ -257,7 +258,11 @@ impl ClientMonitor {
         for (service, finding) in &findings {
             let known = self.findings.get(service).map(|known| &known.clients);
             let is_new = |(client, step): &(_, _)| known.and_then(|known| known.get(*client)) != Some(*step);
-            for (client, step) in finding.clients.iter().filter(is_new) {
+            let real = finding
+                .clients
+                .iter()
+                .filter(|(client, _)| **client != foreign_address(Family::of(**client)));
+            for (client, step) in real.filter(is_new) {
                 info!(
                     event = "client_step_changed",
                     vip = %finding.subject.frontend.vip,

@@ -68,6 +68,7 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
             .lookup(Set::Permit(permit), None),
         Statement::FromVip => rule.load(&[Field::Source]).lookup(Set::Vips, None),
         Statement::OriginallyToVip => rule.load(&[Field::OriginalDestination]).lookup(Set::Vips, None),
+        Statement::OriginallyToUdpPort(port) => originally_to_udp_port(rule, port),
         Statement::LeavesBy(index) => rule.equals(Field::OutputInterface, &index.to_ne_bytes()),
         Statement::HasMark(mark) => rule.has_bit(Field::Mark, mark),
         Statement::Marked(mark, mask) => rule
@@ -198,6 +199,16 @@ fn replies_to(rule: Program, mark: u32) -> Program {
         .bitwise(&MARK_MASK.to_ne_bytes(), &[0; 4])
         .compare(Equal, &mark.to_ne_bytes())
         .equals(Field::ConntrackDirection, &[1])
+}
+
+fn originally_to_udp_port(rule: Program, port: u16) -> Program {
+    // NFTA_CT_DREG, _KEY, _DIRECTION
+    let load = |key: i32| numbers(&[(1, register(0).into()), (2, key as u32)]);
+    let original_port = [load(libc::NFT_CT_PROTO_DST), vec![DefaultNla::new(3, vec![0])]].concat();
+    rule.then(expression("ct", load(libc::NFT_CT_PROTOCOL)))
+        .compare(Equal, &[Protocol::Udp as u8])
+        .then(expression("ct", original_port))
+        .compare(Equal, &port.to_be_bytes())
 }
 
 fn set_connection_mark(rule: Program, mark: u32) -> Program {

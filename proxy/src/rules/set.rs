@@ -72,7 +72,7 @@ pub(crate) enum Set {
     Sessions,
     /// The flows that were announced or refreshed within the last second.
     Throttled,
-    /// The UDP flows from outside that this node has left to kube-proxy.
+    /// The UDP flows from outside that this node has left to kube-proxy for lack of an endpoint.
     Diverted,
     /// Flows to local endpoints that have had no reply yet.
     Attempts,

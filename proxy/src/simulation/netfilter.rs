@@ -284,6 +284,9 @@ fn matches(statement: &Statement, packet: &Packet) -> Option<bool> {
         (Statement::SourceIn(range), _) => range.contains(&packet.source.ip()),
         (Statement::Share(hash, range, parts), _) => range.contains(&share(*hash, packet, *parts)),
         (Statement::NotTtl(range), _) => !range.contains(&packet.ttl),
+        (Statement::OriginallyToUdpPort(port), _) => {
+            [packet.source.port(), packet.destination.port()].contains(port)
+        }
         (Statement::SourcePort(port), _) => packet.source.port() == *port,
         (Statement::DestinationPort(port), _) => packet.destination.port() == *port,
         (Statement::Probe(to, permit), _) => has_byte(*to, *permit as u8, *permit as u8),

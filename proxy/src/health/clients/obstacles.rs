@@ -369,12 +369,15 @@ impl Cases {
     fn expire(&mut self, now: Duration) {
         self.all.retain(|_, case| case.expire(now));
         self.extent.expire(now);
-        // An obstacle that all clients meet outlasts them, and an arbitrary address shows when it is gone.
-        if self.extent.verdict() == Some(Extent::All)
+        // The trials go on while the whole Service is lowered, if possible with an address that no client has.
+        if self.extent() == Some(Extent::All)
             && let Some((main, _)) = self.main().filter(|(main, _)| self.is_idle(*main))
             && let Some(mut case) = self.all.remove(&main)
         {
-            let client = foreign_address(Family::of(main.client));
+            let client = match self.extent.verdict() {
+                Some(Extent::All) => foreign_address(Family::of(main.client)),
+                _ => main.client,
+            };
             case.note_active(now);
             self.all.insert(Subject { client, ..main }, case);
         }

@@ -324,3 +324,28 @@ fn an_upgrade_keeps_the_sessions_and_deletes_the_retired_sets() {
     assert_eq!(table.keys(Set::Sessions).len(), 1);
     assert!(!shell("nft list sets").contains("buckets"));
 }
+
+#[test]
+#[ignore = "needs root; run by cargo xtask test"]
+fn only_a_node_can_refuse_a_liveness_probe() {
+    for family in Family::ALL {
+        open(family).apply(usual(family)).unwrap();
+        let [own, peer, client] =
+            [(0, 0), (0, 1), (3, 0)].map(|(network, at)| fixtures::address(family, network, at));
+        let flags = if family == Family::V6 { "nodad" } else { "" };
+        shell(&format!(
+            "ip link set lo up; for it in {own} {peer} {client}; do ip address add $it dev lo {flags}; done"
+        ));
+        let is_refused = |server| {
+            let socket = std::net::UdpSocket::bind((own, 0)).unwrap();
+            socket.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
+            socket.connect(server).unwrap();
+            socket.send(b"?").unwrap();
+            socket.recv(&mut [0]).unwrap_err().kind() == io::ErrorKind::ConnectionRefused
+        };
+        assert_eq!(
+            [(peer, 7978), (client, 7978), (client, 9)].map(is_refused),
+            [true, false, true]
+        );
+    }
+}

@@ -32,7 +32,7 @@ pub(super) struct Affinity<'a> {
 }
 
 impl Affinity<'_> {
-    /// Records a notice, or selects the node of a new flow's client. It jumps to no chain with a dispatch, because
+    /// Records a notice, or selects the node of a new flow's client. It jumps to no chain with a verdict map, because
     /// many kernels validate every path through the chains.
     pub(super) fn find(&self, steering: Steering<'_>, group: Chain) -> Vec<Rule> {
         let (service, own) = (service_id(self.port), steering.host.address);

@@ -5,9 +5,9 @@ use ferrolb_crds::datapath::Step;
 use super::flows::THROTTLE;
 use super::terms::{ACCEPT, ESTABLISHED_PERMIT, NEW_PERMIT, RETURN, TCP, UDP, goto, jump};
 use crate::rules::Statement::{
-    Add, AddRefusal, AddServed, Dispatch, FromVip, HasMark, In, LeavesWith, Masquerade, NotIn,
-    OriginallyToVip, Refresh, RemoveAttempt, RepliesToFlowIn, Sample, SetMark, Tcp, Tracked, Translated,
-    Unreplied,
+    Add, AddRefusal, AddServed, Dispatch, FromVip, HasMark, IcmpError, In, LeavesWith, Masquerade, NotIn,
+    OriginallyToUdpPort, OriginallyToVip, Refresh, RemoveAttempt, RepliesToFlowIn, Sample, SetMark, Tcp,
+    Tracked, Translated, Unreplied,
 };
 use crate::rules::{Chain, Rule, Set, TcpFlags};
 use crate::steering::{Host, Permit, ServicePort};
@@ -19,7 +19,7 @@ pub(super) fn chains(host: &Host, ports: &[ServicePort]) -> Vec<(Chain, Vec<Rule
     };
     let mark = ports.iter().any(masquerades).then_some(host.masquerade_mark);
     let mut chains = vec![
-        (Chain::Known, known(mark)),
+        (Chain::Known, known(host, mark)),
         (Chain::Translate, translate(host)),
         (Chain::Postrouting, postrouting()),
         (Chain::Reply, reply()),
@@ -33,8 +33,13 @@ pub(super) fn chains(host: &Host, ports: &[ServicePort]) -> Vec<(Chain, Vec<Rule
 }
 
 /// A further SYN or datagram of a flow that this node tracks. An obstacle can appear in the middle of a UDP session.
-fn known(mark: Option<u32>) -> Vec<Rule> {
+fn known(host: &Host, mark: Option<u32>) -> Vec<Rule> {
     let mut rules = vec![
+        vec![
+            IcmpError,
+            OriginallyToUdpPort(host.probe_port),
+            goto(Chain::Refusal),
+        ],
         vec![NotIn(Set::Frontends), ACCEPT],
         vec![NotIn(ESTABLISHED_PERMIT), ACCEPT],
         vec![Tcp(TcpFlags::Syn), In(Set::Hosted), Sample, Add(Set::Retries)],
@@ -72,7 +77,6 @@ fn translate(host: &Host) -> Vec<Rule> {
         vec![In(Set::Hosted), Sample, Add(Set::Attempts)],
         vec![In(Set::Masqueraded), SetMark(host.masquerade_mark)],
         vec![Dispatch(Set::Pickers)],
-        vec![UDP, In(Set::Frontends), NotIn(Set::Dns), Refresh(Set::Diverted)],
     ]
 }
 

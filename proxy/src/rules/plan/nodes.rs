@@ -42,6 +42,7 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>, forwarding: For
     }
     ruleset.chains.extend([
         (Chain::ProbePort, probe_port(steering, forwarding)),
+        (Chain::Refusal, refusal()),
         (Chain::Delegate, delegate(steering.delegates)),
     ]);
 }
@@ -87,6 +88,14 @@ fn probe_port(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
         vec![HeartbeatTo(own, Heartbeat::Standby), DROP],
     ]);
     rules
+}
+
+/// An ICMP error about a liveness probe says that a peer runs without rules, so only a node may send one.
+fn refusal() -> Vec<Rule> {
+    vec![
+        vec![Select(Set::Ids), Deselect, RETURN],
+        vec![In(ESTABLISHED_PERMIT), DROP],
+    ]
 }
 
 /// Passes a client's packet to a peer whose proxy serves, if there is one, unless its flow is recorded on such a peer.

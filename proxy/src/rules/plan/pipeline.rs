@@ -15,10 +15,10 @@ use crate::rules::Phase::{self, Direct, Final, Notice, QuietSearch, Search};
 use crate::rules::Set::{Awaited, Fallbacks, Holders, OnlyPods, Recent, Sessions};
 use crate::rules::Statement::{
     Deselect, DestinationPort, Dispatch, Enter, ForwardToDestination, FromVip, IcmpError, In, MidStream,
-    NotHeard, NotIn, NotTtl, OutOfWindow, Refresh, Remove, Reset, Select, SelectNode, Selected, SourcePort,
-    Tcp, TogglePort, Tracked, Ttl, Unreplied, Untracked,
+    NotHeard, NotIn, NotTtl, OutOfWindow, ProbeFrom, Refresh, Remove, Reset, Select, SelectNode, Selected,
+    SourcePort, Tcp, TogglePort, Tracked, Ttl, Unreplied, Untracked,
 };
-use crate::rules::{Chain, Forwarding, Rule, Set, TcpFlags};
+use crate::rules::{Chain, Forwarding, NOTICE_TAG, Rule, Set, TcpFlags};
 use crate::steering::peers;
 use crate::steering::{Standing, Steering};
 
@@ -65,6 +65,8 @@ fn before_conntrack(probe_port: u16) -> Vec<Rule> {
         ],
         vec![FROM_PEER, ACCEPT],
         vec![In(Set::Frontends), goto(Chain::Follow)],
+        // A proxy's own notice, for a frontend that this node does not know yet.
+        vec![phase(Notice), ProbeFrom(NOTICE_TAG), DROP],
         // The answer to a liveness probe.
         [
             vec![Ttl(u8::MAX - 1..=u8::MAX - 1), UDP, SourcePort(probe_port)],

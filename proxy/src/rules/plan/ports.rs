@@ -10,7 +10,7 @@ use super::groups::Group;
 use super::terms::{DROP, RETURN};
 use super::{flows, pipeline};
 use crate::rules::Action::Jump;
-use crate::rules::Statement::{DnatToSlot, SourceIn};
+use crate::rules::Statement::{DnatToSlot, Refresh, SourceIn};
 use crate::rules::{Chain, Key, Rule, Ruleset, Set, Value};
 use crate::steering::ids::{chain_id, node_id};
 use crate::steering::peers::Priority;
@@ -72,6 +72,9 @@ impl<'a> Planner<'a> {
     /// What takes new flows to their pods.
     fn add_new(&mut self, port: &ServicePort) {
         let (steering, frontend) = (self.steering, port.frontend);
+        if port.endpoints.is_empty() {
+            self.record_diverted(port);
+        }
         if port.is_fallback() {
             return self.include(Set::Fallbacks, frontend);
         }
@@ -90,7 +93,7 @@ impl<'a> Planner<'a> {
             self.dispatch(Set::Affinities, frontend, find);
         }
         if local.is_empty() {
-            return;
+            return self.record_diverted(port);
         }
         self.include(Set::Hosted, frontend);
         if port.step == Step::Masquerade {
@@ -114,6 +117,14 @@ impl<'a> Planner<'a> {
                 allow.chain([vec![DROP]]).collect()
             });
             self.dispatch(Set::Firewalls, port.frontend, chain);
+        }
+    }
+
+    /// kube-proxy gets a new flow that stays on a node without an endpoint.
+    fn record_diverted(&mut self, port: &ServicePort) {
+        if port.frontend.protocol == Protocol::Udp && !port.is_dns {
+            let divert = self.chain(Chain::Divert, || vec![vec![Refresh(Set::Diverted)]]);
+            self.dispatch(Set::Pickers, port.frontend, divert);
         }
     }
 
