@@ -27,7 +27,10 @@ use tokio::task::spawn_blocking;
 
 use super::links::Link;
 use super::policy::{Phase, Relay};
-use super::rules::{ADMITTED, Chain, Delivery, JUST_RELAYED, Ports, RELAYED, Rule, Set, WAITING};
+use super::rules::{
+    ADMISSION_QUOTAS, ADMITTED, Chain, Delivery, JUST_RELAYED, Ports, RELAYED, Rule, SEGMENT_QUOTAS, Set,
+    WAITING,
+};
 
 /// Outlives the process. The kernel translates established connections only while some table has a NAT chain and
 /// some rule uses conntrack, and a node without kube-proxy may have no other.
@@ -48,11 +51,14 @@ const CHAINS: [(Chain, BaseChain); 7] = [
 const PREROUTING: BaseChain = ("prerouting", "nat", PreRouting, -90);
 
 /// Each set with its capacity and timeout. An admission also ends when the firewall's rules change.
-const SETS: [(Set, u32, Duration); 4] = [
+/// One client's quota fills less than half of a set within its timeout.
+const SETS: [(Set, u32, Duration); 6] = [
     (ADMITTED, 1 << 18, Duration::from_secs(3_600)),
     (WAITING, 1 << 14, Duration::from_secs(60)),
-    (RELAYED, 1 << 12, Duration::from_secs(60)),
-    (JUST_RELAYED, 1 << 12, Duration::from_secs(3)),
+    (RELAYED, 1 << 14, Duration::from_secs(60)),
+    (JUST_RELAYED, 1 << 14, Duration::from_secs(3)),
+    (ADMISSION_QUOTAS, 1 << 18, Duration::from_secs(60)),
+    (SEGMENT_QUOTAS, 1 << 14, Duration::from_secs(60)),
 ];
 
 type BaseChain = (&'static str, &'static str, InetHookNumber, i32);
@@ -117,6 +123,7 @@ impl Table {
             (ADMITTED, old_firewall != firewall),
             (WAITING, old_relay != relay),
             (RELAYED, old_relay != relay),
+            (SEGMENT_QUOTAS, old_relay != relay),
         ];
         let stale = stale.into_iter().filter(|(_, is_stale)| *is_stale);
         let mut commands = vec![flush()];
@@ -246,7 +253,7 @@ fn explain(vip: IpAddr, error: &io::Error) -> anyhow::Error {
              run only one instance per node"
         }
         _ => {
-            "it needs Linux 5.12 or later with the modules nf_tables, nft_chain_nat, nft_nat, nft_ct and \
+            "it needs Linux 5.12 or later with the modules nf_tables, nft_chain_nat, nft_nat, nft_ct, nft_limit and \
               nft_reject_ipv4 or nft_reject_ipv6. With SELinux, load them at boot"
         }
     };
@@ -307,3 +314,6 @@ fn elements((name, _): Set) -> SetElementMessage {
     ];
     SetElementMessage { attributes }
 }
+
+#[cfg(test)]
+mod tests;

@@ -7,27 +7,34 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use ferrolb_runtime::netfilter::program::{
-    ACK, ADD, FIN, Forwarding, PSH, Program, RST, STATE_INVALID, STATE_NEW, SYN, TCP,
+    ACK, ADD, FIN, Forwarding, PSH, Program, RST, STATE_INVALID, STATE_NEW, SYN, TCP, UPDATE,
 };
-use ferrolb_runtime::netfilter::{Family, Field, octets};
+use ferrolb_runtime::netfilter::{Family, Field, expression, numbers, octets, register};
+use netlink_packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED};
 use netlink_packet_netfilter::nftables::Operator::{Equal, LessThanEqual, NotEqual};
 use netlink_packet_netfilter::nftables::{DataAttribute, Verdict, VerdictAttribute};
 
 use super::links::Link;
 use super::policy::{Phase, Relay};
 
-/// Marks a segment that the owner passed on, so that it is not passed on again.
+/// Marks a segment that the owner passed on, so that it is not passed on again. A client can set it too, so it
+/// must admit nothing.
 const RELAYED_TTL: u8 = 2;
 const DEFAULT_TTL: u8 = 64;
 
 /// `IPS_DST_NAT`.
 const STATUS_DNAT: u32 = 1 << 5;
 
+const PROTOCOLS_WITH_PORTS: [u8; 3] = [TCP, libc::IPPROTO_UDP as u8, libc::IPPROTO_SCTP as u8];
+
 /// The clients and ports that the firewall has admitted.
 pub(super) const ADMITTED: Set = (
     "admitted",
     &[Field::Source, Field::Protocol, Field::DestinationPort],
 );
+
+/// ICMP has its type and code in place of a source port.
+const ADMITTED_ICMP: Set = (ADMITTED.0, &[Field::Source, Field::Protocol, Field::SourcePort]);
 
 /// The connections that wait for the previous owner, with the sequence number that resets each.
 pub(super) const WAITING: Set = (
@@ -44,6 +51,11 @@ pub(super) const WAITING: Set = (
 pub(super) const RELAYED: Set = ("relayed", SEGMENT);
 pub(super) const JUST_RELAYED: Set = ("just-relayed", SEGMENT);
 const SEGMENT: &[Field] = &[Field::Source, Field::SourcePort, Field::TCP_SEQUENCE];
+
+/// A token bucket per client, so that none can fill the sets above.
+pub(super) const ADMISSION_QUOTAS: Set = ("admission-quotas", &[Field::Source]);
+pub(super) const SEGMENT_QUOTAS: Set = ("segment-quotas", &[Field::Source]);
+const RECORDS_PER_MINUTE: u32 = 2_048;
 
 /// The name and key of a set that rules add to.
 pub(super) type Set = (&'static str, &'static [Field]);
@@ -65,6 +77,14 @@ pub(super) enum Chain {
     /// Packets of its pods that were not translated.
     Forward,
     Postrouting,
+}
+
+/// A kind of traffic that the VIP serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    ApiServer,
+    Host,
+    Icmp,
 }
 
 /// The ports of a VIP.
@@ -106,10 +126,12 @@ impl Delivery {
         };
         rules.extend(self.incoming().into_iter().map(|rule| (Chain::Prerouting, rule)));
         if self.is_owner {
-            let own = self.translate(&self.to_vip(), &[]);
-            rules.extend(own.into_iter().map(|rule| (Chain::Output, rule)));
+            let own = self.targets(&self.to_vip(), &[]).into_iter();
+            rules.extend(own.map(|(rule, target)| (Chain::Output, self.translate(rule, target))));
         }
-        rules.extend(self.firewall.map(|_| (Chain::Admit, self.admit())));
+        if self.firewall.is_some() {
+            rules.extend(self.admit().map(|rule| (Chain::Admit, rule)));
+        }
         if self.phase == Phase::Evicting && !self.is_owner {
             rules.push((Chain::Admit, self.evict()));
         }
@@ -136,7 +158,7 @@ impl Delivery {
     /// and the kernel resets its connection.
     fn established(&self, forwarding: Option<Forwarding>) -> Vec<Rule> {
         let unknown = |rule: Program| mid_stream(rule).has_bit(Field::ConntrackState, STATE_NEW);
-        let mut rules = vec![(Chain::Unknown, accept(relayed(unknown(self.to_vip()))))];
+        let mut rules = vec![(Chain::Unknown, accept(relayed(self.to_vip())))];
         // Connections that this node and its pods opened before it became the owner.
         let own = self
             .to_vip()
@@ -187,54 +209,78 @@ impl Delivery {
             false => self.on_lan().filter(|_| self.phase == Phase::Serving).collect(),
         };
         for packets in delivered {
-            rules.extend(self.firewall.map(|_| self.ask_firewall(packets.clone())));
-            rules.extend(self.translate(&packets, &self.ports.host));
+            for (rule, target) in self.targets(&packets, &self.ports.host) {
+                match self.firewall {
+                    Some(_) => rules.extend(self.ask_firewall(rule, target)),
+                    None => rules.push(self.translate(rule, target)),
+                }
+            }
+            rules.push(discard(packets));
         }
         rules
     }
 
-    fn translate(&self, packets: &Program, host_ports: &[u16]) -> Vec<Program> {
-        let to_node = |rule: Program| rule.constant(0, &octets(self.link.node_address)).dnat(false);
-        let api_server = SocketAddr::new(self.link.node_address, self.ports.api_server);
-        let api = self
-            .ports
-            .of_api_server()
-            .map(|port| to_port(packets.clone().protocol(TCP), port));
-        let mut rules = Vec::from_iter(api.map(|rule| rule.endpoint(api_server).dnat(true)));
-        if host_ports.is_empty() {
-            rules.push(to_node(packets.clone()));
-        } else {
-            rules.extend(
-                host_ports
-                    .iter()
-                    .map(|port| to_node(to_port(packets.clone(), *port))),
-            );
-            rules.push(to_node(packets.clone().protocol(self.icmp())));
-            rules.push(discard(packets.clone()));
+    /// Selects the packets that are served. The first match applies.
+    fn targets(&self, packets: &Program, host_ports: &[u16]) -> Vec<(Program, Target)> {
+        let of = |protocol| packets.clone().protocol(protocol);
+        let api = self.ports.of_api_server();
+        let mut targets = Vec::from_iter(api.map(|port| (to_port(of(TCP), port), Target::ApiServer)));
+        targets.push((of(self.icmp()), Target::Icmp));
+        // Conntrack has one entry for all of a client's packets of any other protocol.
+        for port in host_ports {
+            targets.extend(PROTOCOLS_WITH_PORTS.map(|protocol| (to_port(of(protocol), *port), Target::Host)));
         }
-        rules
+        targets.extend(host_ports.is_empty().then(|| (packets.clone(), Target::Host)));
+        targets
+    }
+
+    fn translate(&self, rule: Program, target: Target) -> Program {
+        let node = self.link.node_address;
+        match target {
+            Target::ApiServer => rule
+                .endpoint(SocketAddr::new(node, self.ports.api_server))
+                .dnat(true),
+            Target::Host | Target::Icmp => rule.constant(0, &octets(node)).dnat(false),
+        }
     }
 
     /// Shows the firewall a client's first packet as if it were sent to the node: rewritten, but not marked as
     /// translated. If the firewall accepts it, [`Self::admit`] lets the retransmission through.
-    fn ask_firewall(&self, packets: Program) -> Program {
-        let rule = packets.load(&[Field::Protocol]).compare(NotEqual, &[self.icmp()]);
-        let rule = rule.load(ADMITTED.1).is_in(ADMITTED.0, false);
-        accept(
-            rule.constant(0, &octets(self.link.node_address))
-                .store_address(Field::Destination),
-        )
+    fn ask_firewall(&self, packets: Program, target: Target) -> [Program; 2] {
+        let (set, key) = if target == Target::Icmp {
+            ADMITTED_ICMP
+        } else {
+            ADMITTED
+        };
+        [
+            self.translate(packets.clone().load(key).is_in(set, true), target),
+            accept(with_destination(packets, self.link.node_address)),
+        ]
     }
 
-    fn admit(&self) -> Program {
+    fn admit(&self) -> [Program; 4] {
         let rule = self.packets(Field::Destination, self.link.node_address);
         let rule = rule
             .equals(Field::OriginalDestination, &octets(self.vip))
             .equals(Field::ConntrackDirection, &[0]);
-        let rule = rule
+        let shown = rule
             .masked(Field::ConntrackStatus, &STATUS_DNAT.to_ne_bytes())
             .compare(Equal, &[0; 4]);
-        discard(add(rule, ADMITTED))
+        let record = |operator, set| {
+            let rule = shown
+                .clone()
+                .load(&[Field::Protocol])
+                .compare(operator, &[self.icmp()]);
+            add(within_quota(rule, ADMISSION_QUOTAS), set)
+        };
+        [
+            // A firewall may filter only SYNs, so another segment proves nothing. Its connection is not on this node.
+            with_destination(mid_stream(shown.clone()), self.vip).reset(),
+            record(Equal, ADMITTED_ICMP),
+            record(NotEqual, ADMITTED),
+            // A rule ends early if it cannot add its record.
+            discard(shown),
+        ]
     }
 
     /// Resets the API connections that conntrack still translates to this node. Those of the node and its pods never
@@ -282,8 +328,10 @@ impl Delivery {
 impl Relay {
     /// Records the connections that need a reset if the previous owner does not come back.
     fn record(self, segments: Program) -> Option<Program> {
+        let acknowledgments = segments.tcp_flags(ACK).compare(Equal, &[ACK]);
+        let new = acknowledgments.load(WAITING.1).is_in(WAITING.0, false);
         self.is_in_doubt
-            .then(|| add(segments.tcp_flags(ACK).compare(Equal, &[ACK]), WAITING))
+            .then(|| add(within_quota(new, SEGMENT_QUOTAS), WAITING))
     }
 
     /// The kernel would send these segments to a stale neighbor entry, whose node may route them back. They would loop,
@@ -318,7 +366,7 @@ fn give_up(segments: Program) -> [Program; 2] {
     let new = data.load(SEGMENT).is_in(RELAYED.0, false);
     [
         accept(known.load(SEGMENT).is_in(JUST_RELAYED.0, false)),
-        add(add(new, JUST_RELAYED), RELAYED),
+        add(add(within_quota(new, SEGMENT_QUOTAS), JUST_RELAYED), RELAYED),
     ]
 }
 
@@ -334,12 +382,38 @@ fn with_ttl(rule: Program, ttl: u8) -> Program {
     rule.constant(0, &[ttl]).store(Field::Ttl, Vec::new())
 }
 
+fn with_destination(rule: Program, address: IpAddr) -> Program {
+    rule.constant(0, &octets(address))
+        .store_address(Field::Destination)
+}
+
 fn to_port(rule: Program, port: u16) -> Program {
     rule.equals(Field::DestinationPort, &port.to_be_bytes())
 }
 
 fn add(rule: Program, (name, key): Set) -> Program {
     rule.load(key).change(name, ADD, None)
+}
+
+/// `update @name { key limit rate N/minute burst N packets }`
+fn within_quota(rule: Program, (name, key): Set) -> Program {
+    let nest = |kind, attributes: &[DefaultNla]| {
+        let mut bytes = vec![0; attributes.buffer_len()];
+        attributes.emit(&mut bytes);
+        DefaultNla::new(kind | NLA_F_NESTED, bytes)
+    };
+    // NFTA_LIMIT_RATE, _UNIT, _BURST
+    let rate = [
+        DefaultNla::new(1, u64::from(RECORDS_PER_MINUTE).to_be_bytes().into()),
+        DefaultNla::new(2, 60_u64.to_be_bytes().into()),
+        DefaultNla::new(3, RECORDS_PER_MINUTE.to_be_bytes().into()),
+    ];
+    // NFTA_EXPR_NAME, _DATA
+    let limit = [DefaultNla::new(1, b"limit\0".into()), nest(2, &rate)];
+    // NFTA_DYNSET_OP, _SREG_KEY, _SET_NAME, _EXPR
+    let mut attributes = numbers(&[(3, UPDATE), (4, register(0).into())]);
+    attributes.extend([DefaultNla::new(1, format!("{name}\0").into()), nest(7, &limit)]);
+    rule.load(key).then(expression("dynset", attributes))
 }
 
 fn accept(rule: Program) -> Program {
