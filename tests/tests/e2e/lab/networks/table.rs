@@ -212,6 +212,29 @@ pub(super) const WITHOUT_OBSTACLE: &[Row] = &[
         payloads: [1423..=1472, 1353..=1402],
         ..Row::PLAIN
     },
+    // Linux answers ARP for the node's address on both interfaces.
+    Row {
+        name: "pod MTU 1450, two interfaces on the LAN",
+        set_up: &[
+            Change::Client("echo 1 > /proc/sys/net/ipv4/ip_no_pmtu_disc"),
+            Nodes(&["n3"], include_str!("scripts/second_interface.sh")),
+            Nodes(
+                &["n1"],
+                "ip neigh replace 192.0.2.13 dev eth0 lladdr 02:fe:00:00:05:03",
+            ),
+            Nodes(&NODES, "ip link set veth-p2 mtu 1450"),
+            Pods("ip link set eth0 mtu 1450"),
+        ],
+        undo: &[
+            Pods("ip link set eth0 mtu 1500"),
+            Nodes(&NODES, "ip link set veth-p2 mtu 1500"),
+            Nodes(&["n3"], "ip link delete eth1"),
+            Nodes(&["n1"], "ip neigh delete 192.0.2.13 dev eth0"),
+            Change::Client("echo 0 > /proc/sys/net/ipv4/ip_no_pmtu_disc"),
+        ],
+        payloads: [1423..=1472, 1..=1],
+        ..Row::PLAIN
+    },
     Row {
         name: "client TTL 150",
         set_up: &[Change::Client(concat!(
