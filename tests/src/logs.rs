@@ -10,6 +10,8 @@ const EVENTS: &[&str] = &[
     "bgp_session_up",
     "boot_superseded",
     "class_ignored",
+    "client_step_changed",
+    "connections_failing",
     "control_plane_fault",
     "dhcp_conflict",
     "duplicate_class",

@@ -62,6 +62,16 @@ impl Lab {
         Ok(())
     }
 
+    /// Replaces an application's pods on one node with a new one, which has other addresses.
+    pub async fn replace_app(&self, app: &str, node: &str) -> Result<()> {
+        let old = self.node(node)?.app_pods(app);
+        self.run_app(app, &[node]).await?;
+        for name in old {
+            self.stop_pod(&name, node).await?;
+        }
+        Ok(())
+    }
+
     /// Kills a Pod's server and removes the Pod.
     pub(crate) async fn stop_pod(&self, name: &str, node: &str) -> Result<()> {
         self.node(node)?.stop_pod(name)?;

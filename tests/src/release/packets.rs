@@ -109,10 +109,6 @@ fn send_segments(lab: &Lab, vips: &[IpAddr]) -> Result<Vec<(String, Vec<u16>)>> 
 
 /// An EtherType, an IP header and a TCP header for port 80.
 fn segment(source: SocketAddr, vip: IpAddr, flags: u8, ttl: u8) -> Vec<u8> {
-    let octets = |address| match address {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    };
     let addresses = [octets(source.ip()), octets(vip)].concat();
     let port = source.port().to_be_bytes();
     let start = [
@@ -137,8 +133,16 @@ fn segment(source: SocketAddr, vip: IpAddr, flags: u8, ttl: u8) -> Vec<u8> {
     [&header[..], &addresses, &start, &sum, &[0, 0]].concat()
 }
 
+/// An address in network byte order.
+pub fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    }
+}
+
 /// RFC 1071, for an even number of bytes.
-fn checksum(bytes: &[u8]) -> [u8; 2] {
+pub fn checksum(bytes: &[u8]) -> [u8; 2] {
     let words = bytes.as_chunks().0.iter().map(|word| u16::from_be_bytes(*word));
     let sum = words.fold(0_u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(word);

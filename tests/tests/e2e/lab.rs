@@ -1,5 +1,6 @@
 //! Tests that run the real binaries as processes in per-node network namespaces.
 
+mod allowlist;
 mod bgp;
 mod cleanup;
 mod compatibility;
@@ -7,10 +8,12 @@ mod control_plane;
 mod crash;
 mod docs;
 mod doctor;
+mod forwarding;
 mod isolation;
 mod join;
 mod migration;
 mod networks;
+mod nftables;
 mod node_state;
 mod oracle;
 mod ownership;

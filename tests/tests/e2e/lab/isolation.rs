@@ -7,8 +7,9 @@
 
 mod bystanders;
 mod flows;
+mod macvlan;
 mod programs;
-mod swarm;
+pub(super) mod swarm;
 mod table;
 mod trial;
 mod trouble;
@@ -16,6 +17,7 @@ mod trouble;
 use anyhow::{Result, ensure};
 use ferrolb_tests::lab::kube_proxy::ProxyMode;
 
+pub(super) use self::flows::block_on;
 use self::table::Row;
 use super::networks::site::{Site, Wiring};
 
@@ -76,6 +78,21 @@ mod full {
         check_flows(3, flows::FULL_CONNTRACK).await
     }
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn flow_state_ends_with_its_cause() -> Result<()> {
+        check_flows(3, flows::LEFTOVERS).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn verdicts_last_while_their_clients_send() -> Result<()> {
+        check_flows(3, flows::VERDICTS).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn answers_to_liveness_probes_have_priority() -> Result<()> {
+        check_flows(2, flows::LIVENESS).await
+    }
+
     async fn check_flows(nodes: u8, rows: &[flows::Row]) -> Result<()> {
         let rows = select(rows, |row| row.0)?;
         flows::check(&flows::start_lab(nodes).await?, None, &rows).await
@@ -83,7 +100,7 @@ mod full {
 }
 
 /// The rows whose name contains `FERROLB_ROW`.
-fn select<T>(rows: &[T], name: fn(&T) -> &str) -> Result<Vec<&T>> {
+pub(super) fn select<T>(rows: &[T], name: fn(&T) -> &str) -> Result<Vec<&T>> {
     let filter = std::env::var("FERROLB_ROW").unwrap_or_default();
     let rows: Vec<_> = rows.iter().filter(|row| name(row).contains(&filter)).collect();
     ensure!(!rows.is_empty(), "no row of this test matches FERROLB_ROW");

@@ -5,8 +5,12 @@ mod clients;
 mod conntrack;
 mod helpers;
 mod hops;
+mod leftovers;
+mod liveness;
 mod resolver;
+mod steady;
 mod tap;
+mod verdicts;
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -22,10 +26,13 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use self::clients::Clients;
+pub(in crate::lab) use self::clients::block_on;
 use self::helpers::Helper;
+use self::leftovers::Gap;
 use super::programs::PORT;
 use super::swarm;
 use super::trial::Twins;
+use crate::lab::forwarding::Forwarding;
 
 /// For so long after its first start, a proxy may search all nodes for a new UDP flow.
 pub(super) const STARTUP: Duration = Duration::from_secs(3);
@@ -48,6 +55,12 @@ pub(super) enum Case {
     /// Leaves n3 dead, so it comes last.
     Resolver,
     FullConntrack,
+    Gap(Gap),
+    ServerResets,
+    DepartedClients,
+    LoweredClients,
+    Tunnel,
+    Liveness(Forwarding),
 }
 
 pub(super) const HOPS: &[Row] = &[
@@ -76,6 +89,30 @@ pub(super) const TRACKING: &[Row] = &[
 ];
 
 pub(super) const FULL_CONNTRACK: &[Row] = &[("the owner's conntrack table is full", Case::FullConntrack)];
+
+pub(super) const LEFTOVERS: &[Row] = &[
+    ("the server resets its connections", Case::ServerResets),
+    (
+        "a pod is replaced in a proxy restart",
+        Case::Gap(Gap::ProxyRestart),
+    ),
+    (
+        "kube-proxy learns of a new pod first",
+        Case::Gap(Gap::Replacement),
+    ),
+    ("the only pod's node is silent for 8 s", Case::Gap(Gap::Silence)),
+];
+
+pub(super) const VERDICTS: &[Row] = &[
+    ("UDP replies take a VPN route", Case::Tunnel),
+    ("lowered clients keep sending", Case::LoweredClients),
+    ("denied clients leave", Case::DepartedClients),
+];
+
+pub(super) const LIVENESS: &[Row] = &[
+    ("answers with dup", Case::Liveness(Forwarding::Dup)),
+    ("answers with TEE", Case::Liveness(Forwarding::Tee)),
+];
 
 /// One row in progress.
 struct Run<'a> {
@@ -120,6 +157,12 @@ pub(super) async fn check(lab: &Lab, router: Option<&Router>, rows: &[&Row]) -> 
             Case::Download(helper) => helper.download(&mut run).await,
             Case::Resolver => resolver::lose_node(&mut run).await,
             Case::FullConntrack => conntrack::fill(&mut run).await,
+            Case::Gap(gap) => gap.cross(&run).await,
+            Case::ServerResets => leftovers::reset_by_server(&run).await,
+            Case::DepartedClients => verdicts::depart(&run).await,
+            Case::LoweredClients => verdicts::stay(&run).await,
+            Case::Tunnel => verdicts::reply_through_tunnel(&run).await,
+            Case::Liveness(forwarding) => liveness::count_answers(&run, forwarding).await,
         };
         match evidence {
             Ok(evidence) => println!("{row:<40} {evidence} | {:.0?}", started.elapsed()),
@@ -140,6 +183,14 @@ impl Run<'_> {
         self.wait_reached(&vips.0, nodes, false).await?;
         self.wait_reached(&vips.1, nodes, false).await?;
         Ok(vips.into())
+    }
+
+    /// Starts one pod behind a steered Service, and returns the VIPs once it sees its clients' addresses.
+    async fn create_with_one_pod(&self, node: &str, spec: Value) -> Result<Vec<IpAddr>> {
+        self.lab.run_app(&self.name, &[node]).await?;
+        let vips = self.create(&self.name, spec).await?;
+        self.wait_reached(&vips, &[node], true).await?;
+        Ok(vips)
     }
 
     /// Creates a Service for the row's pods. Unless it has the row's name, it is left to kube-proxy.

@@ -37,7 +37,7 @@ pub(super) struct Fates {
 }
 
 /// Gives the host behind the router the prefixes that the swarm's addresses are from.
-pub(super) fn add_addresses(lab: &Lab) -> Result<()> {
+pub(in crate::lab) fn add_addresses(lab: &Lab) -> Result<()> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
     let host = lab.remote_host()?;
@@ -53,7 +53,7 @@ pub(super) fn add_addresses(lab: &Lab) -> Result<()> {
 }
 
 /// An address from those prefixes, in the VIP's IP family.
-pub(super) fn address(vip: IpAddr, host: u16) -> IpAddr {
+pub(in crate::lab) fn address(vip: IpAddr, host: u16) -> IpAddr {
     match vip {
         IpAddr::V4(_) => IpAddr::from(Ipv4Addr::new(198, 18, (host >> 8) as u8, host as u8)),
         IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0x18, 0, 0, 0, 0, host).into(),

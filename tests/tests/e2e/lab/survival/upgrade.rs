@@ -7,13 +7,15 @@ use ferrolb_tests::release::Release;
 use ferrolb_tests::survival::{Held, Protocol, Scenario};
 
 use super::{LOAD, check, check_held, stage_with_ready_nodes};
+use crate::lab::isolation::select;
 
 const OLDEST: &str = "5da2781";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxies_are_upgraded_and_rolled_back_under_traffic() -> Result<()> {
-    for release in Release::all().filter(|release| release.has("proxy") && release.name != OLDEST) {
-        upgrade_and_roll_back(&release).await.context(release.name)?;
+    let releases = Release::all().filter(|release| release.has("proxy") && release.name != OLDEST);
+    for release in select(&Vec::from_iter(releases), |release| release.name)? {
+        upgrade_and_roll_back(release).await.context(release.name)?;
     }
     Ok(())
 }

@@ -137,7 +137,10 @@ async fn patiently<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
 }
 
 /// Runs a future whose sockets belong to the namespace, and remain usable in the caller's runtime.
-pub(super) fn block_on<T: Send>(netns: &Netns, work: impl Future<Output = Result<T>> + Send) -> Result<T> {
+pub(in crate::lab) fn block_on<T: Send>(
+    netns: &Netns,
+    work: impl Future<Output = Result<T>> + Send,
+) -> Result<T> {
     let runtime = Handle::current();
     netns.run(|| runtime.block_on(work))
 }
