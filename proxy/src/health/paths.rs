@@ -38,7 +38,7 @@ pub(super) struct Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Blocked {
     pub(crate) cause: Cause,
-    /// Whether it has been blocked for [`REPORTED_WITHIN`].
+    /// Whether it has been blocked for [`REPORTED_WITHIN`], and is not recovering.
     pub(super) is_settled: bool,
 }
 
@@ -212,7 +212,8 @@ impl Path {
         self.state = match verdict.filter(|cause| has_rules || is_local(*cause)) {
             Some(cause) => State::Blocked(Blocked {
                 cause,
-                is_settled: now >= self.unblocked + REPORTED_WITHIN,
+                // The other end may find the path open first, and end its isolation.
+                is_settled: now >= self.unblocked + REPORTED_WITHIN && outcome != Outcome::Passed,
             }),
             None if has_rules && (both.is_some() || self.state == State::Open) => State::Open,
             None => State::New,
