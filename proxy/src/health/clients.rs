@@ -44,8 +44,9 @@ pub(crate) struct ClientMonitor {
     pods: PodChecks,
     /// By Service UID, as of the last sample. That limits the nftables transactions that clients can cause.
     findings: BTreeMap<String, Finding>,
-    /// For each Service that has an obstacle anywhere, a client that this node serves, and when it was chosen.
-    offers: BTreeMap<String, (Subject, Duration)>,
+    /// For each Service that has an obstacle anywhere, a client that this node serves, when it was chosen, and whether
+    /// any was known to work on the direct path by then.
+    offers: BTreeMap<String, (Subject, Duration, bool)>,
     /// The flows to forget once the next findings are in force.
     caught: Vec<Stale>,
     /// The flows to forget, and when.
@@ -243,8 +244,11 @@ impl ClientMonitor {
         let offer = |(service, steps): (&str, Vec<&BTreeMap<_, _>>)| {
             let is_spared = |subject: &Subject| steps.iter().all(|all| !all.contains_key(&subject.client));
             let known = self.offers.get(service).copied();
-            let kept = known.filter(|(subject, at)| is_spared(subject) && now < *at + LIFETIME);
-            let offer = kept.or_else(|| Some((self.served.of(service).find(is_spared)?, now)))?;
+            let has_direct = self.served.has_direct(service);
+            let kept = known.filter(|(subject, at, had_direct)| {
+                is_spared(subject) && *had_direct == has_direct && now < *at + LIFETIME
+            });
+            let offer = kept.or_else(|| Some((self.served.of(service).find(is_spared)?, now, has_direct)))?;
             Some((service.to_owned(), offer))
         };
         let offers = affected.into_iter().filter_map(offer).collect();

@@ -56,6 +56,13 @@ impl ServedClients {
         });
     }
 
+    /// Whether any client is known to work on the direct path.
+    pub(super) fn has_direct(&self, service: &str) -> bool {
+        self.0
+            .get(service)
+            .is_some_and(|clients| !clients.direct.is_empty())
+    }
+
     pub(super) fn latest(&self, service: &str, frontend: Frontend) -> Option<IpAddr> {
         self.0.get(service)?.latest.get(&frontend).copied()
     }
