@@ -64,7 +64,7 @@ impl Flows {
 
     /// Looks for the flows from before this process. Returns whether they are known.
     pub(crate) fn warm_up(&mut self, own: IpAddr, ports: &[ServicePort]) -> bool {
-        self.retained.update(own, ports, false);
+        self.retained.update(own, ports, &Peers::new(), false);
         self.retained.is_known()
     }
 
@@ -90,10 +90,11 @@ impl Flows {
     ) {
         self.holders.update((now, is_current), ports, around, partition);
         let has_gap = self.cleanup.has_gap() || standing == Standing::Stale;
-        self.retained.update(around.host.address, ports, has_gap);
+        self.retained
+            .update(around.host.address, ports, around.peers, has_gap);
     }
 
-    /// Leaves out the ports for which a search behind a blocked path could only lose packets.
+    /// Stops the searches that a blocked path could only make lose packets.
     pub(crate) fn release_unreachable(
         &mut self,
         ports: &mut Vec<ServicePort>,
@@ -106,10 +107,14 @@ impl Flows {
         };
         // A TCP connection may work although the probes fail. A UDP session can continue through kube-proxy.
         let passes_udp = paths::passes_udp(blocked.cause);
-        ports.retain(|port| {
-            port.step != Step::KubeProxy
-                || self.has_steered && (port.frontend.protocol == Protocol::Tcp || passes_udp)
-        });
+        ports.retain(|port| port.step != Step::KubeProxy || self.has_steered);
+        // The port stays, because the peers send notices until they learn of the isolation.
+        for port in ports.iter_mut().filter(|port| port.step == Step::KubeProxy) {
+            if port.frontend.protocol == Protocol::Udp && !passes_udp {
+                port.holders.clear();
+                port.audience.clear();
+            }
+        }
     }
 
     /// Whether a flow or client that this node does not know may be on a peer.

@@ -120,10 +120,9 @@ impl Holders {
             self.involved.extend(holders.iter().chain(&audience));
             holders.retain(|node| port.searches_blocked || !partition.blocked.contains_key(node));
             audience.retain(|node| {
-                !self.unaware.contains(&(port.frontend, *node))
-                    && members
-                        .get(node)
-                        .is_some_and(|member| older_proxies::takes_notices(member, port.frontend.protocol))
+                members
+                    .get(node)
+                    .is_some_and(|member| self.takes_notices(member, port))
             });
             (port.holders, port.audience) = (Vec::from_iter(holders), Vec::from_iter(audience));
             for (node, stage) in &stages {
@@ -136,6 +135,14 @@ impl Holders {
             }
             self.ports.insert(port.frontend, stages);
         }
+    }
+
+    /// An isolated node may have rules only for pinned Services, and would deliver the notices of others.
+    fn takes_notices(&self, member: &Member<'_>, port: &ServicePort) -> bool {
+        let is_isolated = member.details.is_some_and(|details| details.all.is_some());
+        (!is_isolated || port.searches_blocked && !port.is_fallback())
+            && !self.unaware.contains(&(port.frontend, member.address))
+            && older_proxies::takes_notices(member, port.frontend.protocol)
     }
 
     fn find_unaware(&mut self, ports: &[ServicePort], peers: &Peers) {

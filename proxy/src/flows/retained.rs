@@ -9,7 +9,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::backend::Backend;
-use crate::steering::{Frontend, Protocol, ServicePort};
+use crate::steering::peers::Peers;
+use crate::steering::{Endpoint, Frontend, Protocol, ServicePort};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -37,7 +38,7 @@ struct Port {
 enum Source {
     Endpoint,
     KubeProxy,
-    /// The port has no endpoint, and kube-proxy may be the first to learn of one.
+    /// The port has no endpoint on a live node, and kube-proxy may be the first to learn of one.
     Pending,
     None,
 }
@@ -61,13 +62,15 @@ impl Retained {
     }
 
     /// `has_gap` says that kube-proxy may have taken flows of any port.
-    pub(super) fn update(&mut self, own: IpAddr, ports: &[ServicePort], has_gap: bool) {
+    pub(super) fn update(&mut self, own: IpAddr, ports: &[ServicePort], peers: &Peers, has_gap: bool) {
         let before = mem::take(&mut self.ports);
+        let is_lost = |pod: &Endpoint| peers.get(&pod.node).is_some_and(|state| !state.is_searched());
         for port in ports {
             let source = match port.has_endpoint_on(own) {
                 true => Source::Endpoint,
                 false if port.endpoints.is_empty() => Source::Pending,
                 false if has_gap || port.uses_kube_proxy() => Source::KubeProxy,
+                false if port.endpoints.iter().all(is_lost) => Source::Pending,
                 false => Source::None,
             };
             let (is_retained, check) = match before.get(&port.frontend) {
@@ -76,6 +79,10 @@ impl Retained {
                 Some(old) if old.source == source => (old.is_retained, old.check),
                 Some(old) if old.source == Source::Endpoint => {
                     (port.frontend.protocol == Protocol::Tcp, Check::Needed)
+                }
+                // No flow can start before a pod answers, and a scan now would delay the one after that.
+                Some(old) if old.source == Source::None && source == Source::Pending => {
+                    (old.is_retained, old.check)
                 }
                 Some(old) => (old.is_retained, Check::Needed),
             };
