@@ -114,8 +114,7 @@ fn keep() -> Vec<Rule> {
         vec![TCP, Remove(Connections), ACCEPT],
         vec![In(Dns), ACCEPT],
         vec![Remove(Sessions), phase(Direct), THROTTLE],
-        vec![jump(Chain::Announce)],
-        vec![ACCEPT],
+        vec![goto(Chain::Announce)],
     ]
 }
 
