@@ -28,6 +28,20 @@ jobs:
       name: ${{ matrix.name }}
       command: ${{ matrix.command }}
 
+  # The other jobs repeat fixed seeds. Each history prints its seed, which FERROLB_MODEL_SEED repeats.
+  datapath-model:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    env:
+      FERROLB_MODEL_FIRST_SEED: ${{ github.run_id }}000
+      FERROLB_MODEL_HISTORIES: 1000
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - run: >-
+          cargo test --locked -p ferrolb-proxy --config profile.dev.package.ferrolb-proxy.opt-level=2
+          random_histories -- --nocapture
+
   check:
     strategy:
       fail-fast: false

@@ -1,4 +1,4 @@
-//! What the datapath needs from the node. The kernel implements it, and a fake does in tests.
+//! What the datapath needs from the node. The kernel implements it, and the model does in tests.
 
 mod notices;
 pub(crate) mod probe;

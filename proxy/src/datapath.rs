@@ -7,8 +7,6 @@ mod host;
 mod metrics;
 mod report;
 mod steps;
-#[cfg(test)]
-mod tests;
 mod upkeep;
 
 use std::collections::BTreeSet;

@@ -4,21 +4,30 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use ferrolb_core::net::address::Family;
+use ferrolb_crds::datapath::Cause;
 use ipnet::IpNet;
 
+use super::faults::Faults;
 use super::netfilter::{Element, INTERFACE, Netfilter};
+use super::network::address;
 use super::packet::{Kind, Packet, Payload};
 use crate::backend::probe::{Probe, ProbeKind, Results};
-use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, Replays, SendError, Stale, Traffic};
+use crate::backend::{
+    Backend, FlowState, Network, PROMPT_REPLY, Replays, SendError, Stale, TrackedFlow, Traffic,
+};
 use crate::rules::plan;
 use crate::rules::{Forwarding, Key, Phase, Ruleset, Set};
 use crate::steering::ids::node_id;
-use crate::steering::{Flow, Frontend, Host, Interface, Permit, Protocol, Steering, foreign_address};
+use crate::steering::peers::Peers;
+use crate::steering::{
+    Flow, Frontend, Host, Interface, Permit, Protocol, ServicePort, Standing, Steering, foreign_address,
+};
 
 /// What a node's proxy and its packets share. It lasts until the node loses power.
 #[derive(Default)]
@@ -27,6 +36,24 @@ pub(super) struct Machine {
     pub(super) netfilter: Netfilter,
     /// The packets that the proxy has sent, each with its next hop.
     pub(super) outbox: Vec<(IpAddr, Packet)>,
+    /// The translated flows, each with its lifetime.
+    pub(super) conntrack: BTreeMap<Flow, (TrackedFlow, Range<Duration>)>,
+    pub(super) network: Network,
+    pub(super) faults: Faults,
+    pub(super) calls: Calls,
+}
+
+/// What the node's proxies have asked of the back end. The first fields are the steering in force.
+#[derive(Default)]
+pub(super) struct Calls {
+    pub(super) ports: Vec<ServicePort>,
+    pub(super) peers: Peers,
+    pub(super) delegates: Vec<IpAddr>,
+    pub(super) standing: Option<Standing>,
+    pub(super) forgotten: BTreeSet<Stale>,
+    pub(super) scans: usize,
+    /// The probes that were addressed to endpoints.
+    pub(super) trials: usize,
 }
 
 pub(super) struct Kernel {
@@ -38,6 +65,75 @@ pub(super) struct Kernel {
     applied: Option<Rc<Ruleset>>,
     targets: BTreeMap<SocketAddr, u16>,
     scan: Option<BTreeSet<Frontend>>,
+}
+
+pub(super) fn interface(index: u32, address: IpAddr) -> Interface {
+    Interface {
+        name: format!("eth{}", index - INTERFACE),
+        index,
+        has_carrier: true,
+        addresses: vec![IpNet::new(address, 16).unwrap()],
+    }
+}
+
+impl Machine {
+    pub(super) fn boot(node: usize) -> Rc<RefCell<Self>> {
+        let network = Network {
+            interfaces: vec![interface(INTERFACE, address(node))],
+            is_tracking_loose: true,
+            ..Network::default()
+        };
+        Rc::new(RefCell::new(Self {
+            network,
+            ..Self::default()
+        }))
+    }
+
+    /// Sets the clock, and collects expired entries every few seconds.
+    pub(super) fn advance(&mut self, now: Duration) {
+        if now.as_secs() / 4 != self.now.as_secs() / 4 {
+            self.conntrack.retain(|_, (_, life)| now < life.end);
+            self.netfilter.elements.retain(|_, end| now < *end);
+        }
+        self.now = now;
+    }
+
+    /// A SYN replaces the entry of a closed connection.
+    pub(super) fn entry(&self, packet: &Packet) -> Option<TrackedFlow> {
+        let (entry, life) = self.conntrack.get(&packet.flow())?;
+        (self.now < life.end && !(entry.is_closed && packet.kind == Kind::Syn)).then_some(*entry)
+    }
+
+    /// Records a request and its reply, with Linux's default timeouts.
+    pub(super) fn track(&mut self, entry: &mut TrackedFlow, request: Kind, reply: Option<Kind>) {
+        let known = self
+            .conntrack
+            .get(&entry.flow)
+            .filter(|_| entry.state != FlowState::Unanswered);
+        let start = known.map_or(self.now, |(_, life)| life.start);
+        entry.is_assured |= self.now > start + Duration::from_secs(2);
+        entry.is_closed |= request == Kind::Reset || reply == Some(Kind::Reset);
+        entry.state = match reply {
+            None => entry.state,
+            Some(Kind::SynAck) => FlowState::HalfOpen,
+            Some(_) => FlowState::Answered,
+        };
+        let seconds = match (request, entry.state) {
+            _ if entry.is_closed => 10,
+            (Kind::Datagram, _) if !entry.is_assured => 30,
+            (Kind::Datagram, _) | (_, FlowState::Unanswered) => 120,
+            (_, FlowState::HalfOpen) => 60,
+            (_, FlowState::Answered) => 432_000,
+        };
+        self.conntrack.insert(
+            entry.flow,
+            (*entry, start..self.now + Duration::from_secs(seconds)),
+        );
+    }
+
+    pub(super) fn flows(&self) -> impl Iterator<Item = &TrackedFlow> {
+        self.conntrack.values().map(|(entry, _)| entry)
+    }
 }
 
 impl Kernel {
@@ -85,21 +181,14 @@ impl Kernel {
 
 impl Backend for Kernel {
     fn discover(&mut self) -> io::Result<Network> {
-        let interface = Interface {
-            name: "eth0".into(),
-            index: INTERFACE,
-            has_carrier: true,
-            addresses: vec![IpNet::new(self.address, 16).unwrap()],
-        };
-        Ok(Network {
-            interfaces: vec![interface],
-            is_tracking_loose: true,
-            ..Network::default()
-        })
+        Ok(self.machine.borrow().network.clone())
     }
 
     fn was_steering(&mut self) -> bool {
-        self.machine.borrow().netfilter.steering.is_some()
+        let rules = &self.machine.borrow().netfilter.steering;
+        rules
+            .as_ref()
+            .is_some_and(|rules| !rules.elements(Set::Vips).is_empty())
     }
 
     fn listen(&mut self, host: &Host) -> Result<()> {
@@ -110,6 +199,7 @@ impl Backend for Kernel {
     }
 
     fn apply(&mut self, steering: Steering<'_>) -> Result<bool> {
+        ensure!(!self.machine.borrow().faults.rejects_rules, "rejected");
         let new = Rc::new(plan::plan(steering, self.forwarding));
         let old = self.applied.replace(Rc::clone(&new));
         for set in Permit::ALL.map(Set::Permit).into_iter().chain([Set::Heartbeats]) {
@@ -120,11 +210,15 @@ impl Backend for Kernel {
                 self.add_elements(&new, set);
             }
         }
-        self.machine.borrow_mut().netfilter.steering = Some(Rc::clone(&new));
+        let Machine { netfilter, calls, .. } = &mut *self.machine.borrow_mut();
+        netfilter.steering = Some(Rc::clone(&new));
+        (calls.ports, calls.peers) = (steering.ports.into(), steering.peers.clone());
+        (calls.delegates, calls.standing) = (steering.delegates.into(), Some(steering.standing));
         Ok(old != Some(new))
     }
 
     fn renew(&mut self) -> Result<()> {
+        ensure!(!self.machine.borrow().faults.rejects_rules, "not renewed");
         for (applied, permit) in self
             .applied
             .iter()
@@ -142,7 +236,8 @@ impl Backend for Kernel {
     }
 
     fn verify(&mut self) -> bool {
-        true
+        let is_deleted = self.machine.borrow().netfilter.steering.is_none();
+        self.applied.take_if(|_| is_deleted).is_none()
     }
 
     fn remove(&mut self) -> Result<()> {
@@ -154,6 +249,18 @@ impl Backend for Kernel {
     }
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError> {
+        match self
+            .machine
+            .borrow()
+            .faults
+            .path
+            .filter(|_| probe.via != self.address)
+        {
+            Some(Cause::ProbesUnavailable) => return Err(SendError::Forbidden),
+            Some(Cause::OutputFilter) => return Err(SendError::Filtered),
+            _ => {}
+        }
+        self.machine.borrow_mut().calls.trials += usize::from(probe.endpoint.is_some());
         let next = self.targets.len() as u16 + 1;
         let target = probe
             .endpoint
@@ -194,7 +301,7 @@ impl Backend for Kernel {
     }
 
     fn has_route(&self, _: IpAddr) -> bool {
-        true
+        !self.machine.borrow().faults.has_no_pod_route
     }
 
     fn overflows(&mut self) -> Vec<(String, bool)> {
@@ -238,19 +345,16 @@ impl Backend for Kernel {
     }
 
     fn flow_state(&mut self, flow: Flow) -> FlowState {
-        let conntrack = &self.machine.borrow().netfilter.conntrack;
+        let conntrack = &self.machine.borrow().conntrack;
         conntrack
             .get(&flow)
-            .map_or(FlowState::Unanswered, |entry| entry.state)
+            .map_or(FlowState::Unanswered, |(entry, _)| entry.state)
     }
 
     fn scan(&mut self, frontends: BTreeSet<Frontend>) {
-        let machine = self.machine.borrow();
-        let open = machine
-            .netfilter
-            .conntrack
-            .values()
-            .filter(|entry| !entry.is_closed);
+        let mut machine = self.machine.borrow_mut();
+        machine.calls.scans += 1;
+        let open = machine.flows().filter(|entry| !entry.is_closed);
         self.scan = Some(&frontends & &open.map(|entry| entry.flow.frontend).collect());
     }
 
@@ -272,10 +376,10 @@ impl Backend for Kernel {
                 .map(binding),
         );
         let (tracked, elsewhere) = (
-            self.machine.borrow().netfilter.conntrack.clone(),
+            Vec::from_iter(self.machine.borrow().flows().copied()),
             self.flows(Set::Sessions, Duration::ZERO),
         );
-        let flows = tracked.values().filter(|entry| replays.includes(entry));
+        let flows = tracked.iter().filter(|entry| replays.includes(entry));
         let flows = flows
             .map(|entry| entry.flow)
             .filter(|flow| !elsewhere.contains(flow));
@@ -288,7 +392,7 @@ impl Backend for Kernel {
                     Protocol::Udp => Kind::Datagram,
                 },
                 ttl: Phase::Notice as u8,
-                payload: Payload::Data,
+                payload: Payload::Notice,
             };
             let notices = replays.audience(flow).iter().map(|peer| (*peer, packet));
             self.machine.borrow_mut().outbox.extend(notices);
@@ -296,10 +400,10 @@ impl Backend for Kernel {
     }
 
     fn forget(&mut self, flows: Vec<Stale>) {
-        let (stale, conntrack) = (
-            BTreeSet::from_iter(flows),
-            &mut self.machine.borrow_mut().netfilter.conntrack,
-        );
-        conntrack.retain(|_, entry| stale.is_empty() || !entry.is_among(&stale));
+        if !flows.is_empty() {
+            let (stale, mut machine) = (BTreeSet::from_iter(flows), self.machine.borrow_mut());
+            machine.conntrack.retain(|_, (entry, _)| !entry.is_among(&stale));
+            machine.calls.forgotten.extend(stale);
+        }
     }
 }

@@ -8,12 +8,13 @@ use std::time::Duration;
 use super::packet::{Kind, Packet, Payload};
 use crate::backend::probe::Checkpoint;
 use crate::backend::{FlowState, TrackedFlow};
-use crate::rules::{Action, Chain, FlowHash, Key, Ruleset, Set, Statement, TcpFlags, Value};
+use crate::rules::{Action, Chain, FlowHash, Key, NOTICE_TAG, Ruleset, Set, Statement, TcpFlags, Value};
 use crate::steering::ids::node_id;
 use crate::steering::{Flow, Heartbeat, Subject};
 
-/// The index of every node's interface.
+/// The indexes of every node's LAN interface, and of its loopback interface.
 pub(crate) const INTERFACE: u32 = 1;
+pub(super) const LOOPBACK: u32 = 99;
 
 pub(crate) const CYCLE: u32 = 1024;
 
@@ -26,7 +27,6 @@ pub(crate) struct Netfilter {
     pub(crate) elements: BTreeMap<(Set, Element), Duration>,
     /// The values of those that are in maps.
     pub(crate) nodes: BTreeMap<(Set, Element), IpAddr>,
-    pub(crate) conntrack: BTreeMap<Flow, TrackedFlow>,
     /// Whether the sets of [`Set::BOUNDED`] have no room for a further element.
     pub(crate) is_full: bool,
 }
@@ -43,7 +43,12 @@ pub(crate) enum Element {
 /// A packet on its way through one node.
 pub(crate) struct Transit {
     pub(crate) packet: Packet,
-    /// The peer whose MAC address the frame has.
+    /// The flow's destination before translation.
+    pub(super) original: SocketAddr,
+    /// The indexes of its interfaces.
+    pub(super) input: Option<u32>,
+    pub(super) output: Option<u32>,
+    /// The host whose MAC address the frame has.
     pub(crate) sender: Option<IpAddr>,
     selected: Option<IpAddr>,
     now: Duration,
@@ -54,15 +59,21 @@ pub(crate) struct Transit {
     /// Whether the packet contradicts an entry.
     pub(crate) is_invalid: bool,
     pub(crate) is_marked: bool,
+    pub(super) is_untracked: bool,
     pub(crate) translation: Option<SocketAddr>,
     /// The packets that the rules have sent, each with its next hop.
     pub(crate) sent: Vec<(IpAddr, Packet)>,
+    /// The elements that they have added, renewed or removed.
+    pub(super) records: Vec<(Set, Element)>,
 }
 
 impl Transit {
     pub(crate) const fn new(now: Duration, packet: Packet, random: u32) -> Self {
         Self {
             packet,
+            original: packet.destination,
+            input: Some(INTERFACE),
+            output: None,
             sender: None,
             selected: None,
             now,
@@ -70,14 +81,16 @@ impl Transit {
             entry: None,
             is_invalid: false,
             is_marked: false,
+            is_untracked: false,
             translation: None,
             sent: Vec::new(),
+            records: Vec::new(),
         }
     }
 
     fn copy_to(&mut self, node: IpAddr) {
         assert_eq!(self.selected, None, "{:?} leaves with a priority", self.packet);
-        let ttl = self.packet.ttl - 1;
+        let ttl = self.packet.ttl.saturating_sub(1);
         self.sent.push((node, Packet { ttl, ..self.packet }));
     }
 
@@ -183,6 +196,7 @@ impl Netfilter {
     fn holds(&self, table: &Ruleset, statement: &Statement, transit: &Transit) -> Option<bool> {
         let packet = &transit.packet;
         let has = |set, element| self.has(set, element, transit.now);
+        let lists = |set, end: SocketAddr| table.elements(set).contains_key(&Key::Address(end.ip()));
         let contains = |set: Set| match set.timeout() {
             Some(_) => has(set, element(set, transit)),
             None => lookup(table, set, transit).is_some(),
@@ -190,35 +204,44 @@ impl Netfilter {
         Some(match *statement {
             Statement::In(set) => contains(set),
             Statement::NotIn(set) => !contains(set),
-            Statement::LeavesWith(permit) => contains(Set::Permit(permit)),
+            Statement::LeavesWith(permit) => {
+                has(Set::Permit(permit), Element::Number(transit.output.unwrap()))
+            }
+            Statement::LeavesBy(index) => transit.output == Some(index),
+            Statement::FromOutside => transit.input.is_some(),
+            Statement::HasMark(_) => transit.is_marked,
             Statement::Heard(node) => has(Set::Heartbeats, Element::Number(node_id(node))),
             Statement::NotHeard(node) => !has(Set::Heartbeats, Element::Number(node_id(node))),
-            Statement::RepliesToFlowIn(set) => has(set, Element::Flow(transit.reply_flow())),
             Statement::HasPassed(at) => has(Set::Results, Element::Result(packet.source.port(), at)),
-            Statement::FromLoopback => transit.sender.is_none(),
+            Statement::FromLoopback => transit.input == Some(LOOPBACK),
+            Statement::RepliesToFlowIn(set) => has(set, Element::Flow(transit.reply_flow())),
             Statement::Bound(id) => has(Set::Bindings, Element::Binding(packet.source.ip(), id)),
-            Statement::FromVip => table
-                .elements(Set::Vips)
-                .contains_key(&Key::Address(packet.source.ip())),
+            Statement::FromVip => lists(Set::Vips, packet.source),
+            Statement::FromRouted => lists(Set::Routed, packet.source),
+            Statement::OriginallyToVip => lists(Set::Vips, transit.original),
             Statement::NotBound(id) => !has(Set::Bindings, Element::Binding(packet.source.ip(), id)),
             Statement::Selected(node) => transit.selected == Some(node),
-            Statement::Tracked | Statement::Translated => transit.entry.is_some(),
-            Statement::Unreplied => transit.entry.is_none_or(|it| it.state == FlowState::Unanswered),
+            Statement::Tracked => transit.entry.is_some(),
+            Statement::Translated => transit.entry.is_some() || transit.translation.is_some(),
+            Statement::Unreplied => {
+                !matches!(packet.kind, Kind::Reset | Kind::SynAck)
+                    && transit.entry.is_none_or(|it| it.state == FlowState::Unanswered)
+            }
             Statement::OutOfWindow => transit.is_invalid && packet.kind == Kind::Segment,
             _ => return matches(statement, packet),
         })
     }
 
     /// `None` unless the statement changes a set. It ends the rule if the set is full.
-    fn update(&mut self, statement: &Statement, transit: &Transit) -> Option<bool> {
-        let (packet, reply) = (&transit.packet, transit.reply_flow());
+    fn update(&mut self, statement: &Statement, transit: &mut Transit) -> Option<bool> {
+        let (packet, reply) = (transit.packet, transit.reply_flow());
         let binding = |id| Element::Binding(packet.source.ip(), id);
         let (set, element, timeout, restarts) = match *statement {
             Statement::Add(set) => (set, element(set, transit), None, false),
             Statement::RefreshFor(set, timeout) => (set, element(set, transit), Some(timeout), true),
             Statement::RefreshClient(id, time) => (Set::Clients, binding(id), Some(time), true),
-            Statement::RemoveClient(id) => return Some(self.remove(Set::Clients, binding(id))),
-            Statement::Unbind(id) => return Some(self.remove(Set::Bindings, binding(id))),
+            Statement::RemoveClient(id) => return Some(self.remove((Set::Clients, binding(id)), transit)),
+            Statement::Unbind(id) => return Some(self.remove((Set::Bindings, binding(id)), transit)),
             Statement::Refresh(set) => (set, element(set, transit), None, true),
             Statement::Bind(id, time) => (Set::Bindings, binding(id), Some(time), true),
             Statement::Hear(node, time) => {
@@ -226,8 +249,11 @@ impl Netfilter {
             }
             Statement::AddRefusal => (Set::Refusals, Element::Flow(reply), None, false),
             Statement::AddServed => (Set::Served, Element::Client(reply.into()), None, false),
-            Statement::NoteFull(_) => (Set::Overflows, Element::Number(0), None, true),
-            Statement::Pass(at) if packet.payload == Payload::ProbeReply => (
+            Statement::NoteFull(set) => {
+                let position = Set::BOUNDED.iter().position(|it| *it == set).unwrap();
+                (Set::Overflows, Element::Number(position as u32), None, true)
+            }
+            Statement::Pass(at) if at >= Checkpoint::Replied => (
                 Set::Results,
                 Element::Result(packet.destination.port(), at),
                 None,
@@ -239,8 +265,10 @@ impl Netfilter {
                 None,
                 false,
             ),
-            Statement::Remove(set) => return Some(self.remove(set, element(set, transit))),
-            Statement::RemoveAttempt => return Some(self.remove(Set::Attempts, Element::Flow(reply))),
+            Statement::Remove(set) => return Some(self.remove((set, element(set, transit)), transit)),
+            Statement::RemoveAttempt => {
+                return Some(self.remove((Set::Attempts, Element::Flow(reply)), transit));
+            }
             _ => return None,
         };
         let exists = self.has(set, element, transit.now);
@@ -248,6 +276,7 @@ impl Netfilter {
         if has_room && (restarts || !exists) {
             let end = transit.now + timeout.or(set.timeout()).unwrap();
             self.elements.insert((set, element), end);
+            transit.records.push((set, element));
         }
         if has_room && !exists && set.has_nodes() {
             self.nodes.insert((set, element), transit.selected.unwrap());
@@ -259,8 +288,8 @@ impl Netfilter {
         self.elements.get(&(set, element)).is_some_and(|end| now < *end)
     }
 
-    fn remove(&mut self, set: Set, element: Element) -> bool {
-        self.elements.remove(&(set, element));
+    fn remove(&mut self, key: (Set, Element), transit: &mut Transit) -> bool {
+        transit.records.extend(self.elements.remove(&key).map(|_| key));
         true
     }
 }
@@ -269,7 +298,7 @@ impl Netfilter {
 fn matches(statement: &Statement, packet: &Packet) -> Option<bool> {
     let has_byte = |to: SocketAddr, first: u8, last: u8| {
         matches!(packet.payload, Payload::Byte(byte) if (first..=last).contains(&byte))
-            && (packet.destination, packet.ttl) == (to, u8::MAX)
+            && (packet.destination, packet.ttl, packet.kind) == (to, u8::MAX, Kind::Datagram)
     };
     Some(match (statement, packet.payload) {
         (Statement::Ttl(range), _) => range.contains(&packet.ttl),
@@ -282,6 +311,7 @@ fn matches(statement: &Statement, packet: &Packet) -> Option<bool> {
         (Statement::MidStream, _) => matches!(packet.kind, Kind::SynAck | Kind::Segment | Kind::Reset),
         (Statement::IcmpError, _) => packet.kind == Kind::IcmpError,
         (Statement::SourceIn(range), _) => range.contains(&packet.source.ip()),
+        (Statement::DestinationIn(range), _) => range.contains(&packet.destination.ip()),
         (Statement::Share(hash, range, parts), _) => range.contains(&share(*hash, packet, *parts)),
         (Statement::NotTtl(range), _) => !range.contains(&packet.ttl),
         (Statement::OriginallyToUdpPort(port), _) => {
@@ -295,11 +325,14 @@ fn matches(statement: &Statement, packet: &Packet) -> Option<bool> {
             (*first as u16..=*last as u16).contains(&(kind as u16))
         }
         (Statement::ProbeFrom(id), Payload::Probe(_, sender, _)) => sender == *id,
+        (Statement::ProbeFrom(NOTICE_TAG), Payload::Notice) => true,
         (Statement::ProbeTo(wanted), Payload::Probe(.., target)) => target == *wanted,
         (Statement::PathProbe(..) | Statement::ProbeFrom(_) | Statement::ProbeTo(_), _) => false,
-        (Statement::ProbeReply, payload) => payload == Payload::ProbeReply,
+        (Statement::ProbeReply, payload) => {
+            payload == Payload::ProbeReply && matches!(packet.kind, Kind::Syn | Kind::SynAck | Kind::Reset)
+        }
         // The model's traffic stays below the sampling limit.
-        (Statement::Sample | Statement::LeavesBy(INTERFACE), _) => true,
+        (Statement::Sample, _) => true,
         _ => return None,
     })
 }
@@ -318,16 +351,17 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
         Statement::Dispatch(set) => lookup(table, set, transit),
         Statement::Action(action) => Some(Value::Action(action)),
         Statement::Reset => {
-            transit.sent.push((packet.source.ip(), packet.reply(Kind::Reset)));
+            let reset = (packet.source.ip(), packet.reply(Kind::Reset));
+            transit.sent.extend((packet.kind != Kind::Reset).then_some(reset));
             Some(Value::Action(Action::Drop))
         }
         _ => {
             match *statement {
                 Statement::Enter(phase) => transit.packet.ttl = phase as u8 + 1,
                 Statement::Deselect | Statement::Prioritize => transit.selected = None,
-                Statement::NoTrack => {}
                 Statement::Copy(node) => transit.copy_to(node),
-                Statement::SetMark(_) => transit.is_marked = true,
+                Statement::SetMark(_) | Statement::Masquerade => transit.is_marked = true,
+                Statement::NoTrack => transit.is_untracked = true,
                 Statement::Reflect(own) => {
                     (transit.packet.source, transit.packet.destination) = (own, packet.source);
                 }
@@ -354,7 +388,8 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
 /// The packet's key in a set whose elements expire.
 fn element(set: Set, transit: &Transit) -> Element {
     match set {
-        Set::Permit(_) | Set::Strays => Element::Number(INTERFACE),
+        Set::Permit(_) | Set::Strays => Element::Number(transit.input.unwrap_or(0)),
+        Set::Served => Element::Client(transit.packet.flow().into()),
         Set::Senders => Element::Number(transit.sender.map_or(0, node_id)),
         _ => Element::Flow(transit.packet.flow()),
     }
@@ -363,7 +398,7 @@ fn element(set: Set, transit: &Transit) -> Element {
 fn lookup(table: &Ruleset, set: Set, transit: &Transit) -> Option<Value> {
     let packet = &transit.packet;
     let key = match set {
-        Set::Exits => Key::Number(INTERFACE),
+        Set::Exits => Key::Number(transit.output?),
         Set::Ids => Key::Address(packet.source.ip()),
         Set::Nodes | Set::Live | Set::Awaited => Key::Number(node_id(transit.selected?)),
         Set::Vips | Set::Routed | Set::VipSearches => Key::Address(packet.destination.ip()),
@@ -377,7 +412,7 @@ fn lookup(table: &Ruleset, set: Set, transit: &Transit) -> Option<Value> {
 
 /// The hashes that select nodes are exactly even over [`CYCLE`] consecutive addresses or ports. The one that selects a
 /// pod counts those cycles.
-fn share(hash: FlowHash, packet: &Packet, parts: u32) -> u32 {
+pub(super) fn share(hash: FlowHash, packet: &Packet, parts: u32) -> u32 {
     let sum = number(packet.source.ip()) + u32::from(packet.source.port()) * u32::from(hash.includes_port);
     match hash.seed {
         0 => sum * 391 % CYCLE * parts / CYCLE,

@@ -30,10 +30,15 @@ pub(crate) enum Kind {
 pub(crate) enum Payload {
     /// A client's packet, or the reply to it.
     Data,
+    /// It has a wrong checksum, so the pod ignores it.
+    Corrupt,
+    /// A notice that a proxy sends itself.
+    Notice,
     /// A liveness probe or a heartbeat.
     Byte(u8),
     /// A path probe or a trial's, with the sender's ID and the number of the endpoint.
     Probe(ProbeKind, u32, u16),
+    /// It acknowledges the sequence number of probes.
     ProbeReply,
 }
 

@@ -1,4 +1,4 @@
-//! One proxy process: the real state machine, driven as `app.rs` and `peers/prober.rs` drive it.
+//! One proxy process: the real state machine, driven as `app.rs` and `health/peers/prober.rs` drive it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -10,6 +10,7 @@ use prometheus_client::registry::Registry;
 
 use super::api::{self, Update};
 use super::kernel::Kernel;
+use super::network::address;
 use super::packet::{Kind, Packet, Payload};
 use crate::cluster::Cluster;
 use crate::datapath::Metrics;
@@ -19,7 +20,7 @@ use crate::health::peers::{Liveness, Replies, heartbeat_interval, heartbeat_time
 use crate::steering::peers::Peers;
 use crate::steering::{Heartbeat, Permit};
 
-/// The defaults of the probe interval, which is also the model's time step, and of the grace period and the port.
+/// The defaults of the probe interval, the grace period and the port.
 pub(super) const ROUND: Duration = Duration::from_millis(40);
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 pub(super) const PROBE_PORT: u16 = 7978;
@@ -30,7 +31,8 @@ pub(super) const PROBER_PORT: u16 = 40_000;
 pub(super) struct Proxy {
     number: usize,
     pub(super) datapath: Datapath<Kernel>,
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
+    round: Duration,
     /// The updates on their way to this process, each with the time of its arrival.
     pub(super) watches: VecDeque<(Duration, Update)>,
     sessions: BTreeMap<IpAddr, (Liveness, Replies)>,
@@ -40,22 +42,20 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    pub(super) fn start(now: Duration, number: usize, nodes: usize, kernel: Kernel) -> Self {
+    pub(super) fn start(now: Duration, number: usize, round: Duration, kernel: Kernel) -> Self {
         let config = Config {
             node: api::name(number),
             probe_port: PROBE_PORT,
             masquerade_mark: 0x4000,
             grace: GRACE,
-            heartbeat_timeout: heartbeat_timeout(ROUND),
+            heartbeat_timeout: heartbeat_timeout(round),
         };
-        let (metrics, mut cluster) = (Metrics::register(&mut Registry::default()), Cluster::default());
-        for event in api::lists(nodes) {
-            cluster.absorb(event);
-        }
+        let metrics = Metrics::register(&mut Registry::default());
         Self {
             number,
             datapath: Datapath::new(Family::V4, config, kernel, metrics, now),
-            cluster,
+            cluster: Cluster::default(),
+            round,
             watches: VecDeque::new(),
             sessions: BTreeMap::new(),
             peers: Peers::new(),
@@ -66,11 +66,11 @@ impl Proxy {
 
     /// Starts a round. Returns its probes and heartbeats.
     pub(super) fn probe(&mut self, now: Duration) -> Vec<Packet> {
-        let own = api::address(self.number);
+        let own = address(self.number);
         let heartbeat = self.datapath.heartbeat(&self.cluster).map(|(_, beat)| beat);
-        let heartbeat = heartbeat.filter(|_| now >= self.heartbeat_at);
+        let heartbeat = heartbeat.filter(|_| now + self.round / 2 >= self.heartbeat_at);
         if heartbeat.is_some() {
-            self.heartbeat_at = now + heartbeat_interval(ROUND);
+            self.heartbeat_at = now + heartbeat_interval(self.round);
         }
         let serving = heartbeat.filter(|beat| *beat != Heartbeat::Standby);
         let mut bytes = Vec::from_iter(serving.map(|beat| (own, beat as u8)));
@@ -112,23 +112,31 @@ impl Proxy {
     pub(super) fn work(&mut self, now: Duration) -> bool {
         let mut peers = Peers::new();
         for (peer, (liveness, replies)) in &mut self.sessions {
-            liveness.record(&mem::take(replies), true);
+            liveness.record(&mem::take(replies), self.cluster.is_current());
             peers.extend(liveness.state().map(|state| (*peer, state)));
         }
         let mut needs_sync = peers != self.peers;
         while let Some((_, update)) = self.watches.pop_front_if(|(at, _)| *at <= now) {
-            needs_sync |= self.cluster.absorb(update.event());
+            for event in update.events() {
+                needs_sync |= self.cluster.absorb(event);
+            }
         }
         if now >= self.tick_at {
             self.tick_at = now + TICK;
             needs_sync |= self.datapath.tick(&self.cluster, now);
         }
+        needs_sync &= self.cluster.is_listed();
         if needs_sync {
             self.peers.clone_from(&peers);
             self.datapath.sync(&self.cluster, peers, now);
             let mut before = mem::take(&mut self.sessions);
             for (peer, target) in self.datapath.peers(&self.cluster) {
-                let new = || (Liveness::new(ROUND, GRACE, target.had_rules), Replies::default());
+                let new = || {
+                    (
+                        Liveness::new(self.round, GRACE, target.had_rules),
+                        Replies::default(),
+                    )
+                };
                 self.sessions
                     .insert(peer, before.remove(&peer).unwrap_or_else(new));
             }

@@ -1,58 +1,55 @@
-//! The nodes with their pods and proxies, and the LAN between them.
+//! The nodes with their pods and proxies, and the clock that drives them.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::cell::{RefCell, RefMut};
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::datapath::{FamilyDetails, FamilyReport};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::api::{self, POD_PORT, Update, VIPS};
+use super::api::{Lease, Objects, Update};
 use super::kernel::{Kernel, Machine};
-use super::netfilter::Transit;
+use super::network::{Frame, Journey, Network, ROUTER, Trace, address, is_on_lan, number};
 use super::packet::{Kind, Packet, Payload};
-use super::proxy::{PROBER_PORT, Proxy, ROUND};
-use crate::backend::{FlowState, TrackedFlow};
-use crate::rules::Chain::{
-    AfterForward, BeforeConntrack, Postrouting, Prerouting, RawOutput, RawPrerouting, Translate,
-};
+use super::proxy::{PROBE_PORT, Proxy, ROUND};
+use super::stack::Stack;
+use crate::backend::TrackedFlow;
 use crate::rules::plan::fixtures;
 use crate::rules::{Forwarding, Phase};
-use crate::steering::Flow;
+use crate::steering::{Flow, Protocol, foreign_address};
 
-/// The most time that an update takes to reach a proxy.
+/// The default of the most time that an update takes to reach a proxy.
 pub(super) const WATCH_DELAY: Duration = Duration::from_millis(400);
-
-/// A packet has looped if it has made so many hops.
-const MAX_HOPS: usize = 1_000;
 
 pub(super) struct World {
     pub(super) now: Duration,
+    /// The proxies' probe interval, which is also the time step.
+    pub(super) round: Duration,
+    pub(super) watch_delay: Duration,
     pub(super) random: StdRng,
     pub(super) nodes: Vec<Node>,
-    pub(super) pods: BTreeMap<SocketAddr, Pod>,
-    /// The percentage of the frames between nodes that are lost.
-    pub(super) loss: u32,
-    /// The frames between nodes so far.
-    pub(super) frames: usize,
-    /// The owner that the claims name. They name none with BGP.
-    owner: Option<usize>,
+    pub(super) pods: BTreeMap<IpAddr, Pod>,
+    pub(super) network: Network,
+    pub(super) objects: Rc<Objects>,
     started_pods: usize,
 }
 
 pub(super) struct Node {
     pub(super) power: Power,
+    /// Whether kube-proxy has installed its rules.
+    pub(super) has_booted: bool,
     pub(super) machine: Rc<RefCell<Machine>>,
     pub(super) proxy: Option<Proxy>,
-    pub(super) is_conntrack_full: bool,
+    /// Whether its proxy gets no CPU time.
+    pub(super) is_hung: bool,
+    pub(super) version: Version,
+    pub(super) lease: Option<Rc<Lease>>,
     forwarding: Forwarding,
-    pub(super) lease: Option<(FamilyReport, FamilyDetails)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,87 +60,138 @@ pub(super) enum Power {
     Off,
 }
 
+/// The release that a proxy looks like to its peers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Version {
+    Current,
+    WithoutFlowTables,
+    /// It publishes no details, and returns no path probes.
+    Oldest,
+}
+
+#[derive(Default)]
 pub(super) struct Pod {
     pub(super) node: usize,
     pub(super) is_running: bool,
-    /// Whether it is an endpoint.
-    pub(super) is_ready: bool,
-    connections: BTreeSet<Flow>,
-}
-
-/// What became of a packet and of all its copies.
-#[derive(Debug, Default)]
-pub(super) struct Journey {
-    /// Its hops after the node where it entered.
-    pub(super) hops: usize,
-    /// The nodes that got it, or a notice.
-    pub(super) nodes: Vec<usize>,
-    pub(super) deliveries: Vec<Delivery>,
-    /// What the client got.
-    pub(super) replies: Vec<Kind>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Delivery {
-    pub(super) pod: SocketAddr,
-    /// The node that tracks the flow.
-    pub(super) node: usize,
-    pub(super) is_masqueraded: bool,
+    pub(super) closed_ports: Vec<u16>,
+    /// The percentage of the SYNs to its open ports that it drops, and of those to its closed ones.
+    pub(super) overload: (u32, u32),
+    pub(super) connections: BTreeSet<Flow>,
 }
 
 impl World {
-    /// The proxies have just started. `pods` has the node of each pod.
-    pub(super) fn new(nodes: usize, pods: &[usize], mut random: StdRng) -> Self {
-        let node = |_| Node {
+    /// No proxy runs yet. `pods` has the node of each pod.
+    pub(super) fn new(nodes: usize, pods: &[usize], objects: Objects, mut random: StdRng) -> Self {
+        let node = |number| Node {
             power: Power::On,
-            machine: Rc::default(),
+            has_booted: false,
+            machine: Machine::boot(number),
             proxy: None,
-            is_conntrack_full: false,
-            forwarding: *[Forwarding::Dup, Forwarding::Tee].choose(&mut random).unwrap(),
+            is_hung: false,
+            version: Version::Current,
             lease: None,
+            forwarding: *[Forwarding::Dup, Forwarding::Tee].choose(&mut random).unwrap(),
         };
         let mut world = Self {
             now: Duration::ZERO,
+            round: ROUND,
+            watch_delay: WATCH_DELAY,
             nodes: (0..nodes).map(node).collect(),
             random,
             pods: BTreeMap::new(),
-            loss: 0,
-            frames: 0,
-            owner: None,
+            network: Network::default(),
+            objects: objects.into(),
             started_pods: 0,
         };
         pods.iter().for_each(|node| world.add_pod(*node));
-        (0..nodes).for_each(|node| world.start_proxy(node));
         world
     }
 
-    pub(super) fn add_pod(&mut self, node: usize) {
-        let address = SocketAddr::new(fixtures::address(Family::V4, 2, self.started_pods), POD_PORT);
-        self.started_pods += 1;
-        let pod = Pod {
-            node,
-            is_running: true,
-            is_ready: true,
-            connections: BTreeSet::new(),
-        };
-        self.pods.insert(address, pod);
-        self.publish(&self.endpoints());
+    pub(super) fn machine(&self, node: usize) -> RefMut<'_, Machine> {
+        self.nodes[node].machine.borrow_mut()
     }
 
-    pub(super) fn remove_pod(&mut self, pod: SocketAddr) {
+    /// Changes the objects. kube-proxy follows at once, and deletes the UDP flows of former endpoints.
+    pub(super) fn edit<T>(&mut self, change: impl FnOnce(&mut Objects) -> T) {
+        let before = Rc::clone(&self.objects);
+        change(Rc::make_mut(&mut self.objects));
+        for node in self.nodes.iter().filter(|node| node.power == Power::On) {
+            node.machine.borrow_mut().conntrack.retain(|flow, (entry, _)| {
+                let is_in = |objects: &Objects| objects.is_endpoint(flow.frontend.vip, entry.endpoint.ip());
+                flow.frontend.protocol == Protocol::Tcp || is_in(&self.objects) || !is_in(&before)
+            });
+        }
+        self.publish(&Update::Objects(Rc::clone(&self.objects)));
+    }
+
+    pub(super) fn add_pod(&mut self, node: usize) {
+        let address = fixtures::address(Family::V4, 2, self.started_pods);
+        self.started_pods += 1;
+        self.pods.insert(
+            address,
+            Pod {
+                node,
+                is_running: true,
+                ..Pod::default()
+            },
+        );
+        self.edit(|objects| objects.endpoints.insert(address, node));
+    }
+
+    pub(super) fn remove_pod(&mut self, pod: IpAddr) {
         self.pods.remove(&pod);
-        self.publish(&self.endpoints());
+        self.make_unready(pod);
     }
 
     /// The pod stops being an endpoint, and keeps its connections.
-    pub(super) fn make_unready(&mut self, pod: SocketAddr) {
-        self.pods.get_mut(&pod).unwrap().is_ready = false;
-        self.publish(&self.endpoints());
+    pub(super) fn make_unready(&mut self, pod: IpAddr) {
+        self.edit(|objects| objects.endpoints.remove(&pod));
     }
 
-    pub(super) fn set_owner(&mut self, node: usize) {
-        self.owner = Some(node);
-        self.publish(&Update::Owner(self.owner));
+    /// Starts a pod on a node, and removes its others.
+    pub(super) fn replace_pods(&mut self, node: usize) {
+        let old = Vec::from_iter(self.pods.extract_if(.., |_, pod| pod.node == node));
+        self.add_pod(node);
+        self.edit(|objects| {
+            objects
+                .endpoints
+                .retain(|pod, _| old.iter().all(|(gone, _)| gone != pod))
+        });
+    }
+
+    pub(super) fn start_proxies(&mut self) {
+        (0..self.nodes.len()).for_each(|node| self.start_proxy(node));
+    }
+
+    /// Replaces the node's proxy, if it has one.
+    pub(super) fn start_proxy(&mut self, number: usize) {
+        let node = &self.nodes[number];
+        let kernel = Kernel::new(address(number), node.forwarding, Rc::clone(&node.machine));
+        // The microseconds seed the IDs of its probes.
+        let started = self
+            .now
+            .saturating_sub(self.random.random_range(Duration::ZERO..ROUND));
+        let mut proxy = Proxy::start(started, number, self.round, kernel);
+        let leases = self.nodes.iter().enumerate();
+        let leases = leases.filter_map(|(node, it)| Some(Update::Lease(node, it.lease.clone()?)));
+        let lists = [
+            Update::Nodes(self.nodes.len()),
+            Update::Objects(Rc::clone(&self.objects)),
+        ];
+        proxy
+            .watches
+            .extend(lists.into_iter().chain(leases).map(|update| (self.now, update)));
+        (self.nodes[number].proxy, self.nodes[number].has_booted) = (Some(proxy), true);
+    }
+
+    /// The pods stay endpoints, because Kubernetes takes most of a minute to notice.
+    pub(super) fn cut_power(&mut self, number: usize) {
+        let node = &mut self.nodes[number];
+        (node.power, node.has_booted) = (Power::Off, false);
+        (node.machine, node.proxy) = (Machine::boot(number), None);
+        for pod in self.pods.values_mut().filter(|pod| pod.node == number) {
+            pod.is_running = false;
+        }
     }
 
     pub(super) fn run(&mut self, length: Duration) {
@@ -153,222 +201,159 @@ impl World {
         }
     }
 
-    /// Replaces the node's proxy, if it has one.
-    pub(super) fn start_proxy(&mut self, number: usize) {
-        let node = &self.nodes[number];
-        let kernel = Kernel::new(api::address(number), node.forwarding, Rc::clone(&node.machine));
-        let mut proxy = Proxy::start(self.now, number, self.nodes.len(), kernel);
-        let leases = self.nodes.iter().enumerate();
-        let leases = leases.filter_map(|(node, it)| Some(Update::Lease(node, it.lease.clone()?.into())));
-        proxy.watches.extend(
-            leases
-                .chain([self.endpoints(), Update::Owner(self.owner)])
-                .map(|update| (self.now, update)),
-        );
-        self.nodes[number].proxy = Some(proxy);
-    }
-
-    /// The pods stay endpoints, because Kubernetes takes most of a minute to notice.
-    pub(super) fn cut_power(&mut self, number: usize) {
-        let node = &mut self.nodes[number];
-        (node.power, node.machine, node.proxy) = (Power::Off, Rc::default(), None);
-        for pod in self.pods.values_mut().filter(|pod| pod.node == number) {
-            pod.is_running = false;
-        }
-    }
-
     /// Advances the time by one round of every proxy.
     pub(super) fn step(&mut self) {
-        self.now += ROUND;
-        for node in &self.nodes {
-            node.machine.borrow_mut().now = self.now;
-        }
-        for number in 0..self.nodes.len() {
-            let now = self.now;
-            for packet in self
-                .running_proxy(number)
-                .map(|proxy| proxy.probe(now))
-                .unwrap_or_default()
-            {
-                self.send(number, packet.destination.ip(), packet);
-            }
-            let has_synced = self.running_proxy(number).is_some_and(|proxy| proxy.work(now));
-            let report = self.running_proxy(number).filter(|_| has_synced);
-            let report = report.and_then(|proxy| proxy.datapath.report());
-            if let Some(report) = report.filter(|report| self.nodes[number].lease.as_ref() != Some(report)) {
-                self.nodes[number].lease = Some(report.clone());
-                self.publish(&Update::Lease(number, report.into()));
-            }
-            let outbox = mem::take(&mut self.nodes[number].machine.borrow_mut().outbox);
-            for (next_hop, packet) in outbox {
-                self.nodes[number]
-                    .machine
-                    .borrow_mut()
-                    .netfilter
-                    .pass(&[RawOutput], &mut Transit::new(now, packet, 0));
-                let journey = self.send(number, next_hop, packet);
-                assert!(
-                    packet.ttl != Phase::Notice as u8 || journey.deliveries.is_empty(),
-                    "D2: {packet:?}"
-                );
-            }
-        }
+        self.now += self.round;
+        (0..self.nodes.len()).for_each(|node| self.machine(node).advance(self.now));
+        self.deliver_frames();
+        (0..self.nodes.len()).for_each(|node| _ = self.run_proxy(node));
     }
 
-    /// Follows a client's packet.
-    pub(super) fn enter(&mut self, node: usize, packet: Packet) -> Journey {
-        self.send(node, api::address(node), packet)
+    /// Sends a client's packet to a node: directly if the client is on the LAN, and otherwise through the router.
+    pub(super) fn launch(&mut self, entry: usize, packet: Packet) -> Trace {
+        let (from, trace) = (packet.source.ip(), Trace::default());
+        trace.borrow_mut().entry = entry;
+        let to = if is_on_lan(from) { address(entry) } else { ROUTER };
+        self.network.push(
+            self.now,
+            Frame {
+                from,
+                to,
+                packet,
+                hops: 0,
+                trace: Trace::clone(&trace),
+            },
+        );
+        self.deliver_frames();
+        trace
     }
 
-    fn send(&mut self, from: usize, next_hop: IpAddr, packet: Packet) -> Journey {
-        let mut journey = Journey::default();
-        let mut frames = VecDeque::from([(from, next_hop, packet, 0)]);
-        while let Some((from, next_hop, packet, hops)) = frames.pop_front() {
-            assert!(hops < MAX_HOPS, "D3: {packet:?} loops");
-            let Some(to) = api::number(next_hop) else {
-                journey.replies.push(packet.kind);
+    /// The same on a network without delay.
+    pub(super) fn enter(&mut self, entry: usize, packet: Packet) -> Journey {
+        Rc::into_inner(self.launch(entry, packet))
+            .expect("a frame is delayed")
+            .into_inner()
+    }
+
+    /// Sends packets of a program on a node, each to its next hop.
+    pub(super) fn send(&mut self, node: usize, packets: impl IntoIterator<Item = (IpAddr, Packet)>) -> Trace {
+        let trace = Trace::default();
+        for (next_hop, packet) in packets {
+            Stack::new(self, node, 0, &trace).send(next_hop, packet);
+        }
+        self.deliver_frames();
+        trace
+    }
+
+    fn run_proxy(&mut self, number: usize) -> Option<()> {
+        let (now, node) = (self.now, &mut self.nodes[number]);
+        let probes = node
+            .proxy
+            .as_mut()
+            .filter(|_| node.power == Power::On && !node.is_hung)?
+            .probe(now);
+        self.send(
+            number,
+            probes.into_iter().map(|packet| (packet.destination.ip(), packet)),
+        );
+        let proxy = self.nodes[number].proxy.as_mut()?;
+        if let Some(lease) = proxy.work(now).then(|| proxy.datapath.report()).flatten() {
+            self.publish_lease(number, lease);
+        }
+        let outbox = mem::take(&mut self.machine(number).outbox);
+        for (next_hop, packet) in outbox {
+            if next_hop == address(number) {
+                // A frame on the loopback interface skips the output hook.
+                Stack::new(self, number, 0, &Trace::default()).receive(next_hop, packet);
                 continue;
-            };
-            if packet.ttl != Phase::Notice as u8 {
-                journey.hops = journey.hops.max(hops);
             }
-            journey.nodes.push(to);
-            self.frames += usize::from(to != from);
-            if self.nodes[to].power == Power::On && (to == from || !self.random.random_ratio(self.loss, 100))
-            {
-                let sent = self.receive((from, to), packet, &mut journey).into_iter();
-                frames.extend(sent.map(|(next_hop, packet)| (to, next_hop, packet, hops + 1)));
-            }
+            let journey = self.send(number, [(next_hop, packet)]).take();
+            assert!(
+                packet.ttl != Phase::Notice as u8 || journey.deliveries.is_empty(),
+                "D2: {packet:?}"
+            );
+            let is_leaked = packet.source.ip() != foreign_address(Family::V4)
+                && (journey.has_reply(Kind::SynAck) || journey.has_reply(Kind::Datagram));
+            assert!(journey.is_untracked && !is_leaked, "D14: {packet:?}: {journey:?}");
         }
-        journey
+        Some(())
     }
 
-    /// Takes a packet through a node's hooks. Returns what the node sends, with the next hops.
-    fn receive(
-        &mut self,
-        (from, number): (usize, usize),
-        packet: Packet,
-        journey: &mut Journey,
-    ) -> Vec<(IpAddr, Packet)> {
-        let machine = Rc::clone(&self.nodes[number].machine);
-        let netfilter = &mut machine.borrow_mut().netfilter;
-        let mut transit = Transit::new(self.now, packet, self.random.random());
-        transit.sender = (from != number).then(|| api::address(from));
-        if !netfilter.pass(&[RawPrerouting, BeforeConntrack], &mut transit) {
-            return transit.sent;
-        }
-        transit.entry = netfilter.conntrack.get(&packet.flow()).copied();
-        let is_tracked = transit.entry.is_some() || packet.destination.port() == PROBER_PORT;
-        if self.nodes[number].is_conntrack_full && !is_tracked || !netfilter.pass(&[Prerouting], &mut transit)
-        {
-            return transit.sent;
-        }
-        if !VIPS.contains(&packet.destination.ip()) {
-            return self.receive_locally(number, packet);
-        }
-        if transit.entry.is_none() && !netfilter.pass(&[Translate], &mut transit) {
-            return transit.sent;
-        }
-        let has_booted = self.nodes[number].proxy.is_some();
-        let entry = transit
-            .entry
-            .or_else(|| self.new_entry(&transit).filter(|_| has_booted));
-        transit.packet.ttl -= 1;
-        let Some(mut entry) = entry.filter(|_| netfilter.pass(&[AfterForward], &mut transit)) else {
-            return transit.sent;
-        };
-        let reply = self.deliver(number, &entry, &packet, journey);
-        entry.state = match reply {
-            None => entry.state,
-            Some(Kind::SynAck) => FlowState::HalfOpen,
-            Some(_) => FlowState::Answered,
-        };
-        entry.is_closed |= reply == Some(Kind::Reset);
-        netfilter.conntrack.insert(entry.flow, entry);
-        if let Some(reply) = reply.map(|kind| packet.reply(kind)) {
-            let mut back = Transit::new(self.now, reply, 0);
-            back.entry = Some(entry);
-            journey
-                .replies
-                .extend(netfilter.pass(&[Postrouting], &mut back).then_some(reply.kind));
-        }
-        transit.sent
-    }
-
-    /// Without rules, nothing listens on the probe port.
-    fn receive_locally(&mut self, number: usize, packet: Packet) -> Vec<(IpAddr, Packet)> {
-        if packet.destination.port() != PROBER_PORT {
-            return vec![(packet.source.ip(), packet.reply(Kind::IcmpError))];
-        }
-        self.running_proxy(number)
-            .into_iter()
-            .for_each(|proxy| proxy.receive(&packet));
-        Vec::new()
-    }
-
-    /// kube-proxy takes a flow that the rules have not translated, and masquerades it to any endpoint.
-    fn new_entry(&mut self, transit: &Transit) -> Option<TrackedFlow> {
-        let endpoints = Vec::from_iter(self.pods.keys().copied().filter(|pod| self.pods[pod].is_ready));
-        let endpoint = transit
-            .translation
-            .or_else(|| endpoints.choose(&mut self.random).copied())?;
-        Some(TrackedFlow {
-            flow: transit.packet.flow(),
-            endpoint,
-            state: FlowState::Unanswered,
-            is_masqueraded: transit.is_marked || transit.translation.is_none(),
-            is_closed: false,
-            is_assured: false,
-        })
-    }
-
-    /// Returns the pod's reply.
-    fn deliver(
-        &mut self,
-        node: usize,
-        entry: &TrackedFlow,
-        packet: &Packet,
-        journey: &mut Journey,
-    ) -> Option<Kind> {
-        let address = SocketAddr::new(entry.endpoint.ip(), POD_PORT);
-        let is_up = |pod: &&mut Pod| pod.is_running && self.nodes[pod.node].power == Power::On;
-        let pod = self.pods.get_mut(&address).filter(is_up)?;
-        journey.deliveries.push(Delivery {
-            pod: address,
-            node,
-            is_masqueraded: entry.is_masqueraded,
-        });
-        Some(match packet.kind {
-            Kind::Datagram => Kind::Datagram,
-            Kind::Syn if entry.endpoint == address => {
-                pod.connections
-                    .extend(matches!(packet.payload, Payload::Data).then_some(entry.flow));
-                Kind::SynAck
-            }
-            Kind::Segment if pod.connections.contains(&entry.flow) => Kind::Segment,
-            _ => Kind::Reset,
-        })
-    }
-
-    fn running_proxy(&mut self, number: usize) -> Option<&mut Proxy> {
+    fn publish_lease(&mut self, number: usize, mut lease: Lease) {
         let node = &mut self.nodes[number];
-        node.proxy.as_mut().filter(|_| node.power == Power::On)
+        match node.version {
+            Version::Current => {}
+            Version::WithoutFlowTables => (lease.1.has_flow_tables, lease.1.retained) = (false, None),
+            Version::Oldest => return,
+        }
+        if node.lease.as_deref() != Some(&lease) {
+            let lease = Rc::clone(node.lease.insert(lease.into()));
+            self.publish(&Update::Lease(number, lease));
+        }
     }
 
-    fn endpoints(&self) -> Update {
-        Update::Endpoints(
-            self.pods
-                .iter()
-                .filter(|(_, pod)| pod.is_ready)
-                .map(|(address, pod)| (*address, pod.node))
-                .collect(),
-        )
+    /// Delivers the frames that arrive within this round.
+    fn deliver_frames(&mut self) {
+        while let Some(frame) = self.network.pop(self.now + self.round) {
+            if let Some(node) = number(frame.to) {
+                self.receive(node, &frame);
+            } else if frame.to == ROUTER {
+                let is_to_vip = self.objects.service(frame.packet.destination.ip()).is_some();
+                self.network.route(self.now, frame, is_to_vip);
+            } else {
+                frame.trace.borrow_mut().received.push(frame.packet);
+            }
+        }
+    }
+
+    fn receive(&mut self, number: usize, frame: &Frame) {
+        let (mut journey, node) = (frame.trace.borrow_mut(), &self.nodes[number]);
+        if frame.packet.ttl != Phase::Notice as u8 {
+            journey.hops = journey.hops.max(frame.hops);
+        }
+        journey.nodes.push(number);
+        drop(journey);
+        let is_lost = node.power != Power::On
+            || frame.from != frame.to && self.machine(number).faults.is_detached
+            || node.version == Version::Oldest && frame.packet.ttl == Phase::Probe as u8;
+        if !is_lost {
+            Stack::new(self, number, frame.hops, &frame.trace).receive(frame.from, frame.packet);
+        }
     }
 
     fn publish(&mut self, update: &Update) {
         for proxy in self.nodes.iter_mut().filter_map(|node| node.proxy.as_mut()) {
-            let delay = self.random.random_range(Duration::ZERO..=WATCH_DELAY);
+            let delay = self.random.random_range(Duration::ZERO..=self.watch_delay);
             proxy.watches.push_back((self.now + delay, update.clone()));
+        }
+    }
+}
+
+impl Pod {
+    pub(super) fn answer(
+        &mut self,
+        entry: &TrackedFlow,
+        packet: &Packet,
+        random: &mut StdRng,
+    ) -> Option<Kind> {
+        let port = entry.endpoint.port();
+        let is_open = port != PROBE_PORT && !self.closed_ports.contains(&port);
+        let overload = if is_open { self.overload.0 } else { self.overload.1 };
+        match packet.kind {
+            Kind::IcmpError => None,
+            Kind::Datagram => is_open.then_some(Kind::Datagram),
+            Kind::Reset => {
+                self.connections.remove(&entry.flow);
+                None
+            }
+            Kind::Syn if overload > 0 && random.random_ratio(overload, 100) => None,
+            Kind::Syn if is_open => {
+                self.connections
+                    .extend((packet.payload == Payload::Data).then_some(entry.flow));
+                Some(Kind::SynAck)
+            }
+            Kind::Segment if self.connections.contains(&entry.flow) => Some(Kind::Segment),
+            _ => Some(Kind::Reset),
         }
     }
 }
