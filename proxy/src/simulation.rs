@@ -19,6 +19,6 @@ mod stack;
 mod world;
 
 /// `cargo xtask test --full` takes the second value.
-fn sized<T>(default: T, full: T) -> T {
+pub(crate) fn sized<T>(default: T, full: T) -> T {
     std::env::var_os("FERROLB_FULL").map_or(default, |_| full)
 }

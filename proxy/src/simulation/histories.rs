@@ -22,10 +22,9 @@ use super::api::{Objects, PORT, Service};
 use super::faults::{Faults, Link, Obstacle};
 use super::packet::{Kind, Packet};
 use super::proxy::{GRACE, PROBE_PORT, ROUND};
+use super::sized;
 use super::world::{Power, WATCH_DELAY, World};
 
-/// These have every mode with each traffic policy.
-const HISTORIES: u64 = 12;
 const EVENTS: usize = 16;
 
 /// How long the speakers take to move a VIP from a silent node.
@@ -122,7 +121,7 @@ struct History {
 fn random_histories_keep_every_flow_and_deliver_nothing_twice() {
     let number = |name| env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let first = number("FERROLB_MODEL_FIRST_SEED").unwrap_or(0);
-    let all = first..first + number("FERROLB_MODEL_HISTORIES").unwrap_or(HISTORIES);
+    let all = first..first + number("FERROLB_MODEL_HISTORIES").unwrap_or(sized(6, 24));
     for seed in number("FERROLB_MODEL_SEED").map_or(all, |seed| seed..seed + 1) {
         let mut history = History::new(seed);
         history.run(Duration::from_secs(1));

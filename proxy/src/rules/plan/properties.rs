@@ -13,6 +13,7 @@ use proptest::sample::select;
 use super::follow::{Disposition, Kind, Nodes, Packet, follow, pick};
 use super::*;
 use crate::simulation::netfilter::CYCLE;
+use crate::simulation::sized;
 use crate::steering::peers::PeerState::{
     self, Absent, Answering, Down, Expired, Joining, Standby, Suspect, Unreachable, Up,
 };
@@ -219,7 +220,7 @@ fn dispositions(views: &[View], owner: usize, kind: Kind) -> Vec<Disposition> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(ProptestConfig::with_cases(sized(25, 100)))]
 
     #[test]
     fn no_packet_loops_whatever_its_ttl_and_the_views(
@@ -408,7 +409,7 @@ proptest! {
 
 proptest! {
     // Each case tries every value of the hash.
-    #![proptest_config(ProptestConfig::with_cases(25))]
+    #![proptest_config(ProptestConfig::with_cases(sized(3, 25)))]
 
     #[test]
     fn a_node_without_a_pod_is_not_visited(
@@ -605,4 +606,40 @@ fn a_routed_connection_stops_passing_a_relay_that_has_lost_its_pod() {
         follow(&rulesets(&views), node(0), packet),
         (Disposition::Accepted(node(2)), 1)
     );
+}
+
+#[test]
+fn a_node_that_lacks_notices_or_a_proxy_searches_for_a_flow() {
+    let mut views = agreed(&[Up; 4], &[1, 1, 1, 0]);
+    views[0].lacks_notices = true;
+    let nodes = rulesets(&views);
+    // Rules without a proxy do not know that the last node has had a pod since.
+    for (kind, unheard, home) in [(Kind::Datagram, 0, 2), (Kind::Segment, 0b1111, 3)] {
+        for mut packet in packets(kind) {
+            (packet.unheard, packet.tracked_on) = (unheard, Some(node(home)));
+            assert_eq!(
+                follow(&nodes, node(0), packet).0,
+                Disposition::Accepted(node(home))
+            );
+        }
+    }
+}
+
+#[test]
+fn a_search_that_proves_nothing_ends_with_a_drop() {
+    // The entry node is the only live holder, or another one comes last and awaits no peer.
+    for pods in [[2, 0, 1], [1, 1, 1]] {
+        let mut views = agreed(&[Up, Up, Down], &pods);
+        let nodes = rulesets(&views);
+        for mut packet in packets(Kind::Segment).chain(packets(Kind::IcmpError)) {
+            packet.invalid_on = Some(node(0));
+            assert_eq!(follow(&nodes, node(0), packet).0, Disposition::Dropped);
+        }
+        views[0].states[2] = Suspect;
+        let nodes = rulesets(&views);
+        for mut packet in packets(Kind::Datagram) {
+            (packet.is_remembered, packet.recorded) = (true, [Some(2); NODES]);
+            assert_eq!(follow(&nodes, node(0), packet).0, Disposition::Dropped);
+        }
+    }
 }
