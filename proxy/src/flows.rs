@@ -76,6 +76,8 @@ impl Flows {
 
     /// Returns whether a sync is needed.
     pub(crate) fn tick(&mut self, now: Duration, backend: &mut impl Backend) -> bool {
+        let stale = self.cleanup.reclaim(now, || backend.diverted());
+        backend.forget(stale);
         backend.replay(self.replication.take_due(now));
         self.holders.tick(now) | self.replication.tick(now) | self.retained.tick(now, backend)
     }
@@ -131,7 +133,8 @@ impl Flows {
         backend: &mut impl Backend,
     ) {
         self.replication.update(now, applied.steering);
-        stale.extend(self.cleanup.update(applied, || backend.diverted()));
+        stale.extend(self.cleanup.update(now, applied));
+        stale.extend(self.cleanup.reclaim(now, || backend.diverted()));
         backend.forget(stale);
         backend.replay(self.replication.take_due(now));
     }

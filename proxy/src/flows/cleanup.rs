@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use ferrolb_crds::datapath::Step;
 
 use crate::backend::Stale;
 use crate::steering::peers::{PeerState, Priority};
 use crate::steering::{Flow, Frontend, Protocol, Steering};
+
+/// A peer that learns of its pod later than this node returns the flow to kube-proxy, so it is forgotten again.
+const RECLAIM_AFTER: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(4)];
 
 /// What has just come into force.
 pub(crate) struct Applied<'a> {
@@ -41,6 +45,8 @@ pub(super) struct Cleanup {
     dead: BTreeSet<IpAddr>,
     /// The endpoints on live nodes of each UDP port on the direct path.
     live: BTreeMap<Frontend, BTreeSet<SocketAddr>>,
+    /// When to forget the diverted flows of a port.
+    restored: BTreeSet<(Duration, Frontend)>,
 }
 
 impl Cleanup {
@@ -53,11 +59,7 @@ impl Cleanup {
         self.rules != Rules::Own
     }
 
-    pub(super) fn update(
-        &mut self,
-        applied: Applied<'_>,
-        diverted: impl FnOnce() -> BTreeSet<Flow>,
-    ) -> Vec<Stale> {
+    pub(super) fn update(&mut self, now: Duration, applied: Applied<'_>) -> Vec<Stale> {
         let Applied {
             steering,
             lowered,
@@ -84,12 +86,9 @@ impl Cleanup {
                 )
             }));
         }
-        let restored = self.find_restored(steering);
-        if !restored.is_empty() {
-            let flows = diverted()
-                .into_iter()
-                .filter(|flow| restored.contains(&flow.frontend));
-            stale.extend(flows.map(Stale::Masqueraded));
+        for frontend in self.find_restored(steering) {
+            self.restored
+                .extend(RECLAIM_AFTER.map(|delay| (now + delay, frontend)));
         }
         let just_lowered = lowered.difference(&self.lowered);
         stale.extend(just_lowered.map(|(frontend, _)| Stale::Unanswered(*frontend)));
@@ -104,6 +103,17 @@ impl Cleanup {
         }
         (self.rules, self.lowered, self.failing, self.dead) = (Rules::Own, lowered, failing, dead);
         stale
+    }
+
+    /// The diverted flows that are due to return to the direct path.
+    pub(super) fn reclaim(&mut self, now: Duration, diverted: impl FnOnce() -> BTreeSet<Flow>) -> Vec<Stale> {
+        let due = self.restored.extract_if(.., |(at, _)| *at <= now);
+        let due = BTreeSet::from_iter(due.map(|(_, frontend)| frontend));
+        let flows = (!due.is_empty()).then(diverted).into_iter().flatten();
+        flows
+            .filter(|flow| due.contains(&flow.frontend))
+            .map(Stale::Masqueraded)
+            .collect()
     }
 
     /// The UDP ports on the direct path whose live endpoints are all new or back. A flow that kube-proxy took in

@@ -63,10 +63,12 @@ fn replay(family: Family, replays: &Replays) -> io::Result<()> {
             .for_each(&mut send);
     }
     if replays.has_flows() {
-        let sessions = table.keys(Set::Sessions).into_iter();
-        let elsewhere = BTreeSet::from_iter(sessions.filter_map(|key| set::flow(table_family(family), &key)));
+        let keys = [Set::Sessions, Set::Diverted]
+            .into_iter()
+            .flat_map(|set| table.keys(set));
+        let excluded = BTreeSet::from_iter(keys.filter_map(|key| set::flow(table_family(family), &key)));
         each_flow(family, |entry| {
-            if replays.includes(&entry) && !elsewhere.contains(&entry.flow) {
+            if replays.includes(&entry) && !excluded.contains(&entry.flow) {
                 send(entry.flow);
             }
         })?;

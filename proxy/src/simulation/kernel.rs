@@ -377,7 +377,7 @@ impl Backend for Kernel {
         );
         let (tracked, elsewhere) = (
             Vec::from_iter(self.machine.borrow().flows().copied()),
-            self.flows(Set::Sessions, Duration::ZERO),
+            &self.flows(Set::Sessions, Duration::ZERO) | &self.flows(Set::Diverted, Duration::ZERO),
         );
         let flows = tracked.iter().filter(|entry| replays.includes(entry));
         let flows = flows

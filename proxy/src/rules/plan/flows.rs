@@ -114,7 +114,8 @@ fn keep() -> Vec<Rule> {
         vec![TCP, Remove(Connections), ACCEPT],
         vec![In(Dns), ACCEPT],
         vec![Remove(Sessions), phase(Direct), THROTTLE],
-        vec![goto(Chain::Announce)],
+        vec![NotIn(Set::Hosted), ACCEPT],
+        vec![Remove(Set::Diverted), goto(Chain::Announce)],
     ]
 }
 

@@ -57,7 +57,8 @@ fn known(host: &Host, mark: Option<u32>) -> Vec<Rule> {
             In(Set::Dns),
             THROTTLE,
         ],
-        vec![UDP, In(Set::Diverted), Refresh(Set::Diverted)],
+        // After a notice, the peers would keep sending it back here.
+        vec![UDP, In(Set::Diverted), Refresh(Set::Diverted), ACCEPT],
     ]);
     rules.push(vec![
         UDP,

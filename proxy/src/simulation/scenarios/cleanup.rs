@@ -30,6 +30,25 @@ fn a_udp_flow_gets_its_client_address_back_after_an_outage_of_its_only_pod() {
 }
 
 #[test]
+fn a_udp_flow_gets_its_client_address_back_if_the_new_pods_node_learns_of_it_last() {
+    for (node, delay) in [(1, SECOND / 2), (1, SECOND * 3), (0, SECOND * 3)] {
+        let mut lan = Lan::steady(3).with_udp();
+        lan.set_pods(&[2]);
+        let datagram = lan.request(2, CLIENT, Kind::Datagram);
+        stream(&mut lan, datagram, 3);
+        lan.set_pods(&[]);
+        stream(&mut lan, datagram, 10);
+        lan.set_pods(&[node]);
+        lan.proxy(node)
+            .watches
+            .iter_mut()
+            .for_each(|(at, _)| *at += delay);
+        let delivery = stream(&mut lan, datagram, 6).unwrap();
+        assert!(!delivery.is_masqueraded, "node {node} after {delay:?}");
+    }
+}
+
+#[test]
 fn a_udp_flow_reaches_a_pod_that_was_replaced_while_the_proxy_was_down() {
     let mut lan = Lan::steady(3).with_udp();
     lan.set_pods(&[2]);
