@@ -9,7 +9,7 @@ mod crash;
 mod docs;
 mod doctor;
 mod forwarding;
-mod isolation;
+pub(crate) mod isolation;
 mod join;
 mod migration;
 mod networks;

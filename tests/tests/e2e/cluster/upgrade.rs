@@ -8,6 +8,7 @@ use ferrolb_tests::release::Release;
 
 use self::rollout::Version::{New, Old};
 use self::workload::Workload;
+use crate::lab::isolation::select;
 
 mod failover;
 mod owners;
@@ -16,9 +17,9 @@ mod workload;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_mixed_failover_and_rollback_keep_every_address() -> Result<()> {
-    for release in Release::all() {
+    for release in select(&Vec::from_iter(Release::all()), |release| release.name)? {
         println!("upgrading from {}", release.name);
-        upgrade_and_roll_back(&release).await.context(release.name)?;
+        upgrade_and_roll_back(release).await.context(release.name)?;
     }
     Ok(())
 }

@@ -100,7 +100,7 @@ mod full {
 }
 
 /// The rows whose name contains `FERROLB_ROW`.
-pub(super) fn select<T>(rows: &[T], name: fn(&T) -> &str) -> Result<Vec<&T>> {
+pub(crate) fn select<T>(rows: &[T], name: fn(&T) -> &str) -> Result<Vec<&T>> {
     let filter = std::env::var("FERROLB_ROW").unwrap_or_default();
     let rows: Vec<_> = rows.iter().filter(|row| name(row).contains(&filter)).collect();
     ensure!(!rows.is_empty(), "no row of this test matches FERROLB_ROW");
