@@ -45,7 +45,7 @@ const BOOT: Duration = Duration::from_secs(5);
 /// The steps follow a firewall between the nodes within this time.
 const FALLBACK: Duration = Duration::from_secs(12);
 
-/// A verdict about a client ends within this time of its cause, also if its node restarts or has no pod left to try.
+/// A verdict about a client ends within this time of its cause or of a restart, also if no pod is left to try.
 const VERDICT: Duration = Duration::from_secs(35);
 
 /// The client that [`Event::Filter`] keeps from the pods.
@@ -282,7 +282,7 @@ impl History {
             Event::EndDelay => self.set_faults(|faults| faults.queue = Link::default()),
             Event::Filter(length) => {
                 self.set_faults(|faults| faults.obstacle = Some(FILTER));
-                self.filtered = now + length + VERDICT;
+                self.filtered = self.filtered.max(now + length + VERDICT);
                 self.pending.push((now + length, Event::EndFilter));
             }
             Event::EndFilter => self.set_faults(|faults| faults.obstacle = None),
@@ -390,6 +390,15 @@ impl History {
         if let Event::Resume(node) | Event::StartPrograms(node) | Event::RestartProxy(node) = event {
             self.recovering[node] = now + RETURN;
         }
+        // The next proxy takes the verdicts in its Lease as just confirmed.
+        let restart = match event {
+            Event::RestartProxy(_) => now,
+            Event::CutPower(_, length) => now + length + BOOT,
+            _ => return,
+        };
+        if now < self.filtered {
+            self.filtered = self.filtered.max(restart + VERDICT);
+        }
     }
 
     fn run(&mut self, length: Duration) {
@@ -411,7 +420,8 @@ impl History {
             let entries = self.entries();
             self.clients.step(&mut self.world, &entries, &expected);
             self.forgeries.step(&mut self.world, &entries);
-            if now + VERDICT < self.filtered && self.world.random.random_ratio(1, 4) {
+            let is_filtered = self.pending.iter().any(|(_, end)| *end == Event::EndFilter);
+            if is_filtered && self.world.random.random_ratio(1, 4) {
                 let syn = self.syn(FILTERED);
                 self.world.launch(self.owner, syn);
             }

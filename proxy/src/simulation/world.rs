@@ -155,7 +155,7 @@ impl World {
         self.edit(|objects| {
             objects
                 .endpoints
-                .retain(|pod, _| old.iter().all(|(gone, _)| gone != pod))
+                .retain(|pod, _| old.iter().all(|(gone, _)| gone != pod));
         });
     }
 

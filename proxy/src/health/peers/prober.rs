@@ -162,7 +162,7 @@ impl Session {
                 }
                 // An ICMP error, which any host can send, must not hide the answers behind it.
                 Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => {
-                    replies.is_refused |= is_refusal(&error)
+                    replies.is_refused |= is_refusal(&error);
                 }
                 Some(Err(_)) | None => break,
             }

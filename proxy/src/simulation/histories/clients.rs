@@ -159,6 +159,9 @@ impl Flow {
             now.serves_new_flows && (now.has_only_pod || !self.service(world).has_one_pod);
         expected.steers_new_flows &= now.steers_new_flows;
         expected.serves_old_flows &= now.serves_old_flows;
+        // A node that has just lost its last pod leaves a flow to kube-proxy, which drops it under policy Local.
+        expected.serves_new_flows &=
+            expected.steers_new_flows || !(trace.borrow().is_diverted && self.service(world).is_local);
         if Rc::strong_count(&trace) == 1 {
             return Some((trace.take(), expected));
         }

@@ -38,7 +38,7 @@ fn neither_a_connection_nor_a_lookup_becomes_a_session() {
     for has_affinity in [false, true] {
         let mut lan = Lan::steady(3);
         lan.edit(|service| {
-            (service.ports, service.has_affinity) = (&[(Tcp, DNS_PORT), (Udp, DNS_PORT)], has_affinity)
+            (service.ports, service.has_affinity) = (&[(Tcp, DNS_PORT), (Udp, DNS_PORT)], has_affinity);
         });
         lan.run(1);
         for client in 0..24 {

@@ -71,12 +71,11 @@ fn a_node_is_on_standby_while_it_does_not_forward() {
 fn a_proxy_steps_back_only_if_the_api_server_works_for_others() {
     for is_locked_out in [false, true] {
         let mut lan = Lan::coarse(3);
-        (0..3).for_each(|node| {
-            _ = lan
-                .proxy(node)
+        for node in 0..3 {
+            lan.proxy(node)
                 .cluster
-                .absorb(Event::Slice(Change::Following(false)))
-        });
+                .absorb(Event::Slice(Change::Following(false)));
+        }
         lan.run(sized(80, 600));
         assert_eq!(lan.heartbeat(0), Heartbeat::Serving, "an outage");
         lan.proxy(1)
