@@ -367,8 +367,8 @@ impl History {
         let is_on =
             |node: usize| self.world.nodes[node].power == Power::On && self.world.nodes[node].proxy.is_some();
         let (new, old) = match event {
-            // A node that does not know its new pod yet leaves a flow to kube-proxy, which may choose a dead one.
-            Event::AddPod(_) if !(0..self.world.nodes.len()).all(is_on) => {
+            // A node that disagrees with a peer about its pods leaves a flow to kube-proxy, which may choose a dead one.
+            Event::AddPod(_) | Event::MakeUnready if !(0..self.world.nodes.len()).all(is_on) => {
                 (WATCH_DELAY + ROUND, Duration::ZERO)
             }
             Event::RemovePod | Event::StartPrograms(_) => (WATCH_DELAY + DETECTION, Duration::ZERO),
