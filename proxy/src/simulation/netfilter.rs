@@ -59,6 +59,8 @@ pub(crate) struct Transit {
     /// Whether the packet contradicts an entry.
     pub(crate) is_invalid: bool,
     pub(crate) is_marked: bool,
+    /// Whether these rules have masqueraded it. kube-proxy does so for every marked packet.
+    pub(super) is_masqueraded: bool,
     pub(super) is_untracked: bool,
     pub(crate) translation: Option<SocketAddr>,
     /// The packets that the rules have sent, each with its next hop.
@@ -81,6 +83,7 @@ impl Transit {
             entry: None,
             is_invalid: false,
             is_marked: false,
+            is_masqueraded: false,
             is_untracked: false,
             translation: None,
             sent: Vec::new(),
@@ -360,7 +363,8 @@ fn act(table: &Ruleset, statement: &Statement, transit: &mut Transit) -> Effect 
                 Statement::Enter(phase) => transit.packet.ttl = phase as u8 + 1,
                 Statement::Deselect | Statement::Prioritize => transit.selected = None,
                 Statement::Copy(node) => transit.copy_to(node),
-                Statement::SetMark(_) | Statement::Masquerade => transit.is_marked = true,
+                Statement::SetMark(_) => transit.is_marked = true,
+                Statement::Masquerade => transit.is_masqueraded = true,
                 Statement::NoTrack => transit.is_untracked = true,
                 Statement::Reflect(own) => {
                     (transit.packet.source, transit.packet.destination) = (own, packet.source);

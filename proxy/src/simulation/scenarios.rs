@@ -5,6 +5,7 @@ mod cleanup;
 mod flows;
 mod isolation;
 mod lan;
+mod one_node;
 mod records;
 mod serving;
 mod steps;

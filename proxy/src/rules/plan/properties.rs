@@ -643,3 +643,52 @@ fn a_search_that_proves_nothing_ends_with_a_drop() {
         }
     }
 }
+
+#[test]
+fn a_search_for_a_udp_flow_passes_a_silent_node_and_one_that_takes_no_new_flows() {
+    let mut declining = agreed(&[Up; 3], &[1, 1, 1]);
+    (declining[0].lacks_notices, declining[1].step) = (true, Step::KubeProxy);
+    for (views, is_remembered) in [(declining, false), (agreed(&[Up, Suspect, Up], &[1, 1, 1]), true)] {
+        let nodes = rulesets(&views);
+        for mut packet in packets(Kind::Datagram) {
+            (packet.tracked_on, packet.is_remembered) = (Some(node(2)), is_remembered);
+            assert_eq!(follow(&nodes, node(0), packet).0, Disposition::Accepted(node(2)));
+        }
+    }
+}
+
+#[test]
+fn a_node_on_standby_keeps_a_flow_that_is_delegated_or_left_to_kube_proxy() {
+    for (pods, step, is_expired, ttl, unheard) in [
+        (
+            [1, 0],
+            Step::Direct,
+            false,
+            crate::rules::Phase::Delegated as u8,
+            0b01,
+        ),
+        ([0, 1], Step::KubeProxy, false, 64, 0b01),
+        ([0, 1], Step::Direct, true, 64, 0b11),
+    ] {
+        let mut views = agreed(&[Up; 2], &pods);
+        (views[0].step, views[0].is_expired) = (step, is_expired);
+        let mut packet = packets(Kind::Syn).next().unwrap();
+        (packet.ttl, packet.unheard) = (ttl, unheard);
+        assert_eq!(
+            follow(&rulesets(&views), node(0), packet),
+            (Disposition::Accepted(node(0)), 0)
+        );
+    }
+}
+
+#[test]
+fn an_untracked_segment_reaches_no_pod_unless_the_nodes_agree_on_the_only_one() {
+    for (own, peers, expected) in [
+        ([2, 0], [2, 0], Disposition::Reset),
+        ([0, 1], [1, 0], Disposition::Dropped),
+    ] {
+        let mut views = agreed(&[Up; 2], &own);
+        views[1].pods = peers.into();
+        assert_eq!(dispositions(&views, 0, Kind::Segment)[0], expected);
+    }
+}

@@ -162,3 +162,15 @@ fn a_peer_on_standby_gets_no_notices_of_a_service_that_its_rules_do_not_know() {
         assert_eq!(is_told, !is_hung);
     }
 }
+
+#[test]
+fn a_udp_flow_that_was_silent_while_its_client_fell_back_gets_replies_again() {
+    let mut lan = Lan::coarse(3).with_udp();
+    let datagram = lan.request(1, CLIENT, Kind::Datagram);
+    stream(&mut lan, datagram, 3);
+    lan.obstruct_some(1, (Cause::PodRoute, KubeProxy), |it| it == CLIENT);
+    lan.run(15);
+    assert_eq!(lan.step(0, CLIENT), KubeProxy);
+    stream(&mut lan, datagram, 10);
+    assert!(lan.send(datagram).has_reply(Kind::Datagram));
+}
