@@ -290,7 +290,7 @@ async fn one_client_cannot_use_up_the_records_for_resets() {
             it.relay = Some(Relay {
                 to: None,
                 is_in_doubt,
-            })
+            });
         }) {
             for number in 0..20_000 {
                 site.send(Packet {
