@@ -71,6 +71,13 @@ pub const MAX_MESSAGE: usize = MAX_DATAGRAM - OVERHEAD - 3;
 /// pauses the run clock.
 const TIMER_SLACK: Duration = Duration::from_millis(10);
 
+/// SWIM is suspended while every member has been heard within this time. It exceeds the interval of the election's
+/// digests, which members without VIPs send too.
+const QUIET: Duration = Duration::from_millis(420);
+
+/// While SWIM is suspended, timers other than the heartbeats' wait up to this long for another wake-up.
+const IDLE_SLACK: Duration = Duration::from_millis(80);
+
 /// The configuration of one boot of a speaker.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -138,6 +145,8 @@ pub struct Membership {
     sealer: Sealer,
     opener: Opener,
     swim: Swim,
+    /// When SWIM resumes unless the members are heard again; `None` while it runs.
+    idle_until: Option<Time>,
     heartbeats: Heartbeats,
     join: Join,
     ethernet: EthernetFallback,
@@ -181,6 +190,7 @@ impl Membership {
             sealer: Sealer::new(own, boot),
             opener: Opener::new(own),
             swim: Swim::new(identity, detection.profile(), seed),
+            idle_until: None,
             heartbeats,
             join: Join::new(now),
             ethernet: EthernetFallback::new(now),
@@ -224,10 +234,9 @@ impl Membership {
             (member.id().address, is_active)
         });
         let greetings = self.join.poll_hellos(known, now);
-        let greetings: Vec<_> = greetings.into_iter().map(Peer::Socket).collect();
-        let hello = Packet::Hello(self.swim.identity().clone());
-        for peer in greetings {
-            self.send_back(&[peer], &hello);
+        for address in greetings {
+            let hello = Packet::Hello(self.swim.identity().clone());
+            self.send_back(&[Peer::Socket(address)], &hello);
         }
         self.ethernet.expire(now);
         self.search(now);
@@ -245,7 +254,28 @@ impl Membership {
         };
         let swim = self.swim.poll_timeout().filter(|due| !can_coalesce(*due));
         let searches = self.join.poll_timeout().min(self.ethernet.poll_timeout());
-        Some([heartbeats, swim].into_iter().flatten().fold(searches, Time::min))
+        Some(
+            [heartbeats, swim, self.idle_until]
+                .into_iter()
+                .flatten()
+                .fold(searches, Time::min),
+        )
+    }
+
+    /// [`Self::poll_timeout`], or later if the timer can wait for the next wake-up.
+    pub(crate) fn wake_at(&self) -> Option<Time> {
+        let due = self.poll_timeout()?;
+        let Some(until) = self.idle_until else {
+            return Some(due);
+        };
+        [
+            Some(until),
+            Some(due + IDLE_SLACK),
+            self.heartbeats.poll_timeout(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// The time until which reading should be delayed. Members send heartbeats at the same time, and reading them
@@ -338,6 +368,19 @@ impl Membership {
         }
         // Tell new members whether to monitor this one.
         self.flush_heartbeats(now);
+        self.idle_until = self.all_heard_until().filter(|until| now < *until);
+        self.swim.set_suspended(self.idle_until.is_some(), now);
+    }
+
+    /// Until when the members' other datagrams make SWIM's probes redundant.
+    fn all_heard_until(&self) -> Option<Time> {
+        if !self.heartbeats.is_small_group() || !self.swim.is_settled() || self.suspects().next().is_some() {
+            return None;
+        }
+        let members = self.roster.members();
+        members
+            .map(|member| Some(self.opener.latest(member.id)?.1 + QUIET))
+            .min()?
     }
 
     /// Emits a roster change, if there is one.

@@ -323,7 +323,7 @@ impl Speaker {
     /// When the next turn is due.
     pub fn poll_timeout(&self) -> Option<Time> {
         let deadlines = [
-            self.membership.poll_timeout(),
+            self.membership.wake_at(),
             self.ownership.poll_timeout(),
             self.grace.poll_timeout(),
             self.route_metric.poll_timeout(),

@@ -1,6 +1,7 @@
 //! The Linux back end: nftables and conntrack over netlink, a raw socket, and the node's interfaces.
 
 mod audit;
+mod changes;
 mod command;
 mod conntrack;
 mod host;
@@ -26,6 +27,7 @@ use ferrolb_runtime::{clock, netfilter};
 use tokio::sync::watch;
 use tracing::info;
 
+use self::changes::Changes;
 use self::command::Scope;
 use self::conntrack::Conntrack;
 use self::packet::Sender;
@@ -39,7 +41,7 @@ use crate::backend::{Backend, FlowState, Network, PROMPT_REPLY, Replays, SendErr
 use crate::rules::plan;
 use crate::rules::{Forwarding, Role, Set};
 use crate::steering::ids::node_id;
-use crate::steering::peers::Peers;
+use crate::steering::peers::{PeerState, Peers};
 use crate::steering::{Flow, Frontend, Host, Permit, Protocol, Steering, Subject, foreign_address};
 
 /// The pause between audits for each rule and element, so that they take a small share of the time.
@@ -59,6 +61,9 @@ pub(crate) struct Kernel {
     conntrack: Conntrack,
     sender: Sender,
     qdiscs: Qdiscs,
+    changes: Changes,
+    /// As last discovered.
+    network: Option<Network>,
     neighbors: rtnetlink::Socket,
     replayer: Replayer,
     audit_at: Duration,
@@ -80,6 +85,8 @@ impl Kernel {
             conntrack: Conntrack::open(family)?,
             sender: Sender::open(family),
             qdiscs: Qdiscs::open()?,
+            changes: Changes::subscribe()?,
+            network: None,
             neighbors: rtnetlink::Socket::open()?,
             replayer: Replayer::default(),
             audit_at: Duration::ZERO,
@@ -139,8 +146,16 @@ impl Kernel {
 
 impl Backend for Kernel {
     fn discover(&mut self) -> io::Result<Network> {
-        self.qdiscs.check();
-        host::discover(self.family)
+        // The kernel reports a lost carrier up to a second late, but the peers' silence shows it sooner.
+        let is_steady = |state: &PeerState| matches!(state, PeerState::Up | PeerState::Absent);
+        let has_changed =
+            self.changes.take(clock::boottime()) || !self.peers.borrow().values().all(is_steady);
+        self.qdiscs.check(has_changed);
+        let network = match self.network.take().filter(|_| !has_changed) {
+            Some(known) => host::refresh(self.family, known),
+            None => host::discover(self.family)?,
+        };
+        Ok(self.network.insert(network).clone())
     }
 
     fn was_steering(&mut self) -> bool {

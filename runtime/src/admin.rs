@@ -5,13 +5,14 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{ALLOW, CONTENT_TYPE};
+use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE};
 use hyper::http::HeaderValue;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -114,26 +115,44 @@ pub async fn serve(listener: TcpListener, pages: Pages) -> anyhow::Result<()> {
         while tasks.try_join_next().is_some() {}
         let pages = pages.clone();
         tasks.spawn(async move {
-            let service = service_fn(move |request| route(pages.clone(), request));
+            let service = service_fn(move |request| respond(pages.clone(), request));
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEADER_TIMEOUT)
-                .keep_alive(false)
                 .serve_connection(TokioIo::new(stream), service);
             // Disconnects and timeouts affect only this client.
-            let _ = timeout(HEADER_TIMEOUT * 2, connection).await;
+            let mut connection = pin!(connection);
+            if timeout(HEADER_TIMEOUT, &mut connection).await.is_err() {
+                connection.as_mut().graceful_shutdown();
+                let _ = timeout(HEADER_TIMEOUT, connection).await;
+            }
             drop(permit);
         });
     }
 }
 
-async fn route(pages: Pages, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+/// Connections are limited, so one stays open only on request, as for the speaker's frequent health checks.
+async fn respond(pages: Pages, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+    let stays_open = request
+        .headers()
+        .get(CONNECTION)
+        .is_some_and(|value| value == "keep-alive");
+    let mut response = route(pages, request).await;
+    if !stays_open {
+        response
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    Ok(response)
+}
+
+async fn route(pages: Pages, request: Request<Incoming>) -> Response<Full<Bytes>> {
     if request.method() != Method::GET && request.method() != Method::HEAD {
         let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".to_owned());
         response
             .headers_mut()
             .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-        return Ok(response);
+        return response;
     }
     let readiness = pages.readiness.as_ref();
     let page = match request.uri().path() {
@@ -146,7 +165,7 @@ async fn route(pages: Pages, request: Request<Incoming>) -> Result<Response<Full
         },
         _ => None,
     };
-    Ok(page.unwrap_or_else(|| not_found(&pages)))
+    page.unwrap_or_else(|| not_found(&pages))
 }
 
 fn ready(readiness: &Readiness) -> Response<Full<Bytes>> {
@@ -273,6 +292,14 @@ mod tests {
             response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\nok\n"),
             "{response}"
         );
+    }
+
+    #[tokio::test]
+    async fn a_connection_stays_open_only_on_request() {
+        let address = mk_server(mk_pages().0).await;
+        let request = |header| format!("GET /livez HTTP/1.1\r\nhost: x\r\n{header}\r\n");
+        let requests = ["connection: keep-alive\r\n", "", ""].map(request).concat();
+        assert_eq!(send(address, &requests).await.matches("200 OK").count(), 2);
     }
 
     #[tokio::test]

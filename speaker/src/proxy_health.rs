@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use http_body_util::Empty;
 use hyper::body::Bytes;
-use hyper::header::HeaderValue;
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::{Request, Uri};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -95,9 +95,9 @@ impl ProxyHealthUrl {
 async fn check(client: &Client<HttpConnector, Empty<Bytes>>, url: &Uri) -> (Check, Option<String>) {
     let mut request = Request::new(Empty::new());
     *request.uri_mut() = url.clone();
-    request
-        .headers_mut()
-        .insert(REQUIRE_API_HEADER, HeaderValue::from_static("false"));
+    let headers = request.headers_mut();
+    headers.insert(CONNECTION, HeaderValue::from_static("keep-alive"));
+    headers.insert(REQUIRE_API_HEADER, HeaderValue::from_static("false"));
     // A slow ferrolb-proxy forwards as well as a restarting one, and a move would break kube-proxy's connections.
     let silent = if url.path() == DATAPATH_CHECK {
         Check::Closed

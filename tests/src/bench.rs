@@ -14,7 +14,9 @@ mod allocate;
 mod bgp;
 mod control_plane;
 mod datapath;
+mod delivery;
 mod failover;
+mod idle;
 mod ingress;
 mod rest;
 mod restart;
@@ -27,8 +29,10 @@ mod wire;
 pub enum Bench {
     /// Client outage when the owner's speaker, link or node fails, or the speaker shuts down.
     Failover(failover::Args),
-    /// CPU use, traffic and API writes of idle speakers.
+    /// CPU use and gossip traffic of idle speakers, by cluster size.
     Rest(rest::Args),
+    /// CPU use, frames and API writes of an idle node, compared with version 0.5.0.
+    Idle(idle::Args),
     /// Time for a restarted speaker to sync its state without the API server.
     Restart(restart::Args),
     /// ARP and NDP reply latency, announcement latency and packet filter cost.
@@ -51,6 +55,7 @@ impl Bench {
         match self {
             Self::Failover(args) => failover::run(args).await,
             Self::Rest(args) => rest::run(args).await,
+            Self::Idle(args) => idle::run(args).await,
             Self::Restart(args) => restart::run(args).await,
             Self::Wire(args) => wire::run(args).await,
             Self::Allocate(args) => allocate::run(args).await,

@@ -135,6 +135,15 @@ impl<'a> Artifacts<'a> {
         link(&built, &self.directory.join(format!("release-{}", release.name)))
     }
 
+    /// Builds and adds a release's optimized speaker and proxy.
+    pub(crate) fn add_optimized_release(&self, release: &Release) -> Result<()> {
+        let built = release.build_optimized(self.workspace)?;
+        link(
+            &built,
+            &self.directory.join(format!("optimized-{}", release.name)),
+        )
+    }
+
     /// Adds the older versions of Kubernetes and Helm.
     pub(crate) fn add_version_matrix(&self) -> Result<()> {
         if conda::client().is_none() {

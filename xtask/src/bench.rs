@@ -28,8 +28,10 @@ pub(crate) struct Args {
 enum Benchmark {
     /// Client outage when the owner's speaker, link or node fails.
     Failover,
-    /// CPU use, traffic and API writes of idle speakers.
+    /// CPU use and gossip traffic of idle speakers, by cluster size.
     Rest,
+    /// CPU use, frames and API writes of an idle node, compared with version 0.5.0.
+    Idle,
     /// Time for a restarted speaker to sync its state without the API server.
     Restart,
     /// ARP and NDP reply latency, announcement latency and packet filter cost.
@@ -51,6 +53,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let benchmark = match args.benchmark {
         Benchmark::Failover => "failover",
         Benchmark::Rest => "rest",
+        Benchmark::Idle => "idle",
         Benchmark::Restart => "restart",
         Benchmark::Wire => "wire",
         Benchmark::Allocate => "allocate",
@@ -82,12 +85,11 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
                     .iter()
                     .any(|flag| option.to_string_lossy().starts_with(flag))
             };
-            if !args.options.iter().any(is_skipped)
-                && let Some(release) = Release::all()?.iter().find(|it| it.name == "9cfba251")
-            {
-                artifacts.add_release(release)?;
+            if !args.options.iter().any(is_skipped) {
+                artifacts.add_release(&Release::baseline()?)?;
             }
         }
+        Benchmark::Idle => artifacts.add_optimized_release(&Release::baseline()?)?,
         Benchmark::Allocate => artifacts.add_allocations()?,
         Benchmark::Ingress => artifacts.add_example_images()?,
         Benchmark::Bgp => {

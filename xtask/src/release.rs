@@ -36,6 +36,14 @@ impl Release {
         .collect()
     }
 
+    /// The release that the benchmarks compare with.
+    pub(crate) fn baseline() -> Result<Self> {
+        let found = Self::all()?
+            .into_iter()
+            .find(|release| release.name == "9cfba251");
+        found.context("releases.txt lacks the benchmarks' baseline")
+    }
+
     fn parse(row: &'static str) -> Option<Self> {
         let mut words = row.split_whitespace();
         Some(Self {
@@ -93,6 +101,24 @@ impl Release {
             Ok(())
         })?;
         Ok(directory)
+    }
+
+    /// Returns a cached directory with the release's speaker and proxy, built as they are shipped.
+    pub(crate) fn build_optimized(&self, workspace: &Workspace) -> Result<PathBuf> {
+        const PROGRAMS: [&str; 2] = ["ferrolb-speaker", "ferrolb-proxy"];
+        let directory = self.directory(workspace);
+        let release = workspace.other(self.check_out(workspace)?, directory.join("target"));
+        let release = release.with_variable("FERROLB_COMMIT", self.commit);
+        let optimized = directory.join("optimized");
+        create_once(&optimized, |draft| {
+            // All packages, because together they decide the dependencies' features.
+            let built = binaries::build_release(&release)?;
+            for name in PROGRAMS {
+                fs::copy(built.join(name), draft.join(name))?;
+            }
+            Ok(fs::remove_dir_all(release.target())?)
+        })?;
+        Ok(optimized)
     }
 
     fn images(&self) -> Vec<&'static str> {

@@ -121,6 +121,7 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, suite: Suite) -> Result<Ar
     build(workspace)?;
     if suite == Suite::Benchmarks {
         artifacts.add_allocations()?;
+        artifacts.add_optimized_release(&Release::baseline()?)?;
     }
     if is_release {
         binaries::build_release(workspace)?;

@@ -8,8 +8,8 @@
 //!    |----------50---------100---------125---------150---------175 ms----------|
 //! ```
 //!
-//! Heartbeats are aligned: a member that receives one shortly before its own is due sends at once, then delays
-//! reading until its peers have sent theirs. The CPU wakes twice per interval rather than once per peer.
+//! Heartbeats are aligned: a member that receives one shortly before its own is due sends at once, so the CPU
+//! leaves its idle state once per interval. Among many owners, it then delays reading until they have sent theirs.
 //!
 //! Any datagram from the member proves that it is alive, as does a peer's report of a later datagram. A member
 //! without VIPs sends no heartbeats: its failure affects no client, and SWIM detects it.
@@ -40,6 +40,8 @@ const INDIRECT_PROBES: usize = 3;
 const BROADCAST_EVERY: usize = 3;
 /// Peers' aligned heartbeats arrive within this time after the local one.
 const BATCH_WINDOW: Duration = Duration::from_micros(1_500);
+/// With fewer senders, the timer for a batch costs more than it saves.
+const MIN_BATCH: usize = 4;
 
 /// Sends this member's heartbeats and monitors those of its peers.
 #[derive(Debug)]
@@ -240,7 +242,8 @@ impl Heartbeats {
 
     /// The time until which reading is delayed, to batch heartbeats.
     pub(super) fn batch_until(&self) -> Option<Time> {
-        self.last_heartbeat.map(|at| at + BATCH_WINDOW)
+        let sent = self.last_heartbeat.filter(|_| self.monitors.len() >= MIN_BATCH);
+        sent.map(|at| at + BATCH_WINDOW)
     }
 
     /// The next action.

@@ -53,6 +53,8 @@ pub(super) struct Swim {
     /// Ordered by deadline on foca's clock, then by foca's own order of kinds, then by age.
     timers: BTreeMap<(Time, u8, u64), Timer<Identity>>,
     next_timer: u64,
+    /// While probing is suspended, the periodic timers that have fallen due.
+    suspended: Option<Vec<Timer<Identity>>>,
     clock: RunClock,
 }
 
@@ -68,6 +70,7 @@ impl Swim {
             runtime: AccumulatingRuntime::new(),
             timers: BTreeMap::new(),
             next_timer: 0,
+            suspended: None,
             clock: RunClock::default(),
         }
     }
@@ -120,13 +123,34 @@ impl Swim {
         result
     }
 
+    /// Whether all known members are alive, and there is nothing to gossip about.
+    pub(super) fn is_settled(&self) -> bool {
+        self.foca.updates_backlog() == 0 && self.members().all(|member| member.state() == State::Alive)
+    }
+
+    /// Stops probing and gossiping, or resumes at once. The peers' probes are still answered.
+    pub(super) fn set_suspended(&mut self, is_suspended: bool, now: Time) {
+        if is_suspended {
+            self.suspended.get_or_insert_default();
+        } else if let Some(held) = self.suspended.take() {
+            let now = self.clock(now);
+            for timer in held {
+                self.insert(now, timer);
+            }
+        }
+    }
+
     /// Fires due timers.
     pub(super) fn handle_timeout(&mut self, now: Time) -> Result<(), foca::Error> {
         let now = self.clock(now);
         let mut result = Ok(());
         while let Some(entry) = self.timers.first_entry().filter(|entry| entry.key().0 <= now) {
             let timer = entry.remove();
-            if !self.is_refuted(&timer) {
+            if let Some(held) = &mut self.suspended
+                && matches!(timer, Timer::ProbeRandomMember(_) | Timer::PeriodicGossip(_))
+            {
+                held.push(timer);
+            } else if !self.is_refuted(&timer) {
                 result = result.and(self.foca.handle_timer(timer, &mut self.runtime));
             }
             // Schedule from now rather than from the deadline, so that a late probe still gets its full timeout.
@@ -180,10 +204,13 @@ impl Swim {
 
     fn schedule(&mut self, now: Time) {
         while let Some((after, timer)) = self.runtime.to_schedule() {
-            self.timers
-                .insert((now + after, urgency(&timer), self.next_timer), timer);
-            self.next_timer += 1;
+            self.insert(now + after, timer);
         }
+    }
+
+    fn insert(&mut self, at: Time, timer: Timer<Identity>) {
+        self.timers.insert((at, urgency(&timer), self.next_timer), timer);
+        self.next_timer += 1;
     }
 }
 

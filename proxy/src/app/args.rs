@@ -30,7 +30,7 @@ pub(crate) struct Args {
     )]
     pub(crate) probe_port: u16,
 
-    /// Interval between liveness probes; a node that misses four gets no new connections
+    /// Base interval of the liveness probes; new connections avoid a failed node within five
     #[arg(
         long,
         env = "FERROLB_PROBE_INTERVAL_MS",

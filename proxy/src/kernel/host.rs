@@ -54,7 +54,7 @@ pub(super) fn discover(family: Family) -> io::Result<Network> {
         link.addresses.iter().any(is_subnet)
             && forwarding::disabled_by(family == Family::V6, &link.name).is_some()
     };
-    Ok(Network {
+    let network = Network {
         not_forwarding: interfaces.iter().filter(is_off).map(|link| link.index).collect(),
         interfaces,
         slaac: match family {
@@ -65,13 +65,22 @@ pub(super) fn discover(family: Family) -> io::Result<Network> {
                 .filter_map(slaac)
                 .collect(),
         },
-        default_source: source_for(foreign_address(family)).ok(),
-        is_tracking_loose: !fs::read_to_string(TCP_LOOSE).is_ok_and(|value| value.trim() == "0"),
-        has_ipvs: fs::exists(IPVS).unwrap_or(true),
         ebpf_interface: names
             .find(|name| EBPF_INTERFACES.contains(&name.as_str()))
             .cloned(),
-    })
+        ..Network::default()
+    };
+    Ok(refresh(family, network))
+}
+
+/// Reads what can change without a notification. That includes the expiry of an IPv6 route.
+pub(super) fn refresh(family: Family, known: Network) -> Network {
+    Network {
+        default_source: source_for(foreign_address(family)).ok(),
+        is_tracking_loose: !fs::read_to_string(TCP_LOOSE).is_ok_and(|value| value.trim() == "0"),
+        has_ipvs: fs::exists(IPVS).unwrap_or(true),
+        ..known
+    }
 }
 
 /// The columns are the address, interface index, prefix length, scope and flags.

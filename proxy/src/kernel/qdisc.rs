@@ -17,6 +17,7 @@ const HORIZON_DROPS: std::ops::Range<usize> = 88..96;
 
 pub(super) struct Qdiscs {
     socket: Socket,
+    has_fq: bool,
     is_dropping: bool,
 }
 
@@ -24,6 +25,7 @@ impl Qdiscs {
     pub(super) fn open() -> io::Result<Self> {
         Ok(Self {
             socket: Socket::open()?,
+            has_fq: false,
             is_dropping: false,
         })
     }
@@ -34,15 +36,18 @@ impl Qdiscs {
     }
 
     /// Looks at all interfaces, because that of the node may be a bridge, a bond or a VLAN above the one with the queue.
-    pub(super) fn check(&mut self) {
+    pub(super) fn check(&mut self, may_have_changed: bool) {
+        if !may_have_changed && !self.has_fq {
+            return;
+        }
         let header = encode(&TcHeader::default());
         let qdiscs = self
             .socket
             .request(libc::RTM_GETQDISC, NLM_F_DUMP, &header)
             .unwrap_or_default();
-        let found = qdiscs
-            .iter()
-            .find(|bytes| bytes.get(header.len()..).is_some_and(has_horizon_drops));
+        let drops = |bytes: &[u8]| has_horizon_drops(bytes.get(header.len()..)?);
+        self.has_fq = qdiscs.iter().any(|bytes| drops(bytes).is_some());
+        let found = qdiscs.iter().find(|bytes| drops(bytes) == Some(true));
         if let Some(Ok(header)) = found
             .filter(|_| !self.is_dropping)
             .map(|bytes| TcHeader::parse(bytes))
@@ -58,17 +63,13 @@ impl Qdiscs {
     }
 }
 
-fn has_horizon_drops(attributes: &[u8]) -> bool {
+/// `None` for another discipline than `fq`.
+fn has_horizon_drops(attributes: &[u8]) -> Option<bool> {
     let find = |kind| {
         NlasIterator::new(attributes)
             .map_while(Result::ok)
             .find(|it| it.kind() == kind)
     };
-    find(libc::TCA_KIND).is_some_and(|kind| kind.value() == b"fq\0")
-        && find(libc::TCA_XSTATS).is_some_and(|stats| {
-            stats
-                .value()
-                .get(HORIZON_DROPS)
-                .is_some_and(|drops| drops != [0; 8])
-        })
+    find(libc::TCA_KIND).filter(|kind| kind.value() == b"fq\0")?;
+    Some(find(libc::TCA_XSTATS)?.value().get(HORIZON_DROPS)? != [0; 8])
 }

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use std::{io, mem};
@@ -21,13 +22,19 @@ use crate::steering::Permit;
 /// The sets that only proxies of version 0.4 use.
 const RETIRED_SETS: [&str; 2] = ["buckets", "entries"];
 
+thread_local! {
+    /// The transactions that only renewed permits, and so call for no audit. All tables in a thread's network
+    /// namespace share one generation.
+    static RENEWALS: Cell<u32> = const { Cell::new(0) };
+}
+
 /// Dropping it leaves the rules in force until their permits expire.
 pub(super) struct Table {
     pub(super) scope: Scope,
     socket: Socket,
     /// `None` if the kernel's state is unknown.
     applied: Option<Ruleset>,
-    /// The generation of the kernel's rules at the last check. Every change to any table increases it.
+    /// The generation of the kernel's rules at the last check. Every change to any table increases it, except a renewal.
     checked: Option<u32>,
 }
 
@@ -66,11 +73,16 @@ impl Table {
 
     /// Renews the permits. After an error, the next [`Self::apply`] reloads the table.
     pub(super) fn renew(&mut self) -> Result<()> {
-        let renewed = self
-            .applied
-            .as_ref()
-            .map_or(Ok(()), |applied| self.commit(&diff::renew(applied)));
-        renewed.inspect_err(|_| self.abandon())
+        let Some(applied) = &self.applied else {
+            return Ok(());
+        };
+        let next = self.socket.generation().map(|it| it.wrapping_add(1));
+        self.commit(&diff::renew(applied))
+            .inspect_err(|_| self.abandon())?;
+        if self.socket.generation() == next {
+            RENEWALS.set(RENEWALS.get().wrapping_add(1));
+        }
+        Ok(())
     }
 
     /// Grants a permit on the interfaces for which another process's longest permit is still in force.
@@ -141,13 +153,13 @@ impl Table {
 
     /// The same, but returns false once `should_stop` is true. The next call then starts over.
     pub(super) fn detect_damage_until(&mut self, should_stop: impl Fn() -> bool) -> bool {
-        let generation = self.socket.generation();
-        if generation.is_some() && mem::replace(&mut self.checked, generation) == generation {
-            return false;
-        }
         let Some(applied) = &self.applied else {
             return false;
         };
+        let generation = self.socket.generation().map(|it| it.wrapping_sub(RENEWALS.get()));
+        if generation.is_some() && mem::replace(&mut self.checked, generation) == generation {
+            return false;
+        }
         match self.audit().matches(applied, should_stop) {
             Ok(Some(true)) => {}
             Ok(None) => self.checked = None,

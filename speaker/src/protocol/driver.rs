@@ -11,6 +11,7 @@ use ferrolb_core::ownership::ConflictingHost;
 use ferrolb_core::speaker::{Output, Speaker};
 use ferrolb_core::time::Time;
 use ferrolb_runtime::clock;
+use futures::StreamExt as _;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 use tokio::task::yield_now;
@@ -19,9 +20,11 @@ use tokio::time::sleep;
 mod observer;
 mod telemetry;
 mod unreadable;
+mod wake;
 
 use self::observer::Observer;
 use self::telemetry::Telemetry;
+use self::wake::{RareInputs, Wake};
 use super::inputs::Inputs;
 use super::report::{Context, Reporter};
 use super::{Ports, Transport, state};
@@ -29,7 +32,7 @@ use crate::announcer::{ObservedHosts, Seen};
 use crate::gossip::Sent;
 use crate::netlink::neighbors::Neighbors;
 use crate::observations::Sample;
-use crate::source::{ApiState, Ask, Role};
+use crate::source::Role;
 use crate::watchdog::StallDetector;
 
 /// Minimum time between claim status reports.
@@ -79,20 +82,6 @@ pub(super) struct Driver<'a> {
     end: Option<End>,
 }
 
-/// The input that ended a wait.
-enum Wake {
-    /// A socket is readable or a timer is due.
-    Turn,
-    Keys,
-    ClusterState(ApiState),
-    Interfaces,
-    Proxy,
-    Routing,
-    ObservedHosts(ObservedHosts),
-    Ask(Ask),
-    Shutdown,
-}
-
 impl<'a> Driver<'a> {
     pub(super) fn new(
         transport: &'a mut Transport,
@@ -132,6 +121,7 @@ impl<'a> Driver<'a> {
             .set_proxy_health(*self.ports.is_proxy_unhealthy.borrow_and_update());
         self.update_cluster_state();
         self.ports.routing.mark_changed();
+        let mut rare = wake::rare_inputs(self.ports);
         loop {
             self.turn().await;
             if let Some(end) = self.end {
@@ -140,7 +130,7 @@ impl<'a> Driver<'a> {
                 }
                 return end;
             }
-            match self.wait().await {
+            match self.wait(&mut rare).await {
                 Wake::Turn => {}
                 Wake::Keys => {
                     let keys = self.ports.keys.borrow_and_update().clone();
@@ -179,7 +169,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    async fn wait(&mut self) -> Wake {
+    async fn wait(&mut self, rare: &mut RareInputs) -> Wake {
         if let Some(until) = self.speaker.membership().reads_after() {
             self.ports.timer.until(until).await;
         }
@@ -196,30 +186,17 @@ impl<'a> Driver<'a> {
             yield_now().await;
         }
         let Ports {
-            keys,
             cluster,
-            interfaces,
-            unserved,
-            observed_hosts,
-            is_proxy_unhealthy,
-            routing,
             state_requests,
-            shutdown,
             timer,
             ..
         } = &mut *self.ports;
         tokio::select! {
-            () = shutdown.requested(), if !self.is_draining => Wake::Shutdown,
             // A socket error needs no handling here: peers time out as if the network had failed.
             _ = self.transport.udp.readable() => Wake::Turn,
             _ = self.transport.ethernet.readable() => Wake::Turn,
             api = cluster.take(), if !self.speaker.ownership().is_interrupted() => Wake::ClusterState(api),
-            Ok(()) = keys.changed() => Wake::Keys,
-            Ok(()) = interfaces.changed() => Wake::Interfaces,
-            Ok(()) = unserved.changed() => Wake::Interfaces,
-            Ok(()) = is_proxy_unhealthy.changed() => Wake::Proxy,
-            Ok(()) = routing.changed() => Wake::Routing,
-            seen = observed_hosts.take() => Wake::ObservedHosts(seen),
+            Some(wake) = rare.next() => wake,
             Some(ask) = state_requests.recv() => Wake::Ask(ask),
             () = timer.until(deadline) => Wake::Turn,
         }

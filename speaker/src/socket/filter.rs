@@ -151,6 +151,10 @@ fn accepting(listen: Listen, subjects: &Subjects, most: usize) -> Vec<SockFilter
 /// Accepts frames that pass `kind` and have one of the addresses at one of the offsets.
 fn about(subjects: &Subjects, most: usize, kind: &[Instruction], offsets: &[u32]) -> Vec<Instruction> {
     let (found, missed) = (Instruction(RETURN, 0, 0, WHOLE), Instruction(RETURN, 0, 0, 0));
+    // The sockets for kernel probes mostly have none, and their filters run for every frame.
+    if *subjects == Subjects::default() {
+        return vec![missed];
+    }
     let (mut program, found, mut missed) = Reversed::ending_in(found, missed);
     let runs = subjects.runs(most);
     for &offset in offsets.iter().rev() {

@@ -48,7 +48,8 @@ pub struct Args {
     /// Rounds for each of med, next-hops, bfd and scale, and for the planned events together; the routers share them.
     #[arg(long, default_value_t = 30)]
     rounds: usize,
-    /// Such rounds with BIRD on the nodes, for comparison; 0 skips them.
+    /// Such rounds with BIRD on the nodes, for comparison. BFD gets as many as FerroLB, because they set its budget.
+    /// 0 skips them all, and that budget.
     #[arg(long, default_value_t = 4)]
     bird_rounds: usize,
     /// The routers.
@@ -160,7 +161,11 @@ impl Args {
                 // BIRD has only the hold time in place of both the MED and floating next hops.
                 let is_measured =
                     self.events.contains(&death) && (subject, death) != (Subject::Bird, Event::NextHops);
-                let deaths = if is_measured { rounds } else { 0 };
+                let deaths = match death {
+                    _ if !is_measured => 0,
+                    Event::Bfd => self.rounds,
+                    _ => rounds,
+                };
                 let has = |event| failover == Failover::Med && self.events.contains(&event);
                 runs.push(Run {
                     subject,

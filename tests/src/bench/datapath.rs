@@ -18,6 +18,7 @@ mod switch;
 pub(super) mod tcp;
 mod traffic;
 
+pub(super) use self::switch::frame_rate;
 pub(super) use self::traffic::limit_links;
 
 /// In the stages traffic, failure and scale. The first three are measured, and the other two are their baseline.
@@ -43,7 +44,7 @@ pub struct Args {
     #[arg(long, default_value_t = 31, value_parser = clap::value_parser!(u32).range(1..))]
     pairs: u32,
     /// Cluster sizes in the nodes stage. Three nodes are always measured, as the baseline.
-    #[arg(long, value_delimiter = ',', default_value = "3,10,60", value_parser = clap::value_parser!(u8).range(3..=100))]
+    #[arg(long, value_delimiter = ',', default_value = "3,10,40", value_parser = clap::value_parser!(u8).range(3..=100))]
     nodes: Vec<u8>,
     /// UDP flows in the flows stage. They must fit into nf_conntrack_max.
     #[arg(long, default_value_t = 250_000, value_parser = clap::value_parser!(u32).range(10_000..=1_000_000))]

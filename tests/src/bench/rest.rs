@@ -9,9 +9,9 @@ use ferrolb_crds::node_state::NodeReport;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-mod delivery;
 mod traffic;
 
+use super::delivery;
 use crate::lab::node::{Node, NodeKind};
 use crate::lab::writes::{self, between};
 use crate::lab::{Lab, clock};

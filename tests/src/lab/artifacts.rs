@@ -110,6 +110,15 @@ impl Artifacts {
         Ok(directory)
     }
 
+    /// The directory of a release's speaker and proxy, built as they are shipped.
+    pub fn optimized_release(&self, name: &str) -> Result<PathBuf> {
+        let directory = self.directory.join(format!("optimized-{name}"));
+        if !directory.exists() {
+            bail!("release {name} has no optimized build: run `cargo xtask bench idle`");
+        }
+        Ok(directory)
+    }
+
     /// The allocator benchmark.
     pub fn allocations(&self) -> PathBuf {
         self.directory.join("allocations")

@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -12,10 +12,10 @@ use serde_json::Value;
 use super::artifacts::Artifacts;
 use super::eventually::eventually;
 use super::home::Home;
-use super::http;
 use super::netns::Netns;
 use super::node::Node;
 use super::process::{Launch, Process};
+use super::{Lab, http};
 use crate::timeouts::RECONCILE;
 
 /// The value of `--namespace`.
@@ -125,6 +125,19 @@ pub async fn leader(controllers: &[Controller]) -> Result<usize> {
         bail!("no leader")
     })
     .await
+}
+
+impl Lab {
+    /// Restarts the speakers from another directory, from which the proxies will start too.
+    pub(crate) async fn use_programs(&self, directory: &Path) -> Result<()> {
+        for node in self.nodes() {
+            node.set_datapath_program(directory.join("ferrolb-proxy"));
+            node.term_speaker().await?;
+            node.start_speaker_from(directory.join("ferrolb-speaker"))?;
+            node.wait_speaker_ready().await?;
+        }
+        Ok(())
+    }
 }
 
 impl Node {

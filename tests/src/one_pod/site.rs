@@ -65,13 +65,7 @@ impl Site {
             .start()
             .await?;
         if let Some(release) = release {
-            let directory = lab.artifacts().release(release)?;
-            for node in lab.nodes() {
-                node.set_datapath_program(directory.join("ferrolb-proxy"));
-                node.term_speaker().await?;
-                node.start_speaker_from(directory.join("ferrolb-speaker"))?;
-                node.wait_speaker_ready().await?;
-            }
+            lab.use_programs(&lab.artifacts().release(release)?).await?;
         }
         if has_datapath {
             lab.start_datapath(&[]).await?;

@@ -206,7 +206,7 @@ fn not_announced(history: &History, traffic: &Traffic<'_>, until: Instant, viola
     starts.sort();
     for (&vip, spans) in history.owned.iter().filter(|(vip, _)| !history.is_own(**vip)) {
         for span in spans {
-            let deadline = burst_deadline(span.from, &starts, &history.stalls);
+            let deadline = burst_deadline(span.from, &starts, &history.stalls, until);
             let mut isolated = history.isolated.values().flatten();
             let is_reachable =
                 !isolated.any(|fault| fault.from <= deadline && fault.to.is_none_or(|to| to >= span.from));
@@ -229,14 +229,15 @@ fn not_announced(history: &History, traffic: &Traffic<'_>, until: Instant, viola
 
 /// The deadline for a VIP's first announcements, given the node's sorted takeover times. Stalls extend it, and so
 /// do VIPs taken meanwhile, because every VIP's first frame precedes any second frame.
-fn burst_deadline(taken: Instant, starts: &[Instant], stalls: &Stalls) -> Instant {
+fn burst_deadline(taken: Instant, starts: &[Instant], stalls: &Stalls, until: Instant) -> Instant {
     let before = starts.partition_point(|at| *at + BURST_WINDOW < taken);
     let mut deadline = taken + BURST.0;
     loop {
         let sharing = starts.partition_point(|at| *at <= deadline) - before;
         let sharing = BURST.1 * u32::try_from(sharing).unwrap_or(u32::MAX);
         let later = taken + BURST.0 + sharing + stalls.within(taken, deadline);
-        if later <= deadline {
+        // A stall that has not ended would extend it forever.
+        if later <= deadline || deadline >= until {
             return deadline;
         }
         deadline = later;

@@ -1,6 +1,6 @@
 //! Derives one peer's state from rounds of probes.
 //!
-//! Time is counted in rounds, so a stall of the local process does not count against a peer.
+//! Time is the sum of the rounds' planned lengths, so a stall of the local process does not count against a peer.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use crate::health::evidence::Scope;
 use crate::steering::Permit;
 use crate::steering::peers::PeerState;
 
-/// Consecutive unanswered rounds after which a peer gets no new flows.
+/// A peer gets no new flows once the probes of so many consecutive intervals are unanswered. The last one has half an
+/// interval to return.
 const MAX_MISSED: u32 = Scope::Node.confirmations();
 
 /// The probes of a round after an unanswered one. On a link that loses 10% in each direction, four single probes
@@ -20,8 +21,8 @@ const REPEATED: [Permit; 4] = [
     Permit::Established,
 ];
 
-/// [`Permit::New`] is probed in one of so many rounds.
-const NEW_PERMIT_ROUNDS: u32 = 10;
+/// [`Permit::New`] is probed in one of so many intervals.
+const NEW_PERMIT_INTERVALS: u32 = 10;
 
 const SEARCHED_AFTER: Duration = Duration::from_millis(500);
 
@@ -32,6 +33,17 @@ const UP_AFTER: Duration = Duration::from_secs(2);
 const ABSENT_AFTER: Duration = Duration::from_secs(120);
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(120);
+
+/// The length of a round. While all peers answer, longer rounds save wake-ups. Shorter ones then make up for that, so
+/// that a dead peer is still removed within five intervals.
+pub(super) fn round_length(interval: Duration, is_any_in_doubt: bool) -> Duration {
+    match is_any_in_doubt {
+        true => interval / 2,
+        false if interval * 3 <= HEARTBEAT_INTERVAL => interval * 3 / 2,
+        // Longer rounds would delay the heartbeats.
+        false => interval,
+    }
+}
 
 /// The interval between heartbeats, given that between probes.
 pub(crate) fn heartbeat_interval(probe_interval: Duration) -> Duration {
@@ -56,16 +68,16 @@ pub(crate) struct Replies {
 pub(crate) struct Liveness {
     interval: Duration,
     grace: Duration,
-    /// Rounds since the last answer.
-    silent: u32,
-    /// Those of them that count toward [`ABSENT_AFTER`].
-    missed: u32,
-    /// Rounds since the peer was last down.
-    alive: u32,
-    /// Those of them since the last answer for [`Permit::New`].
-    unpermitted: u32,
-    /// Rounds since the last answer to a heartbeat.
-    serving: u32,
+    /// The time since the last answer.
+    silent: Duration,
+    /// The part of it that counts toward [`ABSENT_AFTER`].
+    missed: Duration,
+    /// The time since the peer was last down.
+    alive: Duration,
+    /// The part of it since the last answer for [`Permit::New`].
+    unpermitted: Duration,
+    /// The time since the last answer to a heartbeat.
+    serving: Duration,
     has_answered: bool,
     /// False if the peer had a proxy when last heard. Its silence then means that it is dead.
     may_lack_proxy: bool,
@@ -79,11 +91,11 @@ impl Liveness {
         Self {
             interval,
             grace,
-            silent: 0,
-            missed: 0,
-            alive: u32::MAX,
-            unpermitted: u32::MAX,
-            serving: u32::MAX,
+            silent: Duration::ZERO,
+            missed: Duration::ZERO,
+            alive: Duration::MAX,
+            unpermitted: Duration::MAX,
+            serving: Duration::MAX,
             has_answered: false,
             may_lack_proxy: true,
             had_rules,
@@ -91,10 +103,10 @@ impl Liveness {
     }
 
     /// The probes to send in this round.
-    pub(crate) const fn probes(&self) -> &'static [Permit] {
-        if self.missed > 0 && !self.is_removed() {
+    pub(crate) fn probes(&self) -> &'static [Permit] {
+        if self.is_in_doubt() {
             &REPEATED
-        } else if self.unpermitted >= NEW_PERMIT_ROUNDS - 1 {
+        } else if self.unpermitted >= self.interval * (NEW_PERMIT_INTERVALS - 1) {
             &Permit::ALL
         } else {
             &[Permit::Established]
@@ -102,41 +114,50 @@ impl Liveness {
     }
 
     /// Whether the peer has missed enough probes to get no new flows.
-    pub(crate) const fn is_removed(&self) -> bool {
-        self.missed >= MAX_MISSED
+    pub(crate) fn is_removed(&self) -> bool {
+        self.missed >= self.interval * MAX_MISSED - self.interval / 2
+    }
+
+    /// Whether the peer has missed a probe, but not enough of them.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        !self.missed.is_zero() && !self.is_removed()
     }
 
     /// Ends a round. During an API server outage a dead node keeps its endpoints, so it must not become absent.
-    pub(crate) fn record(&mut self, replies: &Replies, is_api_current: bool) {
+    pub(crate) fn record(&mut self, replies: &Replies, length: Duration, is_api_current: bool) {
         let is_answered = !replies.permits.is_empty();
         if is_answered && self.state() == Some(PeerState::Suspect) {
             // Within the grace period it resets nothing either, so it can be searched at once.
-            self.alive = SEARCHED_AFTER.div_duration_f64(self.interval) as u32;
+            self.alive = SEARCHED_AFTER;
         }
         self.silent = if is_answered {
-            0
+            Duration::ZERO
         } else {
-            self.silent.saturating_add(1)
+            self.silent.saturating_add(length)
         };
         if is_answered {
-            self.missed = 0;
+            self.missed = Duration::ZERO;
         } else if replies.is_refused && self.state().is_none() && !self.had_rules {
             // A peer that was silent first, or had rules, is booting, and its proxy is about to start.
-            self.missed = u32::MAX;
-        } else if self.missed < MAX_MISSED || (self.may_lack_proxy && is_api_current) {
-            self.missed = self.missed.saturating_add(1);
+            self.missed = Duration::MAX;
+        } else if !self.is_removed() || (self.may_lack_proxy && is_api_current) {
+            self.missed = self.missed.saturating_add(length);
         }
         let is_down = self.is_removed();
-        self.alive = if is_down { 0 } else { self.alive.saturating_add(1) };
-        self.unpermitted = if is_down || replies.permits.contains(&Permit::New) {
-            0
+        self.alive = if is_down {
+            Duration::ZERO
         } else {
-            self.unpermitted.saturating_add(1)
+            self.alive.saturating_add(length)
+        };
+        self.unpermitted = if is_down || replies.permits.contains(&Permit::New) {
+            Duration::ZERO
+        } else {
+            self.unpermitted.saturating_add(length)
         };
         self.serving = if replies.is_standby {
-            0
+            Duration::ZERO
         } else {
-            self.serving.saturating_add(1)
+            self.serving.saturating_add(length)
         };
         self.has_answered |= is_answered;
         self.may_lack_proxy |= replies.is_refused;
@@ -147,15 +168,15 @@ impl Liveness {
 
     /// `None` until the peer has replied or missed its first probes.
     pub(crate) fn state(&self) -> Option<PeerState> {
-        Some(match self.interval * self.alive {
-            _ if self.interval * self.missed >= ABSENT_AFTER => PeerState::Absent,
-            Duration::ZERO if self.interval * self.silent < self.grace => PeerState::Suspect,
+        Some(match self.alive {
+            _ if self.missed >= ABSENT_AFTER => PeerState::Absent,
+            Duration::ZERO if self.silent < self.grace => PeerState::Suspect,
             Duration::ZERO => PeerState::Down,
             _ if !self.has_answered => return None,
             alive if alive < SEARCHED_AFTER => PeerState::Answering,
             alive if alive < UP_AFTER => PeerState::Joining,
-            _ if self.unpermitted > NEW_PERMIT_ROUNDS * MAX_MISSED => PeerState::Expired,
-            _ if self.interval * self.serving < heartbeat_timeout(self.interval) => PeerState::Standby,
+            _ if self.unpermitted > self.interval * NEW_PERMIT_INTERVALS * MAX_MISSED => PeerState::Expired,
+            _ if self.serving < heartbeat_timeout(self.interval) => PeerState::Standby,
             _ => PeerState::Up,
         })
     }
@@ -188,7 +209,7 @@ mod tests {
                 is_refused: permits.is_none(),
                 is_standby: false,
             };
-            peer.record(&replies, is_api_current);
+            peer.record(&replies, peer.interval, is_api_current);
             states.extend(peer.state());
         }
         states.dedup();
@@ -225,6 +246,28 @@ mod tests {
     }
 
     #[test]
+    fn a_peer_outlasts_a_silence_of_three_intervals_and_is_removed_within_five() {
+        for interval in (5..=1000).map(Duration::from_millis) {
+            let (mut peer, mut last_probe, mut now) = (
+                Liveness::new(interval, Duration::ZERO, true),
+                None,
+                Duration::ZERO,
+            );
+            while !peer.is_removed() {
+                let length = round_length(interval, peer.is_in_doubt());
+                peer.record(&Replies::default(), length, true);
+                (last_probe, now) = (Some(now), now + length);
+            }
+            assert!(last_probe >= Some(interval * 3), "{interval:?}");
+            // At worst, it died just after it had answered the round before.
+            assert!(
+                round_length(interval, false) + now <= interval * 5,
+                "{interval:?}"
+            );
+        }
+    }
+
+    #[test]
     fn a_silent_peer_is_suspect_for_the_grace_period_and_searched_as_soon_as_it_answers() {
         let mut peer = Liveness::new(Duration::from_millis(40), Duration::from_secs(5), false);
         assert_eq!(run(&mut peer, 1, HEALTHY, true), [Up]);
@@ -251,7 +294,7 @@ mod tests {
             is_standby: true,
             ..Replies::default()
         };
-        peer.record(&replies, true);
+        peer.record(&replies, peer.interval, true);
         assert_eq!(run(&mut peer, 10, HEALTHY, true), [Standby]);
         assert_eq!(run(&mut peer, 1, HEALTHY, true), [Standby, Up]);
     }

@@ -10,7 +10,7 @@ use socket2::{Domain, Socket, Type};
 use tokio::sync::watch;
 use tracing::info;
 
-use super::liveness::{Liveness, Replies, heartbeat_interval};
+use super::liveness::{Liveness, Replies, heartbeat_interval, round_length};
 use crate::steering::peers::{PeerState, Peers};
 use crate::steering::{Heartbeat, Permit};
 
@@ -74,31 +74,47 @@ fn run(
         due: Duration::ZERO,
         loopback: BTreeMap::new(),
     };
-    let steady_rounds = STEADY_INTERVAL.div_duration_f64(interval).max(1.0) as u32;
     while !found.is_closed() {
-        let targets = targets.borrow().clone();
-        sessions.retain(|node, session| targets.nodes.get(node).map(|it| it.source) == Some(session.source));
-        let beats = heartbeats.poll(&targets);
-        for (node, Target { source, had_rules }) in targets.nodes {
-            let session = sessions.entry(node).or_insert_with(|| Session {
-                peer: SocketAddr::new(node, port),
-                source,
-                socket: None,
-                replies: Replies::default(),
-                liveness: Liveness::new(interval, grace, had_rules),
-            });
-            session.send(beats.get(&source).copied());
+        let (beats, is_api_current) = {
+            let targets = targets.borrow();
+            sessions
+                .retain(|node, session| targets.nodes.get(node).map(|it| it.source) == Some(session.source));
+            for (&node, &Target { source, had_rules }) in &targets.nodes {
+                sessions.entry(node).or_insert_with(|| Session {
+                    peer: SocketAddr::new(node, port),
+                    source,
+                    socket: None,
+                    replies: Replies::default(),
+                    liveness: Liveness::new(interval, grace, had_rules),
+                });
+            }
+            (heartbeats.poll(&targets), targets.is_api_current)
+        };
+        for session in sessions.values_mut() {
+            session.send(beats.get(&session.source).copied());
         }
-        sleep(interval);
+        let wait = round_length(interval, sessions.values().any(|it| it.liveness.is_in_doubt()));
+        sleep(wait);
         sessions.values_mut().for_each(Session::read);
         let is_steady = sessions.values().all(Session::is_steady);
-        let rounds = if is_steady { steady_rounds } else { 1 };
-        let peers: Peers = sessions
-            .iter_mut()
-            .filter_map(|(node, session)| Some((*node, session.receive(rounds, targets.is_api_current)?)))
-            .collect();
-        found.send_if_modified(|known| mem::replace(known, peers) != *known);
-        sleep(interval * (rounds - 1));
+        let length = if is_steady {
+            wait.max(STEADY_INTERVAL)
+        } else {
+            wait
+        };
+        for session in sessions.values_mut() {
+            session.end_round(length, is_api_current);
+        }
+        let states = sessions
+            .iter()
+            .filter_map(|(node, session)| Some((*node, session.liveness.state()?)));
+        if !states
+            .clone()
+            .eq(found.borrow().iter().map(|(node, state)| (*node, *state)))
+        {
+            found.send_replace(states.collect());
+        }
+        sleep(length - wait);
     }
 }
 
@@ -174,20 +190,19 @@ impl Session {
         !self.replies.permits.is_empty() || self.liveness.is_removed()
     }
 
-    /// Ends so many rounds with the same replies, and returns the peer's state.
-    fn receive(&mut self, rounds: u32, is_api_current: bool) -> Option<PeerState> {
-        let (replies, before) = (
-            mem::take(&mut self.replies),
-            self.liveness.state().map(PeerState::label),
-        );
-        for _ in 0..rounds {
-            self.liveness.record(&replies, is_api_current);
+    fn end_round(&mut self, length: Duration, is_api_current: bool) {
+        let before = self.liveness.state().map(PeerState::label);
+        self.liveness.record(&self.replies, length, is_api_current);
+        self.replies.permits.clear();
+        (self.replies.is_refused, self.replies.is_standby) = (false, false);
+        if let Some(state) = self
+            .liveness
+            .state()
+            .map(PeerState::label)
+            .filter(|it| Some(*it) != before)
+        {
+            info!(event = "peer_changed", peer = %self.peer.ip(), state, "Peer changed state");
         }
-        let state = self.liveness.state()?;
-        if Some(state.label()) != before {
-            info!(event = "peer_changed", peer = %self.peer.ip(), state = state.label(), "Peer changed state");
-        }
-        Some(state)
     }
 
     /// A probe that cannot be sent counts as unanswered. A send that reports an earlier probe's refusal is repeated.

@@ -135,6 +135,19 @@ fn an_interrupted_audit_is_repeated() {
     assert!(table.detect_damage());
 }
 
+#[test]
+#[ignore = "needs root; run by cargo xtask test"]
+fn a_renewal_causes_no_audit_and_hides_no_damage() {
+    let mut table = open(Family::V4);
+    table.apply(usual(Family::V4)).unwrap();
+    assert!(!table.detect_damage());
+    table.renew().unwrap();
+    assert!(!table.detect_damage_until(|| panic!("the table is read again")));
+    shell("nft flush chain ip ferrolb steer");
+    table.renew().unwrap();
+    assert!(table.detect_damage());
+}
+
 /// Both sides pass through the same `nft`, so its version does not matter.
 #[test]
 #[ignore = "needs root; run by cargo xtask test"]

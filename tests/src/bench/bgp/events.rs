@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{Run, Subject};
 use crate::bench::percentile;
-use crate::bgp::{BFD_DETECTION_TIME, Failover};
+use crate::bgp::Failover;
 use crate::lab::clock;
 use crate::survival::{Outcome, Round};
 
@@ -21,8 +21,8 @@ const KILLED_BUDGET: Duration = Duration::from_secs(1);
 /// The p99 outage with floating next hops.
 const NEXT_HOP_BUDGET: Duration = Duration::from_millis(300);
 
-/// The longest outage with BFD.
-const BFD_BUDGET: Duration = BFD_DETECTION_TIME.saturating_add(Duration::from_millis(100));
+/// The longest outage with BFD, relative to that with BIRD on the nodes. The router decides most of it.
+const BFD_BUDGET: f64 = 1.1;
 
 /// The rounds so far.
 #[derive(Default)]
@@ -31,6 +31,8 @@ pub(super) struct Events {
     rows: BTreeMap<(bool, String), Row>,
     /// What FerroLB broke.
     damage: Vec<String>,
+    /// The longest outage with BFD and BIRD on the nodes, whose rounds come first.
+    bfd_baseline: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -45,15 +47,26 @@ impl Events {
     pub(super) fn add(&mut self, run: &Run, rounds: Vec<Round>) -> Result<()> {
         for round in rounds {
             let (event, is_planned) = (&round.event, round.event.is_planned());
-            let (name, budget) = match (is_planned, run.failover) {
-                (true, _) => (run.subject.as_str().to_owned(), (100, Duration::ZERO)),
-                (false, _) if event.name == "programs are killed" => (run.name(), (100, KILLED_BUDGET)),
-                (false, Failover::Med) => (run.name(), (99, MED_BUDGET)),
-                (false, Failover::NextHops) => (run.name(), (99, NEXT_HOP_BUDGET)),
-                (false, Failover::Bfd) => (run.name(), (100, BFD_BUDGET)),
-            };
             let (outage, damage) = (round.outage(), round.damage());
-            if run.subject == Subject::FerroLb && (outage > budget.1 || !damage.is_empty()) {
+            let name = if is_planned {
+                run.subject.as_str().to_owned()
+            } else {
+                run.name()
+            };
+            let budget = match (run.subject, run.failover) {
+                (Subject::Bird, Failover::Bfd) if !is_planned => {
+                    self.bfd_baseline = self.bfd_baseline.max(Some(outage));
+                    None
+                }
+                (Subject::Bird, _) => None,
+                _ if is_planned => Some((100, Duration::ZERO)),
+                _ if event.name == "programs are killed" => Some((100, KILLED_BUDGET)),
+                (_, Failover::Med) => Some((99, MED_BUDGET)),
+                (_, Failover::NextHops) => Some((99, NEXT_HOP_BUDGET)),
+                (_, Failover::Bfd) => self.bfd_baseline.map(|it| (100, it.mul_f64(BFD_BUDGET))),
+            };
+            let is_late = budget.is_some_and(|(_, limit)| outage > limit);
+            if run.subject == Subject::FerroLb && (is_late || !damage.is_empty()) {
                 let at = Timestamp::try_from(clock::wall_clock() - event.at.elapsed())?;
                 println!("{at:.3} {}: outage {outage:.0?}, {damage:?}", event.name);
                 let describe = |problem: &String| format!("{}, {problem}", run.name());
@@ -61,7 +74,7 @@ impl Events {
             }
             let key = (is_planned, format!("{}, {name}", event.name));
             let row = self.rows.entry(key).or_default();
-            row.budget = run.subject.budget(budget);
+            row.budget = budget;
             row.rounds.push(round);
         }
         Ok(())

@@ -17,6 +17,9 @@ use crate::timeouts::SETTLING;
 /// The size that idle traffic is compared with.
 const SMALLEST: u8 = 3;
 
+/// Larger clusters saturate two cores, so their outage measures the machine.
+const LARGEST_TIMED: u8 = 40;
+
 const OWNER: &str = "n1";
 
 /// Every node probes each node that has a pod, so more would saturate a small machine.
@@ -60,7 +63,7 @@ async fn measure_size(table: &mut Table, size: u8) -> Result<f64> {
     println!("A cluster of {size} nodes.");
     let builder = Lab::builder().bare_nodes(size).pool(&[POOL]);
     let lab = builder.controllers(1, &[]).start().await?;
-    // The proxies start first. Beside 60 joining speakers, their watches would time out on a small machine.
+    // The proxies start first. Beside dozens of joining speakers, their watches would time out on a small machine.
     lab.start_datapath(&[]).await?;
     for node in lab.nodes() {
         node.launch_speaker(product::speaker(lab.home(), node, &[])?)?;
@@ -83,7 +86,7 @@ async fn measure_size(table: &mut Table, size: u8) -> Result<f64> {
         cluster.label("outage when an owner with a pod dies"),
         outage,
         "ms",
-        Some(500.0),
+        (size <= LARGEST_TIMED).then_some(500.0),
     );
     Ok(idle)
 }

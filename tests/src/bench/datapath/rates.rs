@@ -1,5 +1,6 @@
 //! Compares request rates with kube-proxy's. Both serve the same pods through the same owner.
 
+use std::cell::Cell;
 use std::fs;
 use std::time::Duration;
 
@@ -71,7 +72,21 @@ async fn compare(table: &mut Table, lab: &Lab, policy: &str, pairs: u32) -> Resu
         (Load::Queries, "DNS queries"),
     ] {
         let what = format!("{what} under policy {policy}");
-        let rates = Comparison::of(pairs, [direct, baseline], |service| load.rate(lab, service))?;
+        let sides = [direct, baseline].map(|service| (service, Cell::new(0)));
+        let rates = Comparison::of(pairs, sides.each_ref(), |(service, failures)| {
+            let (rate, failed) = load.run(lab, service)?;
+            failures.set(failures.get() + failed);
+            Ok(rate)
+        })?;
+        // Failures of the baseline would flatter the ratio.
+        for (side, (_, failures)) in SIDES.iter().zip(sides) {
+            table.row(
+                format!("{what}, {side}"),
+                failures.get().into(),
+                "failed",
+                Some(0.0),
+            );
+        }
         // After a fallback, kube-proxy would have been compared with itself.
         direct.wait_served(&NODES, true, Duration::from_secs(2)).await?;
         rates.report(table, &what, SIDES, "/s");
@@ -86,8 +101,8 @@ async fn compare(table: &mut Table, lab: &Lab, policy: &str, pairs: u32) -> Resu
 }
 
 impl Load {
-    /// Completed exchanges per second, over about 400 ms.
-    fn rate(self, lab: &Lab, service: &Service<'_>) -> Result<f64> {
+    /// Completed exchanges per second, over about 400 ms, and the number of failed ones.
+    fn run(self, lab: &Lab, service: &Service<'_>) -> Result<(f64, u32)> {
         let (vip, queries) = (service.vip, lab.home().path("queries"));
         // wrk's own limit is in whole seconds.
         let wrk = format!("timeout --preserve-status -s INT 0.36 wrk -t1 -c{CLIENTS} http://{vip}/");
@@ -108,16 +123,24 @@ impl Load {
                 .lines()
                 .find_map(|line| line.trim().strip_prefix(label).map(str::trim))
         };
-        let lost = field("Queries lost:").filter(|count| !count.starts_with("0 "));
-        if let Some(failures) = field("Socket errors:").or(lost) {
-            println!("`{command}` had failures: {failures}");
-        }
         let rate = field(label)
             .and_then(|rate| rate.parse().ok())
             .filter(|rate| *rate > 0.0);
         ensure!(field("Non-2xx").is_none(), "nginx returned errors: {report}");
-        rate.with_context(|| format!("`{command}` was not served: {report}"))
+        let rate = rate.with_context(|| format!("`{command}` was not served: {report}"))?;
+        Ok((rate, failures(&report)))
     }
+}
+
+/// Adds up wrk's socket errors, or reads dnsperf's lost queries.
+fn failures(report: &str) -> u32 {
+    let lines = report
+        .lines()
+        .filter(|line| line.contains("Socket errors:") || line.contains("Queries lost:"));
+    lines
+        .flat_map(|line| line.split([' ', ',']))
+        .filter_map(|word| word.parse::<u32>().ok())
+        .sum()
 }
 
 /// Starts a pod with nginx and dnsmasq.
@@ -145,4 +168,22 @@ fn start_servers(lab: &Lab, node: &str) -> Result<[Process; 2]> {
         ])
         .args(["--host-record=bench.test,192.0.2.1", &format!("--port={DNSMASQ}")]);
     Ok([nginx.start(lab.home())?, dnsmasq.start(lab.home())?])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::failures;
+
+    #[test]
+    fn counts_socket_errors_and_lost_queries() {
+        assert_eq!(
+            failures("  Socket errors: connect 1, read 20, write 0, timeout 3\nRequests/sec: 9"),
+            24
+        );
+        assert_eq!(
+            failures("  Queries sent:  900\n  Queries lost:         7 (0.78%)"),
+            7
+        );
+        assert_eq!(failures("  Queries lost:         0 (0.00%)"), 0);
+    }
 }

@@ -14,7 +14,7 @@ use crate::lab::{Lab, clock};
 const QUIET: Duration = Duration::from_millis(250);
 
 /// The frames that the average node sends per second.
-pub(super) async fn frame_rate(lab: &Lab, period: Duration) -> Result<f64> {
+pub(in crate::bench) async fn frame_rate(lab: &Lab, period: Duration) -> Result<f64> {
     let sample = || {
         let links = lab
             .bridge()?

@@ -468,3 +468,10 @@ fn an_ipv6_takeover_without_an_advertisement_is_caught() {
     };
     assert_eq!(verdict(&frames, &valid_histories()), [expected]);
 }
+
+#[test]
+fn a_new_owner_that_is_still_stalled_at_the_end_owes_no_announcement() {
+    let mut stalls = Stalls::default();
+    stalls.record_reported(at(1_200), Duration::from_millis(100));
+    assert!(burst_deadline(at(1_000), &[at(1_000)], &stalls, at(9_000)) >= at(9_000));
+}

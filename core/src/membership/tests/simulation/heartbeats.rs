@@ -197,3 +197,27 @@ fn partition_of_a_large_group_causes_no_probe_storm() {
     let sent = (lan.transport.sent.packets - before) as usize / MEMBERS;
     assert!(sent < 1500, "each has got {sent} datagrams");
 }
+
+#[test]
+fn owners_send_no_probes_until_a_member_is_silent() {
+    let mut lan = Members::new(3, 5);
+    lan.converge();
+    for node in 0..3 {
+        lan.set_owner(node, true);
+    }
+    lan.run(ms(5000));
+    let before = lan.transport.sent.packets;
+    lan.run(ms(10_000));
+    // Each member sends 400 heartbeats. Probes and their replies would add 200.
+    let sent = (lan.transport.sent.packets - before) / 3;
+    assert!((400..420).contains(&sent), "each has sent {sent} datagrams");
+
+    lan.set_owner(0, false);
+    lan.run(ms(10));
+    lan.crash(0);
+    let survivors = lan.all();
+    assert!(
+        lan.run_until(lan.net.now + ms(1300), |lan| lan.agree(&survivors))
+            .is_some()
+    );
+}

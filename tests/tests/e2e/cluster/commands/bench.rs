@@ -46,6 +46,11 @@ async fn idle_speakers_meet_their_budget() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn idle_nodes_meet_their_budget() -> Result<()> {
+    run(&["idle", "--services=2", "--seconds=30"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restart_meets_its_budget() -> Result<()> {
     run(&["restart", "--rounds=5"]).await
 }
@@ -81,7 +86,7 @@ async fn datapath_rates_meet_their_budget() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn datapath_on_60_nodes_meets_its_budget() -> Result<()> {
+async fn datapath_on_40_nodes_meets_its_budget() -> Result<()> {
     run(&["datapath", "--stages=nodes"]).await
 }
 

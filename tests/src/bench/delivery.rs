@@ -1,4 +1,4 @@
-//! Moves packet delivery to kernel threads, so that it is not charged to the speakers.
+//! Moves packet delivery to kernel threads, so that it is not charged to the sender.
 //!
 //! A NIC delivers in interrupt context. A veth delivers in the sender's context, through the bridge to the
 //! receiving socket, which would make up 25% of a speaker's measured CPU time.

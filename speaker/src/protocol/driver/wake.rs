@@ -1,0 +1,54 @@
+//! The inputs that wake the event loop.
+
+use futures::stream::{self, BoxStream, SelectAll, StreamExt as _};
+use tokio::sync::watch;
+
+use crate::announcer::ObservedHosts;
+use crate::protocol::Ports;
+use crate::source::{ApiState, Ask};
+
+/// The input that ended a wait.
+pub(super) enum Wake {
+    /// A socket is readable or a timer is due.
+    Turn,
+    Keys,
+    ClusterState(ApiState),
+    Interfaces,
+    Proxy,
+    Routing,
+    ObservedHosts(ObservedHosts),
+    Ask(Ask),
+    Shutdown,
+}
+
+/// Polls only the inputs that are ready, whereas `select!` would register with all of them after every heartbeat.
+pub(super) type RareInputs = SelectAll<BoxStream<'static, Wake>>;
+
+pub(super) fn rare_inputs(ports: &Ports) -> RareInputs {
+    let shutdown = ports.shutdown.clone();
+    let hosts = stream::unfold(ports.observed_hosts.clone(), |mailbox| async move {
+        Some((Wake::ObservedHosts(mailbox.take().await), mailbox))
+    });
+    stream::select_all([
+        stream::once(async move { shutdown.requested().await })
+            .map(|()| Wake::Shutdown)
+            .boxed(),
+        changes(&ports.keys, || Wake::Keys),
+        changes(&ports.interfaces, || Wake::Interfaces),
+        changes(&ports.unserved, || Wake::Interfaces),
+        changes(&ports.is_proxy_unhealthy, || Wake::Proxy),
+        changes(&ports.routing, || Wake::Routing),
+        hosts.boxed(),
+    ])
+}
+
+fn changes<T: Send + Sync + 'static>(
+    of: &watch::Receiver<T>,
+    wake: fn() -> Wake,
+) -> BoxStream<'static, Wake> {
+    let next = move |mut receiver: watch::Receiver<T>| async move {
+        receiver.changed().await.ok()?;
+        Some((wake(), receiver))
+    };
+    stream::unfold(of.clone(), next).boxed()
+}
