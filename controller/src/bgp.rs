@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use ferrolb_core::bgp::config::Selection;
+use ferrolb_core::bgp::config::Advertisement;
 use ferrolb_crds::bgp::{BGPAdvertisementSpec, BGPPeerSpec};
 use ferrolb_crds::convert::selector::selector;
 use ferrolb_crds::node_state::BgpSession;
@@ -31,8 +31,8 @@ const NOT_INSTALLED: &str =
 pub(crate) enum BgpChange {
     /// The addresses and next hops of all peers. While there are none, no other change follows.
     Peers(BTreeSet<IpAddr>),
-    /// The pools of each advertisement, or `None` for a malformed one.
-    Advertisements(Change<Option<Selection>>),
+    /// The pools and Services of each advertisement, or `None` for a malformed one.
+    Advertisements(Change<Option<Advertisement>>),
     /// The NodeStates.
     Reports(Change<Report>),
     /// The speaker pods.
@@ -77,6 +77,10 @@ impl BgpWatches {
             let (mut peers, mut others) = (Index::<BTreeSet<IpAddr>>::new(), JoinSet::new());
             while let Some(change) = changes.recv().await {
                 peers.absorb(change);
+                // An outage before the first list does not mean that there are no peers.
+                if !peers.is_listed() {
+                    continue;
+                }
                 let addresses: BTreeSet<IpAddr> = peers.iter().flat_map(|(_, it)| it).copied().collect();
                 if addresses.is_empty() {
                     others.shutdown().await;
@@ -97,7 +101,7 @@ impl BgpWatches {
         tasks.spawn(follow_dynamic(
             watch,
             kind,
-            pools,
+            scope,
             BgpChange::Advertisements,
             sink.clone(),
         ));
@@ -149,12 +153,13 @@ fn peer_addresses(object: &DynamicObject) -> BTreeSet<IpAddr> {
 }
 
 /// Ignores mistakes in other fields, because the speakers then keep the last valid version.
-fn pools(advertisement: &DynamicObject) -> Option<Selection> {
+fn scope(advertisement: &DynamicObject) -> Option<Advertisement> {
     let spec: BGPAdvertisementSpec = serde_json::from_value(advertisement.data.get("spec")?.clone()).ok()?;
-    let mut pools = Selection::default();
-    pools.names.extend(spec.pools);
-    pools.selectors = spec.pool_selectors.iter().map(selector).collect();
-    Some(pools)
+    let mut scope = Advertisement::new(advertisement.metadata.name.as_deref()?);
+    scope.pools.names.extend(spec.pools);
+    scope.pools.selectors = spec.pool_selectors.iter().map(selector).collect();
+    scope.service_selectors = spec.service_selectors.iter().map(selector).collect();
+    Some(scope)
 }
 
 fn report(state: &DynamicObject) -> Report {

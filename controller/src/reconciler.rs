@@ -202,7 +202,7 @@ impl Worker {
             for address in self.control_plane.addresses() {
                 leader.allocator.exclude_control_plane_vip(address);
             }
-            leader.allocator.set_bgp_addresses(self.cache.bgp.addresses());
+            self.cache.bgp.configure(&mut leader.allocator);
             let now = now();
             for event in self.cache.replay() {
                 self.cache.apply(&mut leader.allocator, event, now);
@@ -262,10 +262,10 @@ impl Worker {
     }
 
     fn absorb_bgp(&mut self, change: BgpChange) {
-        let is_peers = matches!(change, BgpChange::Peers(_));
+        let is_config = matches!(change, BgpChange::Peers(_) | BgpChange::Advertisements(_));
         self.cache.bgp.absorb(change);
-        if is_peers && let Some(leader) = &mut self.leader {
-            leader.allocator.set_bgp_addresses(self.cache.bgp.addresses());
+        if is_config && let Some(leader) = &mut self.leader {
+            self.cache.bgp.configure(&mut leader.allocator);
         }
         self.sync();
     }

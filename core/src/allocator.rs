@@ -50,6 +50,7 @@ use crate::resources::hints::ServiceHints;
 use crate::resources::pool::PoolName;
 use crate::resources::pool::prefix::PrefixMode;
 use crate::resources::request::Service;
+use crate::resources::selection::ServiceSelectors;
 use crate::time::{Now, Time, Timestamp};
 use ipam::Ipam;
 use queue::throttle::Throttle;
@@ -166,6 +167,16 @@ impl Allocator {
     /// Sets the prefix of a pool's global IPv6 entries. Call it with each [`Event::PoolApplied`].
     pub fn set_prefix_mode(&mut self, pool: &PoolName, mode: PrefixMode) {
         self.ipam.set_prefix_mode(pool, mode);
+    }
+
+    /// Sets all `layer2` entries of a pool, with their selectors. Call it with each [`Event::PoolApplied`].
+    pub fn set_layer2_selectors(&mut self, pool: &PoolName, entries: ServiceSelectors) {
+        self.ipam.set_layer2_selectors(pool, entries);
+    }
+
+    /// Replaces the BGPAdvertisements that have selectors. Until the first call, claims keep those that they list.
+    pub fn set_bgp_selectors(&mut self, advertisements: ServiceSelectors) {
+        self.ipam.set_bgp_selectors(advertisements);
     }
 
     /// The prefix that replaces a pool's written one, as of the last [`Self::poll_call`].

@@ -6,4 +6,5 @@ pub mod claim;
 pub mod hints;
 pub mod pool;
 pub mod request;
+pub mod selection;
 pub mod sharing;

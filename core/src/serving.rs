@@ -11,7 +11,7 @@ use crate::reason::{Reason, Unannounced, Withheld};
 pub struct Address {
     /// A `layer2` entry of the pool applies to the address.
     pub has_layer2: bool,
-    /// A BGPAdvertisement selects the pool, or may do so.
+    /// A BGPAdvertisement applies to the address, or may do so.
     pub has_bgp: bool,
     /// The pool says that another program advertises the addresses that have neither.
     pub is_external: bool,

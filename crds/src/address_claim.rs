@@ -151,7 +151,8 @@ pub struct ClaimHolder {
     /// Pod selector of the Service. Set only for sharing with traffic policy Local.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub selector: BTreeMap<String, String>,
-    /// Names of the pool's layer2 entries that apply to the Service. Unknown names are ignored.
+    /// Names of the pool's layer2 entries that apply to the Service, and bgp:NAME for each BGPAdvertisement
+    /// whose serviceSelectors match it. Unknown names are ignored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advertisements: Vec<String>,
 }

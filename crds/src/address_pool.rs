@@ -201,6 +201,7 @@ impl From<AddressPoolSpec> for pool::AddressPoolSpec {
         };
         let entry = |it: Layer2Advertisement| pool::Layer2Advertisement {
             name: it.name,
+            service_selectors: Vec::new(),
             node_selectors: it.node_selectors,
             interfaces: it.interfaces,
             preferred_nodes: it.preferred_nodes,

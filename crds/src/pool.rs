@@ -195,6 +195,12 @@ pub struct Layer2Advertisement {
     )]
     pub name: String,
 
+    /// Only Services that match any of these selectors are announced. If omitted or empty, all are. The keys
+    /// io.kubernetes.service.namespace and io.kubernetes.service.name match a Service's namespace and name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "crate::bgp::schema::selectors")]
+    pub service_selectors: Vec<LabelSelector>,
+
     /// Nodes that match any of these selectors can announce. If omitted or empty, all nodes can.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]

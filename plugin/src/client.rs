@@ -13,6 +13,7 @@ mod tests;
 mod transport;
 
 use std::fmt;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -63,6 +64,15 @@ impl Endpoint {
         Ok(Self {
             origin,
             url: settings.server,
+        })
+    }
+
+    /// The addresses of the URL's host.
+    pub(crate) fn addresses(&self) -> Result<Vec<IpAddr>> {
+        let host = self.url.host().unwrap_or_default().trim_matches(['[', ']']);
+        Ok(match host.parse() {
+            Ok(address) => vec![address],
+            Err(_) => resolver::resolve(host)?.iter().map(SocketAddr::ip).collect(),
         })
     }
 }

@@ -95,8 +95,8 @@ spec:
                   properties:
                     advertisements:
                       description: >-
-                        Names of the pool's layer2 entries that apply to the Service. Unknown names are
-                        ignored.
+                        Names of the pool's layer2 entries that apply to the Service, and bgp:NAME for
+                        each BGPAdvertisement whose serviceSelectors match it. Unknown names are ignored.
                       items:
                         type: string
                       type: array

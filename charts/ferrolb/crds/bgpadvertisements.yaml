@@ -241,7 +241,59 @@ spec:
                   type: string
                 maxItems: 256
                 type: array
+              serviceSelectors:
+                description: >-
+                  Only Services that match any of these selectors are advertised. If omitted or
+                  empty, all are. The keys io.kubernetes.service.namespace and
+                  io.kubernetes.service.name match a Service's namespace and name.
+                items:
+                  description: A label selector. An empty one matches all objects.
+                  properties:
+                    matchExpressions:
+                      description: Requirements that must all hold.
+                      items:
+                        properties:
+                          key:
+                            description: The label's key.
+                            type: string
+                          operator:
+                            description: How the label relates to the values.
+                            enum:
+                            - In
+                            - NotIn
+                            - Exists
+                            - DoesNotExist
+                            type: string
+                          values:
+                            description: The values of In and NotIn.
+                            items:
+                              type: string
+                            type: array
+                        required:
+                        - key
+                        - operator
+                        type: object
+                        x-kubernetes-validations:
+                        - message: In and NotIn need values, and Exists and DoesNotExist take none
+                          rule: >-
+                            (self.operator in ['In', 'NotIn']) == (has(self.values) && self.values.size() >
+                            0)
+                      maxItems: 64
+                      type: array
+                    matchLabels:
+                      additionalProperties:
+                        type: string
+                      description: Labels that must all be present.
+                      type: object
+                  type: object
+                maxItems: 64
+                type: array
             type: object
+            x-kubernetes-validations:
+            - message: >-
+                serviceSelectors cannot be combined with aggregationLength or
+                aggregationLengthV6, because the route would also cover other Services. Remove one of them
+              rule: "!has(self.serviceSelectors) || self.serviceSelectors.size() == 0 || ((!has(self.aggregationLength) || self.aggregationLength == 32) && (!has(self.aggregationLengthV6) || self.aggregationLengthV6 == 128))"
         required:
         - spec
         title: BGPAdvertisement

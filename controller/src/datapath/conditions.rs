@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ferrolb_core::net::address::{Family, claim_name};
 use ferrolb_core::reason::Reason;
+use ferrolb_core::resources::selection::lists_layer2;
 use ferrolb_crds::annotation::{ADDRESS_ASSIGNED, SERVICE_ANNOUNCED};
 use ferrolb_crds::convert::claim::NamedClaim;
 use ferrolb_crds::datapath::{CONDITION, RENEW_INTERVAL, lease_name};
@@ -85,7 +86,7 @@ pub(super) fn status(service: Service) -> Status {
 
 pub(super) fn entry_of(claim: NamedClaim) -> Option<Entry> {
     let holders = &claim.0.spec.holders;
-    if !holders.is_empty() && holders.iter().all(|holder| holder.advertisements.is_empty()) {
+    if !holders.is_empty() && holders.iter().all(|holder| !lists_layer2(&holder.advertisements)) {
         return Some(Entry::AnyNode);
     }
     let owner = claim.0.status?.owner?;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ferrolb_core::bgp::config::Selection;
-use ferrolb_core::k8s::selector::Labels;
+use ferrolb_core::allocator::Allocator;
+use ferrolb_core::bgp::config::Advertisement;
+use ferrolb_core::resources::selection::ServiceSelectors;
 use ferrolb_core::time::Time;
 use ferrolb_crds::bgp::advertising_nodes;
 use ferrolb_runtime::index::{Index, ObjectKey};
@@ -12,8 +13,8 @@ use ferrolb_runtime::index::{Index, ObjectKey};
 use super::list_wait::ListWait;
 use crate::bgp::{BgpChange, PodState, Report};
 
-/// The state of BGP for one IP family of a pool.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The state of BGP for one IP family of a pool. Of several advertisements, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Coverage {
     /// There is no peer, or no advertisement selects the pool.
     Uncovered,
@@ -29,7 +30,9 @@ pub(super) enum Coverage {
 pub(super) struct BgpCache {
     wait: ListWait,
     addresses: BTreeSet<IpAddr>,
-    advertisements: Index<Option<Selection>>,
+    advertisements: Index<Option<Advertisement>>,
+    /// The advertisements that select Services; `None` until that is known.
+    selective: Option<ServiceSelectors>,
     reports: Index<Report>,
     pods: Index<PodState>,
 }
@@ -42,17 +45,46 @@ impl BgpCache {
         }
     }
 
+    /// Passes on the addresses of the routers and next hops, and the Service selectors.
+    pub(super) fn configure(&self, allocator: &mut Allocator) {
+        allocator.set_bgp_addresses(&self.addresses);
+        if let Some(selective) = &self.selective {
+            allocator.set_bgp_selectors(selective.clone());
+        }
+    }
+
     /// The addresses of the routers and the next hops.
     pub(super) fn addresses(&self) -> &BTreeSet<IpAddr> {
         &self.addresses
     }
 
+    /// The names of the advertisements that select Services.
+    pub(super) fn selective(&self) -> impl Iterator<Item = &str> {
+        self.selective.iter().flatten().map(|(name, _)| name.as_str())
+    }
+
+    fn advertisements(&self) -> impl Iterator<Item = &Advertisement> {
+        self.advertisements.iter().filter_map(|(_, it)| it.as_ref())
+    }
+
     pub(super) fn absorb(&mut self, change: BgpChange) {
         match change {
             // The other watches have stopped, and list again for the next peer.
-            BgpChange::Peers(addresses) if addresses.is_empty() => *self = Self::default(),
+            BgpChange::Peers(addresses) if addresses.is_empty() => {
+                *self = Self::default();
+                self.selective = Some(Vec::new());
+            }
             BgpChange::Peers(addresses) => (self.wait, self.addresses) = (ListWait::Over, addresses),
-            BgpChange::Advertisements(change) => drop(self.advertisements.absorb(change)),
+            BgpChange::Advertisements(change) => {
+                self.advertisements.absorb(change);
+                let selective = self
+                    .advertisements()
+                    .filter(|it| !it.service_selectors.is_empty());
+                let selective = selective
+                    .map(|it| (it.name.clone(), it.service_selectors.clone()))
+                    .collect();
+                self.selective = self.advertisements.is_listed().then_some(selective);
+            }
             BgpChange::Reports(change) => drop(self.reports.absorb(change)),
             BgpChange::Pods(change) => drop(self.pods.absorb(change)),
         }
@@ -64,11 +96,10 @@ impl BgpCache {
         self.wait.poll_expired(now) || self.wait.is_over()
     }
 
-    /// The coverage of a pool's addresses that have the family of `address`.
+    /// The coverage that the advertisements for which `applies` holds give to the family of `address`.
     pub(super) fn coverage(
         &self,
-        pool: &str,
-        labels: &Labels,
+        applies: impl Fn(&Advertisement) -> bool,
         address: IpAddr,
         is_node_ready: impl Fn(&ObjectKey) -> bool,
     ) -> Coverage {
@@ -78,9 +109,8 @@ impl BgpCache {
         if !is_current(&self.advertisements) {
             return Coverage::Unknown;
         }
-        let selects = |pools: &Option<Selection>| pools.as_ref().is_some_and(|it| it.includes(pool, labels));
-        let covering = self.advertisements.iter().filter(|(_, pools)| selects(pools));
-        let covering: Vec<&str> = covering.map(|(key, _)| key.name.as_str()).collect();
+        let covering = self.advertisements().filter(|it| applies(it));
+        let covering: Vec<&str> = covering.map(|it| it.name.as_str()).collect();
         if covering.is_empty() {
             return Coverage::Uncovered;
         }

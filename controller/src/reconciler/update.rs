@@ -9,6 +9,7 @@ use ferrolb_core::resources::claim::Claim;
 use ferrolb_core::resources::hints::ServiceHints;
 use ferrolb_core::resources::pool::Pool;
 use ferrolb_core::resources::pool::prefix::PrefixMode;
+use ferrolb_core::resources::selection::ServiceSelectors;
 use ferrolb_core::time::Timestamp;
 use ferrolb_crds::AddressClaim;
 use ferrolb_crds::annotation::{ADDRESS_OF_NODE, ADVERTISED_EXTERNALLY, SERVICE_ANNOUNCED, is_set};
@@ -67,6 +68,7 @@ pub(crate) struct CachedNode {
 #[derive(Debug, PartialEq)]
 pub(crate) struct CachedPool {
     pub(super) pool: Pool,
+    pub(super) layer2_selectors: Option<ServiceSelectors>,
     /// BGPAdvertisements select pools by label.
     pub(super) labels: Labels,
     pub(super) is_advertised_externally: bool,
@@ -129,6 +131,7 @@ impl CachedPool {
             },
             pool,
             labels,
+            layer2_selectors: Some(object.spec.layer2_selectors()),
             is_advertised_externally: is_set(&object.metadata, ADVERTISED_EXTERNALLY),
         }
     }
@@ -140,6 +143,7 @@ impl CachedPool {
             prefix: PoolPrefix::default(),
             pool,
             labels,
+            layer2_selectors: None,
             is_advertised_externally: is_set(&object.metadata, ADVERTISED_EXTERNALLY),
         }
     }
@@ -184,6 +188,7 @@ impl From<Input> for Update {
             Input::Pool(change) => Self::Pool(map(change, |pool| CachedPool {
                 pool,
                 labels: Labels::new(),
+                layer2_selectors: None,
                 is_advertised_externally: false,
                 prefix: PoolPrefix::default(),
             })),

@@ -3,6 +3,7 @@
 //! The inputs are Services, pools, namespace labels and claims. The outputs are a decision per
 //! Service and a list of [`Change`]s. API calls, retries and the work queue are unknown here.
 
+mod advertisements;
 mod claims;
 mod conflicts;
 pub(super) mod decide;
@@ -31,8 +32,10 @@ use crate::resources::hints::ServiceHints;
 use crate::resources::pool::prefix::PrefixMode;
 use crate::resources::pool::{Pool, PoolName};
 use crate::resources::request::Service;
+use crate::resources::selection::ServiceSelectors;
 use crate::time::{Now, Time};
 use crate::util::small::SmallSet;
+use advertisements::Advertisements;
 use conflicts::ConflictedAddresses;
 use decide::requested::{Stage, outstanding};
 use decide::sharing::Neighbors;
@@ -62,6 +65,7 @@ pub(crate) struct Ipam {
     services: Registry<ServiceKey, ServiceEntry>,
     namespaces: BTreeMap<String, Labels>,
     pools: Pools,
+    advertisements: Advertisements,
     prefixes: Prefixes,
     table: AddressTable,
     conflicted: ConflictedAddresses,
@@ -184,6 +188,26 @@ impl Ipam {
         }
     }
 
+    pub(super) fn set_layer2_selectors(&mut self, pool: &PoolName, entries: ServiceSelectors) {
+        self.is_layout_stale |= self.advertisements.set_layer2(pool, entries);
+    }
+
+    pub(super) fn set_bgp_selectors(&mut self, advertisements: ServiceSelectors) {
+        if self.advertisements.set_bgp(advertisements) {
+            self.requeue_matching(|_| true);
+        }
+    }
+
+    /// The advertisements that a claim should list for a Service, for which it now lists `recorded`.
+    pub(super) fn advertisements(
+        &self,
+        pool: &PoolName,
+        service: &Service,
+        recorded: &[String],
+    ) -> Arc<[String]> {
+        self.advertisements.of(&self.pools, pool, service, recorded)
+    }
+
     /// Stores a pool. Returns whether the change may affect allocation.
     pub(super) fn apply_pool(&mut self, pool: Pool) -> bool {
         let has_changed = self.pools.apply(pool);
@@ -194,6 +218,7 @@ impl Ipam {
     /// Removes a pool. Returns when to call [`Self::expire_pool`], if the pool existed.
     pub(super) fn remove_pool(&mut self, name: &PoolName, now: Time) -> Option<Time> {
         self.set_prefix_mode(name, PrefixMode::Written);
+        self.advertisements.remove_pool(name);
         let end = self.pools.remove(name, now)?;
         self.is_layout_stale = true;
         Some(end)

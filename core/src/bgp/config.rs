@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::bgp::routes::Community;
 use crate::k8s::selector::Selector;
 use crate::net::address::Family;
+use crate::resources::selection::bgp_name;
 
 /// The TCP port of BGP.
 pub const PORT: u16 = 179;
@@ -82,6 +83,8 @@ pub struct Advertisement {
     pub peers: Selection,
     /// Nodes that advertise: any of these; empty = every node.
     pub node_selectors: Vec<Selector>,
+    /// Services whose addresses are advertised: any of these; empty = every Service.
+    pub service_selectors: Vec<Selector>,
     /// The prefix length of IPv4 routes.
     pub aggregation_length_v4: u8,
     /// The prefix length of IPv6 routes.
@@ -157,11 +160,17 @@ impl Advertisement {
             pools: Selection::default(),
             peers: Selection::default(),
             node_selectors: Vec::new(),
+            service_selectors: Vec::new(),
             aggregation_length_v4: 32,
             aggregation_length_v6: 128,
             local_preference: None,
             communities: BTreeSet::new(),
         }
+    }
+
+    /// Whether it applies to an address of its pools, given the advertisements that the claim's holders list.
+    pub fn applies_to<'a>(&self, mut listed: impl Iterator<Item = &'a String>) -> bool {
+        self.service_selectors.is_empty() || listed.any(|it| bgp_name(it) == Some(&self.name))
     }
 
     /// Whether a node with these labels advertises.

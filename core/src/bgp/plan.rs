@@ -78,7 +78,7 @@ struct Export<'a> {
 #[derive(Clone, Copy)]
 struct Vip<'a> {
     eligibility: Eligibility<'a>,
-    exports: &'a [Export<'a>],
+    pool_exports: &'a [Export<'a>],
 }
 
 impl Config {
@@ -87,6 +87,14 @@ impl Config {
         self.pools.get(pool).is_some_and(|labels| {
             let mut advertisements = self.advertisements.iter();
             advertisements.any(|it| it.pools.includes(pool, labels))
+        })
+    }
+
+    /// Whether an advertisement selects a claim's pool and one of its Services.
+    pub fn covers(&self, claim: &ClaimInfo) -> bool {
+        self.pools.get(&claim.pool).is_some_and(|labels| {
+            let mut advertisements = self.advertisements.iter();
+            advertisements.any(|it| it.pools.includes(&claim.pool, labels) && applies(it, claim))
         })
     }
 
@@ -168,7 +176,7 @@ impl<'a> Planner<'a> {
         let is_same_router = |to: &Peer| to.address.ip() == peer.address.ip();
         for vip in self.vips() {
             for other in self.speakers.keys().filter(|other| *other != node) {
-                let mut prefixes = vip.exports.iter().flat_map(|it| vip.prefixes(it.advertisement));
+                let mut prefixes = vip.exports().flat_map(|it| vip.prefixes(it.advertisement));
                 if !prefixes.any(|prefix| routes.contains_key(&prefix)) {
                     break;
                 }
@@ -253,6 +261,9 @@ impl<'a> Planner<'a> {
         if claim.holders.is_empty() {
             return Err(Withheld::NoHolder);
         }
+        if !exports.iter().any(|it| applies(it.advertisement, claim)) {
+            return Err(Withheld::NoAdvertisement);
+        }
         // Unlike on layer 2, the router may have another route to the address, as with anycast.
         if self.cluster.lacks_endpoints(vip) {
             return Err(Withheld::NoLocalEndpoint);
@@ -265,7 +276,10 @@ impl<'a> Planner<'a> {
             host: host.and_then(|address| self.cluster.node_with_address(*address)),
             substitutes: Some(self.substitutes),
         };
-        Ok(Vip { eligibility, exports })
+        Ok(Vip {
+            eligibility,
+            pool_exports: exports,
+        })
     }
 
     /// The advertisements under which a node sends a VIP to some of the routers.
@@ -280,7 +294,7 @@ impl<'a> Planner<'a> {
             .nodes
             .get(node)
             .filter(|_| self.check(vip, node).is_ok());
-        let exports = vip.exports.iter();
+        let exports = vip.exports();
         exports
             .filter(|export| is_receiver(export.peer) && info.is_some_and(|info| export.selects(info)))
             .map(|export| export.advertisement)
@@ -307,7 +321,7 @@ impl<'a> Planner<'a> {
     }
 
     fn check_eligible(&self, vip: Vip<'_>, node: &NodeName) -> Result<(), Withheld> {
-        let is_selected = |node: &NodeInfo| vip.exports.iter().any(|export| export.selects(node));
+        let is_selected = |node: &NodeInfo| vip.exports().any(|export| export.selects(node));
         // An endpoint on a node that does not advertise cannot replace a terminating one.
         let is_live = |node: &NodeName| {
             self.speakers.contains_key(node) && self.cluster.nodes.get(node).is_some_and(is_selected)
@@ -325,7 +339,13 @@ impl Export<'_> {
     }
 }
 
-impl Vip<'_> {
+impl<'a> Vip<'a> {
+    fn exports(self) -> impl Iterator<Item = &'a Export<'a>> {
+        self.pool_exports
+            .iter()
+            .filter(move |it| applies(it.advertisement, self.eligibility.claim))
+    }
+
     /// With policy Local, the host route keeps the traffic away from the other nodes that advertise the aggregate.
     fn prefixes(self, advertisement: &Advertisement) -> impl Iterator<Item = IpNet> + use<> {
         let Eligibility { vip, claim, .. } = self.eligibility;
@@ -337,6 +357,10 @@ impl Vip<'_> {
         let aggregate = IpNet::new(vip, length).map_or(host, |prefix| prefix.trunc());
         std::iter::once(aggregate).chain((aggregate != host && is_local(claim)).then_some(host))
     }
+}
+
+fn applies(advertisement: &Advertisement, claim: &ClaimInfo) -> bool {
+    advertisement.applies_to(claim.holders.iter().flat_map(|it| &it.advertisements))
 }
 
 fn is_local(claim: &ClaimInfo) -> bool {

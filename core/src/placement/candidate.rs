@@ -184,31 +184,35 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         Ok(allowed)
     }
 
-    /// The advertisements that apply to any holder. All apply to a conflicted address without holders.
     fn advertisements_of<'b>(
         &self,
         claim: &'b ClaimInfo,
     ) -> impl Iterator<Item = &'a Advertisement> + use<'a, 'b, L> {
         let pool = self.cluster.pools.get(&claim.pool);
-        pool.into_iter().flatten().filter(|advertisement| {
-            let mut holders = claim.holders.iter();
-            holders.any(|holder| holder.advertisements.contains(&advertisement.name))
-                || claim.holders.is_empty()
-        })
+        pool.into_iter()
+            .flatten()
+            .filter(|advertisement| applies(advertisement, claim))
     }
 }
 
 /// A node's link to the network of a VIP: the one with its subnet, or else the only one that its pool names.
 pub fn network_link<'a>(cluster: &ClusterState, vip: IpAddr, links: Links<'a>) -> Option<&'a Interface> {
-    let advertisements = cluster.pools.get(&cluster.claims.get(&vip)?.pool)?;
+    let claim = cluster.claims.get(&vip)?;
+    let advertisements = cluster.pools.get(&claim.pool)?;
     let allowed = links.usable.iter().filter(|link| {
-        advertisements.iter().any(|it| {
+        advertisements.iter().filter(|it| applies(it, claim)).any(|it| {
             (interfaces::contains(link, vip) || interfaces::chooses(&it.interfaces))
                 && interfaces::admits(&it.interfaces, &link.name)
         })
     });
     let on_subnet = allowed.clone().find(|link| interfaces::contains(link, vip));
     on_subnet.or_else(|| allowed.clone().next().filter(|_| allowed.count() == 1))
+}
+
+/// Whether an advertisement applies to any holder. All apply to a conflicted address without holders.
+fn applies(advertisement: &Advertisement, claim: &ClaimInfo) -> bool {
+    let mut holders = claim.holders.iter();
+    holders.any(|holder| holder.advertisements.contains(&advertisement.name)) || claim.holders.is_empty()
 }
 
 fn selects(advertisement: &Advertisement, node: &NodeInfo) -> bool {

@@ -84,8 +84,8 @@ reasons! {
 
     "Unannounced addresses":
     "The `Announced` and `Conflict` conditions of claims, and `ferrolb.io/Announced` on Services. `explain` and a speaker's `/debug/state` give these for single nodes." {
-        NoAdvertisement: Error, "The pool is missing, or has neither a layer2 entry nor a BGPAdvertisement.",
-            "Restore the pool or add an entry. For BGP, create a BGPPeer and a BGPAdvertisement. If another program advertises the pool, annotate it with ferrolb.io/advertised-externally=true.";
+        NoAdvertisement: Error, "The pool is missing, or no layer2 entry or BGPAdvertisement selects the Service.",
+            "Restore the pool, add an entry, or label the Service to match the serviceSelectors. For BGP, create a BGPPeer and a BGPAdvertisement. If another program advertises the pool, annotate it with ferrolb.io/advertised-externally=true.";
         NoBGPSession: Error, "The node has no established session that carries the address's IP family.",
             "Check the BGPPeers and BGPAdvertisements. `kubectl describe nodestates` shows the last error of each session.";
         NodeNotSelected: Error, "The pool's nodeSelectors do not match the node.",
@@ -414,7 +414,7 @@ reasons! {
             "Update the address-pool annotations that name it.";
         StalePool: Warning, "A MetalLB AddressPool may be a leftover.",
             "Delete it if it is a leftover. Otherwise, make it an IPAddressPool.";
-        NotAdvertised: Warning, "Nothing announces a pool.";
+        NotAdvertised: Warning, "Nothing announces a pool or a Service.";
         BgpOnly: Error, "A pool's routes would not be advertised.";
         UnusedAdvertisement: Warning, "An advertisement selects no pool or peer.";
         InterfacesWidened: Warning, "An interface pattern matches more than Cilium's expression.",
@@ -425,7 +425,7 @@ reasons! {
             "From now on, add an address to a pool before a Service requests it.";
         SettingsUnknown: Warning, "kube-vip's pods are not in the input.",
             "Add its DaemonSet, static Pod or the kube-vip chart's values with -f, or set layer2 in the pools and check that none has the control plane's address.";
-        ControlPlaneAddress: Warning, "kube-vip also announces the control plane's address.";
+        ControlPlaneAddress: Warning, "The old load balancer also announces an address of the API server.";
         TimerChanged: Warning, "A BGP timer differs from MetalLB's.", "Check that the router accepts that.";
         FamiliesAssumed: Warning, "A peer's IP families depend on MetalLB's version.";
         HopsAssumed: Warning, "The distance to a router was assumed. No current command reports this.";

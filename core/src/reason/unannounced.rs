@@ -65,7 +65,9 @@ impl Unannounced {
     /// The cause and the fix.
     pub fn message(self, address: IpAddr, pool: &str) -> String {
         let cause = match self {
-            Self::NoAdvertisement => "the pool does not exist, or no spec.layer2 entry applies",
+            Self::NoAdvertisement => {
+                "the pool does not exist, or no spec.layer2 entry or BGPAdvertisement selects the Service"
+            }
             Self::NoLocalEndpoint => {
                 "externalTrafficPolicy is Local, and no node that could announce it has a ready endpoint"
             }

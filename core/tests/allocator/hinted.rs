@@ -37,7 +37,7 @@ pub(crate) struct Cluster {
     prefix_modes: BTreeMap<PoolName, PrefixMode>,
     /// The controller stops after this many further calls, until it is restarted.
     pub(crate) calls_left: Option<usize>,
-    allocator: Allocator,
+    pub(crate) allocator: Allocator,
     cursor: usize,
 }
 

@@ -47,6 +47,7 @@ mod reservations;
 mod reshaped;
 mod restore;
 mod scale;
+mod selection;
 mod sharing;
 mod subnets;
 mod throttled;

@@ -48,6 +48,7 @@ use super::schema;
 )]
 // All fields are optional, so a manifest may omit the spec.
 #[schemars(extend("default" = {}))]
+#[x_kube(validation = Rule::new(schema::SELECTED_ROUTES_ARE_HOST_ROUTES).message(schema::AGGREGATE_OF_SELECTED))]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct BGPAdvertisementSpec {
@@ -60,6 +61,12 @@ pub struct BGPAdvertisementSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "schema::selectors")]
     pub pool_selectors: Vec<LabelSelector>,
+
+    /// Only Services that match any of these selectors are advertised. If omitted or empty, all are. The keys
+    /// io.kubernetes.service.namespace and io.kubernetes.service.name match a Service's namespace and name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "schema::selectors")]
+    pub service_selectors: Vec<LabelSelector>,
 
     /// Names of BGPPeers, in addition to those that match peerSelectors. Without both, all peers get the routes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -19,6 +19,13 @@ pub(super) const NEXT_HOPS_ARE_UNUSED: &str = "!has(self.nextHops) || \
 pub(super) const KEEPALIVE_FITS_HOLD_TIME: &str = "!has(self.keepaliveSeconds) || \
      self.keepaliveSeconds <= (has(self.holdTimeSeconds) ? self.holdTimeSeconds : 9) / 3";
 
+pub(super) const SELECTED_ROUTES_ARE_HOST_ROUTES: &str = "!has(self.serviceSelectors) || self.serviceSelectors.size() == 0 || \
+    ((!has(self.aggregationLength) || self.aggregationLength == 32) && \
+    (!has(self.aggregationLengthV6) || self.aggregationLengthV6 == 128))";
+
+pub(crate) const AGGREGATE_OF_SELECTED: &str = "serviceSelectors cannot be combined with aggregationLength or \
+    aggregationLengthV6, because the route would also cover other Services. Remove one of them";
+
 /// An end of a TCP connection.
 pub(super) fn endpoint(_: &mut SchemaGenerator) -> Schema {
     address(
@@ -86,7 +93,7 @@ pub(super) fn communities(_: &mut SchemaGenerator) -> Schema {
 }
 
 /// A list of label selectors. The schema of `LabelSelector` itself accepts any operator.
-pub(super) fn selectors(_: &mut SchemaGenerator) -> Schema {
+pub(crate) fn selectors(_: &mut SchemaGenerator) -> Schema {
     let expression = json!({
         "type": "object",
         "required": ["key", "operator"],

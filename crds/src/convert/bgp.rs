@@ -18,7 +18,7 @@ use kube::ResourceExt;
 use thiserror::Error;
 
 use super::selector::selector;
-use crate::bgp::schema::AS_TRANS;
+use crate::bgp::schema::{AGGREGATE_OF_SELECTED, AS_TRANS};
 use crate::bgp::{BGPAdvertisement, BGPAdvertisementSpec, BGPPeer, BGPPeerSpec, BfdSettings, IpFamily};
 
 /// The first mistake in an object. The message names the object, the field, the value and the fix.
@@ -120,6 +120,11 @@ fn advertisement_spec(name: &str, spec: &BGPAdvertisementSpec) -> Result<Adverti
     }
     if let Some(length) = within("aggregationLengthV6", spec.aggregation_length_v6, 1..=128)? {
         advertisement.aggregation_length_v6 = length;
+    }
+    advertisement.service_selectors = selectors("serviceSelectors", &spec.service_selectors)?;
+    let is_aggregated = advertisement.aggregation_length_v4 < 32 || advertisement.aggregation_length_v6 < 128;
+    if is_aggregated && !spec.service_selectors.is_empty() {
+        return Err(AGGREGATE_OF_SELECTED.to_owned());
     }
     advertisement.local_preference = spec.local_preference;
     for (index, text) in spec.communities.iter().enumerate() {

@@ -9,6 +9,7 @@ use ferrolb_core::placement::cluster_state::{Advertisement, PreferredNodes};
 use ferrolb_core::resources::pool::allocation::Allocation;
 use ferrolb_core::resources::pool::prefix::PrefixMode;
 use ferrolb_core::resources::pool::{Capacity, DEFAULT_QUARANTINE, Pool, PoolSpec, PoolStatus, Sharing};
+use ferrolb_core::resources::selection::ServiceSelectors;
 use ferrolb_core::time::Timestamp;
 use kube::core::ObjectMeta;
 use serde::Deserialize;
@@ -48,6 +49,22 @@ impl AddressPoolSpec {
             },
             |entries| entries.iter().map(advertisement).collect(),
         )
+    }
+
+    /// The Services that each of [`Self::advertisements`] selects.
+    pub fn layer2_selectors(&self) -> ServiceSelectors {
+        let Some(entries) = &self.layer2 else {
+            return vec![(DEFAULT_ADVERTISEMENT.to_owned(), Vec::new())];
+        };
+        entries
+            .iter()
+            .map(|it| {
+                (
+                    it.name.clone(),
+                    it.service_selectors.iter().map(selector).collect(),
+                )
+            })
+            .collect()
     }
 
     /// The quarantine period, or `None` if it is not a valid duration. CRD validation normally prevents that.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_core::k8s::selector::Labels;
+use ferrolb_core::resources::selection::{bgp_name, selects};
 use ferrolb_crds::GROUP;
 use ferrolb_crds::pool::AddressPool;
 use http::{Request, header};
@@ -107,7 +108,7 @@ impl Diff {
             } else if let Some(address) = current.iter().find(|it| {
                 is_served(before, &old_placement, **it) && !is_served(&after, &new_placement, **it)
             }) {
-                let cause = match before.exports(*address).is_empty() {
+                let cause = match before.exports(*address).is_empty() && after.address(*address).has_layer2 {
                     true => "The pool's layer2 entries select no node that could announce it",
                     false => "Neither a BGPAdvertisement nor a layer2 entry would announce it",
                 };
@@ -166,7 +167,16 @@ fn reassign_claims(snapshot: &mut Snapshot) {
         let Some(pool) = pool else { continue };
         claim.spec.pool.clone_from(&pool.metadata.name);
         for holder in &mut claim.spec.holders {
-            holder.advertisements = pool.spec.advertisements().into_iter().map(|it| it.name).collect();
+            let key = holder.key();
+            let Some(service) = snapshot.services.get(&key) else {
+                continue;
+            };
+            let mut entries = pool.spec.layer2_selectors();
+            entries.retain(|(_, selectors)| selects(selectors, &key, service.labels()));
+            holder.advertisements.retain(|it| bgp_name(it).is_some());
+            holder
+                .advertisements
+                .extend(entries.into_iter().map(|(name, _)| name));
         }
     }
 }
@@ -202,6 +212,14 @@ mod tests {
         for (spec, expected) in [
             (json!({"addresses": ["192.0.2.192/26"]}), None),
             (json!({"layer2": [{"name": "renamed"}]}), None),
+            (
+                json!({"layer2": [{"serviceSelectors": [{"matchLabels": {"io.kubernetes.service.name": "web"}}]}]}),
+                None,
+            ),
+            (
+                json!({"layer2": [{"serviceSelectors": [{"matchLabels": {"no": "service"}}]}]}),
+                Some(Effect::Unannounced),
+            ),
             (json!({"exclude": ["192.0.2.200"]}), Some(Effect::Changed)),
             (
                 json!({"allocation": {"namespaces": ["other"]}}),

@@ -11,11 +11,13 @@ mod cilium;
 mod collect;
 mod config;
 mod convert;
+mod coverage;
 mod cut_over;
 mod fields;
 mod helm;
 mod kube_vip;
 mod label_index;
+mod lockout;
 mod metallb;
 mod namespace;
 mod product;
@@ -27,6 +29,7 @@ mod source;
 mod unknown;
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, bail};
@@ -41,10 +44,11 @@ use serde_json::Value;
 
 pub(super) use self::args::Command;
 use self::bgp::Bgp;
+use self::coverage::Coverage;
 use self::product::Product;
 use self::source::Source;
 use crate::args::{Connection, Depth};
-use crate::client::Client;
+use crate::client::{Client, Endpoint};
 use crate::finding::{Finding, Reason, Severity, has_errors};
 use crate::forecast::{Change, Effect, Forecast};
 use crate::manifests::placeholder::Placeholder;
@@ -58,6 +62,11 @@ struct Migration {
     pools: Vec<Value>,
     #[serde(skip)]
     bgp: Bgp,
+    #[serde(skip)]
+    coverage: Coverage,
+    /// The addresses that nothing announces between two steps of the cut-over.
+    #[serde(skip)]
+    interrupted: BTreeSet<IpAddr>,
     services: Vec<Change>,
     findings: Vec<Finding>,
     /// The last line of the report. Without a pool, it is the error.
@@ -76,6 +85,11 @@ pub(super) async fn run(command: &Command, connection: &Connection, format: Opti
         let client = Client::connect(connection).await?;
         let mut source = collect::of_cluster(product, &client, namespace).await?;
         let mut migration = Migration::of(product, &mut source)?;
+        if let Some(finding) =
+            lockout::of_endpoint(&Endpoint::configured(connection)?, &migration.interrupted)
+        {
+            migration.findings.insert(0, finding);
+        }
         if let Command::Metallb(flags) = command
             && flags.cut_over
             && !migration.pools.is_empty()
@@ -123,22 +137,19 @@ impl Migration {
         findings.extend(bgp.steps(&source.snapshot));
         findings.extend(unknown_state);
         findings.extend(leftover_claims(product, &source.snapshot));
-        let mut after = source.snapshot.clone();
-        for pool in &pools {
-            let mut pool = AddressPool::deserialize(pool)?;
-            // Where pools overlap, the older one wins.
-            let existing = after
-                .pools
-                .get(&pool.name_any())
-                .and_then(ResourceExt::creation_timestamp);
-            pool.metadata.creation_timestamp = existing.or(Some(Time(Timestamp::MAX)));
-            after.pools.insert(pool.name_any(), pool);
-        }
+        findings.extend(unknown::annotations(product.annotations, &source.snapshot));
+        let after = with_converted(&source.snapshot, &pools)?;
         let forecast = Forecast::of(&after);
         for (name, status) in &forecast.pool_statuses {
             findings.extend(problems::of_pool(name, Some(status)));
         }
         let services = compare(product, &after, &forecast, &mut findings);
+        let coverage = Coverage::of(&after, &forecast.layout, &bgp.config, &mut findings);
+        let addresses = services.iter().flat_map(|it| &it.before).copied();
+        let interrupted = addresses
+            .filter(|it| product.stops_first || coverage.is_bgp_only(*it))
+            .collect();
+        findings.extend(lockout::of_services(&after, &interrupted));
         findings.sort_by_key(|finding| finding.severity);
         let kept = services
             .iter()
@@ -156,10 +167,27 @@ impl Migration {
             ),
             pools,
             bgp,
+            coverage,
+            interrupted,
             services,
             findings,
         })
     }
+}
+
+fn with_converted(before: &Snapshot, pools: &[Value]) -> Result<Snapshot> {
+    let mut after = before.clone();
+    for pool in pools {
+        let mut pool = AddressPool::deserialize(pool)?;
+        // Where pools overlap, the older one wins.
+        let existing = after
+            .pools
+            .get(&pool.name_any())
+            .and_then(ResourceExt::creation_timestamp);
+        pool.metadata.creation_timestamp = existing.or(Some(Time(Timestamp::MAX)));
+        after.pools.insert(pool.name_any(), pool);
+    }
+    Ok(after)
 }
 
 /// Adds the next step to each message that quotes a template expression or a variable.

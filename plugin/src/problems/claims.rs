@@ -37,7 +37,7 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
     }
     let pool = snapshot.pool_of(claim);
     let is_intended = pool.is_some_and(|pool| pool.spec.advertisements().is_empty());
-    if is_intended && snapshot.is_served_without_owner(address) {
+    if !snapshot.address(address).has_layer2 && snapshot.is_served_without_owner(address) {
         return Vec::new();
     }
     match claim_condition(claim, ANNOUNCED) {

@@ -127,17 +127,30 @@ impl Snapshot {
         pool.flat_map(|pool| self.bgp.selecting(pool)).collect()
     }
 
-    /// The BGPAdvertisements that select the pool of an address that a Service holds.
+    /// The BGPAdvertisements that apply to an address that a Service holds.
     pub(crate) fn covering(&self, address: IpAddr) -> Vec<&Advertisement> {
         let pool = self.held(address).and_then(|claim| claim.spec.pool.as_ref());
-        pool.map(|pool| self.advertisements_of(pool)).unwrap_or_default()
+        let mut covering = pool.map(|pool| self.advertisements_of(pool)).unwrap_or_default();
+        covering.retain(|it| self.applies(it, address));
+        covering
     }
 
     /// [`Bgp::exports`] for an address that a Service holds.
     pub(crate) fn exports(&self, address: IpAddr) -> Vec<(&Advertisement, &Peer)> {
         let pool = self.held(address).and_then(|claim| self.pool_of(claim));
-        pool.map(|pool| self.bgp.exports(pool, address))
-            .unwrap_or_default()
+        let mut exports = pool
+            .map(|pool| self.bgp.exports(pool, address))
+            .unwrap_or_default();
+        exports.retain(|(it, _)| self.applies(it, address));
+        exports
+    }
+
+    fn applies(&self, advertisement: &Advertisement, address: IpAddr) -> bool {
+        let holders = self
+            .held(address)
+            .into_iter()
+            .flat_map(|claim| &claim.spec.holders);
+        advertisement.applies_to(holders.flat_map(|it| &it.advertisements))
     }
 
     /// Whether the speakers may follow other objects than those of the snapshot, because these could not be listed, or

@@ -27,6 +27,7 @@ use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::ownership::Timing;
 use ferrolb_core::placement::cluster_state::{ClaimInfo, ClusterState};
 use ferrolb_core::placement::fresh_endpoints::FreshEndpoints;
+use ferrolb_core::resources::selection::lists_layer2;
 use ferrolb_crds::node_state::BgpSession;
 use ferrolb_runtime::readiness::Guard;
 use tokio::time::Instant;
@@ -52,8 +53,9 @@ pub(crate) struct Bgp {
     pools: Pools,
     fresh: FreshEndpoints<Instant>,
     sessions: Sessions,
-    /// The pools that only BGP advertises.
-    exclusive: BTreeSet<String>,
+    config: Config,
+    /// Whether any VIP has only BGP.
+    has_exclusive: bool,
     unowned: Unowned,
     unrouted: Unrouted,
     /// The floating next hops in the election.
@@ -71,7 +73,8 @@ impl Bgp {
             pools: Pools::default(),
             fresh: FreshEndpoints::default(),
             sessions,
-            exclusive: BTreeSet::new(),
+            config: Config::default(),
+            has_exclusive: false,
             unowned: Unowned::default(),
             unrouted: Unrouted::default(),
             next_hops: BTreeSet::new(),
@@ -100,8 +103,9 @@ impl Bgp {
         let Some(config) = self.config(pools) else {
             return;
         };
-        let exclusive = self.pools.without_layer2().filter(|pool| config.advertises(pool));
-        self.exclusive = exclusive.map(str::to_owned).collect();
+        self.config.clone_from(&config);
+        self.has_exclusive = !config.advertisements.is_empty()
+            && cluster.claims.values().any(|claim| self.is_exclusive(claim));
         self.next_hops = next_hops::add_claims(&config, cluster);
         // A speaker without sessions may still have to diagnose the routes of the others.
         let mut routed = if config.peers.is_empty() && targets.is_empty() {
@@ -118,7 +122,7 @@ impl Bgp {
             cluster: routed,
             targets,
         });
-        if !self.exclusive.is_empty() {
+        if self.has_exclusive {
             // An owner in the status first withdraws and clears it, as for any pool without `layer2` entries.
             cluster
                 .claims
@@ -140,7 +144,9 @@ impl Bgp {
 
     /// Whether only BGP advertises a VIP, so that it needs no owner.
     pub(crate) fn is_exclusive(&self, claim: &ClaimInfo) -> bool {
-        !claim.holders.is_empty() && self.exclusive.contains(&claim.pool)
+        let has_layer2 = self.pools.has_layer2(&claim.pool)
+            && claim.holders.iter().any(|it| lists_layer2(&it.advertisements));
+        !claim.holders.is_empty() && !has_layer2 && self.config.covers(claim)
     }
 
     /// The condition that each BGP-only claim should have, or `None` if a speaker's must be removed. That falls to the
@@ -155,7 +161,7 @@ impl Bgp {
         let Some(speakers) = self
             .sessions
             .speakers_if_reporter()
-            .filter(|_| !self.exclusive.is_empty())
+            .filter(|_| self.has_exclusive)
         else {
             return BTreeMap::new();
         };

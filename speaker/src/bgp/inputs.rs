@@ -146,7 +146,7 @@ impl Inputs {
         routing.is_protected = snapshot.cluster.claims.iter().all(|(vip, claim)| {
             let mut holders = claim.holders.iter();
             holders.all(|it| protection.steers(Family::of(*vip), &it.service))
-                || !snapshot.config.advertises(&claim.pool)
+                || !snapshot.config.covers(claim)
         });
         let routing = (!snapshot.targets.is_empty()).then_some(routing);
         self.routing

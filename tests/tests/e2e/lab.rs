@@ -23,6 +23,7 @@ mod plugin_ui;
 mod prefixes;
 mod scale;
 mod secrets;
+mod selectors;
 mod sharing;
 mod site;
 mod stale_gossip;

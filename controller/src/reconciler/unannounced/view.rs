@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use ferrolb_core::bgp::config::Advertisement;
 use ferrolb_core::net::address::{Family, claim_name};
 use ferrolb_core::reason::{Reason, Unannounced};
 use ferrolb_core::resources::claim::{Claim, ClaimState};
+use ferrolb_core::resources::selection::{bgp_name, lists_layer2};
 use ferrolb_core::serving::{Address, Node, Verdict};
 use ferrolb_crds::convert::claim::ANNOUNCED;
 use ferrolb_runtime::index::ObjectKey;
@@ -16,8 +18,9 @@ use crate::reconciler::cache::Cache;
 /// The cluster at the time of one plan.
 pub(super) struct View<'a> {
     pub(super) cache: &'a Cache,
-    /// By IP family and pool. Omits what is uncovered.
-    coverage: BTreeMap<(Family, &'a str), Coverage>,
+    /// By IP family, pool and advertisement, where `None` stands for all without Service selectors.
+    /// Omits what is uncovered.
+    coverage: BTreeMap<(Family, &'a str, Option<&'a str>), Coverage>,
     /// The pools that another program advertises.
     external: BTreeSet<&'a str>,
 }
@@ -32,9 +35,15 @@ impl<'a> View<'a> {
                 IpAddr::V4(Ipv4Addr::UNSPECIFIED),
                 IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             ] {
-                let found = cache.bgp.coverage(&key.name, labels, address, is_node_ready);
-                if found != Coverage::Uncovered {
-                    coverage.insert((Family::of(address), key.name.as_str()), found);
+                for name in cache.bgp.selective().map(Some).chain([None]) {
+                    let applies = |it: &Advertisement| {
+                        it.pools.includes(&key.name, labels)
+                            && name.map_or(it.service_selectors.is_empty(), |name| name == it.name)
+                    };
+                    let found = cache.bgp.coverage(applies, address, is_node_ready);
+                    if found != Coverage::Uncovered {
+                        coverage.insert((Family::of(address), key.name.as_str(), name), found);
+                    }
                 }
             }
         }
@@ -112,15 +121,15 @@ impl<'a> View<'a> {
 
     fn coverage(&self, claim: &Claim) -> Coverage {
         let pool = claim.spec.pool.as_ref().map_or("", |pool| pool.as_str());
-        let found = self
-            .coverage
-            .get(&(Family::of(claim.spec.address), pool))
-            .copied();
-        found.unwrap_or(Coverage::Uncovered)
+        let listed = claim.spec.holders.iter().flat_map(|it| it.advertisements.iter());
+        let names = listed.map(|it| bgp_name(it)).chain([None]);
+        let family = Family::of(claim.spec.address);
+        let found = names.filter_map(|name| self.coverage.get(&(family, pool, name)).copied());
+        found.max().unwrap_or(Coverage::Uncovered)
     }
 }
 
 fn has_layer2(claim: &Claim) -> bool {
     let mut holders = claim.spec.holders.iter();
-    holders.any(|holder| !holder.advertisements.is_empty())
+    holders.any(|holder| lists_layer2(&holder.advertisements))
 }

@@ -140,7 +140,7 @@ async fn lists_advertisements_sessions_and_pods_for_a_peer() {
     };
     let found = listed(change);
     assert_eq!(found["malformed"], None);
-    let names = found["invalid"].as_ref().map(|pools| &pools.names);
+    let names = found["invalid"].as_ref().map(|it| &it.pools.names);
     assert_eq!(names, Some(&BTreeSet::from(["home".to_owned()])));
 
     let BgpChange::Reports(change) = next(&mut changes).await else {

@@ -355,3 +355,31 @@ proptest! {
         prop_assert_eq!(planner.unannounced(vip(0)).is_some(), has_selected_speaker && advertisers.is_empty());
     }
 }
+
+#[test]
+fn service_selectors_apply_once_any_holder_lists_the_advertisement() {
+    for (listed, expected) in [
+        ("bgp:all", &[1][..]),
+        ("bgp:second", &[2]),
+        ("all", &[]),
+        ("bgp:gone", &[]),
+    ] {
+        let mut world = World::new(|it| it.config.advertisements.push(Advertisement::new("second")));
+        for (node, advertisement) in (1..).zip(&mut world.config.advertisements) {
+            advertisement.service_selectors = vec![Selector::default()];
+            advertisement.node_selectors = only(node);
+        }
+        let mut sharer = world.claim(vip(0)).holders[0].clone();
+        sharer.advertisements = vec![listed.to_owned()];
+        world.claim(vip(0)).holders.push(sharer);
+        assert_eq!(world.advertisers(), expected, "{listed}");
+        let is_covered = world.config.covers(&world.cluster.claims[&vip(0)]);
+        assert_eq!(is_covered, !expected.is_empty(), "{listed}");
+        let withheld = world.planner().withheld(vip(0), &mk_node(0));
+        assert_eq!(
+            withheld != Some(Withheld::NoAdvertisement),
+            is_covered,
+            "{listed}"
+        );
+    }
+}

@@ -7,6 +7,7 @@ mod selectors;
 use anyhow::{Result, anyhow, bail, ensure};
 use ferrolb_core::k8s::selector::Selector;
 use ferrolb_core::net::range::AddressRange;
+use ferrolb_core::resources::selection::NAME_KEY;
 use ferrolb_crds::convert::selector::selector;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -19,7 +20,7 @@ use super::product::{Product, Resource, Scope};
 use super::ranges::{self, Division};
 use super::requests;
 use super::source::Source;
-use super::unknown::{self, Names};
+use super::unknown::{self, Annotations, Names};
 use crate::finding::{Finding, Reason};
 use crate::manifests::{Manifest, items, text};
 use crate::output::list;
@@ -40,6 +41,14 @@ const KNOWN: Names = Names(
     "l2announcements.enabled l2announcements.lease* l2-announcements-lease-duration l2-announcements-renew-deadline \
      l2-announcements-retry-period",
 );
+
+const ANNOTATIONS: Annotations = Annotations {
+    relevant: Names("io.cilium/lb-ipam* io.cilium.nodeipam/* lbipam.cilium.io/* service.cilium.io/node*"),
+    known: Names(
+        "io.cilium/lb-ipam-sharing-cross-namespace io.cilium/lb-ipam-sharing-key \
+         lbipam.cilium.io/sharing-cross-namespace lbipam.cilium.io/sharing-key",
+    ),
+};
 
 pub(super) const PRODUCT: Product = Product {
     title: "Cilium",
@@ -66,6 +75,8 @@ pub(super) const PRODUCT: Product = Product {
     is_namespaced: is_config_map,
     controlled_namespace: |it| (it.name == "cilium-operator").then_some(it.namespace.as_str()),
     default_namespace: "kube-system",
+    annotations: ANNOTATIONS,
+    stops_first: false,
     read,
 };
 
@@ -117,7 +128,7 @@ fn read(source: &Source) -> Result<Config> {
     let is_announcing = check_settings(source, &mut config.findings);
     config.findings.extend(unknown_settings(source));
     if is_announcing {
-        policies::apply(source, &mut config, &reader.selectors, &reader.division)?;
+        policies::apply(source, &mut config, &reader.selectors)?;
     }
     let bgp = source.objects.iter().filter(|it| advertises_services(it));
     let mut found: Vec<_> = bgp.map(keeps_advertising).collect();
@@ -126,7 +137,7 @@ fn read(source: &Source) -> Result<Config> {
         found.extend(silent.map(|it| it.not_advertised(POLICY)));
     } else {
         for pool in &mut config.pools {
-            pool.is_advertised_externally = pool.layer2.is_empty();
+            pool.is_advertised_externally = !pool.announces_all();
         }
     }
     config.findings.extend(found);
@@ -142,7 +153,7 @@ fn is_served(service: &Service) -> bool {
 
 /// Cilium advertises the addresses in a Service's status, whichever controller allocated them.
 fn keeps_advertising(object: &Manifest) -> Finding {
-    let message = "It is not converted. Cilium keeps advertising the addresses by BGP, also once FerroLB allocates them. Pools without layer 2 get the annotation ferrolb.io/advertised-externally, which turns off their alert.";
+    let message = "It is not converted. Cilium keeps advertising the addresses by BGP, also once FerroLB allocates them. Pools without layer 2 for all Services get the annotation ferrolb.io/advertised-externally, which turns off their alert.";
     Finding::new(Reason::NotCarriedOver, object.describe(), message).with_fix(
         "Keep Cilium's BGP objects. To switch to FerroLB's BGP after the migration, create a BGPAdvertisement, remove the router from Cilium, and only then create a BGPPeer, because a router takes one session per node address. That interrupts traffic, and ends Cilium's routes to pods. Then remove the annotation.",
     )
@@ -170,6 +181,14 @@ fn unknown_settings(source: &Source) -> impl Iterator<Item = Finding> {
     data.chain(values).filter_map(|(origin, tree)| {
         let mut names = unknown::values(tree, KNOWN);
         names.retain(|name| RELEVANT.contains(name));
+        // With LB IPAM off, Cilium allocates nothing from the pools.
+        let is_off = |key: &&str| tree.get(key).is_some_and(|it| it == false || it == "false");
+        names.extend(
+            ["enable-lb-ipam", "enableLBIPAM"]
+                .into_iter()
+                .filter(is_off)
+                .map(str::to_owned),
+        );
         unknown::finding(origin, names)
     })
 }
@@ -234,14 +253,9 @@ impl Reader {
         let (allocation, selects_names) = selectors::allocation(&spec.service_selector);
         if selects_names {
             let message = format!(
-                "FerroLB cannot select Services by {}. They keep their addresses, and the pool gets no autoAssign.",
-                selectors::NAME
+                "FerroLB cannot restrict a pool by {NAME_KEY}. They keep their addresses, and the pool gets no autoAssign."
             );
-            let finding = Finding::new(
-                Reason::NotCarriedOver,
-                object.describe_at(selectors::NAME),
-                message,
-            );
+            let finding = Finding::new(Reason::NotCarriedOver, object.describe_at(NAME_KEY), message);
             findings.push(finding.with_fix(format!(
                 "Give them the annotation ferrolb.io/address-pool: {name}"
             )));

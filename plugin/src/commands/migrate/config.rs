@@ -47,9 +47,10 @@ pub(super) struct Allocation {
     pub(super) service_selectors: Vec<LabelSelector>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Layer2 {
     pub(super) name: String,
+    pub(super) service_selectors: Vec<LabelSelector>,
     pub(super) node_selectors: Vec<LabelSelector>,
     pub(super) preferred_nodes: Vec<PreferredNodes>,
     /// Empty for FerroLB's default.
@@ -98,6 +99,11 @@ impl Pool {
         );
         self.layer2.push(Rc::clone(layer2));
         Ok(())
+    }
+
+    /// Whether layer 2 announces its Services whatever their labels.
+    pub(super) fn announces_all(&self) -> bool {
+        self.layer2.iter().any(|it| it.service_selectors.is_empty())
     }
 
     /// `kind` is the product's resource that would announce it.

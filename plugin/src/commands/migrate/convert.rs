@@ -202,6 +202,7 @@ fn allocation(allocation: &Allocation) -> Value {
 fn entry(name: &str, layer2: &Layer2) -> Value {
     object([
         ("name", name.into()),
+        ("serviceSelectors", json!(layer2.service_selectors)),
         ("nodeSelectors", json!(layer2.node_selectors)),
         ("preferredNodes", json!(layer2.preferred_nodes)),
         ("interfaces", json!(layer2.interfaces)),

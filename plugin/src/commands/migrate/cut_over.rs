@@ -27,7 +27,7 @@ use crate::commands::wait;
 use crate::finding::{Finding, Reason, has_errors};
 use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
-use crate::{forecast, manifests, problems};
+use crate::{manifests, problems};
 
 /// Adds the outcome to the report. Changes nothing if the report has an error.
 pub(super) async fn run(
@@ -47,6 +47,12 @@ pub(super) async fn run(
     migration.findings.extend(check_controller(controller));
     let sessions = Sessions::prepare(client, &snapshot, &namespace, migration, wait).await;
     let sessions = sessions.context("nothing was changed")?;
+    if sessions.as_ref().is_some_and(Sessions::creates_peers) {
+        // MetalLB's sessions have ended and the API server still answers, so a refusal would only delay the routes.
+        migration
+            .findings
+            .retain(|it| !it.is(Reason::ControlPlaneAddress));
+    }
     if has_errors(&migration.findings) {
         migration.conclusion = "Nothing was changed, because of the errors above.".to_owned();
         return Ok(());
@@ -109,8 +115,8 @@ async fn switch(
     wait: Wait,
 ) -> Result<()> {
     let staged_names: BTreeSet<_> = staged.iter().map(name).collect();
-    let expected = advertised(snapshot, migration, |_| true);
-    let adopted = advertised(snapshot, migration, |pool| staged_names.contains(pool));
+    let expected = advertised(migration, |_| true);
+    let adopted = advertised(migration, |pool| staged_names.contains(pool));
     let unowned = |now: &Snapshot| -> Vec<IpAddr> {
         expected
             .iter()
@@ -200,20 +206,8 @@ fn name(object: &Value) -> &str {
     manifests::text(object, "/metadata/name")
 }
 
-/// The Services' current addresses in the selected pools, except in those without a `layer2` entry.
-fn advertised(
-    snapshot: &Snapshot,
-    migration: &Migration,
-    selects: impl Fn(&str) -> bool,
-) -> BTreeSet<IpAddr> {
-    let layout = forecast::layout(snapshot);
-    let is_advertised = |address: &IpAddr| {
-        let pool = layout
-            .pool_of(*address)
-            .filter(|name| selects(name.as_str()))
-            .and_then(|name| snapshot.pools.get(name.as_str()));
-        pool.is_some_and(|pool| !pool.spec.advertisements().is_empty())
-    };
-    let addresses = migration.services.iter().flat_map(|change| &change.before);
-    addresses.copied().filter(is_advertised).collect()
+/// The Services' current addresses that layer 2 announces, in the selected pools.
+fn advertised(migration: &Migration, selects: impl Fn(&str) -> bool) -> BTreeSet<IpAddr> {
+    let selected = migration.coverage.layer2.iter().filter(|(_, pool)| selects(pool));
+    selected.map(|(address, _)| *address).collect()
 }

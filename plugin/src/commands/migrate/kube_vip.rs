@@ -51,6 +51,8 @@ pub(super) const PRODUCT: Product = Product {
     is_namespaced: provider::is_config_map,
     controlled_namespace: provider::namespace,
     default_namespace: "kube-system",
+    annotations: known::ANNOTATIONS,
+    stops_first: true,
     read,
 };
 

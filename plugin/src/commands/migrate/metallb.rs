@@ -68,6 +68,8 @@ pub(super) const PRODUCT: Product = Product {
     is_namespaced: |it| it.group() == GROUP || is_config_map(it),
     controlled_namespace: |it| it.is_metallb("controller").then_some(it.namespace.as_str()),
     default_namespace: "metallb-system",
+    annotations: known::ANNOTATIONS,
+    stops_first: false,
     read,
 };
 
@@ -137,7 +139,7 @@ fn read(source: &Source) -> Result<Config> {
         .advertisements
         .apply(&mut config, &index, &reader.announced, &routed)?;
     let mut advertised = routed.keys().filter_map(|position| config.pools.get(*position));
-    config.bgp.is_optional = advertised.all(|pool| !pool.layer2.is_empty());
+    config.bgp.is_optional = advertised.all(Pool::announces_all);
     config.findings.extend(settings::check(source));
     Ok(config)
 }

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::config::Config;
 use super::source::Source;
+use super::unknown::Annotations;
 use crate::manifests::Manifest;
 use crate::snapshot::workload::Workload;
 
@@ -33,6 +34,9 @@ pub(super) struct Product {
     /// If the workload is its controller, the namespace of the configuration.
     pub(super) controlled_namespace: fn(&Workload) -> Option<&str>,
     pub(super) default_namespace: &'static str,
+    pub(super) annotations: Annotations,
+    /// Whether it must stop announcing on layer 2 before FerroLB starts.
+    pub(super) stops_first: bool,
     pub(super) read: fn(&Source) -> Result<Config>,
 }
 

@@ -14,6 +14,11 @@ use crate::snapshot::{self, Snapshot};
 
 const CILIUM_SHARING_KEYS: [&str; 2] = ["lbipam.cilium.io/sharing-key", "io.cilium/lb-ipam-sharing-key"];
 
+const CILIUM_SHARING_NAMESPACES: [&str; 2] = [
+    "lbipam.cilium.io/sharing-cross-namespace",
+    "io.cilium/lb-ipam-sharing-cross-namespace",
+];
+
 /// The addresses that the other product reads from the annotation, or else from `spec.loadBalancerIP`.
 pub(super) fn requested(service: &Service) -> Vec<IpAddr> {
     let annotation = INITIAL_IPS.find(service.annotations()).map(|(_, value)| value);
@@ -48,6 +53,7 @@ pub(super) fn check(snapshot: &Snapshot, is_served: impl Fn(&Service) -> bool) -
     let mut findings = Vec::new();
     for (key, service) in services {
         findings.extend(request(key, service));
+        findings.extend(sharing_namespaces(key, service));
         findings.extend(sharing(key, service, &sharing_keys));
     }
     findings
@@ -142,6 +148,23 @@ fn sharing(key: &ServiceKey, service: &Service, sharing_keys: &BTreeMap<IpAddr, 
     };
     let annotation = shell_word(&format!("{}={value}", SHARING_KEY.key()));
     Some(finding.with_fix(kubectl("annotate", key, &annotation)))
+}
+
+/// Cilium shares an address only with the namespaces that a Service lists, and by default with none.
+fn sharing_namespaces(key: &ServiceKey, service: &Service) -> Option<Finding> {
+    let listed = CILIUM_SHARING_NAMESPACES
+        .iter()
+        .find_map(|it| service.annotations().get_key_value(*it));
+    let limit = match listed {
+        Some((_, value)) if value.split(',').any(|it| it.trim() == "*") => return None,
+        Some((annotation, value)) => format!("Its annotation {annotation} limits sharing to {value:?}"),
+        None => cilium_sharing_key(service)
+            .map(|_| "Cilium shares its address only within its namespace".to_owned())?,
+    };
+    let message =
+        format!("{limit}, but in a converted pool, a Service of any namespace can use its sharing key.");
+    let fix = "To restrict that, set the pool's allocation.namespaces, or its sharing to SameNamespace.";
+    Some(Finding::new(Reason::NotCarriedOver, format!("Service {key}"), message).with_fix(fix))
 }
 
 fn kubectl(verb: &str, service: &ServiceKey, arguments: &str) -> String {

@@ -4,8 +4,10 @@ mod bgp;
 mod cilium;
 mod helm;
 mod kube_vip;
+mod lockout;
 mod metallb;
 mod samples;
+mod selectors;
 mod unknown;
 
 use serde_json::json;

@@ -1,19 +1,31 @@
-//! Names the Helm values, arguments and environment variables that a conversion does not understand.
+//! Names the Helm values, arguments, environment variables and annotations that a conversion does not understand.
 //!
 //! Products list the names that they read or that cannot affect announcing, so a new or misspelled one gets a warning.
 //! The warning omits the values, which may be passwords.
 
 use std::collections::BTreeSet;
 
+use ferrolb_crds::annotation::{ADDRESS_POOL, INITIAL_IPS, LOAD_BALANCER_IPS, SHARING_KEY};
+use kube::ResourceExt;
 use serde_json::Value;
 
 use crate::finding::{Finding, Reason};
 use crate::manifests::{Manifest, items, text};
 use crate::output::list;
+use crate::snapshot::Snapshot;
 
 /// Names separated by white space. A trailing `*` matches any ending.
 #[derive(Clone, Copy)]
 pub(super) struct Names(pub(super) &'static str);
+
+/// A product's Service annotations.
+#[derive(Clone, Copy)]
+pub(super) struct Annotations {
+    /// All that concern allocating or announcing.
+    pub(super) relevant: Names,
+    /// Those that the conversion checks, or in which the product only records its state.
+    pub(super) known: Names,
+}
 
 /// Keys that are harmless at any level of a chart's values.
 const BOILERPLATE: Names = Names(
@@ -87,6 +99,24 @@ pub(super) fn of_container(container: &Value, known: Names) -> Vec<String> {
         .filter(|name| !known.contains(name))
         .map(str::to_owned)
         .collect()
+}
+
+/// One warning for each Service with other annotations of the product than the known ones and those that FerroLB reads.
+pub(super) fn annotations(names: Annotations, snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
+    let read = [ADDRESS_POOL, INITIAL_IPS, LOAD_BALANCER_IPS, SHARING_KEY];
+    let is_known =
+        move |key: &str| names.known.contains(key) || read.iter().any(|it| it.keys().contains(&key));
+    snapshot.services.iter().filter_map(move |(name, service)| {
+        let keys = service.annotations().keys();
+        let unknown: Vec<_> = keys
+            .filter(|key| names.relevant.contains(key) && !is_known(key))
+            .collect();
+        (!unknown.is_empty()).then(|| {
+            let message = format!("FerroLB does not read these annotations: {}.", list(unknown));
+            Finding::new(Reason::NotRead, format!("Service {name}"), message)
+                .with_fix("Check their spelling, and whether the Service depends on them.")
+        })
+    })
 }
 
 /// One warning for all unknown names of an object.

@@ -52,8 +52,7 @@ impl Pools {
             .collect()
     }
 
-    pub(super) fn without_layer2(&self) -> impl Iterator<Item = &str> {
-        let pools = self.0.iter().filter(|(_, pool)| !pool.has_layer2);
-        pools.map(|(name, _)| name.as_str())
+    pub(super) fn has_layer2(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|pool| pool.has_layer2)
     }
 }

@@ -94,8 +94,10 @@ fn mk_index() -> ApiIndex {
         (STILL_OWNED, "routed", &owned),
     ];
     let claims = claims.map(|(address, pool, status)| {
-        let holder =
-            json!({"namespace": "default", "name": "web", "uid": "u", "externalTrafficPolicy": "Cluster"});
+        let holder = json!({
+            "namespace": "default", "name": "web", "uid": "u", "externalTrafficPolicy": "Cluster",
+            "advertisements": ["default"],
+        });
         let spec = json!({"address": address, "pool": pool, "state": "Held", "holders": [holder]});
         let claim = json!({"metadata": {"name": address}, "spec": spec, "status": status});
         (address, claim_view(&serde_json::from_value(claim).unwrap()))

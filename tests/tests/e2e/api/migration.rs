@@ -8,6 +8,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use ferrolb_crds::node_state::NodeReport;
 use ferrolb_crds::{BGPPeer, NodeState};
+use ferrolb_tests::lab::network::API_SERVER;
 use ferrolb_tests::lab::{Lab, eventually};
 use ferrolb_tests::timeouts::RECONCILE;
 use ferrolb_tests::{chart, manual};
@@ -258,6 +259,52 @@ async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
         1,
         &["did not stop within 1s: Pod metallb-system/speaker"],
     )?;
+    Ok(())
+}
+
+/// A Service has the address at which the node reaches the lab's API server.
+#[tokio::test(flavor = "multi_thread")]
+async fn cut_over_does_not_lock_out_its_kubectl() -> Result<()> {
+    let lab = Lab::builder()
+        .bare_nodes(1)
+        .crds()
+        .keep_nodes_ready()
+        .start()
+        .await?;
+    install_metallb_with_bgp(&lab).await?;
+    let metadata = json!({"name": "ferrolb-bgp", "namespace": chart::NAMESPACE});
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"edge": "a", "core": "b"}});
+    lab.apply(&secret.to_string())?;
+    let patch = json!({"spec": {"addresses": [format!("{API_SERVER}/32")]}}).to_string();
+    lab.kubectl([
+        "-n",
+        "metallb-system",
+        "patch",
+        "ipaddresspool/routed",
+        "--type=merge",
+        "-p",
+        &patch,
+    ])?;
+    let status = json!({"loadBalancer": {"ingress": [{"ip": API_SERVER}]}});
+    Tenant::new(&lab, "default")
+        .await?
+        .change_status("web", status)
+        .await?;
+
+    Plugin::of(&lab).expect("migrate metallb", 0, &[])?;
+    let plugin = Plugin::inside(&lab, &lab.node("n1")?.netns()?);
+    let (cut_over, refusal) = (
+        "migrate metallb --cut-over --timeout 1s",
+        "kubectl (ControlPlaneAddress)",
+    );
+    plugin.expect("migrate metallb", 1, &[refusal])?;
+    plugin.expect(cut_over, 1, &[refusal, "Nothing was changed"])?;
+    assert_eq!(lab.kubectl(["get", "addresspools", "-o", "name"])?.trim(), "");
+
+    // Once MetalLB's sessions have ended, only the peers can restore the routes.
+    lab.kubectl(["-n", "metallb-system", "delete", "pod", "speaker"])?;
+    plugin.run(cut_over, "")?;
+    Api::<BGPPeer>::all(lab.client()).get("edge").await?;
     Ok(())
 }
 

@@ -5,6 +5,7 @@ mod failover;
 mod last_resort;
 mod routers;
 mod scripted;
+mod selectors;
 mod traffic;
 
 use std::net::IpAddr;
@@ -56,7 +57,7 @@ async fn wait_error(lab: &Lab, node: &str, peer: &str, reason: &str) -> Result<B
 }
 
 /// Waits until a Service is reported as not announced for this reason, or is not reported.
-async fn wait_announced_condition(lab: &Lab, service: &str, reason: Option<&str>) -> Result<()> {
+pub(super) async fn wait_announced_condition(lab: &Lab, service: &str, reason: Option<&str>) -> Result<()> {
     let services: Api<Service> = Api::default_namespaced(lab.client());
     eventually(SETTLING, &format!("{service} reports {reason:?}"), async || {
         let status = services.get(service).await?.status;

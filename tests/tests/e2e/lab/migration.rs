@@ -118,9 +118,9 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
             &patch,
         ])
     };
-    set_selectors(json!([{"matchLabels": {"tier": "edge"}}]))?;
-    let refusal = ["serviceSelectors has no equivalent", "Nothing was changed"];
-    plugin.paste(&cut_over_block)?.expect(1, &refusal)?;
+    set_selectors(json!([{"tier": "edge"}]))?;
+    let refusal = ["serviceSelectors[0]: unknown field"];
+    plugin.paste(&cut_over_block)?.expect(2, &refusal)?;
     ensure!(
         workloads::metallb_speakers_run(&lab).await?,
         "a refused cut-over stopped MetalLB's speakers"
@@ -141,7 +141,8 @@ async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         "FerroLB wrote a status before the cut-over"
     );
 
-    set_selectors(Value::Null)?;
+    let all = json!({"key": "hidden", "operator": "DoesNotExist"});
+    set_selectors(json!([{"matchExpressions": [all]}]))?;
     let done = format!("now announces: {}. Stop MetalLB's speakers", announced.len());
     let cut_over = plugin.paste(&cut_over_block)?.expect(0, &[&done])?;
     ensure!(

@@ -1,7 +1,6 @@
 //! Builds the desired spec of a claim in the Held state.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use crate::allocator::ipam::Ipam;
 use crate::allocator::ipam::table::address::AddressState;
@@ -95,14 +94,8 @@ fn holder_record(
     claim: Option<&Claim>,
 ) -> Option<Holder> {
     let service = &ipam.services().get(key)?.service;
-    let advertisements = match ipam.pools().advertisements(pool) {
-        Some(names) => Arc::clone(names),
-        // The pool is missing, perhaps briefly: keep the recorded advertisements.
-        None => claim
-            .and_then(|claim| claim.spec.holders.iter().find(|holder| holder.service == *key))
-            .map(|holder| holder.advertisements.clone())
-            .unwrap_or_default(),
-    };
+    let recorded = claim.and_then(|claim| claim.spec.holders.iter().find(|holder| holder.service == *key));
+    let advertisements = ipam.advertisements(pool, service, recorded.map_or(&[], |it| &it.advertisements));
     Some(Holder {
         service: key.clone(),
         uid: service.uid.clone(),

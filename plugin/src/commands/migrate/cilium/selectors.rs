@@ -1,27 +1,23 @@
 //! Cilium's Service selectors, in which two keys stand for the Service's namespace and name.
 
 use ferrolb_core::k8s::selector::{Labels, Requirement, Selector};
-use k8s_openapi::api::core::v1::Service;
+use ferrolb_core::resources::selection::{NAME_KEY, NAMESPACE_KEY};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
-use kube::ResourceExt;
 
 use crate::commands::migrate::config::Allocation;
-
-pub(super) const NAME: &str = "io.kubernetes.service.name";
-const NAMESPACE: &str = "io.kubernetes.service.namespace";
 
 /// Also returns whether requirements on the name were left out.
 pub(super) fn allocation(selector: &LabelSelector) -> (Allocation, bool) {
     let mut labels = selector.match_labels.clone().unwrap_or_default();
     let mut expressions = selector.match_expressions.clone().unwrap_or_default();
-    let by_name = expressions.extract_if(.., |it| it.key == NAME).count();
-    let selects_names = labels.remove(NAME).is_some() || by_name > 0;
+    let by_name = expressions.extract_if(.., |it| it.key == NAME_KEY).count();
+    let selects_names = labels.remove(NAME_KEY).is_some() || by_name > 0;
 
     let mut allocation = Allocation::default();
-    let mut by_namespace: Vec<_> = expressions.extract_if(.., |it| it.key == NAMESPACE).collect();
+    let mut by_namespace: Vec<_> = expressions.extract_if(.., |it| it.key == NAMESPACE_KEY).collect();
     by_namespace.extend(
         labels
-            .remove(NAMESPACE)
+            .remove(NAMESPACE_KEY)
             .map(|namespace| LabelSelectorRequirement {
                 key: String::new(),
                 operator: "In".to_owned(),
@@ -49,14 +45,6 @@ fn non_empty(labels: Labels, expressions: Vec<LabelSelectorRequirement>) -> Opti
         match_expressions: Some(expressions).filter(|it| !it.is_empty()),
     };
     (selector != LabelSelector::default()).then_some(selector)
-}
-
-/// The labels that Cilium matches.
-pub(super) fn labels(service: &Service) -> Labels {
-    let mut labels = service.labels().clone();
-    labels.insert(NAME.to_owned(), service.name_any());
-    labels.insert(NAMESPACE.to_owned(), service.namespace().unwrap_or_default());
-    labels
 }
 
 /// Whether `policy` selects the Services that `pool` selects: all, none, or `None` if that depends on their labels.

@@ -4,7 +4,7 @@
 //! therefore created only once MetalLB's pods are gone. A first run prepares everything else, so that the second,
 //! during which the routers have no routes, is short.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -22,17 +22,14 @@ use crate::args::Wait;
 use crate::client::{Client, Selector, is_forbidden};
 use crate::commands::migrate::Migration;
 use crate::commands::migrate::bgp::{self, Bgp, INTERRUPTION};
+use crate::commands::migrate::coverage::Routes;
 use crate::commands::wait;
 use crate::finding::{Finding, Reason, Severity, has_errors};
-use crate::forecast;
 use crate::output::{list, short_list};
 use crate::snapshot::Snapshot;
 use crate::snapshot::node_states::NodeStates;
 
 const PAUSE: Duration = Duration::from_millis(250);
-
-/// The advertisements that cover each address.
-type Routes = BTreeMap<IpAddr, Vec<String>>;
 
 pub(super) struct Sessions {
     speakers: Speakers,
@@ -107,7 +104,7 @@ impl Sessions {
         Ok(())
     }
 
-    const fn creates_peers(&self) -> bool {
+    pub(super) const fn creates_peers(&self) -> bool {
         matches!(self.speakers, Speakers::Stopped | Speakers::Absent)
     }
 
@@ -139,7 +136,7 @@ impl Sessions {
         migration: &mut Migration,
         wait: Wait,
     ) -> Result<()> {
-        let routes = routes(snapshot, migration);
+        let routes = migration.coverage.routes.clone();
         let vacant = |now: &Snapshot| unclaimed(now, routes.keys());
         if !has_errors(&migration.findings) {
             wait::for_claims(client, snapshot, wait, |now| vacant(now).is_empty()).await?;
@@ -259,26 +256,13 @@ fn missing_passwords(bgp: &Bgp, secret: Option<&Secret>, snapshot: &Snapshot) ->
     Some(finding.with_fix(format!("{first}{}", bgp.create_secret(snapshot))))
 }
 
-/// The Services' current addresses that a peer should get.
-fn routes(snapshot: &Snapshot, migration: &Migration) -> Routes {
-    let layout = forecast::layout(snapshot);
-    let route = |address: &IpAddr| {
-        let pool = snapshot.pools.get(layout.pool_of(*address)?.as_str())?;
-        let exports = migration.bgp.config.exports(pool, *address);
-        let covering: Vec<_> = exports.iter().map(|(it, _)| it.name.clone()).collect();
-        (!covering.is_empty()).then_some((*address, covering))
-    };
-    let addresses = migration.services.iter().flat_map(|change| &change.before);
-    addresses.filter_map(route).collect()
-}
-
 fn sessions(snapshot: &Snapshot) -> impl Iterator<Item = (&str, &[BgpSession])> {
     let reports = snapshot.states.current.iter();
     reports.map(|(node, report)| (node.as_str(), report.bgp.as_slice()))
 }
 
 fn unrouted(snapshot: &Snapshot, routes: &Routes) -> Vec<IpAddr> {
-    let is_unrouted = |(address, covering): &(&IpAddr, &Vec<String>)| {
+    let is_unrouted = |(address, covering): &(&IpAddr, &BTreeSet<String>)| {
         let covering: Vec<_> = covering.iter().map(String::as_str).collect();
         advertising_nodes(**address, &covering, sessions(snapshot)).is_empty()
     };

@@ -1,6 +1,6 @@
 //! The settings of kube-vip and its cloud provider that the conversion reads, or that cannot affect announcing.
 
-use crate::commands::migrate::unknown::Names;
+use crate::commands::migrate::unknown::{Annotations, Names};
 
 /// Of both charts.
 pub(super) const VALUES: Names = Names(
@@ -21,3 +21,11 @@ pub(super) const PROVIDER: Names = Names(
     "--leader-elect* --v -v KUBERNETES_* KUBEVIP_CONFIG_MAP KUBEVIP_CUSTOM_LOADBALANCERCLASS_NAME \
      KUBEVIP_ENABLE_LOADBALANCERCLASS KUBEVIP_NAMESPACE TZ",
 );
+
+pub(super) const ANNOTATIONS: Annotations = Annotations {
+    relevant: Names("kube-vip.io/*"),
+    known: Names(
+        "kube-vip.io/active-endpoint* kube-vip.io/ddns kube-vip.io/egress kube-vip.io/forwardUPNP kube-vip.io/hwaddr \
+         kube-vip.io/ignore kube-vip.io/requestedIP kube-vip.io/serviceInterface kube-vip.io/serviceVLAN kube-vip.io/vipHost",
+    ),
+};

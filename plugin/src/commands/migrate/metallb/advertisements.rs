@@ -22,25 +22,12 @@ pub(super) struct Advertisements {
 
 impl Advertisements {
     pub(super) fn read(&mut self, object: &Manifest, findings: &mut Vec<Finding>) -> Result<()> {
-        let (metadata, mut spec) = fields::resource::<AdvertisementSpec>(object, findings)?;
+        let (metadata, spec) = fields::resource::<AdvertisementSpec>(object, findings)?;
         let origin = object.describe();
         self.names.add(&metadata.name, &origin, "it")?;
         check_selectors(object, "/spec", "ipAddressPoolSelectors")?;
         check_selectors(object, "/spec", "nodeSelectors")?;
-        if spec
-            .rest
-            .remove("serviceSelectors")
-            .is_some_and(|it| !fields::is_empty(&it))
-        {
-            let message = "spec.serviceSelectors has no equivalent, so the advertisement applies to all Services of its pools.";
-            let finding = Finding::new(
-                Reason::NotCarriedOver,
-                object.describe_at("serviceSelectors"),
-                message,
-            )
-            .into_error();
-            findings.push(finding.with_fix("Give those Services a pool of their own, and remove the field."));
-        }
+        check_selectors(object, "/spec", "serviceSelectors")?;
         findings.extend(fields::unknown(object, "spec.", &spec.rest));
         let selection = Selection {
             origin,
@@ -49,6 +36,7 @@ impl Advertisements {
         };
         let layer2 = Layer2 {
             name: metadata.name,
+            service_selectors: spec.service_selectors,
             node_selectors: spec.node_selectors,
             preferred_nodes: preferred_nodes(object, spec.preferred_node_selectors)?,
             interfaces: or_all(spec.interfaces),

@@ -42,6 +42,7 @@ pub(super) struct ServiceAllocation {
 pub(super) struct AdvertisementSpec {
     pub(super) ip_address_pools: Vec<String>,
     pub(super) ip_address_pool_selectors: Vec<LabelSelector>,
+    pub(super) service_selectors: Vec<LabelSelector>,
     pub(super) node_selectors: Vec<LabelSelector>,
     pub(super) preferred_node_selectors: Vec<Preference>,
     pub(super) interfaces: Vec<String>,

@@ -1,6 +1,6 @@
 //! MetalLB's settings that the conversion reads, or that cannot affect announcing.
 
-use crate::commands::migrate::unknown::Names;
+use crate::commands::migrate::unknown::{Annotations, Names};
 
 pub(super) const VALUES: Names = Names(
     "configInline controller.affinity controller.enabled controller.nodeSelector controller.tls* controller.tolerations \
@@ -20,3 +20,8 @@ pub(super) const CONTAINER: Names = Names(
      --lb-class --log-level --metrics-* --ml-* --node-name --pod-name --port --pprof-* --tls-* --webhook-* FRR* \
      KUBERNETES_* METALLB_BGP_TYPE METALLB_DEPLOYMENT METALLB_HOST METALLB_ML_* METALLB_NODE_NAME METALLB_POD_NAME TZ",
 );
+
+pub(super) const ANNOTATIONS: Annotations = Annotations {
+    relevant: Names("metallb.*"),
+    known: Names("metallb.io/ip-allocated-from-pool metallb.universe.tf/ip-allocated-from-pool"),
+};

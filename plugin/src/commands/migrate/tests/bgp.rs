@@ -326,7 +326,10 @@ fn refuses_a_peer_by_the_name_of_the_field() {
 #[test]
 fn refuses_an_advertisement_by_the_name_of_the_field() {
     for (spec, text) in [
-        ("serviceSelectors: [{}]", "field serviceSelectors cannot"),
+        (
+            "serviceSelectors: [{}], aggregationLength: 24",
+            "serviceSelectors cannot be combined",
+        ),
         ("asPathPrepend: 2", "field asPathPrepend cannot"),
         ("communities: [gold]", "The community \"gold\" is neither"),
         ("aggregationLength: 33", "aggregationLength 33"),

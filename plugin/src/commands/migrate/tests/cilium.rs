@@ -114,24 +114,53 @@ fn excluded_namespaces_become_a_namespace_selector() {
 }
 
 #[test]
-fn current_services_decide_which_pools_a_policy_announces() {
-    let labeled = |vlan| json!({"metadata": {"labels": {"vlan": vlan}}});
-    let file = [
-        pool("a", "blocks: [{cidr: 10.0.1.0/28}]"),
-        pool("b", "blocks: [{cidr: 10.0.2.0/28}]"),
-        policy("a", "serviceSelector: {matchLabels: {vlan: a}}"),
-        load_balancer("a", &["10.0.1.1"], labeled("a")),
-        load_balancer("b", &["10.0.2.1"], labeled("b")),
-    ]
-    .concat();
-    let migration = migrate(&file);
-    assert_eq!(
-        by_pool(&migration, "layer2"),
-        json!({"a": [{"name": "a", "interfaces": ["*"]}], "b": []})
-    );
-    assert_eq!(reasons(&migration.findings), ["NotCarriedOver", "NotAdvertised"]);
-    assert!(migration.is_success());
-    assert!(!migrate(&(file + &load_balancer("hidden", &["10.0.1.2"], json!({})))).is_success());
+fn a_policy_announces_only_the_services_that_it_selects() {
+    for (key, value) in [
+        ("vlan", "a"),
+        ("io.kubernetes.service.name", "shown"),
+        ("io.kubernetes.service.namespace", "shop"),
+    ] {
+        let selector = json!({"matchLabels": {key: value}});
+        let shown = json!({"metadata": {"namespace": "shop", "labels": {"vlan": "a"}}});
+        let file = [
+            pool("a", "blocks: [{cidr: 10.0.1.0/28}]"),
+            policy("a", &format!("serviceSelector: {selector}")),
+            load_balancer("shown", &["10.0.1.1"], shown),
+            load_balancer("hidden", &["10.0.1.2"], json!({})),
+        ];
+        let migration = migrate(&file.concat());
+        assert_keeps_all(&migration, 2);
+        let entry = json!({"name": "a", "interfaces": ["*"], "serviceSelectors": [selector]});
+        assert_eq!(by_pool(&migration, "layer2"), json!({"a": [entry]}));
+        assert_eq!(reasons(&migration.findings), ["NotAdvertised"]);
+        assert_reports(&migration, &["default/hidden (NotAdvertised)"]);
+    }
+}
+
+#[test]
+fn warns_that_sharing_is_no_longer_limited_to_namespaces() {
+    for (key, value, text) in [
+        (
+            "lbipam.cilium.io/sharing-cross-namespace",
+            "a,b",
+            "limits sharing to \"a,b\"",
+        ),
+        (
+            "io.cilium/lb-ipam-sharing-cross-namespace",
+            "a",
+            "limits sharing to \"a\"",
+        ),
+        ("lbipam.cilium.io/sharing-cross-namespace", "*", "!NotCarriedOver"),
+        ("lbipam.cilium.io/sharing-key", "k", "only within its namespace"),
+    ] {
+        let service = load_balancer("s", &["198.51.100.1"], annotated(key, value));
+        assert_outcome(
+            &CILIUM,
+            &format!("{RESOURCES}{service}"),
+            true,
+            &[text, "!NotRead"],
+        );
+    }
 }
 
 #[test]
@@ -186,6 +215,7 @@ fn names_what_it_cannot_convert() {
     }
     let disabled = "---\nl2announcements: {enabled: false}";
     warns(disabled.to_owned(), "L2 announcements are disabled");
+    warns(settings("enable-lb-ipam: 'false'"), "announcing: enable-lb-ipam");
     let by_class = "enable-l2-announcements: 'true', default-lb-service-ipam: none";
     warns(settings(by_class), "disable handleUnsetClass");
 

@@ -18,7 +18,7 @@ fn specs(file: &str) -> Vec<Value> {
         .collect()
 }
 
-fn resource(kind: &str, name: &str, spec: &str) -> String {
+pub(super) fn resource(kind: &str, name: &str, spec: &str) -> String {
     format!("---\napiVersion: metallb.io/v1beta1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {spec}\n")
 }
 
@@ -126,9 +126,7 @@ fn converts_the_older_formats() {
 fn reports_everything_that_it_drops() {
     for (more, is_success, text) in [
         (
-            resource("L2Advertisement", "l", "{serviceSelectors: [{}]}"),
-            false,
-            "spec.serviceSelectors has no equivalent",
+            resource("L2Advertisement", "l", "{serviceSelector: [{}]}"), true, "spec.serviceSelector: [{}] is unknown",
         ),
         (
             resource("L2Advertisement", "l", "{ipAddressPools: [gone]}"),

@@ -167,3 +167,27 @@ fn names_unknown_arguments_and_variables_without_their_values() {
         assert_not_read(product, &daemon_set(image, fields), text);
     }
 }
+
+#[test]
+fn names_the_products_annotations_that_nothing_reads() {
+    let metallb = include_str!("../../../../../tests/samples/metallb/resources.yaml");
+    let kube_vip = include_str!("../../../../../tests/samples/kube-vip/resources.yaml");
+    let cilium = include_str!("../../../../../tests/samples/cilium/resources.yaml");
+    for (product, file, key, is_named) in [
+        (&METALLB, metallb, "metallb.universe.tf/pool", true),
+        (&METALLB, metallb, "metallb.io/allow-shared-ip", false),
+        (&METALLB, metallb, "metallb.io/ip-allocated-from-pool", false),
+        (&METALLB, metallb, "example.com/owner", false),
+        (&KUBE_VIP, kube_vip, "kube-vip.io/loadbalancerHostname", true),
+        (&KUBE_VIP, kube_vip, "kube-vip.io/vipHost", false),
+        (&CILIUM, cilium, "service.cilium.io/node", true),
+        (&CILIUM, cilium, "service.cilium.io/global", false),
+    ] {
+        let service = load_balancer("s", &[], annotated(key, "x"));
+        assert_not_read(
+            product,
+            &format!("{file}{service}"),
+            if is_named { key } else { "" },
+        );
+    }
+}

@@ -58,13 +58,16 @@ impl Cluster {
     }
 
     pub(super) fn add_bgp(&mut self) {
+        self.add_advertisement(json!({"poolSelectors": [{"matchLabels": {"routed": "yes"}}]}));
+    }
+
+    fn add_advertisement(&mut self, spec: Value) {
         self.add_peer();
-        let spec = json!({"poolSelectors": [{"matchLabels": {"routed": "yes"}}]});
         let object = BGPAdvertisement::new("routed", serde_json::from_value(spec).unwrap());
-        let pools = convert::bgp::advertisement(&object).unwrap().pools;
+        let advertisement = convert::bgp::advertisement(&object).unwrap();
         self.cache
             .bgp
-            .absorb(BgpChange::Advertisements(mk_list("routed", Some(pools))));
+            .absorb(BgpChange::Advertisements(mk_list("routed", Some(advertisement))));
         self.set_session(Some("speaker"), "IPv4");
         self.set_pod("speaker", true);
     }
@@ -234,4 +237,18 @@ fn changes_nothing_while_a_list_is_pending_or_outdated() {
         cluster.add_peer();
         assert_eq!(cluster.run(60), NOTHING);
     }
+}
+
+#[test]
+fn a_session_serves_only_the_services_that_its_advertisement_selects() {
+    let spec = json!({"serviceSelectors": [{"matchLabels": {"public": "yes"}}]});
+    let mut cluster = Cluster::with_pool(&[], reported(ANNOUNCED, "False", "NoAdvertisement"));
+    cluster.add_advertisement(spec.clone());
+    assert_eq!(cluster.run(60), ["web [NoAdvertisement] NoAdvertisement"]);
+
+    let mut cluster = Cluster::with_pool(&["bgp:routed"], json!({}));
+    cluster.add_advertisement(spec);
+    assert_eq!(cluster.run(60), NOTHING);
+    cluster.set_pod("speaker", false);
+    assert_eq!(cluster.run(60), DOWN);
 }

@@ -79,7 +79,7 @@ fn succeeds_once_a_session_carries_each_address() {
         let mut migration = migration();
         let mut snapshot = reporting(&[merged(state("n1", &[]), json!({"bgp": [session]}))]);
         snapshot.add(&migration.pools[0]);
-        let routes = routes(&snapshot, &migration);
+        let routes = migration.coverage.routes.clone();
         conclude(&snapshot, &routes, &mut migration, WAIT);
         assert_eq!(reasons(&migration.findings), expected);
         assert!(plain(&migration).contains(conclusion), "{}", plain(&migration));

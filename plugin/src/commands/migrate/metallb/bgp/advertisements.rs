@@ -77,6 +77,7 @@ fn fields(spec: &AdvertisementSpec, selection: &Selection, communities: &[&str])
     object([
         ("pools", json!(selection.names)),
         ("poolSelectors", json!(selection.selectors)),
+        ("serviceSelectors", json!(selectors(&spec.service_selectors))),
         ("peers", json!(spec.peers)),
         ("nodeSelectors", json!(selectors(&spec.node_selectors))),
         (

@@ -10,7 +10,7 @@ use crate::manifests::Manifest;
 use crate::snapshot::target::is_name;
 
 /// The known fields without an equivalent, each with the cause and the fix.
-const UNSUPPORTED: [(&str, &str, &str); 5] = [
+const UNSUPPORTED: [(&str, &str, &str); 4] = [
     (
         "vrf",
         "FerroLB has no sessions in a VRF",
@@ -25,11 +25,6 @@ const UNSUPPORTED: [(&str, &str, &str); 5] = [
         "dynamicASN",
         "FerroLB needs the router's AS number",
         "Set peerASN instead. For internal, it equals myASN.",
-    ),
-    (
-        "serviceSelectors",
-        "FerroLB advertises all Services of a pool",
-        "Give those Services a pool of their own, and remove the field.",
     ),
     (
         "asPathPrepend",

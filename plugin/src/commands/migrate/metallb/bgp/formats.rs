@@ -78,6 +78,7 @@ pub(super) struct AdvertisementSpec {
     pub(super) ip_address_pools: Vec<String>,
     pub(super) ip_address_pool_selectors: Vec<Selector>,
     pub(super) node_selectors: Vec<Selector>,
+    pub(super) service_selectors: Vec<Selector>,
     pub(super) peers: Vec<String>,
     #[serde(alias = "aggregation-length")]
     pub(super) aggregation_length: Option<u8>,

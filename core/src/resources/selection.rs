@@ -1,0 +1,40 @@
+//! Advertisements that select Services.
+//!
+//! Speakers do not watch Services, so the controller evaluates the selectors and lists the result in each holder of a
+//! claim: `layer2` entries by name, and BGPAdvertisements that have selectors as `bgp:NAME`.
+
+use crate::k8s::selector::{Labels, Selector};
+use crate::k8s::service::ServiceKey;
+
+/// The selector key that stands for a Service's name, as in Cilium.
+pub const NAME_KEY: &str = "io.kubernetes.service.name";
+
+/// The selector key that stands for a Service's namespace, as in Cilium.
+pub const NAMESPACE_KEY: &str = "io.kubernetes.service.namespace";
+
+/// No name of a `layer2` entry contains a colon.
+pub(crate) const BGP_PREFIX: &str = "bgp:";
+
+/// The name and the `serviceSelectors` of each advertisement.
+pub type ServiceSelectors = Vec<(String, Vec<Selector>)>;
+
+/// Whether an advertisement with these selectors applies to a Service.
+pub fn selects(selectors: &[Selector], service: &ServiceKey, labels: &Labels) -> bool {
+    if selectors.is_empty() {
+        return true;
+    }
+    let mut labels = labels.clone();
+    labels.insert(NAME_KEY.to_owned(), service.name().to_owned());
+    labels.insert(NAMESPACE_KEY.to_owned(), service.namespace().to_owned());
+    selectors.iter().any(|selector| selector.matches(&labels))
+}
+
+/// The BGPAdvertisement that an item of a holder's list names. `None` for a `layer2` entry.
+pub fn bgp_name(listed: &str) -> Option<&str> {
+    listed.strip_prefix(BGP_PREFIX)
+}
+
+/// Whether a holder's list names a `layer2` entry.
+pub fn lists_layer2(listed: &[String]) -> bool {
+    listed.iter().any(|it| bgp_name(it).is_none())
+}
