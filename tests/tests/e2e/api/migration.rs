@@ -265,12 +265,10 @@ async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
 /// A Service has the address at which the node reaches the lab's API server.
 #[tokio::test(flavor = "multi_thread")]
 async fn cut_over_does_not_lock_out_its_kubectl() -> Result<()> {
-    let lab = Lab::builder()
-        .bare_nodes(1)
-        .crds()
-        .keep_nodes_ready()
-        .start()
-        .await?;
+    let lab = Lab::builder().bare_nodes(1).crds().start().await?;
+    // No controller manager runs that would create it.
+    lab.create_namespace("metallb-system").await?;
+    lab.kubectl(["-n", "metallb-system", "create", "serviceaccount", "default"])?;
     install_metallb_with_bgp(&lab).await?;
     let metadata = json!({"name": "ferrolb-bgp", "namespace": chart::NAMESPACE});
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"edge": "a", "core": "b"}});
