@@ -181,11 +181,15 @@ impl Executor {
 
     async fn patch_pool(&self, patch: &PoolPatch) -> Result<Stored, Error> {
         let body = patch::pool(patch);
-        let pools: Api<Parsed<AddressPool>> = Api::all(self.client.clone());
-        let stored = pools
+        let stored = self
+            .pools()
             .patch_status(patch.name.as_str(), &params(), &Patch::<Value>::Merge(body))
             .await?;
         Ok(Stored::Pool(project::pool(&stored)))
+    }
+
+    pub(crate) fn pools(&self) -> Api<Parsed<AddressPool>> {
+        Api::all(self.client.clone())
     }
 
     pub(crate) fn claims(&self) -> Api<Parsed<NamedClaim>> {

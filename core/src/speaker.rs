@@ -38,8 +38,8 @@ use grace::Grace;
 pub use grace::PAUSE_MEMORY;
 use notices::{Notice, Notices};
 pub use output::{Event, Output};
-pub use reachability::Gateways;
-use reachability::{Reachability, Report};
+pub use reachability::{Gateways, RouteCheck};
+use reachability::{Reachability, Report, RouteReport};
 use route_metric::RouteMetric;
 pub use route_metric::Routing;
 
@@ -247,6 +247,16 @@ impl Speaker {
         self.reachability.handle_frame(link, frame, &self.ownership);
     }
 
+    /// The next check for the driver to start. Start them all after each turn.
+    pub fn poll_route_check(&mut self) -> Option<RouteCheck> {
+        self.reachability.poll_check()
+    }
+
+    /// Records that a check has succeeded. A failure needs no call.
+    pub fn pass_route_check(&mut self, check: RouteCheck) {
+        self.reachability.pass_check(check);
+    }
+
     /// Records an ARP request or neighbor solicitation for a VIP.
     pub fn handle_request(&mut self, now: Time, vip: IpAddr, from: MacAddress) {
         self.ownership.handle_asked(now, vip, from);
@@ -374,7 +384,7 @@ impl Speaker {
                 self.reachability.advance(clock(), &mut self.ownership);
                 while let Some((peer, report)) = self.reachability.poll_report() {
                     // The next round repeats it.
-                    _ = self.membership.send(&peer, &report.encode());
+                    _ = self.membership.send(&peer, &report);
                 }
                 if self.ownership.poll_timeout().is_some_and(|at| at <= clock()) {
                     self.ownership.handle_timeout(clock());
@@ -498,7 +508,15 @@ impl Speaker {
             {
                 self.reachability
                     .handle_report(now, &from, report, &self.ownership);
-            } else if matches!(id, notices::EXTENSION | reachability::EXTENSION) {
+            } else if id == reachability::ROUTES_EXTENSION
+                && let Some(report) = RouteReport::decode(data)
+            {
+                self.reachability
+                    .handle_route_report(now, &from, &report, &self.ownership);
+            } else if matches!(
+                id,
+                notices::EXTENSION | reachability::EXTENSION | reachability::ROUTES_EXTENSION
+            ) {
                 self.report(Event::UnreadableMessage(from));
             } else {
                 self.report(Event::UnknownExtension(from, id));

@@ -23,9 +23,6 @@ pub const ALLOCATED_FROM_POOL: &str = "ferrolb.io/allocated-from-pool";
 /// The prefix differs because older releases warn about unknown `ferrolb.io/` keys.
 pub const ADDRESS_RECORD: &str = "status.ferrolb.io/addresses";
 
-/// Written on a claim: the Node whose own address it is or was. Only a Node that lists the address announces it.
-pub const ADDRESS_OF_NODE: &str = "status.ferrolb.io/address-of-node";
-
 /// The type of the Service condition that records the latest change of its addresses.
 pub const SERVICE_RENUMBERED: &str = "ferrolb.io/Renumbered";
 

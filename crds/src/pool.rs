@@ -7,6 +7,7 @@
     reason = "printer columns share their type and priority"
 )]
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector};
@@ -252,6 +253,10 @@ pub struct AddressPoolStatus {
     /// The state of followPrefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<PrefixStatus>,
+
+    /// The addresses that are or were a Node's own, each with its Node. Only a Node that lists one announces it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_addresses: BTreeMap<String, String>,
 }
 
 /// The prefix that a pool follows.
@@ -261,6 +266,12 @@ pub struct PrefixStatus {
     /// The /64 in which the pool allocates. Absent until the nodes have agreed on one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
+    /// The prefix that the pool has left. The pool returns to it if it is advertised again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<String>,
+    /// The prefixes that have long been advertised beside the current one. They replace it only after 10 minutes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<String>,
     /// Why the pool cannot follow the prefix at present. It keeps its addresses meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,

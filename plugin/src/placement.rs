@@ -50,7 +50,14 @@ impl<'a> Placement<'a> {
     /// node is assumed to have an interface that can announce.
     pub(crate) fn planned(snapshot: &'a Snapshot) -> Self {
         let mut cluster = ClusterState::default();
-        for (address, claim) in snapshot.claims.values().filter_map(claim::claim_info) {
+        for (address, mut claim) in snapshot.claims.values().filter_map(claim::claim_info) {
+            if snapshot
+                .pools
+                .get(&claim.pool)
+                .is_some_and(|pool| pool.node_addresses().contains_key(&address))
+            {
+                claim.set_node_address();
+            }
             cluster.claims.insert(address, claim.into());
         }
         for (name, object) in &snapshot.pools {
@@ -144,7 +151,17 @@ impl<'a> Placement<'a> {
 
     /// The link on which a node lacks the default route that another node has.
     pub(crate) fn unrouted_link(&self, family: Family, node: &str) -> Option<&str> {
-        let (own, _) = self.links.get(node)?;
+        let others = &self
+            .snapshot
+            .states
+            .current
+            .get(node)?
+            .network
+            .other_default_routes;
+        let (own, _) = self
+            .links
+            .get(node)
+            .filter(|_| others.iter().all(|it| it != family.as_str()))?;
         let live = self
             .links
             .iter()

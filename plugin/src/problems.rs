@@ -71,6 +71,7 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     for (name, pool) in &snapshot.pools {
         findings.extend(of_pool(name, pool.status.as_ref()));
         findings.extend(prefixes::of_pool(name, pool));
+        findings.extend(prefixes::of_overlap(snapshot, name, pool));
     }
     findings.extend(snapshot.pools.values().flat_map(of_keys));
     findings.extend(snapshot.nodes.values().flat_map(of_keys));

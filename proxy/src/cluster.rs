@@ -57,6 +57,16 @@ pub(crate) struct Member<'a> {
 }
 
 impl Member<'_> {
+    /// Whether its default route leaves by a LAN that has this address.
+    pub(crate) fn has_router_for(&self, address: IpAddr) -> bool {
+        let routed = self.details.filter(|it| it.has_default_route == Some(true));
+        routed.is_some_and(|it| {
+            it.addresses
+                .iter()
+                .any(|lan| lan.contains(&self.address) && lan.contains(&address))
+        })
+    }
+
     /// Whether its proxy last reported rules in force and no blocked path.
     pub(crate) fn reports_steering(&self) -> bool {
         self.details

@@ -249,14 +249,17 @@ impl<B: Backend> Datapath<B> {
         applied.unwrap_or(false)
     }
 
-    /// A missing default route counts only while a serving peer is known to have one.
+    /// A missing default route counts only while a serving peer on the same LAN is known to have one.
     fn routing_fault(&self, cluster: &Cluster) -> Option<RoutingFault> {
         if !self.node.forwards() {
             return Some(RoutingFault::ForwardingOff);
         }
         let is_better = |peer: &Member<'_>| {
             self.peers.get(&peer.address) == Some(&PeerState::Up)
-                && peer.details.is_some_and(|it| it.has_default_route == Some(true))
+                && self
+                    .node
+                    .host()
+                    .is_some_and(|host| peer.has_router_for(host.address))
         };
         let lacks_route = self.node.has_default_route() == Some(false)
             && cluster.is_current()

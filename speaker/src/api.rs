@@ -43,6 +43,7 @@ pub(crate) mod index;
 mod kernel;
 pub mod metrics;
 mod node_state;
+mod routing;
 pub(crate) mod status;
 mod writer;
 
@@ -360,6 +361,14 @@ impl ApiLoop {
     fn check_kernel(&mut self) -> BTreeMap<IpAddr, String> {
         let node_ip = self.node_ip();
         let vips = self.index.vips(|claim| !self.bgp.is_exclusive(claim));
+        let (nodes, links) = (
+            self.index.nodes(),
+            self.ports.interfaces.borrow().clone().unwrap_or_default(),
+        );
+        self.kernel.other_default_routes = routing::other_default_routes(&links.usable);
+        if let Some(node) = nodes.get(self.node_state.node()) {
+            self.kernel.direct_replies = routing::direct_replies(&node.addresses, &links.usable, &vips);
+        }
         self.kernel.check(&vips, node_ip)
     }
 

@@ -36,6 +36,7 @@ mod inputs;
 pub(crate) mod kernel_probes;
 pub mod metrics;
 mod report;
+mod route_checks;
 mod state;
 pub(crate) mod state_file;
 

@@ -625,12 +625,32 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              nodeAddresses:
+                additionalProperties:
+                  type: string
+                description: >-
+                  The addresses that are or were a Node's own, each with its Node. Only a Node
+                  that lists one announces it.
+                type: object
               prefix:
                 description: The state of followPrefix.
                 nullable: true
                 properties:
                   current:
                     description: The /64 in which the pool allocates. Absent until the nodes have agreed on one.
+                    nullable: true
+                    type: string
+                  others:
+                    description: >-
+                      The prefixes that have long been advertised beside the current one. They
+                      replace it only after 10 minutes.
+                    items:
+                      type: string
+                    type: array
+                  previous:
+                    description: >-
+                      The prefix that the pool has left. The pool returns to it if it is advertised
+                      again.
                     nullable: true
                     type: string
                   problem:

@@ -195,6 +195,13 @@ spec:
           network:
             description: The links on which the node can announce addresses.
             properties:
+              directReplies:
+                description: >-
+                  The second networks with a VIP to which replies from the Node's own addresses
+                  bypass the router.
+                items:
+                  type: string
+                type: array
               downSubnets:
                 description: The subnets of interfaces that are down or have failed.
                 items:
@@ -244,6 +251,13 @@ spec:
                   - macAddress
                   - name
                   type: object
+                type: array
+              otherDefaultRoutes:
+                description: >-
+                  The IP families whose default route is on none of these interfaces, because it
+                  uses a tunnel or policy routing.
+                items:
+                  type: string
                 type: array
               truncated:
                 description: Whether a list was cut off after 64 interfaces or 16 subnets.

@@ -1,18 +1,17 @@
-//! Records on a claim that its address is a Node's own, so that speakers still know after the Node changes or is deleted.
+//! Records in a pool's status which addresses are a Node's own, so that speakers still know after the Node changes or is deleted.
 //!
-//! Only a user removes the record. It is limited to pools of nothing but Node addresses: in a wider pool, a Node that has a
-//! VIP is a conflict, after which the VIP must work again.
+//! A record lasts while the pool lists the address. Recording is limited to pools of nothing but Node addresses:
+//! in a wider pool, a Node that has a VIP is a conflict, after which the VIP must work again.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ferrolb_core::net::address::{Family, claim_name};
+use ferrolb_core::net::address::Family;
 use ferrolb_core::net::address_set::AddressSet;
-use ferrolb_core::resources::claim::Claim;
+use ferrolb_core::resources::pool::{Pool, PoolName};
 use ferrolb_core::time::Time;
-use ferrolb_crds::annotation::ADDRESS_OF_NODE;
 use ferrolb_runtime::error::{ApiError, Reason};
-use ferrolb_runtime::index::ObjectKey;
 use kube::api::Patch;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -21,6 +20,7 @@ use tracing::warn;
 
 use super::MAX_IN_FLIGHT;
 use super::cache::Cache;
+use super::update::CachedPool;
 use crate::executor::{CALL_TIMEOUT, Executor, params};
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -40,26 +40,36 @@ impl NodeAddressRecorder {
             return;
         }
         self.due = now + INTERVAL;
-        for (claim, node) in unrecorded(cache).take(MAX_IN_FLIGHT) {
-            let version = claim.resource_version.as_str();
+        let pools = cache
+            .pools
+            .iter()
+            .filter_map(|(_, it)| Some((&it.pool, changes(cache, it)?)));
+        for (pool, changes) in pools.take(MAX_IN_FLIGHT) {
+            let version = pool.resource_version.as_str();
             let patch =
-                json!({"metadata": {"resourceVersion": version, "annotations": {ADDRESS_OF_NODE: node}}});
+                json!({"metadata": {"resourceVersion": version}, "status": {"nodeAddresses": changes}});
             self.writes
-                .spawn(send(executor.clone(), claim.spec.address, patch));
+                .spawn(send(executor.clone(), pool.name.clone(), patch));
         }
     }
 }
 
-/// An address that several Nodes list, such as a shared ExternalIP, is no node's own.
-fn unrecorded(cache: &Cache) -> impl Iterator<Item = (&Claim, &str)> {
-    listed(cache).filter_map(|(address, node)| {
-        let cached = cache.claim(address)?;
-        let is_due = cached.address_of_node.as_deref() != Some(node)
-            && listed(cache).filter(|(other, _)| *other == address).count() == 1
-            && pool_addresses(cache, &cached.claim)?
-                .consists_of(Family::of(address), listed(cache).map(|(it, _)| it));
-        is_due.then_some((&cached.claim, node))
-    })
+/// A merge patch of a pool's records. An address that several Nodes list, such as a shared ExternalIP, is no node's own.
+fn changes<'a>(cache: &'a Cache, pool: &CachedPool) -> Option<BTreeMap<IpAddr, Option<&'a str>>> {
+    let (addresses, records) = (pool_addresses(&pool.pool)?, &pool.node_addresses);
+    let own = || listed(cache).map(|(address, _)| address);
+    let added = listed(cache).filter(|(address, node)| {
+        addresses.contains(*address)
+            && records.get(address).is_none_or(|recorded| recorded != node)
+            && own().filter(|other| other == address).count() == 1
+            && addresses.consists_of(Family::of(*address), own().chain(records.keys().copied()))
+    });
+    let removed = records
+        .keys()
+        .filter(|it| !addresses.contains(**it))
+        .map(|it| (*it, None));
+    let changes = BTreeMap::from_iter(added.map(|(address, node)| (address, Some(node))).chain(removed));
+    (!changes.is_empty()).then_some(changes)
 }
 
 fn listed(cache: &Cache) -> impl Iterator<Item = (IpAddr, &str)> {
@@ -67,22 +77,26 @@ fn listed(cache: &Cache) -> impl Iterator<Item = (IpAddr, &str)> {
     nodes.flat_map(|(key, node)| node.addresses.iter().map(|address| (*address, key.name.as_str())))
 }
 
-/// `None` unless the claim's pool lists its address.
-fn pool_addresses(cache: &Cache, claim: &Claim) -> Option<AddressSet> {
-    let key = ObjectKey::cluster(claim.spec.pool.as_ref()?.as_str());
-    let (spec, mut addresses) = (&cache.pools.get(&key)?.pool.spec, AddressSet::default());
+/// `None` if the pool is invalid or unreadable.
+fn pool_addresses(pool: &Pool) -> Option<AddressSet> {
+    let (spec, mut addresses) = (&pool.spec, AddressSet::default());
     for entry in &spec.addresses {
         addresses.insert(entry.parse().ok()?);
     }
     for entry in &spec.exclude {
         addresses.remove(entry.parse().ok()?);
     }
-    addresses.contains(claim.spec.address).then_some(addresses)
+    (!addresses.is_empty()).then_some(addresses)
 }
 
-async fn send(executor: Executor, address: IpAddr, patch: Value) {
-    let (claims, name) = (executor.claims(), claim_name(address));
-    let error = match timeout(CALL_TIMEOUT, claims.patch(&name, &params(), &Patch::Merge(patch))).await {
+async fn send(executor: Executor, pool: PoolName, patch: Value) {
+    let pools = executor.pools();
+    let error = match timeout(
+        CALL_TIMEOUT,
+        pools.patch_status(pool.as_str(), &params(), &Patch::Merge(patch)),
+    )
+    .await
+    {
         Ok(Ok(_)) => return,
         Ok(Err(error)) => ApiError::of(&error),
         Err(_) => ApiError::timed_out(),
@@ -90,9 +104,9 @@ async fn send(executor: Executor, address: IpAddr, patch: Value) {
     if !matches!(error.reason, Reason::Conflict | Reason::NotFound) {
         warn!(
             event = "node_address_write_failed",
-            %address,
+            pool = pool.as_str(),
             error = error.sentence,
-            "Failed to record a Node's address on its claim; retrying"
+            "Failed to record a Node's address in its pool; retrying"
         );
         sleep(error.wait.unwrap_or(RETRY)).await;
     }
@@ -100,24 +114,33 @@ async fn send(executor: Executor, address: IpAddr, patch: Value) {
 
 #[cfg(test)]
 mod tests {
-    use ferrolb_runtime::index::Change;
+    use ferrolb_runtime::index::{Change, ObjectKey};
     use serde_json::from_value;
 
     use super::*;
-    use crate::reconciler::update::{CachedClaim, CachedNode, CachedPool};
+    use crate::reconciler::update::CachedNode;
 
     #[test]
     fn records_only_one_nodes_address_in_a_pool_of_node_addresses() {
         const OWN: &str = "192.0.2.11";
-        for (range, hosts, annotations, expected) in [
-            (OWN, [11, 12], json!({}), Some("n1")),
-            ("192.0.2.11-192.0.2.12", [11, 12], json!({}), Some("n1")),
-            (OWN, [23, 11], json!({ADDRESS_OF_NODE: "n1"}), Some("n2")),
-            (OWN, [11, 12], json!({ADDRESS_OF_NODE: "n1"}), None),
-            (OWN, [23, 12], json!({}), None),
-            (OWN, [11, 11], json!({}), None),
-            ("192.0.2.11-192.0.2.13", [11, 12], json!({}), None),
-            ("2001:db8::1", [11, 12], json!({}), None),
+        const BOTH: &str = "192.0.2.11-192.0.2.12";
+        for (range, hosts, records, expected) in [
+            (OWN, [11, 12], json!({}), json!({OWN: "n1"})),
+            (BOTH, [11, 12], json!({}), json!({OWN: "n1", "192.0.2.12": "n2"})),
+            (BOTH, [23, 12], json!({OWN: "n1"}), json!({"192.0.2.12": "n2"})),
+            (OWN, [23, 11], json!({OWN: "n1"}), json!({OWN: "n2"})),
+            (
+                "192.0.2.23",
+                [23, 12],
+                json!({OWN: "n1"}),
+                json!({OWN: null, "192.0.2.23": "n1"}),
+            ),
+            (OWN, [11, 12], json!({OWN: "n1"}), Value::Null),
+            (OWN, [23, 12], json!({OWN: "n1"}), Value::Null),
+            (OWN, [23, 12], json!({}), Value::Null),
+            (OWN, [11, 11], json!({}), Value::Null),
+            ("192.0.2.11-192.0.2.13", [11, 12], json!({}), Value::Null),
+            ("2001:db8::1", [11, 12], json!({}), Value::Null),
         ] {
             let mut cache = Cache::default();
             for (name, host) in ["n1", "n2"].into_iter().zip(hosts) {
@@ -131,14 +154,13 @@ mod tests {
                     },
                 ));
             }
-            let pool = json!({"metadata": {"name": "own"}, "spec": {"addresses": [range]}});
+            let pool = json!({"metadata": {"name": "own"}, "spec": {"addresses": [range]}, "status": {"nodeAddresses": records}});
             let pool = CachedPool::new(&from_value(pool).unwrap());
-            cache.pools.absorb(Change::Apply(ObjectKey::cluster("own"), pool));
-            let claim = json!({"metadata": {"name": OWN, "annotations": annotations}, "spec": {"address": OWN, "pool": "own"}});
-            let claim = CachedClaim::new(&from_value(claim).unwrap());
-            cache.claims.absorb(Change::Apply(ObjectKey::cluster(OWN), claim));
-            let found = unrecorded(&cache).next().map(|(_, node)| node);
-            assert_eq!(found, expected, "{range} {hosts:?} {annotations}");
+            assert_eq!(
+                json!(changes(&cache, &pool)),
+                expected,
+                "{range} {hosts:?} {records}"
+            );
         }
     }
 }

@@ -2,17 +2,18 @@
 //!
 //! The allocator reads the prefix from the status, so it is stored before any Service moves.
 
+mod status;
+mod voters;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ferrolb_core::allocator::{KubernetesEvent, Regarding};
-use ferrolb_core::net::prefix::Prefix;
 use ferrolb_core::reason::Reason;
-use ferrolb_core::resources::pool::prefix::{Link, PrefixMode, choose};
+use ferrolb_core::resources::pool::prefix::{PrefixMode, choose};
 use ferrolb_core::resources::pool::{Pool, PoolName};
 use ferrolb_core::time::Time;
 use ferrolb_crds::NodeState;
-use ferrolb_crds::node_state::Network;
 use ferrolb_crds::pool::{AddressPool, PrefixStatus};
 use ferrolb_runtime::error::{self, ApiError};
 use ferrolb_runtime::index::{Change, Index};
@@ -20,13 +21,14 @@ use ferrolb_runtime::parsed::Parsed;
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::watch::{Watch, WatchMetrics, follow_dynamic};
 use kube::Client;
-use kube::api::{Api, ApiResource, DynamicObject, Patch};
+use kube::api::{Api, ApiResource, Patch};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::warn;
 
+use self::voters::{NodeLinks, Voters};
 use super::Leader;
 use super::cache::Cache;
 use super::update::CachedPool;
@@ -34,9 +36,6 @@ use crate::executor::{CALL_TIMEOUT, params};
 
 /// The minimum time between checks.
 const INTERVAL: Duration = Duration::from_millis(250);
-
-/// How long a new status must hold. Speakers report once a second, so they disagree for that long.
-const HOLD: Duration = Duration::from_millis(1500);
 
 /// The wait after a failed write.
 const RETRY: Duration = Duration::from_secs(2);
@@ -46,6 +45,7 @@ pub(crate) struct PrefixFollower {
     client: Client,
     metrics: WatchMetrics,
     states: Option<NodeStates>,
+    voters: Voters,
     /// The statuses that differ from the stored ones, and since when.
     proposed: BTreeMap<PoolName, (Option<PrefixStatus>, Time)>,
     due: Time,
@@ -53,8 +53,8 @@ pub(crate) struct PrefixFollower {
 }
 
 struct NodeStates {
-    links: Index<Vec<Link>>,
-    changes: mpsc::Receiver<Change<Vec<Link>>>,
+    links: Index<NodeLinks>,
+    changes: mpsc::Receiver<Change<NodeLinks>>,
     _watch: JoinSet<()>,
 }
 
@@ -64,6 +64,7 @@ impl PrefixFollower {
             client,
             metrics,
             states: None,
+            voters: Voters::default(),
             proposed: BTreeMap::new(),
             due: Time::ZERO,
             writes: JoinSet::new(),
@@ -97,24 +98,22 @@ impl PrefixFollower {
         if !links.is_listed() || links.is_outdated() || cache.nodes.is_outdated() {
             return;
         }
-        let nodes = Vec::from_iter(links.iter().filter_map(|(key, links)| {
+        let nodes = Vec::from_iter(self.voters.select(links).filter_map(|(key, links)| {
             let node = cache.nodes.get(key).filter(|node| node.is_ready)?;
-            Some((&node.labels, links.as_slice()))
+            Some((&node.labels, links))
         }));
         for CachedPool { pool, prefix, .. } in pools {
-            let stored = prefix.status.as_ref();
-            let wanted = (prefix.mode != PrefixMode::Written).then(|| {
-                status(
-                    stored,
-                    choose(pool, &prefix.layer2, leader.allocator.prefix(&pool.name), &nodes),
-                )
-            });
+            let stored = prefix.status.as_deref();
+            let agreed = || choose(pool, &prefix.layer2, leader.allocator.prefix(&pool.name), &nodes);
+            let (wanted, hold) = (prefix.mode != PrefixMode::Written)
+                .then(|| status::next(stored, agreed()))
+                .unzip();
             if wanted.as_ref() == stored {
                 continue;
             }
             let unchanged = before.remove(&pool.name).filter(|(status, _)| *status == wanted);
             let since = unchanged.map_or(now, |(_, since)| since);
-            if stored.is_none() || since + HOLD <= now {
+            if stored.is_none() || since + hold.unwrap_or(status::HOLD) <= now {
                 let event = wanted.as_ref().and_then(|wanted| event(pool, stored, wanted));
                 self.writes
                     .spawn(send(self.client.clone(), pool.clone(), wanted.clone(), event));
@@ -146,30 +145,13 @@ impl NodeStates {
         let guard = Readiness::new().guard("list of NodeStates");
         let watch = Watch::new(Api::all_with(client.clone(), &kind), guard, metrics);
         let mut task = JoinSet::new();
-        task.spawn(follow_dynamic(watch, kind, links, |change| change, sink));
+        task.spawn(follow_dynamic(watch, kind, NodeLinks::new, |change| change, sink));
         Self {
             links: Index::new(),
             changes,
             _watch: task,
         }
     }
-}
-
-fn links(state: &DynamicObject) -> Vec<Link> {
-    let network = state.data.get("network").cloned().unwrap_or_default();
-    let network: Network = serde_json::from_value(network).unwrap_or_default();
-    let parse = |texts: &[String]| texts.iter().filter_map(|text| Prefix::parse(text)).collect();
-    let prefixes = network.interfaces.iter().map(|link| parse(&link.prefixes));
-    network.links().0.into_iter().zip(prefixes).collect()
-}
-
-fn status(stored: Option<&PrefixStatus>, choice: Result<Prefix, String>) -> PrefixStatus {
-    let mut status = stored.cloned().unwrap_or_default();
-    if let Ok(prefix) = choice {
-        status.current = Some(prefix.to_string());
-    }
-    status.problem = choice.err();
-    status
 }
 
 fn event(pool: &Pool, before: Option<&PrefixStatus>, after: &PrefixStatus) -> Option<KubernetesEvent> {
@@ -199,9 +181,13 @@ async fn send(
     status: Option<PrefixStatus>,
     event: Option<KubernetesEvent>,
 ) -> Option<KubernetesEvent> {
+    let status = status.map(|it| {
+        let others = Some(it.others).filter(|others| !others.is_empty());
+        json!({"current": it.current, "previous": it.previous, "others": others, "problem": it.problem})
+    });
     let patch = Patch::Merge(json!({
         "metadata": {"resourceVersion": pool.resource_version.as_str()},
-        "status": {"prefix": status.map(|it| json!({"current": it.current, "problem": it.problem}))},
+        "status": {"prefix": status},
     }));
     let (pools, params) = (Api::<Parsed<AddressPool>>::all(client), params());
     let error = match timeout(

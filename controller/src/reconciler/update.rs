@@ -1,6 +1,6 @@
 //! What the watches send to the reconciler: each object, reduced to what the allocator and the reports read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ferrolb_core::k8s::selector::Labels;
@@ -12,14 +12,14 @@ use ferrolb_core::resources::pool::prefix::PrefixMode;
 use ferrolb_core::resources::selection::ServiceSelectors;
 use ferrolb_core::time::Timestamp;
 use ferrolb_crds::AddressClaim;
-use ferrolb_crds::annotation::{ADDRESS_OF_NODE, ADVERTISED_EXTERNALLY, SERVICE_ANNOUNCED, is_set};
+use ferrolb_crds::annotation::{ADVERTISED_EXTERNALLY, SERVICE_ANNOUNCED, is_set};
 use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_crds::convert::{claim, service};
 use ferrolb_crds::pool::{AddressPool, PrefixStatus};
 use ferrolb_runtime::index::Change;
 use ferrolb_runtime::parsed::Unreadable;
 use k8s_openapi::api::core::v1::{Node, Service};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 
 use crate::project::{self, Classes, KnownService};
@@ -73,6 +73,7 @@ pub(crate) struct CachedPool {
     pub(super) labels: Labels,
     pub(super) is_advertised_externally: bool,
     pub(super) prefix: PoolPrefix,
+    pub(super) node_addresses: BTreeMap<IpAddr, String>,
 }
 
 /// The inputs and the stored result of `followPrefix`.
@@ -80,14 +81,13 @@ pub(crate) struct CachedPool {
 pub(super) struct PoolPrefix {
     pub(super) mode: PrefixMode,
     pub(super) layer2: Vec<Advertisement>,
-    pub(super) status: Option<PrefixStatus>,
+    pub(super) status: Option<Box<PrefixStatus>>,
 }
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct CachedClaim {
     pub(super) claim: Claim,
     pub(super) restored_at: Option<Timestamp>,
-    pub(super) address_of_node: Option<Box<str>>,
     /// All of them, because a merge patch replaces the list.
     pub(super) conditions: Vec<Condition>,
 }
@@ -120,6 +120,7 @@ impl CachedPool {
     pub(crate) fn new(object: &AddressPool) -> Self {
         let (pool, labels) = (object.to_core(), object.labels().clone());
         Self {
+            node_addresses: object.node_addresses(),
             prefix: PoolPrefix {
                 mode: object.prefix_mode(),
                 layer2: if object.spec.follow_prefix {
@@ -127,7 +128,10 @@ impl CachedPool {
                 } else {
                     Vec::new()
                 },
-                status: object.status.as_ref().and_then(|status| status.prefix.clone()),
+                status: object
+                    .status
+                    .as_ref()
+                    .and_then(|status| status.prefix.clone().map(Box::new)),
             },
             pool,
             labels,
@@ -141,6 +145,7 @@ impl CachedPool {
         let labels = object.metadata.labels.clone().unwrap_or_default();
         Self {
             prefix: PoolPrefix::default(),
+            node_addresses: BTreeMap::new(),
             pool,
             labels,
             layer2_selectors: None,
@@ -155,7 +160,6 @@ impl CachedClaim {
         Some(Self {
             claim: claim::claim(object)?,
             restored_at: claim::restored_at(object),
-            address_of_node: address_of_node(&object.metadata),
             conditions: conditions.unwrap_or_default(),
         })
     }
@@ -164,7 +168,6 @@ impl CachedClaim {
         let conditions = object.raw.pointer("/status/conditions").cloned();
         Some(Self {
             claim: project::partial_claim(object)?,
-            address_of_node: address_of_node(&object.metadata),
             restored_at: None,
             conditions: serde_json::from_value(conditions.unwrap_or_default()).unwrap_or_default(),
         })
@@ -191,21 +194,17 @@ impl From<Input> for Update {
                 layer2_selectors: None,
                 is_advertised_externally: false,
                 prefix: PoolPrefix::default(),
+                node_addresses: BTreeMap::new(),
             })),
             Input::Claim(change) => Self::Claim(map(change, |claim| {
                 claim.map(|claim| CachedClaim {
                     claim,
                     restored_at: None,
-                    address_of_node: None,
                     conditions: Vec::new(),
                 })
             })),
         }
     }
-}
-
-fn address_of_node(claim: &ObjectMeta) -> Option<Box<str>> {
-    Some(claim.annotations.as_ref()?.get(ADDRESS_OF_NODE)?.as_str().into())
 }
 
 fn map<V, W>(change: Change<V>, convert: impl Fn(V) -> W) -> Change<W> {

@@ -97,7 +97,10 @@ impl ClusterState {
 impl ClaimInfo {
     /// Marks the address as a node's own. Only a Node that lists it is then eligible, even if there is none.
     pub fn set_node_address(&mut self) {
-        self.move_to = Some(NODE_ADDRESS.into());
+        // A vacant claim has an owner only to detect the end of a conflict.
+        if !self.holders.is_empty() {
+            self.move_to = Some(NODE_ADDRESS.into());
+        }
     }
 
     pub(super) fn is_node_address(&self) -> bool {

@@ -6,12 +6,13 @@
 //!
 //! Only the node itself reaches that verdict, and repeats it to its peers for as long as it holds.
 //!
-//! `misplacement` finds a link on the wrong network, and `routes` the nodes without a default route.
+//! `misplacement` finds a link on the main LAN, `split` one on another VLAN, and `routes` the nodes without a default route.
 
 mod link;
 mod misplacement;
 mod networks;
 mod routes;
+mod split;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +23,9 @@ use self::link::Link;
 pub use self::networks::Gateways;
 use self::routes::MissingRoutes;
 use self::wire::Witness;
-pub(super) use self::wire::{EXTENSION, Report};
+pub(super) use self::wire::{EXTENSION, ROUTES_EXTENSION, Report, RouteReport};
 use crate::k8s::node::NodeName;
+use crate::net::address::Family;
 use crate::net::interface::IfIndex;
 use crate::ownership::Ownership;
 use crate::time::Time;
@@ -38,6 +40,23 @@ const VERDICT_LIFETIME: Duration = Duration::from_secs(3);
 /// The peers that are asked per network and round.
 const FANOUT: usize = 6;
 
+/// A check that needs the node's IP stack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RouteCheck {
+    /// Whether the kernel can route to other networks at all, for example through a tunnel.
+    DefaultRoute(Family),
+    /// Whether a router replies to an IP packet.
+    Router {
+        /// The link to the router.
+        link: IfIndex,
+        /// This node's address on it.
+        from: IpAddr,
+        /// The router's address.
+        to: IpAddr,
+    },
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
     gateways: Gateways,
@@ -51,6 +70,10 @@ pub(super) struct Reachability {
     routes: MissingRoutes,
     probes: Vec<(IfIndex, Frame)>,
     reports: BTreeMap<NodeName, Report>,
+    checks: Vec<RouteCheck>,
+    /// The next report to all peers.
+    passed: RouteReport,
+    route_reports: Vec<(NodeName, Vec<u8>)>,
 }
 
 impl Reachability {
@@ -68,7 +91,13 @@ impl Reachability {
             self.next_round = now + ROUND;
             self.follow_networks(ownership);
             self.run_round(now, ownership);
+            self.report_routes(now, ownership);
             self.routes.update(now, ownership);
+            self.checks.extend(
+                self.routes
+                    .unlisted(ownership.node())
+                    .map(RouteCheck::DefaultRoute),
+            );
         }
         self.verdicts.retain(|_, until| now < *until);
         let own = self.cut_off().map(|link| (ownership.node().clone(), link));
@@ -92,12 +121,19 @@ impl Reachability {
     fn run_round(&mut self, now: Time, ownership: &Ownership) {
         self.round = self.round.wrapping_add(1);
         self.probes.clear();
+        self.checks.clear();
         for (index, link) in &mut self.links {
             let peers = link.network.peers(ownership);
-            link.end_round(now);
+            let ipv4 = link.network.vips.iter().copied().find(IpAddr::is_ipv4);
+            let next_peer = peers
+                .iter()
+                .find_map(|(peer, _)| networks::peer_link(ownership, peer, ipv4?));
+            link.end_round(now, next_peer);
             if peers.is_empty() {
                 continue;
             }
+            self.checks.extend(link.router_check());
+            self.passed.proven.extend(ipv4.filter(|_| link.split.is_proven()));
             let probes = link.start_round(peers.iter().flat_map(|(_, own)| own).copied().collect());
             self.probes
                 .extend(probes.into_iter().map(|frame| (*index, frame)));
@@ -109,6 +145,48 @@ impl Reachability {
             }
             for (peer, _) in ownership.peer_interfaces().filter(|_| link.is_cut_off()) {
                 self.reports.entry(peer.clone()).or_default().cut_off.push(*index);
+            }
+        }
+    }
+
+    fn report_routes(&mut self, now: Time, ownership: &Ownership) {
+        let report = std::mem::take(&mut self.passed);
+        if report != RouteReport::default() {
+            self.routes.note_routed(now, ownership.node(), &report.routed);
+            let peers = ownership.peer_interfaces();
+            self.route_reports = peers.map(|(peer, _)| (peer.clone(), report.encode())).collect();
+        }
+    }
+
+    pub(super) fn handle_route_report(
+        &mut self,
+        now: Time,
+        from: &NodeName,
+        report: &RouteReport,
+        ownership: &Ownership,
+    ) {
+        self.routes.note_routed(now, from, &report.routed);
+        for vip in &report.proven {
+            if let Some(link) =
+                networks::link_of(ownership, *vip).and_then(|it| self.links.get_mut(&it.index))
+                && let Some(peer) = networks::peer_link(ownership, from, *vip)
+            {
+                link.split.note_proven(peer);
+            }
+        }
+    }
+
+    pub(super) fn poll_check(&mut self) -> Option<RouteCheck> {
+        self.checks.pop()
+    }
+
+    pub(super) fn pass_check(&mut self, check: RouteCheck) {
+        match check {
+            RouteCheck::DefaultRoute(family) => self.passed.routed.push(family),
+            RouteCheck::Router { link, .. } => {
+                self.links
+                    .entry(link)
+                    .and_modify(|link| link.split.note_router_reply());
             }
         }
     }
@@ -168,8 +246,12 @@ impl Reachability {
         self.probes.pop()
     }
 
-    pub(super) fn poll_report(&mut self) -> Option<(NodeName, Report)> {
-        self.reports.pop_first()
+    pub(super) fn poll_report(&mut self) -> Option<(NodeName, Vec<u8>)> {
+        let report = self
+            .reports
+            .pop_first()
+            .map(|(peer, report)| (peer, report.encode()));
+        report.or_else(|| self.route_reports.pop())
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {

@@ -16,7 +16,7 @@ use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::placement::pods::Pods;
 use ferrolb_core::placement::protection::Protection;
 use ferrolb_core::responder::plan::Plan;
-use ferrolb_core::speaker::{Event, Output, Routing, Speaker};
+use ferrolb_core::speaker::{Event, Output, RouteCheck, Routing, Speaker};
 use ferrolb_core::time::Time;
 use ferrolb_core::wire::Frame;
 use ferrolb_core::wire::arp::{self, ArpPacket};
@@ -44,6 +44,7 @@ pub(crate) struct Group {
     pub(crate) routing: Option<Routing>,
     /// The requests that nodes have sent on their second link, for the caller to answer.
     pub(crate) second_link_probes: Vec<(usize, Frame)>,
+    pub(crate) route_checks: Vec<(usize, RouteCheck)>,
     second_links: BTreeMap<usize, Interface>,
     default_routes: BTreeMap<usize, Vec<Family>>,
     size: usize,
@@ -79,6 +80,7 @@ impl Group {
             pods: Arc::default(),
             routing: None,
             second_link_probes: Vec::new(),
+            route_checks: Vec::new(),
             second_links: BTreeMap::new(),
             default_routes: BTreeMap::new(),
             size,
@@ -342,6 +344,9 @@ impl Group {
     }
 
     fn answer_kernel_probes(&mut self, from: usize) {
+        while let Some(check) = self.node(from).speaker.poll_route_check() {
+            self.route_checks.push((from, check));
+        }
         while let Some((link, frame)) = self.node(from).speaker.poll_kernel_probe() {
             if link != mk_interface(from).index {
                 self.second_link_probes.push((from, frame));

@@ -105,6 +105,10 @@ struct Vlan {
     cut: BTreeSet<usize>,
     /// These nodes have the link on the main LAN, where the router answers too.
     misplaced: BTreeSet<usize>,
+    /// These nodes have it on a third VLAN, where the router answers only ARP.
+    elsewhere: BTreeSet<usize>,
+    /// The router drops the IP packets of these nodes.
+    filtered: BTreeSet<usize>,
     is_router_up: bool,
     loss: f64,
     rng: StdRng,
@@ -187,6 +191,8 @@ impl Vlan {
             layout,
             cut: BTreeSet::new(),
             misplaced: BTreeSet::new(),
+            elsewhere: BTreeSet::new(),
+            filtered: BTreeSet::new(),
             is_router_up: true,
             loss: 0.0,
             rng,
@@ -199,6 +205,7 @@ impl Vlan {
         let vips = Vec::from_iter(self.layout.vips().chain((0..self.layout.size).map(vip)));
         let owners = |group: &Group| Vec::from_iter(vips.iter().map(|vip| group.owners(*vip).next()));
         let mut blamed = &self.verdicts() | &self.cut;
+        blamed.extend(&self.elsewhere);
         if self.misplaced.len() < self.layout.members {
             blamed.extend(&self.misplaced);
         }
@@ -207,6 +214,14 @@ impl Vlan {
             self.group.run(TICK).unwrap();
             for (from, frame) in std::mem::take(&mut self.group.second_link_probes) {
                 self.answer(from, frame);
+            }
+            for (from, check) in std::mem::take(&mut self.group.route_checks) {
+                let is_lost = [&self.misplaced, &self.elsewhere, &self.filtered]
+                    .iter()
+                    .any(|it| it.contains(&from));
+                if self.router_for(from).is_some() && !is_lost && !self.rng.random_bool(self.loss) {
+                    self.group.speaker(from).unwrap().pass_route_check(check);
+                }
             }
             if tick % 20 == 10 && !self.layout.names_gateway {
                 self.resolve_from_router();
@@ -275,6 +290,7 @@ impl Vlan {
         let is_peer = |node: usize| {
             self.layout.address(11 + node as u8) == target
                 && !self.layout.isolates_ports
+                && self.elsewhere.contains(&node) == self.elsewhere.contains(&from)
                 && self.cut.contains(&node) == self.cut.contains(&from)
                 && (self.misplaced.contains(&node) == self.misplaced.contains(&from)
                     || node < self.layout.tagged)
@@ -412,12 +428,12 @@ fn nothing_moves_where_no_node_is_better_off() {
 }
 
 #[test]
-fn a_healthy_network_costs_one_probe_per_round_and_node() {
+fn a_healthy_network_costs_about_four_packets_a_second_and_node() {
     let mut vlan = Vlan::new(Layout { tagged: 1, ..PLAIN }, 0);
     vlan.run(MOVE_LIMIT);
     vlan.sent.fill(0);
     vlan.run(Duration::from_secs(12));
-    assert_eq!(vlan.sent, [30, 40], "a second port also sends echoes");
+    assert_eq!(vlan.sent, [50, 60], "a second port also sends echoes");
 }
 
 #[test]
@@ -486,4 +502,51 @@ fn two_subnets_on_one_segment_are_no_fault() {
     vlan.loss = 0.0;
     vlan.cut_off([0]);
     vlan.cut_off([]);
+}
+
+#[test]
+fn vips_leave_links_on_a_third_vlan_even_if_those_are_the_majority() {
+    for seed in 0..sized(6, 60) {
+        let size = 2 + seed as usize % 3;
+        let mut vlan = Vlan::new(
+            Layout {
+                size,
+                members: size,
+                tagged: size,
+                isolates_ports: seed % 2 == 1,
+                ..PLAIN
+            },
+            seed,
+        );
+        vlan.run(MOVE_LIMIT + TICK * seed as u32);
+        vlan.elsewhere = (1..size).collect();
+        for is_up in [true, false, true] {
+            vlan.is_router_up = is_up;
+            vlan.run(MOVE_LIMIT);
+            assert_eq!(
+                (vlan.verdicts(), vlan.owners()),
+                (vlan.elsewhere.clone(), [0].into())
+            );
+        }
+        vlan.elsewhere.clear();
+        vlan.cut_off([]);
+    }
+}
+
+#[test]
+fn a_router_that_drops_queries_moves_nothing() {
+    for (isolates_ports, filtered, cut) in [(true, 0..3, None), (false, 0..1, Some(2))] {
+        let mut vlan = Vlan::new(
+            Layout {
+                size: 3,
+                members: 3,
+                isolates_ports,
+                ..PLAIN
+            },
+            0,
+        );
+        vlan.filtered = filtered.collect();
+        vlan.cut_off(cut);
+        vlan.run(2 * MOVE_LIMIT);
+    }
 }

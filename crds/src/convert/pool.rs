@@ -2,6 +2,8 @@
 
 mod deprecated;
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use ferrolb_core::net::prefix::Prefix;
@@ -75,6 +77,14 @@ impl AddressPoolSpec {
 }
 
 impl AddressPool {
+    /// The valid entries of `status.nodeAddresses`.
+    pub fn node_addresses(&self) -> BTreeMap<IpAddr, String> {
+        let entries = self.status.iter().flat_map(|status| &status.node_addresses);
+        entries
+            .filter_map(|(address, node)| Some((address.parse().ok()?, node.clone())))
+            .collect()
+    }
+
     /// The prefix that replaces the written one.
     pub fn prefix(&self) -> Option<Prefix> {
         let status = self.status.as_ref().filter(|_| self.spec.follow_prefix)?;
@@ -176,6 +186,7 @@ impl From<&PoolStatus> for AddressPoolStatus {
         let conditions = [(READY, ready), (OVERLAP, overlap)];
         Self {
             prefix: None,
+            node_addresses: BTreeMap::new(),
             capacity: Some(PoolCapacity {
                 ipv4: api_capacity(*v4),
                 ipv6: api_capacity(*v6),

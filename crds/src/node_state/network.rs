@@ -30,6 +30,12 @@ pub struct Network {
     /// The subnets of interfaces that are down or have failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub down_subnets: Vec<String>,
+    /// The IP families whose default route is on none of these interfaces, because it uses a tunnel or policy routing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_default_routes: Vec<String>,
+    /// The second networks with a VIP to which replies from the Node's own addresses bypass the router.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub direct_replies: Vec<String>,
     /// Whether a list was cut off after 64 interfaces or 16 subnets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
@@ -108,6 +114,7 @@ impl Network {
             interfaces,
             down_subnets,
             truncated,
+            ..Self::default()
         }
     }
 

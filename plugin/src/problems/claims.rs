@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use ferrolb_core::net::address::{Family, claim_name};
+use ferrolb_core::net::address::Family;
 use ferrolb_core::reason::Unannounced;
 use ferrolb_crds::AddressClaim;
-use ferrolb_crds::annotation::ADDRESS_OF_NODE;
 use ferrolb_crds::convert::claim::{ANNOUNCED, CONFLICT};
 use ferrolb_crds::convert::node::{NodeRules, node_info, own_addresses};
-use kube::ResourceExt;
 
 use crate::finding::{Finding, Reason, Severity, see_nodes};
 use crate::output::{list, short_list};
@@ -63,7 +61,7 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
 
 /// Reports a node's own address that no Node lists any more.
 fn of_former_node(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
-    let node = claim.annotations().get(ADDRESS_OF_NODE)?;
+    let node = &snapshot.pool_of(claim)?.node_addresses().remove(&address)?;
     let mut nodes = snapshot.nodes.values();
     if snapshot.nodes.is_empty() || nodes.any(|node| own_addresses(node).contains(&address)) {
         return None;
@@ -76,9 +74,8 @@ fn of_former_node(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) ->
         "It was the address of Node {node}, which {change}. No node announces it, because another host may have it."
     );
     let fix = format!(
-        "Give the node this address again, or put a Node's current address in spec.addresses of AddressPool {}. To make it an ordinary VIP, take it out of the DHCP range and run: kubectl annotate addressclaim {} {ADDRESS_OF_NODE}-",
+        "Give the node this address again, or put a Node's current address in spec.addresses of AddressPool {0}. To make it an ordinary VIP, take it out of the DHCP range and run: kubectl patch addresspool {0} --subresource=status --type=merge -p '{{\"status\": {{\"nodeAddresses\": {{\"{address}\": null}}}}}}'",
         claim.spec.pool.as_deref().unwrap_or_default(),
-        claim_name(address)
     );
     Some(Finding::new(Reason::NoEligibleNode, describe(address, claim), message).with_fix(fix))
 }

@@ -33,7 +33,24 @@ pub(super) fn check(snapshot: &Snapshot, placement: &Placement<'_>) -> Vec<Findi
             .filter(|it| Family::of(*it) == family);
         of_default_routes(snapshot, placement, &Vec::from_iter(addresses))
     });
-    findings.chain(routes).collect()
+    let own = snapshot
+        .nodes
+        .keys()
+        .filter_map(|node| of_own_replies(snapshot, node));
+    findings.chain(routes).chain(own).collect()
+}
+
+fn of_own_replies(snapshot: &Snapshot, node: &str) -> Option<Finding> {
+    let subnets = &snapshot.states.current.get(node)?.network.direct_replies;
+    let fix = format!(
+        "On the node, run `ip route add default via MAIN_ROUTER table 30` and `ip rule add from MAIN_SUBNET to {} table 30 priority 1030`, with -6 for IPv6. docs/vlans.md shows how to make that permanent.",
+        subnets.first()?
+    );
+    let message = format!(
+        "Clients in {} reach the node's own address through the router, but the node replies directly. A stateful router then drops their connections to ssh and the API server.",
+        list(subnets)
+    );
+    Some(Finding::new(Reason::AsymmetricReplies, format!("Node {node}"), message).with_fix(fix))
 }
 
 /// An error if the node still owns one of the addresses, which are of one family.
@@ -263,6 +280,11 @@ mod tests {
             state
         };
         assert_eq!(check(&reporting(&[unrouted("n1"), unrouted("n2")])), []);
+        let tunneled = merged(
+            unrouted("n1"),
+            json!({"network": {"otherDefaultRoutes": ["IPv4"]}}),
+        );
+        assert_eq!(check(&reporting(&[tunneled, state("n2", &[])])), []);
         for (node, peer) in [("n1", "n2"), ("n2", "n1")] {
             let findings = check(&reporting(&[unrouted(node), state(peer, &[])]));
             assert_eq!(reasons(&findings), ["NoDefaultRoute"]);

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ferrolb_core::net::address_set::AddressSet;
 use ferrolb_core::net::prefix::Prefix;
 use ferrolb_crds::AddressClaim;
 use ferrolb_crds::node_state::NetworkInterface;
@@ -22,6 +23,31 @@ pub(super) fn of_pool(name: &str, pool: &AddressPool) -> Option<Finding> {
         format!("AddressPool {name}"),
         message,
     ))
+}
+
+/// Pools in different prefixes that are written alike have no Overlap condition, but requests reach only one of them.
+pub(super) fn of_overlap(snapshot: &Snapshot, name: &str, pool: &AddressPool) -> Option<Finding> {
+    let current = |pool: &AddressPool| pool.status.as_ref()?.prefix.as_ref()?.current.clone();
+    let (prefix, mut written) = (current(pool)?, AddressSet::default());
+    for entry in &pool.to_core().spec.addresses {
+        written.insert(entry.parse().ok()?);
+    }
+    let shared = |entry: &String| {
+        written
+            .first_in(entry.parse().ok()?)
+            .filter(|it| Prefix::of(*it).is_some())
+    };
+    let mut others = snapshot
+        .pools
+        .iter()
+        .filter(|(_, it)| current(it).as_ref() != Some(&prefix));
+    let (other, address) =
+        others.find_map(|(name, it)| Some((name, it.to_core().spec.addresses.iter().find_map(shared)?)))?;
+    let message = format!(
+        "spec.addresses has {address}, as does AddressPool {other}, which is in another prefix. Requests and reservations for it apply to only one of them."
+    );
+    let fix = "Write each network's pools, requests and reservations in a prefix of their own, such as 2001:db8:30::/64.";
+    Some(Finding::new(Reason::PrefixNotFollowed, format!("AddressPool {name}"), message).with_fix(fix))
 }
 
 /// Suggests `followPrefix` if most nodes lack an address's prefix, and its interface has another.
@@ -51,4 +77,35 @@ pub(super) fn of_address(snapshot: &Snapshot, address: IpAddr, claim: &AddressCl
     let fix = "If your provider changed the prefix, set the pool's spec.followPrefix to true. Services then keep their suffixes in the current prefix.";
     let object = format!("AddressPool {}", claim.spec.pool.as_ref()?);
     Some(Finding::new(Reason::OutsideSubnet, object, message).with_fix(fix))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::snapshot::fixture::{merged, pool, reporting};
+
+    #[test]
+    fn reports_pools_on_two_networks_that_are_written_alike() {
+        for (entry, current, is_reported) in [
+            ("2001:db8::110", "3fff:b::/64", true),
+            ("2001:db8::210", "3fff:b::/64", false),
+            ("2001:db8::110", "3fff:a::/64", false),
+        ] {
+            let mut snapshot = reporting(&[]);
+            for (name, entry, current) in [
+                ("lan", "2001:db8::100/120", "3fff:a::/64"),
+                ("dmz", entry, current),
+            ] {
+                let rest = json!({"metadata": {"name": name}, "status": {"prefix": {"current": current}}});
+                snapshot.add(&merged(
+                    pool(json!({"addresses": [entry], "followPrefix": true})),
+                    rest,
+                ));
+            }
+            let finding = of_overlap(&snapshot, "lan", &snapshot.pools["lan"]);
+            assert_eq!(finding.is_some(), is_reported, "{entry} in {current}");
+        }
+    }
 }

@@ -128,3 +128,20 @@ fn source_ranges_may_be_padded_and_apply_to_their_own_family() {
     );
     assert_eq!(resolved.ports[0].sources, ["10.3.0.0/16".parse().unwrap()]);
 }
+
+#[test]
+fn a_peers_default_route_counts_only_on_its_own_lan() {
+    let mut details = FamilyDetails::default();
+    details.addresses = ["192.0.2.12/24", "10.0.30.12/24"]
+        .map(|it| it.parse().unwrap())
+        .into();
+    details.has_default_route = Some(true);
+    let peer = Member {
+        name: "n2",
+        address: [192, 0, 2, 12].into(),
+        details: Some(&details),
+        unreachable: None,
+    };
+    let own = [[192, 0, 2, 11], [10, 0, 30, 11], [10, 0, 40, 11]];
+    assert_eq!(own.map(|it| peer.has_router_for(it.into())), [true, false, false]);
+}

@@ -53,6 +53,8 @@ pub(crate) struct PoolView {
     is_rebalanced: bool,
     addresses: AddressSet,
     gateways: Vec<IpAddr>,
+    /// The addresses that are or were a Node's own.
+    node_addresses: Vec<IpAddr>,
 }
 
 /// The sync state of the watches.
@@ -98,6 +100,7 @@ pub(crate) fn claim_view(object: &AddressClaim) -> ClaimView {
 pub(crate) fn pool_view(object: &AddressPool) -> PoolView {
     PoolView {
         gateways: object.spec.gateways.clone(),
+        node_addresses: object.node_addresses().into_keys().collect(),
         advertisements: object.spec.advertisements(),
         labels: object.metadata.labels.clone().unwrap_or_default(),
         is_rebalanced: is_set(&object.metadata, REBALANCE),
@@ -169,6 +172,11 @@ impl ApiIndex {
             {
                 Arc::make_mut(claim).detects_conflicts = false;
             }
+        }
+        for address in self.pools.iter().flat_map(|(_, pool)| &pool.node_addresses) {
+            claims
+                .entry(*address)
+                .and_modify(|claim| Arc::make_mut(claim).set_node_address());
         }
         self.published = claims.keys().copied().collect();
         let services: BTreeSet<&ServiceKey> = claims.values().flat_map(|info| local_services(info)).collect();
@@ -284,7 +292,12 @@ impl ApiIndex {
     /// Whether a pool lists only Node addresses. In a wider pool, a Node's address is a conflict.
     fn is_node_pool(&self, name: &str, family: Family) -> bool {
         let pool = self.pools.get(&ObjectKey::cluster(name));
-        pool.is_some_and(|pool| pool.addresses.consists_of(family, self.node_addresses()))
+        pool.is_some_and(|pool| {
+            pool.addresses.consists_of(
+                family,
+                self.node_addresses().chain(pool.node_addresses.iter().copied()),
+            )
+        })
     }
 
     /// How many objects of each kind are known, for the debug page.

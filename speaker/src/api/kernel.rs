@@ -21,6 +21,9 @@ pub(super) struct KernelView {
     pub(super) node_ip: Option<(IpAddr, Vec<String>)>,
     /// The sysctls that turn forwarding off.
     pub(super) disabled_forwarding: BTreeSet<String>,
+    /// The NodeState's fields of the same names.
+    pub(super) other_default_routes: Vec<String>,
+    pub(super) direct_replies: Vec<String>,
 }
 
 /// The links of this node.

@@ -88,7 +88,9 @@ impl Slaac {
     /// A stale prefix stays replaced while a reboot of the router deprecates its successor.
     fn replaces(&self, old: &Self, routers: usize) -> bool {
         let lead = |time: u32| time.wrapping_sub(old.refreshed).cast_signed();
-        let is_successor = routers < 2 && lead(self.created) >= 0;
+        // A single advertisement may be a stray one, or one part of several (RFC 4861, section 6.2.3).
+        let is_repeated = self.refreshed.wrapping_sub(self.created) > SECOND.cast_unsigned();
+        let is_successor = routers < 2 && lead(self.created) >= 0 && is_repeated;
         self.link == old.link && lead(self.refreshed) > if is_successor { SECOND } else { MAX_INTERVAL }
     }
 }
@@ -123,7 +125,8 @@ mod tests {
         (route.header.address_family, route.header.protocol) = (AddressFamily::Inet6, RouteProtocol::Ra);
         for (case, old, new, routers, expected) in [
             ("deprecated", [0, 60, 0], [60, 60, 9], 1, [false, true]),
-            ("never withdrawn", [0, 50, 9], [60, 60, 9], 1, [false, true]),
+            ("never withdrawn", [0, 50, 9], [60, 63, 9], 1, [false, true]),
+            ("advertised once", [0, 50, 9], [60, 60, 9], 1, [true, true]),
             ("and then a reboot", [0, 50, 9], [60, 90, 0], 0, [false, false]),
             ("both advertised", [0, 60, 9], [60, 60, 9], 1, [true, true]),
             ("a second router", [0, 50, 9], [60, 90, 9], 2, [true, true]),
@@ -141,7 +144,7 @@ mod tests {
     fn a_replaced_prefix_returns_only_with_an_advertisement() {
         let old = |refreshed| slaac("2001:db8:a::1", [0, refreshed, 9]);
         let before = find(
-            [old(50), slaac("2001:db8:b::1", [60, 60, 9])].iter(),
+            [old(50), slaac("2001:db8:b::1", [60, 63, 9])].iter(),
             &[],
             &Prefixes::new(),
         );
@@ -158,12 +161,12 @@ mod tests {
             |it| it.header.flags = AddressHeaderFlags::Secondary,
             |it| it.header.prefix_len = 128,
             |it| it.header.index = 3,
-            |it| *it = slaac("fd00::1", [60, 60, 9]),
+            |it| *it = slaac("fd00::1", [60, 63, 9]),
         ];
         for change in changes {
             let mut addresses = [
                 slaac("2001:db8:a::1", [0, 50, 9]),
-                slaac("2001:db8:b::1", [60, 60, 9]),
+                slaac("2001:db8:b::1", [60, 63, 9]),
             ];
             change(&mut addresses[1]);
             assert_eq!(

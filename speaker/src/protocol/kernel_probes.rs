@@ -4,6 +4,7 @@
 
 use ferrolb_core::speaker::Speaker;
 
+use super::route_checks::RouteChecks;
 use crate::socket::{EVERY_INTERFACE, Failure, Listen, PacketSocket, SocketPool, Subjects};
 
 /// Maximum frames read per socket and turn, so that a flood cannot starve the timers.
@@ -13,17 +14,21 @@ const MAX_FRAMES: usize = 256;
 const BUFFER: usize = 256;
 
 /// One socket for ARP and one for NDP. They receive nothing while no host is probed.
-pub(crate) struct KernelProbes(Vec<PacketSocket>);
+pub(crate) struct KernelProbes(Vec<PacketSocket>, RouteChecks);
 
 impl KernelProbes {
     /// Must be called within a runtime.
     pub(crate) fn new(pool: &SocketPool) -> Self {
         let take = |listen| pool.take(listen, EVERY_INTERFACE).inspect_err(warn).ok();
-        Self([Listen::Arp, Listen::Ndp].into_iter().filter_map(take).collect())
+        Self(
+            [Listen::Arp, Listen::Ndp].into_iter().filter_map(take).collect(),
+            RouteChecks::default(),
+        )
     }
 
     /// Passes the queued replies to the speaker.
-    pub(super) fn receive(&self, speaker: &mut Speaker) {
+    pub(super) fn receive(&mut self, speaker: &mut Speaker) {
+        self.1.receive(speaker);
         let mut buffer = [0; BUFFER];
         for socket in &self.0 {
             for _ in 0..MAX_FRAMES {
@@ -44,6 +49,7 @@ impl KernelProbes {
 
     /// Sends the speaker's probes, and listens for their replies.
     pub(super) fn send(&mut self, speaker: &mut Speaker) {
+        self.1.send(speaker);
         let subjects = Subjects::new(speaker.probed_addresses());
         for socket in &mut self.0 {
             if let Err(error) = socket.hear_of(&subjects) {

@@ -49,7 +49,8 @@ impl Pool {
     }
 }
 
-/// The prefix for a pool that now uses `current`, or else its written one. `nodes` are the ready ones.
+/// The prefixes that most `nodes` have on a pool's network, at least one. They are ordered by their similarity to `current`,
+/// or else to the written prefix.
 ///
 /// # Errors
 /// Why the pool must stay as it is, and what to do about it.
@@ -58,7 +59,7 @@ pub fn choose(
     layer2: &[Advertisement],
     current: Option<Prefix>,
     nodes: &[(&Labels, &[Link])],
-) -> Result<Prefix, String> {
+) -> Result<Vec<Prefix>, String> {
     let (written, ipv4) = read_entries(pool)?;
     let current = current.unwrap_or(written);
     if layer2.is_empty() {
@@ -136,15 +137,17 @@ fn pool_links<'a>(patterns: &[String], ipv4: Option<IpAddr>, links: &'a [Link]) 
     found.find(|links| !links.is_empty()).unwrap_or_default()
 }
 
-fn count(current: Prefix, votes: &BTreeMap<Prefix, usize>, voters: usize) -> Result<Prefix, String> {
+fn count(current: Prefix, votes: &BTreeMap<Prefix, usize>, voters: usize) -> Result<Vec<Prefix>, String> {
     let is_tied = votes.get(&current).is_some_and(|count| 2 * count == voters);
-    let agreed = votes
+    let mut agreed: Vec<_> = votes
         .iter()
         .filter(|(_, count)| 2 * **count > voters)
-        .map(|(prefix, _)| *prefix);
+        .map(|(prefix, _)| *prefix)
+        .collect();
     // The most similar prefix is the current one, or else from the same provider.
-    match agreed.min_by_key(|prefix| Reverse(prefix.common_bits(current))) {
-        Some(prefix) if !is_tied => Ok(prefix),
+    agreed.sort_by_key(|prefix| Reverse(prefix.common_bits(current)));
+    match agreed.first() {
+        Some(_) if !is_tied => Ok(agreed),
         _ if votes.is_empty() => Err(
             "No node has a current SLAAC address in a global /64 on the pool's network. Check the \
             router, and that the nodes accept its advertisements (accept_ra=2)."

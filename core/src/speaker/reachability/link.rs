@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use super::RouteCheck;
 use super::misplacement::{Misplacement, PeerLink};
 use super::networks::Network;
+use super::split::Split;
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::ownership::Ownership;
 use crate::speaker::grace::parse_reply;
@@ -68,6 +70,7 @@ pub(super) struct Link {
     /// The best that this node has heard while it was cut off, and when the verdict expires. Anything better ends it.
     verdict: Option<(Option<Kind>, Time)>,
     misplacement: Misplacement,
+    pub(super) split: Split,
 }
 
 impl Link {
@@ -83,11 +86,12 @@ impl Link {
             streak: 0,
             verdict: None,
             misplacement: Misplacement::default(),
+            split: Split::default(),
         }
     }
 
     pub(super) fn is_cut_off(&self) -> bool {
-        self.verdict.is_some() || self.misplacement.is_confirmed()
+        self.verdict.is_some() || self.misplacement.is_confirmed() || self.split.is_confirmed()
     }
 
     /// Whether a peer could have a better witness.
@@ -102,7 +106,12 @@ impl Link {
     pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let vips = self.network.vips.iter().filter(|_| self.is_in_doubt());
         let peer = self.misplacement.awaited().map(|peer| peer.address);
-        self.targets.keys().chain(vips).copied().chain(peer)
+        self.targets
+            .keys()
+            .chain(vips)
+            .copied()
+            .chain(peer)
+            .chain(self.split.addresses())
     }
 
     /// Handles a frame that arrived on another link.
@@ -129,6 +138,7 @@ impl Link {
     pub(super) fn handle_frame(&mut self, frame: &[u8], ownership: &Ownership) {
         if let Some((mac, address)) = parse_reply(frame) {
             self.misplacement.note_reply(mac, address);
+            self.split.note_reply(mac, address);
             self.targets
                 .entry(address)
                 .and_modify(|target| target.mac = Some(mac));
@@ -144,7 +154,7 @@ impl Link {
         }
     }
 
-    pub(super) fn end_round(&mut self, now: Time) {
+    pub(super) fn end_round(&mut self, now: Time, next_peer: Option<PeerLink>) {
         self.misplacement.end_round();
         let answered = self.targets.iter().filter(|(_, target)| target.mac.is_some());
         // Each node prefers its next peer, so that no peer has to answer all the others.
@@ -154,6 +164,8 @@ impl Link {
             .max_by_key(|(kind, address)| (*kind, position(address)));
         self.silence = self.witness.map_or(self.silence.saturating_add(1), |_| 0);
         let heard = self.witness.map(|(kind, _)| kind);
+        let can_query = heard == Some(Kind::Router) && self.router_path().is_some();
+        self.split.end_round(next_peer.filter(|_| can_query));
         let better = self.control.take().filter(|(kind, _)| Some(*kind) > heard);
         self.last_control = better.map(|(_, address)| address);
         let was_probed =
@@ -222,6 +234,28 @@ impl Link {
         frames
     }
 
+    pub(super) fn router_check(&self) -> Option<RouteCheck> {
+        let (from, to) = self.router_path().filter(|_| self.split.is_query_due())?;
+        Some(RouteCheck::Router {
+            link: self.network.interface.index,
+            from,
+            to,
+        })
+    }
+
+    /// This node's IPv4 address and the router's.
+    fn router_path(&self) -> Option<(IpAddr, IpAddr)> {
+        let known = self.network.routers.iter().copied().filter(IpAddr::is_ipv4);
+        let router = known.min_by_key(|it| Some(*it) != self.witness())?;
+        let own = self
+            .network
+            .interface
+            .addresses
+            .iter()
+            .find(|own| own.contains(&router))?;
+        Some((own.addr(), router))
+    }
+
     /// The echo asks for a probed address, so that it passes the socket's filter.
     fn misplacement_probes(&self) -> Vec<Frame> {
         let subject = self.witness().or(self.network.routers.first().copied());
@@ -230,6 +264,11 @@ impl Link {
         let peer = self.misplacement.awaited().map(|peer| (peer.address, peer.mac));
         let probes = [echo, peer, peer.filter(|_| !self.is_cut_off())]
             .into_iter()
+            .chain(
+                self.split
+                    .probes()
+                    .map(|peer| peer.map(|it| (it.address, it.mac))),
+            )
             .flatten();
         probes
             .map(|(address, mac)| self.request(address, Some(mac)))

@@ -1,13 +1,15 @@
-//! Gossip extension 2. See `docs/contributing/gossip.md`.
+//! Gossip extensions 2 and 3. See `docs/contributing/gossip.md`.
 
 use std::net::IpAddr;
 
-use crate::codec::{Wire, append, decode_exact, wire_types};
+use crate::codec::{self, Wire, append, decode_exact, wire_types};
+use crate::net::address::Family;
 use crate::net::interface::IfIndex;
 use crate::ownership::Extension;
 
-/// The extension's ID.
+/// The IDs of [`Report`] and [`RouteReport`].
 pub(in crate::speaker) const EXTENSION: u32 = 2;
+pub(in crate::speaker) const ROUTES_EXTENSION: u32 = 3;
 
 /// A network is named by any of its VIPs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +28,17 @@ pub(super) struct Witness {
     pub(super) address: IpAddr,
 }
 
+/// The route checks that the sender has passed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::speaker) struct RouteReport {
+    /// The networks on which the sender misses a peer, and gets routed replies from the router.
+    pub(super) proven: Vec<IpAddr>,
+    /// The families for which it has a default route that its interfaces do not show.
+    pub(super) routed: Vec<Family>,
+}
+
 wire_types! {
+    struct RouteData for RouteReport { proven: Vec<IpAddr>, routed: Vec<codec::Family> }
     struct Data for Report { asks: Vec<IpAddr>, witnesses: Vec<WitnessData>, cut_off: Vec<u32> }
     struct WitnessData for Witness { vip: IpAddr, address: IpAddr }
 }
@@ -43,10 +55,25 @@ impl Report {
     }
 }
 
+impl RouteReport {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let (id, data) = (
+            ROUTES_EXTENSION,
+            &append(Vec::new(), &RouteData::from_internal(self)),
+        );
+        Extension { id, data }.encode()
+    }
+
+    /// Decodes the extension's data.
+    pub(in crate::speaker) fn decode(data: &[u8]) -> Option<Self> {
+        decode_exact(data).map(RouteData::into_internal)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::networks::MAX_NETWORKS;
-    use super::{Extension, IfIndex, Report, Witness};
+    use super::{Extension, Family, IfIndex, Report, RouteReport, Witness};
 
     fn report(vip: &str, address: &str, link: u32, networks: usize) -> Report {
         let (vip, address) = (vip.parse().unwrap(), address.parse().unwrap());
@@ -66,6 +93,17 @@ mod tests {
             Report::decode(Extension::decode(bytes).unwrap().data),
             Some(report)
         );
+    }
+
+    #[test]
+    fn a_route_report_matches_golden_bytes() {
+        let report = RouteReport {
+            proven: vec![[10, 0, 0, 9].into()],
+            routed: vec![Family::V6],
+        };
+        let bytes = b"\x7f\x03\x01\0\x0a\0\0\x09\x01\x01";
+        assert_eq!(report.encode(), bytes);
+        assert_eq!(RouteReport::decode(&bytes[2..]), Some(report));
     }
 
     #[test]

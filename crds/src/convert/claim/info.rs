@@ -5,12 +5,11 @@ use std::net::IpAddr;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::placement::cluster_state::{ClaimInfo, HolderInfo};
 use ferrolb_core::resources::claim::Conflict;
-use kube::ResourceExt;
 
 use super::address;
 use super::stored::{conflict, kind};
 use crate::address_claim::{AddressClaim, ClaimHolder, ClaimState};
-use crate::annotation::{ADDRESS_OF_NODE, MOVE_TO};
+use crate::annotation::MOVE_TO;
 use crate::pool::ConflictDetection;
 
 /// Returns `None` if the address needs no owner, because it has no holders or is being released. An address
@@ -30,7 +29,7 @@ pub fn claim_info(claim: &AddressClaim) -> Option<(IpAddr, ClaimInfo)> {
     if !is_held && !is_conflicted {
         return None;
     }
-    let mut info = ClaimInfo {
+    let info = ClaimInfo {
         version: version(claim),
         pool: claim.spec.pool.clone().unwrap_or_default(),
         holders: claim.spec.holders.iter().map(holder_info).collect(),
@@ -41,9 +40,6 @@ pub fn claim_info(claim: &AddressClaim) -> Option<(IpAddr, ClaimInfo)> {
             .map(|owner| owner.node.as_str().into()),
         move_to: move_to(claim),
     };
-    if is_held && claim.annotations().contains_key(ADDRESS_OF_NODE) {
-        info.set_node_address();
-    }
     Some((address, info))
 }
 

@@ -109,8 +109,19 @@ async fn only_a_replacement_from_radvd_moves_the_services() -> Result<()> {
     site.wait_doctor(None).await?;
 
     router.kill()?;
-    let _router = radvd(lab, &[(0xa, SILENT), (0xf000, SILENT)])?;
+    let router = radvd(lab, &[(0xa, TIDY), (0xf000, SILENT)])?;
     site.follows(0xa).await?;
+
+    router.term()?;
+    site.stays(0xa, "a reboot beside a second prefix").await?;
+    site.wait_doctor(Some("moves to 2001:db8:f000::/64")).await?;
+    let router = radvd(lab, &[(0xa, SILENT), (0xf000, SILENT)])?;
+    site.wait_doctor(None).await?;
+
+    // The first prefix returns, and its successor is never withdrawn.
+    router.kill()?;
+    let _router = radvd(lab, &[(0, SILENT), (0xf000, SILENT)])?;
+    site.follows(0).await?;
     check_undisturbed(ipv4)
 }
 

@@ -41,7 +41,10 @@ fn check(entries: &[&str], layer2: &[Advertisement], nodes: &str, expected: Resu
     };
     let (links, labels) = (Vec::from_iter(nodes.split(',').map(links)), Labels::new());
     let voters = Vec::from_iter(links.iter().map(|links| (&labels, &links[..])));
-    match (choose(&mk_pool("p", 1, entries), layer2, None, &voters), expected) {
+    match (
+        choose(&mk_pool("p", 1, entries), layer2, None, &voters).map(|all| all[0]),
+        expected,
+    ) {
         (Err(message), Err(part)) => assert!(message.contains(part), "{nodes}: {message}"),
         (chosen, _) => assert_eq!(chosen, expected.map(prefix).map_err(str::to_owned), "{nodes}"),
     }

@@ -63,9 +63,9 @@ async fn a_former_node_address_is_announced_only_on_request() -> Result<()> {
     let builder = Lab::builder().process_nodes(2).keep_nodes_ready().web(&["n2"]);
     let lab = builder.speakers(&["--failover-profile=relaxed"]).start().await?;
     let own @ [v4, v6] = serve_own_addresses(&lab, "n1").await?;
-    eventually(REACTION, "the claims record their node", async || {
-        let claims = lab.kubectl(["get", "addressclaims", "-o=yaml"])?;
-        ensure!(claims.matches("address-of-node: n1").count() == 2, "{claims}");
+    eventually(REACTION, "the pool records the node", async || {
+        let pool = lab.kubectl(["get", "addresspool", "own", "-o=yaml"])?;
+        ensure!(pool.matches(": n1").count() == 2, "{pool}");
         Ok(())
     })
     .await?;
@@ -82,7 +82,7 @@ async fn a_former_node_address_is_announced_only_on_request() -> Result<()> {
         ensure!(client.http_get(v4, 80).await.is_err() && client.neighbor(v4)?.is_none());
         let report = user.json("doctor")?.to_string();
         ensure!(
-            report.contains(cause) && report.contains("address-of-node-"),
+            report.contains(cause) && report.contains("nodeAddresses"),
             "{report}"
         );
         Ok(())
@@ -110,6 +110,7 @@ async fn a_former_node_address_is_announced_only_on_request() -> Result<()> {
 
     lab.node("n1")?.power_off().await?;
     lab.kubectl(["delete", "node", "n1"])?;
+    lab.kubectl(["delete", "addressclaim", &v4.to_string()])?;
     lab.node("n2")?.term_speaker().await?;
     lab.node("n2")?.start_speaker()?;
     lab.node("n2")?.wait_speaker_ready().await?;

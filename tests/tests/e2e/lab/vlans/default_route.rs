@@ -99,3 +99,19 @@ async fn a_node_that_lists_no_ipv6_address_is_named() -> Result<()> {
     ensure!(!report.contains("7978"), "{report}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn routes_in_another_table_or_in_two_halves_count() -> Result<()> {
+    let site = start(2, false).await?;
+    site.lab.node("n1")?.netns()?.ip(&[
+        &format!("route add {} table 100", ROUTES[0]),
+        "rule add table 100 priority 40000",
+        "route add ::/1 via 2001:db8::1",
+        "route add 8000::/1 via 2001:db8::1",
+        &format!("route del {}", ROUTES[0]),
+        &format!("route del {}", ROUTES[1]),
+    ])?;
+    check_stays_on_n1(&site, &VIPS).await?;
+    site.wait_no_finding(&["NoDefaultRoute"]).await?;
+    site.wait_served(&site.lab.remote_host()?, &VIPS, None).await
+}

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use ferrolb_tests::lab::host::Host;
 use ferrolb_tests::lab::process::Launch;
 use ferrolb_tests::lab::{VIPS, eventually};
@@ -14,6 +14,10 @@ use crate::plugin::Plugin;
 
 /// Stands for ssh.
 const HOST_PORT: u16 = 8090;
+
+/// The page says to repeat these for IPv6.
+const IPV6_RULE: &str = "ip -6 route add default via 2001:db8::1 dev eth0 table 30
+ip -6 rule add from 2001:db8::/64 to 2001:db8:2::/64 table 30 priority 1030";
 
 /// Puts in the lab's names and addresses, and adds IPv6 as the page says.
 fn adapt(text: &str) -> String {
@@ -72,6 +76,11 @@ async fn clients_on_the_vlan_keep_the_main_lan_and_bypass_no_firewall() -> Resul
         &["AsymmetricReplies", "AddressPool lan", "spec.gateways"],
     )
     .await?;
+    site.wait_finding(
+        "doctor",
+        &["Node n1", "203.0.113.0/24", "2001:db8:2::/64", "ip rule"],
+    )
+    .await?;
     let exposed = exposed(&site, &client).await?;
 
     user.paste(&step("1. Prepare the cluster")?)?.expect(0, &[])?;
@@ -79,6 +88,7 @@ async fn clients_on_the_vlan_keep_the_main_lan_and_bypass_no_firewall() -> Resul
         node.exec("sh", &["-ec", &step("2. Protect the nodes")?])?;
         let connect = step("3. Connect the nodes")?.replace(".11/", &format!(".{host}/"));
         node.exec("sh", &["-ec", &connect])?;
+        node.exec("sh", &["-ec", IPV6_RULE])?;
     }
     let mut examples = manual::yaml_examples()?.into_iter();
     let (_, pool) = examples
@@ -91,15 +101,13 @@ async fn clients_on_the_vlan_keep_the_main_lan_and_bypass_no_firewall() -> Resul
             .await?;
     }
     assert_eq!(count_open(&client, &main_lan).await, main_lan.len());
-    let report = user.json("doctor")?.to_string();
-    for reason in [
+    site.wait_no_finding(&[
         "AsymmetricReplies",
         "GatewayUnused",
         "NetworkUnreachable",
         "SourceFilter",
-    ] {
-        ensure!(!report.contains(reason), "{report}");
-    }
+    ])
+    .await?;
 
     let moved: [IpAddr; 2] = ["203.0.113.201".parse()?, "2001:db8:2::201".parse()?];
     user.paste(&step("4. Create the pool")?)?.expect(0, &[])?;

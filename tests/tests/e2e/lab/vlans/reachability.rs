@@ -104,6 +104,52 @@ async fn attach_to_the_main_lan(nodes: u8, has_datapath: bool) -> Result<()> {
     site.wait_served(&client, &VLAN_VIPS, None).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interface_on_a_third_vlan_gives_way_with_the_datapath() -> Result<()> {
+    attach_to_a_third_vlan(3, true).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interface_on_a_third_vlan_gives_way_without_the_datapath() -> Result<()> {
+    attach_to_a_third_vlan(2, false).await
+}
+
+/// As on a trunk, the router has the same MAC address on both VLANs.
+async fn attach_to_a_third_vlan(nodes: u8, has_datapath: bool) -> Result<()> {
+    let site = Site::start(nodes).await?;
+    let (switch, router, client) = (site.lab.bridge()?, site.lab.router()?, site.add_client()?);
+    switch.ip(&[
+        "link add lan2 up type bridge",
+        &format!(
+            "link add third up master lan2 type veth peer name vlan40 netns {}",
+            router.netns().name()
+        ),
+    ])?;
+    router.netns().ip(&[
+        "link set vlan30 address 02:00:00:00:30:01",
+        "link set vlan40 address 02:00:00:00:30:01 up",
+        "address add 10.0.40.1/24 dev vlan40",
+    ])?;
+    site.start_ferrolb(has_datapath).await?;
+    site.set_gateways(&GATEWAYS[..1]).await?;
+    move_to_n1(&site, &VLAN_VIPS).await?;
+    site.wait_served(&client, &VLAN_VIPS, None).await?;
+    switch.ip(&["link set leg11 master lan2"])?;
+    tokio::try_join!(
+        check_cut_off(&site, &client),
+        check_recovery(&client, VLAN_VIPS[0])
+    )?;
+    let answered = router.exec("ip", &["neighbor", "show", "dev", "vlan40"])?;
+    ensure!(
+        answered.contains("203.0.113.11"),
+        "the router ignored ARP on the third VLAN"
+    );
+
+    switch.ip(&["link set leg11 master lan1"])?;
+    move_to_n1(&site, &VLAN_VIPS).await?;
+    site.wait_served(&client, &VLAN_VIPS, None).await
+}
+
 pub(super) async fn check_stays_on_n1(site: &Site, vips: &[IpAddr]) -> Result<()> {
     throughout(MOVE_LIMIT, "nothing moves", async || {
         for vip in vips {

@@ -188,6 +188,16 @@ impl Site {
         Ok(())
     }
 
+    /// Waits until `doctor` reports none of these reasons.
+    pub(super) async fn wait_no_finding(&self, reasons: &[&str]) -> Result<()> {
+        eventually(self.timeout, &format!("doctor omits {reasons:?}"), async || {
+            let report = tokio::task::block_in_place(|| Plugin::of(&self.lab).json("doctor"))?.to_string();
+            ensure!(!reasons.iter().any(|reason| report.contains(reason)), "{report}");
+            Ok(())
+        })
+        .await
+    }
+
     /// Waits until a command of the plugin has a finding with all these texts, and returns its report.
     pub(super) async fn wait_finding(&self, command: &str, texts: &[&str]) -> Result<String> {
         eventually(
