@@ -52,7 +52,10 @@ jobs:
       matrix:
         include:
           - {name: api, command: test --full --tier=unit --tier=property --tier=model --tier=scripted --tier=api}
-          - {name: lab, command: test --full --tier=lab}
+          - {name: lab-1, command: "test --full --tier=lab -- --partition=count:1/4"}
+          - {name: lab-2, command: "test --full --tier=lab -- --partition=count:2/4"}
+          - {name: lab-3, command: "test --full --tier=lab -- --partition=count:3/4"}
+          - {name: lab-4, command: "test --full --tier=lab -- --partition=count:4/4"}
           - {name: cluster, command: test --full --tier=cluster}
           - {name: rust-api, command: compat api}
     permissions: {contents: read}

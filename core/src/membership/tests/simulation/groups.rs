@@ -340,7 +340,7 @@ fn idle_traffic_stays_within_the_expected_rate() {
     lan.run(ms(10_000));
     let rate = (lan.transport.sent.packets - before) as f64 / 10.0 / 5.0;
     assert!(
-        (15.0..30.0).contains(&rate),
+        (10.0..15.0).contains(&rate),
         "{rate} datagrams per second and member"
     );
 }
