@@ -8,6 +8,7 @@ use ferrolb_core::reason::Unannounced;
 use ferrolb_crds::AddressClaim;
 use ferrolb_crds::convert::claim::{ANNOUNCED, CONFLICT};
 use ferrolb_crds::convert::node::{NodeRules, node_info, own_addresses};
+use serde_json::json;
 
 use crate::finding::{Finding, Reason, Severity, see_nodes};
 use crate::output::{list, short_list};
@@ -38,6 +39,9 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
     if !snapshot.address(address).has_layer2 && snapshot.is_served_without_owner(address) {
         return Vec::new();
     }
+    if let Some(finding) = of_unselected(snapshot, address, claim).filter(|_| is_held) {
+        return vec![finding];
+    }
     match claim_condition(claim, ANNOUNCED) {
         Some(condition) if condition.status == "False" => {
             let severity = if is_intended { Severity::Warning } else { severity };
@@ -57,6 +61,25 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
         }
         Some(_) | None => Vec::from_iter(of_owner(snapshot, address, object)),
     }
+}
+
+/// Shows the selectors that a Service fails to match.
+fn of_unselected(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
+    let entries = snapshot.pool_of(claim)?.spec.layer2.as_ref()?;
+    let is_selective = !entries.is_empty() && entries.iter().all(|it| !it.service_selectors.is_empty());
+    if !is_selective || snapshot.address(address).has_layer2 {
+        return None;
+    }
+    let selectors = entries
+        .iter()
+        .map(|it| format!("{} selects {}", it.name, json!(it.service_selectors)));
+    let message = format!(
+        "No layer2 entry of AddressPool {} selects the Service: {}.",
+        claim.spec.pool.as_ref()?,
+        list(selectors)
+    );
+    let fix = "Label the Service itself, not its pods, or change the entry's serviceSelectors.";
+    Some(Finding::new(Reason::NoAdvertisement, describe(address, claim), message).with_fix(fix))
 }
 
 /// Reports a node's own address that no Node lists any more.
@@ -190,7 +213,24 @@ pub(crate) fn of_subnet(snapshot: &Snapshot, address: IpAddr, claim: &AddressCla
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::fixture::{VIP, claim, conditioned, reporting, state};
+    use crate::snapshot::fixture::{VIP, claim, conditioned, pool, reporting, state};
+
+    #[test]
+    fn shows_the_selectors_that_a_service_does_not_match() {
+        let (mut snapshot, mut unselected) = (reporting(&[]), claim());
+        snapshot.add(&pool(
+            json!({"layer2": [{"serviceSelectors": [{"matchLabels": {"link": "fast"}}]}]}),
+        ));
+        let address = VIP.parse().unwrap();
+        assert!(of_claim(&snapshot, address, &snapshot.claims[&address]).is_empty());
+        unselected["spec"]["holders"][0]["advertisements"] = json!([]);
+        unselected["status"] = json!({});
+        snapshot.add(&unselected);
+        let message = of_claim(&snapshot, address, &snapshot.claims[&address])
+            .remove(0)
+            .message;
+        assert!(message.contains(r#"{"link":"fast"}"#), "{message}");
+    }
 
     #[test]
     fn adds_what_the_cluster_shows_to_the_reason_of_an_unannounced_address() {
