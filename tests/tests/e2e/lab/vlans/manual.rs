@@ -65,7 +65,13 @@ async fn clients_on_the_vlan_keep_the_main_lan_and_bypass_no_firewall() -> Resul
         .start(lab.home())?;
     site.start_ferrolb(true).await?;
     site.wait_served(&client, &VLAN_VIPS, Some(true)).await?;
-    let main_lan = [(VIPS[0], 80), (VIPS[1], 80), ("192.0.2.11".parse()?, HOST_PORT)];
+    let n1 = "192.0.2.11".parse()?;
+    let main_lan = [
+        (VIPS[0], 80),
+        (VIPS[1], 80),
+        (n1, HOST_PORT),
+        (n1, node_port(&site)?),
+    ];
     assert_eq!(
         count_open(&client, &main_lan).await,
         0,
@@ -114,6 +120,11 @@ async fn clients_on_the_vlan_keep_the_main_lan_and_bypass_no_firewall() -> Resul
     site.wait_served(&lab.remote_host()?, &moved, Some(true)).await
 }
 
+fn node_port(site: &Site) -> Result<u16> {
+    let get = ["get", "service", "lan", "-o=jsonpath={.spec.ports[0].nodePort}"];
+    Ok(site.lab.kubectl(get)?.trim().parse()?)
+}
+
 /// The node, a NodePort and a pod, which the client reaches without the router.
 async fn exposed(site: &Site, client: &Host) -> Result<Vec<(IpAddr, u16)>> {
     let (_, pod) = site.lab.node("n1")?.app_network("web")?;
@@ -121,13 +132,10 @@ async fn exposed(site: &Site, client: &Host) -> Result<Vec<(IpAddr, u16)>> {
         &format!("route add {pod} via 203.0.113.11"),
         "route add 192.0.2.12 via 203.0.113.12",
     ])?;
-    let node_port = site
-        .lab
-        .kubectl(["get", "service", "lan", "-o=jsonpath={.spec.ports[0].nodePort}"])?;
     let servers = vec![
         ("203.0.113.11".parse()?, HOST_PORT),
         ("2001:db8:2::11".parse()?, HOST_PORT),
-        ("192.0.2.12".parse()?, node_port.trim().parse()?),
+        ("192.0.2.12".parse()?, node_port(site)?),
         (pod.into(), 8080),
     ];
     for (address, port) in &servers {
