@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use crate::k8s::node::{Boot, NodeName};
 use crate::membership::{self, Detection, FailoverProfile, Keys, Membership, Neighbor, Peer, Rejected};
+use crate::net::address::Family;
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::ownership::{self, ConflictingHost, Effect, Extension, MemberEvent, Message, Ownership, Timing};
 use crate::placement::cluster_state::ClusterState;
@@ -180,6 +181,12 @@ impl Speaker {
     /// The links that have a carrier, but do not reach the hosts that answer a peer on the same network.
     pub fn cut_off_links(&self) -> impl Iterator<Item = IfIndex> {
         self.reachability.cut_off()
+    }
+
+    /// The peers that lack a default route that other nodes have.
+    pub fn unrouted_peers(&self) -> impl Iterator<Item = &(NodeName, Family)> {
+        let missing = self.reachability.missing_routes().iter();
+        missing.filter(|(node, _)| node != self.ownership.node())
     }
 
     /// Replaces the Services that the datapath steers. Their VIPs are taken over without a grace period, and

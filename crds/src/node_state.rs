@@ -15,6 +15,8 @@ mod forwarding;
 mod network;
 mod pause;
 
+use std::collections::BTreeMap;
+
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -154,6 +156,9 @@ pub struct Gossip {
     /// The Nodes that this speaker does not hear, including those that run no speaker.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
+    /// By IP family, the peers that lack a default route. Their own reports may not reach the API server.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unrouted: BTreeMap<String, Vec<String>>,
     /// Whether a list was cut off after 128 names.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,

@@ -166,6 +166,18 @@ impl<'a> Placement<'a> {
             .links
             .iter()
             .filter(|(peer, _)| self.snapshot.is_reachable(peer));
+        // Without the route, the node may be unable to update its NodeState.
+        let reports = live
+            .clone()
+            .filter_map(|(peer, _)| self.snapshot.states.current.get(&**peer));
+        let mut reported = reports
+            .filter_map(|it| it.gossip.unrouted.get(family.as_str()))
+            .flatten();
+        if reported.any(|peer| peer == node)
+            && let Some(link) = own.iter().find(|link| link.default_routes.contains(&family))
+        {
+            return Some(&link.name);
+        }
         let uplink = live
             .flat_map(|(_, (links, _))| links)
             .find(|link| default_route::is_missing(family, own, [*link]))?;

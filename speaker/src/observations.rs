@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::membership::Departure;
+use ferrolb_core::net::address::Family;
 use ferrolb_core::net::interface::IfIndex;
 
 use crate::netlink::Interfaces;
@@ -39,6 +40,8 @@ pub(crate) struct Sample {
     pub(crate) members: BTreeSet<NodeName>,
     /// Members that are heard only in Ethernet frames.
     pub(crate) without_udp: BTreeSet<NodeName>,
+    /// Members that lack a default route.
+    pub(crate) unrouted: Vec<(NodeName, Family)>,
     pub(crate) interfaces: Arc<Interfaces>,
     pub(crate) unserved: BTreeSet<IfIndex>,
     /// The links that do not reach their network.

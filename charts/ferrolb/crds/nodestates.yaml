@@ -189,6 +189,15 @@ spec:
               truncated:
                 description: Whether a list was cut off after 128 names.
                 type: boolean
+              unrouted:
+                additionalProperties:
+                  items:
+                    type: string
+                  type: array
+                description: >-
+                  By IP family, the peers that lack a default route. Their own reports may not
+                  reach the API server.
+                type: object
             required:
             - address
             type: object

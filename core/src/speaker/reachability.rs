@@ -237,6 +237,10 @@ impl Reachability {
         links.filter_map(|(index, link)| link.is_cut_off().then_some(*index))
     }
 
+    pub(super) const fn missing_routes(&self) -> &BTreeSet<(NodeName, Family)> {
+        self.routes.confirmed()
+    }
+
     /// The addresses about which [`Self::handle_frame`] expects frames.
     pub(super) fn addresses(&self) -> BTreeSet<IpAddr> {
         self.links.values().flat_map(Link::addresses).collect()

@@ -383,6 +383,7 @@ impl<'a> Driver<'a> {
         Some(Sample {
             advertised: self.advertised,
             members: membership.members().map(|member| member.name.clone()).collect(),
+            unrouted: self.speaker.unrouted_peers().cloned().collect(),
             without_udp: membership.heard_in_frames(now).cloned().collect(),
             interfaces,
             unserved: self.ports.unserved.borrow().clone(),

@@ -100,6 +100,10 @@ impl Collector {
         report.gossip.address = sample.advertised.to_string();
         report.gossip.heard = names(Presence::Heard);
         report.gossip.missing = names(Presence::Missing);
+        for (peer, family) in &sample.unrouted {
+            let peers = report.gossip.unrouted.entry(family.as_str().to_owned());
+            peers.or_default().push(peer.to_string());
+        }
         if report.settings.datapath {
             report.forwarding = forwarding(sample.is_proxy_unhealthy);
         }

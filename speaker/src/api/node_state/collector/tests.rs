@@ -64,6 +64,7 @@ impl Fixture {
                 advertised: (ip(1), 7979).into(),
                 members: (2..=nodes).map(|host| format!("n{host}").into()).collect(),
                 without_udp: BTreeSet::new(),
+                unrouted: Vec::new(),
                 interfaces: mk_interfaces(1),
                 unserved: BTreeSet::new(),
                 is_proxy_unhealthy: false,

@@ -54,6 +54,20 @@ async fn a_deleted_or_expired_route_moves_vips_without_the_datapath() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn peers_report_a_node_that_also_loses_the_api_server() -> Result<()> {
+    let site = start(2, false).await?;
+    site.lab.wait_node_state("n1", |_| true).await?;
+    let node = site.lab.node("n1")?;
+    // A pod needs the default route for the API server's ClusterIP.
+    node.cut_management()?;
+    node.netns()?.ip(&[&format!("route del {}", ROUTES[0])])?;
+    check_recovery(&site.lab.remote_host()?, VIPS[0]).await?;
+    site.wait_finding("doctor", &["NoDefaultRoute", "Node n1", "eth0"])
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn new_connections_avoid_the_node_unless_all_lack_the_route() -> Result<()> {
     let site = start(3, true).await?;
     let lab = &site.lab;
