@@ -29,7 +29,7 @@ impl Members {
 fn replays_and_forgeries_change_nothing() {
     let mut lan = Members::new(3, 9);
     lan.converge();
-    let recorded = lan.record(0, ms(6000));
+    let recorded = lan.record(0, ms(20_000));
     assert!(recorded.len() > 20, "{} datagrams", recorded.len());
     lan.run(ms(5));
 
@@ -102,7 +102,7 @@ fn replay_to_a_restarted_group_changes_nothing() {
 fn replay_flood_blocks_no_join_and_gets_few_replies() {
     let mut lan = Members::new(3, 21);
     lan.converge();
-    let recorded = lan.record(0, ms(6000));
+    let recorded = lan.record(0, ms(20_000));
     assert!(recorded.len() > 20, "{} datagrams", recorded.len());
     (0..3).for_each(|node| lan.crash(node));
     // Node 1 restarts, so its captured datagrams are stale. Node 2 does not, so its datagrams look like a new
