@@ -105,6 +105,13 @@ async fn describes_the_node(lab: &Lab) -> Result<()> {
 }
 
 async fn ignores_churn_and_restarts(lab: &Lab) -> Result<()> {
+    // The first dynamic address shows a prefix. Further ones in that prefix are churn.
+    let stable = "addr add 2001:db8::bbbb/64 dev eth0 valid_lft 3600 preferred_lft 3600 nodad";
+    lab.node("n1")?.netns()?.ip(&[stable])?;
+    lab.wait_node_state("n1", |state| {
+        state.network.interfaces.iter().any(|it| !it.prefixes.is_empty())
+    })
+    .await?;
     let before = writes::count(&lab.client()).await?;
     lab.node("n1")?.netns()?.ip(&[
         "link add veth1 up type veth peer name eni1",
