@@ -186,7 +186,7 @@ datapath:
   enabled: false
   # UDP port of the probes between nodes.
   probePort: 7978
-  # Interval of the probes. New connections avoid a node that misses four. Defaults to 40, or to 5 if
+  # Interval of the probes. New connections avoid a failed node within five intervals. Defaults to 40, or to 5 if
   # speaker.failoverProfile is rapid.
   # probeIntervalMs: 40
   # How long a node may be silent before its established connections are reset, from 0 to 60000.
