@@ -1,7 +1,9 @@
 //! The plugin's view of owners, and its moves, against real speakers.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
-use ferrolb_tests::lab::{Lab, eventually};
+use ferrolb_tests::lab::{Lab, eventually, throughout};
 use ferrolb_tests::timeouts::RECONCILE;
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -10,6 +12,8 @@ use crate::plugin::Plugin;
 use crate::tenant::{Tenant, asking};
 
 const VIP: &str = "192.0.2.200";
+/// For 1 s after a speaker sees a Service's first pod, it returns an address that is not pinned to that pod's node.
+const POD_IS_NEW: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn explains_moves_and_drains() -> Result<()> {
@@ -49,6 +53,11 @@ async fn explains_moves_and_drains() -> Result<()> {
             .cloned())
     };
 
+    throughout(POD_IS_NEW, "the address has an owner", async || {
+        lab.owned(vips[0]).await.map(drop)
+    })
+    .await?;
+    assert_eq!(owners().await?[0], "n1", "the address starts with its pod");
     plugin.expect("move web n2", 0, &["Announced by n2"])?;
     assert_eq!(owners().await?, ["n2", "n2"]);
     assert_eq!(pin().await?, None);
