@@ -117,8 +117,12 @@ impl Trial<'_> {
                 self.change(&[REMOVE_FORWARD_POLICY]).await?;
                 let vips = self.create(1).await?;
                 ensure!(vips == self.vips[1], "the new Service got {vips:?}");
-                eventually(REACTION, "the new Service has endpoints", async || {
+                // The condition can precede the rules. Either step counts, so that an inherited verdict shows.
+                eventually(REACTION, "all nodes steer the new Service", async || {
                     ensure!(reason(self.lab, &self.names[1]).await? != "NoEndpoints");
+                    let mut samples = self.samples("ferrolb_proxy_services{").await?;
+                    samples.retain(|sample| sample.contains("direct") || sample.contains("masquerade"));
+                    ensure!(samples.len() == 2 * self.lab.nodes().len(), "{samples:?}");
                     Ok(())
                 })
                 .await
