@@ -34,7 +34,7 @@ const QUESTIONS: [[&str; 3]; 5] = [
     ],
     [
         "only pod was on the dead node",
-        "failover.html#when-the-pods-node-dies",
+        "failover.html#when-the-only-pod-is-on-a-dead-node",
         "tolerationSeconds",
     ],
 ];
