@@ -1,7 +1,8 @@
 //! Runs a node in a QEMU guest with Debian's kernel, for what the host's kernel or CPU may lack.
 //!
 //! The guest sees the host's files over 9p and runs the same programs as other nodes, through [`shell`]. `eth0` is on
-//! the LAN, and so is the spare `eth1`, which starts down. QEMU uses KVM if it can.
+//! the LAN, and so is the spare `eth1`, which starts down. QEMU always emulates the CPU, because a guest can hang
+//! under nested KVM.
 
 use std::fs;
 use std::io::Write;
@@ -22,7 +23,7 @@ use super::process::{Launch, Process};
 
 pub mod shell;
 
-/// Without KVM and on a busy machine.
+/// On a busy machine.
 const BOOT: Duration = Duration::from_secs(180);
 
 /// A guest's CPU.
@@ -52,7 +53,7 @@ impl Arch {
     /// QEMU's program, machine and serial console.
     const fn platform(self) -> (&'static str, &'static str, &'static str) {
         match self {
-            Self::Amd64 => ("qemu-system-x86_64", "-machine q35,accel=kvm:tcg", "ttyS0"),
+            Self::Amd64 => ("qemu-system-x86_64", "-machine q35,accel=tcg", "ttyS0"),
             Self::Arm64 => ("qemu-system-aarch64", "-machine virt -cpu cortex-a72", "ttyAMA0"),
         }
     }
