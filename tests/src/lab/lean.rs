@@ -5,10 +5,11 @@
 
 use super::process::Launch;
 
-/// API groups that neither FerroLB nor the tests use.
+/// API groups that neither FerroLB nor the tests use. Kubernetes 1.31 also serves flowcontrol as a beta, and does not
+/// become ready with only that version.
 const API_SERVER: [&str; 2] = [
     "--runtime-config=autoscaling/v1=false,autoscaling/v2=false,batch/v1=false,certificates.k8s.io/v1=false,\
-     flowcontrol.apiserver.k8s.io/v1=false,policy/v1=false",
+     flowcontrol.apiserver.k8s.io/v1=false,policy/v1=false,api/beta=false",
     "--enable-priority-and-fairness=false",
 ];
 
