@@ -10,6 +10,7 @@
 )]
 
 mod bgp;
+mod check;
 mod fault;
 mod forwarding;
 mod network;
@@ -23,6 +24,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::bgp::{BgpError, BgpSession};
+pub use self::check::AddressCheck;
 pub use self::fault::{Fault, FaultReason};
 pub use self::forwarding::Forwarding;
 pub use self::network::{Network, NetworkInterface};
@@ -107,6 +109,11 @@ pub struct NodeReport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waits: Vec<AddressWait>,
 
+    /// Up to 128 addresses that have not passed their check through this node, failures first. An address that has
+    /// moved away because of a failure stays listed until the node passes again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<AddressCheck>,
+
     /// The current faults, one per reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Fault>,
@@ -137,6 +144,9 @@ pub struct Settings {
     pub drain_cordoned: bool,
     /// Whether a Node that is labeled as excluded from load balancers may own addresses.
     pub ignore_exclude_label: bool,
+    /// Whether peers check this node's addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub check_addresses: bool,
     /// Whether pings are answered.
     pub answer_ping: bool,
     /// Maximum gratuitous ARP and unsolicited NA packets per second per interface.

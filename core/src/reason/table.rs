@@ -165,7 +165,8 @@ reasons! {
             "Shrink the DHCP range or the pool.";
         BgpSessionDown = "BGPSessionDown": Warning, "The BGP sessions with these peers are down, so their routers send this node no traffic.",
             "See lastError in the NodeState's bgp list.";
-        Unanswered: Warning, "A peer's check of a VIP got no reply.", "Look for ARP filters.";
+        Unanswered: Warning, "The node's ARP or NDP replies for the address do not arrive, but another node's do. The address stays away from it.",
+            "Look for a filter on the node's link: Wi-Fi, a hypervisor's IP filter, ARP inspection or MLD snooping.";
         OtherNode: Warning, "Another node's kernel replied.", "Enable strictARP.";
     }
 
@@ -478,5 +479,16 @@ reasons! {
         LinksReturning: Info, "Links are coming back, as after a restart of the switch, and the node's may follow.";
         OpenConnections: Info, "The node has a pod, but the address stays where it is, because a move could break open connections.";
         HoldDown: Info, "The node ranks higher, but became available only recently, or the address has just moved.";
+    }
+
+    "The address check":
+    "The `checks` of a NodeState, and Events of Services. The check also reports `Unanswered` and `ForeignHost`." {
+        NotForwarded: Warning, "No TCP connection gets through the node, but they do through another. The address stays away from it.",
+            "Restart the node's kube-proxy or its replacement, and check the node's pod network.";
+        PartlyForwarded: Error, "Some TCP connections fail through the owner, but none through another node.",
+            "Move the address, and then check the node's pod network and kube-proxy.";
+        PortClosed: Error, "A ready pod refuses connections to a port.",
+            "Set the Service's targetPort to the port on which the pod listens, in the address's IP family.";
+        CheckInconclusive: Info, "The check has no result. Source ranges, a NetworkPolicy or isolated switch ports may block it, or no peer can run it.";
     }
 }
