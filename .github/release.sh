@@ -7,6 +7,7 @@ usage='usage: release.sh STEP
   version [TAG]            Print the version. Fail unless TAG and the changelog name it.
   notes REGISTRY REPO_URL  Print the release notes.
   push REGISTRY            Push the images and the chart in the current directory.
+  sign REGISTRY            Sign them with cosign.
   pull REGISTRY            Check that they can be pulled without credentials.'
 
 root=$(dirname "$0")/..
@@ -90,6 +91,14 @@ push() {
   helm push --plain-http="$plain_http" "ferrolb-$version.tgz" "${chart%/*}"
 }
 
+sign() {
+  local digest
+  for name in "${images[@]}" charts/ferrolb; do
+    digest=$(skopeo inspect --raw --retry-times=3 --tls-verify="$tls" "docker://$registry/$name:$version" | sha256sum)
+    cosign sign --yes --recursive "$registry/$name@sha256:${digest%% *}"
+  done
+}
+
 pull() {
   local failed=()
   work=$(mktemp -d)
@@ -110,6 +119,7 @@ case ${1:-}:$# in
   version:2) check_tag "$2"; echo "$version" ;;
   notes:3) use_registry "$2"; notes "$3" ;;
   push:2) use_registry "$2"; push ;;
+  sign:2) use_registry "$2"; sign ;;
   pull:2) use_registry "$2"; pull ;;
   *) fail "$usage" ;;
 esac

@@ -31,6 +31,7 @@ jobs:
           sudo rm -rf /usr/local/lib/android /usr/share/dotnet
           sudo sysctl fs.inotify.max_user_instances=1024 net.core.netdev_max_backlog=16384 \
             net.ipv{4,6}.neigh.default.gc_thresh{2=131072,3=262144}
+      - run: sudo modprobe br_netfilter
       - id: cache
         uses: actions/cache/restore@v4
         with:

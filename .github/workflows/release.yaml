@@ -1,6 +1,6 @@
 # Publishes a tag vVERSION under the repository's owner. See docs/contributing/releasing.md.
 # Started by hand on a branch, it is a dry run that stops before `publish`.
-# Only `publish` can write, and it compiles nothing, so no build script sees its token.
+# Only `publish` and `sign` can write, and they compile nothing, so no build script sees their tokens.
 name: release
 on:
   push:
@@ -206,6 +206,37 @@ jobs:
             if [[ $VERSION == *-* ]]; then flags+=(--prerelease); fi
             gh release create "v$VERSION" "${flags[@]}" dist/*
           fi
+
+  # Keyless: the certificate names this workflow and the tag.
+  sign:
+    needs: [version, publish]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions: {contents: read, packages: write, id-token: write}
+    env:
+      VERSION: ${{ needs.version.outputs.version }}
+      REGISTRY: ${{ needs.version.outputs.registry }}
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo apt-get update && sudo apt-get install --yes skopeo
+      - name: Install cosign
+        run: |
+          micromamba create --yes --prefix "$RUNNER_TEMP/cosign" --override-channels --channel conda-forge cosign=3.0.4
+          echo "$RUNNER_TEMP/cosign/bin" >> "$GITHUB_PATH"
+      - name: Sign the images and the chart
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          skopeo login "${REGISTRY%%/*}" --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
+          cosign login "${REGISTRY%%/*}" --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
+          .github/release.sh sign "$REGISTRY"
+      - name: Verify them as docs/security.md says
+        run: |
+          cosign verify "$REGISTRY"/{ferrolb-controller,ferrolb-speaker,ferrolb-proxy,charts/ferrolb}:"$VERSION" \
+            --certificate-oidc-issuer https://token.actions.githubusercontent.com \
+            --certificate-identity "https://github.com/$GITHUB_REPOSITORY/.github/workflows/release.yaml@refs/tags/v$VERSION"
 
   # A new GHCR package is private, and pushing to it succeeds.
   anonymous-pull:
