@@ -25,6 +25,9 @@ pub(crate) const MARK_MASK: u32 = 0x1f1f;
 /// Takes the place of a probe's sender in the notices that the proxy sends itself.
 pub(crate) const NOTICE_TAG: u32 = 0xfe22_01b1;
 
+/// The lowest source port of a speaker's address check.
+pub(crate) const FIRST_CHECK_PORT: u16 = 61_440;
+
 /// Chains and set elements. The sets themselves are fixed, because load time is quadratic in their number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ruleset {
@@ -156,6 +159,10 @@ pub(crate) enum Statement {
     FromVip,
     /// The source is in [`Set::Routed`].
     FromRouted,
+    /// The destination is not in [`Set::Checkers`].
+    NotToChecker,
+    /// A SYN or a reset with the source port and the window of a speaker's address check.
+    AddressCheck,
     /// The flow's destination is translated.
     Translated,
     /// The destination before DNAT was a VIP.

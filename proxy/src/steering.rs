@@ -75,6 +75,8 @@ pub(crate) struct Host {
     pub(crate) exits: Vec<u32>,
     /// The nodes that may probe this one, itself included.
     pub(crate) nodes: Vec<IpAddr>,
+    /// The nodes' addresses on the steered networks, from which their speakers check the VIPs.
+    pub(crate) checkers: BTreeSet<IpAddr>,
     pub(crate) probe_port: u16,
     /// How long the rules remember a [`Heartbeat`].
     pub(crate) heartbeat_timeout: Duration,

@@ -121,10 +121,21 @@ fn describe(
                 || has_vip(&|vip| link.subnet(vip).is_some() && primary.subnet(vip).is_none()))
     };
     let is_exit = |link: &&Interface| link.index == primary.index || link.addresses.iter().any(is_subnet);
+    let secondary = Vec::from_iter(network.interfaces.iter().filter(is_needed).cloned());
+    let is_on_link = |address: &IpAddr| {
+        secondary
+            .iter()
+            .chain([primary])
+            .any(|link| link.subnet(*address).is_some())
+    };
+    let nodes = members.iter().map(|member| member.address);
+    let published = members.iter().filter_map(|member| member.details);
+    let published = published.flat_map(|details| &details.addresses).map(IpNet::addr);
     Ok(Host {
         address: own.address,
         primary: primary.clone(),
-        secondary: network.interfaces.iter().filter(is_needed).cloned().collect(),
+        checkers: published.filter(is_on_link).chain(nodes.clone()).collect(),
+        secondary,
         away: Vec::new(),
         exits: network
             .interfaces
@@ -132,7 +143,7 @@ fn describe(
             .filter(is_exit)
             .map(|link| link.index)
             .collect(),
-        nodes: members.iter().map(|member| member.address).collect(),
+        nodes: nodes.collect(),
         probe_port: config.probe_port,
         heartbeat_timeout: config.heartbeat_timeout,
         masquerade_mark: config.masquerade_mark,

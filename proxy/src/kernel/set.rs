@@ -84,7 +84,7 @@ pub(super) fn key(set: Set) -> Vec<Operand> {
     match set {
         Set::Permit(_) | Set::Strays => Operand::all(&[Field::Interface]),
         Set::Exits => Operand::all(&[Field::OutputInterface]),
-        Set::Ids => Operand::all(&[Field::Source]),
+        Set::Ids | Set::Checkers => Operand::all(&[Field::Source]),
         Set::Nodes | Set::Live | Set::Awaited => vec![Operand::Priority],
         Set::Senders => vec![Operand::SourceMac],
         Set::Vips | Set::Routed | Set::VipSearches | Set::Gateways => Operand::all(&[Field::Destination]),

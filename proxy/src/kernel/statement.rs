@@ -16,11 +16,14 @@ use netlink_packet_netfilter::nftables::{Expressions, Lookup, Meta, MetaKey, Reg
 
 use super::packet::{KIND_OFFSET, SENDER_OFFSET, SEQUENCE, TARGET_OFFSET};
 use super::set;
-use crate::rules::{Action, FlowHash, Forwarding, MARK_MASK, Phase, Rule, Set, Statement, TcpFlags};
+use crate::rules::{
+    Action, FIRST_CHECK_PORT, FlowHash, Forwarding, MARK_MASK, Phase, Rule, Set, Statement, TcpFlags,
+};
 use crate::steering::ids::node_id;
 use crate::steering::{Heartbeat, Protocol};
 
 const ICMP_TYPE: Field = Field::transport(0, 1);
+const TCP_WINDOW: Field = Field::transport(14, 2);
 const UDP_PAYLOAD: Field = Field::transport(8, 1);
 const PROBE_SENDER: Field = Field::transport(SENDER_OFFSET, 4);
 const PROBE_KIND: Field = Field::transport(KIND_OFFSET, 2);
@@ -62,6 +65,8 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::SourceIn(range) => in_range(rule, Field::Source, range),
         Statement::DestinationIn(range) => in_range(rule, Field::Destination, range),
         Statement::FromRouted => rule.load(&[Field::Source]).lookup(Set::Routed, None),
+        Statement::NotToChecker => rule.load(&[Field::Destination]).is_in(Set::Checkers, false),
+        Statement::AddressCheck => address_check(rule),
         Statement::Translated => rule.has_bit(Field::ConntrackStatus, STATUS_DNAT),
         Statement::LeavesWith(permit) => rule
             .load(&[Field::OutputInterface])
@@ -158,6 +163,15 @@ fn tcp(rule: Program, flags: TcpFlags) -> Program {
         TcpFlags::FinOrReset => rule.tcp_flags(FIN | RST).compare(NotEqual, &[0]),
         TcpFlags::SynOrReset => rule.tcp_flags(SYN | RST).compare(NotEqual, &[0]),
     }
+}
+
+/// The speaker's segments have the window 1, and the resets of its kernel have 0.
+fn address_check(rule: Program) -> Program {
+    tcp(rule, TcpFlags::SynOrReset)
+        .load(&[TCP_WINDOW])
+        .compare(LessThanEqual, &1_u16.to_be_bytes())
+        .load(&[Field::SourcePort])
+        .compare(GreatherThanEqual, &FIRST_CHECK_PORT.to_be_bytes())
 }
 
 fn in_range(rule: Program, field: Field, range: IpNet) -> Program {

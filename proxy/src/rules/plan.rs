@@ -39,6 +39,9 @@ pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
         // New rules would otherwise be on standby until the next heartbeat.
         ruleset.insert(Set::Heartbeats, Key::Number(node_id(host.address)), Value::None);
     }
+    for address in &host.checkers {
+        ruleset.insert(Set::Checkers, Key::Address(*address), Value::None);
+    }
     for index in &host.exits {
         ruleset.insert(Set::Exits, Key::Number(*index), Value::None);
     }

@@ -14,6 +14,8 @@ pub(crate) enum Set {
     Exits,
     /// A node's address to its ID.
     Ids,
+    /// The source addresses of the speakers' address checks.
+    Checkers,
     /// The selected node to the chain that forwards to it.
     Nodes,
     /// The peers that packets are sent to.
@@ -105,11 +107,12 @@ impl Set {
         Self::Clients,
     ];
 
-    pub(super) const STEERING: [Self; 42] = [
+    pub(super) const STEERING: [Self; 43] = [
         Self::Permit(Permit::New),
         Self::Permit(Permit::Established),
         Self::Exits,
         Self::Ids,
+        Self::Checkers,
         Self::Nodes,
         Self::Live,
         Self::Awaited,
@@ -222,6 +225,7 @@ impl fmt::Display for Set {
             Self::Permit(Permit::Established) => "lease-established",
             Self::Exits => "exits",
             Self::Ids => "node-ids",
+            Self::Checkers => "checkers",
             Self::Nodes => "nodes",
             Self::Live => "live",
             Self::Awaited => "awaited",

@@ -8,7 +8,9 @@ use std::time::Duration;
 use super::packet::{Kind, Packet, Payload};
 use crate::backend::probe::Checkpoint;
 use crate::backend::{FlowState, TrackedFlow};
-use crate::rules::{Action, Chain, FlowHash, Key, NOTICE_TAG, Ruleset, Set, Statement, TcpFlags, Value};
+use crate::rules::{
+    Action, Chain, FIRST_CHECK_PORT, FlowHash, Key, NOTICE_TAG, Ruleset, Set, Statement, TcpFlags, Value,
+};
 use crate::steering::ids::node_id;
 use crate::steering::{Flow, Heartbeat, Subject};
 
@@ -221,6 +223,7 @@ impl Netfilter {
             Statement::Bound(id) => has(Set::Bindings, Element::Binding(packet.source.ip(), id)),
             Statement::FromVip => lists(Set::Vips, packet.source),
             Statement::FromRouted => lists(Set::Routed, packet.source),
+            Statement::NotToChecker => !lists(Set::Checkers, packet.destination),
             Statement::OriginallyToVip => lists(Set::Vips, transit.original),
             Statement::NotBound(id) => !has(Set::Bindings, Element::Binding(packet.source.ip(), id)),
             Statement::Selected(node) => transit.selected == Some(node),
@@ -312,6 +315,13 @@ fn matches(statement: &Statement, packet: &Packet) -> Option<bool> {
             matches!(packet.kind, Kind::Syn | Kind::SynAck | Kind::Reset)
         }
         (Statement::MidStream, _) => matches!(packet.kind, Kind::SynAck | Kind::Segment | Kind::Reset),
+        (Statement::AddressCheck, payload) => {
+            packet.source.port() >= FIRST_CHECK_PORT
+                && matches!(
+                    (packet.kind, payload),
+                    (Kind::Reset, _) | (Kind::Syn, Payload::Check)
+                )
+        }
         (Statement::IcmpError, _) => packet.kind == Kind::IcmpError,
         (Statement::SourceIn(range), _) => range.contains(&packet.source.ip()),
         (Statement::DestinationIn(range), _) => range.contains(&packet.destination.ip()),
@@ -403,7 +413,7 @@ fn lookup(table: &Ruleset, set: Set, transit: &Transit) -> Option<Value> {
     let packet = &transit.packet;
     let key = match set {
         Set::Exits => Key::Number(transit.output?),
-        Set::Ids => Key::Address(packet.source.ip()),
+        Set::Ids | Set::Checkers => Key::Address(packet.source.ip()),
         Set::Nodes | Set::Live | Set::Awaited => Key::Number(node_id(transit.selected?)),
         Set::Vips | Set::Routed | Set::VipSearches => Key::Address(packet.destination.ip()),
         _ if packet.kind == Kind::IcmpError => return None,

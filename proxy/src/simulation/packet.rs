@@ -32,6 +32,8 @@ pub(crate) enum Payload {
     Data,
     /// It has a wrong checksum, so the pod ignores it.
     Corrupt,
+    /// It has the window of a speaker's address check.
+    Check,
     /// A notice that a proxy sends itself.
     Notice,
     /// A liveness probe or a heartbeat.

@@ -1,5 +1,6 @@
 //! Situations that random histories do not reach, or in which they check too little.
 
+mod address_check;
 mod admission;
 mod cleanup;
 mod flows;

@@ -31,6 +31,7 @@ pub(crate) fn host(family: Family, node: usize) -> Host {
         away: Vec::new(),
         exits: vec![1],
         nodes: (0..3).map(|node| address(family, 0, node)).collect(),
+        checkers: (0..3).map(|node| address(family, 0, node)).collect(),
         masquerade_mark: 0x4000,
         probe_port: 7978,
         heartbeat_timeout: Duration::from_millis(420),

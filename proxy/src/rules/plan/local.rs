@@ -3,11 +3,11 @@
 use ferrolb_crds::datapath::Step;
 
 use super::flows::THROTTLE;
-use super::terms::{ACCEPT, ESTABLISHED_PERMIT, NEW_PERMIT, RETURN, TCP, UDP, goto, jump};
+use super::terms::{ACCEPT, ESTABLISHED_PERMIT, NEW_PERMIT, RETURN, SKIP_CHECK, TCP, UDP, goto, jump};
 use crate::rules::Statement::{
     Add, AddRefusal, AddServed, Dispatch, FromVip, HasMark, IcmpError, In, LeavesWith, Masquerade, NotIn,
-    OriginallyToUdpPort, OriginallyToVip, Refresh, RemoveAttempt, RepliesToFlowIn, Sample, SetMark, Tcp,
-    Tracked, Translated, Unreplied,
+    NotToChecker, OriginallyToUdpPort, OriginallyToVip, Refresh, RemoveAttempt, RepliesToFlowIn, Sample,
+    SetMark, Tcp, Tracked, Translated, Unreplied,
 };
 use crate::rules::{Chain, Rule, Set, TcpFlags};
 use crate::steering::{Host, Permit, ServicePort};
@@ -42,7 +42,13 @@ fn known(host: &Host, mark: Option<u32>) -> Vec<Rule> {
         ],
         vec![NotIn(Set::Frontends), ACCEPT],
         vec![NotIn(ESTABLISHED_PERMIT), ACCEPT],
-        vec![Tcp(TcpFlags::Syn), In(Set::Hosted), Sample, Add(Set::Retries)],
+        vec![
+            Tcp(TcpFlags::Syn),
+            In(Set::Hosted),
+            NotIn(Set::Checkers),
+            Sample,
+            Add(Set::Retries),
+        ],
     ];
     // Until a reply makes the flow established, a forward policy admits only its marked packets.
     rules.extend(mark.map(|mark| vec![Unreplied, In(Set::Masqueraded), SetMark(mark)]));
@@ -75,6 +81,7 @@ fn translate(host: &Host) -> Vec<Rule> {
     vec![
         // A single lookup can miss while the permit is renewed.
         vec![NotIn(NEW_PERMIT), NotIn(NEW_PERMIT), ACCEPT],
+        SKIP_CHECK.into(),
         vec![In(Set::Hosted), Sample, Add(Set::Attempts)],
         vec![In(Set::Masqueraded), SetMark(host.masquerade_mark)],
         vec![Dispatch(Set::Pickers)],
@@ -100,6 +107,6 @@ fn reply() -> Vec<Rule> {
         served(&[UDP, RepliesToFlowIn(Set::Attempts)]),
         vec![RemoveAttempt],
         vec![Tcp(TcpFlags::Reset), RETURN],
-        served(&[TCP]),
+        served(&[TCP, NotToChecker]),
     ]
 }

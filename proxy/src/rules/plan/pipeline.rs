@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use super::terms::{
     ACCEPT, ANY_HOLDER, DROP, ENTERS_HERE, ESTABLISHED_PERMIT, FROM_PEER, IN_SEARCH, IS_LIVE, LEARN_SENDER,
-    NEW_PERMIT, RETURN, SEND, UDP, goto, jump, phase,
+    NEW_PERMIT, RETURN, SEND, SKIP_CHECK, UDP, goto, jump, phase,
 };
 use crate::rules::Phase::{self, Direct, Final, Notice, QuietSearch, Search};
 use crate::rules::Set::{Awaited, Fallbacks, Holders, OnlyPods, Recent, Sessions};
@@ -116,6 +116,7 @@ fn steer(steering: Steering<'_>) -> Vec<Rule> {
     let mut rules = vec![
         // A single lookup can miss while the permit is renewed, and kube-proxy would then break the connection.
         vec![NotIn(ESTABLISHED_PERMIT), NotIn(ESTABLISHED_PERMIT), ACCEPT],
+        SKIP_CHECK.into(),
         vec![ENTERS_HERE, is_standby(), jump(Chain::Delegate)],
         vec![MidStream, goto(Chain::Segment)],
         vec![UDP, NotTtl(Final.onward()), jump(Chain::Datagram)],

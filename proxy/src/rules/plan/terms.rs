@@ -28,6 +28,9 @@ pub(super) const IS_LIVE: Statement = In(Set::Live);
 /// Records the MAC address of a packet from a peer's own address.
 pub(super) const LEARN_SENDER: [Statement; 3] = [Select(Set::Ids), Add(Set::Senders), Deselect];
 
+/// Leaves a speaker's address check to kube-proxy. Without masquerading, a pod on the speaker's node could not answer.
+pub(super) const SKIP_CHECK: [Statement; 3] = [Statement::AddressCheck, In(Set::Checkers), ACCEPT];
+
 /// Forwards to the selected node.
 pub(super) const SEND: Statement = Dispatch(Set::Nodes);
 

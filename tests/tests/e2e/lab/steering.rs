@@ -1,6 +1,7 @@
 //! The datapath's Service semantics and fallbacks. A static neighbor entry on the router stands in for the
 //! speakers, so all traffic enters at a node of the test's choice.
 
+mod address_check;
 mod fail_safe;
 mod semantics;
 mod vm;
