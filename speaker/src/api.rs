@@ -366,6 +366,7 @@ impl ApiLoop {
             self.ports.interfaces.borrow().clone().unwrap_or_default(),
         );
         self.kernel.other_default_routes = routing::other_default_routes(&links.usable);
+        self.kernel.preferred_default_routes = routing::preferred_default_routes(&links.usable);
         if let Some(node) = nodes.get(self.node_state.node()) {
             self.kernel.direct_replies = routing::direct_replies(&node.addresses, &links.usable, &vips);
         }

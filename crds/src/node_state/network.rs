@@ -3,7 +3,7 @@
 //! Pod links and host addresses are left out, because pods, IPv6 privacy addresses and the VIPs of other programs come
 //! and go.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ferrolb_core::net::address::Family;
@@ -33,6 +33,9 @@ pub struct Network {
     /// The IP families whose default route is on none of these interfaces, because it uses a tunnel or policy routing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_default_routes: Vec<String>,
+    /// By IP family, the interface or tunnel whose default route the kernel uses, if another interface has one too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub preferred_default_routes: BTreeMap<String, String>,
     /// The second networks with a VIP to which replies from the Node's own addresses bypass the router.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub direct_replies: Vec<String>,

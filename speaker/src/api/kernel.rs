@@ -23,6 +23,7 @@ pub(super) struct KernelView {
     pub(super) disabled_forwarding: BTreeSet<String>,
     /// The NodeState's fields of the same names.
     pub(super) other_default_routes: Vec<String>,
+    pub(super) preferred_default_routes: BTreeMap<String, String>,
     pub(super) direct_replies: Vec<String>,
 }
 

@@ -216,6 +216,9 @@ fn network(sample: &Sample, own: &NodeInfo, cluster: &Cluster<'_>) -> Network {
     network
         .other_default_routes
         .clone_from(&cluster.kernel.other_default_routes);
+    network
+        .preferred_default_routes
+        .clone_from(&cluster.kernel.preferred_default_routes);
     network.direct_replies.clone_from(&cluster.kernel.direct_replies);
     for ((index, prefix), (is_current, _)) in &cluster.prefixes {
         let name = sample.interfaces.get(*index).map(|link| &link.name);
