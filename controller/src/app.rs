@@ -42,7 +42,7 @@ use crate::project::Classes;
 use crate::reconciler::update::{CachedClaim, CachedNode, CachedPool, CachedService, Update};
 use crate::reconciler::{INBOX, PodChange, PrefixFollower, Reconciler, StateRequest, UnannouncedReporter};
 use crate::speakers::Speakers;
-use crate::withdrawal;
+use crate::{checks, withdrawal};
 
 /// The Lease's name.
 const LEASE: &str = "ferrolb-controller";
@@ -137,6 +137,8 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     watches.start(classes.clone(), datapath.leftovers.clone());
     let pods = watch_control_plane.then(|| watch_pods(&mut supervisor, &client, &watch_metrics));
     let bgp = watch_bgp(&mut supervisor, &client, &args, &watch_metrics);
+    let task = checks::watch(client.clone(), args.client.namespace.clone(), inputs.clone());
+    supervisor.spawn("watch of the address checks", forever(task));
     if !withdraw_endpoints.is_empty() {
         let task = withdrawal::run(
             client.clone(),

@@ -1,6 +1,6 @@
 //! Watches the BGPPeers and, only while one exists, the objects that tell whether an address is advertised.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ferrolb_core::bgp::config::Advertisement;
@@ -57,6 +57,18 @@ pub(crate) struct Report {
     pub(crate) sessions: Vec<BgpSession>,
     /// Whether another session is down, for which a new speaker may stay unready.
     pub(crate) lacks_session: bool,
+}
+
+impl Report {
+    /// Whether its speaker works. A NodeState outlives its speaker, and only a pod can tell.
+    pub(crate) fn is_live(&self, pods: &BTreeMap<&str, PodState>, is_node_ready: bool) -> bool {
+        self.pod.as_deref().is_none_or(|pod| match pods.get(pod) {
+            Some(PodState::Ready) => true,
+            // A speaker that stays unready for one session still serves the others.
+            Some(PodState::Unready) => self.lacks_session && is_node_ready,
+            Some(PodState::Stopped) | None => false,
+        })
+    }
 }
 
 /// The dependencies of the watches.
@@ -162,7 +174,7 @@ fn scope(advertisement: &DynamicObject) -> Option<Advertisement> {
     Some(scope)
 }
 
-fn report(state: &DynamicObject) -> Report {
+pub(crate) fn report(state: &DynamicObject) -> Report {
     let sessions = items(state, "/bgp").filter_map(|session| serde_json::from_value(session.clone()).ok());
     let (sessions, down): (Vec<_>, Vec<_>) = sessions.partition(BgpSession::is_established);
     let pod = state.data.pointer("/speaker/pod").and_then(Value::as_str);
@@ -173,7 +185,7 @@ fn report(state: &DynamicObject) -> Report {
     }
 }
 
-fn pod_state(pod: &DynamicObject) -> PodState {
+pub(crate) fn pod_state(pod: &DynamicObject) -> PodState {
     if is_true(pod, "Ready") {
         PodState::Ready
     } else if pod

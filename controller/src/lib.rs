@@ -16,6 +16,7 @@ mod annotations;
 pub mod app;
 pub mod args;
 mod bgp;
+mod checks;
 pub mod crd_upgrade;
 mod datapath;
 mod deprecated;

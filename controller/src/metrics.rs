@@ -1,4 +1,6 @@
-//! The controller's Prometheus metrics. Label values are pool names or come from fixed sets.
+//! The controller's Prometheus metrics.
+
+mod services;
 
 use ferrolb_core::allocator::{Call, Outcome, Sizes};
 use ferrolb_core::reason::{Refused, Unannounced};
@@ -9,6 +11,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
+
+use self::services::ServiceMetrics;
+pub(crate) use self::services::{ServiceLabels, ServiceSeries};
 
 /// The controller's metrics. Clones share them.
 #[derive(Clone, Debug)]
@@ -24,6 +29,7 @@ pub struct Metrics {
     addresses: Gauge,
     pool_addresses: Family<PoolLabels, Gauge>,
     gossip_secret_deletions: Counter,
+    per_service: ServiceMetrics,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -55,7 +61,10 @@ impl Metrics {
         // 1 ms to 16 s.
         let buckets: fn() -> Histogram = || Histogram::new(exponential_buckets(0.001, 2.0, 15));
         let durations = Family::new_with_constructor(buckets);
+        let per_service = ServiceMetrics::default();
+        registry.register_collector(Box::new(per_service.clone()));
         Self {
+            per_service,
             leading: add(registry, "leading", "1 while this replica is the leader"),
             calls: add(registry, "calls", "Calls to the API server, by call and outcome"),
             call_seconds: add_as(
@@ -93,6 +102,10 @@ impl Metrics {
                 "Deletions of the gossip Secret that this replica has seen",
             ),
         }
+    }
+
+    pub(crate) fn per_service(&self, series: ServiceSeries) {
+        self.per_service.set(series);
     }
 
     pub(crate) fn gossip_secret_deleted(&self) {

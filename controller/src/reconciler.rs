@@ -7,12 +7,14 @@
 
 mod bgp;
 mod cache;
+mod checks;
 mod classes;
 mod control_plane;
 mod list_wait;
 mod node_addresses;
 mod prefixes;
 mod reporting;
+mod source_rules;
 mod state;
 mod unannounced;
 pub(crate) mod update;
@@ -37,19 +39,21 @@ use tracing::{info, warn};
 
 use self::bgp::BgpCache;
 use self::cache::Cache;
+use self::checks::CheckReporter;
 use self::classes::IgnoredClasses;
 use self::control_plane::ControlPlaneVips;
 pub(crate) use self::control_plane::PodChange;
 use self::node_addresses::{NodeAddressRecorder, OwnAddresses};
 pub(crate) use self::prefixes::PrefixFollower;
 use self::reporting::report;
+use self::source_rules::SourceRuleRecorder;
 pub(crate) use self::unannounced::UnannouncedReporter;
 pub use self::update::Input;
 use self::update::Update;
 use crate::bgp::BgpChange;
 use crate::events::EventQueue;
 use crate::executor::Executor;
-use crate::metrics::{Metrics, call_name};
+use crate::metrics::{Metrics, ServiceSeries, call_name};
 
 /// Maximum concurrent API calls: enough for throughput without crowding out other clients.
 pub(crate) const MAX_IN_FLIGHT: usize = 16;
@@ -112,6 +116,8 @@ struct Leader {
     calls: JoinSet<(CallId, Outcome)>,
     in_flight: BTreeMap<CallId, &'static str>,
     node_addresses: NodeAddressRecorder,
+    source_rules: SourceRuleRecorder,
+    checks: CheckReporter,
 }
 
 impl Reconciler {
@@ -198,6 +204,7 @@ impl<I> Reconciler<I> {
 impl Worker {
     fn set_term(&mut self, term: Option<Term>) {
         self.metrics.leading(term.is_some());
+        self.metrics.per_service(ServiceSeries::default());
         // Dropping the previous term's state aborts its calls.
         self.leader = term.map(|term| {
             let mut leader = Leader::new(term, self.options);
@@ -237,6 +244,7 @@ impl Worker {
             }
         }
         if let Some(leader) = &mut self.leader {
+            leader.checks.invalidate();
             let now = now();
             for event in events {
                 self.cache.apply(&mut leader.allocator, event, now);
@@ -266,8 +274,11 @@ impl Worker {
     fn absorb_bgp(&mut self, change: BgpChange) {
         let is_config = matches!(change, BgpChange::Peers(_) | BgpChange::Advertisements(_));
         self.cache.bgp.absorb(change);
-        if is_config && let Some(leader) = &mut self.leader {
-            self.cache.bgp.configure(&mut leader.allocator);
+        if let Some(leader) = &mut self.leader {
+            leader.checks.invalidate();
+            if is_config {
+                self.cache.bgp.configure(&mut leader.allocator);
+            }
         }
         self.sync();
     }
@@ -312,6 +323,15 @@ impl Worker {
             leader
                 .node_addresses
                 .poll(&self.cache, &self.own_addresses, &self.executor, now.time);
+            leader
+                .source_rules
+                .poll(&self.cache, &leader.term, &self.executor, now.time);
+            if let Some((events, series)) = leader.checks.poll(&self.cache, now.time) {
+                self.metrics.per_service(series);
+                for event in events {
+                    report(&self.cache, &self.events, event);
+                }
+            }
         }
         let mut wake = idle;
         while leader.calls.len() < MAX_IN_FLIGHT {
@@ -406,6 +426,8 @@ impl Leader {
             calls: JoinSet::new(),
             in_flight: BTreeMap::new(),
             node_addresses: NodeAddressRecorder::default(),
+            source_rules: SourceRuleRecorder::default(),
+            checks: CheckReporter::default(),
         }
     }
 

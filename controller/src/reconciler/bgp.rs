@@ -119,19 +119,10 @@ impl BgpCache {
         }
         let pods = self.pods.iter().map(|(key, state)| (key.name.as_str(), *state));
         let pods: BTreeMap<&str, PodState> = pods.collect();
-        // A NodeState outlives its speaker, and only a pod can tell.
-        let is_live = |node: &ObjectKey, report: &Report| {
-            report.pod.as_deref().is_none_or(|pod| match pods.get(pod) {
-                Some(PodState::Ready) => true,
-                // A speaker that stays unready for one session still serves the others.
-                Some(PodState::Unready) => report.lacks_session && is_node_ready(node),
-                Some(PodState::Stopped) | None => false,
-            })
-        };
         let reports = self
             .reports
             .iter()
-            .filter(|&(node, report)| is_live(node, report));
+            .filter(|&(node, report)| report.is_live(&pods, is_node_ready(node)));
         let reports = reports.map(|(key, report)| (key.name.as_str(), report.sessions.as_slice()));
         if advertising_nodes(address, &covering, reports).is_empty() {
             Coverage::Down

@@ -12,6 +12,8 @@ use ferrolb_runtime::index::{Change, Difference, Index, ObjectKey};
 
 use super::bgp::BgpCache;
 use super::update::{CachedClaim, CachedNode, CachedPool, CachedService, Update};
+use crate::bgp::PodState;
+use crate::checks::NodeChecks;
 
 /// The latest projection of every watched object. A standby maintains it too.
 #[derive(Debug, Default)]
@@ -22,6 +24,9 @@ pub(super) struct Cache {
     pub(super) pools: Index<CachedPool>,
     pub(super) claims: Index<Option<CachedClaim>>,
     pub(super) bgp: BgpCache,
+    pub(super) checks: Index<Option<NodeChecks>>,
+    /// Empty until an address check has failed.
+    pub(super) speaker_pods: Index<PodState>,
     /// Whether speaker DaemonSets exist and have no ready pod; `None` while that is unknown.
     pub(super) speakers_down: Option<bool>,
 }
@@ -38,6 +43,8 @@ impl Cache {
             Update::Node(change) => absorb(&mut self.nodes, change, node_event),
             Update::Pool(change) => absorb(&mut self.pools, change, pool_event),
             Update::Claim(change) => absorb(&mut self.claims, change, claim_event),
+            Update::Checks(change) => absorb(&mut self.checks, change, |_, _, _| None),
+            Update::SpeakerPod(change) => absorb(&mut self.speaker_pods, change, |_, _, _| None),
             Update::SpeakersDown(is_down) => {
                 self.speakers_down = is_down;
                 Vec::new()
@@ -97,7 +104,7 @@ impl Cache {
         self.claims.get(&key)?.as_ref()
     }
 
-    fn service(&self, key: &ServiceKey) -> Option<&CachedService> {
+    pub(super) fn service(&self, key: &ServiceKey) -> Option<&CachedService> {
         let key = ObjectKey::namespaced(key.namespace(), key.name());
         self.services.get(&key)
     }

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use self::monitor::{Monitor, Write};
+pub(super) use self::view::View;
 use super::cache::Cache;
 use crate::executor::{CALL_TIMEOUT, params};
 use crate::metrics::Metrics;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::placement::cluster_state::Advertisement;
 use ferrolb_core::resources::claim::Claim;
@@ -20,8 +21,12 @@ use ferrolb_runtime::index::Change;
 use ferrolb_runtime::parsed::Unreadable;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 
+use super::source_rules::SourceRules;
+use crate::bgp::PodState;
+use crate::checks::NodeChecks;
 use crate::project::{self, Classes, KnownService};
 
 /// A change from one of the watches.
@@ -46,6 +51,8 @@ pub(crate) enum Update {
     Node(Change<CachedNode>),
     Pool(Change<CachedPool>),
     Claim(Change<Option<CachedClaim>>),
+    Checks(Change<Option<NodeChecks>>),
+    SpeakerPod(Change<PodState>),
     SpeakersDown(Option<bool>),
 }
 
@@ -55,6 +62,9 @@ pub(crate) struct CachedService {
     pub(crate) known: KnownService,
     pub(super) hints: Option<Box<ServiceHints>>,
     pub(super) announced: Option<Box<Condition>>,
+    pub(super) source_rules: SourceRules,
+    /// The TCP ports that differ from their target.
+    target_ports: Box<[(i32, IntOrString)]>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -90,6 +100,10 @@ pub(super) struct PoolPrefix {
 pub(crate) struct CachedClaim {
     pub(super) claim: Claim,
     pub(super) restored_at: Option<Timestamp>,
+    /// `None` also if the name is not valid for a Node.
+    pub(super) owner: Option<NodeName>,
+    /// As annotated.
+    pub(super) source_rules: SourceRules,
     /// All of them, because a merge patch replaces the list.
     pub(super) conditions: Vec<Condition>,
 }
@@ -99,10 +113,25 @@ impl CachedService {
         let known = classes.know(object);
         let hints = service::hints(object, &known.service);
         let announced = project::condition(object, SERVICE_ANNOUNCED);
+        let ports = object.spec.iter().flat_map(|spec| &spec.ports).flatten();
+        let tcp = ports.filter(|it| it.protocol.as_deref().is_none_or(|name| name == "TCP"));
+        let targets = tcp.filter_map(|it| Some((it.port, it.target_port.clone()?)));
         Self {
             known,
             hints: (!hints.is_empty()).then(|| Box::new(hints)),
             announced: announced.cloned().map(Box::new),
+            source_rules: SourceRules::of_service(object),
+            target_ports: targets
+                .filter(|(port, target)| *target != IntOrString::Int(*port))
+                .collect(),
+        }
+    }
+
+    pub(super) fn target_port(&self, port: i32) -> String {
+        match self.target_ports.iter().find(|(it, _)| *it == port) {
+            Some((_, IntOrString::Int(number))) => number.to_string(),
+            Some((_, IntOrString::String(name))) => name.clone(),
+            None => port.to_string(),
         }
     }
 }
@@ -162,9 +191,21 @@ impl CachedPool {
 impl CachedClaim {
     pub(crate) fn new(object: &AddressClaim) -> Option<Self> {
         let conditions = object.status.as_ref().map(|status| status.conditions.clone());
+        let owner = object
+            .status
+            .as_ref()
+            .and_then(|it| Some(it.owner.as_ref()?.node.as_str()));
+        let is_valid = |name: &&str| {
+            name.len() <= 253
+                && name
+                    .chars()
+                    .all(|it| it.is_ascii_alphanumeric() || "-.".contains(it))
+        };
         Some(Self {
             claim: claim::claim(object)?,
             restored_at: claim::restored_at(object),
+            owner: owner.filter(is_valid).map(NodeName::from),
+            source_rules: SourceRules::of_claim(&object.metadata),
             conditions: conditions.unwrap_or_default(),
         })
     }
@@ -173,6 +214,8 @@ impl CachedClaim {
         let conditions = object.raw.pointer("/status/conditions").cloned();
         Some(Self {
             claim: project::partial_claim(object)?,
+            owner: None,
+            source_rules: SourceRules::of_claim(&object.metadata),
             restored_at: None,
             conditions: serde_json::from_value(conditions.unwrap_or_default()).unwrap_or_default(),
         })
@@ -186,6 +229,8 @@ impl From<Input> for Update {
                 known,
                 hints: None,
                 announced: None,
+                source_rules: SourceRules::default(),
+                target_ports: Box::default(),
             })),
             Input::Namespace(change) => Self::Namespace(change),
             Input::Node(change) => Self::Node(map(change, |addresses| CachedNode {
@@ -206,6 +251,8 @@ impl From<Input> for Update {
                 claim.map(|claim| CachedClaim {
                     claim,
                     restored_at: None,
+                    owner: None,
+                    source_rules: SourceRules::default(),
                     conditions: Vec::new(),
                 })
             })),

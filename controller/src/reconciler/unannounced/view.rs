@@ -16,7 +16,7 @@ use crate::reconciler::bgp::Coverage;
 use crate::reconciler::cache::Cache;
 
 /// The cluster at the time of one plan.
-pub(super) struct View<'a> {
+pub(in crate::reconciler) struct View<'a> {
     pub(super) cache: &'a Cache,
     /// By IP family, pool and advertisement, where `None` stands for all without Service selectors.
     /// Omits what is uncovered.
@@ -26,7 +26,7 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(cache: &'a Cache) -> Self {
+    pub(in crate::reconciler) fn new(cache: &'a Cache) -> Self {
         let mut coverage = BTreeMap::new();
         let is_node_ready = |node: &ObjectKey| cache.nodes.get(node).is_some_and(|node| node.is_ready);
         for (key, pool) in cache.pools.iter() {
@@ -58,7 +58,7 @@ impl<'a> View<'a> {
         }
     }
 
-    pub(super) fn stored_reason(&self, claim: &ObjectKey) -> Option<Unannounced> {
+    pub(in crate::reconciler) fn stored_reason(&self, claim: &ObjectKey) -> Option<Unannounced> {
         let mut conditions = self.cache.claims.get(claim)?.as_ref()?.conditions.iter();
         let found =
             conditions.find(|condition| condition.type_ == ANNOUNCED && condition.status != "True")?;
@@ -93,7 +93,11 @@ impl<'a> View<'a> {
     }
 
     /// Whether clients can reach a claim's address; `None` until the BGP lists are complete.
-    pub(super) fn is_served(&self, claim: &Claim, stored: Option<Unannounced>) -> Option<bool> {
+    pub(in crate::reconciler) fn is_served(
+        &self,
+        claim: &Claim,
+        stored: Option<Unannounced>,
+    ) -> Option<bool> {
         self.verdict(claim, stored)
             .map_or(Some(false), |verdict| verdict.is_served)
     }

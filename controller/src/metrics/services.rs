@@ -1,0 +1,68 @@
+//! The metrics with one series per Service and address. Their labels are formatted only during a scrape.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::k8s::service::ServiceKey;
+use ferrolb_core::reason::Reason;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder};
+use prometheus_client::metrics::MetricType;
+use tokio::sync::watch;
+
+/// The names are shared with the reconciler's cache.
+#[derive(Debug)]
+pub(crate) struct ServiceLabels {
+    pub(crate) service: ServiceKey,
+    pub(crate) address: IpAddr,
+    pub(crate) node: Option<NodeName>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ServiceSeries {
+    pub(crate) announced: Vec<(ServiceLabels, bool)>,
+    pub(crate) failed: Vec<(ServiceLabels, Reason)>,
+}
+
+/// Clones share the series.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ServiceMetrics(watch::Sender<ServiceSeries>);
+
+impl ServiceMetrics {
+    pub(super) fn set(&self, series: ServiceSeries) {
+        self.0.send_replace(series);
+    }
+}
+
+impl Collector for ServiceMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let series = self.0.borrow();
+        let help =
+            "1 while a Service's address is announced, or else 0. The node is its owner, if it has one.";
+        let mut metric = encoder.encode_descriptor("service_announced", help, None, MetricType::Gauge)?;
+        for (labels, is_announced) in &series.announced {
+            labels.encode(&mut metric, None, *is_announced)?;
+        }
+        let help = "1 while a Service's address fails its check through a node, by reason.";
+        let mut metric = encoder.encode_descriptor("service_check_failed", help, None, MetricType::Gauge)?;
+        for (labels, reason) in &series.failed {
+            labels.encode(&mut metric, Some(*reason), true)?;
+        }
+        Ok(())
+    }
+}
+
+impl ServiceLabels {
+    fn encode(&self, metric: &mut MetricEncoder<'_>, reason: Option<Reason>, value: bool) -> fmt::Result {
+        let address = self.address.to_string();
+        let mut labels = vec![
+            ("service_namespace", self.service.namespace()),
+            ("service_name", self.service.name()),
+            ("address", address.as_str()),
+            ("node", self.node.as_ref().map_or("", NodeName::as_str)),
+        ];
+        labels.extend(reason.map(|it| ("reason", it.as_str())));
+        metric.encode_family(&labels)?.encode_gauge(&i64::from(value))
+    }
+}
