@@ -51,7 +51,7 @@ enum Command {
     },
     /// Check the cluster for known setup mistakes
     Doctor {
-        /// Also connect from this machine to the Services' TCP ports; -n limits that to a namespace
+        /// Also connect from this machine to the Services' TCP and UDP ports; -n limits that to a namespace
         #[arg(long)]
         connect: bool,
     },

@@ -1,6 +1,7 @@
 //! The problems that show in objects themselves, for `status`, `explain` and `doctor`.
 
 pub(crate) mod bgp;
+pub(crate) mod checks;
 mod claims;
 pub(crate) mod control_plane;
 pub(crate) mod datapath;
@@ -51,6 +52,7 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     for (address, claim) in &snapshot.claims {
         if namespace.is_none() || snapshot::holders(claim).any(|key| is_shown(&key)) {
             findings.extend(of_claim(snapshot, *address, claim));
+            findings.extend(checks::of_address(snapshot, *address));
             findings.extend(bgp::of_route(snapshot, &routing, *address));
             findings
                 .extend(of_subnet(snapshot, *address, claim).filter(|it| pools.insert(it.object.clone())));

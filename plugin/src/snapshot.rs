@@ -1,6 +1,7 @@
 //! The objects of a cluster at one moment.
 
 pub(crate) mod bgp;
+pub(crate) mod checks;
 pub(crate) mod control_plane;
 #[cfg(test)]
 pub(crate) mod fixture;

@@ -25,8 +25,8 @@ const OTHER_SERVICES: &str = "Services of other types";
 pub(super) struct Diagnosis {
     findings: Vec<Finding>,
     /// Only with `--connect`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    connections: Option<Vec<connect::Connection>>,
+    #[serde(flatten)]
+    connections: Option<connect::Tried>,
 }
 
 /// `namespace` limits the connections.

@@ -1,5 +1,6 @@
 //! `explain`: why a Service has its address, which node announces it, and how traffic reaches its pods.
 
+mod check;
 mod nodes;
 mod pods;
 mod ports;
@@ -22,6 +23,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde::Serialize;
 
+use self::check::CheckReport;
 use self::nodes::NodeReport;
 use self::survival::Survival;
 use super::status::bgp::SessionReport;
@@ -96,6 +98,10 @@ struct AddressReport {
     away_from_pods: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     wait: Option<AddressWait>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    check: Option<CheckReport>,
+    #[serde(skip)]
+    ping: Option<&'static str>,
     nodes: Vec<NodeReport>,
     #[serde(skip_serializing_if = "Option::is_none")]
     bgp: Option<Route>,
@@ -140,6 +146,8 @@ impl Explanation {
                 last_move: None,
                 away_from_pods: None,
                 wait: None,
+                check: None,
+                ping: None,
                 nodes: Vec::new(),
                 bgp: None,
             }],
@@ -265,6 +273,7 @@ impl Explanation {
         }
         if let Some(claim) = claim {
             findings.extend(problems::of_claim(snapshot, address, claim));
+            findings.extend(problems::checks::of_address(snapshot, address));
             findings.extend(problems::of_subnet(snapshot, address, claim));
         }
         let state = describe_state(claim, pool.is_some());
@@ -284,6 +293,8 @@ impl Explanation {
             last_move: claim.and_then(snapshot::last_move),
             away_from_pods: pods::away_from_pods(snapshot, placement, address, &nodes),
             wait: wait::find(snapshot, address, Timestamp::now()),
+            check: is_held.then(|| CheckReport::of(snapshot, address)),
+            ping: check::ping(snapshot, address),
             nodes,
             bgp: routing.route(address),
         });
@@ -444,6 +455,12 @@ impl Report for Explanation {
                 let (interfaces, mac) = (list(&owner.interfaces), list(&owner.mac_address));
                 screen.field("Owner", &format!("{} on {interfaces}, MAC {mac}", owner.node));
             }
+            if let Some(it) = &address.check {
+                screen.field("Check", &it.message);
+            }
+            if let Some(text) = address.ping {
+                screen.field("Ping", text);
+            }
             if let Some(text) = &address.away_from_pods {
                 screen.field("Placement", text);
             }
@@ -491,7 +508,7 @@ mod tests {
         advertisement, failed, local, routed, routed_claim, routed_pool, set_sessions,
     };
     use crate::snapshot::fixture::{
-        API_VIP, VIP, annotated, assert_has, claim, condition, healthy, local_claim, merged, node,
+        API_VIP, VIP, annotated, assert_has, checked, claim, condition, healthy, local_claim, merged, node,
         only_control_plane, pool, reporting, service, slice, state, stopped, unreachable, with,
         with_control_plane,
     };
@@ -506,6 +523,37 @@ mod tests {
             .into_iter()
             .map(|node| node.role.as_str().to_owned())
             .collect()
+    }
+
+    #[test]
+    fn gives_the_result_of_the_address_check() {
+        let (mut alone, mut idle) = (checked(&[]), checked(&[]));
+        alone.nodes.retain(|name, _| name == "n1");
+        idle.slices = Some([].into());
+        let inconclusive = |port| checked(&[("n1", "CheckInconclusive", port)]);
+        for (snapshot, parts) in [
+            (
+                checked(&[]),
+                ["found no fault in ARP or TCP", "answerPing is false"],
+            ),
+            (idle, ["found no fault in ARP;", "no TCP port has a ready pod"]),
+            (alone, ["Not checked", "needs a second node"]),
+            (reporting(&[state("n1", &[])]), ["Not checked", "checkAddresses"]),
+            (healthy(), ["no current NodeState", "!Ping"]),
+            (inconclusive(None), ["Inconclusive: no peer", "!warning"]),
+            (
+                inconclusive(Some(80)),
+                ["port 80 answers through no node", "!warning"],
+            ),
+            (
+                checked(&[("n1", "PortClosed", Some(80))]),
+                ["Failed with PortClosed", "targetPort 8080"],
+            ),
+        ] {
+            assert_has(plain(&explain(&snapshot, "web")), &parts);
+        }
+        let moved = explain(&checked(&[("n2", "Unanswered", None)]), "web");
+        assert_eq!(moved.addresses[0].nodes[1].role.as_str(), "Unanswered");
     }
 
     #[test]

@@ -227,6 +227,13 @@ fn movable(snapshot: &Snapshot, target: &Target, node: &str) -> Result<Vec<IpAdd
             !snapshot.is_bgp_only(*address),
             "cannot move {address}: it uses only BGP, so it has no owner, and every eligible node advertises it. To keep traffic off a node, drain it or change the BGPAdvertisement's nodeSelectors"
         );
+        if let Some(reason) = snapshot.check_obstacle(*address, node) {
+            bail!(
+                "cannot move {address} to {node} ({reason}): it has failed the address check. {} {}",
+                reason.meaning(),
+                reason.fix()
+            );
+        }
         if let Some(obstacle) = placement.obstacle(*address, node) {
             bail!(
                 "cannot move {address} to {node} ({obstacle}): {}",
@@ -315,7 +322,9 @@ mod tests {
 
     use super::*;
     use crate::snapshot::fixture::bgp::{routed, routed_pool};
-    use crate::snapshot::fixture::{VIP, annotated, claim, healthy, local_claim, merged, node, slice, with};
+    use crate::snapshot::fixture::{
+        VIP, annotated, checked, claim, healthy, local_claim, merged, node, slice, with,
+    };
 
     #[test]
     fn a_drained_node_keeps_only_what_no_other_can_serve() {
@@ -364,6 +373,21 @@ mod tests {
                 .to_string()
                 .contains("NoHolder")
         );
+    }
+
+    #[test]
+    fn refuses_a_move_to_a_node_that_failed_the_check() {
+        let web = Target::parse("web", "default").unwrap();
+        let snapshot = checked(&[
+            ("n2", "NotForwarded", Some(80)),
+            ("n3", "CheckInconclusive", None),
+        ]);
+        let error = movable(&snapshot, &web, "n2").unwrap_err().to_string();
+        assert!(
+            error.contains("(NotForwarded): it has failed the address check"),
+            "{error}"
+        );
+        assert!(movable(&snapshot, &web, "n3").is_ok());
     }
 
     #[test]

@@ -13,10 +13,11 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 
 use super::nodes;
-use crate::finding::{Finding, Reason};
+use crate::finding::{Finding, Reason, Severity};
 use crate::output::list;
 use crate::placement::Placement;
-use crate::snapshot::{Snapshot, ingress, service_condition};
+use crate::snapshot::service::is_steered;
+use crate::snapshot::{Snapshot, holders, ingress, service_condition};
 
 /// The findings about replies, one per IP family and pool or node.
 pub(super) fn check(snapshot: &Snapshot, placement: &Placement<'_>) -> Vec<Finding> {
@@ -37,7 +38,77 @@ pub(super) fn check(snapshot: &Snapshot, placement: &Placement<'_>) -> Vec<Findi
         .nodes
         .keys()
         .filter_map(|node| of_own_replies(snapshot, node));
-    findings.chain(routes).chain(own).collect()
+    let preferred = Family::ALL.into_iter().flat_map(|family| {
+        snapshot.nodes.keys().filter_map(move |node| {
+            let addresses = snapshot
+                .claims
+                .keys()
+                .copied()
+                .filter(|it| Family::of(*it) == family);
+            of_preferred_route(snapshot, placement, node, addresses)
+        })
+    });
+    findings.chain(routes).chain(preferred).chain(own).collect()
+}
+
+/// Reports a default route that beats the one on the node's main network, if that network has one of the addresses.
+fn of_preferred_route(
+    snapshot: &Snapshot,
+    placement: &Placement<'_>,
+    node: &str,
+    addresses: impl IntoIterator<Item = IpAddr>,
+) -> Option<Finding> {
+    let report = snapshot.states.current.get(node)?;
+    let routes = Some(&report.network.preferred_default_routes).filter(|it| !it.is_empty())?;
+    let main = report
+        .network
+        .interfaces
+        .iter()
+        .find(|it| it.internal_ip.is_some())?;
+    let (family, used) = addresses.into_iter().find_map(|address| {
+        let family = Family::of(address);
+        let used = routes.get(family.as_str()).filter(|it| **it != main.name)?;
+        let (link, all) = placement.network_link(address, node)?;
+        let is_harmless = report.settings.datapath && gateway(snapshot, address).is_some()
+            || all
+                .iter()
+                .any(|it| it.name == *used && it.shares_lan(link, family))
+            || !report.settings.datapath && placement.obstacle(address, node).is_some();
+        (link.name == main.name && link.default_routes.contains(&family) && !is_harmless)
+            .then_some((family.as_str(), used))
+    })?;
+    let link = &main.name;
+    let message = format!(
+        "{node} prefers the {family} default route on {used} to that on {link}, where requests arrive. Its replies to clients behind the router leave by {used}, and may be lost."
+    );
+    let fix = format!(
+        "Remove the default route on {used}, raise its metric, or route the clients' networks through {link}. Ignore this if you have such routes."
+    );
+    Some(Finding::new(Reason::AsymmetricReplies, format!("Node {node}"), message).with_fix(fix))
+}
+
+/// Why replies may not reach clients behind the router. With the datapath, other nodes reply too.
+pub(crate) fn of_return_path(
+    snapshot: &Snapshot,
+    placement: &Placement<'_>,
+    address: IpAddr,
+) -> Option<Finding> {
+    let owner = snapshot.owner(address)?;
+    let services = holders(snapshot.claims.get(&address)?);
+    let all_reply = services
+        .filter_map(|key| snapshot.services.get(&key))
+        .any(is_steered);
+    let others = snapshot.nodes.keys().map(String::as_str).filter(|_| all_reply);
+    [owner]
+        .into_iter()
+        .chain(others)
+        .find_map(|node| of_preferred_route(snapshot, placement, node, [address]))
+        .or_else(|| {
+            of_default_routes(snapshot, placement, &[address])
+                .into_iter()
+                .find(|it| it.severity == Severity::Error)
+        })
+        .or_else(|| of_replies(snapshot, placement, address))
 }
 
 fn of_own_replies(snapshot: &Snapshot, node: &str) -> Option<Finding> {
@@ -97,6 +168,7 @@ pub(crate) fn of_address(snapshot: &Snapshot, placement: &Placement<'_>, address
             Some(Reason::GatewayUnused) => subject.as_ref().is_some_and(|text| it.message.contains(text)),
             _ => snapshot.owner(address) == Some(node),
         };
+        findings.extend(of_preferred_route(snapshot, placement, node, [address]));
         findings.extend(nodes::of_node(snapshot, node).into_iter().filter(applies));
     }
     findings
@@ -270,6 +342,31 @@ mod tests {
         assert_has(&check(&snapshot)[0].message, &["directly on vlan30"]);
         snapshot.add(&pool(json!({"gateways": ["192.0.2.1"]})));
         assert_eq!(check(&snapshot), []);
+    }
+
+    #[test]
+    fn names_a_preferred_default_route_that_leaves_the_lan() {
+        for (used, subnet, count) in [
+            ("eth0", "10.0.0.0/24", 0),
+            ("eth1", "192.0.2.0/24", 0),
+            ("eth1", "10.0.0.0/24", 1),
+            ("wg0", "10.0.0.0/24", 1),
+        ] {
+            let mut node = state("n1", &[]);
+            let network = &mut node["network"];
+            network["preferredDefaultRoutes"] = json!({"IPv4": used});
+            network["interfaces"][0]["internalIP"] = "192.0.2.11".into();
+            let eth1 =
+                json!({"name": "eth1", "macAddress": "", "subnets": [subnet], "defaultRoutes": ["IPv4"]});
+            network["interfaces"].as_array_mut().unwrap().push(eth1);
+            let findings = check(&reporting(&[node]));
+            assert_eq!(findings.len(), count, "{used} {subnet}");
+            assert!(
+                findings
+                    .iter()
+                    .all(|it| it.message.contains(&format!("route on {used} to")))
+            );
+        }
     }
 
     #[test]

@@ -83,6 +83,17 @@ pub(crate) fn reporting(states: &[Value]) -> Snapshot {
     snapshot
 }
 
+/// [`reporting`], with the address check and its verdicts about [`VIP`]: node, reason and port.
+pub(crate) fn checked(verdicts: &[(&str, &str, Option<i32>)]) -> Snapshot {
+    reporting(&["n1", "n2", "n3"].map(|node| {
+        let own = verdicts.iter().filter(|it| it.0 == node);
+        let checks =
+            own.map(|it| json!({"address": VIP, "reason": it.1, "port": it.2, "passesThrough": "n3"}));
+        let change = json!({"settings": {"checkAddresses": true}, "checks": Vec::from_iter(checks)});
+        merged(state(node, &[]), change)
+    }))
+}
+
 /// The NodeState of a node with `eth0` on the LAN, whose speaker misses these peers and hears the others.
 pub(crate) fn state(node: &str, missing: &[&str]) -> Value {
     let peers = ["n1", "n2", "n3"].into_iter();

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ferrolb_core::net::address::Family;
 use ferrolb_crds::NodeState;
 use ferrolb_crds::convert::node::{NodeRules, node_info};
-use ferrolb_crds::node_state::{Fault, FaultReason, NodeReport};
+use ferrolb_crds::node_state::{AddressCheck, Fault, FaultReason, NodeReport};
 use ipnet::IpNet;
 use kube::ResourceExt;
 
@@ -19,6 +19,8 @@ pub(crate) struct NodeStates {
     pub(crate) current: BTreeMap<String, NodeReport>,
     /// The nodes that no working speaker hears, each with the nodes that miss it.
     pub(crate) silent: BTreeMap<String, Vec<String>>,
+    /// The `checks` of the current reports, each with its node.
+    pub(super) checks: BTreeMap<IpAddr, Vec<(String, AddressCheck)>>,
     /// Set if they could not be listed.
     pub(crate) skipped: Option<Finding>,
 }
@@ -30,7 +32,19 @@ impl NodeStates {
         let current: BTreeMap<_, _> = states
             .filter(|(node, report)| is_current(snapshot, node, report))
             .collect();
+        let mut checks = BTreeMap::<IpAddr, Vec<_>>::new();
+        for (node, report) in &current {
+            for check in &report.checks {
+                if let Ok(address) = check.address.parse() {
+                    checks
+                        .entry(address)
+                        .or_default()
+                        .push((node.clone(), check.clone()));
+                }
+            }
+        }
         Self {
+            checks,
             silent: silent(snapshot, &current),
             current,
             skipped: None,

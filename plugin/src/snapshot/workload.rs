@@ -6,6 +6,7 @@ use anyhow::Result;
 use futures::future::join;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::core::v1::{Container, Pod};
+use kube::ResourceExt;
 use kube::api::ObjectMeta;
 
 use crate::client::{Client, Selector};
@@ -36,6 +37,13 @@ impl Workload {
         let deployments = deployments?.into_iter().flatten().map(Self::of_deployment);
         let daemon_sets = daemon_sets?.into_iter().flatten().map(Self::of_daemon_set);
         Ok(deployments.chain(daemon_sets).collect())
+    }
+
+    /// Lists the pods in `kube-system` that belong to no workload.
+    pub(crate) async fn static_pods(client: &Client) -> Result<Vec<Self>> {
+        let pods = client.readable::<Pod>(Selector::within("kube-system")).await?;
+        let is_static = |pod: &Pod| pod.owner_references().iter().all(|owner| owner.kind == "Node");
+        Ok(pods.into_iter().filter(is_static).map(Self::of_pod).collect())
     }
 
     pub(crate) fn of_deployment(object: Deployment) -> Self {

@@ -16,7 +16,9 @@ use crate::snapshot::workload::Workload;
 const CILIUM_POOL: &str = "CiliumLoadBalancerIPPool";
 
 pub(super) async fn check_load_balancers(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
-    let workloads = Workload::list(client, Selector::ALL).await?;
+    let mut workloads = Workload::list(client, Selector::ALL).await?;
+    // The snapshot reports it if these pods cannot be listed.
+    workloads.extend(Workload::static_pods(client).await.unwrap_or_default());
     let pools = client.list_foreign(["cilium.io", CILIUM_POOL], &["v2", "v2alpha1"], Selector::ALL);
     Ok(load_balancers(snapshot, &workloads, &pools.await?))
 }
@@ -46,6 +48,9 @@ fn load_balancers(
     for (object, product) in others.chain(cilium) {
         let message = format!("{product} also serves LoadBalancer Services that have no class.");
         let mut finding = Finding::new(Reason::OtherLoadBalancer, object, message);
+        if product == "kube-vip" {
+            finding = finding.with_fix("Set svc_enable to false, which keeps its control plane address. For a static pod, edit its manifest on the node, usually in /etc/kubernetes/manifests.");
+        }
         // Without a pool, FerroLB leaves Services alone.
         if snapshot.pools.is_empty() {
             finding = finding.into_warning();

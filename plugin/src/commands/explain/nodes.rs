@@ -77,6 +77,7 @@ fn obstacle(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr, nod
         false if !snapshot.states.forwards(node, Family::of(address)) => Some(Reason::ForwardingDisabled),
         false => placement
             .obstacle(address, node)
+            .or(snapshot.check_obstacle(address, node))
             .or((!is_ready).then_some(Reason::NodeNotReady)),
     }
 }

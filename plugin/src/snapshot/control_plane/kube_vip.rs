@@ -3,11 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ferrolb_crds::control_plane::{API_SERVER_PORT, NAMESPACE, parse_address};
+use ferrolb_crds::control_plane::{API_SERVER_PORT, parse_address};
 use futures::future::join;
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::Pod;
-use kube::ResourceExt;
 
 use crate::client::{Client, Selector};
 use crate::snapshot::workload::{Workload, is_true};
@@ -23,12 +21,12 @@ pub(crate) struct KubeVip {
 
 /// Ignores a list that fails, because the pods also report a competitor, as `AddressConflict`.
 pub(super) async fn read(client: &Client) -> BTreeMap<IpAddr, Vec<KubeVip>> {
-    let pods = client.readable::<Pod>(Selector::within(NAMESPACE));
+    let pods = Workload::static_pods(client);
     let (pods, daemon_sets) = join(pods, client.readable::<DaemonSet>(Selector::ALL)).await;
-    // The pods of a DaemonSet repeat its settings.
-    let is_static = |pod: &Pod| pod.owner_references().iter().all(|owner| owner.kind == "Node");
-    let pods = pods.into_iter().flatten().filter(is_static).map(Workload::of_pod);
-    let workloads = pods.chain(daemon_sets.into_iter().flatten().map(Workload::of_daemon_set));
+    let workloads = pods
+        .into_iter()
+        .flatten()
+        .chain(daemon_sets.into_iter().flatten().map(Workload::of_daemon_set));
     let mut found = BTreeMap::<IpAddr, Vec<KubeVip>>::new();
     for workload in workloads {
         for address in addresses(&workload) {

@@ -6,19 +6,24 @@ use ferrolb_core::net::subnet;
 use ferrolb_crds::address_claim::ClaimOwner;
 use ferrolb_crds::convert::node::own_addresses;
 use ferrolb_crds::datapath;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 
 use super::dial::Outcome;
-use super::{Connection, TIMEOUT};
+use super::{Connection, TIMEOUT, udp};
 use crate::finding::{Finding, Reason, Severity};
 use crate::output::{list, short_list};
+use crate::placement::Placement;
 use crate::problems;
 use crate::routing::Routing;
 use crate::snapshot::Snapshot;
+use crate::snapshot::checks::CheckState;
 use crate::snapshot::service::{is_steered, ports, protocol, target_port};
 
 const MAX_PORTS: usize = 5;
 const ALLOW: &str = "Allow the port. A node's firewall must allow it as forwarded traffic (the forward chain, or ufw route allow).";
+const LISTEN: &str =
+    "Correct targetPort, and make the application listen on all addresses instead of localhost.";
 const BYPASS: &str = "This machine is on the nodes' LAN, so replies bypass the router. The likely cause is that its stateful firewall sees half of the connection, and drops it as invalid.";
 const AVOID_BYPASS: &str = "Enable the datapath, which replies through the router if the BGPPeers have one address per IP family. Or exempt the pool from the router's state tracking, move the nodes to a VLAN of their own, or use a layer 2 pool.";
 
@@ -26,6 +31,8 @@ const AVOID_BYPASS: &str = "Enable the datapath, which replies through the route
 struct Failure<'a> {
     snapshot: &'a Snapshot,
     routing: &'a Routing<'a>,
+    placement: &'a Placement<'a>,
+    check: CheckState<'a>,
     all: &'a [Connection],
     first: &'a Connection,
     service: &'a Service,
@@ -36,10 +43,18 @@ struct Failure<'a> {
 type Cause = (String, String);
 
 pub(super) fn findings(snapshot: &Snapshot, all: &[Connection]) -> Vec<Finding> {
-    let mut failed: Vec<_> = all.iter().filter(|it| it.result != Outcome::Connected).collect();
-    let group = |it: &Connection| (it.service.clone(), it.address, it.result);
+    let mut failed: Vec<_> = all.iter().filter(|it| it.result.is_failure()).collect();
+    let group = |it: &Connection| {
+        (
+            it.service.clone(),
+            it.address,
+            it.is_udp,
+            it.result,
+            it.is_partial(),
+        )
+    };
     failed.sort_by_key(|it| group(it));
-    let routing = Routing::of(snapshot);
+    let (routing, placement) = (Routing::of(snapshot), Placement::of(snapshot));
     let failures = failed
         .chunk_by(|one, next| group(one) == group(next))
         .filter_map(|same| {
@@ -47,6 +62,8 @@ pub(super) fn findings(snapshot: &Snapshot, all: &[Connection]) -> Vec<Finding> 
             Some(Failure {
                 snapshot,
                 routing: &routing,
+                placement: &placement,
+                check: snapshot.check_state(first.address),
                 all,
                 first,
                 service: snapshot.services.get(&first.service)?,
@@ -79,7 +96,7 @@ fn on_node(snapshot: &Snapshot, all: &[Connection]) -> Option<Finding> {
 impl Failure<'_> {
     fn finding(&self) -> Finding {
         let (service, address, result) = (&self.first.service, self.first.address, &self.first.result);
-        let (reason, outcome) = match result {
+        let (reason, mut outcome) = match result {
             Outcome::NoRoute => (Reason::NoRoute, "found no route".to_owned()),
             Outcome::HostUnreachable => (Reason::HostUnreachable, "found the host unreachable".to_owned()),
             Outcome::Timeout => (
@@ -91,14 +108,21 @@ impl Failure<'_> {
                 "stalled after the handshake".to_owned(),
             ),
             Outcome::Refused => (Reason::PortRefused, "was refused".to_owned()),
-            Outcome::LocalError | Outcome::Connected => (
+            Outcome::LocalError | Outcome::Connected | Outcome::NotRefused => (
                 Reason::ConnectionFailed,
                 format!("failed: {}", list(&self.first.error)),
             ),
         };
+        if self.first.is_partial() {
+            let Connection {
+                attempts, successes, ..
+            } = self.first;
+            outcome += &format!(" in {} of {attempts} attempts", attempts - successes);
+        }
+        let port = if self.first.is_udp { "UDP port" } else { "port" };
         let (cause, fix) = self.cause();
         let message = format!(
-            "Connecting to {address} port {} {outcome}. {cause}",
+            "Connecting to {address} {port} {} {outcome}. {cause}",
             short_list(&self.ports, MAX_PORTS)
         );
         // As on a machine without IPv6.
@@ -106,7 +130,7 @@ impl Failure<'_> {
             && self
                 .all
                 .iter()
-                .any(|it| it.service == *service && it.result == Outcome::Connected);
+                .any(|it| it.service == *service && !it.result.is_failure());
         let finding = Finding::new(reason, format!("Service {service}"), message);
         finding.error_if(!has_other_way).with_fix(fix)
     }
@@ -134,6 +158,24 @@ impl Failure<'_> {
                 fix,
             );
         }
+        if outcome == Outcome::Refused {
+            return self.refused();
+        }
+        if self.first.is_partial() {
+            return cause(
+                "The other attempts succeeded. The likely cause is a pod that does not answer or cannot be reached, or a rate limit.",
+                &format!(
+                    "Check the pods and the pod network of their nodes: kubectl ferrolb explain {}",
+                    self.first.service
+                ),
+            );
+        }
+        if self.first.is_udp && self.ports == [udp::DNS] && self.has_answer(|other| other == address) {
+            return cause(
+                "Another port of the address answers. The likely cause is a DNS server that ignores this client, or a firewall that drops UDP.",
+                "Let the server answer other networks than its own, as with Pi-hole's listening mode ALL, and allow UDP port 53.",
+            );
+        }
         if self.snapshot.is_advertised(address) && self.snapshot.subnet(address).is_none() {
             return self.routed(source);
         }
@@ -143,25 +185,32 @@ impl Failure<'_> {
                 &format!("See: kubectl ferrolb explain {address}"),
             );
         };
-        if outcome == Outcome::Refused {
-            return self.refused();
-        }
+        self.on_layer2(owner, source)
+    }
+
+    /// For a port that never answers, although the cluster reports no cause.
+    fn on_layer2(&self, owner: &ClaimOwner, source: IpAddr) -> Cause {
+        let (address, outcome) = (self.first.address, self.first.result);
         if self.has_answer(|other| other == address) {
             return self.filtered(
                 owner,
                 "Another port of the address answers, so ARP and routing work.",
             );
         }
-        let lan = self
-            .snapshot
-            .subnet(address)
-            .and_then(|lan| subnet::parse(lan, address));
-        if let Some(lan) = lan.filter(|lan| !lan.contains(&source))
+        if let Some(cause) = self
+            .first
+            .working_node
+            .as_ref()
+            .and_then(|it| self.by_node_port(owner, it, source))
+        {
+            return cause;
+        }
+        if let Some(lan) = self.remote_lan(source)
             && !self.has_answer(|other| lan.contains(&other))
         {
             return cause(
                 &format!(
-                    "This machine connects from {source}, outside {lan}, and no tried address there answers. The likely cause is a router's firewall, or a VPN that takes or lacks the route."
+                    "This machine connects from {source}, outside {lan}, and no tried address there answers. The likely cause is a router's firewall, the nodes' forward firewall, or a VPN that takes or lacks the route."
                 ),
                 &format!(
                     "Allow and route traffic from {source} to {lan}, or try from a host in that subnet."
@@ -169,6 +218,14 @@ impl Failure<'_> {
             );
         }
         match outcome {
+            Outcome::HostUnreachable if self.check.resolves() => cause(
+                &format!(
+                    "{} announces it on {}, and the address check has found no fault in ARP or NDP. The likely cause is a filter between this machine and the nodes, or a firewall that rejects the connection.",
+                    owner.node,
+                    list(&owner.interfaces)
+                ),
+                "Check this machine's VLAN, Wi-Fi client isolation, and the firewalls of the router and the node. On macOS, allow your terminal under Privacy & Security, Local Network.",
+            ),
             Outcome::HostUnreachable => unresolved(owner),
             // Only Linux reports a failed ARP request within the time limit.
             _ if cfg!(target_os = "linux") => self.filtered(owner, "ARP did not fail."),
@@ -191,6 +248,7 @@ impl Failure<'_> {
         let owner = snapshot.owner(address);
         let mut found = Vec::from_iter(problems::absence(snapshot));
         found.extend(problems::of_claim(snapshot, address, claim));
+        found.extend(self.failed_check());
         found.extend(problems::bgp::of_route(snapshot, self.routing, address));
         found.extend(owner.and_then(|node| problems::nodes::unreachable(snapshot, node)));
         if !self.has_answer(|other| other == address) {
@@ -212,34 +270,113 @@ impl Failure<'_> {
                     _ => outcome != Outcome::HostUnreachable,
                 }),
         );
+        // If the owner's node port or another port works, so does its return path.
+        let replies_arrive =
+            self.has_answer(|other| other == address) || self.first.working_node.as_deref() == owner;
+        if outcome == Outcome::Timeout
+            && self.remote_lan(source).is_some()
+            && (!replies_arrive || self.first.is_partial() && is_steered(self.service))
+        {
+            found.extend(problems::networks::of_return_path(
+                snapshot,
+                self.placement,
+                address,
+            ));
+        }
         found.into_iter().next()
+    }
+
+    /// The owner's verdict, if it can have this outcome.
+    fn failed_check(&self) -> Option<Finding> {
+        let (snapshot, address) = (self.snapshot, self.first.address);
+        let is_refused = self.first.result == Outcome::Refused;
+        let (node, check) = snapshot.failed_checks(address).find(|(node, check)| {
+            let has_port =
+                !self.first.is_udp && self.ports.iter().any(|it| check.port == Some(i32::from(*it)));
+            snapshot.owner(address) == Some(node)
+                && match Reason::from_code(&check.reason) {
+                    Some(Reason::PortClosed) => is_refused && has_port,
+                    _ => !is_refused || has_port,
+                }
+        })?;
+        problems::checks::of_failure(snapshot, address, node, check)
+    }
+
+    /// The address's subnet, if a router lies between it and this machine.
+    fn remote_lan(&self, source: IpAddr) -> Option<IpNet> {
+        let address = self.first.address;
+        subnet::parse(self.snapshot.subnet(address)?, address).filter(|lan| !lan.contains(&source))
+    }
+
+    /// Whether the address check covers these ports, and has found no fault.
+    fn passes_check(&self) -> bool {
+        self.check == CheckState::Passes && !self.first.is_udp
+    }
+
+    /// For a timeout, although the node port of `working` connects.
+    fn by_node_port(&self, owner: &ClaimOwner, working: &str, source: IpAddr) -> Option<Cause> {
+        let (address, node) = (self.first.address, &owner.node);
+        if working != node {
+            let (cause, fix) = self.filtered(
+                owner,
+                &format!("The node port works on {working}, but not on {node}."),
+            );
+            return Some((
+                cause,
+                format!("{fix} Or run: kubectl ferrolb move {address} {working}"),
+            ));
+        }
+        let host = self.remote_lan(source).map_or("this machine", |_| "the router");
+        let cause = format!(
+            "The node port works on {node}, and the address check has found no fault in ARP or NDP. The likely cause is a static ARP or NDP entry on {host}, or a firewall rule for this address."
+        );
+        let fix = format!(
+            "Delete the entry for {address} on {host}, which must resolve it to {}.{}",
+            list(&owner.mac_address),
+            self.datapath_hint()
+        );
+        self.check.resolves().then_some((cause, fix))
     }
 
     /// Whether a packet came back from one of these addresses.
     fn has_answer(&self, is_among: impl Fn(IpAddr) -> bool) -> bool {
-        let mut answered = self.all.iter().filter(|it| it.result >= Outcome::Refused);
+        let mut answered = self
+            .all
+            .iter()
+            .filter(|it| it.result == Outcome::Refused || it.successes > 0);
         answered.any(|it| is_among(it.address))
     }
 
     fn refused(&self) -> Cause {
-        let ports = ports(self.service).iter().filter(|it| protocol(it) == "TCP");
+        let name = if self.first.is_udp { "UDP" } else { "TCP" };
+        let ports = ports(self.service).iter().filter(|it| protocol(it) == name);
         let refused = ports.filter(|it| self.ports.iter().any(|port| i32::from(*port) == it.port));
-        let targets: Vec<_> = refused.map(target_port).collect();
+        let targets = short_list(&Vec::from_iter(refused.map(target_port)), MAX_PORTS);
+        if self.first.is_udp || self.first.is_partial() {
+            return cause(
+                &format!("The likely cause is that a pod does not listen on {name} targetPort {targets}."),
+                LISTEN,
+            );
+        }
+        if self.passes_check() {
+            return cause(
+                "The address check has found no closed port and no other host with the address. The likely cause is a firewall that rejects this machine.",
+                &format!(
+                    "{ALLOW} If the Service or its pods changed in the last minute, check targetPort {targets}."
+                ),
+            );
+        }
         cause(
             &format!(
-                "A host answered. The likely cause is that the pods do not listen on port {}, that a firewall rejects the connection, or that another host uses the address.",
-                short_list(&targets, MAX_PORTS)
+                "A host answered. The likely cause is that the pods do not listen on port {targets}, that a firewall rejects the connection, or that another host uses the address."
             ),
-            "Correct targetPort, and make the application listen on all addresses instead of localhost.",
+            LISTEN,
         )
     }
 
     /// For an address that clients reach through a router.
     fn routed(&self, source: IpAddr) -> Cause {
         let (snapshot, address, outcome) = (self.snapshot, self.first.address, self.first.result);
-        if outcome == Outcome::Refused {
-            return self.refused();
-        }
         let mut lans = snapshot.nodes.keys().flat_map(|node| snapshot.lans(node));
         let is_on_lan = lans.any(|lan| lan.contains(&source));
         let route = format!(
@@ -263,22 +400,35 @@ impl Failure<'_> {
     }
 
     fn filtered(&self, owner: &ClaimOwner, evidence: &str) -> Cause {
-        let (node, key) = (&owner.node, &self.first.service);
+        let node = &owner.node;
+        if self.passes_check() {
+            let cause = format!(
+                "{evidence} The address check has found no fault in kube-proxy or the pods. The likely cause is a firewall on {node} that forwards only the cluster's traffic, or one on the way."
+            );
+            return (cause, ALLOW.to_owned());
+        }
         let fix = match is_steered(self.service) {
+            true => format!("{ALLOW}{}", self.datapath_hint()),
+            false => format!("{ALLOW} Check kube-proxy and the pod network on {node}."),
+        };
+        let cause = format!(
+            "{evidence} The likely cause is a firewall on the way to {node} or on it, or a pod that {node} cannot reach."
+        );
+        (cause, fix)
+    }
+
+    /// A sentence to append to a fix. Empty without the datapath.
+    fn datapath_hint(&self) -> String {
+        let key = &self.first.service;
+        match is_steered(self.service) {
             true => format!(
-                "{ALLOW} To rule out the datapath: kubectl -n {} annotate service {} {}=kube-proxy",
+                " To rule out the datapath: kubectl -n {} annotate service {} {}=kube-proxy",
                 key.namespace(),
                 key.name(),
                 datapath::ANNOTATION
             ),
-            false => format!("{ALLOW} Check kube-proxy and the pod network on {node}."),
-        };
-        (
-            format!(
-                "{evidence} The likely cause is a firewall on the way to {node} or on it, or a pod that {node} cannot reach."
-            ),
-            fix,
-        )
+            false => String::new(),
+        }
     }
 }
 
@@ -307,16 +457,16 @@ fn cause(cause: &str, fix: &str) -> Cause {
 
 #[cfg(test)]
 mod tests {
-    use ferrolb_core::k8s::service::ServiceKey;
     use serde_json::json;
 
+    use super::super::tests::connection;
     use super::Outcome::{Connected, HostUnreachable, LocalError, NoRoute, Refused, Stalled, Timeout};
     use super::*;
     use crate::finding::reasons;
     use crate::snapshot::fixture::bgp::{ROUTED_VIP, failed, routed, set_sessions};
     use crate::snapshot::fixture::{
-        VIP, assert_has, claim, conditioned, healthy, merged, node_at, service, stopped, unreachable, web,
-        with,
+        assert_has, checked, claim, conditioned, healthy, merged, node_at, service, stopped, unreachable,
+        web, with,
     };
 
     const LAN: &str = "192.0.2.100";
@@ -324,15 +474,11 @@ mod tests {
 
     /// Connections to the ports 80 and up of `default/web`.
     fn connections(source: &str, outcomes: &[Outcome]) -> Vec<Connection> {
-        let connection = |(result, port): (&Outcome, u16)| Connection {
-            service: ServiceKey::new("default", "web"),
-            address: VIP.parse().unwrap(),
-            port,
-            source: source.parse().ok(),
-            result: *result,
-            error: None,
-        };
-        outcomes.iter().zip(80..).map(connection).collect()
+        outcomes
+            .iter()
+            .zip(80..)
+            .map(|(outcome, port)| connection(source, port, &[*outcome]))
+            .collect()
     }
 
     fn check(snapshot: &Snapshot, source: &str, outcomes: &[Outcome], expected: &str) {
@@ -387,6 +533,88 @@ mod tests {
         check(&wireless, LAN, &[HostUnreachable], "promisc");
         check(&stopped(&[]), LAN, &[HostUnreachable], "helm install");
         check(&unreachable("n1", &[]), LAN, &[Timeout], "NodeUnreachable");
+    }
+
+    #[test]
+    fn rules_out_what_the_address_check_has_cleared() {
+        for (source, outcome, working, parts) in [
+            (
+                REMOTE,
+                Timeout,
+                Some("n2"),
+                ["firewall on n1 that forwards only", "!static"],
+            ),
+            (
+                REMOTE,
+                Timeout,
+                Some("n1"),
+                ["static ARP or NDP entry on the router", "!forwards only"],
+            ),
+            (REMOTE, Timeout, None, ["outside 192.0.2.0/24", "!kube-proxy"]),
+            (
+                LAN,
+                Timeout,
+                None,
+                ["firewall on n1 that forwards only", "!cannot reach"],
+            ),
+            (
+                LAN,
+                HostUnreachable,
+                None,
+                ["between this machine and the nodes", "!hypervisor"],
+            ),
+            (LAN, Refused, None, ["rejects this machine", "!do not listen"]),
+        ] {
+            let mut tried = connection(source, 80, &[outcome]);
+            tried.working_node = working.map(str::to_owned);
+            assert_has(format!("{:?}", findings(&checked(&[]), &[tried])), &parts);
+        }
+        let verdict = |node, reason| checked(&[(node, reason, Some(80))]);
+        check(
+            &verdict("n1", "CheckInconclusive"),
+            LAN,
+            &[Timeout],
+            "cannot reach",
+        );
+        check(
+            &verdict("n1", "NotForwarded"),
+            LAN,
+            &[Timeout],
+            "cause is NotForwarded",
+        );
+        check(&verdict("n2", "NotForwarded"), LAN, &[Timeout], "forwards only");
+        check(
+            &verdict("n1", "PortClosed"),
+            LAN,
+            &[Refused],
+            "cause is PortClosed",
+        );
+        check(
+            &verdict("n1", "PortClosed"),
+            LAN,
+            &[Connected, Refused],
+            "A host answered",
+        );
+    }
+
+    #[test]
+    fn reports_partial_failures_and_udp_ports() {
+        let text = |tried: &[Connection]| format!("{:?}", findings(&checked(&[]), tried));
+        let partial = connection(LAN, 80, &[Connected, Timeout, Connected]);
+        assert_has(text(&[partial]), &["in 1 of 3 attempts", "!firewall"]);
+        let udp = |port, outcome| Connection {
+            is_udp: true,
+            ..connection(LAN, port, &[outcome])
+        };
+        assert_eq!(text(&[udp(514, Outcome::NotRefused)]), "[]");
+        assert_has(
+            text(&[udp(514, Outcome::NotRefused), udp(53, Timeout)]),
+            &["UDP port 53", "!Another port"],
+        );
+        assert_has(
+            text(&[connection(LAN, 53, &[Connected]), udp(53, Timeout)]),
+            &["ignores this client"],
+        );
     }
 
     #[test]

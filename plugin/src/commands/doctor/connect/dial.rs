@@ -29,6 +29,14 @@ pub(super) enum Outcome {
     Stalled,
     Refused,
     Connected,
+    /// A UDP port sent neither a reply nor an error, so it is open or filtered.
+    NotRefused,
+}
+
+impl Outcome {
+    pub(super) fn is_failure(self) -> bool {
+        !matches!(self, Self::Connected | Self::NotRefused)
+    }
 }
 
 pub(super) struct Attempt {
@@ -38,7 +46,6 @@ pub(super) struct Attempt {
 }
 
 pub(super) async fn dial(target: SocketAddr, limit: Duration) -> Attempt {
-    let source = source(target).ok();
     let attempt = async {
         let stream = tokio::time::timeout(limit, TcpStream::connect(target)).await;
         let Ok(stream) = stream else {
@@ -46,14 +53,24 @@ pub(super) async fn dial(target: SocketAddr, limit: Duration) -> Attempt {
         };
         close(stream?.into_std()?.into(), limit).await
     };
-    let (outcome, error) = match attempt.await {
-        Ok(outcome) => (outcome, None),
-        Err(error) => (classify(&error, source.is_some()), Some(error.to_string())),
-    };
-    Attempt {
-        source,
-        outcome,
-        error,
+    Attempt::new(target, attempt.await)
+}
+
+impl Attempt {
+    pub(super) fn new(target: SocketAddr, result: io::Result<Outcome>) -> Self {
+        let source = udp_socket(target)
+            .and_then(|it| it.local_addr())
+            .ok()
+            .map(|it| it.ip());
+        let (outcome, error) = match result {
+            Ok(outcome) => (outcome, None),
+            Err(error) => (classify(&error, source.is_some()), Some(error.to_string())),
+        };
+        Self {
+            source,
+            outcome,
+            error,
+        }
     }
 }
 
@@ -67,14 +84,14 @@ async fn close(socket: Socket, limit: Duration) -> io::Result<Outcome> {
 }
 
 /// Connecting a UDP socket looks up the route, and sends nothing.
-fn source(target: SocketAddr) -> io::Result<IpAddr> {
+pub(super) fn udp_socket(target: SocketAddr) -> io::Result<UdpSocket> {
     let any: IpAddr = match target {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(target)?;
-    Ok(socket.local_addr()?.ip())
+    Ok(socket)
 }
 
 /// Systems differ in their error for a missing route, so the route lookup decides.

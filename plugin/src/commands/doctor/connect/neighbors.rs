@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::Connection;
-use super::dial::Outcome;
 use crate::finding::{Finding, Reason};
 use crate::snapshot::Snapshot;
 
@@ -24,7 +23,9 @@ pub(super) fn check(
         let mut columns = line.split_whitespace();
         let (address, mac): (IpAddr, _) = (columns.next()?.parse().ok()?, columns.nth(2)?);
         let tried = || connections.iter().filter(|it| it.address == address);
-        let owner = snapshot.announcement(address).filter(|_| tried().next().is_some())?;
+        let owner = snapshot
+            .announcement(address)
+            .filter(|_| tried().next().is_some())?;
         let expected = owner.mac_address.as_ref()?;
         let state = snapshot.states.current.get(&owner.node);
         let is_owners = match state {
@@ -34,14 +35,17 @@ pub(super) fn check(
         if mac == INCOMPLETE || mac == expected || is_owners {
             return None;
         }
-        let mut message = format!("This machine resolves it to {mac}, but its owner {} has {expected}. Another host uses the address.",
+        let mut message = format!(
+            "This machine resolves it to {mac}, but its owner {} has {expected}. \
+             Another host uses the address, or the ARP entry is static.",
             owner.node
         );
-
-        let works = tried().all(|it| it.result == Outcome::Connected);
-if works { message += " Or a Wi-Fi bridge or proxy ARP answers for the owner, which is harmless."; }
-let finding = Finding::new(Reason::ForeignHost, format!("Address {address}"), message);
-Some((address, finding.error_if(!works)))
+        let works = !tried().any(|it| it.result.is_failure());
+        if works {
+            message += " Or a Wi-Fi bridge or proxy ARP answers for the owner, which is harmless.";
+        }
+        let finding = Finding::new(Reason::ForeignHost, format!("Address {address}"), message);
+        Some((address, finding.error_if(!works)))
     });
     entries.collect()
 }
@@ -56,9 +60,10 @@ pub(super) fn skipped() -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use ferrolb_core::k8s::service::ServiceKey;
     use serde_json::json;
 
+    use super::super::dial::Outcome;
+    use super::super::tests::connection;
     use super::*;
     use crate::finding::Severity;
     use crate::snapshot::fixture::{VIP, claim, merged, with};
@@ -78,14 +83,7 @@ mod tests {
                  192.0.2.1  0x1  0x2  02:00:00:00:00:fe  *  eth0\n\
                  {VIP}  0x1  0x2  {mac}  *  eth0\n"
             );
-            let connection = Connection {
-                service: ServiceKey::new("default", "web"),
-                address: VIP.parse().unwrap(),
-                port: 80,
-                source: None,
-                result,
-                error: None,
-            };
+            let connection = connection("", 80, &[result]);
             let found = check(&snapshot, &[connection], &table).into_values();
             assert!(found.map(|it| it.severity).eq(expected), "{mac} {result:?}");
         }
