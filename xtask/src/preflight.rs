@@ -2,6 +2,7 @@
 
 use std::env;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
@@ -39,6 +40,15 @@ pub(crate) fn check() -> Result<()> {
         );
     }
     ensure!(problems.is_empty(), "{}", problems.join("\n"));
+    Ok(())
+}
+
+/// The lab tier's hypervisors and bridged nodes set this module's sysctls, which does not load it.
+pub(crate) fn check_bridge_netfilter() -> Result<()> {
+    ensure!(
+        Path::new("/proc/sys/net/bridge/bridge-nf-call-iptables").exists(),
+        "The lab tests need the kernel module br_netfilter. Run `sudo modprobe br_netfilter`, on the host if this is a container."
+    );
     Ok(())
 }
 

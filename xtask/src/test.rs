@@ -66,6 +66,9 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     if needs_cluster {
         preflight::check().context("cannot run the end-to-end tests (`cargo test` runs the others)")?;
     }
+    if args.tiers.is_empty() || args.tiers.contains(&Tier::Lab) {
+        preflight::check_bridge_netfilter()?;
+    }
     let suite = args.suite(workspace)?;
     let mut nextest = args.nextest(workspace, "run", suite)?;
     if needs_cluster {
