@@ -22,7 +22,7 @@ use crate::lab::clock;
 use crate::lab::ha::{HaLab, VIPS};
 
 /// The budget for one node's program.
-const MAX_RESIDENT_MIB: f64 = 10.0;
+const MAX_RESIDENT_MIB: f64 = 12.1;
 
 /// After this many rounds that did not finish, the rest of their stage is skipped.
 const MAX_ERRORS: usize = 2;

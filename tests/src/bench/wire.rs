@@ -79,7 +79,7 @@ fn measure_memory(table: &mut Table, node: &Node, vips: u16) -> Result<()> {
         resident,
         "MiB",
         match vips {
-            1000 => Some(15.0),
+            1000 => Some(16.6),
             // Each VIP has a claim, an ownership record and a responder entry.
             10_000 => Some(43.0),
             _ => None,

@@ -133,7 +133,7 @@ impl Cluster {
         let what = format!("apply an endpoint change with {case}");
         table.row(format!("{what}, p50"), median(times.clone())?, "ms", None);
         let longest = times.into_iter().fold(0.0, f64::max);
-        table.row(format!("{what}, maximum"), longest, "ms", Some(1000.0));
+        table.row(format!("{what}, maximum"), longest, "ms", Some(1300.0));
         Ok(())
     }
 

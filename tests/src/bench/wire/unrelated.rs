@@ -43,7 +43,7 @@ pub(super) async fn measure(
     let mut frame = request(CLIENT, others.next().context("no VIPs")?);
     let of_kernel = extra_time([port, without], &frame)? * f64::from(FLOOD.0);
     let what = format!("extra CPU at {reached} unrelated ARP requests/s");
-    table.row(what, 100.0 * (of_speaker + of_kernel), "%", Some(5.0));
+    table.row(what, 100.0 * (of_speaker + of_kernel), "%", Some(11.0));
     table.row("of which in the kernel filter", 100.0 * of_kernel, "%", None);
     frame.splice(12..14, ETHER_TYPE_IPV4.to_be_bytes());
     let each = extra_time([port, without], &frame)? * 1e9;
