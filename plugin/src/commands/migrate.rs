@@ -26,6 +26,7 @@ mod requests;
 mod settings;
 mod skipped;
 mod source;
+mod subnets;
 mod unknown;
 
 use std::collections::BTreeSet;
@@ -118,7 +119,8 @@ impl Migration {
 
     /// Frees the source's objects once they are read, because they need more memory than the pools.
     fn of(product: &Product, source: &mut Source) -> Result<Self> {
-        let (config, unknown_state) = ((product.read)(source)?, source.unknown_state());
+        let (mut config, unknown_state) = ((product.read)(source)?, source.unknown_state());
+        subnets::narrow(&mut config.pools, &source.snapshot);
         let pool_object = source.objects.iter().find(|it| (product.has_pools)(it));
         let pool_object = pool_object.map(manifests::Manifest::describe);
         source.objects = Vec::new();

@@ -4,6 +4,7 @@ mod advertisements;
 mod bgp;
 mod formats;
 mod known;
+mod monitoring;
 mod pool_index;
 mod settings;
 
@@ -47,6 +48,9 @@ pub(super) const PRODUCT: Product = Product {
         Resource(GROUP, "BFDProfile", &["v1beta1"], Scope::Cluster),
         Resource(GROUP, "Community", &["v1beta1"], Scope::Cluster),
         Resource(bgp::FRR_GROUP, "FRRConfiguration", &["v1beta1"], Scope::Optional),
+        Resource(monitoring::GROUP, "PodMonitor", &["v1"], Scope::Optional),
+        Resource(monitoring::GROUP, "ServiceMonitor", &["v1"], Scope::Optional),
+        Resource(monitoring::GROUP, "PrometheusRule", &["v1"], Scope::Optional),
         Resource("", "ConfigMap", &["v1"], Scope::Product),
         Resource("apps", "DaemonSet", &["v1"], Scope::Product),
         Resource("apps", "Deployment", &["v1"], Scope::Product),
@@ -141,6 +145,7 @@ fn read(source: &Source) -> Result<Config> {
     let mut advertised = routed.keys().filter_map(|position| config.pools.get(*position));
     config.bgp.is_optional = advertised.all(Pool::announces_all);
     config.findings.extend(settings::check(source));
+    config.findings.extend(monitoring::check(source));
     Ok(config)
 }
 

@@ -6,8 +6,10 @@ mod helm;
 mod kube_vip;
 mod lockout;
 mod metallb;
+mod monitoring;
 mod samples;
 mod selectors;
+mod subnets;
 mod unknown;
 
 use serde_json::json;

@@ -209,7 +209,7 @@ fn excluded_interfaces(object: &Manifest) -> Option<Setting> {
                 "MetalLB does not announce on interfaces that match {}.",
                 custom.join(", ")
             ),
-            "Exclude them in each pool's layer2 interfaces, as in [\"*\", \"!eth1\"].".to_owned(),
+            "Exclude them in each pool's layer2 interfaces, with an entry such as \"!eth1\".".to_owned(),
         )
     })
 }
