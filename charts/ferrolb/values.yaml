@@ -66,6 +66,10 @@ monitoring:
     enabled: false
     # Names of alerts to leave out.
     disabledAlerts: []
+    # Names of nodes that may be switched off without raising FerroLBSpeakerMissing.
+    optionalNodes: []
+    # URL of the directory that contains docs/, for each alert's runbook_url. Defaults to a released chart's tag on GitHub.
+    runbookBaseURL: ""
   dashboard:
     # Create a ConfigMap with files/dashboard.json for Grafana's dashboard sidecar.
     enabled: false
@@ -77,7 +81,7 @@ monitoring:
 # Let OpenShift assign user IDs, and create SecurityContextConstraints. Implied if Helm detects OpenShift.
 openshift: false
 
-# AddressPools to create. Each entry has a name and the fields of an AddressPool spec.
+# AddressPools to create. Each entry has a name, optional labels and annotations, and the fields of an AddressPool spec.
 #   addressPools:
 #   - name: home
 #     addresses: ["192.168.1.200-192.168.1.240", "2001:db8::/120"]
@@ -157,6 +161,8 @@ speaker:
   burstRate: 50
   # Maximum seconds between announcements of each address. Most switches expire table entries after 300 s.
   refreshInterval: 100
+  # Let peers check each layer 2 address by ARP or NDP and TCP SYN, and move it away from a node that fails.
+  checkAddresses: true
   # Reply to pings for Service addresses. The node's kernel still forwards them; see docs/troubleshooting.md.
   answerPing: false
   # Maximum interfaces per node to announce on, not counting pod and container interfaces. Capped at 4096 and

@@ -1,5 +1,6 @@
 # A Prometheus rule file. It expects the target labels that the chart's PodMonitors set: `node`, and `job` with the
-# value ferrolb-controller, ferrolb-speaker, ferrolb-proxy or ferrolb-control-plane.
+# value ferrolb-controller, ferrolb-speaker, ferrolb-proxy or ferrolb-control-plane. Scrape the controllers with
+# `honor_labels: true`. Each runbook_url is relative to the repository, and the chart completes it.
 #
 # Some counters first appear with a value above zero, which increase() ignores. Rules on those counters use
 # `M unless M == last_over_time(M[...] offset ...)`, which selects series that are new or have changed.
@@ -7,14 +8,76 @@ groups:
 - name: ferrolb
   rules:
   - alert: FerroLBAddressNotAnnounced
-    expr: max by (reason) (ferrolb_controller_unannounced_addresses) > 0
+    expr: max by (reason) (ferrolb_controller_unannounced_addresses{reason!="NoAdvertisement"}) > 0
     for: 2m
     labels: {severity: critical}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbaddressnotannounced
       summary: No node announces an allocated address.
       description: >-
         Addresses not announced because of {{ $labels.reason }}: {{ $value }}.
         Find them with `kubectl get addressclaims`.
+        {{- range $i, $s := query "max by (service_namespace, service_name) (ferrolb_controller_service_announced == 0)"
+        | sortByLabel "service_name" }}
+        {{- if eq $i 0 }} Unannounced for any reason:{{ end }}
+        {{- if lt $i 10 }} {{ $s.Labels.service_namespace }}/{{ $s.Labels.service_name }}{{ else if eq $i 10 }} and more{{ end }}
+        {{- end }}
+
+  - alert: FerroLBServiceNotSelected
+    expr: max(ferrolb_controller_unannounced_addresses{reason="NoAdvertisement"}) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbservicenotselected
+      summary: No layer2 entry or BGPAdvertisement selects a Service, or its pool is missing.
+      description: >-
+        Addresses without an advertisement: {{ $value }}.
+        {{- range $i, $s := query "max by (service_namespace, service_name) (ferrolb_controller_service_announced == 0)"
+        | sortByLabel "service_name" }}
+        {{- if eq $i 0 }} Unannounced for any reason:{{ end }}
+        {{- if lt $i 10 }} {{ $s.Labels.service_namespace }}/{{ $s.Labels.service_name }}{{ else if eq $i 10 }} and more{{ end }}
+        {{- end }}
+
+  - alert: FerroLBAddressUnreachable
+    expr: |
+      max by (service_namespace, service_name, address, node, reason) (
+        ferrolb_controller_service_check_failed{reason!="PortClosed"} == 1
+          and on (address, node) ferrolb_controller_service_announced == 1
+      )
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbaddressunreachable
+      summary: Clients fail to connect to an announced address.
+      description: >-
+        Service {{ $labels.service_namespace }}/{{ $labels.service_name }} fails its check on {{ $labels.address }}
+        through its owner {{ $labels.node }}: {{ $labels.reason }}.
+
+  - alert: FerroLBNodeFailsCheck
+    expr: |
+      max by (service_namespace, service_name, address, node, reason) (
+        ferrolb_controller_service_check_failed{reason!="PortClosed"} == 1
+          unless on (address, node) ferrolb_controller_service_announced == 1
+      )
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbnodefailscheck
+      summary: An address has moved away from a node that cannot serve it.
+      description: >-
+        Node {{ $labels.node }} cannot serve {{ $labels.address }} of
+        Service {{ $labels.service_namespace }}/{{ $labels.service_name }}: {{ $labels.reason }}.
+
+  - alert: FerroLBPortClosed
+    # Not critical, because a Service may list a port that no client uses.
+    expr: max by (service_namespace, service_name, address) (ferrolb_controller_service_check_failed{reason="PortClosed"}) == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbportclosed
+      summary: A ready pod refuses connections to a port of its Service.
+      description: >-
+        Service {{ $labels.service_namespace }}/{{ $labels.service_name }} has a closed port on {{ $labels.address }}.
 
   - alert: FerroLBServicePending
     # A former leader keeps exporting its last value.
@@ -22,17 +85,35 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbservicepending
       summary: A LoadBalancer Service has no external IP.
       description: "Pending Services: {{ $value }}. `kubectl describe service` gives the cause and the fix."
 
+  - alert: FerroLBRequestNotMet
+    # Pending Services count as refused too.
+    expr: |
+      max(
+        sum without (reason) (ferrolb_controller_services_refused) - ferrolb_controller_services_waiting
+          and ferrolb_controller_leading == 1
+      ) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbrequestnotmet
+      summary: A Service has an external IP, but its request is not met.
+      description: "Services with an unmet request: {{ $value }}. `kubectl ferrolb doctor` gives the cause and the fix."
+
   - alert: FerroLBPoolNearlyFull
-    # The smallest pools are usually meant to be full.
+    # The smallest pools, and those that were as full six hours ago, are usually meant to be full.
     expr: |
       max by (pool, family) (ferrolb_controller_pool_addresses{state="available"})
         <= 0.1 * (max by (pool, family) (ferrolb_controller_pool_addresses{state="total"}) >= 5)
+      unless max by (pool, family) (ferrolb_controller_pool_addresses{state="available"})
+        >= min by (pool, family) (min_over_time(ferrolb_controller_pool_addresses{state="available"}[1d] offset 6h))
     for: 15m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbpoolnearlyfull
       summary: An address pool is at least 90% full.
       description: >-
         Free {{ $labels.family }} addresses in pool {{ $labels.pool }}: {{ $value }}.
@@ -51,16 +132,27 @@ groups:
     for: 2m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbaddressconflict
       summary: Another host uses a Service's address.
       description: >-
         Another host used a VIP of node {{ $labels.node }} in the last 30 minutes.
         The speaker's log on that node has the VIP and the host's MAC address.
+
+  - alert: FerroLBDHCPOverlap
+    expr: count(count by (node) (increase(ferrolb_speaker_dhcp_leases_total[30m]) > 0))
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbdhcpoverlap
+      summary: A DHCP server has leased an address of a pool.
+      description: >-
+        Speakers that saw such a lease in the last 30 minutes: {{ $value }}. Their logs have the address and the server.
 
   - alert: FerroLBSpeakerMissing
     expr: max by (node) (up{job="ferrolb-speaker"}) == 0 or absent(up{job="ferrolb-speaker"})
     for: 10m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbspeakermissing
       summary: A speaker is down or cannot be scraped.
       description: >-
         {{ with $labels.node }}The speaker on node {{ . }} does not respond{{ else }}Prometheus finds no speaker{{ end }}.
@@ -71,6 +163,7 @@ groups:
     for: 5m
     labels: {severity: critical}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbspeakerisolated
       summary: Running speakers cannot reach each other, so several nodes may announce one address.
       description: >-
         The speaker on node {{ $labels.node }} reaches only {{ $value }} of its peers.
@@ -88,6 +181,7 @@ groups:
       ) >= 5
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbfrequentmoves
       summary: Addresses fail over repeatedly.
       description: >-
         Addresses failed over in {{ $value }} of the last 60 minutes.
@@ -99,6 +193,7 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbbgpsessiondown
       summary: A node's BGP session is down.
       description: >-
         Node {{ $labels.node }} has no session with BGPPeer {{ $labels.peer }}.
@@ -115,6 +210,7 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbdatapathfailing
       summary: A node's proxy is down or cannot keep its nftables rules installed.
       description: >-
         Connections through node {{ $labels.node }} may not survive a failover.
@@ -128,16 +224,41 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbdatapathsteppeddown
       summary: An obstacle in the network keeps Services off the direct path.
       description: >-
         Services on the step {{ $labels.step }} because of {{ $labels.reason }} at node {{ $labels.obstacle_node }}: {{ $value }}.
         `kubectl ferrolb doctor` gives the likely cause and the fix.
+
+  - alert: FerroLBDatapathIsolated
+    # Single peers may be switched off or run no proxy.
+    expr: |
+      sum by (node) (ferrolb_proxy_peers{state=~"absent|down"}) == sum by (node) (ferrolb_proxy_peers) > 0
+        and on () count(count by (node) (ferrolb_proxy_peers)) > 1
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbdatapathisolated
+      summary: A node's proxy reaches none of the other running proxies.
+      description: >-
+        Node {{ $labels.node }} cannot steer connections to other nodes. Open the datapath's probe port between the nodes.
+
+  - alert: FerroLBDatapathTableFull
+    expr: max by (node, set) (ferrolb_proxy_set_full) > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbdatapathtablefull
+      summary: A table of the datapath is full.
+      description: >-
+        The set {{ $labels.set }} on node {{ $labels.node }} has no room, so clients can stay blocked or change pods.
 
   - alert: FerroLBControllerMissing
     expr: absent(ferrolb_controller_leading == 1)
     for: 10m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbcontrollermissing
       summary: No controller is the leader, or the leader cannot be scraped.
       description: >-
         New Services may get no address, and pending Services and unannounced addresses raise no alert.
@@ -145,13 +266,14 @@ groups:
 
   # The control plane VIP is optional, so these rules never use absent().
   - alert: FerroLBControlPlaneNotAnnounced
-    expr: max by (family) (ferrolb_control_plane_owner) == 0
+    expr: max by (family) (ferrolb_control_plane_owner) == 0 or max(up{job="ferrolb-control-plane"}) == 0
     for: 2m
     labels: {severity: critical}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbcontrolplanenotannounced
       summary: No node announces the control plane VIP.
       description: >-
-        No scraped node owns the {{ $labels.family }} address of the API server.
+        No scraped node owns the {{ with $labels.family }}{{ . }} {{ end }}address of the API server.
         Run `kubectl ferrolb doctor` with --server set to a control plane node's own address.
 
   - alert: FerroLBControlPlaneSplitBrain
@@ -159,6 +281,7 @@ groups:
     for: 2m
     labels: {severity: critical}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbcontrolplanesplitbrain
       summary: Several nodes announce the control plane VIP.
       description: >-
         {{ $value }} nodes own the {{ $labels.family }} address of the API server.
@@ -169,6 +292,7 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbcontrolplanefault
       summary: A node reports a fault of the control plane VIP.
       description: >-
         Node {{ $labels.node }} reports {{ $labels.reason }}. `kubectl ferrolb doctor` gives the fix.
@@ -181,6 +305,7 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbcontrolplanenostandby
       summary: The control plane VIP has no healthy API server to fail over to.
       description: >-
         Healthy API servers: {{ $value }}. Check the control plane nodes and their kube-apiserver logs.
@@ -190,6 +315,7 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
+      runbook_url: docs/monitoring.md#ferrolbcontrolplanepoddown
       summary: A ferrolb-control-plane pod is down or cannot be scraped.
       description: >-
         The pod on node {{ $labels.node }} does not respond.

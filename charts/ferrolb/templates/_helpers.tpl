@@ -26,6 +26,23 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | include "ferrolb.l
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | splitList "+" | first | include "ferrolb.labelValue" }}
 {{- end }}
 
+{{/* Takes a list of the root context and an entry of addressPools, bgpPeers or bgpAdvertisements. */}}
+{{- define "ferrolb.entryMetadata" -}}
+{{- $entry := last . }}
+{{- $labels := include "ferrolb.labels" (first .) | fromYaml }}
+{{- range $key, $value := $entry.labels }}
+  {{- if hasKey $labels $key }}
+    {{- fail (printf "labels of %q: the chart sets %q. Use another key" $entry.name $key) }}
+  {{- end }}
+  {{- $_ := set $labels $key $value }}
+{{- end -}}
+name: {{ $entry.name | quote }}
+labels: {{- toYaml $labels | nindent 2 }}
+{{- with $entry.annotations }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
 {{/* Renders a dict as container arguments. Null and empty values are omitted, so the flag's default applies. */}}
 {{- define "ferrolb.flags" -}}
 {{- $flags := list }}

@@ -1,5 +1,5 @@
 {{- range .Values.addressPools }}
-{{- $spec := omit . "name" | deepCopy }}
+{{- $spec := omit . "name" "labels" "annotations" | deepCopy }}
 {{- /* The 0.1.0 CRD has no default for this field, and Helm validates before it upgrades the CRD. */}}
 {{- range $spec.layer2 }}
 {{- $_ := set . "name" (.name | default "default") }}
@@ -8,9 +8,7 @@
 apiVersion: ferrolb.io/v1alpha1
 kind: AddressPool
 metadata:
-  name: {{ .name | quote }}
-  labels:
-    {{- include "ferrolb.labels" $ | nindent 4 }}
+  {{- include "ferrolb.entryMetadata" (list $ .) | nindent 2 }}
 spec:
   {{- toYaml $spec | nindent 2 }}
 {{- end }}

@@ -9,10 +9,8 @@
 apiVersion: ferrolb.io/v1alpha1
 kind: {{ $kind }}
 metadata:
-  name: {{ .name | quote }}
-  labels:
-    {{- include "ferrolb.labels" $ | nindent 4 }}
+  {{- include "ferrolb.entryMetadata" (list $ .) | nindent 2 }}
 spec:
-  {{- omit . "name" | toYaml | nindent 2 }}
+  {{- omit . "name" "labels" "annotations" | toYaml | nindent 2 }}
 {{- end }}
 {{- end }}

@@ -33,10 +33,8 @@ spec:
       - maxSkew: 1
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
-        {{- if .Values.withdrawEndpoints }}
         # Counting the old pods of a rollout could put both new ones on one node.
         matchLabelKeys: [pod-template-hash]
-        {{- end }}
         labelSelector:
           matchLabels:
             app.kubernetes.io/name: ferrolb

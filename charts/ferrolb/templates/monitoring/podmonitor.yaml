@@ -13,6 +13,10 @@ spec:
   # Controllers have an admin port. Speakers and proxies have a metrics port.
   {{- range list "admin" "metrics" }}
   - port: {{ . }}
+    {{- if eq . "admin" }}
+    # The per-Service metrics have their own node label.
+    honorLabels: true
+    {{- end }}
     {{- with $.Values.monitoring.podMonitor.interval }}
     interval: {{ quote . }}
     {{- end }}

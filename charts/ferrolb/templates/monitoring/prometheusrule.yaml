@@ -1,6 +1,12 @@
 {{- if ((.Values.monitoring).prometheusRule).enabled }}
 {{- $group := first (.Files.Get "files/alerts.yaml" | fromYaml).groups }}
 {{- $disabled := .Values.monitoring.prometheusRule.disabledAlerts | default list }}
+{{- $runbooks := .Values.monitoring.prometheusRule.runbookBaseURL }}
+{{- $published := index .Chart.Annotations "ferrolb.io/published-to" }}
+{{- if eq (dir $published) "ghcr.io" }}
+  {{- $runbooks = $runbooks | default (printf "https://github.com/%s/ferrolb/blob/v%s" (base $published) .Chart.AppVersion) }}
+{{- end }}
+{{- $optional := .Values.monitoring.prometheusRule.optionalNodes | default list | join "|" | replace "." "[.]" }}
 {{- $names := list }}
 {{- $rules := list }}
 {{- range $group.rules }}
@@ -8,6 +14,12 @@
   {{- if not (has .alert $disabled) }}
     {{- /* AlertmanagerConfig routes match on this label. */}}
     {{- $_ := set .labels "namespace" $.Release.Namespace }}
+    {{- if $runbooks }}
+      {{- $_ := printf "%s/%s" (trimSuffix "/" $runbooks) .annotations.runbook_url | set .annotations "runbook_url" }}
+    {{- end }}
+    {{- if and $optional (eq .alert "FerroLBSpeakerMissing") }}
+      {{- $_ := printf "(%s) unless on (node) up{node=~%q}" .expr $optional | set . "expr" }}
+    {{- end }}
     {{- $rules = append $rules . }}
   {{- end }}
 {{- end }}

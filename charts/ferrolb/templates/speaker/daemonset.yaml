@@ -73,6 +73,9 @@ spec:
           valueFrom: {fieldRef: {fieldPath: status.hostIP}}
         # The pod's shared memory outlasts its containers.
         - {name: FERROLB_STATE_FILE, value: /dev/shm/ferrolb-state}
+        {{- if eq (toString .Values.speaker.checkAddresses) "false" }}
+        - {name: FERROLB_CHECK_ADDRESSES, value: "false"}
+        {{- end }}
         {{- if .Values.withdrawEndpoints }}
         - {name: FERROLB_REPORT_SILENT_PEERS, value: "true"}
         {{- end }}

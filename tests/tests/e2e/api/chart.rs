@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 mod bgp;
 mod control_plane;
+mod gitops;
 mod monitoring;
 mod notes;
 mod proxy;
@@ -157,7 +158,9 @@ fn values_schema_matches_pool_crd() {
     let keys = |value: &Value| -> BTreeSet<String> { value.as_object().unwrap().keys().cloned().collect() };
     let pool = &schema["properties"]["addressPools"]["items"]["properties"];
     let mut in_values = keys(pool);
-    assert!(in_values.remove("name"), "a pool in the values has a name");
+    for field in ["name", "labels", "annotations"] {
+        assert!(in_values.remove(field), "a pool in the values lacks {field}");
+    }
 
     let crd = serde_json::to_value(AddressPool::crd()).unwrap();
     let spec = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"];

@@ -38,7 +38,13 @@ async fn dashboard_has_data_and_alerts_tell_faults_from_drains() -> Result<()> {
     fixtures::wait_served(&lab, &vips).await?;
     let owner = lab.wait_owner(vips[0], None).await?;
     lab.kubectl(["annotate", "node", &owner, "ferrolb.io/drain="])?;
-    lab.wait_owner(vips[0], Some(&owner)).await?;
+    let successor = lab.wait_owner(vips[0], Some(&owner)).await?;
+    let labels = format!(r#"service_name="web",node="{successor}",exported_node="""#);
+    wait_sample(
+        &prometheus,
+        &format!("ferrolb_controller_service_announced{{{labels}}} == 1"),
+    )
+    .await?;
     wait_sample(
         &prometheus,
         r#"ferrolb_speaker_ownership_moves_total{reason="Drain"}"#,
@@ -132,7 +138,7 @@ async fn allocation_faults_raise_alerts(lab: &Lab, prometheus: &Prometheus<'_>) 
     }
     wait_alert(prometheus, "ServicePending", "").await?;
     wait_alert(prometheus, "PoolNearlyFull", r#"pool="small",family="IPv4""#).await?;
-    wait_alert(prometheus, "AddressNotAnnounced", r#"reason="NoAdvertisement""#).await
+    wait_alert(prometheus, "ServiceNotSelected", "").await
 }
 
 /// The lab's router runs no BGP here.

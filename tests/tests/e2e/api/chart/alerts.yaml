@@ -1,5 +1,5 @@
 # promtool tests of the rendered PrometheusRule. Samples are a minute apart. Each test has a fault, and a similar but
-# harmless situation that must not fire.
+# harmless situation that must not fire. The node gpu.lan is in optionalNodes.
 rule_files: [rules.yaml]
 tests:
 - name: an address stays unannounced
@@ -14,6 +14,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: critical, reason: NoInterface}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbaddressnotannounced
         summary: No node announces an allocated address.
         description: "Addresses not announced because of NoInterface: 2. Find them with `kubectl get addressclaims`."
 
@@ -31,6 +32,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbservicepending
         summary: A LoadBalancer Service has no external IP.
         description: "Pending Services: 1. `kubectl describe service` gives the cause and the fix."
 
@@ -53,6 +55,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning, pool: home, family: IPv4}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbpoolnearlyfull
         summary: An address pool is at least 90% full.
         description: >-
           Free IPv4 addresses in pool home: 4. Add addresses to the pool, or delete unused Services and reservations.
@@ -70,12 +73,14 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning, node: n1}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbaddressconflict
         summary: Another host uses a Service's address.
         description: >-
           Another host used a VIP of node n1 in the last 30 minutes.
           The speaker's log on that node has the VIP and the host's MAC address.
     - exp_labels: {namespace: ferrolb-system, severity: warning, node: n2}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbaddressconflict
         summary: Another host uses a Service's address.
         description: >-
           Another host used a VIP of node n2 in the last 30 minutes.
@@ -96,6 +101,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning, node: n1}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbspeakermissing
         summary: A speaker is down or cannot be scraped.
         description: >-
           The speaker on node n1 does not respond.
@@ -113,6 +119,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning, job: ferrolb-speaker}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbspeakermissing
         summary: A speaker is down or cannot be scraped.
         description: >-
           Prometheus finds no speaker. Check the ferrolb-speaker pods, their nodes, and the firewall for the metrics port.
@@ -130,6 +137,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: critical, node: n1}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbspeakerisolated
         summary: Running speakers cannot reach each other, so several nodes may announce one address.
         description: >-
           The speaker on node n1 reaches only 1 of its peers.
@@ -147,6 +155,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbfrequentmoves
         summary: Addresses fail over repeatedly.
         description: >-
           Addresses failed over in 5 of the last 60 minutes.
@@ -186,6 +195,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning, node: n3}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbdatapathfailing
         summary: A node's proxy is down or cannot keep its nftables rules installed.
         description: >-
           Connections through node n3 may not survive a failover.
@@ -209,6 +219,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning, step: masquerade, reason: PodRoute, obstacle_node: n2}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbdatapathsteppeddown
         summary: An obstacle in the network keeps Services off the direct path.
         description: >-
           Services on the step masquerade because of PodRoute at node n2: 3.
@@ -226,6 +237,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbcontrollermissing
         summary: No controller is the leader, or the leader cannot be scraped.
         description: >-
           New Services may get no address, and pending Services and unannounced addresses raise no alert.
@@ -244,6 +256,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: critical, family: IPv6}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbcontrolplanenotannounced
         summary: No node announces the control plane VIP.
         description: >-
           No scraped node owns the IPv6 address of the API server.
@@ -263,6 +276,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: critical, family: IPv4}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbcontrolplanesplitbrain
         summary: Several nodes announce the control plane VIP.
         description: >-
           2 nodes own the IPv4 address of the API server.
@@ -280,6 +294,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning, node: n1, reason: CertificateMismatch}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbcontrolplanefault
         summary: A node reports a fault of the control plane VIP.
         description: Node n1 reports CertificateMismatch. `kubectl ferrolb doctor` gives the fix.
 
@@ -299,6 +314,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning, node: n3}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbcontrolplanepoddown
         summary: A ferrolb-control-plane pod is down or cannot be scraped.
         description: >-
           The pod on node n3 does not respond. Check it in kube-system, its node, and the firewall for TCP port 7977.
@@ -309,6 +325,7 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbcontrolplanenostandby
         summary: The control plane VIP has no healthy API server to fail over to.
         description: "Healthy API servers: 1. Check the control plane nodes and their kube-apiserver logs."
 
@@ -338,5 +355,222 @@ tests:
     exp_alerts:
     - exp_labels: {namespace: ferrolb-system, severity: warning, node: n1, peer: a}
       exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbbgpsessiondown
         summary: A node's BGP session is down.
         description: "Node n1 has no session with BGPPeer a. `kubectl ferrolb doctor` gives the cause and the fix."
+
+- name: unannounced Services are named, and one that nothing selects is only a warning
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_controller_unannounced_addresses{reason="NoAdvertisement"}', values: 1x10}
+  - {series: 'ferrolb_controller_unannounced_addresses{reason="NoInterface"}', values: 0x5 2x4}
+  - series: 'ferrolb_controller_service_announced{service_namespace="shop",service_name="cart",address="192.0.2.1"}'
+    values: 0x10
+  - series: 'ferrolb_controller_service_announced{service_namespace="shop",service_name="web",address="192.0.2.2"}'
+    values: _x6 0x4
+  - series: 'ferrolb_controller_service_announced{service_namespace="shop",service_name="web",address="192.0.2.3"}'
+    values: _x6 0x4
+  - series: 'ferrolb_controller_service_announced{service_namespace="shop",service_name="fine",address="192.0.2.4",node="n1"}'
+    values: 1x10
+  alert_rule_test:
+  - {alertname: FerroLBAddressNotAnnounced, eval_time: 5m}
+  - alertname: FerroLBServiceNotSelected
+    eval_time: 5m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbservicenotselected
+        summary: No layer2 entry or BGPAdvertisement selects a Service, or its pool is missing.
+        description: >-
+          Addresses without an advertisement: 1. Unannounced for any reason: shop/cart
+  - alertname: FerroLBAddressNotAnnounced
+    eval_time: 8m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: critical, reason: NoInterface}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbaddressnotannounced
+        summary: No node announces an allocated address.
+        description: >-
+          Addresses not announced because of NoInterface: 2. Find them with `kubectl get addressclaims`.
+          Unannounced for any reason: shop/cart shop/web
+
+- name: a failed check is critical on the owner, and a warning after a move or for a closed port
+  interval: 1m
+  input_series:
+  - series: 'ferrolb_controller_service_announced{service_namespace="shop",service_name="web",address="192.0.2.1",node="n1"}'
+    values: 1x10
+  - series: 'ferrolb_controller_service_check_failed{service_namespace="shop",service_name="web",address="192.0.2.1",node="n1",reason="PartlyForwarded"}'
+    values: 1x10
+  - series: 'ferrolb_controller_service_announced{service_namespace="shop",service_name="moved",address="192.0.2.2",node="n1"}'
+    values: 1 stale
+  - series: 'ferrolb_controller_service_announced{service_namespace="shop",service_name="moved",address="192.0.2.2",node="n2"}'
+    values: _ 1x9
+  - series: 'ferrolb_controller_service_check_failed{service_namespace="shop",service_name="moved",address="192.0.2.2",node="n1",reason="NotForwarded"}'
+    values: 1x7 stale
+  - series: 'ferrolb_controller_service_announced{service_namespace="shop",service_name="dns",address="192.0.2.3",node="n1"}'
+    values: 1x10
+  - series: 'ferrolb_controller_service_check_failed{service_namespace="shop",service_name="dns",address="192.0.2.3",node="n1",reason="PortClosed"}'
+    values: 1x10
+  alert_rule_test:
+  - {alertname: FerroLBAddressUnreachable, eval_time: 1m}
+  - alertname: FerroLBAddressUnreachable
+    eval_time: 2m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: critical, service_namespace: shop, service_name: web,
+        address: 192.0.2.1, node: n1, reason: PartlyForwarded}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbaddressunreachable
+        summary: Clients fail to connect to an announced address.
+        description: >-
+          Service shop/web fails its check on 192.0.2.1 through its owner n1: PartlyForwarded.
+  - alertname: FerroLBNodeFailsCheck
+    eval_time: 6m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, service_namespace: shop, service_name: moved,
+        address: 192.0.2.2, node: n1, reason: NotForwarded}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbnodefailscheck
+        summary: An address has moved away from a node that cannot serve it.
+        description: >-
+          Node n1 cannot serve 192.0.2.2 of Service shop/moved: NotForwarded.
+  - {alertname: FerroLBNodeFailsCheck, eval_time: 8m}
+  - alertname: FerroLBPortClosed
+    eval_time: 6m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, service_namespace: shop, service_name: dns,
+        address: 192.0.2.3}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbportclosed
+        summary: A ready pod refuses connections to a port of its Service.
+        description: >-
+          Service shop/dns has a closed port on 192.0.2.3.
+
+- name: a Service keeps another address than it requests, unlike a pending one or a former leader's
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_controller_leading{pod="a"}', values: 1x15}
+  - {series: 'ferrolb_controller_services_waiting{pod="a"}', values: 2x15}
+  - {series: 'ferrolb_controller_services_refused{pod="a",reason="PoolExhausted"}', values: 2x15}
+  - {series: 'ferrolb_controller_services_refused{pod="a",reason="AddressInUse"}', values: 0x9 1x5}
+  - {series: 'ferrolb_controller_leading{pod="b"}', values: 0x15}
+  - {series: 'ferrolb_controller_services_waiting{pod="b"}', values: 0x15}
+  - {series: 'ferrolb_controller_services_refused{pod="b",reason="AddressInUse"}', values: 7x15}
+  alert_rule_test:
+  - {alertname: FerroLBRequestNotMet, eval_time: 14m}
+  - alertname: FerroLBRequestNotMet
+    eval_time: 15m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbrequestnotmet
+        summary: A Service has an external IP, but its request is not met.
+        description: >-
+          Services with an unmet request: 1. `kubectl ferrolb doctor` gives the cause and the fix.
+
+- name: a pool fills up further, unlike one that has been full for six hours
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_controller_pool_addresses{pool="fixed",family="IPv4",state="total"}', values: 5x400}
+  - {series: 'ferrolb_controller_pool_addresses{pool="fixed",family="IPv4",state="available"}', values: 0x400}
+  - {series: 'ferrolb_controller_pool_addresses{pool="home",family="IPv4",state="total"}', values: 40x400}
+  - {series: 'ferrolb_controller_pool_addresses{pool="home",family="IPv4",state="available"}', values: 4x369 3x30}
+  alert_rule_test:
+  - {alertname: FerroLBPoolNearlyFull, eval_time: 365m}
+  - alertname: FerroLBPoolNearlyFull
+    eval_time: 390m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, pool: home, family: IPv4}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbpoolnearlyfull
+        summary: An address pool is at least 90% full.
+        description: >-
+          Free IPv4 addresses in pool home: 3. Add addresses to the pool, or delete unused Services and reservations.
+
+- name: an optional node is off, and so is one whose name differs at the dot
+  interval: 1m
+  input_series:
+  - {series: 'up{job="ferrolb-speaker",node="gpu.lan"}', values: 0x10}
+  - {series: 'up{job="ferrolb-speaker",node="gpu-lan"}', values: 0x10}
+  alert_rule_test:
+  - alertname: FerroLBSpeakerMissing
+    eval_time: 10m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, node: gpu-lan}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbspeakermissing
+        summary: A speaker is down or cannot be scraped.
+        description: >-
+          The speaker on node gpu-lan does not respond.
+          Check the ferrolb-speaker pods, their nodes, and the firewall for the metrics port.
+
+- name: two speakers see a DHCP lease, and a third restarts
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_speaker_dhcp_leases_total{node="n1"}', values: 0x4 1x40}
+  - {series: 'ferrolb_speaker_dhcp_leases_total{node="n2"}', values: 0x4 1x40}
+  - {series: 'ferrolb_speaker_dhcp_leases_total{node="n3"}', values: 3x4 0x40}
+  alert_rule_test:
+  - {alertname: FerroLBDHCPOverlap, eval_time: 4m}
+  - alertname: FerroLBDHCPOverlap
+    eval_time: 6m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbdhcpoverlap
+        summary: A DHCP server has leased an address of a pool.
+        description: >-
+          Speakers that saw such a lease in the last 30 minutes: 2. Their logs have the address and the server.
+  - {alertname: FerroLBDHCPOverlap, eval_time: 36m}
+
+- name: a proxy reaches no peer while others run, unlike one that misses a single peer or is the last
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_proxy_peers{node="n1",state="absent"}', values: 2x15}
+  - {series: 'ferrolb_proxy_peers{node="n1",state="up"}', values: 0x15}
+  - {series: 'ferrolb_proxy_peers{node="n2",state="absent"}', values: 1x10 stale}
+  - {series: 'ferrolb_proxy_peers{node="n2",state="up"}', values: 1x10 stale}
+  alert_rule_test:
+  - alertname: FerroLBDatapathIsolated
+    eval_time: 10m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, node: n1}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbdatapathisolated
+        summary: A node's proxy reaches none of the other running proxies.
+        description: >-
+          Node n1 cannot steer connections to other nodes. Open the datapath's probe port between the nodes.
+  - {alertname: FerroLBDatapathIsolated, eval_time: 12m}
+
+- name: a table stays full, unlike one that a burst fills
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_proxy_set_full{node="n1",set="flows"}', values: 1x10}
+  - {series: 'ferrolb_proxy_set_full{node="n2",set="flows"}', values: 0x7 1x2}
+  alert_rule_test:
+  - alertname: FerroLBDatapathTableFull
+    eval_time: 10m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, node: n1, set: flows}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbdatapathtablefull
+        summary: A table of the datapath is full.
+        description: >-
+          The set flows on node n1 has no room, so clients can stay blocked or change pods.
+
+- name: one control plane pod is down, and then all are
+  interval: 1m
+  input_series:
+  - {series: 'up{job="ferrolb-control-plane",node="n1"}', values: 0x10}
+  - {series: 'up{job="ferrolb-control-plane",node="n2"}', values: 1x4 0x5}
+  alert_rule_test:
+  - {alertname: FerroLBControlPlaneNotAnnounced, eval_time: 6m}
+  - alertname: FerroLBControlPlaneNotAnnounced
+    eval_time: 7m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: critical}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbcontrolplanenotannounced
+        summary: No node announces the control plane VIP.
+        description: >-
+          No scraped node owns the address of the API server.
+          Run `kubectl ferrolb doctor` with --server set to a control plane node's own address.

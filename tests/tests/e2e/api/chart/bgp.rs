@@ -44,7 +44,9 @@ fn values_schema_matches_the_crds() -> Result<()> {
     let schema: Value = serde_json::from_str(&schema)?;
     let fields = |schema: &Value| -> BTreeSet<String> {
         let keys = schema["properties"].as_object().unwrap().keys();
-        keys.filter(|key| *key != "name").cloned().collect()
+        keys.filter(|key| !["name", "labels", "annotations"].contains(&key.as_str()))
+            .cloned()
+            .collect()
     };
     let spec =
         |crd: Value| crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"].clone();

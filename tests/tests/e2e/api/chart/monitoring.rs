@@ -24,6 +24,13 @@ pub(super) fn in_directory<T>(name: &str, work: impl FnOnce(&str) -> Result<T>) 
     result
 }
 
+fn copy_chart(directory: &str) -> Result<()> {
+    let mut copy = Command::new("cp");
+    copy.arg("-R").arg(chart::directory().join(".")).arg(directory);
+    ensure!(copy.status()?.success(), "cannot copy the chart");
+    Ok(())
+}
+
 fn alert_names(rendered: &str) -> Result<Vec<String>> {
     let object = object(rendered, "PrometheusRule")?;
     let rules = object["spec"]["groups"][0]["rules"].as_array();
@@ -35,7 +42,10 @@ fn alert_names(rendered: &str) -> Result<Vec<String>> {
 
 #[test]
 fn every_alert_fires_in_promtool_and_is_documented() -> Result<()> {
-    let rendered = render(&[RULES])?;
+    let rendered = render(&[
+        RULES,
+        "--set=monitoring.prometheusRule.optionalNodes={nas,gpu.lan}",
+    ])?;
     let tests = fs::read_to_string(chart::source().join("tests/tests/e2e/api/chart/alerts.yaml"))?;
     let rules = object(&rendered, "PrometheusRule")?["spec"].to_string();
     let done = in_directory("alerts", |directory| {
@@ -60,9 +70,11 @@ fn every_alert_fires_in_promtool_and_is_documented() -> Result<()> {
         let fires = firing.iter().any(|check| check["alertname"] == name);
         ensure!(fires, "no test fires {name}");
         ensure!(
-            manual.contains(&format!("| `{name}` |")),
+            manual.contains(&format!("\n### {name}\n")),
             "the manual lacks {name}"
         );
+        let link = format!(r#""runbook_url":"docs/monitoring.md#{}""#, name.to_lowercase());
+        ensure!(rules.contains(&link), "{name} does not link to its remedy");
     }
     // The tests supply their own series, so they would accept a misspelled metric.
     let reference = fs::read_to_string(chart::source().join("docs/reference.md"))?;
@@ -76,6 +88,36 @@ fn every_alert_fires_in_promtool_and_is_documented() -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[test]
+fn runbook_links_follow_the_release_or_the_value() -> Result<()> {
+    in_directory("runbooks", |directory| {
+        copy_chart(directory)?;
+        let path = format!("{directory}/Chart.yaml");
+        let metadata = fs::read_to_string(&path)?;
+        let tag = format!(
+            "https://github.com/me/ferrolb/blob/v{}/",
+            env!("CARGO_PKG_VERSION")
+        );
+        for (registry, value, base) in [
+            ("ghcr.io/me", "", tag.as_str()),
+            ("ghcr.io/me", "https://example.org/lb/", "https://example.org/lb/"),
+            ("registry.example/me", "", ""),
+        ] {
+            fs::write(
+                &path,
+                format!("{metadata}annotations:\n  ferrolb.io/published-to: {registry}\n"),
+            )?;
+            let flag = format!("--set=monitoring.prometheusRule.runbookBaseURL={value}");
+            let rules = object(&helm(&["template", directory, RULES, &flag])?, "PrometheusRule")?;
+            assert_eq!(
+                rules["spec"]["groups"][0]["rules"][0]["annotations"]["runbook_url"],
+                format!("{base}docs/monitoring.md#ferrolbaddressnotannounced")
+            );
+        }
+        Ok(())
+    })
 }
 
 #[test]
@@ -94,6 +136,7 @@ fn values_set_labels_ports_and_alerts() -> Result<()> {
         assert_eq!(labels["grafana_dashboard"], "true", "{kind}");
     }
     let endpoints = &object(&rendered, "PodMonitor")?["spec"]["podMetricsEndpoints"];
+    assert_eq!(endpoints[0]["honorLabels"], true);
     assert_eq!(endpoints[1]["interval"], "15s");
     let speaker = &object(&rendered, "DaemonSet")?["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(
@@ -155,9 +198,7 @@ fn each_object_is_opt_in_even_with_the_released_defaults() -> Result<()> {
     let defaults = render(&[])?;
     assert!(objects.iter().all(|(_, kind)| object(&defaults, kind).is_err()));
     in_directory("reused-values", |directory| {
-        let mut copy = Command::new("cp");
-        copy.arg("-R").arg(chart::directory().join(".")).arg(directory);
-        ensure!(copy.status()?.success(), "cannot copy the chart");
+        copy_chart(directory)?;
         let released = chart::source().join("tests/released/0.1.0/values.yaml");
         fs::copy(released, format!("{directory}/values.yaml"))?;
         for flag in ["--is-upgrade", POD_MONITOR, RULES, DASHBOARD] {

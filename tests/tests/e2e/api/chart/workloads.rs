@@ -28,6 +28,26 @@ fn controller_expects_the_speaker_daemonset() -> Result<()> {
 }
 
 #[test]
+fn rollouts_spread_the_new_controllers() -> Result<()> {
+    let spread = &pod(&render(&[])?, "Deployment")?["topologySpreadConstraints"][0];
+    assert_eq!(spread["matchLabelKeys"], json!(["pod-template-hash"]));
+    Ok(())
+}
+
+#[test]
+fn only_false_turns_the_address_check_off() -> Result<()> {
+    for flags in [&[][..], &["--set=speaker.checkAddresses=null"]] {
+        assert!(!render(flags)?.contains("FERROLB_CHECK_ADDRESSES"), "{flags:?}");
+    }
+    let speaker = container(&render(&["--set=speaker.checkAddresses=false"])?, "DaemonSet")?;
+    assert_contains(
+        &speaker["env"],
+        json!({"name": "FERROLB_CHECK_ADDRESSES", "value": "false"}),
+    );
+    Ok(())
+}
+
+#[test]
 fn never_pulls_from_the_unpublished_repository() -> Result<()> {
     for (values, policy) in [
         ("image.pullPolicy=Always", "Never"),
@@ -106,6 +126,10 @@ fn rejects_values_that_collide_with_the_charts_own() {
     for (value, error) in [
         ("speaker.extraArgs={--burst-rate=9}", "repeats a flag"),
         (r"speaker.podLabels.app\.kubernetes\.io/name=x", "Use another key"),
+        (
+            r"bgpAdvertisements[0].name=a,bgpAdvertisements[0].labels.helm\.sh/chart=x",
+            "labels of \"a\": the chart sets",
+        ),
         ("speaker.updateStrategy.rollingUpdate.maxSurge=1", "maxSurge is 1"),
         ("speaker.adminPort=9,speaker.metricsBind=0.0.0.0:9", "admin port"),
     ] {

@@ -134,6 +134,7 @@ fn scrape_config(endpoint: &Value) -> Value {
         .replace("targetLabel", "target_label");
     json!({
         "job_name": endpoint["port"],
+        "honor_labels": endpoint["honorLabels"] == true,
         "file_sd_configs": [{"files": [targets_file(endpoint)], "refresh_interval": "1s"}],
         "relabel_configs": serde_json::from_str::<Value>(&relabelings).unwrap(),
     })
