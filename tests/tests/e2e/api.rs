@@ -6,6 +6,7 @@ mod allocation;
 mod backup;
 mod bgp;
 mod chart;
+mod checks;
 mod classes;
 mod control_plane;
 mod crash;

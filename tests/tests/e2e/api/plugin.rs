@@ -52,7 +52,7 @@ async fn diagnoses_broken_setups_and_predicts_pool_changes() -> Result<()> {
     explains_refusals(&plugin, &tenant).await?;
     predicts_changes(&lab, &plugin, &tenant).await?;
     finds_lost_traffic(&lab, &plugin)?;
-    finds_mistakes(&lab, &plugin)?;
+    finds_mistakes(&lab, &plugin).await?;
     names_a_missing_gossip_secret(&lab, &plugin)?;
     works_through_kubectl(&plugin)?;
     names_connection_problems(&lab, &plugin)
@@ -168,7 +168,7 @@ fn names_a_missing_gossip_secret(lab: &Lab, plugin: &Plugin) -> Result<()> {
     Ok(())
 }
 
-fn finds_mistakes(lab: &Lab, plugin: &Plugin) -> Result<()> {
+async fn finds_mistakes(lab: &Lab, plugin: &Plugin) -> Result<()> {
     plugin.expect("doctor", 0, &[])?;
     let workload = |kind: &str, name: &str, image: &str, labels: Value| {
         let pod = json!({"nodeSelector": {"no": "node"}, "containers": [{"name": "c", "image": image}]});
@@ -208,6 +208,9 @@ fn finds_mistakes(lab: &Lab, plugin: &Plugin) -> Result<()> {
         1,
         &["Fix: Restart every k3s server with --disable servicelb"],
     )?;
+    lab.wait_service_account("kube-system").await?;
+    lab.kubectl("-n kube-system run kube-vip-n1 --image=kube-vip --env=svc_enable=true".split(' '))?;
+    plugin.expect("doctor", 1, &["Pod kube-system/kube-vip-n1 (OtherLoadBalancer)"])?;
     Ok(())
 }
 

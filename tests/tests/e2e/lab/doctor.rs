@@ -1,6 +1,7 @@
-//! `kubectl ferrolb doctor --connect` on the LAN's client, while the network and a node are broken.
+//! `kubectl ferrolb doctor --connect` on a client, while the network and a node are broken.
 
 use anyhow::{Context, Result};
+use ferrolb_tests::lab::host::Host;
 use ferrolb_tests::lab::network::API_SERVER;
 use ferrolb_tests::lab::node::Node;
 use ferrolb_tests::lab::{Lab, VIPS, WEB, eventually};
@@ -24,15 +25,7 @@ async fn tells_how_far_connections_get_and_names_a_node_that_lost_its_address() 
         .start()
         .await?;
     let (client, n1, n2) = (lab.client_host()?, lab.node("n1")?, lab.node("n2")?);
-    client
-        .netns()
-        .ip(&[&format!("route add {API_SERVER} via {}", n1.lan().ipv4())])?;
-    let nat = format!("type nat hook postrouting priority 0; ip daddr {API_SERVER} masquerade;");
-    n1.exec(
-        "nft",
-        &[&format!("table ip api {{ chain outgoing {{ {nat} }}; }}")],
-    )?;
-    let plugin = Plugin::inside(&lab, client.netns());
+    let plugin = plugin_on(&lab, &client, &client, n1)?;
     let report = plugin.json("doctor --connect")?;
     assert_eq!(
         (results(&report)?, errors(&report)),
@@ -97,6 +90,80 @@ async fn tells_how_far_connections_get_and_names_a_node_that_lost_its_address() 
         &[&lost, "Pods on: n2 (unreachable)"],
     )?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finds_what_only_a_routed_client_can_see() -> Result<()> {
+    let ports = json!([
+        {"name": "http", "port": 80, "targetPort": "tcp"},
+        {"name": "dns", "port": 53, "protocol": "UDP", "targetPort": "udp"},
+        {"name": "syslog", "port": 514, "protocol": "UDP", "targetPort": 5140},
+    ]);
+    let lab = Lab::builder()
+        .process_nodes(2)
+        .keep_nodes_ready()
+        .candidates(&["n1"])
+        .speakers(&["--failover-profile=relaxed"])
+        .web_with(&["n2"], json!({"ports": ports}))
+        .start()
+        .await?;
+    let (client, router, n1, n2) = (
+        lab.remote_host()?,
+        lab.router()?,
+        lab.node("n1")?,
+        lab.node("n2")?,
+    );
+    let plugin = plugin_on(&lab, &client, &router, n2)?;
+    let connect = |texts: &[&str]| plugin.expect("doctor --connect", 1, texts).map(drop);
+    let filter = |rule: &str| {
+        let chain = format!("chain passing {{ type filter hook forward priority -1; {rule}; }}");
+        n1.exec("nft", &[&format!("table inet broken {{ {chain}; }}")])
+    };
+
+    // Each SYN's port decides, so that retransmissions are dropped too.
+    filter("tcp dport 8080 jhash tcp sport mod 2 0 drop")?;
+    connect(&[
+        "of 12 attempts",
+        "192.0.2.200:53/UDP 198.51.100.100 Connected",
+        "192.0.2.200 UDP port 514 was refused",
+        &format!("{} UDP port 514 was refused", VIPS[1]),
+        "UDP targetPort 5140",
+    ])?;
+    filter("ip saddr 198.51.100.0/24 drop")?;
+    connect(&["The node port works on n2, but not on n1", "move 192.0.2.200 n2"])?;
+    n1.exec("nft", &["delete table inet broken"])?;
+
+    n1.netns()?.ip(&[
+        "link add eth9 type veth peer name veth9",
+        "link set eth9 up",
+        "link set veth9 up",
+        "addr add 203.0.113.11/24 dev eth9",
+        "route add default via 192.0.2.1 metric 100",
+        "route replace default via 203.0.113.1",
+        "route add default via fe80::9 dev eth9 metric 1",
+    ])?;
+    let routes = [
+        "n1 prefers the IPv4 default route on eth9",
+        "n1 prefers the IPv6 default route on eth9",
+    ];
+    eventually(RECONCILE, "doctor names the routes", async || {
+        plugin.expect("doctor", 0, &routes)
+    })
+    .await?;
+    connect(&[&format!("The likely cause is AsymmetricReplies: {}", routes[0])])
+}
+
+/// The plugin on a client, whose API requests pass `router` and then `node`.
+fn plugin_on(lab: &Lab, client: &Host, router: &Host, node: &Node) -> Result<Plugin> {
+    router
+        .netns()
+        .ip(&[&format!("route add {API_SERVER} via {}", node.lan().ipv4())])?;
+    let nat = format!("type nat hook postrouting priority 0; ip daddr {API_SERVER} masquerade;");
+    node.exec(
+        "nft",
+        &[&format!("table ip api {{ chain outgoing {{ {nat} }}; }}")],
+    )?;
+    Ok(Plugin::inside(lab, client.netns()))
 }
 
 fn results(report: &Value) -> Result<Vec<&str>> {
