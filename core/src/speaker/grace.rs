@@ -256,7 +256,8 @@ impl Grace {
         };
         for (node, peer) in &mut self.peers {
             if let Some(probe) = peer.probe.as_mut().filter(|probe| probe.address() == address)
-                && ownership.macs_of(node).is_some_and(|macs| macs.contains(&mac))
+                // A peer that exited while this speaker started may have sent no profile.
+                && (probe.mac() == mac || ownership.macs_of(node).is_some_and(|macs| macs.contains(&mac)))
             {
                 probe.note_reply();
             }

@@ -170,8 +170,11 @@ impl Handovers {
                 let is_late = pending.since + timing.offer <= now;
                 pending.send_at = now + if is_late { timing.offer } else { timing.resend };
                 let PendingOffer { epoch, reason, .. } = **pending;
-                let offers = by_target.entry(pending.target.clone()).or_default();
-                offers.push(Offer { vip, epoch, reason });
+                // After a stall, the reason for an expired offer may be gone.
+                if now <= pending.deadline {
+                    let offers = by_target.entry(pending.target.clone()).or_default();
+                    offers.push(Offer { vip, epoch, reason });
+                }
             }
             true
         });

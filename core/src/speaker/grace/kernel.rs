@@ -52,7 +52,7 @@ impl Target {
 /// The probes of one peer's kernel.
 #[derive(Debug)]
 pub(super) struct KernelProbe {
-    address: IpAddr,
+    target: Target,
     link: IfIndex,
     request: Frame,
     since: Time,
@@ -72,7 +72,7 @@ impl KernelProbe {
             })
         })?;
         Some(Self {
-            address,
+            target: Target { address, mac },
             link: link.index,
             request: match (own, address) {
                 (IpAddr::V4(own), IpAddr::V4(address)) => arp::request((own, link.mac), (address, mac)),
@@ -87,7 +87,11 @@ impl KernelProbe {
     }
 
     pub(super) const fn address(&self) -> IpAddr {
-        self.address
+        self.target.address
+    }
+
+    pub(super) const fn mac(&self) -> MacAddress {
+        self.target.mac
     }
 
     pub(super) const fn since(&self) -> Time {
