@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | Allocate addresses | [`allocator`] | [`resources`] |
 //! | Elect an owner per VIP | [`speaker`], which combines [`membership`] and [`ownership`] | [`placement`] |
+//! | Check that VIPs answer | [`address_check`], which [`speaker`] runs | [`wire`] |
 //! | Answer ARP and NDP | [`responder`] | [`wire`] |
 //!
 //! [`net`], [`k8s`], [`reason`], [`time`] and [`util`] hold the types that they share.
@@ -18,6 +19,7 @@
 #[cfg(test)]
 extern crate self as ferrolb_core;
 
+pub mod address_check;
 pub mod allocator;
 pub mod bgp;
 mod codec;

@@ -38,7 +38,7 @@ mod timing;
 mod vip;
 mod wire;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -61,7 +61,6 @@ pub use crate::deprecated::ownership::*;
 use self::candidates::Candidates;
 use self::cluster::state_transfer::StateTransfer;
 use self::cluster::view::ClusterView;
-use self::conflict::checks::{self, Checks};
 use self::election::epochs::{self, EpochSync};
 use self::election::handover::{self, Handovers};
 use self::election::isolation::{Contact, Isolation, Verdict};
@@ -75,6 +74,7 @@ use self::planner::Planner;
 use self::replication::Replicator;
 use self::timers::{Timer, Timers};
 use self::vip::Vips;
+use crate::address_check::WrongReply;
 use crate::k8s::node::{Boot, NodeName};
 use crate::net::address::Family;
 use crate::net::interface::{IfIndex, MacAddress};
@@ -113,7 +113,6 @@ pub struct Ownership {
     handovers: Handovers,
     epoch_sync: EpochSync,
     isolation: Isolation,
-    checks: Checks,
     planner: Planner,
     timers: Timers,
     outbox: Outbox,
@@ -126,7 +125,7 @@ impl Ownership {
         let Config { node, boot, timing } = config;
         let mut timers = Timers::new(timing);
         timers.set(Timer::Digest, now + timing.digest);
-        timers.set(Timer::Checks, now + timing.check);
+        timers.set(Timer::Demand, now + timing.check);
         timers.set(Timer::Purge, now + timing.purge);
         Self {
             cluster: ClusterView::new(node.clone()),
@@ -140,7 +139,6 @@ impl Ownership {
             handovers: Handovers::default(),
             epoch_sync: EpochSync::default(),
             isolation: Isolation::default(),
-            checks: Checks::default(),
             planner: Planner::default(),
             timers,
             outbox: Outbox::default(),
@@ -177,6 +175,30 @@ impl Ownership {
             self.cluster.missing_routes.clone_from(routes);
             self.vips.requeue(self.cluster.state().claims.keys().copied());
             self.takeovers.invalidate_ranking();
+            self.reconcile(now);
+        }
+    }
+
+    /// Replaces the nodes through which each VIP fails its check. They own it only as a last resort.
+    pub(crate) fn set_failed_checks(&mut self, now: Time, failed: BTreeMap<IpAddr, BTreeSet<NodeName>>) {
+        if self.cluster.failed_checks != failed && !self.lifecycle.has_left() {
+            self.vips
+                .requeue(failed.keys().chain(self.cluster.failed_checks.keys()).copied());
+            self.cluster.failed_checks = failed;
+            self.takeovers.invalidate_ranking();
+            self.reconcile(now);
+        }
+    }
+
+    pub(crate) fn handle_wrong_reply(&mut self, now: Time, reply: &WrongReply, is_node: bool) {
+        if let Some(owned) = self.vips.owned(reply.vip) {
+            let checked = Checked {
+                vip: reply.vip,
+                epoch: owned.term.epoch,
+                answered_by: reply.mac,
+                is_node,
+            };
+            self.on_failed_check(now, &reply.prober, checked);
             self.reconcile(now);
         }
     }
@@ -304,13 +326,6 @@ impl Ownership {
         seen: Option<ConflictingHost>,
     ) {
         if self.lifecycle.has_left() {
-            return;
-        }
-        if let Some(expected) = self.checks.expected(vip).filter(|_| !self.vips.is_owned(vip)) {
-            // The VIP may have moved during the check.
-            if self.winner(vip).as_ref() == Some(expected) {
-                checks::report(vip, expected, seen.as_ref(), &self.peers, &mut self.outbox);
-            }
             return;
         }
         match seen {
@@ -498,11 +513,8 @@ impl Ownership {
                 timers.set(timer, repeats.then_some(now + timers.timing().ask));
             }
             Timer::Purge => self.purge(now),
-            Timer::Checks => {
+            Timer::Demand => {
                 timers.set(timer, now + timers.timing().check);
-                let announced = self.vips.announced().filter(|_| self.lifecycle.is_current());
-                let checks = self.checks.start_round(announced, self.vips.len(), candidates);
-                self.planner.set_checks(checks);
                 self.planner.share_demand(now, &self.vips, &self.peers, outbox);
             }
             Timer::Replication => {

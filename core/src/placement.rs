@@ -4,6 +4,7 @@
 
 pub mod address;
 pub mod candidate;
+pub mod check_target;
 pub mod cluster_state;
 pub mod default_route;
 pub(crate) mod eligibility;

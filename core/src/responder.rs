@@ -64,6 +64,8 @@ pub struct Responder {
     vacant: BTreeSet<IpAddr>,
     /// Pending results of [`Self::poll_asked`].
     asked: BTreeMap<IpAddr, MacAddress>,
+    /// The VIPs that only one host has requested in this refresh interval.
+    only_askers: BTreeMap<IpAddr, MacAddress>,
     probes: Probes,
     /// See [`Self::poll_sender_conflict`].
     sender_conflict: Option<Handled>,
@@ -132,6 +134,7 @@ impl Responder {
             watched: BTreeMap::new(),
             vacant: BTreeSet::new(),
             asked: BTreeMap::new(),
+            only_askers: BTreeMap::new(),
             probes: Probes::default(),
             sender_conflict: None,
             pooled: Arc::default(),
@@ -177,6 +180,7 @@ impl Responder {
             let is_kept = is_kept(vip);
             if !is_kept {
                 self.schedule.stop(*vip);
+                self.only_askers.remove(vip);
             }
             is_kept
         });
@@ -249,7 +253,7 @@ impl Responder {
     }
 
     /// Returns the next announced VIP that a client requested, and the client's MAC. Each VIP is reported
-    /// once per refresh interval.
+    /// for two hosts per refresh interval, because the first may be the peer that checks it.
     pub fn poll_asked(&mut self) -> Option<(IpAddr, MacAddress)> {
         self.asked.pop_first()
     }

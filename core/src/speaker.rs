@@ -11,11 +11,12 @@
 //! 5. Send ownership messages. The old owner stops answering when it receives the new record, so a handover
 //!    would have a gap if this came before step 4.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::address_check::{self, AddressCheck, Finding, WrongReply};
 use crate::k8s::node::{Boot, NodeName};
 use crate::membership::{self, Detection, FailoverProfile, Keys, Membership, Neighbor, Peer, Rejected};
 use crate::net::address::Family;
@@ -28,6 +29,7 @@ use crate::placement::stance::Stances;
 use crate::responder::plan::Plan;
 use crate::time::Time;
 use crate::wire::Frame;
+use crate::wire::ethernet::EthernetFrame;
 
 mod grace;
 mod inputs;
@@ -64,6 +66,7 @@ pub struct Speaker {
     route_metric: RouteMetric,
     notices: Notices,
     reachability: Reachability,
+    check: Option<AddressCheck>,
     step: Step,
     /// Datagrams received in this turn.
     received: usize,
@@ -120,6 +123,7 @@ impl Speaker {
             route_metric: RouteMetric::new(),
             notices: Notices::default(),
             reachability: Reachability::default(),
+            check: None,
             step: Step::Idle,
             received: 0,
             has_backlog: false,
@@ -134,6 +138,47 @@ impl Speaker {
     /// groups without an API server, in which only the owner knows of a request.
     pub const fn trust_requested_moves(&mut self) {
         self.ownership.trust_requested_moves();
+    }
+
+    /// Turns the [address check](address_check) on. Clients must not be able to guess the seed.
+    pub fn enable_address_check(&mut self, now: Time, seed: u64) {
+        self.check = Some(AddressCheck::new(now, seed));
+    }
+
+    /// The VIPs that have not passed their check through this node.
+    pub fn check_findings(&self) -> BTreeMap<IpAddr, &Finding> {
+        self.check
+            .as_ref()
+            .map(AddressCheck::findings)
+            .unwrap_or_default()
+    }
+
+    /// The VIPs for which this node answers a peer's check, without owning them. The driver joins their multicast groups.
+    pub fn stand_ins(&self) -> impl Iterator<Item = (IfIndex, IpAddr)> {
+        self.check.iter().flat_map(AddressCheck::stand_ins)
+    }
+
+    /// The next frame with a TCP segment of the check. Send them all after each turn.
+    pub fn poll_check_segment(&mut self) -> Option<(IfIndex, Vec<u8>)> {
+        self.check.as_mut()?.poll_segment()
+    }
+
+    /// Handles an ARP, NDP or TCP frame that may answer the check. Pass all of them before a turn.
+    pub fn handle_check_answer(&mut self, frame: &[u8]) {
+        if let (Some(check), Ok(frame)) = (&mut self.check, EthernetFrame::parse(frame)) {
+            check.handle_answer(&frame, &self.ownership);
+        }
+    }
+
+    /// The next result for [`Self::handle_wrong_reply`]. Pass them all before a turn.
+    pub fn poll_wrong_reply(&mut self) -> Option<WrongReply> {
+        self.check.as_mut()?.poll_wrong_reply()
+    }
+
+    /// Reports and defends a VIP that a peer could not resolve to this node. Only the driver can tell whether the other
+    /// host is a Node without a speaker.
+    pub fn handle_wrong_reply(&mut self, now: Time, reply: &WrongReply, is_node: bool) {
+        self.ownership.handle_wrong_reply(now, reply, is_node);
     }
 
     /// Replaces this node's own decisions about VIPs.
@@ -241,15 +286,17 @@ impl Speaker {
         self.grace.poll_pause()
     }
 
-    /// The next ARP or NDP request for a silent peer's own address, or for a host on a second network. Send them all
-    /// after each turn.
+    /// The next ARP or NDP frame for a silent peer's own address, a host on a second network or the address check. Send
+    /// them all after each turn.
     pub fn poll_kernel_probe(&mut self) -> Option<(IfIndex, Frame)> {
-        self.grace.poll_probe().or_else(|| self.reachability.poll_probe())
+        let probe = self.grace.poll_probe().or_else(|| self.reachability.poll_probe());
+        probe.or_else(|| self.check.as_mut()?.poll_resolution())
     }
 
     /// The addresses about which [`Self::handle_kernel_reply`] expects frames.
     pub fn probed_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.grace.probed_addresses().chain(self.reachability.addresses())
+        let probed = self.grace.probed_addresses().chain(self.reachability.addresses());
+        probed.chain(self.stand_ins().map(|(_, vip)| vip))
     }
 
     /// Handles a frame that may answer a [kernel probe](Self::poll_kernel_probe). Pass all of them before a turn.
@@ -261,16 +308,23 @@ impl Speaker {
     pub fn handle_kernel_reply_on(&mut self, link: IfIndex, frame: &[u8]) {
         self.handle_kernel_reply(frame);
         self.reachability.handle_frame(link, frame, &self.ownership);
+        if let (Some(check), Ok(frame)) = (&mut self.check, EthernetFrame::parse(frame)) {
+            check.handle_request(link, &frame, &self.ownership);
+        }
     }
 
     /// The next check for the driver to start. Start them all after each turn.
     pub fn poll_route_check(&mut self) -> Option<RouteCheck> {
-        self.reachability.poll_check()
+        let check = self.reachability.poll_check();
+        check.or_else(|| self.check.as_mut()?.poll_pod_probe().map(RouteCheck::Pod))
     }
 
     /// Records that a check has succeeded. A failure needs no call.
     pub fn pass_route_check(&mut self, check: RouteCheck) {
-        self.reachability.pass_check(check);
+        match (check, &mut self.check) {
+            (RouteCheck::Pod(pod), Some(check)) => check.handle_pod_answer(pod),
+            _ => self.reachability.pass_check(check),
+        }
     }
 
     /// Records an ARP request or neighbor solicitation for a VIP.
@@ -286,7 +340,13 @@ impl Speaker {
         link: IfIndex,
         host: Option<ConflictingHost>,
     ) {
-        self.ownership.handle_conflicting_host(now, vip, link, host);
+        let mut expected = self.check.iter().flat_map(AddressCheck::resolving);
+        if !host
+            .as_ref()
+            .is_some_and(|host| expected.any(|it| it == (vip, host.mac)))
+        {
+            self.ownership.handle_conflicting_host(now, vip, link, host);
+        }
     }
 
     /// Starts handing over all VIPs. Call [`Self::leave`] once [`Ownership::is_drained`].
@@ -306,6 +366,7 @@ impl Speaker {
         self.plan_revision = None;
         self.outputs.push_back(Output::Suspend(Arc::clone(&self.plan)));
         self.has_backlog = true;
+        self.check.iter_mut().for_each(AddressCheck::handle_stall);
         self.membership.handle_pause(now);
         self.ownership.handle_pause(now);
     }
@@ -355,6 +416,7 @@ impl Speaker {
             self.route_metric.poll_timeout(),
             self.notices.poll_timeout(),
             self.reachability.poll_timeout(),
+            self.check.as_ref().map(AddressCheck::poll_timeout),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -403,6 +465,7 @@ impl Speaker {
                     // The next round repeats it.
                     _ = self.membership.send(&peer, &report);
                 }
+                self.advance_check(clock());
                 if self.ownership.poll_timeout().is_some_and(|at| at <= clock()) {
                     self.ownership.handle_timeout(clock());
                 }
@@ -434,7 +497,8 @@ impl Speaker {
     }
 
     fn report_peers(&mut self, now: Time) {
-        for (node, state) in self.grace.states(now) {
+        for (node, mut state) in self.grace.states(now) {
+            state.has_reachable_pods = self.check.as_ref().is_some_and(|it| it.reaches_pods_of(node));
             self.ownership.handle_peer_state(now, node, state);
         }
     }
@@ -452,6 +516,34 @@ impl Speaker {
             .transmit(now, |node, bytes| _ = self.membership.send(node, bytes));
         self.route_metric
             .update_releases(|node| self.notices.is_legacy(node));
+    }
+
+    fn advance_check(&mut self, now: Time) {
+        let Some(check) = &mut self.check else {
+            return;
+        };
+        // A round's failures apply in the next turn, when the peers have been told and this node has logged them.
+        if let Some(failures) = check.poll_failures(self.ownership.node()) {
+            self.ownership.set_failed_checks(now, failures);
+        }
+        if now < check.poll_timeout() {
+            return;
+        }
+        check.advance(now, &self.ownership);
+        while let Some((peer, message)) = check.poll_message() {
+            _ = self.membership.send(&peer, &message.encode());
+        }
+        // As in a handover, the reply of a peer that stands in for this node is no conflict.
+        for (vip, mac) in check
+            .resolving()
+            .filter(|(vip, _)| self.plan.announcements.contains_key(vip))
+        {
+            self.outputs.extend(handover(
+                &self.ownership,
+                self.ownership.node_with_mac(mac),
+                [vip],
+            ));
+        }
     }
 
     /// Peers watch a node closely while it draws traffic.
@@ -538,9 +630,18 @@ impl Speaker {
             {
                 self.reachability
                     .handle_route_report(now, &from, &report, &self.ownership);
+            } else if id == address_check::EXTENSION
+                && let Some(message) = address_check::Message::decode(data)
+            {
+                if let Some(check) = &mut self.check {
+                    check.handle_message(now, &from, message, &self.ownership);
+                }
             } else if matches!(
                 id,
-                notices::EXTENSION | reachability::EXTENSION | reachability::ROUTES_EXTENSION
+                notices::EXTENSION
+                    | reachability::EXTENSION
+                    | reachability::ROUTES_EXTENSION
+                    | address_check::EXTENSION
             ) {
                 self.report(Event::UnreadableMessage(from));
             } else {
@@ -589,20 +690,27 @@ impl Speaker {
     }
 
     fn report_handover(&mut self, peer: &NodeName, message: &Message) {
-        if let Message::Offers(offers) = message
-            && let Some(macs) = self.ownership.macs_of(peer)
-        {
-            self.outputs.push_back(Output::Handover {
-                peer: peer.clone(),
-                macs: macs.clone(),
-                vips: offers.iter().map(|offer| offer.vip).collect(),
-            });
+        if let Message::Offers(offers) = message {
+            let vips = offers.iter().map(|offer| offer.vip);
+            self.outputs.extend(handover(&self.ownership, Some(peer), vips));
         }
     }
 
     fn report(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
     }
+}
+
+fn handover(
+    ownership: &Ownership,
+    peer: Option<&NodeName>,
+    vips: impl IntoIterator<Item = IpAddr>,
+) -> Option<Output> {
+    Some(Output::Handover {
+        peer: peer?.clone(),
+        macs: ownership.macs_of(peer?)?.clone(),
+        vips: vips.into_iter().collect(),
+    })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Packet parsing and encoding: Ethernet, ARP, IPv6, NDP, ICMP echo, DHCP and gossip frames.
+//! Packet parsing and encoding: Ethernet, ARP, IPv6, NDP, ICMP echo, TCP, DHCP and gossip frames.
 //!
 //! Received frames are untrusted. For any input, the parsers return a validated value or a [`DropReason`],
 //! without panicking or allocating. Each layer checks the length once and then works on fixed-size arrays.
@@ -16,6 +16,7 @@ pub mod icmpv6;
 pub mod ipv6;
 pub mod ndp;
 pub(crate) mod sum;
+pub mod tcp;
 
 /// A frame to be sent, complete with its Ethernet header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -122,12 +122,16 @@ struct ListGuards {
 
 impl ApiSource {
     /// Reads the credentials, without sending a request.
-    pub(crate) async fn new(args: &Args, detection: Detection) -> anyhow::Result<Self> {
+    pub(crate) async fn new(
+        args: &Args,
+        detection: Detection,
+        checks_addresses: bool,
+    ) -> anyhow::Result<Self> {
         Ok(Self {
             client: client::connect(&args.client).await?,
             namespace: args.client.namespace.clone(),
             node_rules: args.node_rules(),
-            node_state: Publisher::new(args, detection),
+            node_state: Publisher::new(args, detection, checks_addresses),
         })
     }
 }
@@ -291,7 +295,11 @@ impl ApiLoop {
         let mut cluster = self.index.cluster_state();
         cluster.is_proxy_unhealthy = self.is_unfit;
         self.bgp.apply(&mut cluster, self.index.pools());
-        self.ports.pods.send_replace(self.index.pods(&cluster).into());
+        let mut pods = self.index.pods(&cluster);
+        if self.node_state.checks_addresses() {
+            self.index.add_check_targets(&mut pods);
+        }
+        self.ports.pods.send_replace(pods.into());
         self.ports.cluster.put(ApiState {
             facts: cluster,
             named_owners: self.index.named_owners(),

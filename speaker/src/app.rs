@@ -73,13 +73,15 @@ pub fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
         args,
         detection,
         state_file,
+        checks_addresses,
     } = command_line;
     logging::init(&args.log)?;
     let settings = Settings {
         state_file,
+        checks_addresses,
         ..Settings::new(&args, detection)
     };
-    run_source(settings, ApiSource::new(&args, detection))
+    run_source(settings, ApiSource::new(&args, detection, checks_addresses))
 }
 
 /// Like [`run`], with any source of cluster state. `open_source` runs before privileges are dropped.

@@ -1,5 +1,5 @@
-//! Parses the command line into [`Args`] and what they cannot hold: the failover profiles `auto` and `rapid`, and
-//! the state file.
+//! Parses the command line into [`Args`] and what they cannot hold: the failover profiles `auto` and `rapid`, the
+//! state file and the address check.
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -21,6 +21,10 @@ struct ExtraArgs {
     /// File on a tmpfs that keeps the cluster state across a restart; used if neither the API server nor a peer answers
     #[arg(long, env = "FERROLB_STATE_FILE", value_name = "FILE")]
     state_file: Option<PathBuf>,
+
+    /// Let peers check this node's VIPs with ARP, NDP and TCP SYNs, and move those that work only through another node
+    #[arg(long, env = "FERROLB_CHECK_ADDRESSES", value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    check_addresses: bool,
 }
 
 /// The speaker's configuration.
@@ -30,6 +34,7 @@ pub struct CommandLine {
     /// Takes precedence over [`Args::failover_profile`].
     pub(crate) detection: Detection,
     pub(crate) state_file: Option<PathBuf>,
+    pub(crate) checks_addresses: bool,
 }
 
 impl CommandLine {
@@ -50,8 +55,10 @@ impl CommandLine {
             .find_map(OsStr::to_str);
         let args = Args::from_arg_matches(&matches)?;
         let detection = name.and_then(|name| parse_profile(name).ok());
+        let extra = ExtraArgs::from_arg_matches(&matches)?;
         Ok(Self {
-            state_file: ExtraArgs::from_arg_matches(&matches)?.state_file,
+            state_file: extra.state_file,
+            checks_addresses: extra.check_addresses,
             detection: detection.unwrap_or_else(|| args.failover_profile.into()),
             args,
         })
@@ -72,6 +79,7 @@ impl From<Args> for CommandLine {
         Self {
             detection: args.failover_profile.into(),
             state_file: None,
+            checks_addresses: true,
             args,
         }
     }

@@ -11,6 +11,9 @@ use ferrolb_core::membership::Departure;
 use ferrolb_core::net::address::Family;
 use ferrolb_core::net::interface::IfIndex;
 use ferrolb_core::ownership::{Ownership, Wait};
+use ferrolb_core::reason::Reason;
+use ferrolb_core::speaker::Speaker;
+use ferrolb_crds::node_state::AddressCheck;
 
 use crate::netlink::Interfaces;
 
@@ -18,6 +21,7 @@ use crate::netlink::Interfaces;
 const MAX_ADDRESSES: usize = 256;
 
 const MAX_WAITS: usize = 128;
+const MAX_CHECKS: usize = 128;
 
 /// The former members that timed out, rather than announcing their exit.
 pub(crate) type SilentPeers = BTreeSet<NodeName>;
@@ -51,6 +55,18 @@ pub(crate) struct Sample {
     pub(crate) cut_off: BTreeSet<IfIndex>,
     pub(crate) is_proxy_unhealthy: bool,
     pub(crate) waits: Vec<(IpAddr, Wait)>,
+    pub(crate) checks: Vec<AddressCheck>,
+}
+
+/// The findings of the address check, failures first.
+pub(crate) fn reported_checks(speaker: &Speaker) -> Vec<AddressCheck> {
+    let mut findings = Vec::from_iter(speaker.check_findings());
+    findings.sort_by_key(|(_, finding)| finding.reason == Reason::CheckInconclusive);
+    findings.truncate(MAX_CHECKS);
+    findings
+        .into_iter()
+        .map(|(vip, finding)| AddressCheck::new(vip, finding))
+        .collect()
 }
 
 /// The waits that this speaker reports, those with a deadline first. All peers wait for an absent owner, but only one

@@ -30,6 +30,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 pub(crate) mod address;
+pub(crate) mod check_socket;
 mod driver;
 pub(crate) mod guards;
 mod inputs;
@@ -52,6 +53,7 @@ use crate::source::{ApiState, Ask, Members, Reports, Role};
 use crate::timer::Timer;
 use crate::watchdog::Watchdog;
 use address::Addresses;
+use check_socket::CheckSocket;
 use driver::{Driver, End};
 use guards::ProtocolGuards;
 use inputs::Inputs;
@@ -84,6 +86,7 @@ pub(crate) struct Ports {
     pub(crate) handovers: RecentHandovers,
     pub(crate) is_proxy_unhealthy: watch::Receiver<bool>,
     pub(crate) kernel_probes: KernelProbes,
+    pub(crate) check_socket: Option<CheckSocket>,
     pub(crate) protection: watch::Receiver<Arc<Protection>>,
     pub(crate) stances: watch::Receiver<Stances>,
     pub(crate) gateways: watch::Receiver<Gateways>,

@@ -27,6 +27,7 @@ pub(crate) struct Settings {
     pub(crate) metrics_bind: Option<SocketAddr>,
     pub(crate) pacing: Pacing,
     pub(crate) answers_pings: bool,
+    pub(crate) checks_addresses: bool,
     pub(crate) max_interfaces: usize,
 }
 
@@ -52,6 +53,7 @@ impl Settings {
             metrics_bind: args.metrics_bind,
             pacing: args.pacing(),
             answers_pings: args.answer_ping,
+            checks_addresses: true,
             max_interfaces: args.max_interfaces.get(),
         }
     }

@@ -32,8 +32,8 @@ pub(crate) mod sys;
 
 pub use filter::Subjects;
 
-/// These serve all interfaces: one for gossip, and two for probing peers' kernels.
-const SHARED_SOCKETS: usize = 3;
+/// These serve all interfaces: one for gossip, two for probing peers' kernels, and one for the address check.
+const SHARED_SOCKETS: usize = 4;
 
 /// Requested receive buffer, capped by `net.core.rmem_max`. The default holds only about 280 small frames.
 const RECEIVE_BUFFER: usize = 1 << 20;
@@ -208,6 +208,18 @@ impl SocketPool {
                 Err(TakeError::Listen(error))
             }
         }
+    }
+
+    /// A socket for the answers to the address check. It sends and receives outside traffic control, where an eBPF proxy
+    /// would translate the SYNs on this node, or drop answers to connections that it does not know.
+    pub(crate) fn take_for_check(&self, tag: u16) -> Result<PacketSocket, TakeError> {
+        let taken = self.take_as(libc::ETH_P_ALL as u16, Listen::Arp, EVERY_INTERFACE)?;
+        let socket = taken.socket()?.get_ref();
+        sys::enable_packet_option(socket, libc::PACKET_QDISC_BYPASS)?;
+        // Before Linux 4.20, the filter drops them instead.
+        _ = sys::enable_packet_option(socket, libc::PACKET_IGNORE_OUTGOING);
+        socket.attach_filter(&filter::check_answers(tag))?;
+        Ok(taken)
     }
 
     /// How many sockets are free.

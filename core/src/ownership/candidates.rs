@@ -1,8 +1,8 @@
 //! Computes which nodes are candidates for a VIP.
 //!
 //! [`crate::placement::candidate`] decides whether one node is eligible. This module compares the eligible nodes and keeps the
-//! best: those on the VIP's subnet, then those that reach it, then those with a healthy proxy, then those with a default
-//! route, then those whose Node is Ready.
+//! best: those on the VIP's subnet, then those that reach it, then those that pass the address check, then those with a
+//! healthy proxy, then those with a default route, then those whose Node is Ready.
 
 use std::net::IpAddr;
 
@@ -43,6 +43,8 @@ struct Fitness {
     is_on_link: bool,
     /// The node has not found that it is cut off from the VIP's network.
     is_connected: bool,
+    /// The address check has not failed through the node.
+    passes_check: bool,
     is_proxy_healthy: bool,
     /// The node does not lack a default route that its peers have. Without one, it still serves the LAN.
     is_routed: bool,
@@ -51,6 +53,7 @@ struct Fitness {
 /// What an eligible node lacks and a peer has. The released [`Withheld`] cannot grow, and merges some of these.
 enum Shortfall {
     Network,
+    Check,
     Proxy,
     DefaultRoute,
     NotReady,
@@ -59,6 +62,7 @@ enum Shortfall {
 const BEST: Fitness = Fitness {
     is_on_link: true,
     is_connected: true,
+    passes_check: true,
     is_proxy_healthy: true,
     is_routed: true,
 };
@@ -150,6 +154,7 @@ impl<'a> Candidates<'a> {
             Some(it) if (it.is_on_link, it.is_connected) > (own.is_on_link, own.is_connected) => {
                 Some(Shortfall::Network)
             }
+            Some(it) if it.passes_check != own.passes_check => Some(Shortfall::Check),
             Some(_) if self.is_owner && self.stance(vip) == Some(Stance::Keep) => None,
             Some(it) if it.is_proxy_healthy == own.is_proxy_healthy => Some(Shortfall::DefaultRoute),
             Some(_) => Some(Shortfall::Proxy),
@@ -157,7 +162,7 @@ impl<'a> Candidates<'a> {
         match shortfall {
             None => Ok(interfaces),
             Some(Shortfall::Network | Shortfall::DefaultRoute) => Err(Withheld::NoInterface),
-            Some(Shortfall::Proxy) => Err(Withheld::ProxyUnhealthy),
+            Some(Shortfall::Check | Shortfall::Proxy) => Err(Withheld::ProxyUnhealthy),
             Some(Shortfall::NotReady) => Err(Withheld::NodeNotReady),
         }
     }
@@ -208,7 +213,7 @@ impl<'a> Candidates<'a> {
         self.view.stances.get(&vip).copied()
     }
 
-    fn local_eligibility(self, vip: IpAddr) -> Result<SmallSet<IfIndex>, Withheld> {
+    pub(crate) fn local_eligibility(self, vip: IpAddr) -> Result<SmallSet<IfIndex>, Withheld> {
         if self.is_draining() {
             return Err(Withheld::Draining);
         }
@@ -225,9 +230,17 @@ impl<'a> Candidates<'a> {
                 .rules()
                 .is_near(vip, self.local(), self.cluster_state().links()),
             is_connected: self.is_connected(vip, self.local(), self.cluster_state().links()),
+            passes_check: self.passes_check(vip, self.local()),
             is_proxy_healthy: !self.cluster_state().is_proxy_unhealthy,
             is_routed: self.is_routed(vip, self.local()),
         }
+    }
+
+    fn passes_check(self, vip: IpAddr, node: &NodeName) -> bool {
+        self.view
+            .failed_checks
+            .get(&vip)
+            .is_none_or(|nodes| !nodes.contains(node))
     }
 
     /// The control plane VIP is exempt, because its main clients are the nodes.
@@ -300,6 +313,7 @@ impl<'a> Candidates<'a> {
             let fitness = Fitness {
                 is_on_link: rules.is_near(vip, node, links),
                 is_connected: self.is_connected(vip, node, links),
+                passes_check: self.passes_check(vip, node),
                 is_proxy_healthy: !profile.is_proxy_unhealthy,
                 is_routed: self.is_routed(vip, node),
             };
@@ -375,7 +389,9 @@ impl<'a> Ranker<'a> {
         let (Some(claim), Some(next)) = (cluster.claims.get(&a), cluster.claims.get(&b)) else {
             return false;
         };
+        let failed = &self.candidates.view.failed_checks;
         Family::of(a) == Family::of(b)
+            && failed.get(&a) == failed.get(&b)
             && claim.pool == next.pool
             && cluster.node_with_address(a) == cluster.node_with_address(b)
             && claim.move_to.is_none()

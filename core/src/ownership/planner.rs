@@ -13,12 +13,10 @@ use super::vip::Vips;
 use super::vip::owned::Owned;
 use super::wire::message::{Message, fill_message};
 use crate::k8s::node::NodeName;
-use crate::net::interface::IfIndex;
 use crate::placement::table::address_size;
 use crate::reason::Withheld;
 use crate::responder::plan::{Announcement, Plan};
 use crate::time::Time;
-use crate::util::small::SmallSet;
 
 /// This is long because a client with ongoing traffic need not resolve the VIP again (RFC 4861 section 7.3.1).
 const DEMAND_LIFETIME: Duration = Duration::from_secs(3_600);
@@ -89,12 +87,6 @@ impl Planner {
     pub(crate) fn set_silenced(&mut self, vip: IpAddr, reason: Option<Withheld>) {
         if self.plan.silenced.get(&vip) != reason.as_ref() {
             set(&mut self.edit().silenced, vip, reason);
-        }
-    }
-
-    pub(crate) fn set_checks(&mut self, checks: BTreeMap<IpAddr, SmallSet<IfIndex>>) {
-        if self.plan.checks != checks {
-            self.edit().checks = checks;
         }
     }
 

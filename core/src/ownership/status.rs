@@ -1,5 +1,6 @@
 //! Read-only queries: the plan, each VIP's owner, why this node does not announce it, and the desired claim status.
 
+mod check;
 pub(super) mod diagnosis;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -42,8 +42,8 @@ timers! {
     HigherEpochs,
     /// Drop expired state.
     Purge,
-    /// Start the next round of LAN checks.
-    Checks,
+    /// Tell the peers which VIPs are in demand.
+    Demand,
     /// Request digests, and retransmit records.
     Replication,
     /// Request highest epochs again.

@@ -42,7 +42,7 @@ pub struct Timing {
     pub cut_off: Duration,
     /// The minimum interval between defenses against another host: `DEFEND_INTERVAL` of RFC 5227.
     pub defense: Duration,
-    /// The interval between rounds of LAN checks of peers' VIPs.
+    /// The interval between reports of the VIPs in demand. A quiet conflicting host is forgotten after 30.
     pub check: Duration,
     /// How long a VIP is unowned before a dead owner is cleared from its claim's status.
     pub abandon: Duration,

@@ -217,12 +217,6 @@ impl Vips {
         records.max_by(|a, b| a.compare(b, vip))
     }
 
-    /// The VIPs that any speaker announces, with the owner's record.
-    pub(crate) fn announced(&self) -> impl Iterator<Item = (IpAddr, &Record)> {
-        let used = self.histories(None).filter(|(_, history)| history.was_used());
-        used.filter_map(|(vip, history)| Some((vip, history.owner()?)))
-    }
-
     pub(crate) const fn all_owned(&self) -> &BTreeSet<IpAddr> {
         &self.owned
     }

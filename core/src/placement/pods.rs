@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use super::check_target::{CheckTarget, MAX_PORTS};
 use crate::k8s::node::NodeName;
 use crate::util::small::SmallSet;
 
@@ -65,6 +66,7 @@ impl Pod {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pods {
     by_vip: BTreeMap<IpAddr, SmallSet<Pod>>,
+    targets: BTreeMap<IpAddr, CheckTarget>,
     is_outdated: bool,
 }
 
@@ -84,6 +86,17 @@ impl Pods {
             vip,
             Pod::new((id, 0), node, ready, ready || terminating, terminating),
         );
+    }
+
+    /// Records what the address check may connect to.
+    pub fn set_target(&mut self, vip: IpAddr, mut target: CheckTarget) {
+        target.ports.truncate(MAX_PORTS);
+        self.targets.insert(vip, target);
+    }
+
+    /// What the address check may connect to.
+    pub fn target(&self, vip: IpAddr) -> Option<&CheckTarget> {
+        self.targets.get(&vip)
     }
 
     /// Sets whether the EndpointSlices are not listed yet, or their watch is failing.

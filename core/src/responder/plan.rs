@@ -23,7 +23,7 @@ pub struct Plan {
     pub silenced: BTreeMap<IpAddr, Withheld>,
     /// New VIPs to probe for conflicts before announcing them, with their interfaces.
     pub trials: BTreeMap<IpAddr, SmallSet<IfIndex>>,
-    /// Peers' VIPs to check for a reply from the owner, with their interfaces.
+    /// Peers' VIPs to check for a reply from the owner, with their interfaces. The election leaves it empty.
     pub checks: BTreeMap<IpAddr, SmallSet<IfIndex>>,
     /// VIPs yielded to a competing owner, per interface. Announcers detect when that node stops replying.
     pub yielded: BTreeMap<IpAddr, BTreeMap<IfIndex, NodeName>>,

@@ -125,6 +125,10 @@ impl Responder {
     /// Records a client's request for an address.
     fn note_asked(&mut self, vip: IpAddr, by: MacAddress) {
         if self.schedule.note_asked(vip) && self.is_announced(vip) {
+            self.only_askers.insert(vip, by);
+            self.asked.insert(vip, by);
+        } else if self.only_askers.get(&vip).is_some_and(|first| *first != by) {
+            self.only_askers.remove(&vip);
             self.asked.insert(vip, by);
         }
     }

@@ -55,6 +55,8 @@ pub enum RouteCheck {
         /// The router's address.
         to: IpAddr,
     },
+    /// Whether a pod answers a TCP SYN. The handshake must not complete.
+    Pod(std::net::SocketAddr),
 }
 
 #[derive(Debug, Default)]
@@ -183,6 +185,7 @@ impl Reachability {
     pub(super) fn pass_check(&mut self, check: RouteCheck) {
         match check {
             RouteCheck::DefaultRoute(family) => self.passed.routed.push(family),
+            RouteCheck::Pod(_) => {}
             RouteCheck::Router { link, .. } => {
                 self.links
                     .entry(link)

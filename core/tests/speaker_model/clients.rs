@@ -2,16 +2,19 @@
 //!
 //! - O16: No move breaks a working connection, unless the user asked for it or the owner could not take new ones.
 //! - O17: While some node could serve an address, new clients are served within the documented time.
+//! - O18: The address check reports no fault that a node does not have.
 //!
 //! A `script` drives the `world`: real speakers, their nodes, the API server and the `workloads`. The `oracle` has the
-//! clients. It reads nothing from a speaker but the addresses that it answers for.
+//! clients. It reads nothing from a speaker but the addresses that it answers for, and its findings.
 #![allow(
     clippy::print_stdout,
     clippy::indexing_slicing,
     reason = "a failing test shows its seed and history"
 )]
 
+mod checks;
 mod exemptions;
+mod lan;
 mod oracle;
 mod scenarios;
 mod script;
@@ -29,11 +32,21 @@ type Millis = u64;
 
 /// Runs a history. Returns the nodes that end up with the addresses, or the violation with all that led to it.
 fn run(script: &Script, tally: &mut Tally) -> Result<Vec<usize>, String> {
+    run_observed(script, tally, |_| {})
+}
+
+/// Also shows the world to `observe` after each tick.
+fn run_observed(
+    script: &Script,
+    tally: &mut Tally,
+    mut observe: impl FnMut(&mut World<'_>),
+) -> Result<Vec<usize>, String> {
     let (mut world, mut oracle) = (World::new(script), Oracle::new(script));
     let mut judge = || {
         while world.now < script.end() {
             world.tick();
             oracle.observe(&mut world, tally)?;
+            observe(&mut world);
         }
         oracle.finish()
     };

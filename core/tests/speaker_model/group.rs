@@ -45,6 +45,10 @@ pub(crate) struct Group {
     /// The requests that nodes have sent on their second link, for the caller to answer.
     pub(crate) second_link_probes: Vec<(usize, Frame)>,
     pub(crate) route_checks: Vec<(usize, RouteCheck)>,
+    /// The nodes whose speakers start with the address check.
+    pub(crate) checking: BTreeSet<usize>,
+    /// The frames of that check, for the caller to deliver.
+    pub(crate) check_frames: Vec<(usize, Vec<u8>)>,
     /// Gives each LAN interface an IPv6 subnet too.
     pub(crate) is_dual_stack: bool,
     /// What the speakers with a watch of their own have seen of the API server.
@@ -85,6 +89,8 @@ impl Group {
             routing: None,
             second_link_probes: Vec::new(),
             route_checks: Vec::new(),
+            checking: BTreeSet::new(),
+            check_frames: Vec::new(),
             is_dual_stack: false,
             views: BTreeMap::new(),
             second_links: BTreeMap::new(),
@@ -114,6 +120,9 @@ impl Group {
         let config = mk_config(index, Boot(self.boots[index]), detection.profile(), seed);
         let mut speaker = Speaker::with_detection(config, detection, now);
         speaker.set_seeds(now, (0..self.size).map(address).collect());
+        if self.checking.contains(&index) {
+            speaker.enable_address_check(now, seed);
+        }
         if let Some(at) = self.pauses.get(&index) {
             speaker.restore_pause(now, now - *at);
         }
@@ -372,13 +381,22 @@ impl Group {
         while let Some(check) = self.node(from).speaker.poll_route_check() {
             self.route_checks.push((from, check));
         }
+        while let Some((_, frame)) = self.node(from).speaker.poll_check_segment() {
+            self.check_frames.push((from, frame));
+        }
         while let Some((link, frame)) = self.node(from).speaker.poll_kernel_probe() {
             if link != mk_interface(from).index {
                 self.second_link_probes.push((from, frame));
                 continue;
             }
-            let frame = EthernetFrame::parse(frame.as_bytes()).expect("a frame");
-            let request = ArpPacket::parse(frame.payload).expect("an ARP request");
+            let bytes = frame.as_bytes();
+            let frame = EthernetFrame::parse(bytes).expect("a frame");
+            let is_kernel_probe =
+                |it: &ArpPacket| it.operation == arp::Operation::Request && frame.destination.is_unicast();
+            let Some(request) = ArpPacket::parse(frame.payload).ok().filter(is_kernel_probe) else {
+                self.check_frames.push((from, bytes.to_vec()));
+                continue;
+            };
             assert_eq!(
                 usize::from(request.sender_ip.octets()[3]),
                 from + 1,

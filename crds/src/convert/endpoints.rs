@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::net::address::Family;
+use ferrolb_core::placement::check_target::ReadyPod;
 use ferrolb_core::placement::cluster_state::{ClusterState, EndpointState, Hosts};
 use ferrolb_core::placement::pods::{Pod, Pods};
 use k8s_openapi::api::discovery::v1::{self as discovery, EndpointSlice};
@@ -55,6 +56,24 @@ pub struct SliceInfo {
     pods: Vec<Pod>,
     /// It has a ready endpoint on no node.
     has_nodeless: bool,
+    ready_pods: Box<[ReadyPod]>,
+    /// It has an endpoint that is ready only through `publishNotReadyAddresses`.
+    has_unhealthy: bool,
+}
+
+impl SliceInfo {
+    /// `None` for a slice that belongs to no Service.
+    pub const fn service(&self) -> Option<&ServiceKey> {
+        self.service.as_ref()
+    }
+
+    /// One ready pod per node. `None` if connections may also go to a pod that does not serve.
+    pub fn ready_pods(&self, family: Family) -> Option<&[ReadyPod]> {
+        match self.family == Some(family) {
+            true => (!self.has_unhealthy).then_some(&self.ready_pods),
+            false => Some(&[]),
+        }
+    }
 }
 
 impl From<EndpointSlice> for Slice {
@@ -120,7 +139,19 @@ impl Slice {
                 note(&mut hosts, node.as_str().into(), state);
             }
         }
+        let tcp = self
+            .ports
+            .iter()
+            .filter(|it| it.protocol.as_deref().is_none_or(|it| it == "TCP"));
+        let ports = tcp.filter_map(|it| u16::try_from(it.port?).ok());
+        let mut ready = self.endpoints.iter().filter(|it| it.is_ready);
+        let by_node = BTreeMap::from_iter(ready.clone().filter_map(|it| it.node.as_deref().zip(it.address)));
         SliceInfo {
+            ready_pods: by_node
+                .into_iter()
+                .map(|(node, address)| ReadyPod::new(node.into(), address, ports.clone()))
+                .collect(),
+            has_unhealthy: ready.any(|it| it.is_unhealthy),
             service: self.service.clone(),
             family: self.family,
             hosts,

@@ -1,5 +1,8 @@
 //! What the address check has found about an address on one node.
 
+use std::net::IpAddr;
+
+use ferrolb_core::address_check::Finding;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -17,4 +20,16 @@ pub struct AddressCheck {
     /// A node through which the same check has passed.
     #[serde(rename = "passesThrough", default, skip_serializing_if = "Option::is_none")]
     pub passes_through: Option<String>,
+}
+
+impl AddressCheck {
+    /// The report of a finding.
+    pub fn new(address: IpAddr, finding: &Finding) -> Self {
+        Self {
+            address: address.to_string(),
+            reason: finding.reason.to_string(),
+            port: finding.port.map(i32::from),
+            passes_through: finding.passes_through.as_ref().map(ToString::to_string),
+        }
+    }
 }

@@ -3,6 +3,7 @@
 //! A claim with traffic policy Local needs endpoints for its election. Until they are listed, a new such claim is
 //! omitted without blocking others. An existing one stays, without endpoints, which moves no VIP.
 
+mod check_targets;
 mod pool_edits;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use ferrolb_crds::entry::AddressEntry;
 use ferrolb_crds::pool::{AddressPool, AddressPoolSpec};
 use ferrolb_runtime::index::{Change, Index, ObjectKey};
 
+use self::check_targets::ClaimPorts;
 use self::pool_edits::{Entries, PoolEdits};
 use super::status::Observed;
 
@@ -46,6 +48,7 @@ pub(crate) struct ClaimView {
     info: Option<(IpAddr, Arc<ClaimInfo>)>,
     /// Its status, for the writer.
     observed: Arc<Observed>,
+    ports: ClaimPorts,
 }
 
 /// The cached fields of a pool.
@@ -97,6 +100,7 @@ pub(crate) fn claim_view(object: &AddressClaim) -> ClaimView {
     ClaimView {
         info: claim::claim_info(object).map(|(vip, info)| (vip, info.into())),
         observed: Observed::of(object).into(),
+        ports: ClaimPorts::of(object),
     }
 }
 
@@ -147,6 +151,19 @@ impl ApiIndex {
         let is_listed = lists.are_complete && (lists.have_endpoints || !self.needs_slices());
         pods_of(cluster, self.slices.iter().map(|(_, slice)| slice))
             .outdated(!is_listed || lists.are_outdated)
+    }
+
+    /// Adds what the address check may connect to.
+    pub(crate) fn add_check_targets(&self, pods: &mut Pods) {
+        let mut slices = Vec::from_iter(self.slices.iter().map(|(_, slice)| slice));
+        slices.sort_by_key(|slice| slice.service());
+        for (_, view) in self.claims.iter() {
+            if let Some((vip, claim)) = &view.info
+                && let Some(target) = view.ports.target(*vip, claim, &slices)
+            {
+                pods.set_target(*vip, target);
+            }
+        }
     }
 
     fn has_local_claim(&self) -> bool {

@@ -58,6 +58,7 @@ pub(super) struct Publisher {
     /// The namespace of the proxy's Lease; `None` without the datapath.
     proxy_namespace: Option<String>,
     stores_pauses: bool,
+    checks_addresses: bool,
     collector: Collector,
     waits: Waits,
     node_uid: watch::Sender<Option<String>>,
@@ -66,14 +67,16 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    pub(super) fn new(args: &Args, detection: Detection) -> Self {
+    pub(super) fn new(args: &Args, detection: Detection, checks_addresses: bool) -> Self {
         let mut constants = constants(args, detection);
         constants.speaker.pod = std::env::var(POD_NAME_VARIABLE).ok();
+        constants.settings.check_addresses = checks_addresses;
         let seeds = args.static_seeds().iter().map(SocketAddr::ip).collect();
         Self {
             node: args.node_name.to_string(),
             proxy_namespace: constants.settings.datapath.then(|| args.client.namespace.clone()),
             stores_pauses: detection.has_grace(),
+            checks_addresses,
             collector: Collector::new(args.node_name.clone(), seeds, constants),
             waits: Waits::default(),
             node_uid: watch::Sender::default(),
@@ -84,6 +87,10 @@ impl Publisher {
 
     pub(super) fn node(&self) -> &str {
         &self.node
+    }
+
+    pub(super) const fn checks_addresses(&self) -> bool {
+        self.checks_addresses
     }
 
     /// Spawns the tasks on the current runtime.

@@ -20,6 +20,7 @@ use crate::mailbox::Mailbox;
 use crate::netlink::Interfaces;
 use crate::netlink::prefixes::Prefixes;
 use crate::protocol::address::Addresses;
+use crate::protocol::check_socket::CheckSocket;
 use crate::protocol::guards::ProtocolGuards;
 use crate::protocol::kernel_probes::KernelProbes;
 use crate::protocol::metrics::ProtocolMetrics;
@@ -86,6 +87,10 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         observations: observations.clone(),
     };
     let kernel_probes = KernelProbes::new(&parts.sockets);
+    let check_socket = settings
+        .checks_addresses
+        .then_some(&parts.sockets)
+        .and_then(CheckSocket::open);
     let announcer = Announcer::new(announcing, watchdog.clone(), watches, parts.sockets);
 
     let readiness = Readiness::new();
@@ -159,6 +164,7 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         handovers: announcer.handovers(),
         is_proxy_unhealthy,
         kernel_probes,
+        check_socket,
         protection: protection_watch,
         routing: routing_watch,
         stances: stances_watch,

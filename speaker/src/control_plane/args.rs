@@ -177,6 +177,7 @@ impl Args {
             metrics_bind: self.metrics_bind,
             pacing: Pacing::default(),
             answers_pings: false,
+            checks_addresses: true,
             max_interfaces: MAX_INTERFACES,
         })
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ferrolb_core::k8s::node::Boot;
+use ferrolb_core::k8s::node::{Boot, NodeName};
 use ferrolb_core::membership::{Config, Neighbor, Peer};
 use ferrolb_core::net::interface::MacAddress;
 use ferrolb_core::ownership::ConflictingHost;
@@ -31,7 +31,7 @@ use super::{Ports, Transport, state};
 use crate::announcer::{ObservedHosts, Seen};
 use crate::gossip::Sent;
 use crate::netlink::neighbors::Neighbors;
-use crate::observations::{Sample, reported_waits};
+use crate::observations::{Sample, reported_checks, reported_waits};
 use crate::source::Role;
 use crate::watchdog::StallDetector;
 
@@ -94,6 +94,9 @@ impl<'a> Driver<'a> {
         let mut speaker = Speaker::with_timing(config, ports.detection, ports.role.timing(), now());
         if ports.role == Role::ControlPlane {
             speaker.trust_requested_moves();
+        }
+        if let Some(socket) = &ports.check_socket {
+            socket.attach(now(), &mut speaker);
         }
         Self {
             advertised,
@@ -203,6 +206,13 @@ impl<'a> Driver<'a> {
     }
 
     async fn turn(&mut self) {
+        while let Some(reply) = self.speaker.poll_wrong_reply() {
+            let is_node = match reply.mac {
+                Some(mac) => self.node_with_mac(mac).await.is_some(),
+                None => false,
+            };
+            self.speaker.handle_wrong_reply(now(), &reply, is_node);
+        }
         if let Some(silent) = self.stalls.begin() {
             let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
             tracing::info!(
@@ -218,9 +228,15 @@ impl<'a> Driver<'a> {
         self.poll_state_file();
         self.exchange_route_metric();
         self.ports.kernel_probes.receive(&mut self.speaker);
+        if let Some(socket) = &self.ports.check_socket {
+            socket.receive(&mut self.speaker);
+        }
         self.speaker.begin_turn();
         self.execute().await;
         self.ports.kernel_probes.send(&mut self.speaker);
+        if let Some(socket) = &mut self.ports.check_socket {
+            socket.send(&mut self.speaker);
+        }
         self.store_pause();
         self.publish();
         if self.is_draining && self.speaker.ownership().is_drained() {
@@ -360,6 +376,9 @@ impl<'a> Driver<'a> {
         }
         if self.observer.is_due(now) {
             let sample = self.sample(now);
+            if let Some(sample) = &sample {
+                self.telemetry.checks(&sample.checks);
+            }
             self.observer.send(sample, &self.ports.observations, now);
         }
         let (membership, ownership) = (self.speaker.membership(), self.speaker.ownership());
@@ -385,6 +404,7 @@ impl<'a> Driver<'a> {
             members: membership.members().map(|member| member.name.clone()).collect(),
             unrouted: self.speaker.unrouted_peers().cloned().collect(),
             waits: reported_waits(self.speaker.ownership()),
+            checks: reported_checks(&self.speaker),
             without_udp: membership.heard_in_frames(now).cloned().collect(),
             interfaces,
             unserved: self.ports.unserved.borrow().clone(),
@@ -461,14 +481,7 @@ impl<'a> Driver<'a> {
                 self.speaker.handle_request(now(), vip, mac);
             }
             for (mac, answers) in hosts {
-                let addresses = self.neighbors.addresses_of(mac).await;
-                // The election's list of Nodes may come from a peer rather than the API server.
-                let node = self
-                    .speaker
-                    .ownership()
-                    .cluster_state()
-                    .node_at(&addresses)
-                    .cloned();
+                let node = self.node_with_mac(mac).await;
                 let host = ConflictingHost { mac, node, answers };
                 self.speaker.handle_conflicting_host(now(), vip, link, Some(host));
             }
@@ -476,6 +489,16 @@ impl<'a> Driver<'a> {
                 self.speaker.handle_conflicting_host(now(), vip, link, None);
             }
         }
+    }
+
+    async fn node_with_mac(&mut self, mac: MacAddress) -> Option<NodeName> {
+        let addresses = self.neighbors.addresses_of(mac).await;
+        // The election's list of Nodes may come from a peer rather than the API server.
+        self.speaker
+            .ownership()
+            .cluster_state()
+            .node_at(&addresses)
+            .cloned()
     }
 
     fn state(&self) -> Value {

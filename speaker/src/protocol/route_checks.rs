@@ -1,10 +1,12 @@
 //! Runs the speaker's route checks. A node with healthy networks has none.
 
-use std::io::{self, ErrorKind};
-use std::net::{IpAddr, UdpSocket};
+use std::io::{self, ErrorKind, Read as _};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use ferrolb_core::address_check::DISCARD_PORT;
 use ferrolb_core::speaker::{RouteCheck, Speaker};
+use socket2::{Domain, Socket, Type};
 use tokio::time::Instant;
 
 use crate::routes;
@@ -16,19 +18,23 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The unanswered queries, with their deadlines.
 #[derive(Default)]
-pub(super) struct RouteChecks(Vec<(RouteCheck, UdpSocket, Instant)>);
+pub(super) struct RouteChecks(Vec<(RouteCheck, Socket, Instant)>);
 
 impl RouteChecks {
-    /// An ICMP port unreachable is as good as an answer.
     pub(super) fn receive(&mut self, speaker: &mut Speaker) {
-        self.0.retain(|(check, socket, deadline)| {
-            match socket.recv(&mut [0]).map_err(|error| error.kind()) {
-                Ok(_) | Err(ErrorKind::ConnectionRefused) => {
-                    speaker.pass_route_check(*check);
-                    false
-                }
-                Err(_) => Instant::now() < *deadline,
+        self.0.retain_mut(|(check, socket, deadline)| {
+            let is_answered = match check {
+                RouteCheck::Pod(pod) if pod.port() != DISCARD_PORT => socket.peer_addr().is_ok(),
+                // A reset or an ICMP port unreachable is as good as an answer.
+                _ => socket
+                    .read(&mut [0])
+                    .err()
+                    .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused),
+            };
+            if is_answered {
+                speaker.pass_route_check(*check);
             }
+            !is_answered && Instant::now() < *deadline
         });
     }
 
@@ -39,8 +45,12 @@ impl RouteChecks {
                     speaker.pass_route_check(check);
                 }
                 RouteCheck::Router { from, to, .. } => match query(from, to) {
-                    Ok(socket) => self.0.push((check, socket, Instant::now() + TIMEOUT)),
+                    Ok(socket) => self.0.push((check, socket.into(), Instant::now() + TIMEOUT)),
                     Err(error) => tracing::debug!(%error, router = %to, "Query to the router not sent"),
+                },
+                RouteCheck::Pod(pod) => match send_syn(pod) {
+                    Ok(socket) => self.0.push((check, socket, Instant::now() + TIMEOUT)),
+                    Err(error) => tracing::debug!(%error, %pod, "SYN to the pod not sent"),
                 },
                 _ => {}
             }
@@ -54,4 +64,15 @@ fn query(from: IpAddr, to: IpAddr) -> io::Result<UdpSocket> {
     socket.connect((to, DNS_PORT))?;
     socket.send(QUERY)?;
     Ok(socket)
+}
+
+/// The kernel delays the last ACK of the handshake by 200 ms, and the next turn resets the connection before that.
+fn send_syn(to: SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(to), Type::STREAM.nonblocking(), None)?;
+    socket.set_tcp_quickack(false)?;
+    socket.set_linger(Some(Duration::ZERO))?;
+    match socket.connect(&to.into()) {
+        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+        _ => Ok(socket),
+    }
 }

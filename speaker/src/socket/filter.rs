@@ -5,6 +5,7 @@
 
 use std::io;
 
+use ferrolb_core::address_check::FIRST_PORT;
 use ferrolb_core::net::address::Family;
 use socket2::{SockFilter, Socket};
 
@@ -22,6 +23,10 @@ const LOAD_BYTE: u16 = 0x30;
 const LOAD_HALF: u16 = 0x28;
 const LOAD_WORD: u16 = 0x20;
 const JUMP_EQUAL: u16 = 0x15;
+const JUMP_AT_LEAST: u16 = 0x35;
+const LOAD_HALF_INDEXED: u16 = 0x48;
+const SET_INDEX: u16 = 0x01;
+const SET_INDEX_TO_HEADER_LENGTH: u16 = 0xb1;
 const RETURN: u16 = 0x06;
 
 /// The ancillary offset of the packet type: `SKF_AD_OFF + SKF_AD_PKTTYPE`.
@@ -109,6 +114,41 @@ const GOSSIP: &[Instruction] = &[
     Instruction(RETURN, 0, 0, 0),
 ];
 
+/// Accepts, if sent to this host, ARP replies, neighbor advertisements, and the TCP segments that answer or repeat a SYN
+/// whose sequence number starts with `tag`.
+pub(super) fn check_answers(tag: u16) -> Vec<SockFilter> {
+    let (tag, port) = (tag.into(), FIRST_PORT.into());
+    assemble(&[
+        Instruction(LOAD_BYTE, 0, 0, PACKET_TYPE),
+        Instruction(JUMP_EQUAL, 0, 24, 0), // PACKET_HOST
+        Instruction(LOAD_HALF, 0, 0, 12),
+        Instruction(JUMP_EQUAL, 0, 2, 0x0806), // ARP
+        Instruction(LOAD_HALF, 0, 0, 20),
+        Instruction(JUMP_EQUAL, 19, 20, 2),
+        Instruction(JUMP_EQUAL, 0, 3, 0x0800), // IPv4
+        Instruction(SET_INDEX_TO_HEADER_LENGTH, 0, 0, 14),
+        Instruction(LOAD_BYTE, 0, 0, 23),
+        Instruction(JUMP_EQUAL, 7, 16, 6),
+        Instruction(JUMP_EQUAL, 0, 15, 0x86dd), // IPv6
+        Instruction(SET_INDEX, 0, 0, 40),
+        Instruction(LOAD_BYTE, 0, 0, 20),
+        Instruction(JUMP_EQUAL, 3, 0, 6),
+        Instruction(JUMP_EQUAL, 0, 11, 58),
+        Instruction(LOAD_BYTE, 0, 0, 54),
+        Instruction(JUMP_EQUAL, 8, 9, 136),
+        Instruction(LOAD_HALF_INDEXED, 0, 0, 22), // TCP: the acknowledgment number
+        Instruction(JUMP_EQUAL, 0, 2, tag),
+        Instruction(LOAD_HALF_INDEXED, 0, 0, 16), // the destination port
+        Instruction(JUMP_AT_LEAST, 4, 0, port),
+        Instruction(LOAD_HALF_INDEXED, 0, 0, 18), // the sequence number
+        Instruction(JUMP_EQUAL, 0, 3, tag),
+        Instruction(LOAD_HALF_INDEXED, 0, 0, 14), // the source port
+        Instruction(JUMP_AT_LEAST, 0, 1, port),
+        Instruction(RETURN, 0, 0, WHOLE),
+        Instruction(RETURN, 0, 0, 0),
+    ])
+}
+
 /// Attaches the most precise filter for these addresses that the kernel has memory for.
 pub(super) fn attach(socket: &Socket, listen: Listen, subjects: &Subjects) -> io::Result<()> {
     let attach = |runs| socket.attach_filter(&accepting(listen, subjects, runs));
@@ -140,9 +180,13 @@ fn accepting(listen: Listen, subjects: &Subjects, most: usize) -> Vec<SockFilter
         Listen::Dhcp => DHCP.to_vec(),
         Listen::Gossip => GOSSIP.to_vec(),
     };
-    let program = program.into_iter();
+    assemble(&program)
+}
+
+fn assemble(program: &[Instruction]) -> Vec<SockFilter> {
     program
-        .map(|Instruction(code, if_true, if_false, operand)| {
+        .iter()
+        .map(|&Instruction(code, if_true, if_false, operand)| {
             SockFilter::new(code, if_true, if_false, operand)
         })
         .collect()

@@ -100,6 +100,11 @@ pub(crate) fn avoid_temporary_source(socket: &Socket) -> io::Result<()> {
     )
 }
 
+/// Turns on an option of a packet socket.
+pub(super) fn enable_packet_option(socket: &Socket, name: libc::c_int) -> io::Result<()> {
+    set_option::<libc::c_int>(socket, libc::SOL_PACKET, name, &1)
+}
+
 fn set_option<T>(socket: &Socket, level: libc::c_int, name: libc::c_int, value: &T) -> io::Result<()> {
     let (pointer, length) = (
         std::ptr::from_ref(value).cast(),

@@ -46,6 +46,8 @@ pub(crate) struct ClusterView {
     pub(crate) cut_off: BTreeSet<(NodeName, IfIndex)>,
     /// The nodes that lack a default route that their peers have.
     pub(crate) missing_routes: BTreeSet<(NodeName, Family)>,
+    /// The nodes through which each VIP fails its check.
+    pub(crate) failed_checks: BTreeMap<IpAddr, BTreeSet<NodeName>>,
 }
 
 impl ClusterView {
@@ -64,6 +66,7 @@ impl ClusterView {
             substitutes: Substitutes::default(),
             stances: Stances::new(),
             cut_off: BTreeSet::new(),
+            failed_checks: BTreeMap::new(),
             missing_routes: BTreeSet::new(),
         }
     }

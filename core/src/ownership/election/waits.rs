@@ -54,6 +54,8 @@ pub(crate) struct PeerState {
     pub(crate) pause: Duration,
     /// Whether its speaker or kernel answers; `None` if the kernel is not probed.
     pub(crate) is_alive: Option<bool>,
+    /// Whether its pods answer this node although its kernel is silent on the LAN.
+    pub(crate) has_reachable_pods: bool,
     /// When its speaker last failed or left.
     pub(crate) down_at: Time,
     /// When it last answered after a silence.
@@ -170,6 +172,7 @@ impl Waits {
         // In a rolling update, the next speaker can exit before this one has listed the pods.
         let is_listing = view.pods().is_outdated() && !view.cluster_state().is_outdated;
         let has_pods = !peer.stall.is_zero()
+            && !peer.has_reachable_pods
             && (was(MoveReason::Leave) && !is_protected || has_failed && knows_pods)
             && (view.belongs_on(vip, node) || was(MoveReason::Leave) && is_listing);
         let current = self.current.get(&vip);

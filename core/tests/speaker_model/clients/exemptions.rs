@@ -25,6 +25,8 @@ const DEMOTION: Millis = 5_000;
 const LAST_RESORT: Millis = 30_000;
 /// How long after its first use an address may still move to its pod.
 const FIRST_USE: Millis = 2_000;
+/// How soon the address check moves an address, and one whose pod is reachable only over a second network.
+const CHECK: [Millis; 2] = [60_000, 9_700];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Exemption {
@@ -55,6 +57,8 @@ pub(super) enum Exemption {
     Syncing,
     /// They were drained.
     LastResort,
+    /// The owner let no client through, and the address check had not had an undisturbed minute.
+    Unchecked,
 }
 
 impl Exemption {
@@ -66,7 +70,7 @@ impl Exemption {
             Self::OwnerFailed => 80,
             Self::Requested | Self::NoRoute => 40,
             Self::SlowSpeaker => 35,
-            Self::Syncing => 30,
+            Self::Syncing | Self::Unchecked => 30,
             Self::Isolation | Self::LastResort | Self::PausedBefore | Self::UnseenPod => 2,
             Self::UnlistedPod => 1,
         }
@@ -106,6 +110,12 @@ impl Tally {
 
 pub(super) fn lacks_route(service: usize) -> impl Fn(Kind) -> bool {
     move |kind| kind == [Kind::NoIpv4Route, Kind::NoIpv6Route][usize::from(VIPS[service].is_ipv6())]
+}
+
+/// The faults of a live node that let no new client through.
+pub(super) fn blocks_clients(service: usize, world: &World<'_>) -> impl Fn(Kind) -> bool + use<> {
+    let uses_kube_proxy = service >= world.script.steered;
+    move |kind| kind == Kind::RequestsFiltered || kind == Kind::ProxyStuck && uses_kube_proxy
 }
 
 fn is_drained(node: usize, world: &World<'_>) -> bool {
@@ -183,6 +193,13 @@ impl Move {
     }
 
     fn has_owner_failed(&self, world: &World<'_>) -> bool {
+        let blocks = blocks_clients(self.service, world);
+        // The check's last round may predate the end of the fault.
+        if world.had(self.from, 3_000, |kind| {
+            blocks(kind) || kind == Kind::SecondNetwork
+        }) {
+            return true;
+        }
         // A node that returns can answer for a moment before it hears of its successor.
         let faults = world
             .script
@@ -238,6 +255,8 @@ impl Move {
 #[derive(Debug)]
 pub(super) struct Outage<'a> {
     pub(super) service: usize,
+    /// When the endpoints last changed.
+    pub(super) changed_at: Millis,
     /// The nodes that could.
     pub(super) able: Vec<usize>,
     /// By node, when it last answered, and when it last had all the pods.
@@ -264,7 +283,19 @@ impl Outage<'_> {
         let (now, is_steered) = (world.now, self.service < world.script.steered);
         let absence = now - self.answered_at[node];
         let faults = || world.script.during(node, 0, now);
-        if absence == 0 && self.able.iter().all(|node| is_drained(*node, world)) {
+        if absence == 0 && world.has(node, blocks_clients(self.service, world)) {
+            let begun = world.script.faults.iter().filter(|it| it.from <= now);
+            let events = begun.map(|it| {
+                if blocks_clients(self.service, world)(it.kind) {
+                    it.from
+                } else {
+                    it.until
+                }
+            });
+            return (now < events.max()?.max(self.changed_at) + CHECK[0]).then_some(Exemption::Unchecked);
+        } else if world.has(node, |kind| kind == Kind::SecondNetwork) {
+            return (absence < CHECK[1]).then_some(Exemption::PodsNode);
+        } else if absence == 0 && self.able.iter().all(|node| is_drained(*node, world)) {
             return Some(Exemption::LastResort);
         } else if absence == 0 {
             let loss = faults().find(|it| lacks_route(self.service)(it.kind))?;

@@ -6,8 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ferrolb_core::reason::Reason;
+
 use super::Millis;
-use super::exemptions::{Exemption, Move, Outage, Tally, lacks_route};
+use super::exemptions::{Exemption, Move, Outage, Tally, blocks_clients, lacks_route};
 use super::script::{Kind, Script, VIPS};
 use super::workloads::{Endpoint, targets};
 use super::world::World;
@@ -67,6 +69,35 @@ impl Oracle {
             clients.connect(world, tally);
             clients.try_afresh(world, tally)?;
         }
+        match world.now % 500 {
+            0 => (0..world.script.nodes).try_for_each(|node| Self::check_findings(node, world)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Invariant O18.
+    fn check_findings(node: usize, world: &mut World<'_>) -> Result<(), String> {
+        let (faults, now) = (&world.script.faults, world.now);
+        for (vip, finding) in world
+            .group
+            .speaker(node)
+            .iter()
+            .flat_map(|it| it.check_findings())
+        {
+            let is_true =
+                faults
+                    .iter()
+                    .filter(|it| it.from < now)
+                    .any(|it| match (finding.reason, it.kind) {
+                        (Reason::Unanswered, Kind::RequestsFiltered)
+                        | (Reason::NotForwarded, Kind::ProxyStuck | Kind::OnlyLocalPods)
+                        | (Reason::PartlyForwarded, Kind::OnlyLocalPods) => it.node == node,
+                        pair => pair == (Reason::PortClosed, Kind::PortClosed),
+                    });
+            if !is_true && finding.reason != Reason::CheckInconclusive {
+                return Err(format!("O18: node {node} reports {finding:?} for {vip}"));
+            }
+        }
         Ok(())
     }
 
@@ -121,7 +152,7 @@ impl Clients {
                 self.bursts.keys()
             ));
         }
-        let heard = Vec::from_iter(
+        let mut heard = Vec::from_iter(
             self.bursts
                 .keys()
                 .copied()
@@ -134,6 +165,7 @@ impl Clients {
         if announcer.is_some() || world.now < self.resolve_at {
             return announcer.copied();
         }
+        heard.retain(|node| !world.has(*node, |kind| kind == Kind::RequestsFiltered));
         // The first request is unicast.
         let replier = self
             .entry
@@ -189,8 +221,12 @@ impl Clients {
     /// Invariant O17.
     fn try_afresh(&mut self, world: &World<'_>, tally: &mut Tally) -> Result<(), String> {
         let (now, service) = (world.now, self.service);
-        let works = |node: &usize| world.is_reachable(*node) && !world.has(*node, lacks_route(service));
-        let has_pod = targets(&world.api.endpoints, service).any(|it| world.is_reachable(it.node));
+        let works = |node: &usize| {
+            world.is_reachable(*node)
+                && !world.has(*node, lacks_route(service))
+                && !world.has(*node, blocks_clients(service, world))
+        };
+        let has_pod = targets(&world.api.endpoints, service).any(|it| world.reaches_pods(it.node));
         let able =
             (0..world.script.nodes).filter(|node| works(node) && !world.has(*node, Kind::stops_speaker));
         if self.bursts.keys().any(works) || !has_pod || able.clone().next().is_none() {
@@ -200,6 +236,7 @@ impl Clients {
         }
         let outage = Outage {
             service,
+            changed_at: self.changed_at,
             able: able.collect(),
             answered_at: &self.answered_at,
             sole_at: &self.sole_at,

@@ -4,7 +4,7 @@ use super::exemptions::{Exemption, Tally};
 use super::script::{Kind, Script, VIPS};
 use super::workloads::{Change, Order, Shutdown};
 
-const QUICK: Shutdown = Shutdown {
+pub(super) const QUICK: Shutdown = Shutdown {
     length: 1_000,
     fails_probe: false,
 };
@@ -32,11 +32,11 @@ fn check(nodes: usize, owner: usize, add: impl Fn(&mut Script)) {
     }
 }
 
-fn change_all(script: &mut Script, at: u64, change: Change) {
+pub(super) fn change_all(script: &mut Script, at: u64, change: Change) {
     (0..VIPS.len()).for_each(|service| script.change(at, service, change));
 }
 
-const fn replace(order: Order, startup: u64, shutdown: Shutdown) -> Change {
+pub(super) const fn replace(order: Order, startup: u64, shutdown: Shutdown) -> Change {
     Change::Replace {
         node: 1,
         startup,
@@ -195,4 +195,20 @@ fn address_follows_a_rolling_update_with_the_datapath() {
 #[test]
 fn address_returns_to_its_pod_after_a_long_reboot() {
     check(2, 0, |script| script.fault(8_000, 0, Kind::PowerOff, 70_000));
+}
+
+#[test]
+fn an_offer_from_before_a_stall_moves_nothing() {
+    check(3, 0, |script| {
+        script.fault(10_000, 0, Kind::Unplugged, 1_300);
+        script.fault(10_130, 0, Kind::SpeakerStall, 3_000);
+    });
+}
+
+#[test]
+fn a_speaker_that_starts_as_its_peers_exit_still_hears_their_kernels() {
+    assert_eq!(
+        super::run(&Script::random(50_238), &mut Tally::default()).err(),
+        None
+    );
 }

@@ -42,6 +42,48 @@ pub(super) enum Kind {
     Drained,
     /// The user pins this Service's address to the node.
     Pinned(usize),
+    /// It gets no ARP or NDP requests for VIPs.
+    RequestsFiltered,
+    /// Its kube-proxy has no rules for new connections.
+    ProxyStuck,
+    /// It reaches only its own pods.
+    OnlyLocalPods,
+    /// Its pods refuse connections.
+    PortClosed,
+    /// It has an ordinary fault on the LAN, but pods use a second network.
+    SecondNetwork,
+    Obstacle(Obstacle),
+}
+
+/// What hinders the address check at a node, and no client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// The Services' source ranges omit the node.
+    SourceRanges,
+    /// Its pods admit clients and masqueraded packets, but not the nodes' addresses.
+    NetworkPolicy,
+    /// The switch passes nothing between it and the next node. Gossip takes another way.
+    IsolatedPort,
+    /// Its pods drop the SYNs of half of all connections.
+    BusyPods,
+    /// Its link loses a tenth of the frames.
+    LossyLink,
+    /// Other nodes forward to its pods without masquerading.
+    DirectServerReturn,
+    /// Its speaker ignores the check.
+    OlderSpeaker,
+}
+
+impl Obstacle {
+    pub(super) const ALL: [Self; 7] = [
+        Self::SourceRanges,
+        Self::NetworkPolicy,
+        Self::IsolatedPort,
+        Self::BusyPods,
+        Self::LossyLink,
+        Self::DirectServerReturn,
+        Self::OlderSpeaker,
+    ];
 }
 
 impl Kind {
@@ -114,6 +156,18 @@ impl Script {
         }
         for _ in 0..rng.random_range(1..=6) {
             script.add_random_fault(rng);
+        }
+        let (node, from) = (rng.random_range(0..script.nodes), 6_000 + time(rng, 20_000));
+        match rng.random_range(0..16) {
+            0 => script.fault(from, node, Kind::RequestsFiltered, 130_000),
+            1 => script.fault(from, node, Kind::ProxyStuck, 130_000),
+            2..8 => script.fault(
+                TICK,
+                node,
+                Kind::Obstacle(*Obstacle::ALL.choose(rng).unwrap()),
+                60_000,
+            ),
+            _ => {}
         }
         script
     }

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use ferrolb_core::membership::Detection;
 use ferrolb_core::net::address::Family;
 use ferrolb_core::ownership::{DesiredStatus, NamedOwner};
+use ferrolb_core::placement::check_target::{CheckTarget, ReadyPod};
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::placement::pods::{Pod, Pods};
 use rand::RngExt;
 
 use super::Millis;
-use super::script::{Fault, Kind, Script, TICK, VIPS};
+use super::lan::{self, PORT, pod_address};
+use super::script::{Fault, Kind, Obstacle, Script, TICK, VIPS};
 use super::workloads::{Endpoint, Kubelet, Workloads};
 use crate::group::Group;
 use crate::simulator::fixtures::{mk_cluster, mk_service};
@@ -49,6 +51,8 @@ pub(super) struct World<'a> {
     pub(super) workloads: Workloads,
     pub(super) api: Api,
     pub(super) log: Vec<String>,
+    /// How many the address check has sent.
+    pub(super) syns: usize,
     published: Rc<Api>,
     nodes: Vec<Node>,
 }
@@ -61,6 +65,12 @@ impl<'a> World<'a> {
             endpoints: Vec::new(),
         };
         group.is_dual_stack = true;
+        let is_older = |node| {
+            script
+                .during(node, 0, TICK)
+                .any(|it| it.kind == Kind::Obstacle(Obstacle::OlderSpeaker))
+        };
+        group.checking = (0..script.nodes).filter(|node| !is_older(*node)).collect();
         for family in Family::ALL.into_iter().filter(|_| script.steered > 0) {
             let others = VIPS[script.steered..].iter().copied().map(mk_service);
             Arc::make_mut(&mut group.protection).set(family, true, others.collect());
@@ -90,6 +100,7 @@ impl<'a> World<'a> {
             workloads: Workloads::default(),
             api,
             log,
+            syns: 0,
             published,
             nodes,
         }
@@ -112,6 +123,11 @@ impl<'a> World<'a> {
         !self.has(node, Kind::silences_node)
     }
 
+    /// Whether other nodes reach this one's pods.
+    pub(super) fn reaches_pods(&self, node: usize) -> bool {
+        self.is_reachable(node) || self.has(node, |kind| kind == Kind::SecondNetwork)
+    }
+
     pub(super) fn kube_proxy(&self, node: usize) -> &[Endpoint] {
         &self.nodes[node].kube_proxy.endpoints
     }
@@ -121,6 +137,7 @@ impl<'a> World<'a> {
     }
 
     pub(super) fn tick(&mut self) {
+        self.syns += lan::deliver(self);
         self.now += TICK;
         for &(at, service, change) in &self.script.changes {
             if at == self.now {
@@ -137,7 +154,6 @@ impl<'a> World<'a> {
             (0..10_000).any(|_| !self.group.step(end).unwrap()),
             "a speaker spins"
         );
-        self.group.route_checks.clear();
         (0..self.script.nodes).for_each(|node| self.write_status(node));
     }
 
@@ -268,6 +284,23 @@ impl<'a> World<'a> {
                     it.terminating,
                 ),
             );
+        }
+        for (service, vip) in VIPS.into_iter().enumerate() {
+            let ready = api
+                .endpoints
+                .iter()
+                .filter(|it| it.service == service && it.serving && !it.terminating);
+            let mut target = CheckTarget::default();
+            target
+                .pods
+                .extend(ready.map(|it| ReadyPod::new(name(it.node), pod_address(it), [PORT])));
+            target.ports.extend(target.pods.first().map(|_| PORT));
+            target.has_source_ranges = self
+                .script
+                .faults
+                .iter()
+                .any(|it| it.kind == Kind::Obstacle(Obstacle::SourceRanges));
+            pods.set_target(vip, target);
         }
         self.group.set_view(
             node,

@@ -107,6 +107,7 @@ impl Collector {
         if report.settings.datapath {
             report.forwarding = forwarding(sample.is_proxy_unhealthy);
         }
+        report.checks = sample.checks;
         report.bgp = cluster.bgp.to_vec();
         report.faults = self.faults.current(now);
         Some(report.summarized())

@@ -6,9 +6,11 @@ use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::membership::{Membership, Peer, Rejected};
 use ferrolb_core::net::interface::IfIndex;
 use ferrolb_core::ownership::Ownership;
+use ferrolb_core::reason::Reason;
 use ferrolb_core::reason::Withheld;
 use ferrolb_core::speaker::Event;
 use ferrolb_core::time::Time;
+use ferrolb_crds::node_state::AddressCheck;
 
 use super::WARN_INTERVAL;
 use super::unreadable::Unreadable;
@@ -26,6 +28,7 @@ pub(super) struct Telemetry {
     decrypt_failed: Throttle,
     udp_blocked: Throttle,
     probe_failed: Throttle,
+    checks: Vec<AddressCheck>,
 }
 
 /// Allows one warning per [`WARN_INTERVAL`].
@@ -43,6 +46,7 @@ impl Telemetry {
             decrypt_failed: Throttle::default(),
             udp_blocked: Throttle::default(),
             probe_failed: Throttle::default(),
+            checks: Vec::new(),
         }
     }
 
@@ -98,6 +102,23 @@ impl Telemetry {
             Event::UnreadableMessage(member) => self.unreadable.message(&member, now),
             Event::UnreadableSnapshot(member) => self.unreadable.snapshot(&member, now),
         }
+    }
+
+    pub(super) fn checks(&mut self, checks: &[AddressCheck]) {
+        let failed = checks
+            .iter()
+            .filter(|it| it.reason != Reason::CheckInconclusive.as_str());
+        for check in failed.clone().filter(|it| !self.checks.contains(it)) {
+            tracing::warn!(
+                event = "address_check_failed",
+                vip = check.address,
+                reason = check.reason,
+                port = check.port,
+                passes_through = check.passes_through,
+                "A VIP fails its check through this node"
+            );
+        }
+        self.checks = failed.cloned().collect();
     }
 
     pub(super) fn cut_off(&mut self, links: BTreeSet<IfIndex>, interfaces: &Interfaces) {

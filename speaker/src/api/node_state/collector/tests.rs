@@ -60,6 +60,7 @@ impl Fixture {
             },
             bgp: Vec::new(),
             sample: Sample {
+                checks: Vec::new(),
                 cut_off: BTreeSet::new(),
                 advertised: (ip(1), 7979).into(),
                 members: (2..=nodes).map(|host| format!("n{host}").into()).collect(),

@@ -1,0 +1,181 @@
+//! The gossip extension of the address check. Every message is repeated or superseded in the next round.
+
+use std::net::IpAddr;
+
+use crate::codec::{Wire, append, decode_exact, wire_types};
+use crate::k8s::node::NodeName;
+use crate::net::interface::{IfIndex, MacAddress};
+use crate::ownership::Extension;
+
+pub(crate) const EXTENSION: u32 = 4;
+
+/// The probes, outcomes or checks that fit in a message.
+pub(super) const PER_MESSAGE: usize = 12;
+
+/// The most connections of one probe.
+pub(super) const MAX_CONNECTIONS: usize = 64;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Message {
+    /// Asks the receiver to run probes, which are numbered from `first`.
+    Probes {
+        first: u32,
+        probes: Vec<Probe>,
+    },
+    Outcomes {
+        first: u32,
+        outcomes: Vec<Outcome>,
+    },
+    /// Asks the receiver to answer one host's requests for a VIP for one round, although it is not the owner.
+    StandIn {
+        vip: IpAddr,
+        link: IfIndex,
+        prober: MacAddress,
+    },
+    /// The checks that fail through a node. That is the sender, or a receiver that may have restarted.
+    Failed {
+        node: NodeName,
+        checks: Vec<Check>,
+    },
+}
+
+/// One stage of one VIP's check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Check {
+    pub(super) vip: IpAddr,
+    pub(super) stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Resolve,
+    Connect,
+}
+
+/// Connects to an address through a node or, without ports, resolves it to that node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Probe {
+    /// The prober's link.
+    pub(super) link: IfIndex,
+    pub(super) address: IpAddr,
+    pub(super) via: MacAddress,
+    pub(super) ports: Vec<u16>,
+    pub(super) per_port: u8,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Outcome {
+    /// One for a resolution, or one per connection, port by port.
+    pub(super) answers: Vec<Answer>,
+    /// Another host that answered the resolution.
+    pub(super) other: Option<MacAddress>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    Silent,
+    Accepted,
+    Refused,
+    /// The prober has no address to send from, or its own SYN came back to it.
+    Unknown,
+}
+
+wire_types! {
+    enum Data for Message {
+        Probes { first: u32, probes: Vec<ProbeData> },
+        Outcomes { first: u32, outcomes: Vec<OutcomeData> },
+        StandIn { vip: IpAddr, link: u32, prober: [u8; 6] },
+        Failed { node: String, checks: Vec<CheckData> },
+    }
+    struct CheckData for Check { vip: IpAddr, stage: StageData }
+    enum StageData for Stage { Resolve, Connect }
+    struct ProbeData for Probe { link: u32, address: IpAddr, via: [u8; 6], ports: Vec<u16>, per_port: u8 }
+    struct OutcomeData for Outcome { answers: Vec<AnswerData>, other: Option<[u8; 6]> }
+    enum AnswerData for Answer { Silent, Accepted, Refused, Unknown }
+}
+
+impl Message {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let data = &append(Vec::new(), &Data::from_internal(self));
+        Extension { id: EXTENSION, data }.encode()
+    }
+
+    /// Decodes the extension's data.
+    pub(crate) fn decode(data: &[u8]) -> Option<Self> {
+        decode_exact(data).map(Data::into_internal)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Answer, Check, IfIndex, MAX_CONNECTIONS, MacAddress, Message, Outcome, PER_MESSAGE, Probe, Stage,
+    };
+    use crate::placement::check_target::MAX_PORTS;
+
+    fn messages(vip: &str, number: u32, [items, ports, answers]: [usize; 3]) -> [Message; 4] {
+        let (vip, link, mac) = (vip.parse().unwrap(), IfIndex(number), MacAddress(*b"ABCDEF"));
+        let probe = Probe {
+            link,
+            address: vip,
+            via: mac,
+            ports: vec![number as u16; ports],
+            per_port: 2,
+        };
+        let answers =
+            [Answer::Silent, Answer::Accepted, Answer::Refused, Answer::Unknown].repeat(answers / 4);
+        let checks = vec![
+            Check {
+                vip,
+                stage: Stage::Connect
+            };
+            items
+        ];
+        [
+            Message::Probes {
+                first: number,
+                probes: vec![probe; items],
+            },
+            Message::Outcomes {
+                first: number,
+                outcomes: vec![
+                    Outcome {
+                        answers,
+                        other: Some(mac)
+                    };
+                    items
+                ],
+            },
+            Message::StandIn {
+                vip,
+                link,
+                prober: mac,
+            },
+            Message::Failed {
+                node: "n".repeat(ports * ports).into(),
+                checks,
+            },
+        ]
+    }
+
+    #[test]
+    fn matches_golden_bytes() {
+        let golden: [&[u8]; 4] = [
+            b"\x7f\x04\0\x07\x01\x07\0\x0a\0\0\x09ABCDEF\x01\x07\x02",
+            b"\x7f\x04\x01\x07\x01\x04\0\x01\x02\x03\x01ABCDEF",
+            b"\x7f\x04\x02\0\x0a\0\0\x09\x07ABCDEF",
+            b"\x7f\x04\x03\x01n\x01\0\x0a\0\0\x09\x01",
+        ];
+        for (message, bytes) in messages("10.0.0.9", 7, [1, 1, 4]).into_iter().zip(golden) {
+            assert_eq!(message.encode(), bytes);
+            assert_eq!(Message::decode(&bytes[2..]), Some(message));
+        }
+    }
+
+    #[test]
+    fn the_longest_messages_fit() {
+        for message in messages("2001:db8::9", u32::MAX, [PER_MESSAGE, MAX_PORTS, MAX_CONNECTIONS]) {
+            assert!(message.encode().len() <= crate::membership::MAX_MESSAGE);
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! TCP segments without data or options (RFC 9293), for the address check.
+
+use std::net::{IpAddr, SocketAddr};
+
+use pnet_packet::ip::IpNextHeaderProtocols::Tcp;
+use pnet_packet::ipv4::{self, Ipv4Packet, MutableIpv4Packet};
+use pnet_packet::ipv6::{Ipv6Packet, MutableIpv6Packet};
+pub use pnet_packet::tcp::TcpFlags::{ACK, RST, SYN};
+use pnet_packet::tcp::{self, MutableTcpPacket, TcpPacket};
+
+use crate::net::interface::MacAddress;
+use crate::wire::ethernet::{self, ETHER_TYPE_IPV4, ETHER_TYPE_IPV6, EthernetFrame};
+use crate::wire::ipv6;
+
+const HEADER_LENGTH: usize = 20;
+const IPV4_HEADER_LENGTH: usize = 20;
+const HOP_LIMIT: u8 = 64;
+
+/// No client opens a connection with this window, so the datapath knows the check by it.
+const WINDOW: u16 = 1;
+
+/// The fields that the check sets and reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Segment {
+    /// The source address and port.
+    pub source: SocketAddr,
+    /// The destination address and port.
+    pub destination: SocketAddr,
+    /// The sequence number.
+    pub sequence: u32,
+    /// The acknowledgment number.
+    pub acknowledgment: u32,
+    /// The control bits.
+    pub flags: u8,
+}
+
+impl Segment {
+    /// Ignores checksums, which virtual adapters leave incomplete.
+    pub fn parse(frame: &EthernetFrame<'_>) -> Option<Self> {
+        let (source, destination, protocol, length): (IpAddr, IpAddr, _, _) = match frame.ether_type {
+            ETHER_TYPE_IPV4 => {
+                let ip = Ipv4Packet::new(frame.payload).filter(|ip| ip.get_fragment_offset() == 0)?;
+                let length = usize::from(ip.get_header_length()) * 4;
+                (
+                    ip.get_source().into(),
+                    ip.get_destination().into(),
+                    ip.get_next_level_protocol(),
+                    length,
+                )
+            }
+            ETHER_TYPE_IPV6 => {
+                let ip = Ipv6Packet::new(frame.payload)?;
+                (
+                    ip.get_source().into(),
+                    ip.get_destination().into(),
+                    ip.get_next_header(),
+                    ipv6::HEADER_LENGTH,
+                )
+            }
+            _ => return None,
+        };
+        let tcp = TcpPacket::new(frame.payload.get(length..)?).filter(|_| protocol == Tcp)?;
+        Some(Self {
+            source: (source, tcp.get_source()).into(),
+            destination: (destination, tcp.get_destination()).into(),
+            sequence: tcp.get_sequence(),
+            acknowledgment: tcp.get_acknowledgement(),
+            flags: tcp.get_flags(),
+        })
+    }
+
+    /// `None` if the addresses are of different families.
+    pub fn frame(&self, from: MacAddress, to: MacAddress) -> Option<Vec<u8>> {
+        let mut segment = [0; HEADER_LENGTH];
+        let mut tcp = MutableTcpPacket::new(&mut segment)?;
+        tcp.set_source(self.source.port());
+        tcp.set_destination(self.destination.port());
+        tcp.set_sequence(self.sequence);
+        tcp.set_acknowledgement(self.acknowledgment);
+        tcp.set_data_offset(HEADER_LENGTH as u8 / 4);
+        tcp.set_flags(self.flags);
+        tcp.set_window(WINDOW);
+        match (self.source.ip(), self.destination.ip()) {
+            (IpAddr::V4(source), IpAddr::V4(destination)) => {
+                tcp.set_checksum(tcp::ipv4_checksum(&tcp.to_immutable(), &source, &destination));
+                let mut header = [0; IPV4_HEADER_LENGTH];
+                let mut ip = MutableIpv4Packet::new(&mut header)?;
+                ip.set_version(4);
+                ip.set_header_length(IPV4_HEADER_LENGTH as u8 / 4);
+                ip.set_total_length((IPV4_HEADER_LENGTH + HEADER_LENGTH) as u16);
+                ip.set_flags(ipv4::Ipv4Flags::DontFragment);
+                ip.set_ttl(HOP_LIMIT);
+                ip.set_next_level_protocol(Tcp);
+                ip.set_source(source);
+                ip.set_destination(destination);
+                ip.set_checksum(ipv4::checksum(&ip.to_immutable()));
+                Some(
+                    [
+                        ethernet::header(to, from, ETHER_TYPE_IPV4).as_slice(),
+                        &header,
+                        &segment,
+                    ]
+                    .concat(),
+                )
+            }
+            (IpAddr::V6(source), IpAddr::V6(destination)) => {
+                tcp.set_checksum(tcp::ipv6_checksum(&tcp.to_immutable(), &source, &destination));
+                let mut header = ipv6::header(source, destination, HEADER_LENGTH as u16);
+                let mut ip = MutableIpv6Packet::new(&mut header)?;
+                ip.set_next_header(Tcp);
+                ip.set_hop_limit(HOP_LIMIT);
+                Some(
+                    [
+                        ethernet::header(to, from, ETHER_TYPE_IPV6).as_slice(),
+                        &header,
+                        &segment,
+                    ]
+                    .concat(),
+                )
+            }
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn parses_its_own_frames_and_no_truncated_one(
+            source: (IpAddr, u16), destination: (IpAddr, u16), numbers: [u32; 2], flags: u8, damage: (usize, u8),
+        ) {
+            let ([sequence, acknowledgment], mac) = (numbers, MacAddress([2; 6]));
+            let segment = Segment { source: source.into(), destination: destination.into(), sequence, acknowledgment, flags };
+            let parse = |bytes: &[u8]| Segment::parse(&EthernetFrame::parse(bytes).ok()?);
+            let frame = segment.frame(mac, mac);
+            prop_assert_eq!(frame.is_some(), source.0.is_ipv4() == destination.0.is_ipv4());
+            if let Some(mut frame) = frame {
+                prop_assert_eq!(parse(&frame), Some(segment));
+                let at = damage.0 % frame.len();
+                prop_assert_eq!(parse(&frame[..at]), None);
+                frame[at] = damage.1;
+                parse(&frame);
+            }
+        }
+    }
+}

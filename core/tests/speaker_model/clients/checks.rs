@@ -1,0 +1,222 @@
+//! Histories for the address check. The oracle enforces the time to a move, and that no report is false.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use ferrolb_core::membership::Detection;
+use ferrolb_core::reason::Reason;
+use ferrolb_core::wire::arp::{self, ArpPacket};
+use ferrolb_core::wire::ethernet::EthernetFrame;
+use ferrolb_core::wire::tcp::{ACK, SYN, Segment};
+
+use super::Millis;
+use super::exemptions::Tally;
+use super::scenarios::{QUICK, change_all, replace};
+use super::script::{Kind, Obstacle, Script, TICK, VIPS};
+use super::workloads::{Change, Order};
+use super::world::World;
+use crate::group::Group;
+use crate::simulator::fixtures::{mk_claim, mk_interface};
+use crate::simulator::millis;
+
+/// One moment of a history.
+#[derive(Debug)]
+struct Sample {
+    /// How many addresses node 0 answers for.
+    owned: usize,
+    /// What it reports.
+    reasons: Vec<Reason>,
+    syns: usize,
+}
+
+/// Starts each Service with its pod and its address on node 0. Returns a sample for each second.
+fn play(nodes: usize, add: impl Fn(&mut Script)) -> BTreeMap<Millis, Sample> {
+    play_with(nodes, add, |_| {})
+}
+
+fn play_with(
+    nodes: usize,
+    add: impl Fn(&mut Script),
+    interfere: impl Fn(&mut World<'_>),
+) -> BTreeMap<Millis, Sample> {
+    let (mut script, mut samples) = (Script::new(nodes, 1), BTreeMap::new());
+    change_all(
+        &mut script,
+        2_000,
+        Change::Add {
+            node: 0,
+            startup: 2_000,
+        },
+    );
+    add(&mut script);
+    let result = super::run_observed(&script, &mut Tally::default(), |world| {
+        interfere(world);
+        if world.now % 1_000 == 0 {
+            let owned = VIPS.iter().filter_map(|vip| world.group.burst(0, *vip)).count();
+            let speaker = world.group.speaker(0);
+            let reasons = speaker
+                .iter()
+                .flat_map(|it| it.check_findings())
+                .map(|(_, it)| it.reason)
+                .collect();
+            samples.insert(
+                world.now / 1_000,
+                Sample {
+                    owned,
+                    reasons,
+                    syns: world.syns,
+                },
+            );
+        }
+    });
+    assert!(result.map_err(|history| println!("{history}")).is_ok());
+    samples
+}
+
+#[track_caller]
+fn expect<'a>(samples: impl Iterator<Item = (&'a Millis, &'a Sample)>, owned: usize, reason: Option<Reason>) {
+    let mut samples = samples.peekable();
+    assert!(samples.peek().is_some());
+    for (second, sample) in samples {
+        let reasons = Vec::from_iter(reason).repeat(VIPS.len());
+        assert_eq!(
+            (sample.owned, &sample.reasons),
+            (owned, &reasons),
+            "at {second} s"
+        );
+    }
+}
+
+#[test]
+fn an_address_stays_away_from_a_failed_node_even_if_pinned_and_across_a_restart() {
+    for (kind, reason) in [
+        (Kind::RequestsFiltered, Reason::Unanswered),
+        (Kind::ProxyStuck, Reason::NotForwarded),
+    ] {
+        for nodes in [2, 3] {
+            println!("{kind:?} on {nodes} nodes");
+            let samples = play(nodes, |script| {
+                script.fault(10_000, 0, kind, 150_000);
+                script.fault(100_000, 0, Kind::SpeakerExit, 3_000);
+                (0..VIPS.len()).for_each(|service| script.fault(75_000, 0, Kind::Pinned(service), 150_000));
+            });
+            expect(
+                samples.range(70..100).chain(samples.range(110..160)),
+                0,
+                Some(reason),
+            );
+            assert!(samples.range(100..110).all(|(_, it)| it.owned == 0));
+            expect(samples.range(220..), VIPS.len(), None);
+        }
+    }
+}
+
+#[test]
+fn unreachable_pods_and_closed_ports_are_reported_and_move_nothing() {
+    for (kind, reason) in [
+        (Kind::OnlyLocalPods, Reason::PartlyForwarded),
+        (Kind::PortClosed, Reason::PortClosed),
+    ] {
+        for nodes in [2, 3] {
+            let samples = play(nodes, |script| {
+                change_all(script, 8_000, Change::Add { node: 1, startup: 0 });
+                script.fault(10_000, 0, kind, 90_000);
+                change_all(script, 125_000, Change::Unready(TICK));
+            });
+            expect(samples.range(70..100), VIPS.len(), Some(reason));
+            expect(samples.range(137..), VIPS.len(), None);
+        }
+    }
+}
+
+#[test]
+fn obstacles_to_the_check_move_nothing() {
+    for obstacle in Obstacle::ALL {
+        for (nodes, node) in [(2, 0), (2, 1), (3, 0), (3, 1)] {
+            println!("{obstacle:?} at node {node} of {nodes}");
+            let samples = play(nodes, |script| {
+                script.fault(TICK, node, Kind::Obstacle(obstacle), 150_000);
+                change_all(script, 50_000, replace(Order::RollingUpdate, 1_000, QUICK));
+                change_all(script, 100_000, Change::Add { node: 0, startup: 0 });
+            });
+            assert!(samples.range(5..).all(|(_, it)| it.owned == VIPS.len()));
+        }
+    }
+}
+
+#[test]
+fn a_check_that_gets_through_nowhere_is_inconclusive_and_backs_off() {
+    let samples = play(2, |script| {
+        (0..2).for_each(|node| script.fault(TICK, node, Kind::Obstacle(Obstacle::SourceRanges), 900_000));
+    });
+    expect(
+        samples.range(60..900),
+        VIPS.len(),
+        Some(Reason::CheckInconclusive),
+    );
+    assert!(samples[&60].syns < samples[&540].syns);
+    assert_eq!(samples[&540].syns, samples[&900].syns);
+}
+
+#[test]
+fn a_stuck_kube_proxy_moves_nothing_that_the_datapath_steers() {
+    let samples = play(3, |script| {
+        script.steered = VIPS.len();
+        script.fault(10_000, 0, Kind::ProxyStuck, 70_000);
+    });
+    expect(samples.range(70..80), VIPS.len(), Some(Reason::CheckInconclusive));
+}
+
+#[test]
+fn another_node_serves_a_pod_that_is_reachable_over_a_second_network() {
+    for (nodes, kind) in [(2, Kind::Unplugged), (3, Kind::Unplugged), (3, Kind::PortBlocked)] {
+        // O17 fails unless a peer answers within 10 s.
+        play(nodes, |script| {
+            script.fault(10_000, 0, Kind::SecondNetwork, 30_000);
+            script.fault(10_000, 0, kind, 30_000);
+        });
+    }
+}
+
+#[test]
+fn above_a_hundred_addresses_the_cycle_grows_instead_of_the_rate() {
+    for (addresses, expected) in [(20, 80), (100, 400), (400, 400)] {
+        let mut group = Group::new(2, &[Detection::AUTO], 1);
+        group.checking = [0, 1].into();
+        let vips = (0..addresses).map(|number: u32| Ipv4Addr::from_bits(0xc000_0400 + number).into());
+        group.change_cluster(|cluster| cluster.claims = vips.map(|vip| (vip, mk_claim(vip))).collect());
+        (0..2).for_each(|node| group.start(node));
+        let mut requests = 0;
+        for tick in 0..1_300 {
+            group.run(millis(100)).unwrap();
+            for (from, frame) in std::mem::take(&mut group.check_frames) {
+                let request = ArpPacket::parse(EthernetFrame::parse(&frame).unwrap().payload).unwrap();
+                let reply = arp::reply(mk_interface(1 - from).mac, request.target_ip, &request);
+                group.speaker(from).unwrap().handle_check_answer(reply.as_bytes());
+                requests += u32::from(tick >= 100);
+            }
+        }
+        assert_eq!(requests, expected, "in two minutes, with {addresses} addresses");
+    }
+}
+
+#[test]
+fn an_answer_with_another_sequence_number_counts_for_nothing() {
+    let samples = play_with(
+        2,
+        |script| script.fault(10_000, 0, Kind::PortClosed, 70_000),
+        |world| {
+            // A client that knows all but one bit answers before the pod does.
+            for (from, bytes) in world.group.check_frames.clone() {
+                let frame = EthernetFrame::parse(&bytes).unwrap();
+                if let Some(mut it) = Segment::parse(&frame) {
+                    (it.source, it.destination) = (it.destination, it.source);
+                    (it.acknowledgment, it.flags) = ((it.sequence + 1) ^ 0x100, SYN | ACK);
+                    let forged = it.frame(frame.destination, frame.source).unwrap();
+                    world.group.speaker(from).unwrap().handle_check_answer(&forged);
+                }
+            }
+        },
+    );
+    expect(samples.range(70..80), VIPS.len(), Some(Reason::PortClosed));
+}
