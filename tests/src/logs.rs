@@ -5,6 +5,7 @@ use serde_json::Value;
 
 /// The events that tests, benchmarks and the oracle match. A unit test checks them against the product's source.
 const EVENTS: &[&str] = &[
+    "address_check_failed",
     "address_conflict",
     "bgp_session_not_restored",
     "bgp_session_up",

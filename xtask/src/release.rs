@@ -40,7 +40,7 @@ impl Release {
     pub(crate) fn baseline() -> Result<Self> {
         let found = Self::all()?
             .into_iter()
-            .find(|release| release.name == "9cfba251");
+            .find(|release| release.name == "36b6b7d4");
         found.context("releases.txt lacks the benchmarks' baseline")
     }
 

@@ -23,10 +23,10 @@ use crate::lab::{Lab, clock, eventually, writes};
 use crate::survival::DATAPATH_SPEAKER_FLAGS;
 use crate::timeouts::SETTLING;
 
-const BASELINE: &str = "9cfba251";
+const BASELINE: &str = "36b6b7d4";
 
 /// Each program's CPU time, relative to the baseline.
-const BUDGET: f64 = 0.5;
+const BUDGET: f64 = 1.1;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -153,7 +153,7 @@ impl Cluster {
             lab.run_app(&name, &[node]).await?;
             vips.push((lab.wait_addresses(&name, 1).await?.pop().context("no VIP")?, node));
         }
-        // The baseline ignores pods, and only owners send heartbeats.
+        // Only owners send heartbeats, so both clusters need the same placement.
         try_join_all(
             vips.iter()
                 .map(async |(vip, node)| lab.pin(*vip, lab.node(node)?).await),

@@ -1,7 +1,7 @@
 //! Checks captured frames and ownership timelines against these rules:
 //!
 //! - A node advertises only its own addresses and the VIPs that it currently owns, and no VIP while stalled. No
-//!   fault excuses a violation.
+//!   fault excuses a violation. Only a unicast reply to another node, as in the address check, needs no ownership.
 //! - A VIP has two owners no longer than a handover takes. A fault that isolates a running owner extends the limit
 //!   (`overlap`).
 //! - A new owner sends both forms of gratuitous ARP, or an unsolicited neighbor advertisement.
@@ -86,10 +86,15 @@ impl Case<'_> {
             let frames = seen.dropped;
             violations.push(Violation::Dropped { frames });
         }
+        let of_nodes = seen
+            .frames
+            .iter()
+            .filter(|frame| histories.iter().any(|it| it.watched.port == frame.port));
+        let node_macs = of_nodes.filter_map(|frame| frame.bytes.get(6..12)).collect();
         for history in histories {
             let traffic = Traffic::by(&history.watched.port, &seen.frames);
             checked.count(history, &traffic);
-            not_owner(history, &traffic, &mut violations);
+            not_owner(history, &traffic, &node_macs, &mut violations);
             not_announced(history, &traffic, seen.until, &mut violations);
             not_member(history, &traffic, seen.until, &mut violations);
         }
@@ -176,7 +181,12 @@ impl<'a> Traffic<'a> {
     }
 }
 
-fn not_owner(history: &History, traffic: &Traffic<'_>, violations: &mut Vec<Violation>) {
+fn not_owner(
+    history: &History,
+    traffic: &Traffic<'_>,
+    node_macs: &BTreeSet<&[u8]>,
+    violations: &mut Vec<Violation>,
+) {
     for (&address, claims) in &traffic.claims {
         if history.is_own(address) {
             continue;
@@ -185,7 +195,8 @@ fn not_owner(history: &History, traffic: &Traffic<'_>, violations: &mut Vec<Viol
         for (_, frame) in claims {
             let is_owned = spans.iter().any(|span| span.contains(frame.at, SLACK));
             let is_silent = history.stalls.contain(frame.at, SLACK);
-            if !is_owned || is_silent {
+            let is_for_node = frame.bytes.get(..6).is_some_and(|to| node_macs.contains(to));
+            if !is_owned && !is_for_node || is_silent {
                 let mut owned = describe(spans);
                 if is_silent {
                     owned += &format!(", but stalled {}", describe(&history.stalls.spans()));

@@ -1,5 +1,6 @@
 //! Tests that run the real binaries as processes in per-node network namespaces.
 
+mod address_check;
 mod allowlist;
 mod bgp;
 mod cleanup;

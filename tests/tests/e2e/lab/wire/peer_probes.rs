@@ -16,10 +16,10 @@ use kube::api::ListParams;
 
 use super::{allocate_all, start};
 
-/// A tenth of the VIPs is probed each minute.
+/// The VIPs per family.
 const EACH: u8 = 100;
 
-/// Covers the first two minutes of probes and the resulting reports.
+/// Covers two cycles of checks and the resulting reports.
 const TWO_ROUNDS: Duration = Duration::from_secs(150);
 
 /// The duration of the announcement bursts.
