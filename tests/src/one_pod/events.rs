@@ -145,33 +145,45 @@ async fn recreate(site: &mut Site) -> Result<Vec<Figure>> {
     start_pods(site, "The pod is recreated on another node").await
 }
 
+/// Counts the packets with the client's address, which searches and notices keep. The nodes' own probes also go to the
+/// applications' ports, but cross the links whether or not there is any traffic.
 async fn count_detours(site: &Site) -> Result<Vec<Figure>> {
     let (held, bridge) = (site.hold().await?, site.lab.bridge()?);
-    let mut rules = String::new();
-    for App { name, node, vips } in &site.apps {
-        for vip in vips {
-            let family = if vip.is_ipv4() { "ip" } else { "ip6" };
-            for (operator, way) in [("==", "direct"), ("!=", "detour")] {
+    let (mut sets, mut rules) = (String::new(), String::new());
+    for (family, ttl, client) in [
+        ("ip", "ttl", "198.51.100.100"),
+        ("ip6", "hoplimit", "2001:db8:1::100"),
+    ] {
+        let key = format!("{family} daddr . meta l4proto . {family} {ttl}");
+        sets += &format!("set by-{family} {{ typeof {key}; flags dynamic; }}\n");
+        for App { name, node, vips } in &site.apps {
+            for vip in vips.iter().filter(|vip| vip.is_ipv4() == (family == "ip")) {
+                let leaves_by = format!("{family} saddr {client} {family} daddr {vip} th dport 80 oifname");
                 rules += &format!(
-                    "{family} daddr {vip} th dport 80 oifname {operator} {node} counter comment \"{way} {name}\"\n"
+                    "{leaves_by} {node} counter comment \"direct {name}\"
+                    {leaves_by} != {node} counter add @by-{family} {{ {key} }} comment \"detour {name}\"\n"
                 );
             }
         }
     }
     let chain = format!("chain forward {{ type filter hook forward priority 0\n{rules}}}");
-    bridge.exec("nft", &[&format!("table bridge detours {{ {chain}; }}")])?;
+    bridge.exec("nft", &[&format!("table bridge detours {{ {sets}{chain}; }}")])?;
     survivors(&held, Duration::ZERO).await;
     let counters = bridge.exec("nft", &["list table bridge detours"])?;
     bridge.exec("nft", &["delete table bridge detours"])?;
+    let used = Vec::from_iter(counters.lines().filter(|line| !line.contains("packets 0 ")));
     let is_used = |way: &str, app: &App| {
-        let mut used = counters.lines().filter(|line| !line.contains("packets 0 "));
-        used.any(|line| line.contains(&format!("{way} {}", app.name)))
+        used.iter()
+            .any(|line| line.contains(&format!("{way} {}", app.name)))
     };
     let results = Vec::from_iter(
         site.apps
             .iter()
             .map(|app| is_used("direct", app) && !is_used("detour", app)),
     );
+    if results.contains(&false) {
+        eprintln!("The switch saw these packets:\n{}", used.join("\n"));
+    }
     Ok(vec![Figure::failures(
         "No fault",
         "applications whose packets cross another node's link",
