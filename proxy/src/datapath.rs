@@ -65,6 +65,8 @@ pub(crate) struct Datapath<B> {
     stage: Stage,
     /// Whether the back end has accepted the rules for probes.
     is_listening: bool,
+    /// Why the node gives up its VIPs although it steers.
+    fallback_fault: Option<&'static str>,
     /// The peers as the liveness probes show them.
     peers: Peers,
     node: LocalNode,
@@ -91,6 +93,7 @@ impl<B: Backend> Datapath<B> {
             metrics,
             stage: Stage::Starting(None),
             is_listening: false,
+            fallback_fault: None,
             peers: Peers::new(),
             node: LocalNode::default(),
             upkeep: Upkeep::new(family, now),
@@ -119,6 +122,7 @@ impl<B: Backend> Datapath<B> {
             let is_renumbered = self.node.substitute().is_some() && self.report.unavailable().is_some();
             (self.is_listening && self.stage != Stage::Steering && !is_renumbered)
                 .then_some("probing the peers")
+                .or(self.fallback_fault.filter(|_| self.is_listening))
         }
     }
 
@@ -188,7 +192,9 @@ impl<B: Backend> Datapath<B> {
             members: &members,
             peers: &self.peers,
         };
-        needs_sync | self.health.tick(now, around, &mut self.backend, is_check_due)
+        needs_sync |= self.health.tick(now, around, &mut self.backend, is_check_due);
+        self.update_fallback_fault();
+        needs_sync
     }
 
     /// Decides and applies the steering. Returns whether that changed any rule.
@@ -247,6 +253,20 @@ impl<B: Backend> Datapath<B> {
             }
         }
         applied.unwrap_or(false)
+    }
+
+    fn update_fallback_fault(&mut self) {
+        self.node.observe(self.health.clients().handshakes());
+        let reason = self.health.fallback_fault(self.node.doubts_default_route());
+        if reason.is_some() && reason != self.fallback_fault && self.stage == Stage::Steering {
+            warn!(
+                event = "fallback_blocked",
+                family = self.family.as_str(),
+                reason,
+                "kube-proxy cannot serve clients through this node either; the proxy is unready so that the VIPs move"
+            );
+        }
+        self.fallback_fault = reason;
     }
 
     /// A missing default route counts only while a serving peer on the same LAN is known to have one.

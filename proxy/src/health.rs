@@ -2,7 +2,9 @@
 //! node's pods.
 
 pub(crate) mod clients;
+pub(crate) mod default_route;
 mod evidence;
+mod firewall;
 pub(crate) mod partition;
 pub(crate) mod paths;
 pub(crate) mod peers;
@@ -13,10 +15,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
+use ferrolb_crds::datapath::Cause;
 use ipnet::IpNet;
 
 use self::clients::{ClientMonitor, Finding, LocalEndpoints, Route};
 use self::evidence::Scope;
+use self::firewall::Firewall;
 use self::partition::Partition;
 use self::paths::{Paths, Target};
 use self::peers::Link;
@@ -47,6 +51,7 @@ pub(crate) struct Health {
     link: Link,
     paths: Paths,
     clients: ClientMonitor,
+    firewall: Firewall,
     /// TCP ports of VIPs. Probes to them meet the same filters and eBPF programs as clients do.
     servers: Vec<SocketAddr>,
     ids: Ids,
@@ -59,6 +64,7 @@ impl Health {
             link: Link::new(grace),
             paths: Paths::default(),
             clients: ClientMonitor::default(),
+            firewall: Firewall::new(),
             servers: Vec::new(),
             ids: Ids::new(seed),
         }
@@ -74,6 +80,15 @@ impl Health {
 
     pub(crate) const fn clients(&self) -> &ClientMonitor {
         &self.clients
+    }
+
+    /// Why this node's kube-proxy fails the clients that have fallen back to it, if a peer's would serve them.
+    pub(crate) fn fallback_fault(&self, doubts_default_route: bool) -> Option<&'static str> {
+        if self.firewall.drops_clients() {
+            return Some("the node's firewall does not forward the clients' packets");
+        }
+        (doubts_default_route && self.clients.blocked_by(Cause::NodeRoute).is_some())
+            .then_some("the node's default route sends the replies to another interface")
     }
 
     pub(crate) fn partition(&self, node: &str, around: Environment<'_>, is_current: bool) -> Partition {
@@ -100,6 +115,9 @@ impl Health {
     /// Takes over what the previous process found about a Service.
     pub(crate) fn restore(&mut self, now: Duration, service: &str, finding: Finding) {
         self.clients.restore(now, service, finding);
+        if self.clients.blocked_by(Cause::ForwardFilter).is_some() {
+            self.firewall.restore(now);
+        }
     }
 
     /// Follows the rules in force. Returns the flows of the endpoints that are gone.
@@ -136,7 +154,9 @@ impl Health {
         takes_sample: bool,
     ) -> bool {
         let mut has_changed = self.link.tick(now, || backend.has_strays());
-        let results = match self.paths.awaits_results() || self.clients.awaits_results() {
+        let is_waiting =
+            self.paths.awaits_results() || self.clients.awaits_results() || self.firewall.awaits_results();
+        let results = match is_waiting {
             true => backend.results(),
             false => Some(Results::new()),
         };
@@ -147,6 +167,7 @@ impl Health {
         has_changed |= self.paths.evaluate(now, &targets, &results);
         let failing = self.clients.failing();
         self.clients.evaluate(now, &results, backend);
+        self.firewall.evaluate(now, &results);
         let route = self.route(around);
         if takes_sample {
             has_changed |= self.sample(now, around, backend, route);
@@ -157,7 +178,13 @@ impl Health {
                 self.paths.note_unsent(probe.via, error);
             }
         }
-        for probe in self.clients.probe(now, route, &mut self.ids, backend) {
+        let mut trials = self.clients.probe(now, route, &mut self.ids, backend);
+        let (filtered, peers) = (
+            self.clients.blocked_by(Cause::ForwardFilter),
+            around.usable(&self.paths),
+        );
+        trials.extend(self.firewall.probe(now, filtered, (route, peers), &mut self.ids));
+        for probe in trials {
             // A trial that lacks a probe is inconclusive.
             let _ = backend.send(&probe);
         }
@@ -210,14 +237,8 @@ impl Health {
     }
 
     fn route(&self, around: Environment<'_>) -> Route {
-        let is_usable = |member: &&Member<'_>| {
-            matches!(
-                around.peers.get(&member.address),
-                Some(PeerState::Up | PeerState::Standby)
-            ) && self.paths.is_open(member.address)
-        };
         Route {
-            peer: around.others().find(is_usable).map(|member| member.address),
+            peer: around.usable(&self.paths).next(),
             node: around.host.address,
             other: around.others().next().map(|member| member.address),
             port: around.host.probe_port,
@@ -229,6 +250,13 @@ impl Environment<'_> {
     fn others(&self) -> impl Iterator<Item = &Member<'_>> {
         let members = self.members.iter();
         members.filter(|member| member.address != self.host.address)
+    }
+
+    /// The peers that return probes.
+    fn usable(&self, paths: &Paths) -> impl Iterator<Item = IpAddr> {
+        self.others().map(|member| member.address).filter(|peer| {
+            matches!(self.peers.get(peer), Some(PeerState::Up | PeerState::Standby)) && paths.is_open(*peer)
+        })
     }
 
     /// Each peer that has or had a proxy, on every steered network.

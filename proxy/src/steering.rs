@@ -73,6 +73,8 @@ pub(crate) struct Host {
     pub(crate) away: Vec<u32>,
     /// The indexes of the interfaces that replies can leave by. A tunnel is not among them.
     pub(crate) exits: Vec<u32>,
+    /// One of them whose clients stay in the samples until it is known whether their replies arrive.
+    pub(crate) unproven_exit: Option<u32>,
     /// The nodes that may probe this one, itself included.
     pub(crate) nodes: Vec<IpAddr>,
     /// The nodes' addresses on the steered networks, from which their speakers check the VIPs.

@@ -18,7 +18,7 @@ pub(crate) struct Probe {
     pub(crate) destination: SocketAddr,
     /// The peer that returns it, or this node if it goes straight to the prerouting hook.
     pub(crate) via: IpAddr,
-    /// The local endpoint that it continues to, unless it only tests the path between the nodes.
+    /// The endpoint that it continues to, unless it only tests the path between the nodes.
     pub(crate) endpoint: Option<SocketAddr>,
 }
 
@@ -33,6 +33,8 @@ pub(crate) enum ProbeKind {
     Direct = 0xfe22,
     /// The same, masqueraded.
     Masqueraded = 0xfe23,
+    /// Addressed to its sender. The peer's rules ignore it, so it returns only if the peer's firewall forwards it.
+    Routed = 0xfe24,
 }
 
 /// Where a probe, or the reply to it, was seen.

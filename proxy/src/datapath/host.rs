@@ -10,10 +10,11 @@ use ipnet::IpNet;
 use super::{Config, node_address};
 use crate::backend::Network;
 use crate::cluster::{Cluster, Member};
+use crate::health::default_route::{DefaultRoute, Handshakes};
 use crate::steering::{Host, Interface};
 
-/// The most subnets that a node publishes.
-const MAX_SUBNETS: usize = 16;
+/// The most addresses that a node publishes.
+const MAX_ADDRESSES: usize = 16;
 
 #[derive(Default)]
 pub(super) struct LocalNode {
@@ -23,6 +24,7 @@ pub(super) struct LocalNode {
     is_on: bool,
     /// The address to publish in place of the Node's. It takes effect through the Lease, here as on the peers.
     substitute: Option<IpAddr>,
+    default_route: DefaultRoute,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,6 +61,15 @@ impl LocalNode {
         source.map_or(Some(false), |source| primary.subnet(source).map(|_| true))
     }
 
+    pub(super) fn doubts_default_route(&self) -> bool {
+        self.is_on && self.default_route.is_in_doubt()
+    }
+
+    /// Takes effect with the next update.
+    pub(super) fn observe(&mut self, handshakes: Handshakes) {
+        self.default_route.observe(handshakes);
+    }
+
     pub(super) fn addresses(&self, host: &Host) -> Vec<IpNet> {
         addresses(host, &self.network)
     }
@@ -82,6 +93,7 @@ impl LocalNode {
         let before = mem::replace(&mut self.network, network);
         let was_on = mem::replace(&mut self.is_on, found.is_ok());
         let mut host = found?;
+        self.default_route.update(&mut host, &self.network, &members);
         if let Some(last) = &self.host {
             host.away = away(last, &self.network);
         }
@@ -143,6 +155,7 @@ fn describe(
             .filter(is_exit)
             .map(|link| link.index)
             .collect(),
+        unproven_exit: None,
         nodes: nodes.collect(),
         probe_port: config.probe_port,
         heartbeat_timeout: config.heartbeat_timeout,
@@ -163,7 +176,8 @@ fn away(before: &Host, network: &Network) -> Vec<u32> {
     steered.copied().filter(is_away).collect()
 }
 
-/// One address in each of the node's subnets, those of the steered interfaces first.
+/// One address in each of the node's subnets, those of the steered interfaces first. The primary interface's others
+/// follow, because the speaker may check VIPs from any of them.
 fn addresses(host: &Host, network: &Network) -> Vec<IpNet> {
     let links = host.interfaces().chain(&network.interfaces);
     let mut addresses: Vec<IpNet> = Vec::new();
@@ -171,7 +185,13 @@ fn addresses(host: &Host, network: &Network) -> Vec<IpNet> {
         .flat_map(|link| &link.addresses)
         .filter(|net| is_subnet(net))
     {
-        if addresses.len() < MAX_SUBNETS && !addresses.iter().any(|known| known.trunc() == address.trunc()) {
+        if addresses.len() < MAX_ADDRESSES && !addresses.iter().any(|known| known.trunc() == address.trunc())
+        {
+            addresses.push(*address);
+        }
+    }
+    for address in host.primary.addresses.iter().filter(|net| is_subnet(net)) {
+        if addresses.len() < MAX_ADDRESSES && !addresses.contains(address) {
             addresses.push(*address);
         }
     }

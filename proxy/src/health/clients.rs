@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::datapath::{Cause, FamilyDetails};
+use ferrolb_crds::datapath::{Cause, FamilyDetails, Step};
 use tracing::{info, warn};
 
 pub(crate) use self::endpoints::LocalEndpoints;
@@ -23,6 +23,7 @@ use self::pods::PodChecks;
 use self::served::ServedClients;
 pub(super) use self::trial::Route;
 use self::unresolved::UnresolvedClients;
+use super::default_route::Handshakes;
 use super::evidence::LIFETIME;
 use crate::backend::probe::{Ids, Probe, Results};
 use crate::backend::{Backend, FlowState, Stale, Traffic};
@@ -52,6 +53,8 @@ pub(crate) struct ClientMonitor {
     /// The flows to forget, and when.
     stale: BTreeSet<(Duration, Stale)>,
     samples: usize,
+    /// As of the last sample.
+    handshakes: Handshakes,
     warn_at: Duration,
     unresolved: UnresolvedClients,
     warn_of_unresolved_at: Duration,
@@ -73,6 +76,27 @@ impl ClientMonitor {
 
     pub(crate) fn is_full(&self) -> bool {
         self.obstacles.is_full()
+    }
+
+    /// A client that only another node's kube-proxy can serve, for this cause. An arbitrary address replaces an idle one.
+    pub(crate) fn blocked_by(&self, cause: Cause) -> Option<Subject> {
+        let finding = self
+            .findings
+            .values()
+            .find(|it| it.fault == (Step::KubeProxy, cause))?;
+        let mut subject = finding.subject;
+        if finding.is_idle {
+            subject.client = foreign_address(Family::of(subject.client));
+        }
+        Some(subject)
+    }
+
+    /// A verdict stands for the stalled handshakes that led to it, also those before a restart.
+    pub(crate) fn handshakes(&self) -> Handshakes {
+        match self.blocked_by(Cause::NodeRoute) {
+            Some(_) => self.handshakes.max(Handshakes::Stalled),
+            None => self.handshakes,
+        }
     }
 
     /// Takes over what the previous process found.
@@ -128,8 +152,14 @@ impl ClientMonitor {
         self.served.record(&served, self.samples, &self.endpoints);
         self.obstacles.yield_to(now, &served, &self.endpoints);
         let mut unexplained = None;
+        self.handshakes = Handshakes::Unseen;
         for &flow in share(&traffic.unanswered, self.samples) {
             let (state, is_tcp) = (state(flow), flow.frontend.protocol == Protocol::Tcp);
+            self.handshakes = self.handshakes.max(match state {
+                FlowState::Answered if is_tcp => Handshakes::Finished,
+                FlowState::HalfOpen => Handshakes::Stalled,
+                _ => Handshakes::Unseen,
+            });
             // Replies may leave by another interface and arrive all the same.
             if !(is_tcp && state == FlowState::Answered) {
                 self.obstacles.suspect(now, flow.into(), &self.endpoints);

@@ -19,7 +19,7 @@ pub(crate) const LIFETIME: Duration = Duration::from_secs(30);
 /// What a verdict changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// New flows avoid a node.
+    /// New flows, or the VIPs, avoid a node.
     Node,
     /// New flows avoid a pod. The experiment has a definite answer: a reset, or the silence of the pod's kernel.
     Pod,

@@ -42,7 +42,11 @@ pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
     for address in &host.checkers {
         ruleset.insert(Set::Checkers, Key::Address(*address), Value::None);
     }
-    for index in &host.exits {
+    for index in host
+        .exits
+        .iter()
+        .filter(|index| Some(**index) != host.unproven_exit)
+    {
         ruleset.insert(Set::Exits, Key::Number(*index), Value::None);
     }
     ruleset

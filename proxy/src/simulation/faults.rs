@@ -26,7 +26,9 @@ pub(super) struct Faults {
     /// A firewall rejects the peers' liveness probes, so the node seems to have no rules.
     pub(super) refuses_probes: bool,
     pub(super) obstacle: Option<Obstacle>,
-    /// Whether the replies that [`Cause::NodeRoute`] sends into a tunnel arrive.
+    /// The sources whose new flows a firewall does not forward, whatever their destination.
+    pub(super) firewall: Option<fn(IpAddr) -> bool>,
+    /// Whether the replies that [`Cause::NodeRoute`] sends into a tunnel, or the default route to another network, arrive.
     pub(super) has_working_tunnel: bool,
     pub(super) has_no_pod_route: bool,
     pub(super) is_conntrack_full: bool,

@@ -4,6 +4,7 @@ mod address_check;
 mod admission;
 mod cleanup;
 mod flows;
+mod giving_way;
 mod isolation;
 mod lan;
 mod one_node;

@@ -144,7 +144,11 @@ impl<'a> Stack<'a> {
     /// Routes a packet that is addressed to a pod, or that no Service has taken.
     fn forward_untranslated(&mut self, mut transit: Transit) {
         let destination = transit.packet.destination.ip();
-        if self.world.objects.service(destination).is_none() {
+        if number(destination).is_some() {
+            if self.forward(&mut transit, INTERFACE) {
+                self.transmit(destination, transit.packet, false);
+            }
+        } else if self.world.objects.service(destination).is_none() {
             if self.forward(&mut transit, BRIDGE) {
                 self.trace.borrow_mut().received.push(transit.packet);
             }
@@ -181,11 +185,29 @@ impl<'a> Stack<'a> {
         let mut back = Transit::new(self.world.now, request.reply(reply), 0);
         (back.entry, back.input, back.original) = (Some(entry), Some(BRIDGE), request.destination);
         let is_misrouted = self.machine().faults.stops(Cause::NodeRoute, &entry, false);
-        if self.forward(&mut back, if is_misrouted { TUNNEL } else { INTERFACE })
-            && (!is_misrouted || self.machine().faults.has_working_tunnel)
+        let output = if is_misrouted {
+            TUNNEL
+        } else {
+            self.route(request.source.ip())
+        };
+        if self.forward(&mut back, output)
+            && (output == INTERFACE || self.machine().faults.has_working_tunnel)
         {
             self.transmit(request.source.ip(), back.packet, false);
         }
+    }
+
+    /// The index of the interface that leads to a client.
+    fn route(&self, client: IpAddr) -> u32 {
+        let network = &self.machine().network;
+        let source = network.default_source.filter(|_| !is_on_lan(client));
+        let link = source.and_then(|source| {
+            network
+                .interfaces
+                .iter()
+                .find(|link| link.subnet(source).is_some())
+        });
+        link.map_or(INTERFACE, |link| link.index)
     }
 
     /// Returns the pod's reply, if that gets back to this node.
@@ -218,7 +240,10 @@ impl<'a> Stack<'a> {
     /// Returns whether the packet leaves by this interface.
     fn forward(&mut self, transit: &mut Transit, output: u32) -> bool {
         (transit.packet.ttl, transit.output) = (transit.packet.ttl.saturating_sub(1), Some(output));
-        transit.packet.ttl > 0 && self.pass(&[Forward, AfterForward, Masquerade, Postrouting], transit)
+        let firewall = self.machine().faults.firewall.filter(|_| transit.entry.is_none());
+        transit.packet.ttl > 0
+            && !firewall.is_some_and(|drops| drops(transit.packet.source.ip()))
+            && self.pass(&[Forward, AfterForward, Masquerade, Postrouting], transit)
     }
 
     /// Returns whether the packet was untracked.

@@ -30,6 +30,7 @@ pub(crate) fn host(family: Family, node: usize) -> Host {
         secondary: Vec::new(),
         away: Vec::new(),
         exits: vec![1],
+        unproven_exit: None,
         nodes: (0..3).map(|node| address(family, 0, node)).collect(),
         checkers: (0..3).map(|node| address(family, 0, node)).collect(),
         masquerade_mark: 0x4000,

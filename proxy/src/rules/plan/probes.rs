@@ -12,7 +12,7 @@ use ferrolb_core::net::address::Family;
 
 use super::terms::{ACCEPT, DROP, RETURN, goto, phase};
 use crate::backend::probe::Checkpoint::{AckReturned, Answered, Delivered, Refused, Replied, Returned};
-use crate::backend::probe::ProbeKind::{self, Ack, Direct, Masqueraded, Syn};
+use crate::backend::probe::ProbeKind::{self, Ack, Direct, Masqueraded, Routed, Syn};
 use crate::rules::Statement::{
     self, Add, Dnat, Enter, Forward, FromLoopback, HasPassed, HeartbeatTo, In, LeavesBy, NoTrack, NotTtl,
     Pass, PathProbe, ProbeFrom, ProbeReply, ProbeTo, Proto, Refresh, RepliesToFlowIn, SetMark, SourceIn,
@@ -41,7 +41,7 @@ pub(crate) fn ruleset(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Rules
         (Chain::RawOutput, sent(host)),
         (
             Chain::RawPrerouting,
-            vec![vec![either(), kinds(Syn, Masqueraded), goto(Chain::Probed)]],
+            vec![vec![either(), kinds(Syn, Routed), goto(Chain::Probed)]],
         ),
         (Chain::Probed, probed(host)),
         (Chain::Returned, returned(host, has_trials)),
@@ -72,7 +72,7 @@ fn sent(host: &Host) -> Vec<Rule> {
         vec![
             phase(Phase::Probe),
             from(host),
-            kinds(Syn, Masqueraded),
+            kinds(Syn, Routed),
             NoTrack,
             TRIAL,
             Add(Set::Trials),
@@ -85,7 +85,17 @@ fn sent(host: &Host) -> Vec<Rule> {
 
 /// Returns the peers' probes. A packet without a node's ID goes on, unless it is the path probe of an unknown node.
 fn probed(host: &Host) -> Vec<Rule> {
-    let mut rules = vec![vec![from(host), goto(Chain::Returned)]];
+    let mut rules = vec![
+        vec![
+            kinds(Routed, Routed),
+            from(host),
+            is_foreign(host),
+            Pass(Returned),
+            DROP,
+        ],
+        vec![kinds(Routed, Routed), RETURN],
+        vec![from(host), goto(Chain::Returned)],
+    ];
     for &node in host.nodes.iter().filter(|node| **node != host.address) {
         rules.push(vec![
             phase(Phase::Probe),

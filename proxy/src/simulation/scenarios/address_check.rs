@@ -73,3 +73,11 @@ fn an_imitated_check_is_steered_and_filtered_like_any_syn() {
         );
     }
 }
+
+#[test]
+fn a_check_may_come_from_a_further_address_on_the_lan() {
+    let (mut lan, further) = (Lan::coarse(2), interface(1, [10, 0, 7, 2].into()).addresses[0]);
+    lan.world.machine(1).network.interfaces[0].addresses.push(further);
+    lan.run(3);
+    assert!(lan.send(check(further.addr(), VIP)).deliveries[0].is_masqueraded);
+}

@@ -5,6 +5,7 @@
 //! No request may fail, except for 15 s after an obstacle appears while the Service is steered. The pods must see the
 //! source address of the expected step, the reports must name the cause, and the Service must step up after the undo.
 
+mod giving_way;
 mod reports;
 mod requests;
 pub(super) mod row;
