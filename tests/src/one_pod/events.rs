@@ -147,6 +147,7 @@ async fn recreate(site: &mut Site) -> Result<Vec<Figure>> {
 
 /// Counts the packets with the client's address, which searches and notices keep. The nodes' own probes also go to the
 /// applications' ports, but cross the links whether or not there is any traffic.
+#[expect(clippy::print_stderr, reason = "a figure has no room for the packets")]
 async fn count_detours(site: &Site) -> Result<Vec<Figure>> {
     let (held, bridge) = (site.hold().await?, site.lab.bridge()?);
     let (mut sets, mut rules) = (String::new(), String::new());
