@@ -117,6 +117,38 @@ spec:
               - state
               type: object
             type: array
+          checks:
+            description: >-
+              Up to 128 addresses that have not passed their check through this node,
+              failures first. An address that has moved away because of a failure stays listed until
+              the node passes again.
+            items:
+              description: >-
+                An address that fails its check through this node, or whose check is
+                inconclusive.
+              properties:
+                address:
+                  description: The address.
+                  type: string
+                passesThrough:
+                  description: A node through which the same check has passed.
+                  nullable: true
+                  type: string
+                port:
+                  description: >-
+                    The TCP port of the Service that fails. Absent if the address did not resolve,
+                    or no peer could check it.
+                  format: int32
+                  nullable: true
+                  type: integer
+                reason:
+                  description: "The reason code: Unanswered, NotForwarded, PartlyForwarded, PortClosed or CheckInconclusive."
+                  type: string
+              required:
+              - address
+              - reason
+              type: object
+            type: array
           faults:
             description: The current faults, one per reason.
             items:
@@ -268,6 +300,13 @@ spec:
                 items:
                   type: string
                 type: array
+              preferredDefaultRoutes:
+                additionalProperties:
+                  type: string
+                description: >-
+                  By IP family, the interface or tunnel whose default route the kernel uses, if
+                  another interface has one too.
+                type: object
               truncated:
                 description: Whether a list was cut off after 64 interfaces or 16 subnets.
                 type: boolean
@@ -307,6 +346,9 @@ spec:
                 description: Maximum gratuitous ARP and unsolicited NA packets per second per interface.
                 format: int64
                 type: integer
+              checkAddresses:
+                description: Whether peers check this node's addresses.
+                type: boolean
               datapath:
                 description: Whether one of these endpoints is that of ferrolb-proxy.
                 type: boolean

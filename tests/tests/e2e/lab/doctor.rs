@@ -154,7 +154,7 @@ async fn finds_what_only_a_routed_client_can_see() -> Result<()> {
 }
 
 /// The plugin on a client, whose API requests pass `router` and then `node`.
-fn plugin_on(lab: &Lab, client: &Host, router: &Host, node: &Node) -> Result<Plugin> {
+pub(super) fn plugin_on(lab: &Lab, client: &Host, router: &Host, node: &Node) -> Result<Plugin> {
     router
         .netns()
         .ip(&[&format!("route add {API_SERVER} via {}", node.lan().ipv4())])?;

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::table::Table;
 use super::{NODES, VERDICT, drop_forwarded, finding, no_check_has_failed, serves};
+use crate::lab::doctor::plugin_on;
 
 mod soak;
 
@@ -64,6 +65,26 @@ async fn lose_the_lan(nodes: &[&str], has_datapath: bool) -> Result<()> {
     let request = || try_join_all(VIPS.map(|vip| client.http_get(vip, 80)));
     as_soon_as(Duration::from_secs(10), "another node serves", request).await?;
     println!("served after {:?}", since.elapsed());
+    Ok(())
+}
+
+/// `lab::doctor` and `lab::networks::giving_way` have the owner's firewall and default route.
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_a_closed_udp_port_and_a_static_arp_entry() -> Result<()> {
+    for has_datapath in [false, true] {
+        let lab = start(&NODES[..2], has_datapath).await?;
+        let (client, router) = (lab.remote_host()?, lab.router()?);
+        let plugin = plugin_on(&lab, &client, &router, lab.node("n2")?)?;
+        let names = async |cause: &str| {
+            let doctor = || plugin.expect("doctor --connect", 1, &[cause]).map(drop);
+            eventually(SETTLING, cause, async || tokio::task::block_in_place(doctor)).await
+        };
+        let patch = r#"[{"op": "replace", "path": "/spec/ports/1/targetPort", "value": 5140}]"#;
+        lab.kubectl(["patch", "service", WEB, "--type=json", "--patch", patch])?;
+        names("UDP targetPort 5140").await?;
+        router.set_neighbor(VIPS[0], "02:00:00:00:00:99")?;
+        names("static ARP or NDP entry on the router").await?;
+    }
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use ferrolb_tests::lab::node::Node;
 use ferrolb_tests::lab::{clock, throughout};
 use ferrolb_tests::logs;
 use ferrolb_tests::one_pod::start_lab;
@@ -57,7 +58,7 @@ async fn makes_no_false_move_or_report() -> Result<()> {
         }
         rollouts += 1;
         throughout(Duration::from_secs(5), "the nodes run", async || {
-            lab.nodes().iter().try_for_each(|it| it.check_running())
+            lab.nodes().iter().try_for_each(Node::check_running)
         })
         .await?;
     }
