@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_tests::lab::network::LanHost;
-use ferrolb_tests::lab::{Lab, clock, eventually, throughout};
+use ferrolb_tests::lab::{Lab, WEB, clock, eventually, throughout};
 use ferrolb_tests::logs;
 use ferrolb_tests::one_pod::start_lab;
 use ferrolb_tests::timeouts::{REACTION, SETTLING};
@@ -80,6 +80,10 @@ impl Row {
         lab.run_app(&self.name(), pods).await?;
         lab.create_load_balancer(&self.name(), spec).await?;
         let vips = lab.wait_addresses(&self.name(), 2).await?;
+        for node in pods {
+            lab.wait_endpoints(&self.name(), node, |it| it.ready == Some(true))
+                .await?;
+        }
         for vip in &vips {
             lab.wait_owner(*vip, None).await?;
             lab.pin(*vip, lab.node("n1")?).await?;
@@ -147,15 +151,12 @@ impl Table {
         let lab = start_lab(nodes, has_datapath, None).await?;
         let [others @ .., last] = ROWS;
         let mut vips = try_join_all(others.map(|row| row.create(&lab, nodes))).await?;
-        for (row, vips) in others
-            .iter()
-            .zip(&vips)
-            .filter(|(row, _)| **row != Row::ScaledToZero)
-        {
-            for node in lab.nodes() {
-                node.wait_forwards(vips).await.with_context(|| row.name())?;
-            }
-        }
+        // kube-proxy applies changes in order, and some rows allow no request.
+        lab.run_app(WEB, &["n1"]).await?;
+        lab.create_load_balancer(WEB, json!({})).await?;
+        lab.node("n1")?
+            .wait_forwards(&lab.wait_addresses(WEB, 2).await?)
+            .await?;
         lab.node("n1")?.freeze_proxy()?;
         vips.push(last.create(&lab, nodes).await?);
         let table = Self {

@@ -11,8 +11,9 @@ const SPEAKER: &str = "ferrolb_speaker_";
 const PROXY: &str = "ferrolb_proxy_";
 
 /// The files that register metrics, and the prefixes of their registries.
-const SOURCES: [(&str, &[&str]); 9] = [
+const SOURCES: [(&str, &[&str]); 10] = [
     ("controller/src/metrics.rs", &[CONTROLLER]),
+    ("controller/src/metrics/services.rs", &[CONTROLLER]),
     ("controller/src/events.rs", &[CONTROLLER]),
     ("proxy/src/datapath/metrics.rs", &[PROXY]),
     ("speaker/src/protocol/metrics.rs", &[SPEAKER]),
@@ -71,6 +72,9 @@ fn registered(source: &str) -> Vec<(String, String)> {
             is_counter(last_word(before.rsplit_once(" add")?.0)?)
         } else if before.ends_with(" encode(") {
             true
+        } else if before.ends_with("let help =") {
+            // let help = "help"; encoder.encode_descriptor("name", help, None, MetricType::Gauge)
+            return Some((help.to_owned(), name.trim_end_matches('.').to_owned()));
         } else {
             return None;
         };
