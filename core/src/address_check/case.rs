@@ -109,7 +109,8 @@ impl Case {
         let has_failed = evidence != Evidence::Missing;
         let is_resting = self.review.is_none() && self.reason() == Some(Reason::CheckInconclusive);
         let found = match evidence {
-            Evidence::Passed => return self.skipped > 0 || self.record_pass(),
+            Evidence::Lossy if self.verdict.is_none() => return false,
+            Evidence::Passed | Evidence::Lossy => return self.skipped > 0 || self.record_pass(),
             Evidence::Found(found) => Some(found),
             Evidence::Suspect if self.reason() == Some(Reason::Unanswered) => return true,
             Evidence::Suspect | Evidence::Missing => None,
@@ -181,6 +182,7 @@ mod tests {
         for letter in rounds.chars() {
             let evidence = match letter {
                 '+' => Evidence::Passed,
+                'L' => Evidence::Lossy,
                 '-' => Evidence::Suspect,
                 'N' => found(Reason::NotForwarded),
                 'P' => found(Reason::PartlyForwarded),
@@ -205,6 +207,7 @@ mod tests {
             ("-NNNNNNNN????????????????????", "ended"),
             ("-PPPP++PPPP++", "PartlyForwarded"),
             ("-PPPPPPPP+++", "ended"),
+            ("-PPPPPPPL", "ended"),
             ("-U", "open"),
             ("-u-.-", "Unanswered"),
             ("-???", "CheckInconclusive"),

@@ -19,7 +19,7 @@ use crate::wire::ethernet::{ETHER_TYPE_ARP, EthernetFrame};
 use crate::wire::ndp::{self, NdpMessage};
 use crate::wire::tcp::{ACK, RST, SYN, Segment};
 
-/// A retransmitted SYN goes to the same pod, which tells an unreachable pod from packet loss.
+/// Packet loss rarely explains so many unanswered SYNs.
 const TRIES: u8 = 5;
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -107,7 +107,10 @@ impl Prober {
             0 if !probe.ports.is_empty() => vec![Answer::Unknown],
             count => vec![Answer::Silent; count.max(1)],
         };
-        let outcome = Outcome { answers, other: None };
+        let outcome = Outcome {
+            answers,
+            ..Outcome::default()
+        };
         Some(Run {
             probe,
             mac: link.mac,
@@ -149,7 +152,7 @@ impl Prober {
         }));
         let mut asked = BTreeSet::new();
         for request in self.requests.iter_mut().filter(|request| request.due <= now) {
-            for run in request.runs.iter().filter(|run| run.is_open()) {
+            for run in request.runs.iter_mut().filter(|run| run.is_open()) {
                 let Probe {
                     link, address, via, ..
                 } = run.probe;
@@ -168,6 +171,9 @@ impl Prober {
                     .iter()
                     .zip(&run.outcome.answers)
                     .filter(|(_, it)| **it == Answer::Silent);
+                if request.tries == 1 {
+                    run.outcome.retried = open.clone().count() as u8;
+                }
                 self.segments
                     .extend(open.filter_map(|(syn, _)| Some((link, syn.frame(run.mac, via)?))));
             }

@@ -5,6 +5,7 @@
 //! | Test | A peer | This node | |
 //! | Control | That peer or, with no third candidate, this node | Another candidate | A cause that a move would not cure |
 //! | Witness | That peer | This node, for its own address | An isolated or congested switch port |
+//! | Loss | That peer | This node, to its kubelet | Packet loss as the cause of retransmissions |
 //! | Pod | That peer | This node, to a local pod's own address | A NetworkPolicy that admits clients but not nodes |
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -21,6 +22,9 @@ use crate::reason::Reason;
 /// So many connections miss one pod of three in 0.15% of the trials.
 const SAMPLE: usize = 16;
 
+/// Firewalls leave it open between nodes.
+const KUBELET_PORT: u16 = 10_250;
+
 /// A probe, and the node that sends it.
 pub(super) type Task = (NodeName, Probe);
 
@@ -31,6 +35,8 @@ pub(super) type Network = (IfIndex, bool);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Evidence {
     Passed,
+    /// The test has needed retransmissions, for which this node is not to blame.
+    Lossy,
     /// The test has failed, but that says nothing yet.
     Suspect,
     /// A prober has not replied.
@@ -53,6 +59,9 @@ pub(super) struct Trial {
     control: Option<(NodeName, Task)>,
     witnesses: Vec<Task>,
     pods: Vec<Task>,
+    loss: Option<Task>,
+    /// Whether there are several pods.
+    is_balanced: bool,
     is_compared: bool,
     /// Whether a difference between test and control is one that clients would see.
     may_blame: bool,
@@ -104,6 +113,8 @@ impl<'a> Subject<'a> {
             control: None,
             witnesses: Vec::new(),
             pods: Vec::new(),
+            loss: None,
+            is_balanced,
             is_compared,
             may_blame: true,
             stand_ins: Vec::new(),
@@ -131,6 +142,12 @@ impl<'a> Subject<'a> {
                 .map(|it| task(prober, self.link.mac, it.addr(), &[], 1))
                 .collect();
             if let Some(target) = self.target {
+                let own = trial
+                    .witnesses
+                    .first()
+                    .filter(|_| is_balanced)
+                    .map(|(_, probe)| probe.address);
+                trial.loss = own.map(|own| task(prober, self.link.mac, own, &[KUBELET_PORT], 2 * SAMPLE));
                 let pods = target
                     .pods
                     .iter()
@@ -207,20 +224,22 @@ impl Trial {
             .chain(control)
             .chain(&self.witnesses)
             .chain(&self.pods)
+            .chain(&self.loss)
     }
 
+    /// Those of the test and the control.
     pub(super) fn connections(&self) -> usize {
-        self.tasks()
-            .map(|(_, probe)| probe.ports.len() * usize::from(probe.per_port))
-            .sum()
+        2 * self.test.1.ports.len() * usize::from(self.test.1.per_port)
     }
 
     pub(super) fn judge<'a>(&self, outcome: impl Fn(&Task) -> Option<&'a Outcome>) -> Evidence {
         let answers = |task: &Task| outcome(task).map_or(&[][..], |it| &it.answers);
         let test = answers(&self.test);
+        // If this node drops a SYN, as for lack of a route, it picks a pod anew for the retransmission.
+        let is_slow = self.is_balanced && outcome(&self.test).is_some_and(|it| it.retried > 1);
         if self.tasks().any(|task| answers(task).is_empty()) {
             return Evidence::Missing;
-        } else if failures(test) == 0 {
+        } else if failures(test) == 0 && !is_slow {
             return Evidence::Passed;
         } else if !self.is_compared {
             return Evidence::Suspect;
@@ -231,8 +250,18 @@ impl Trial {
             && self.witnesses.iter().any(|task| failures(answers(task)) == 0)
             && of_pods.all(|it| matches!(it, Answer::Accepted | Answer::Refused));
         let control = self.control.as_ref().map_or(&[][..], |(_, task)| answers(task));
-        let Some((reason, port)) = compare(&self.test.1, test, control, may_blame) else {
-            return Evidence::Suspect;
+        let is_prompt = |task: &Task| {
+            outcome(task).is_some_and(|it| it.retried == 0 && !it.answers.contains(&Answer::Unknown))
+        };
+        let is_only_slow_here = may_blame
+            && self.loss.as_ref().is_some_and(is_prompt)
+            && self.control.as_ref().is_some_and(|(_, task)| is_prompt(task));
+        let found = compare(&self.test.1, test, control, may_blame).filter(|_| failures(test) > 0);
+        let (reason, port) = match found {
+            Some(found) => found,
+            None if !is_slow => return Evidence::Suspect,
+            None if is_only_slow_here => (Reason::PartlyForwarded, self.test.1.ports.first().copied()),
+            None => return Evidence::Lossy,
         };
         let is_different = !matches!(reason, Reason::PortClosed | Reason::CheckInconclusive);
         let passes_through = self

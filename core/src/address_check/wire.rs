@@ -67,6 +67,8 @@ pub(crate) struct Probe {
 pub(crate) struct Outcome {
     /// One for a resolution, or one per connection, port by port.
     pub(super) answers: Vec<Answer>,
+    /// How many connections had no answer to their first SYN.
+    pub(super) retried: u8,
     /// Another host that answered the resolution.
     pub(super) other: Option<MacAddress>,
 }
@@ -90,7 +92,7 @@ wire_types! {
     struct CheckData for Check { vip: IpAddr, stage: StageData }
     enum StageData for Stage { Resolve, Connect }
     struct ProbeData for Probe { link: u32, address: IpAddr, via: [u8; 6], ports: Vec<u16>, per_port: u8 }
-    struct OutcomeData for Outcome { answers: Vec<AnswerData>, other: Option<[u8; 6]> }
+    struct OutcomeData for Outcome { answers: Vec<AnswerData>, retried: u8, other: Option<[u8; 6]> }
     enum AnswerData for Answer { Silent, Accepted, Refused, Unknown }
 }
 
@@ -141,6 +143,7 @@ mod tests {
                 outcomes: vec![
                     Outcome {
                         answers,
+                        retried: 9,
                         other: Some(mac)
                     };
                     items
@@ -162,7 +165,7 @@ mod tests {
     fn matches_golden_bytes() {
         let golden: [&[u8]; 4] = [
             b"\x7f\x04\0\x07\x01\x07\0\x0a\0\0\x09ABCDEF\x01\x07\x02",
-            b"\x7f\x04\x01\x07\x01\x04\0\x01\x02\x03\x01ABCDEF",
+            b"\x7f\x04\x01\x07\x01\x04\0\x01\x02\x03\x09\x01ABCDEF",
             b"\x7f\x04\x02\0\x0a\0\0\x09\x07ABCDEF",
             b"\x7f\x04\x03\x01n\x01\0\x0a\0\0\x09\x01",
         ];

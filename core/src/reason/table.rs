@@ -190,7 +190,7 @@ reasons! {
             "Allow traffic from the clients to the pods, or set rp_filter to 2.";
         PodRoute: Warning, "The pod replies through a second interface, or a NetworkPolicy drops requests.",
             "Route the clients' networks through the pod's default interface, or admit the clients in the policy.";
-        NodeRoute: Warning, "Tailscale or another VPN takes the replies.",
+        NodeRoute: Warning, "Tailscale, another VPN or a default route on another interface takes the replies.",
             "Route the clients' networks over the LAN, for example with tailscale set --accept-routes=false.";
         ConnectionsFail: Warning, "Handshakes through the node do not finish.",
             "Allow replies from the VIP through every node. Only proxies of 0.4.0 and earlier step down for this.";

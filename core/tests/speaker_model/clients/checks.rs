@@ -115,6 +115,7 @@ fn an_address_stays_away_from_a_failed_node_even_if_pinned_and_across_a_restart(
 fn unreachable_pods_and_closed_ports_are_reported_and_move_nothing() {
     for (kind, reason) in [
         (Kind::OnlyLocalPods, Reason::PartlyForwarded),
+        (Kind::NoPodRoutes, Reason::PartlyForwarded),
         (Kind::PortClosed, Reason::PortClosed),
     ] {
         for nodes in [2, 3] {

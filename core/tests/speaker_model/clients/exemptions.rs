@@ -255,7 +255,7 @@ impl Move {
 #[derive(Debug)]
 pub(super) struct Outage<'a> {
     pub(super) service: usize,
-    /// When the endpoints last changed.
+    /// When the outage began, or the endpoints changed after that.
     pub(super) changed_at: Millis,
     /// The nodes that could.
     pub(super) able: Vec<usize>,

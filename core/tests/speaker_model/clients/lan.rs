@@ -43,6 +43,13 @@ fn pick(connection: impl Hash, count: usize) -> usize {
     BuildHasherDefault::<DefaultHasher>::new().hash_one(connection) as usize % count.max(1)
 }
 
+const fn reply(syn: Segment, flag: u8) -> Segment {
+    let mut reply = syn;
+    (reply.source, reply.destination) = (syn.destination, syn.source);
+    (reply.acknowledgment, reply.flags) = (syn.sequence + 1, flag | ACK);
+    reply
+}
+
 /// Returns the number of SYNs.
 pub(super) fn deliver(world: &mut World<'_>) -> usize {
     let (mut lan, mut syns) = (Lan(world), 0);
@@ -133,6 +140,11 @@ impl Lan<'_, '_> {
     fn connect(&mut self, from: usize, mut via: usize, syn: Segment) -> Option<()> {
         self.carries(from, via).then_some(())?;
         let address = syn.destination.ip();
+        if syn.destination.port() != PORT {
+            self.answer(via, from, &reply(syn, SYN).frame(mac(via), mac(from))?);
+            return Some(());
+        }
+        let lacks_routes = self.has(via, Kind::NoPodRoutes);
         let endpoint = if let Some(service) = VIPS.iter().position(|vip| *vip == address) {
             if self.has(via, Kind::ProxyStuck) {
                 let owner = self.0.group.owners(address).find(|owner| *owner != via)?;
@@ -142,7 +154,7 @@ impl Lan<'_, '_> {
                 via = owner;
             }
             let all = Vec::from_iter(targets(self.0.kube_proxy(via), service).copied());
-            *all.get(pick(syn.source, all.len()))
+            *all.get(pick((syn.source, lacks_routes.then_some(self.0.now)), all.len()))
                 .filter(|_| !self.meets(from, Obstacle::SourceRanges))?
         } else {
             *self
@@ -161,18 +173,18 @@ impl Lan<'_, '_> {
         } else {
             Kind::OnlyLocalPods
         };
-        (is_up && !is_busy && !self.has(via, obstacle)).then_some(())?;
-        let mut reply = syn;
-        if node != from || !self.meets(node, Obstacle::DirectServerReturn) {
-            (reply.source, reply.destination, reply.acknowledgment) =
-                (syn.destination, syn.source, syn.sequence + 1);
-            reply.flags = ACK
-                | if self.has(node, Kind::PortClosed) {
+        (is_up && !is_busy && !self.has(via, obstacle) && (node == via || !lacks_routes)).then_some(())?;
+        let reply = match node == from && self.meets(node, Obstacle::DirectServerReturn) {
+            true => syn,
+            false => reply(
+                syn,
+                if self.has(node, Kind::PortClosed) {
                     RST
                 } else {
                     SYN
-                };
-        }
+                },
+            ),
+        };
         self.answer(via, from, &reply.frame(mac(via), mac(from))?);
         Some(())
     }

@@ -91,7 +91,9 @@ impl Oracle {
                     .any(|it| match (finding.reason, it.kind) {
                         (Reason::Unanswered, Kind::RequestsFiltered)
                         | (Reason::NotForwarded, Kind::ProxyStuck | Kind::OnlyLocalPods)
-                        | (Reason::PartlyForwarded, Kind::OnlyLocalPods) => it.node == node,
+                        | (Reason::PartlyForwarded, Kind::OnlyLocalPods | Kind::NoPodRoutes) => {
+                            it.node == node
+                        }
                         pair => pair == (Reason::PortClosed, Kind::PortClosed),
                     });
             if !is_true && finding.reason != Reason::CheckInconclusive {
@@ -236,7 +238,7 @@ impl Clients {
         }
         let outage = Outage {
             service,
-            changed_at: self.changed_at,
+            changed_at: self.changed_at.max(self.served_at),
             able: able.collect(),
             answered_at: &self.answered_at,
             sole_at: &self.sole_at,

@@ -48,6 +48,8 @@ pub(super) enum Kind {
     ProxyStuck,
     /// It reaches only its own pods.
     OnlyLocalPods,
+    /// The same, but it drops the SYNs itself, and so picks a pod anew for each retransmission.
+    NoPodRoutes,
     /// Its pods refuse connections.
     PortClosed,
     /// It has an ordinary fault on the LAN, but pods use a second network.

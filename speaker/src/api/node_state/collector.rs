@@ -9,7 +9,7 @@ use ferrolb_core::net::address_set::AddressSet;
 use ferrolb_core::net::interface::Links;
 use ferrolb_core::placement::cluster_state::NodeInfo;
 use ferrolb_core::time::Time;
-use ferrolb_crds::node_state::{BgpSession, FaultReason, Forwarding, Network, NodeReport};
+use ferrolb_crds::node_state::{AddressCheck, BgpSession, FaultReason, Forwarding, Network, NodeReport};
 
 use super::faults::Faults;
 use super::peers::{Peers, Presence};
@@ -23,6 +23,9 @@ const WARM_UP: Duration = Duration::from_secs(2);
 
 /// A session that is down for less, as after a change of its settings, is no fault.
 const BGP_GRACE: Duration = Duration::from_secs(10);
+
+/// One fault's verdicts arrive over a whole cycle, and a write for each would use up the rate limit.
+const CHECKS_INTERVAL: Duration = Duration::from_secs(8);
 
 /// The inputs from the API thread.
 pub(in crate::api) struct Cluster<'a> {
@@ -49,6 +52,8 @@ pub(super) struct Collector {
     bgp_down: BTreeMap<String, Time>,
     /// When to start reporting; `None` until every peer has been heard or missed.
     warm_at: Option<Time>,
+    /// The reported checks, and when they may change again.
+    checks: (Vec<AddressCheck>, Time),
 }
 
 impl Collector {
@@ -62,6 +67,7 @@ impl Collector {
             faults: Faults::default(),
             bgp_down: BTreeMap::new(),
             warm_at: None,
+            checks: Default::default(),
         }
     }
 
@@ -107,7 +113,10 @@ impl Collector {
         if report.settings.datapath {
             report.forwarding = forwarding(sample.is_proxy_unhealthy);
         }
-        report.checks = sample.checks;
+        if self.checks.0 != sample.checks && self.checks.1 <= now {
+            self.checks = (sample.checks, now + CHECKS_INTERVAL);
+        }
+        report.checks.clone_from(&self.checks.0);
         report.bgp = cluster.bgp.to_vec();
         report.faults = self.faults.current(now);
         Some(report.summarized())

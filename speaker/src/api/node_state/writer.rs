@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ferrolb_core::reason::Reason::CheckInconclusive;
 use ferrolb_crds::node_state::{NodeReport, NodeState, PauseGrace};
 use ferrolb_runtime::backoff::Backoff;
 use ferrolb_runtime::error::{ApiError, Reason};
@@ -24,8 +25,8 @@ pub(super) const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const WRITE_BURST: u32 = 10;
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The number of BGP routes changes with every new Service, and the waits with every rollout. They may use only half of
-/// the bucket, so that a fault or the state of a session is not delayed.
+/// The number of BGP routes changes with every new Service, and waits and inconclusive checks with every rollout. They
+/// may use only half of the bucket, so that a fault or the state of a session is not delayed.
 const ROUTINE_DEBT: Duration = WRITE_INTERVAL.saturating_mul(WRITE_BURST / 2 - 1);
 
 /// The object to store.
@@ -130,7 +131,11 @@ impl Writer {
                 old.routes = new.routes;
             }
             recounted.report.waits.clone_from(&desired.report.waits);
-            written != desired && recounted == *desired
+            let mut wanted = desired.clone();
+            for report in [&mut recounted.report, &mut wanted.report] {
+                report.checks.retain(|it| it.reason != CheckInconclusive.as_str());
+            }
+            written != desired && recounted == wanted
         })
     }
 

@@ -21,8 +21,10 @@ enum Row {
     WiFi,
     /// The owner's replies and announcements are dropped.
     Hypervisor,
-    /// The owner reaches only its own pod.
+    /// What the owner sends to other nodes' pods is lost on the way.
     SomePods,
+    /// The owner drops it, and picks a pod anew for each retransmission.
+    DroppedPods,
     WrongPort,
     SilentHost,
     /// No client connects, so the pod sees only the check.
@@ -39,10 +41,11 @@ enum Row {
     StuckProxy,
 }
 
-const ROWS: [Row; 13] = [
+const ROWS: [Row; 14] = [
     Row::WiFi,
     Row::Hypervisor,
     Row::SomePods,
+    Row::DroppedPods,
     Row::WrongPort,
     Row::SilentHost,
     Row::Unvisited,
@@ -64,7 +67,7 @@ impl Row {
 
     async fn create(self, lab: &Lab, nodes: &[&str]) -> Result<Vec<IpAddr>> {
         let pods = match self {
-            Self::SomePods | Self::Local => nodes,
+            Self::SomePods | Self::DroppedPods | Self::Local => nodes,
             Self::ScaledToZero => &[],
             Self::Unvisited | Self::SourceRanges => &["n2"],
             _ => &["n1"],
@@ -105,7 +108,12 @@ impl Row {
         match self {
             Self::WiFi => on_switch(format!("oifname n1 {request}")),
             Self::Hypervisor => on_switch(format!("iifname n1 {reply}")),
-            Self::SomePods => on_owner(format!("{to_vip} oifname eth0")),
+            Self::SomePods => {
+                // The owner only marks the packets, which are masqueraded by the time that they reach the switch.
+                on_owner(format!("{to_vip} {ip} dscp set cs1 oifname lo"))?;
+                on_switch(format!("iifname n1 {ip} dscp cs1"))
+            }
+            Self::DroppedPods => on_owner(format!("{to_vip} oifname eth0")),
             Self::SilentHost => lab
                 .client_host()?
                 .netns()
@@ -116,7 +124,7 @@ impl Row {
                 on_owner(match vip {
                     IpAddr::V4(_) => format!("ip daddr {pod} ip saddr 192.0.2.12-192.0.2.13 ip ttl 63"),
                     IpAddr::V6(_) => format!(
-                        "ip6 daddr fd00:10:244:1::{:x} ip6 saddr 2001:db8::12-2001:db8::13 ip6 hoplimit 64",
+                        "ip6 daddr fd00:10:244:1::{:x} ip6 saddr 2001:db8::12-2001:db8::13 ip6 hoplimit 63",
                         pod.octets()[3]
                     ),
                 })
@@ -168,11 +176,16 @@ impl Table {
             .addresses()
             .try_for_each(|(row, vip)| row.inject(&table.lab, vip))?;
         let since = clock::now();
-        eventually(VERDICT, "each row has its verdict", async || {
-            table.check_verdicts().await
+        eventually(VERDICT, "each fault has its verdict", async || {
+            table.check_verdicts(false).await
         })
         .await?;
         println!("all verdicts after {:?}", since.elapsed());
+        // Inconclusive checks are written only once the rate limit has recovered from the faults.
+        eventually(4 * SETTLING, "each row has its verdict", async || {
+            table.check_verdicts(true).await
+        })
+        .await?;
         table.check_clients().await?;
         eventually(REACTION, "users are told", async || {
             block_in_place(|| table.check_reports())
@@ -185,7 +198,7 @@ impl Table {
     /// The verdicts last as long as the faults, and then the addresses return to the node that they are pinned to.
     pub(super) async fn repair(&self) -> Result<()> {
         throughout(VERDICT, "the verdicts stand", async || {
-            self.check_verdicts().await
+            self.check_verdicts(true).await
         })
         .await?;
         self.check_side_effects()?;
@@ -193,7 +206,13 @@ impl Table {
         lab.bridge()?.exec("nft", &["delete table bridge fault"])?;
         n1.exec("nft", &["delete table inet fault"])?;
         n1.thaw_proxy()?;
-        let repaired = [Row::WiFi, Row::Hypervisor, Row::SomePods, Row::StuckProxy];
+        let repaired = [
+            Row::WiFi,
+            Row::Hypervisor,
+            Row::SomePods,
+            Row::DroppedPods,
+            Row::StuckProxy,
+        ];
         for (row, vip) in self.addresses().filter(|(row, _)| repaired.contains(row)) {
             eventually(VERDICT + SETTLING, &format!("{row:?} is over"), async || {
                 let (owner, found) = (lab.owned(vip).await?.node, finding(lab, "n1", vip).await?);
@@ -218,16 +237,23 @@ impl Table {
     const fn verdict(&self, row: Row) -> (Option<&'static str>, bool) {
         match row {
             Row::WiFi | Row::Hypervisor => (Some("Unanswered"), true),
-            Row::StuckProxy | Row::SomePods if self.has_datapath => (Some(INCONCLUSIVE), false),
+            Row::StuckProxy | Row::SomePods | Row::DroppedPods if self.has_datapath => {
+                (Some(INCONCLUSIVE), false)
+            }
             Row::StuckProxy => (Some("NotForwarded"), true),
-            Row::SomePods => (Some("PartlyForwarded"), false),
+            Row::SomePods | Row::DroppedPods => (Some("PartlyForwarded"), false),
             Row::WrongPort => (Some("PortClosed"), false),
             Row::SourceRanges | Row::NetworkPolicy | Row::IsolatedPorts => (Some(INCONCLUSIVE), false),
             Row::SilentHost | Row::Unvisited | Row::Local | Row::ScaledToZero | Row::BusyPod => (None, false),
         }
     }
 
-    async fn check_verdicts(&self) -> Result<()> {
+    /// Clients are served, and the check passes whenever all its retransmissions find the local pod.
+    fn is_left_to_chance(&self, row: Row) -> bool {
+        self.has_datapath && row == Row::DroppedPods
+    }
+
+    async fn check_verdicts(&self, with_inconclusive: bool) -> Result<()> {
         let mut wrong = Vec::new();
         for (row, vip) in self.addresses() {
             let (found, status) = (
@@ -239,6 +265,9 @@ impl Table {
                 .conditions
                 .iter()
                 .any(|it| it.reason == "ForeignHost" && it.message.contains(&LanHost::CLIENT.mac()));
+            let may_lack = self.is_left_to_chance(row)
+                || !with_inconclusive && self.verdict(row).0 == Some(INCONCLUSIVE);
+            let found = found.or_else(|| may_lack.then(|| INCONCLUSIVE.to_owned()));
             if (found.as_deref(), owner != "n1") != self.verdict(row)
                 || names_host != (row == Row::SilentHost)
             {
@@ -256,6 +285,7 @@ impl Table {
         for (row, vip) in self.addresses() {
             match row {
                 Row::SomePods if !self.has_datapath => ensure!(serves(&self.lab, vip).await.is_err()),
+                Row::DroppedPods if !self.has_datapath => {}
                 Row::WrongPort | Row::SilentHost | Row::Unvisited | Row::ScaledToZero | Row::BusyPod => {}
                 _ => serves(&self.lab, vip)
                     .await
@@ -267,7 +297,10 @@ impl Table {
 
     fn check_reports(&self) -> Result<()> {
         let plugin = Plugin::of(&self.lab);
-        let [doctor, status] = [plugin.run("doctor", "")?.stdout, plugin.run("status", "")?.stdout];
+        let [doctor, status] = [
+            plugin.run("doctor", "")?.stdout,
+            plugin.run("status -o wide", "")?.stdout,
+        ];
         for (row, _) in &self.rows {
             let (name, mac) = (row.name(), LanHost::CLIENT.mac());
             let selector = format!("--field-selector=type=Warning,involvedObject.name={name}");
@@ -278,13 +311,14 @@ impl Table {
                 (_, reason @ (None | Some(INCONCLUSIVE))) => {
                     ensure!(events.is_empty(), "{events}");
                     ensure!(
-                        explained.to_lowercase().contains("inconclusive") == reason.is_some(),
+                        explained.to_lowercase().contains("inconclusive") == reason.is_some()
+                            || self.is_left_to_chance(*row),
                         "{explained}"
                     );
                     continue;
                 }
                 (Row::WrongPort, Some(reason)) => [reason, "8123"],
-                (Row::SomePods, Some(reason)) => [reason, "kubectl ferrolb move"],
+                (Row::SomePods | Row::DroppedPods, Some(reason)) => [reason, "kubectl ferrolb move"],
                 (_, Some(reason)) => [reason, "n1"],
             };
             for output in [&events, &explained, &doctor, &status] {
