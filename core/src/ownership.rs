@@ -74,7 +74,6 @@ use self::planner::Planner;
 use self::replication::Replicator;
 use self::timers::{Timer, Timers};
 use self::vip::Vips;
-use crate::address_check::WrongReply;
 use crate::k8s::node::{Boot, NodeName};
 use crate::net::address::Family;
 use crate::net::interface::{IfIndex, MacAddress};
@@ -190,15 +189,23 @@ impl Ownership {
         }
     }
 
-    pub(crate) fn handle_wrong_reply(&mut self, now: Time, reply: &WrongReply, is_node: bool) {
-        if let Some(owned) = self.vips.owned(reply.vip) {
+    /// Handles a peer's failure to resolve a VIP to this node. `other` is the host that replied, and whether it is a Node.
+    pub(crate) fn handle_wrong_reply(
+        &mut self,
+        now: Time,
+        vip: IpAddr,
+        by: &NodeName,
+        other: Option<(MacAddress, bool)>,
+    ) {
+        if let Some(owned) = self.vips.owned(vip) {
+            let (answered_by, is_node) = other.unzip();
             let checked = Checked {
-                vip: reply.vip,
+                vip,
                 epoch: owned.term.epoch,
-                answered_by: reply.mac,
-                is_node,
+                answered_by,
+                is_node: is_node == Some(true),
             };
-            self.on_failed_check(now, &reply.prober, checked);
+            self.on_failed_check(now, by, checked);
             self.reconcile(now);
         }
     }

@@ -178,7 +178,9 @@ impl Speaker {
     /// Reports and defends a VIP that a peer could not resolve to this node. Only the driver can tell whether the other
     /// host is a Node without a speaker.
     pub fn handle_wrong_reply(&mut self, now: Time, reply: &WrongReply, is_node: bool) {
-        self.ownership.handle_wrong_reply(now, reply, is_node);
+        let other = reply.mac.map(|mac| (mac, is_node));
+        self.ownership
+            .handle_wrong_reply(now, reply.vip, &reply.prober, other);
     }
 
     /// Replaces this node's own decisions about VIPs.

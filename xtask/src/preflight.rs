@@ -45,8 +45,14 @@ pub(crate) fn check() -> Result<()> {
 
 /// The lab tier's hypervisors and bridged nodes set this module's sysctls, which does not load it.
 pub(crate) fn check_bridge_netfilter() -> Result<()> {
+    let load = || {
+        Command::new("modprobe")
+            .arg("br_netfilter")
+            .status()
+            .is_ok_and(|it| it.success())
+    };
     ensure!(
-        Path::new("/proc/sys/net/bridge/bridge-nf-call-iptables").exists(),
+        Path::new("/proc/sys/net/bridge/bridge-nf-call-iptables").exists() || load(),
         "The lab tests need the kernel module br_netfilter. Run `sudo modprobe br_netfilter`, on the host if this is a container."
     );
     Ok(())

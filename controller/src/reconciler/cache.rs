@@ -13,7 +13,7 @@ use ferrolb_runtime::index::{Change, Difference, Index, ObjectKey};
 use super::bgp::BgpCache;
 use super::update::{CachedClaim, CachedNode, CachedPool, CachedService, Update};
 use crate::bgp::PodState;
-use crate::checks::NodeChecks;
+use crate::checks::failures::NodeChecks;
 
 /// The latest projection of every watched object. A standby maintains it too.
 #[derive(Debug, Default)]

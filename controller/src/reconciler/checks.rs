@@ -18,7 +18,7 @@ use ferrolb_runtime::index::ObjectKey;
 use super::cache::Cache;
 use super::unannounced::View;
 use super::update::CachedClaim;
-use crate::checks::Failure;
+use crate::checks::failures::Failure;
 use crate::metrics::{ServiceLabels, ServiceSeries};
 
 const INTERVAL: Duration = Duration::from_secs(1);

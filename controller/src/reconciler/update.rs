@@ -26,7 +26,7 @@ use kube::ResourceExt;
 
 use super::source_rules::SourceRules;
 use crate::bgp::PodState;
-use crate::checks::NodeChecks;
+use crate::checks::failures::NodeChecks;
 use crate::project::{self, Classes, KnownService};
 
 /// A change from one of the watches.

@@ -543,7 +543,7 @@ mod tests {
             (inconclusive(None), ["Inconclusive: no peer", "!warning"]),
             (
                 inconclusive(Some(80)),
-                ["port 80 answers through no node", "!warning"],
+                ["port 80 fails for an unknown reason", "!warning"],
             ),
             (
                 checked(&[("n1", "PortClosed", Some(80))]),

@@ -64,13 +64,21 @@ pub(crate) fn of_failure(
             ))
         }
         Some(reason @ Reason::PortClosed) => snapshot::holders(claim).find_map(|key| {
-            let mut ports = ports(snapshot.services.get(&key)?).iter();
-            let port = ports.find(|it| protocol(it) == "TCP" && Some(it.port) == check.port)?;
+            let tcp = ports(snapshot.services.get(&key)?)
+                .iter()
+                .filter(|it| protocol(it) == "TCP");
+            let port = tcp.clone().find(|it| Some(it.port) == check.port)?;
             let message = format!(
                 "TCP connections to {target} are refused: a ready pod does not listen on targetPort {}.",
                 target_port(port)
             );
-            Some(Finding::new(reason, format!("Service {key}"), message))
+            let finding = Finding::new(reason, format!("Service {key}"), message);
+            // Charts often list optional ports.
+            Some(if tcp.count() > 1 {
+                finding.into_warning()
+            } else {
+                finding
+            })
         })?,
         _ => {
             let message = format!("{target} fails its check through {node}.");

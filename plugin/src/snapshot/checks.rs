@@ -31,6 +31,13 @@ pub(crate) enum CheckState<'a> {
 }
 
 impl CheckState<'_> {
+    const STEERED: Self = Self::Resolves("the datapath tests its own forwarding");
+
+    /// Whether the pods accept connections on the TCP ports.
+    pub(crate) fn has_open_ports(self) -> bool {
+        self == Self::Passes || self == Self::STEERED
+    }
+
     /// Whether the owner's ARP or NDP replies reach another node.
     pub(crate) const fn resolves(self) -> bool {
         matches!(
@@ -80,6 +87,23 @@ impl Snapshot {
         let Some(slices) = &self.slices else {
             return CheckState::Resolves("the endpoints are unknown");
         };
+        let missing = self
+            .states
+            .current
+            .get(owner)
+            .map_or(&[][..], |it| &it.gossip.missing);
+        let is_skipped = holders(claim)
+            .filter_map(|key| slices.get(&key))
+            .flatten()
+            .any(|slice| {
+                let mut nodes = slice.endpoints.iter().filter_map(|it| it.node.as_ref());
+                slice.info().ready_pods(Family::of(address)).is_none() || nodes.any(|it| missing.contains(it))
+            });
+        if is_skipped {
+            return CheckState::Resolves(
+                "TCP is not checked while a published pod is unready, or its node's speaker is down",
+            );
+        }
         let with_pods = holders(claim).filter(|key| {
             let slices = slices.get(key).into_iter().flatten();
             let slices = slices.filter(|it| it.family == Some(Family::of(address)));
@@ -95,9 +119,7 @@ impl Snapshot {
             .filter(|it| protocol(it) == "TCP");
         match tcp.count() {
             0 => CheckState::Resolves("no TCP port has a ready pod"),
-            _ if services.into_iter().any(is_steered) => {
-                CheckState::Resolves("the datapath tests its own forwarding")
-            }
+            _ if services.into_iter().any(is_steered) => CheckState::STEERED,
             1..=MAX_PORTS => CheckState::Passes,
             _ => CheckState::Resolves("only 16 TCP ports are checked"),
         }

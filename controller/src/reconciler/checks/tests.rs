@@ -3,7 +3,7 @@ use serde_json::{Value, from_value, json};
 
 use super::*;
 use crate::bgp::PodState;
-use crate::checks::NodeChecks;
+use crate::checks::failures::NodeChecks;
 use crate::project::Classes;
 use crate::reconciler::update::{CachedNode, CachedService, Update};
 

@@ -31,7 +31,7 @@ impl CheckReport {
             CheckState::Inconclusive(Some(port)) => (
                 "Inconclusive",
                 format!(
-                    "Inconclusive: {stage} works, but port {port} answers through no node. Source ranges, a NetworkPolicy or a firewall may block the nodes. {CONNECT}"
+                    "Inconclusive: {stage} works, but port {port} fails for an unknown reason. Source ranges, a NetworkPolicy or a firewall may block the nodes. {CONNECT}"
                 ),
             ),
             CheckState::Resolves(limit) => (

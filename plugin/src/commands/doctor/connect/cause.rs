@@ -358,7 +358,7 @@ impl Failure<'_> {
                 LISTEN,
             );
         }
-        if self.passes_check() {
+        if self.snapshot.check_state(self.first.address).has_open_ports() {
             return cause(
                 "The address check has found no closed port and no other host with the address. The likely cause is a firewall that rejects this machine.",
                 &format!(

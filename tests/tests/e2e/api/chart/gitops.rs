@@ -132,6 +132,8 @@ fn check_no_drift(lab: &Lab, objects: &[Value]) -> Result<()> {
     let declared = |mut object: Value| {
         object["status"] = Value::Null;
         object["metadata"]["resourceVersion"] = Value::Null;
+        // The controller's status writes change their timestamps.
+        object["metadata"]["managedFields"] = Value::Null;
         object
     };
     for (planned, live) in planned
