@@ -1,7 +1,7 @@
 //! Checks each VIP as a client uses it: a peer resolves it, and sends TCP SYNs through its owner.
 //! `docs/address-check.md` describes what users see.
 //!
-//! Each speaker judges only its own node, and peers lend it their view of the LAN. A node that fails tells its peers,
+//! Each speaker judges only its own node, from the probes that its peers send. A node that fails tells its peers,
 //! ranks lower for that VIP, and keeps checking itself after the VIP has moved.
 //!
 //! | Module | Responsibility |

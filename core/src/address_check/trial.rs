@@ -235,7 +235,7 @@ impl Trial {
     pub(super) fn judge<'a>(&self, outcome: impl Fn(&Task) -> Option<&'a Outcome>) -> Evidence {
         let answers = |task: &Task| outcome(task).map_or(&[][..], |it| &it.answers);
         let test = answers(&self.test);
-        // If this node drops a SYN, as for lack of a route, it picks a pod anew for the retransmission.
+        // If this node drops a SYN, as for lack of a route, it selects a pod again for the retransmission.
         let is_slow = self.is_balanced && outcome(&self.test).is_some_and(|it| it.retried > 1);
         if self.tasks().any(|task| answers(task).is_empty()) {
             return Evidence::Missing;

@@ -48,7 +48,7 @@ pub(super) enum Kind {
     ProxyStuck,
     /// It reaches only its own pods.
     OnlyLocalPods,
-    /// The same, but it drops the SYNs itself, and so picks a pod anew for each retransmission.
+    /// The same, but it drops the SYNs itself, and so selects a pod again for each retransmission.
     NoPodRoutes,
     /// Its pods refuse connections.
     PortClosed,

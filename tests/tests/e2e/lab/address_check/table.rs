@@ -23,7 +23,7 @@ enum Row {
     Hypervisor,
     /// What the owner sends to other nodes' pods is lost on the way.
     SomePods,
-    /// The owner drops it, and picks a pod anew for each retransmission.
+    /// The owner drops it, and selects a pod again for each retransmission.
     DroppedPods,
     WrongPort,
     SilentHost,
