@@ -14,39 +14,43 @@ fn mk_owner() -> Group {
     group
 }
 
-#[test]
-fn partitions_of_100_nodes_converge_on_one_owner() {
-    let names: Vec<_> = (1..=100).map(|number| format!("n{number}")).collect();
-    let nodes: Vec<_> = names.iter().map(String::as_str).collect();
-    let mut group = Group::settled(&nodes, 10);
-    let (few, many) = nodes.split_at(30);
-    let pairs = || {
-        few.iter()
-            .flat_map(|one| many.iter().map(move |other| (*one, *other)))
-    };
-    for (one, other) in pairs() {
-        group.cut(one, other);
-        group.cut(other, one);
+mod full {
+    use super::*;
+
+    #[test]
+    fn partitions_of_100_nodes_converge_on_one_owner() {
+        let names: Vec<_> = (1..=100).map(|number| format!("n{number}")).collect();
+        let nodes: Vec<_> = names.iter().map(String::as_str).collect();
+        let mut group = Group::settled(&nodes, 10);
+        let (few, many) = nodes.split_at(30);
+        let pairs = || {
+            few.iter()
+                .flat_map(|one| many.iter().map(move |other| (*one, *other)))
+        };
+        for (one, other) in pairs() {
+            group.cut(one, other);
+            group.cut(other, one);
+        }
+        for (one, other) in pairs() {
+            group.down(one, other);
+            group.down(other, one);
+        }
+        group.run(millis(2_000));
+        for vip in (0..10).map(vip) {
+            assert_eq!(group.announcers(vip).len(), 2, "each part serves its own");
+        }
+        group.heal();
+        for (one, other) in pairs() {
+            group.up(one, other);
+            group.up(other, one);
+        }
+        group.run(millis(50));
+        let before = group.moves.len();
+        let owners: Vec<_> = (0..10).map(|last| group.owner(vip(last))).collect();
+        group.run(millis(3_000));
+        assert_eq!(owners, Vec::from_iter((0..10).map(|last| group.owner(vip(last)))));
+        assert_eq!(group.moves.len(), before, "{:#?}", group.moves_since(before));
     }
-    for (one, other) in pairs() {
-        group.down(one, other);
-        group.down(other, one);
-    }
-    group.run(millis(2_000));
-    for vip in (0..10).map(vip) {
-        assert_eq!(group.announcers(vip).len(), 2, "each part serves its own");
-    }
-    group.heal();
-    for (one, other) in pairs() {
-        group.up(one, other);
-        group.up(other, one);
-    }
-    group.run(millis(50));
-    let before = group.moves.len();
-    let owners: Vec<_> = (0..10).map(|last| group.owner(vip(last))).collect();
-    group.run(millis(3_000));
-    assert_eq!(owners, Vec::from_iter((0..10).map(|last| group.owner(vip(last)))));
-    assert_eq!(group.moves.len(), before, "{:#?}", group.moves_since(before));
 }
 
 #[test]

@@ -204,9 +204,13 @@ fn a_cluster_of_40_nodes_behaves_like_one_of_three() {
     compare_with_three_nodes(40);
 }
 
-#[test]
-fn a_cluster_of_250_nodes_behaves_like_one_of_three() {
-    compare_with_three_nodes(250);
+mod full {
+    use super::*;
+
+    #[test]
+    fn a_cluster_of_250_nodes_behaves_like_one_of_three() {
+        compare_with_three_nodes(250);
+    }
 }
 
 fn compare_with_three_nodes(nodes: usize) {

@@ -86,33 +86,37 @@ async fn repeated_kills_never_duplicate_or_leak_addresses() -> Result<()> {
     churn.settle(&mut controllers).await
 }
 
-/// Split brain is the worst failure of leader election.
-#[tokio::test(flavor = "multi_thread")]
-async fn concurrent_leaders_never_duplicate_addresses() -> Result<()> {
-    let seed = seed()?;
-    let flags = [&["--leader-elect=false"], finalizing(!seed.is_multiple_of(2))].concat();
-    let (lab, mut controllers) = start_with(2, &flags).await?;
-    let mut churn = Churn::start_colorful(&lab, &Tenant::new(&lab, "crash").await?, seed).await?;
-    let mut random = churn.random();
-    let mut stats = KillStats::default();
-    for kill in 0..number("FERROLB_KILLS")?.unwrap_or(kills()) / 2 {
-        at_any_moment(&mut random).await;
-        let one = random.random_range(0..2);
-        stats.note_calls(&controllers[one]).await;
-        let began = clock::now();
-        controllers[one].kill()?;
-        controllers[one].start()?;
-        stats.count(&[one], one);
-        churn.check().await?;
-        recovers(&mut churn, &mut random, began, &mut stats)
-            .await
-            .with_context(|| format!("after kill {kill}"))?;
+mod full {
+    use super::*;
+
+    /// Split brain is the worst failure of leader election.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn concurrent_leaders_never_duplicate_addresses() -> Result<()> {
+        let seed = seed()?;
+        let flags = [&["--leader-elect=false"], finalizing(!seed.is_multiple_of(2))].concat();
+        let (lab, mut controllers) = start_with(2, &flags).await?;
+        let mut churn = Churn::start_colorful(&lab, &Tenant::new(&lab, "crash").await?, seed).await?;
+        let mut random = churn.random();
+        let mut stats = KillStats::default();
+        for kill in 0..number("FERROLB_KILLS")?.unwrap_or(kills()) / 2 {
+            at_any_moment(&mut random).await;
+            let one = random.random_range(0..2);
+            stats.note_calls(&controllers[one]).await;
+            let began = clock::now();
+            controllers[one].kill()?;
+            controllers[one].start()?;
+            stats.count(&[one], one);
+            churn.check().await?;
+            recovers(&mut churn, &mut random, began, &mut stats)
+                .await
+                .with_context(|| format!("after kill {kill}"))?;
+        }
+        println!("{stats}");
+        // End the split brain and let the remaining replica clean up.
+        controllers[1].kill()?;
+        controllers.truncate(1);
+        churn.settle(&mut controllers).await
     }
-    println!("{stats}");
-    // End the split brain and let the remaining replica clean up.
-    controllers[1].kill()?;
-    controllers.truncate(1);
-    churn.settle(&mut controllers).await
 }
 
 /// Returns the flags for a run with or without the Service finalizer.

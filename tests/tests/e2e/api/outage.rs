@@ -37,18 +37,22 @@ enum Outage {
     Hung,
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn allocation_resumes_promptly_after_api_server_outage() -> Result<()> {
-    let (outages, served) = match std::env::var("FERROLB_OUTAGES") {
-        Ok(text) => (parse(&text)?, PROMISED),
-        Err(VarError::NotPresent) => (parse(OUTAGES)?, SERVED),
-        Err(error) => return Err(error).context("FERROLB_OUTAGES"),
-    };
-    tokio::try_join!(
-        check_outage(Outage::Killed, &outages, served),
-        check_outage(Outage::Hung, &outages, served)
-    )?;
-    Ok(())
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn allocation_resumes_promptly_after_api_server_outage() -> Result<()> {
+        let (outages, served) = match std::env::var("FERROLB_OUTAGES") {
+            Ok(text) => (parse(&text)?, PROMISED),
+            Err(VarError::NotPresent) => (parse(OUTAGES)?, SERVED),
+            Err(error) => return Err(error).context("FERROLB_OUTAGES"),
+        };
+        tokio::try_join!(
+            check_outage(Outage::Killed, &outages, served),
+            check_outage(Outage::Hung, &outages, served)
+        )?;
+        Ok(())
+    }
 }
 
 fn parse(text: &str) -> Result<Vec<Duration>> {

@@ -97,46 +97,50 @@ const TAKEN_OVER: Duration = Duration::from_secs(12);
 /// The takeover target on an idle machine.
 const PROMISED: Duration = Duration::from_secs(5);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn leader_failover_under_load_keeps_addresses() -> Result<()> {
-    let (lab, mut controllers) = start_with(2, &[]).await?;
-    let tenant = Tenant::new(&lab, "loaded").await?;
-    let churn = Churn::start(&lab, &tenant, "10.25.4.0/23", Duration::from_secs(1)).await?;
-    let mut random = churn.random();
-    let names = ["kept-0", "kept-1", "kept-2"];
-    for name in names {
-        tenant.service(name, json!({})).await?;
-    }
-    let addresses = async || {
-        let mut addresses = Vec::new();
+mod strict {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn leader_failover_under_load_keeps_addresses() -> Result<()> {
+        let (lab, mut controllers) = start_with(2, &[]).await?;
+        let tenant = Tenant::new(&lab, "loaded").await?;
+        let churn = Churn::start(&lab, &tenant, "10.25.4.0/23", Duration::from_secs(1)).await?;
+        let mut random = churn.random();
+        let names = ["kept-0", "kept-1", "kept-2"];
         for name in names {
-            let service = tenant.services().get(name).await?;
-            let in_status = ingress(&service)?;
-            ensure!(in_status.len() == 1, "{name} shows {in_status:?}");
-            addresses.extend(in_status);
+            tenant.service(name, json!({})).await?;
         }
-        Ok(addresses)
-    };
-    let before = eventually(RECONCILE, "they are served", addresses).await?;
-    let taken_over = bound(PROMISED, TAKEN_OVER);
-    for round in 0..sized(1, 3) {
-        churn.goes_on(&mut random, 10..30).await?;
-        let leader = leader(&controllers).await?;
-        controllers[leader].kill()?;
-        let began = clock::now();
-        let other = &controllers[1 - leader];
-        eventually(taken_over, "the standby becomes leader", async || {
-            ensure!(other.is_leading().await?, "still on standby");
-            Ok(())
-        })
-        .await?;
-        churn.goes_on(&mut random, 1..2).await?;
-        let took = began.elapsed();
-        println!("round {round}: the standby has written {took:?} after the leader was killed");
-        ensure!(took <= taken_over, "it took {took:?}");
-        ensure!(addresses().await? == before, "the addresses changed");
-        controllers[leader].start()?;
-        controllers[leader].wait_ready().await?;
+        let addresses = async || {
+            let mut addresses = Vec::new();
+            for name in names {
+                let service = tenant.services().get(name).await?;
+                let in_status = ingress(&service)?;
+                ensure!(in_status.len() == 1, "{name} shows {in_status:?}");
+                addresses.extend(in_status);
+            }
+            Ok(addresses)
+        };
+        let before = eventually(RECONCILE, "they are served", addresses).await?;
+        let taken_over = bound(PROMISED, TAKEN_OVER);
+        for round in 0..sized(1, 3) {
+            churn.goes_on(&mut random, 10..30).await?;
+            let leader = leader(&controllers).await?;
+            controllers[leader].kill()?;
+            let began = clock::now();
+            let other = &controllers[1 - leader];
+            eventually(taken_over, "the standby becomes leader", async || {
+                ensure!(other.is_leading().await?, "still on standby");
+                Ok(())
+            })
+            .await?;
+            churn.goes_on(&mut random, 1..2).await?;
+            let took = began.elapsed();
+            println!("round {round}: the standby has written {took:?} after the leader was killed");
+            ensure!(took <= taken_over, "it took {took:?}");
+            ensure!(addresses().await? == before, "the addresses changed");
+            controllers[leader].start()?;
+            controllers[leader].wait_ready().await?;
+        }
+        churn.settle(&mut controllers).await
     }
-    churn.settle(&mut controllers).await
 }

@@ -22,33 +22,37 @@ async fn label_namespace(tenant: &Tenant, labels: Value) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn oldest_pending_service_gets_released_address() -> Result<()> {
-    with_tenant("queue", async |tenant| {
-        let addresses = json!({ "addresses": ["10.31.0.4/31", "10.31.0.10/31"] });
-        tenant.pool("queue", addresses).await?;
-        let served = ["10.31.0.4", "10.31.0.5", "10.31.0.10", "10.31.0.11"];
-        for (number, address) in served.into_iter().enumerate() {
-            let name = format!("s{number}");
-            tenant.service_from("queue", &name).await?;
-            tenant.wait_for_ingress(&name, &[address]).await?;
-        }
-        for name in ["s4", "s5"] {
-            tenant.service_from("queue", name).await?;
-            tenant.is_refused(name, "PoolExhausted").await?;
-        }
-        let began = clock::now();
-        tenant.delete("s0").await?;
-        tenant.wait_for_ingress("s4", &["10.31.0.4"]).await?;
-        let took = began.elapsed();
-        println!("the oldest pending Service got the address {took:?} after its release");
-        ensure!(
-            took <= bound(Duration::from_secs(1), RECONCILE),
-            "it took {took:?}"
-        );
-        tenant.is_refused("s5", "PoolExhausted").await?;
-        Ok(())
-    })
+mod strict {
+    use super::*;
+
+    #[test]
+    fn oldest_pending_service_gets_released_address() -> Result<()> {
+        with_tenant("queue", async |tenant| {
+            let addresses = json!({ "addresses": ["10.31.0.4/31", "10.31.0.10/31"] });
+            tenant.pool("queue", addresses).await?;
+            let served = ["10.31.0.4", "10.31.0.5", "10.31.0.10", "10.31.0.11"];
+            for (number, address) in served.into_iter().enumerate() {
+                let name = format!("s{number}");
+                tenant.service_from("queue", &name).await?;
+                tenant.wait_for_ingress(&name, &[address]).await?;
+            }
+            for name in ["s4", "s5"] {
+                tenant.service_from("queue", name).await?;
+                tenant.is_refused(name, "PoolExhausted").await?;
+            }
+            let began = clock::now();
+            tenant.delete("s0").await?;
+            tenant.wait_for_ingress("s4", &["10.31.0.4"]).await?;
+            let took = began.elapsed();
+            println!("the oldest pending Service got the address {took:?} after its release");
+            ensure!(
+                took <= bound(Duration::from_secs(1), RECONCILE),
+                "it took {took:?}"
+            );
+            tenant.is_refused("s5", "PoolExhausted").await?;
+            Ok(())
+        })
+    }
 }
 
 #[test]

@@ -32,39 +32,43 @@ const AFTER_START: Duration = Duration::from_secs(5);
 /// Kernel ticks in a second, in which `/proc` counts processor time.
 const TICKS: f64 = 100.0;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_writes_in_steady_state_or_after_restart() -> Result<()> {
-    let (lab, mut controllers) = start_with(1, &[]).await?;
-    let controller = &mut controllers[0];
-    let tenant = Tenant::new(&lab, "settled").await?;
-    populate(&tenant).await?;
-    // Otherwise a slow controller manager's first writes would count.
-    lab.wait_service_account("settled").await?;
-    wait_quiet(&lab.client(), Duration::from_secs(3), RECONCILE).await?;
+mod full {
+    use super::*;
 
-    let before = Observed::now(&lab.client()).await?;
-    let (began, cpu) = (clock::now(), cpu_ticks(controller)?);
-    let client = lab.client();
-    let is_untouched = async || before.is_unchanged(&client).await;
-    let watched = Duration::from_secs(number("FERROLB_IDLE_SECONDS")?.unwrap_or(WATCHED));
-    throughout(watched, "nothing is written while idle", is_untouched).await?;
-    let busy = (cpu_ticks(controller)? - cpu) / TICKS / began.elapsed().as_secs_f64();
-    println!(
-        "idle controller: no write in {watched:?}, {:.2} % of a core, {} KiB",
-        busy * 100.0,
-        controller.process()?.resident_kib()?
-    );
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_writes_in_steady_state_or_after_restart() -> Result<()> {
+        let (lab, mut controllers) = start_with(1, &[]).await?;
+        let controller = &mut controllers[0];
+        let tenant = Tenant::new(&lab, "settled").await?;
+        populate(&tenant).await?;
+        // Otherwise a slow controller manager's first writes would count.
+        lab.wait_service_account("settled").await?;
+        wait_quiet(&lab.client(), Duration::from_secs(3), RECONCILE).await?;
 
-    controller.kill()?;
-    controller.start()?;
-    controller.wait_ready().await?;
-    leads(controller).await?;
-    throughout(AFTER_START, "nothing is written after a restart", is_untouched).await?;
+        let before = Observed::now(&lab.client()).await?;
+        let (began, cpu) = (clock::now(), cpu_ticks(controller)?);
+        let client = lab.client();
+        let is_untouched = async || before.is_unchanged(&client).await;
+        let watched = Duration::from_secs(number("FERROLB_IDLE_SECONDS")?.unwrap_or(WATCHED));
+        throughout(watched, "nothing is written while idle", is_untouched).await?;
+        let busy = (cpu_ticks(controller)? - cpu) / TICKS / began.elapsed().as_secs_f64();
+        println!(
+            "idle controller: no write in {watched:?}, {:.2} % of a core, {} KiB",
+            busy * 100.0,
+            controller.process()?.resident_kib()?
+        );
 
-    // A new Service proves that the controller is reconciling.
-    tenant.service_from("settled", "new").await?;
-    tenant.wait_for_ingress("new", &["10.23.0.1"]).await?;
-    Ok(())
+        controller.kill()?;
+        controller.start()?;
+        controller.wait_ready().await?;
+        leads(controller).await?;
+        throughout(AFTER_START, "nothing is written after a restart", is_untouched).await?;
+
+        // A new Service proves that the controller is reconciling.
+        tenant.service_from("settled", "new").await?;
+        tenant.wait_for_ingress("new", &["10.23.0.1"]).await?;
+        Ok(())
+    }
 }
 
 /// Creates an object in each stable state.

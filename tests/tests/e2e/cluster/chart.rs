@@ -89,40 +89,44 @@ async fn the_chart_installs_serves_and_uninstalls() -> Result<()> {
     rotation::check_token(&lab).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn reports_speakers_blocked_by_pod_security() -> Result<()> {
-    let lab = Lab::builder().pod_nodes(1).keep_nodes_ready().start().await?;
-    lab.kubectl(["create", "namespace", chart::NAMESPACE])?;
-    let baseline = "pod-security.kubernetes.io/enforce=baseline";
-    lab.kubectl(["label", "namespace", chart::NAMESPACE, baseline])?;
-    let printed = lab.helm(chart::documented_install()?)?;
-    fixtures::wait_rolled_out(&lab, "deployment/ferrolb-controller")?;
-    let reason = "--field-selector=reason=NoSpeakerPods";
-    let note = eventually(
-        SETTLING,
-        "an Event says that the speakers have no pods",
-        || async {
-            let notes = [
-                "get",
-                "events",
-                "-A",
-                reason,
-                "-o",
-                "jsonpath={.items[*].message}",
-            ];
-            let note = lab.kubectl(notes)?;
-            ensure!(!note.is_empty(), "there is no such Event");
-            Ok(note)
-        },
-    )
-    .await?;
-    let remedy = "pod-security.kubernetes.io/enforce=privileged";
-    ensure!(note.contains(remedy), "the Event names the remedy: {note}");
-    every_controller_says(&lab, |page| page.contains(remedy)).await?;
+mod full {
+    use super::*;
 
-    fixtures::type_from_notes(&lab, &printed, remedy)?;
-    fixtures::wait_rolled_out(&lab, "daemonset/ferrolb-speaker")?;
-    every_controller_says(&lab, |page| !page.contains(remedy)).await
+    #[tokio::test(flavor = "multi_thread")]
+    async fn reports_speakers_blocked_by_pod_security() -> Result<()> {
+        let lab = Lab::builder().pod_nodes(1).keep_nodes_ready().start().await?;
+        lab.kubectl(["create", "namespace", chart::NAMESPACE])?;
+        let baseline = "pod-security.kubernetes.io/enforce=baseline";
+        lab.kubectl(["label", "namespace", chart::NAMESPACE, baseline])?;
+        let printed = lab.helm(chart::documented_install()?)?;
+        fixtures::wait_rolled_out(&lab, "deployment/ferrolb-controller")?;
+        let reason = "--field-selector=reason=NoSpeakerPods";
+        let note = eventually(
+            SETTLING,
+            "an Event says that the speakers have no pods",
+            || async {
+                let notes = [
+                    "get",
+                    "events",
+                    "-A",
+                    reason,
+                    "-o",
+                    "jsonpath={.items[*].message}",
+                ];
+                let note = lab.kubectl(notes)?;
+                ensure!(!note.is_empty(), "there is no such Event");
+                Ok(note)
+            },
+        )
+        .await?;
+        let remedy = "pod-security.kubernetes.io/enforce=privileged";
+        ensure!(note.contains(remedy), "the Event names the remedy: {note}");
+        every_controller_says(&lab, |page| page.contains(remedy)).await?;
+
+        fixtures::type_from_notes(&lab, &printed, remedy)?;
+        fixtures::wait_rolled_out(&lab, "daemonset/ferrolb-speaker")?;
+        every_controller_says(&lab, |page| !page.contains(remedy)).await
+    }
 }
 
 /// Waits until every controller's `/readyz` satisfies the predicate.

@@ -28,70 +28,74 @@ const EXAMPLES: [&str; 7] = [
     "two-networks",
 ];
 
-#[tokio::test(flavor = "multi_thread")]
-async fn examples_work_with_and_without_the_datapath() -> Result<()> {
-    let files = fs::read_dir(chart::source().join("examples"))?.count();
-    ensure!(files == EXAMPLES.len() + 1, "examples/ has a file without a test");
-    let manifests = EXAMPLES.iter().map(|name| read(&format!("{name}.yaml")));
-    let manifests = manifests.collect::<Result<Vec<_>>>()?.join("---\n");
+mod full {
+    use super::*;
 
-    let lab = Lab::builder().pod_nodes(2).start().await?;
-    fixtures::load_images(&lab)?;
-    fixtures::add_second_network(&lab)?;
-    let _nas = fixtures::start_nas(&lab)?;
-    install(&lab, &[])?;
-    lab.apply(&manifests)?;
-    let kubectl = format!(
-        "kubectl() {{ {} kubectl \"$@\"; }}",
-        lab.artifacts().kc().display()
-    );
-    let kubeconfig = format!("export KUBECONFIG={}", lab.kubeconfig().display());
-    shell::run(
-        &[
-            &enter_home(&lab),
-            &kubectl,
-            &kubeconfig,
-            &readme_commands("openssl")?,
-        ],
-        "",
-    )?;
-    lab.kubectl([
-        "wait",
-        "deployments",
-        "-A",
-        "--all",
-        "--for=condition=Available",
-        "--timeout=2m",
-    ])?;
-    all_are_served(&lab).await?;
-    teams_cannot_use_other_pools(&lab).await?;
-    // The lab's router runs no BGP here.
-    wait_reason(&lab, ["example-bgp", "web"], "Announced", "NoBGPSession").await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn examples_work_with_and_without_the_datapath() -> Result<()> {
+        let files = fs::read_dir(chart::source().join("examples"))?.count();
+        ensure!(files == EXAMPLES.len() + 1, "examples/ has a file without a test");
+        let manifests = EXAMPLES.iter().map(|name| read(&format!("{name}.yaml")));
+        let manifests = manifests.collect::<Result<Vec<_>>>()?.join("---\n");
 
-    bgp::is_routed(&lab, Software::Frr).await?;
+        let lab = Lab::builder().pod_nodes(2).start().await?;
+        fixtures::load_images(&lab)?;
+        fixtures::add_second_network(&lab)?;
+        let _nas = fixtures::start_nas(&lab)?;
+        install(&lab, &[])?;
+        lab.apply(&manifests)?;
+        let kubectl = format!(
+            "kubectl() {{ {} kubectl \"$@\"; }}",
+            lab.artifacts().kc().display()
+        );
+        let kubeconfig = format!("export KUBECONFIG={}", lab.kubeconfig().display());
+        shell::run(
+            &[
+                &enter_home(&lab),
+                &kubectl,
+                &kubeconfig,
+                &readme_commands("openssl")?,
+            ],
+            "",
+        )?;
+        lab.kubectl([
+            "wait",
+            "deployments",
+            "-A",
+            "--all",
+            "--for=condition=Available",
+            "--timeout=2m",
+        ])?;
+        all_are_served(&lab).await?;
+        teams_cannot_use_other_pools(&lab).await?;
+        // The lab's router runs no BGP here.
+        wait_reason(&lab, ["example-bgp", "web"], "Announced", "NoBGPSession").await?;
 
-    let upgrade = [
-        "upgrade",
-        chart::RELEASE,
-        "charts/ferrolb",
-        "-n",
-        chart::NAMESPACE,
-        "--wait",
-    ];
-    lab.helm(upgrade.iter().chain(&["--set=datapath.enabled=true"]))?;
-    for (namespace, service, reason) in [
-        ("example-ingress", "traefik", "Direct"),
-        ("example-dns", "dns-udp", "Direct"),
-        ("example-dual-stack", "web", "Direct"),
-        ("example-external", "nas", "ExternalEndpoint"),
-        ("example-networks", "web-iot", "Direct"),
-    ] {
-        wait_reason(&lab, [namespace, service], "Datapath", reason).await?;
+        bgp::is_routed(&lab, Software::Frr).await?;
+
+        let upgrade = [
+            "upgrade",
+            chart::RELEASE,
+            "charts/ferrolb",
+            "-n",
+            chart::NAMESPACE,
+            "--wait",
+        ];
+        lab.helm(upgrade.iter().chain(&["--set=datapath.enabled=true"]))?;
+        for (namespace, service, reason) in [
+            ("example-ingress", "traefik", "Direct"),
+            ("example-dns", "dns-udp", "Direct"),
+            ("example-dual-stack", "web", "Direct"),
+            ("example-external", "nas", "ExternalEndpoint"),
+            ("example-networks", "web-iot", "Direct"),
+        ] {
+            wait_reason(&lab, [namespace, service], "Datapath", reason).await?;
+        }
+        all_are_served(&lab).await?;
+        bgp::add_password(&lab)?;
+        bgp::is_routed(&lab, Software::Bird).await?;
+        second_network_fails_over(&lab).await
     }
-    all_are_served(&lab).await?;
-    bgp::add_password(&lab)?;
-    bgp::is_routed(&lab, Software::Bird).await?;
-    second_network_fails_over(&lab).await
 }
 
 /// Reads a file of `examples/`, with the lab's addresses.

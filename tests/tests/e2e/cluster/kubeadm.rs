@@ -23,13 +23,21 @@ const POOL: &str = r#"addressPools=[{"name": "home", "conflictDetection": "None"
 /// The controller manager and the scheduler elect new leaders, and clients replace their dead connections.
 const RECOVERY: Duration = Duration::from_secs(180);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn bootstraps_through_the_vip_and_survives_the_loss_of_its_owner() -> Result<()> {
-    let mut lab = KubeadmLab::start().await?;
-    let result = scenario(&mut lab).await;
-    let saved = lab.save_state();
-    // A program that exited is the likelier cause, so its error comes first.
-    lab.check_running().and(result).and(saved)
+mod full {
+    use super::*;
+
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn bootstraps_through_the_vip_and_survives_the_loss_of_its_owner() -> Result<()> {
+            let mut lab = KubeadmLab::start().await?;
+            let result = scenario(&mut lab).await;
+            let saved = lab.save_state();
+            // A program that exited is the likelier cause, so its error comes first.
+            lab.check_running().and(result).and(saved)
+        }
+    }
 }
 
 async fn scenario(lab: &mut KubeadmLab) -> Result<()> {

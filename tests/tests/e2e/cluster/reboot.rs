@@ -27,13 +27,21 @@ spec:
         readinessProbe: {httpGet: {path: /ready, port: 8080}, periodSeconds: 1}
 ";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn new_connections_avoid_a_rebooting_node() -> Result<()> {
-    let lab = Lab::builder().pod_nodes(3).default_timers().start().await?;
-    install(&lab, &["--set-json", POOL, "--set=datapath.enabled=true"])?;
-    lab.apply(WEB)?;
-    lab.kubectl(["rollout", "status", "daemonset/web", "--timeout=60s"])?;
-    let stage = Stage::around(lab).await?;
-    stage.wait_datapath().await?;
-    run_all(&stage, REBOOT).await
+mod full {
+    use super::*;
+
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn new_connections_avoid_a_rebooting_node() -> Result<()> {
+            let lab = Lab::builder().pod_nodes(3).default_timers().start().await?;
+            install(&lab, &["--set-json", POOL, "--set=datapath.enabled=true"])?;
+            lab.apply(WEB)?;
+            lab.kubectl(["rollout", "status", "daemonset/web", "--timeout=60s"])?;
+            let stage = Stage::around(lab).await?;
+            stage.wait_datapath().await?;
+            run_all(&stage, REBOOT).await
+        }
+    }
 }

@@ -16,36 +16,40 @@ use super::fixtures;
 mod columns;
 mod moves;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_service_is_served_until_it_changes_its_type_or_is_deleted() -> Result<()> {
-    let lab = fixtures::installed().await?;
-    let addresses = policy_local_keeps_the_clients_address_and_follows_the_endpoints(&lab).await?;
+mod full {
+    use super::*;
 
-    fixtures::patch_service(&lab, "web", &json!({ "type": "ClusterIP" }))?;
-    nothing_is_left(&lab, &addresses).await?;
-    let services: Api<Service> = Api::default_namespaced(lab.client());
-    let service = services.get("web").await?;
-    ensure!(ingress(&service)?.is_empty(), "{:?}", service.status);
-    let ours = service.annotations().keys().find(|key| key.contains("ferrolb"));
-    ensure!(ours.is_none(), "the annotation {ours:?} has stayed");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_service_is_served_until_it_changes_its_type_or_is_deleted() -> Result<()> {
+        let lab = fixtures::installed().await?;
+        let addresses = policy_local_keeps_the_clients_address_and_follows_the_endpoints(&lab).await?;
 
-    let cluster = json!({ "type": "LoadBalancer", "externalTrafficPolicy": "Cluster" });
-    fixtures::patch_service(&lab, "web", &cluster)?;
-    let addresses = lab.wait_addresses("web", 2).await?;
-    ensure!(
-        addresses[0].is_ipv4() && addresses[1].is_ipv6(),
-        "IPv4 comes first: {addresses:?}"
-    );
-    fixtures::wait_served(&lab, &addresses).await?;
-    let behind_the_router = lab.remote_host()?;
-    for address in &addresses {
-        behind_the_router
-            .http_get(*address, 80)
-            .await
-            .context("from behind the router")?;
+        fixtures::patch_service(&lab, "web", &json!({ "type": "ClusterIP" }))?;
+        nothing_is_left(&lab, &addresses).await?;
+        let services: Api<Service> = Api::default_namespaced(lab.client());
+        let service = services.get("web").await?;
+        ensure!(ingress(&service)?.is_empty(), "{:?}", service.status);
+        let ours = service.annotations().keys().find(|key| key.contains("ferrolb"));
+        ensure!(ours.is_none(), "the annotation {ours:?} has stayed");
+
+        let cluster = json!({ "type": "LoadBalancer", "externalTrafficPolicy": "Cluster" });
+        fixtures::patch_service(&lab, "web", &cluster)?;
+        let addresses = lab.wait_addresses("web", 2).await?;
+        ensure!(
+            addresses[0].is_ipv4() && addresses[1].is_ipv6(),
+            "IPv4 comes first: {addresses:?}"
+        );
+        fixtures::wait_served(&lab, &addresses).await?;
+        let behind_the_router = lab.remote_host()?;
+        for address in &addresses {
+            behind_the_router
+                .http_get(*address, 80)
+                .await
+                .context("from behind the router")?;
+        }
+        lab.kubectl(["delete", "service", "web", "--timeout=10s"])?;
+        nothing_is_left(&lab, &addresses).await
     }
-    lab.kubectl(["delete", "service", "web", "--timeout=10s"])?;
-    nothing_is_left(&lab, &addresses).await
 }
 
 async fn policy_local_keeps_the_clients_address_and_follows_the_endpoints(lab: &Lab) -> Result<Vec<IpAddr>> {

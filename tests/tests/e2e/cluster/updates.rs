@@ -23,14 +23,18 @@ fn rounds_per_address() -> usize {
     sized(1, 2)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn updates_lose_no_datagram_and_wait_for_readiness() -> Result<()> {
-    let lab = fixtures::installed().await?;
-    readiness::one_leads_and_both_are_ready(&lab).await?;
-    let addresses = serve(&lab).await?;
-    deleting_owner_pod_loses_no_datagram(&lab, &addresses).await?;
-    helm_upgrade_loses_no_datagram(&lab, &addresses).await?;
-    readiness::a_speaker_without_its_lists_holds_an_update_up(&lab).await
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn updates_lose_no_datagram_and_wait_for_readiness() -> Result<()> {
+        let lab = fixtures::installed().await?;
+        readiness::one_leads_and_both_are_ready(&lab).await?;
+        let addresses = serve(&lab).await?;
+        deleting_owner_pod_loses_no_datagram(&lab, &addresses).await?;
+        helm_upgrade_loses_no_datagram(&lab, &addresses).await?;
+        readiness::a_speaker_without_its_lists_holds_an_update_up(&lab).await
+    }
 }
 
 async fn deleting_owner_pod_loses_no_datagram(lab: &Lab, addresses: &[IpAddr]) -> Result<()> {

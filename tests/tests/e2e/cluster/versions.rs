@@ -12,24 +12,28 @@ use serde_json::json;
 use super::upgrade::rollout;
 use super::{crds, fixtures};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn oldest_kubernetes_and_oldest_helm_3() -> Result<()> {
-    install_upgrade_and_uninstall("oldest-helm-3").await
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn newest_helm_3() -> Result<()> {
-    upgrade_each_release(Artifacts::from_env()?.version("newest-helm-3")?).await
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn oldest_kubernetes_and_oldest_helm_3() -> Result<()> {
+        install_upgrade_and_uninstall("oldest-helm-3").await
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn oldest_helm_4() -> Result<()> {
-    install_upgrade_and_uninstall("oldest-helm-4").await
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn newest_helm_3() -> Result<()> {
+        upgrade_each_release(Artifacts::from_env()?.version("newest-helm-3")?).await
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn selected_kubernetes_and_newest_helm_4() -> Result<()> {
-    upgrade_each_release(Artifacts::from_env()?).await
+    #[tokio::test(flavor = "multi_thread")]
+    async fn oldest_helm_4() -> Result<()> {
+        install_upgrade_and_uninstall("oldest-helm-4").await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn selected_kubernetes_and_newest_helm_4() -> Result<()> {
+        upgrade_each_release(Artifacts::from_env()?).await
+    }
 }
 
 async fn install_upgrade_and_uninstall(version: &str) -> Result<()> {

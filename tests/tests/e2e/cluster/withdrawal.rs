@@ -24,89 +24,98 @@ const FAULT: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_secs(4);
 const READY_AGAIN: Duration = Duration::from_secs(15);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn requests_recover_when_the_leaders_node_loses_power() -> Result<()> {
-    let (lab, paths) = ingress::start(&[Remedy::Retries, Remedy::Withdrawal]).await?;
-    let outcomes = ingress::cut_power(ingress::leader(&lab)?, &paths, Duration::from_secs(12)).await?;
-    for (path, outcome) in paths.iter().zip(outcomes) {
-        let summary = format!("{} with {}: {outcome:?}", path.name, path.remedy.name());
-        println!("{summary}");
-        ensure!(Some(outcome.last_failure) < path.remedy.limit(), "{summary}");
+mod full {
+    use super::*;
+
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn requests_recover_when_the_leaders_node_loses_power() -> Result<()> {
+            let (lab, paths) = ingress::start(&[Remedy::Retries, Remedy::Withdrawal]).await?;
+            let outcomes =
+                ingress::cut_power(ingress::leader(&lab)?, &paths, Duration::from_secs(12)).await?;
+            for (path, outcome) in paths.iter().zip(outcomes) {
+                let summary = format!("{} with {}: {outcome:?}", path.name, path.remedy.name());
+                println!("{summary}");
+                ensure!(Some(outcome.last_failure) < path.remedy.limit(), "{summary}");
+            }
+            let pods = withdrawals(&lab).await?;
+            let are_listed = pods.iter().all(|pod| pod.starts_with("withdrawal/"));
+            ensure!(
+                pods.len() == 4 && are_listed,
+                "expected one Event per Deployment of the listed namespace: {pods:?}"
+            );
+            Ok(())
+        }
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn retries_need_no_control_plane() -> Result<()> {
+            let (lab, mut paths) = ingress::start(&[Remedy::Retries, Remedy::Withdrawal]).await?;
+            paths.retain(|path| path.remedy == Remedy::Retries);
+            let leader = ingress::leader(&lab)?;
+            lab.api_server().stop()?;
+            let outcome = ingress::cut_power(leader, &paths, FAULT).await?.remove(0);
+            ensure!(
+                Some(outcome.last_failure) < Remedy::Retries.limit() && !outcome.pods.is_empty(),
+                "{outcome:?}"
+            );
+            lab.api_server().start().await
+        }
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn pods_of_a_live_node_stay_ready_or_recover() -> Result<()> {
+            let lab = Lab::builder().pod_nodes(3).default_node_timers().start().await?;
+            install(&lab, &["--set=withdrawEndpoints={*}"])?;
+            let web = deploy(&lab).await?;
+            let (n1, n2, client) = (lab.node("n1")?, lab.node("n2")?, lab.node("n3")?.as_host()?);
+
+            let (since, requests) = (clock::now(), Requests::start(&client, web));
+            n2.freeze_speaker()?;
+            is_ignored(&lab, "a speaker that is down", FAULT).await?;
+            lab.close_all_gossip()?;
+            is_ignored(&lab, "blocked gossip", FAULT).await?;
+            let outcome = requests.stop(since)?;
+            ensure!(outcome.failed == 0, "{outcome:?}");
+            lab.block_port("n2")?;
+            is_ignored(&lab, "a partition", FAULT).await?;
+            disconnect(&lab, n2)?;
+            is_ignored(&lab, "a pause", PAUSE).await?;
+            n1.freeze_speaker()?;
+            disconnect(&lab, n2)?;
+            is_ignored(&lab, "one speaker's word", FAULT).await?;
+            lab.disrupt_lan(100)?;
+            is_ignored(&lab, "a switch restart", FAULT).await?;
+
+            println!(
+                "returned: ready after {:?}",
+                recovers(&lab, async || heal(&lab).await).await?
+            );
+            // Only the kubelet comes back, so the node still looks dead.
+            let kubelet_only = async || n2.freeze_speaker().and_then(|()| n2.restore_management());
+            println!(
+                "taken for dead: ready after {:?}",
+                recovers(&lab, kubelet_only).await?
+            );
+            let pods = withdrawals(&lab).await?;
+            ensure!(
+                pods == ["default/web-n2"; 2],
+                "expected one Event per outage, and none for the last endpoint: {pods:?}"
+            );
+            let logs = lab.kubectl([
+                "logs",
+                "-n",
+                chart::NAMESPACE,
+                "-l=app.kubernetes.io/component=controller",
+                "--tail=-1",
+            ])?;
+            ensure!(
+                logs.contains("node_returned") && !logs.contains("pod_write_failed"),
+                "{logs}"
+            );
+            Ok(())
+        }
     }
-    let pods = withdrawals(&lab).await?;
-    let are_listed = pods.iter().all(|pod| pod.starts_with("withdrawal/"));
-    ensure!(
-        pods.len() == 4 && are_listed,
-        "expected one Event per Deployment of the listed namespace: {pods:?}"
-    );
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn retries_need_no_control_plane() -> Result<()> {
-    let (lab, mut paths) = ingress::start(&[Remedy::Retries, Remedy::Withdrawal]).await?;
-    paths.retain(|path| path.remedy == Remedy::Retries);
-    let leader = ingress::leader(&lab)?;
-    lab.api_server().stop()?;
-    let outcome = ingress::cut_power(leader, &paths, FAULT).await?.remove(0);
-    ensure!(
-        Some(outcome.last_failure) < Remedy::Retries.limit() && !outcome.pods.is_empty(),
-        "{outcome:?}"
-    );
-    lab.api_server().start().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn pods_of_a_live_node_stay_ready_or_recover() -> Result<()> {
-    let lab = Lab::builder().pod_nodes(3).default_node_timers().start().await?;
-    install(&lab, &["--set=withdrawEndpoints={*}"])?;
-    let web = deploy(&lab).await?;
-    let (n1, n2, client) = (lab.node("n1")?, lab.node("n2")?, lab.node("n3")?.as_host()?);
-
-    let (since, requests) = (clock::now(), Requests::start(&client, web));
-    n2.freeze_speaker()?;
-    is_ignored(&lab, "a speaker that is down", FAULT).await?;
-    lab.close_all_gossip()?;
-    is_ignored(&lab, "blocked gossip", FAULT).await?;
-    let outcome = requests.stop(since)?;
-    ensure!(outcome.failed == 0, "{outcome:?}");
-    lab.block_port("n2")?;
-    is_ignored(&lab, "a partition", FAULT).await?;
-    disconnect(&lab, n2)?;
-    is_ignored(&lab, "a pause", PAUSE).await?;
-    n1.freeze_speaker()?;
-    disconnect(&lab, n2)?;
-    is_ignored(&lab, "one speaker's word", FAULT).await?;
-    lab.disrupt_lan(100)?;
-    is_ignored(&lab, "a switch restart", FAULT).await?;
-
-    println!(
-        "returned: ready after {:?}",
-        recovers(&lab, async || heal(&lab).await).await?
-    );
-    // Only the kubelet comes back, so the node still looks dead.
-    let kubelet_only = async || n2.freeze_speaker().and_then(|()| n2.restore_management());
-    println!(
-        "taken for dead: ready after {:?}",
-        recovers(&lab, kubelet_only).await?
-    );
-    let pods = withdrawals(&lab).await?;
-    ensure!(
-        pods == ["default/web-n2"; 2],
-        "expected one Event per outage, and none for the last endpoint: {pods:?}"
-    );
-    let logs = lab.kubectl([
-        "logs",
-        "-n",
-        chart::NAMESPACE,
-        "-l=app.kubernetes.io/component=controller",
-        "--tail=-1",
-    ])?;
-    ensure!(
-        logs.contains("node_returned") && !logs.contains("pod_write_failed"),
-        "{logs}"
-    );
-    Ok(())
 }
 
 /// Starts `web` on `n1` and `n2`, and `single` on `n2`. Returns the ClusterIP of `web`.

@@ -27,37 +27,41 @@ async fn imitated_headers_admit_no_denied_client_and_harm_no_other_traffic() -> 
     Ok(())
 }
 
-/// Shows that each check can fail.
-#[tokio::test(flavor = "multi_thread")]
-async fn finds_the_bypass_in_the_affected_release() -> Result<()> {
-    let release = Release::all().find(|release| release.name == "9cfba251");
-    let site = Site::start(Wiring::Plain, ProxyMode::Nftables).await?;
-    let directory = site
-        .lab
-        .artifacts()
-        .release(&release.context("no such release")?)?;
-    let problems = find_problems(&site, directory.join("ferrolb-proxy")).await?;
-    println!("{}", problems.join("\n"));
+mod full {
+    use super::*;
 
-    let mut known = vec!["a LAN client's heartbeat is recorded".to_owned()];
-    known.extend(["to the node", "from the node", "to a NodePort"].map(|way| format!("packets {way}")));
-    for client in ["a routed client's", "a LAN client's"] {
-        for way in ["to the node", "to the VIP", "by way of a peer"] {
-            known.push(format!("{client} probes {way} reach a pod"));
-            known.push(format!("{client} probes {way} are recorded in results"));
+    /// Shows that each check can fail.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn finds_the_bypass_in_the_affected_release() -> Result<()> {
+        let release = Release::all().find(|release| release.name == "9cfba251");
+        let site = Site::start(Wiring::Plain, ProxyMode::Nftables).await?;
+        let directory = site
+            .lab
+            .artifacts()
+            .release(&release.context("no such release")?)?;
+        let problems = find_problems(&site, directory.join("ferrolb-proxy")).await?;
+        println!("{}", problems.join("\n"));
+
+        let mut known = vec!["a LAN client's heartbeat is recorded".to_owned()];
+        known.extend(["to the node", "from the node", "to a NodePort"].map(|way| format!("packets {way}")));
+        for client in ["a routed client's", "a LAN client's"] {
+            for way in ["to the node", "to the VIP", "by way of a peer"] {
+                known.push(format!("{client} probes {way} reach a pod"));
+                known.push(format!("{client} probes {way} are recorded in results"));
+            }
+            known.push(format!(
+                "{client} packets with each TTL are recorded in connections"
+            ));
+            known.push(format!("{client} packets with each TTL are recorded in flows"));
         }
-        known.push(format!(
-            "{client} packets with each TTL are recorded in connections"
-        ));
-        known.push(format!("{client} packets with each TTL are recorded in flows"));
-    }
-    for round in ["Dup, IPv4", "Dup, IPv6", "Tee, IPv4", "Tee, IPv6"] {
-        for expected in known.iter().map(|problem| format!("{round}: {problem}")) {
-            let is_found = problems.iter().any(|problem| problem.starts_with(&expected));
-            ensure!(is_found, "the test missed this: {expected}");
+        for round in ["Dup, IPv4", "Dup, IPv6", "Tee, IPv4", "Tee, IPv6"] {
+            for expected in known.iter().map(|problem| format!("{round}: {problem}")) {
+                let is_found = problems.iter().any(|problem| problem.starts_with(&expected));
+                ensure!(is_found, "the test missed this: {expected}");
+            }
         }
+        Ok(())
     }
-    Ok(())
 }
 
 async fn find_problems(site: &Site, proxy: PathBuf) -> Result<Vec<String>> {

@@ -58,42 +58,67 @@ async fn is_gone_after(kind: &str, signal: Signal, is_up: bool) -> Result<()> {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn process_lab_is_cleaned_up_after_kill() -> Result<()> {
-    is_gone_after("processes", Signal::SIGKILL, true).await
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn pod_lab_is_cleaned_up_after_kill() -> Result<()> {
-    is_gone_after("pods", Signal::SIGKILL, true).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn pod_lab_is_cleaned_up_after_ctrl_c() -> Result<()> {
-    is_gone_after("pods", Signal::SIGINT, true).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn lab_is_cleaned_up_after_kill_during_startup() -> Result<()> {
-    for kind in ["processes", "pods"] {
-        is_gone_after(kind, Signal::SIGKILL, false).await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn process_lab_is_cleaned_up_after_kill() -> Result<()> {
+        is_gone_after("processes", Signal::SIGKILL, true).await
     }
-    Ok(())
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn lab_is_cleaned_up_after_panic() -> Result<()> {
-    let lab = Lab::builder().process_nodes(1).start().await?;
-    let id = lab.home().id().clone();
-    let panicked = tokio::spawn(async move {
-        let _lab = lab;
-        panic!("a test fails");
-    })
-    .await;
-    assert!(panicked.is_err());
-    let left = Remains::of(&id);
-    ensure!(left.is_empty(), "{left:?}");
-    Ok(())
+    #[tokio::test(flavor = "multi_thread")]
+    async fn pod_lab_is_cleaned_up_after_kill() -> Result<()> {
+        is_gone_after("pods", Signal::SIGKILL, true).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn pod_lab_is_cleaned_up_after_ctrl_c() -> Result<()> {
+        is_gone_after("pods", Signal::SIGINT, true).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn lab_is_cleaned_up_after_kill_during_startup() -> Result<()> {
+        for kind in ["processes", "pods"] {
+            is_gone_after(kind, Signal::SIGKILL, false).await?;
+        }
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn lab_is_cleaned_up_after_panic() -> Result<()> {
+        let lab = Lab::builder().process_nodes(1).start().await?;
+        let id = lab.home().id().clone();
+        let panicked = tokio::spawn(async move {
+            let _lab = lab;
+            panic!("a test fails");
+        })
+        .await;
+        assert!(panicked.is_err());
+        let left = Remains::of(&id);
+        ensure!(left.is_empty(), "{left:?}");
+        Ok(())
+    }
+
+    /// The labs use the same addresses and names, and different kube-proxy modes.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn two_labs_run_side_by_side() -> Result<()> {
+        let (one, two) = tokio::try_join!(
+            start_serving("one", ProxyMode::Nftables),
+            start_serving("two", ProxyMode::Iptables)
+        )?;
+        for (lab, app) in [(&one, "one"), (&two, "two")] {
+            serves(lab, app).await?;
+        }
+        let (first, second) = (one.home().id().clone(), two.home().id().clone());
+        ensure!(first != second);
+        drop(one);
+        ensure!(Remains::of(&first).is_empty(), "{:?}", Remains::of(&first));
+        serves(&two, "two").await?;
+        two.node("n1")?.check_running()?;
+        drop(two);
+        ensure!(Remains::of(&second).is_empty(), "{:?}", Remains::of(&second));
+        Ok(())
+    }
 }
 
 /// A lab with everything that runs in a cluster and a Service with an endpoint.
@@ -121,26 +146,5 @@ async fn serves(lab: &Lab, app: &str) -> Result<()> {
         ensure!(served.pod.starts_with(app), "{vip} belongs to {app}: {served:?}");
         lab.oracle()?.expect(vip);
     }
-    Ok(())
-}
-
-/// The labs use the same addresses and names, and different kube-proxy modes.
-#[tokio::test(flavor = "multi_thread")]
-async fn two_labs_run_side_by_side() -> Result<()> {
-    let (one, two) = tokio::try_join!(
-        start_serving("one", ProxyMode::Nftables),
-        start_serving("two", ProxyMode::Iptables)
-    )?;
-    for (lab, app) in [(&one, "one"), (&two, "two")] {
-        serves(lab, app).await?;
-    }
-    let (first, second) = (one.home().id().clone(), two.home().id().clone());
-    ensure!(first != second);
-    drop(one);
-    ensure!(Remains::of(&first).is_empty(), "{:?}", Remains::of(&first));
-    serves(&two, "two").await?;
-    two.node("n1")?.check_running()?;
-    drop(two);
-    ensure!(Remains::of(&second).is_empty(), "{:?}", Remains::of(&second));
     Ok(())
 }

@@ -73,9 +73,13 @@ mod full {
         check_flows(3, flows::TRACKING).await
     }
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn flows_survive_a_full_conntrack_table() -> Result<()> {
-        check_flows(3, flows::FULL_CONNTRACK).await
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn flows_survive_a_full_conntrack_table() -> Result<()> {
+            check_flows(3, flows::FULL_CONNTRACK).await
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -13,28 +13,32 @@ use super::start::{start_beside, wait_missing};
 /// An advertised address and port that peers could not guess.
 const ELSEWHERE: &str = "[2001:db8::12]:17979";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn speaker_is_ready_after_joining_and_syncing_ownership() -> Result<()> {
-    let lab = Lab::builder().bare_nodes(2).crds().start().await?;
-    // The peer is a Ready node whose speaker never starts.
-    let alone = start_beside(&lab, "n1", "alone", &[], &[])?;
-    let missed = missed_until_ready(&lab, "n1").await?;
-    for words in [
-        ["missing: gossip join (up to 2 s)", "contacting seed addresses"],
-        ["missing: ownership records from peers", "waiting for n2"],
-    ] {
-        let is_said = |line: &String| words.iter().all(|word| line.contains(word));
-        ensure!(missed.iter().any(is_said), "never {words:?}, but {missed:#?}");
-    }
-    wait_members(&lab, "n1", 0).await?;
-    drop(alone);
+mod full {
+    use super::*;
 
-    lab.api_server().stop()?;
-    let lost = start_beside(&lab, "n1", "lost", &[], &[])?;
-    wait_missing(&lab, "n1", &["missing: gossip join", "--gossip-advertise"]).await?;
-    lost.check_running()?;
-    drop(lost);
-    flags_are_enough_without_the_api_server(&lab).await
+    #[tokio::test(flavor = "multi_thread")]
+    async fn speaker_is_ready_after_joining_and_syncing_ownership() -> Result<()> {
+        let lab = Lab::builder().bare_nodes(2).crds().start().await?;
+        // The peer is a Ready node whose speaker never starts.
+        let alone = start_beside(&lab, "n1", "alone", &[], &[])?;
+        let missed = missed_until_ready(&lab, "n1").await?;
+        for words in [
+            ["missing: gossip join (up to 2 s)", "contacting seed addresses"],
+            ["missing: ownership records from peers", "waiting for n2"],
+        ] {
+            let is_said = |line: &String| words.iter().all(|word| line.contains(word));
+            ensure!(missed.iter().any(is_said), "never {words:?}, but {missed:#?}");
+        }
+        wait_members(&lab, "n1", 0).await?;
+        drop(alone);
+
+        lab.api_server().stop()?;
+        let lost = start_beside(&lab, "n1", "lost", &[], &[])?;
+        wait_missing(&lab, "n1", &["missing: gossip join", "--gossip-advertise"]).await?;
+        lost.check_running()?;
+        drop(lost);
+        flags_are_enough_without_the_api_server(&lab).await
+    }
 }
 
 async fn flags_are_enough_without_the_api_server(lab: &Lab) -> Result<()> {

@@ -40,220 +40,225 @@ const SILENT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 9);
 /// The Services in the pool `lan` that have connections.
 const CONNECTED: [&str; 4] = ["s4", "s5", "s6", "s7"];
 
-#[tokio::test(flavor = "multi_thread")]
-async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
-    let lab = Lab::builder()
-        .process_nodes(2)
-        .keep_nodes_ready()
-        .workload_controllers()
-        .start()
-        .await?;
-    let plugin = Plugin::of(&lab);
-    let [convert, cut_over_block] = manual::commands("quick-start.md", "With MetalLB")?;
-    let [convert_again] = manual::commands("migration.md", "Migration")?;
-    let [convert_files] = manual::commands("migration.md", "Reading files")?;
-    let [go_back] = manual::commands("migration.md", "Go back to MetalLB")?;
-    let count = sized(20, 200);
-    let addresses = install_metallb(&lab, count).await?;
-    let announced: Vec<_> = addresses
-        .values()
-        .copied()
-        .filter(|it| *it != SILENT)
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect();
-    let speakers = Speakers::start(&lab, &announced)?;
-    lab.node("n2")?.wait_forwards(&[WEB.into()]).await?;
-    let client = lab.client_host()?;
-    // The default suite saturates the CPUs, which can stall the stand-in and the server.
-    let limit = Duration::from_secs(sized(5, 1));
-    let options = ProberOptions {
-        interval: Duration::from_millis(10),
-        tolerance: limit,
-    };
-    let prober = client.probe(WEB.into(), 80, options)?;
-    // With an empty cache, traffic resumes only if a node answers ARP.
-    let is_served = async || {
-        client.forget_neighbor(WEB.into())?;
-        prober.wait_for_answers(50, RECONCILE).await
-    };
-    is_served().await?;
-    let connections = connect(&lab, &CONNECTED.map(|name| addresses[name].into())).await?;
+/// At its full size, the migration hands over a hundred VIPs at once and checks a time limit.
+mod strict {
+    use super::*;
 
-    let kept = format!("keep their address: {count}; that do not: 0");
-    let report = [
-        "default/web 192.0.2.207 192.0.2.207 Unchanged",
-        "BGPPeer router (NotCarriedOver)",
-        kept.as_str(),
-    ];
-    plugin.paste(&convert)?.expect(0, &report)?;
-    let pools = fs::read_to_string(plugin.file("pools.yaml"))?;
-    fs::create_dir(plugin.file("metallb"))?;
-    fs::write(plugin.file("metallb/resources.yaml"), sample()?)?;
-    for block in [convert_again, convert_files] {
-        fs::remove_file(plugin.file("pools.yaml"))?;
-        plugin.paste(&block)?.expect(0, &[])?;
-        assert_eq!(fs::read_to_string(plugin.file("pools.yaml"))?, pools, "{block}");
-    }
+    #[tokio::test(flavor = "multi_thread")]
+    async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
+        let lab = Lab::builder()
+            .process_nodes(2)
+            .keep_nodes_ready()
+            .workload_controllers()
+            .start()
+            .await?;
+        let plugin = Plugin::of(&lab);
+        let [convert, cut_over_block] = manual::commands("quick-start.md", "With MetalLB")?;
+        let [convert_again] = manual::commands("migration.md", "Migration")?;
+        let [convert_files] = manual::commands("migration.md", "Reading files")?;
+        let [go_back] = manual::commands("migration.md", "Go back to MetalLB")?;
+        let count = sized(20, 200);
+        let addresses = install_metallb(&lab, count).await?;
+        let announced: Vec<_> = addresses
+            .values()
+            .copied()
+            .filter(|it| *it != SILENT)
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect();
+        let speakers = Speakers::start(&lab, &announced)?;
+        lab.node("n2")?.wait_forwards(&[WEB.into()]).await?;
+        let client = lab.client_host()?;
+        // The default suite saturates the CPUs, which can stall the stand-in and the server.
+        let limit = Duration::from_secs(sized(5, 1));
+        let options = ProberOptions {
+            interval: Duration::from_millis(10),
+            tolerance: limit,
+        };
+        let prober = client.probe(WEB.into(), 80, options)?;
+        // With an empty cache, traffic resumes only if a node answers ARP.
+        let is_served = async || {
+            client.forget_neighbor(WEB.into())?;
+            prober.wait_for_answers(50, RECONCILE).await
+        };
+        is_served().await?;
+        let connections = connect(&lab, &CONNECTED.map(|name| addresses[name].into())).await?;
 
-    let tenant = Tenant::new(&lab, "default").await?;
-    let since = tenant.version().await?;
-    lab.install_crds().await?;
-    let controllers = lab.start_controller(1, &["--leader-elect=false"]).await?;
-    lab.start_speakers(&["--failover-profile=balanced"]).await?;
-    plugin.expect(
-        "migrate metallb --cut-over",
-        1,
-        &["scale deployment controller --replicas=0", "Nothing was changed"],
-    )?;
-    let set_selectors = |selectors: Value| {
-        let patch = json!({"spec": {"serviceSelectors": selectors}}).to_string();
-        lab.kubectl([
-            "-n",
-            "metallb-system",
-            "patch",
-            "l2advertisement/by-name",
-            "--type=merge",
-            "-p",
-            &patch,
-        ])
-    };
-    set_selectors(json!([{"tier": "edge"}]))?;
-    let refusal = ["serviceSelectors[0]: unknown field"];
-    plugin.paste(&cut_over_block)?.expect(2, &refusal)?;
-    ensure!(
-        workloads::metallb_speakers_run(&lab).await?,
-        "a refused cut-over stopped MetalLB's speakers"
-    );
-    is_served().await?;
-    ensure!(
-        tenant
-            .pools()
-            .list(&ListParams::default())
-            .await?
-            .items
-            .is_empty(),
-        "a refused cut-over created a pool"
-    );
-    let writes = tenant.services().list(&ListParams::default()).await?;
-    ensure!(
-        writes.iter().all(|it| crate::tenant::condition(it).is_none()),
-        "FerroLB wrote a status before the cut-over"
-    );
+        let kept = format!("keep their address: {count}; that do not: 0");
+        let report = [
+            "default/web 192.0.2.207 192.0.2.207 Unchanged",
+            "BGPPeer router (NotCarriedOver)",
+            kept.as_str(),
+        ];
+        plugin.paste(&convert)?.expect(0, &report)?;
+        let pools = fs::read_to_string(plugin.file("pools.yaml"))?;
+        fs::create_dir(plugin.file("metallb"))?;
+        fs::write(plugin.file("metallb/resources.yaml"), sample()?)?;
+        for block in [convert_again, convert_files] {
+            fs::remove_file(plugin.file("pools.yaml"))?;
+            plugin.paste(&block)?.expect(0, &[])?;
+            assert_eq!(fs::read_to_string(plugin.file("pools.yaml"))?, pools, "{block}");
+        }
 
-    let all = json!({"key": "hidden", "operator": "DoesNotExist"});
-    set_selectors(json!([{"matchExpressions": [all]}]))?;
-    let done = format!("now announces: {}. Stop MetalLB's speakers", announced.len());
-    let cut_over = plugin.paste(&cut_over_block)?.expect(0, &[&done])?;
-    ensure!(
-        !workloads::metallb_speakers_run(&lab).await?,
-        "MetalLB's speakers still run"
-    );
-    is_served().await?;
-    drop(speakers);
-    is_served().await?;
-    let lost = connections.lost(RECONCILE).await;
-    ensure!(lost.is_empty(), "{lost:#?}\n{}", cut_over.stderr);
-    drop(connections);
-    cut_over.expect(
-        0,
-        &["192.0.2.207 of default/web (NodeChanged)", "(NodeNotSelected)"],
-    )?;
-    plugin.expect("migrate metallb --cut-over", 0, &[&done])?;
-    for address in &announced {
-        let claim = tenant.claim(&address.to_string()).await?.context("no claim")?;
+        let tenant = Tenant::new(&lab, "default").await?;
+        let since = tenant.version().await?;
+        lab.install_crds().await?;
+        let controllers = lab.start_controller(1, &["--leader-elect=false"]).await?;
+        lab.start_speakers(&["--failover-profile=balanced"]).await?;
+        plugin.expect(
+            "migrate metallb --cut-over",
+            1,
+            &["scale deployment controller --replicas=0", "Nothing was changed"],
+        )?;
+        let set_selectors = |selectors: Value| {
+            let patch = json!({"spec": {"serviceSelectors": selectors}}).to_string();
+            lab.kubectl([
+                "-n",
+                "metallb-system",
+                "patch",
+                "l2advertisement/by-name",
+                "--type=merge",
+                "-p",
+                &patch,
+            ])
+        };
+        set_selectors(json!([{"tier": "edge"}]))?;
+        let refusal = ["serviceSelectors[0]: unknown field"];
+        plugin.paste(&cut_over_block)?.expect(2, &refusal)?;
         ensure!(
-            !claim.annotations().contains_key(MOVE_TO),
-            "{address} is still pinned"
+            workloads::metallb_speakers_run(&lab).await?,
+            "a refused cut-over stopped MetalLB's speakers"
         );
-        if *address != WEB {
-            let status = claim.status.context("no status")?;
-            assert_eq!(
-                status.owner.context("no owner")?.node,
-                metallb_node(*address),
-                "{address}"
+        is_served().await?;
+        ensure!(
+            tenant
+                .pools()
+                .list(&ListParams::default())
+                .await?
+                .items
+                .is_empty(),
+            "a refused cut-over created a pool"
+        );
+        let writes = tenant.services().list(&ListParams::default()).await?;
+        ensure!(
+            writes.iter().all(|it| crate::tenant::condition(it).is_none()),
+            "FerroLB wrote a status before the cut-over"
+        );
+
+        let all = json!({"key": "hidden", "operator": "DoesNotExist"});
+        set_selectors(json!([{"matchExpressions": [all]}]))?;
+        let done = format!("now announces: {}. Stop MetalLB's speakers", announced.len());
+        let cut_over = plugin.paste(&cut_over_block)?.expect(0, &[&done])?;
+        ensure!(
+            !workloads::metallb_speakers_run(&lab).await?,
+            "MetalLB's speakers still run"
+        );
+        is_served().await?;
+        drop(speakers);
+        is_served().await?;
+        let lost = connections.lost(RECONCILE).await;
+        ensure!(lost.is_empty(), "{lost:#?}\n{}", cut_over.stderr);
+        drop(connections);
+        cut_over.expect(
+            0,
+            &["192.0.2.207 of default/web (NodeChanged)", "(NodeNotSelected)"],
+        )?;
+        plugin.expect("migrate metallb --cut-over", 0, &[&done])?;
+        for address in &announced {
+            let claim = tenant.claim(&address.to_string()).await?.context("no claim")?;
+            ensure!(
+                !claim.annotations().contains_key(MOVE_TO),
+                "{address} is still pinned"
             );
-            assert_eq!(
-                status.last_move.and_then(|it| it.from),
-                None,
-                "{address} had another owner first"
+            if *address != WEB {
+                let status = claim.status.context("no status")?;
+                assert_eq!(
+                    status.owner.context("no owner")?.node,
+                    metallb_node(*address),
+                    "{address}"
+                );
+                assert_eq!(
+                    status.last_move.and_then(|it| it.from),
+                    None,
+                    "{address} had another owner first"
+                );
+            }
+        }
+        assert_eq!(
+            client.neighbor(WEB.into())?,
+            Some(lab.node("n2")?.lan().mac()),
+            "the node selector applies"
+        );
+        // The printed pools are the ones that the cut-over created.
+        plugin.run("diff -f -", &pools)?.expect(0, &[])?;
+        lab.apply(&pools)?;
+        // Only the pool without an advertisement has a problem; MetalLB's replies did not count as conflicts.
+        let of_this_lab = ["NotInstalled", "NoEndpoints", "OutsideSubnet"];
+        for finding in plugin.json("status")?["findings"]
+            .as_array()
+            .context("findings")?
+        {
+            ensure!(
+                of_this_lab.iter().any(|reason| finding["reason"] == *reason)
+                    || finding.to_string().contains(&SILENT.to_string()),
+                "{finding}"
             );
         }
-    }
-    assert_eq!(
-        client.neighbor(WEB.into())?,
-        Some(lab.node("n2")?.lan().mac()),
-        "the node selector applies"
-    );
-    // The printed pools are the ones that the cut-over created.
-    plugin.run("diff -f -", &pools)?.expect(0, &[])?;
-    lab.apply(&pools)?;
-    // Only the pool without an advertisement has a problem; MetalLB's replies did not count as conflicts.
-    let of_this_lab = ["NotInstalled", "NoEndpoints", "OutsideSubnet"];
-    for finding in plugin.json("status")?["findings"]
-        .as_array()
-        .context("findings")?
-    {
+
+        // No pod can run here. The test does to the processes what the block does to the workloads, and leaves the
+        // DaemonSet no node to wait for.
+        workloads::install_ferrolb(&lab)?;
+        lab.kubectl(["label", "nodes", "--all", "metallb-"])?;
+        let speakers = Speakers::start(&lab, &announced)?;
+        is_served().await?;
+        drop(controllers);
+        for node in lab.nodes() {
+            node.term_speaker().await?;
+        }
+        plugin.paste(&go_back)?.expect(0, &[])?;
         ensure!(
-            of_this_lab.iter().any(|reason| finding["reason"] == *reason)
-                || finding.to_string().contains(&SILENT.to_string()),
-            "{finding}"
+            workloads::metallb_speakers_run(&lab).await?,
+            "MetalLB's speakers are still stopped"
         );
-    }
-
-    // No pod can run here. The test does to the processes what the block does to the workloads, and leaves the
-    // DaemonSet no node to wait for.
-    workloads::install_ferrolb(&lab)?;
-    lab.kubectl(["label", "nodes", "--all", "metallb-"])?;
-    let speakers = Speakers::start(&lab, &announced)?;
-    is_served().await?;
-    drop(controllers);
-    for node in lab.nodes() {
-        node.term_speaker().await?;
-    }
-    plugin.paste(&go_back)?.expect(0, &[])?;
-    ensure!(
-        workloads::metallb_speakers_run(&lab).await?,
-        "MetalLB's speakers are still stopped"
-    );
-    assert_eq!(
-        workloads::replicas(&lab, "metallb-system", "controller").await?,
-        1
-    );
-    let crds = lab.kubectl(["get", "crds", "-o", "name"])?;
-    ensure!(!crds.contains("ferrolb.io"), "{crds}");
-    is_served().await?;
-    let traffic = prober.stop()?;
-    drop(speakers);
-    println!(
-        "{} of {} datagrams lost; longest pause {:?}",
-        traffic.lost(),
-        traffic.sent(),
-        traffic.longest_outage()
-    );
-    ensure!(traffic.longest_outage() < limit, "{:?}", traffic.outages());
-
-    let last = tenant
-        .change("web", json!({"metadata": {"labels": {"done": "yes"}}}))
-        .await?;
-    let history = tenant.versions(&since, &last).await?;
-    let now = Api::<Service>::all(lab.client())
-        .list(&ListParams::default().fields("spec.type=LoadBalancer"))
-        .await?;
-    ensure!(
-        history.len() >= count - 1 && now.items.len() == count,
-        "{} versions",
-        history.len()
-    );
-    for service in history.iter().chain(&now) {
         assert_eq!(
-            ingress(service)?,
-            [IpAddr::from(addresses[&service.name_any()])],
-            "{}",
-            service.name_any()
+            workloads::replicas(&lab, "metallb-system", "controller").await?,
+            1
         );
+        let crds = lab.kubectl(["get", "crds", "-o", "name"])?;
+        ensure!(!crds.contains("ferrolb.io"), "{crds}");
+        is_served().await?;
+        let traffic = prober.stop()?;
+        drop(speakers);
+        println!(
+            "{} of {} datagrams lost; longest pause {:?}",
+            traffic.lost(),
+            traffic.sent(),
+            traffic.longest_outage()
+        );
+        ensure!(traffic.longest_outage() < limit, "{:?}", traffic.outages());
+
+        let last = tenant
+            .change("web", json!({"metadata": {"labels": {"done": "yes"}}}))
+            .await?;
+        let history = tenant.versions(&since, &last).await?;
+        let now = Api::<Service>::all(lab.client())
+            .list(&ListParams::default().fields("spec.type=LoadBalancer"))
+            .await?;
+        ensure!(
+            history.len() >= count - 1 && now.items.len() == count,
+            "{} versions",
+            history.len()
+        );
+        for service in history.iter().chain(&now) {
+            assert_eq!(
+                ingress(service)?,
+                [IpAddr::from(addresses[&service.name_any()])],
+                "{}",
+                service.name_any()
+            );
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// An uneven spread, which FerroLB would not choose. The pool of [`WEB`] does not select its node.

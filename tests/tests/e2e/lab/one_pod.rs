@@ -22,33 +22,46 @@ async fn check(site: &mut Site, events: &[Event]) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn addresses_follow_their_pods_and_wait_for_them() -> Result<()> {
-    check(
-        &mut Site::start(false, None).await?,
-        &[Event::FirstPods, Event::Silence("n1", 1)],
-    )
-    .await
-}
+/// An address must follow its pod within a second.
+mod alone {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn table_holds_without_the_datapath() -> Result<()> {
-    check(&mut Site::start(false, None).await?, &Event::ALL).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn table_holds_with_the_datapath() -> Result<()> {
-    check(&mut Site::start(true, None).await?, &Event::ALL).await
-}
-
-/// The packet oracle checks that no address has two owners.
-#[tokio::test(flavor = "multi_thread")]
-async fn every_address_has_an_owner_beside_released_speakers() -> Result<()> {
-    let releases = Vec::from_iter(Release::all().skip_while(|it| it.name != "9cfba251"));
-    for release in select(&releases, |release| release.name)? {
-        upgrade_and_roll_back(release).await.context(release.name)?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn addresses_follow_their_pods_and_wait_for_them() -> Result<()> {
+        check(
+            &mut Site::start(false, None).await?,
+            &[Event::FirstPods, Event::Silence("n1", 1)],
+        )
+        .await
     }
-    Ok(())
+}
+
+mod full {
+    use super::*;
+
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn table_holds_without_the_datapath() -> Result<()> {
+            check(&mut Site::start(false, None).await?, &Event::ALL).await
+        }
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn table_holds_with_the_datapath() -> Result<()> {
+            check(&mut Site::start(true, None).await?, &Event::ALL).await
+        }
+
+        /// The packet oracle checks that no address has two owners.
+        #[tokio::test(flavor = "multi_thread")]
+        async fn every_address_has_an_owner_beside_released_speakers() -> Result<()> {
+            let releases = Vec::from_iter(Release::all().skip_while(|it| it.name != "9cfba251"));
+            for release in select(&releases, |release| release.name)? {
+                upgrade_and_roll_back(release).await.context(release.name)?;
+            }
+            Ok(())
+        }
+    }
 }
 
 async fn upgrade_and_roll_back(release: &Release) -> Result<()> {

@@ -41,33 +41,37 @@ async fn answer(address: &str) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[should_panic(expected = "n1 advertised 192.0.2.222 (owned: never); at ")]
-async fn a_reply_of_another_program_fails_the_test() {
-    answer("192.0.2.222").await.unwrap();
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-#[should_panic(expected = "n1 advertised 192.0.2.222 (owned: never); at ")]
-async fn a_gratuitous_arp_of_another_program_fails_the_test() {
-    forge("192.0.2.222/24", "net/ipv4/conf/eth0/arp_notify")
-        .await
-        .unwrap();
-}
+    #[tokio::test(flavor = "multi_thread")]
+    #[should_panic(expected = "n1 advertised 192.0.2.222 (owned: never); at ")]
+    async fn a_reply_of_another_program_fails_the_test() {
+        answer("192.0.2.222").await.unwrap();
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-#[should_panic(expected = "n1 advertised 2001:db8::222 (owned: never); at ")]
-async fn a_neighbor_advertisement_of_another_program_fails_the_test() {
-    forge("2001:db8::222/64", "net/ipv6/conf/eth0/ndisc_notify")
-        .await
-        .unwrap();
-}
+    #[tokio::test(flavor = "multi_thread")]
+    #[should_panic(expected = "n1 advertised 192.0.2.222 (owned: never); at ")]
+    async fn a_gratuitous_arp_of_another_program_fails_the_test() {
+        forge("192.0.2.222/24", "net/ipv4/conf/eth0/arp_notify")
+            .await
+            .unwrap();
+    }
 
-/// The oracle is told to expect a reply from a speaker that never ran.
-#[tokio::test(flavor = "multi_thread")]
-#[should_panic(expected = "a client reached 192.0.2.222, but no frame from its owner was captured")]
-async fn a_test_whose_traffic_the_oracle_did_not_see_fails() {
-    let lab = Lab::builder().process_nodes(1).start().await.unwrap();
-    lab.oracle().unwrap().expect("192.0.2.222".parse().unwrap());
-    drop(lab);
+    #[tokio::test(flavor = "multi_thread")]
+    #[should_panic(expected = "n1 advertised 2001:db8::222 (owned: never); at ")]
+    async fn a_neighbor_advertisement_of_another_program_fails_the_test() {
+        forge("2001:db8::222/64", "net/ipv6/conf/eth0/ndisc_notify")
+            .await
+            .unwrap();
+    }
+
+    /// The oracle is told to expect a reply from a speaker that never ran.
+    #[tokio::test(flavor = "multi_thread")]
+    #[should_panic(expected = "a client reached 192.0.2.222, but no frame from its owner was captured")]
+    async fn a_test_whose_traffic_the_oracle_did_not_see_fails() {
+        let lab = Lab::builder().process_nodes(1).start().await.unwrap();
+        lab.oracle().unwrap().expect("192.0.2.222".parse().unwrap());
+        drop(lab);
+    }
 }

@@ -41,86 +41,94 @@ const CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 /// The MAC addresses that answer for each VIP.
 type Answers = BTreeMap<Ipv4Addr, Vec<String>>;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn thousand_services_each_have_one_owner_until_deleted() -> Result<()> {
-    let lab = Lab::builder()
-        .process_nodes(3)
-        .keep_nodes_ready()
-        .crds()
-        .start()
-        .await?;
-    // The quarantine outlasts the test, so that released addresses can be counted.
-    lab.create_pool_with("scale", json!({ "addresses": [POOL], "quarantine": "1h" }))
-        .await?;
-    let controllers = lab.start_controller(2, &[]).await?;
-    lab.start_speakers(&[]).await?;
-    let services: Api<Service> = Api::default_namespaced(lab.client());
-    let lan = FramePort::open(lab.client_host()?.netns(), "eth0")?;
-    let announced = tokio::task::spawn_blocking(move || watch_announcements(&lan));
+mod full {
+    use super::*;
 
-    let before = writes::count(&lab.client()).await?;
-    let began = clock::now();
-    create(&services).await?;
-    let created = began.elapsed();
-    wait_allocated(&services).await?;
-    let allocated = began.elapsed();
-    wait_owned(&lab).await?;
-    let owned = began.elapsed();
-    announced.await??;
-    // Two nodes may take the same VIP. The winner reports it shortly afterwards.
-    writes::wait_quiet(&lab.client(), QUIET, SETTLING).await?;
-    let owners = wait_owned(&lab).await?;
-    println!(
-        "{SERVICES} Services: created after {created:?}, all with an address after {allocated:?}, all claims with \
-         an owner after {owned:?}, all announced after {:?}",
-        began.elapsed()
-    );
-    for (index, controller) in controllers.iter().enumerate() {
-        println!(
-            "controller {index}: {} KiB",
-            controller.process()?.resident_kib()?
-        );
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn thousand_services_each_have_one_owner_until_deleted() -> Result<()> {
+            let lab = Lab::builder()
+                .process_nodes(3)
+                .keep_nodes_ready()
+                .crds()
+                .start()
+                .await?;
+            // The quarantine outlasts the test, so that released addresses can be counted.
+            lab.create_pool_with("scale", json!({ "addresses": [POOL], "quarantine": "1h" }))
+                .await?;
+            let controllers = lab.start_controller(2, &[]).await?;
+            lab.start_speakers(&[]).await?;
+            let services: Api<Service> = Api::default_namespaced(lab.client());
+            let lan = FramePort::open(lab.client_host()?.netns(), "eth0")?;
+            let announced = tokio::task::spawn_blocking(move || watch_announcements(&lan));
+
+            let before = writes::count(&lab.client()).await?;
+            let began = clock::now();
+            create(&services).await?;
+            let created = began.elapsed();
+            wait_allocated(&services).await?;
+            let allocated = began.elapsed();
+            wait_owned(&lab).await?;
+            let owned = began.elapsed();
+            announced.await??;
+            // Two nodes may take the same VIP. The winner reports it shortly afterwards.
+            writes::wait_quiet(&lab.client(), QUIET, SETTLING).await?;
+            let owners = wait_owned(&lab).await?;
+            println!(
+                "{SERVICES} Services: created after {created:?}, all with an address after {allocated:?}, all claims with \
+                 an owner after {owned:?}, all announced after {:?}",
+                began.elapsed()
+            );
+            for (index, controller) in controllers.iter().enumerate() {
+                println!(
+                    "controller {index}: {} KiB",
+                    controller.process()?.resident_kib()?
+                );
+            }
+            let new = between(&before, &writes::count(&lab.client()).await?);
+            let of = |what: &str| new.get(what).copied().unwrap_or(0);
+            // The controller writes the claim and the Service status, and a speaker writes the owner. A busy machine
+            // adds a few writes, because the leader may change or two nodes may take one VIP.
+            for what in [
+                "POST addressclaims",
+                "PATCH services/status",
+                "PATCH addressclaims/status",
+            ] {
+                let is_one_each = (SERVICES..SERVICES * 11 / 10).contains(&usize::try_from(of(what))?);
+                assert!(is_one_each, "{what}: expected one per Service: {new:?}");
+            }
+            assert!(
+                of("PATCH addressclaims") < SERVICES as u64 / 10,
+                "a claim is right at once: {new:?}"
+            );
+
+            check_status(&lab)?;
+
+            let fences = fences(&owners);
+            ensure!(
+                fences.len() == 3,
+                "the VIPs are spread over all nodes: {fences:?}"
+            );
+            let others = || owners.iter().filter(|(vip, _)| !fences.contains_key(vip));
+            let asked = others().count();
+            assert_eq!(
+                ask(&lab, others().map(|(vip, _)| vip), &fences)?,
+                expected(asked, others(), &fences),
+                "each VIP is answered by its owner alone"
+            );
+
+            delete_all_but(&services, &fences).await?;
+            wait_released(&lab, &fences).await?;
+            assert_eq!(
+                ask(&lab, others().map(|(vip, _)| vip), &fences)?,
+                expected(asked, std::iter::empty(), &fences),
+                "no node should answer for released VIPs"
+            );
+            wait_counted(&lab, fences.len()).await
+        }
     }
-    let new = between(&before, &writes::count(&lab.client()).await?);
-    let of = |what: &str| new.get(what).copied().unwrap_or(0);
-    // The controller writes the claim and the Service status, and a speaker writes the owner. A busy machine
-    // adds a few writes, because the leader may change or two nodes may take one VIP.
-    for what in [
-        "POST addressclaims",
-        "PATCH services/status",
-        "PATCH addressclaims/status",
-    ] {
-        let is_one_each = (SERVICES..SERVICES * 11 / 10).contains(&usize::try_from(of(what))?);
-        assert!(is_one_each, "{what}: expected one per Service: {new:?}");
-    }
-    assert!(
-        of("PATCH addressclaims") < SERVICES as u64 / 10,
-        "a claim is right at once: {new:?}"
-    );
-
-    check_status(&lab)?;
-
-    let fences = fences(&owners);
-    ensure!(
-        fences.len() == 3,
-        "the VIPs are spread over all nodes: {fences:?}"
-    );
-    let others = || owners.iter().filter(|(vip, _)| !fences.contains_key(vip));
-    let asked = others().count();
-    assert_eq!(
-        ask(&lab, others().map(|(vip, _)| vip), &fences)?,
-        expected(asked, others(), &fences),
-        "each VIP is answered by its owner alone"
-    );
-
-    delete_all_but(&services, &fences).await?;
-    wait_released(&lab, &fences).await?;
-    assert_eq!(
-        ask(&lab, others().map(|(vip, _)| vip), &fences)?,
-        expected(asked, std::iter::empty(), &fences),
-        "no node should answer for released VIPs"
-    );
-    wait_counted(&lab, fences.len()).await
 }
 
 /// `kubectl ferrolb status` still fits on one screen.

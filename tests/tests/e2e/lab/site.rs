@@ -39,41 +39,45 @@ const QUESTIONS: [[&str; 3]; 5] = [
     ],
 ];
 
-#[tokio::test(flavor = "multi_thread")]
-async fn search_answers_troubleshooting_questions() -> Result<()> {
-    let lab = Lab::builder().bare_nodes(1).start().await?;
-    let built = Command::new(Path::new(env!("CARGO_BIN_EXE_ferrolb-lab")).with_file_name("xtask"))
-        .arg("docs")
-        .env("CARGO_MANIFEST_DIR", chart::source().join("xtask"))
-        .env("CARGO_TARGET_DIR", lab.home().path("target"))
-        .output()?;
-    ensure!(
-        built.status.success(),
-        "{}",
-        String::from_utf8_lossy(&built.stderr)
-    );
-    let first_page = format!("file://{}", String::from_utf8(built.stdout)?.trim());
+mod full {
+    use super::*;
 
-    let browser = Browser::start(&lab, &lab.node("n1")?.netns()?).await?;
-    for [question, section, answer] in QUESTIONS {
-        browser.open(&first_page)?;
-        browser.shows("main", "cargo xtask demo").await?;
-        browser.click("#mdbook-search-toggle")?;
-        eventually(RECONCILE, "the search field opens", async || {
-            browser.type_text("#mdbook-searchbar", question)
-        })
-        .await?;
-        browser.shows("#mdbook-searchresults-header", question).await?;
-        let (page, anchor) = section.split_once('#').context("no anchor")?;
-        let result =
-            format!("#mdbook-searchresults li:nth-child(-n+3) a[href*='/{page}'][href$='#{anchor}']");
-        let results =
-            browser.evaluate("[...document.querySelectorAll('#mdbook-searchresults a')].map(a => a.href)")?;
-        browser.screenshot(&lab, "light", "search")?;
-        browser
-            .click(&result)
-            .with_context(|| format!("{question:?} finds {results:#}"))?;
-        browser.shows("main", answer).await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn search_answers_troubleshooting_questions() -> Result<()> {
+        let lab = Lab::builder().bare_nodes(1).start().await?;
+        let built = Command::new(Path::new(env!("CARGO_BIN_EXE_ferrolb-lab")).with_file_name("xtask"))
+            .arg("docs")
+            .env("CARGO_MANIFEST_DIR", chart::source().join("xtask"))
+            .env("CARGO_TARGET_DIR", lab.home().path("target"))
+            .output()?;
+        ensure!(
+            built.status.success(),
+            "{}",
+            String::from_utf8_lossy(&built.stderr)
+        );
+        let first_page = format!("file://{}", String::from_utf8(built.stdout)?.trim());
+
+        let browser = Browser::start(&lab, &lab.node("n1")?.netns()?).await?;
+        for [question, section, answer] in QUESTIONS {
+            browser.open(&first_page)?;
+            browser.shows("main", "cargo xtask demo").await?;
+            browser.click("#mdbook-search-toggle")?;
+            eventually(RECONCILE, "the search field opens", async || {
+                browser.type_text("#mdbook-searchbar", question)
+            })
+            .await?;
+            browser.shows("#mdbook-searchresults-header", question).await?;
+            let (page, anchor) = section.split_once('#').context("no anchor")?;
+            let result =
+                format!("#mdbook-searchresults li:nth-child(-n+3) a[href*='/{page}'][href$='#{anchor}']");
+            let results = browser
+                .evaluate("[...document.querySelectorAll('#mdbook-searchresults a')].map(a => a.href)")?;
+            browser.screenshot(&lab, "light", "search")?;
+            browser
+                .click(&result)
+                .with_context(|| format!("{question:?} finds {results:#}"))?;
+            browser.shows("main", answer).await?;
+        }
+        Ok(())
     }
-    Ok(())
 }

@@ -63,53 +63,57 @@ async fn known_boot(lab: &Lab, at: &str, name: &str) -> Result<Option<u64>> {
     Ok(member.and_then(|member| member["boot"].as_u64()))
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn speaker_rejoins_after_its_clock_was_ahead() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    let node = lab.node("n1")?;
-    node.term_speaker().await?;
-    let address = |name| Ok(SocketAddr::from((lab.node(name)?.lan().ipv4(), GOSSIP_PORT)));
-    let config = Config {
-        name: "n1".into(),
-        boot: FUTURE,
-        advertise: address("n1")?,
-        keys: Keys::parse(&fs::read(lab.home().path("gossip-key"))?)?,
-        profile: FailoverProfile::default(),
-        seed: 1,
-    };
-    let seeds = ["n2", "n3"].into_iter().map(address).collect::<Result<_>>()?;
-    let is_over = Arc::new(AtomicBool::new(false));
-    let last_run = node.netns()?.start_thread({
-        let is_over = Arc::clone(&is_over);
-        move || run_gossip(config, seeds, &is_over)
-    });
-    for at in ["n2", "n3"] {
-        eventually(
-            REACTION,
-            &format!("{at} has recorded the future generation"),
-            async || {
-                let boot = known_boot(&lab, at, "n1").await?;
-                ensure!(boot == Some(FUTURE.0), "the recorded generation is {boot:?}");
-                Ok(())
-            },
-        )
-        .await?;
-    }
-    is_over.store(true, Ordering::Relaxed);
-    last_run.join().map_err(|_| anyhow!("the last run panicked"))??;
+mod full {
+    use super::*;
 
-    node.start_speaker()?;
-    lab.wait_candidate("n1").await?;
-    eventually(REACTION, "n2 has recorded the new generation", async || {
-        let boot = known_boot(&lab, "n2", "n1").await?;
-        ensure!(boot > Some(FUTURE.0), "the recorded generation is {boot:?}");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn speaker_rejoins_after_its_clock_was_ahead() -> Result<()> {
+        let lab = four_nodes().start().await?;
+        let node = lab.node("n1")?;
+        node.term_speaker().await?;
+        let address = |name| Ok(SocketAddr::from((lab.node(name)?.lan().ipv4(), GOSSIP_PORT)));
+        let config = Config {
+            name: "n1".into(),
+            boot: FUTURE,
+            advertise: address("n1")?,
+            keys: Keys::parse(&fs::read(lab.home().path("gossip-key"))?)?,
+            profile: FailoverProfile::default(),
+            seed: 1,
+        };
+        let seeds = ["n2", "n3"].into_iter().map(address).collect::<Result<_>>()?;
+        let is_over = Arc::new(AtomicBool::new(false));
+        let last_run = node.netns()?.start_thread({
+            let is_over = Arc::clone(&is_over);
+            move || run_gossip(config, seeds, &is_over)
+        });
+        for at in ["n2", "n3"] {
+            eventually(
+                REACTION,
+                &format!("{at} has recorded the future generation"),
+                async || {
+                    let boot = known_boot(&lab, at, "n1").await?;
+                    ensure!(boot == Some(FUTURE.0), "the recorded generation is {boot:?}");
+                    Ok(())
+                },
+            )
+            .await?;
+        }
+        is_over.store(true, Ordering::Relaxed);
+        last_run.join().map_err(|_| anyhow!("the last run panicked"))??;
+
+        node.start_speaker()?;
+        lab.wait_candidate("n1").await?;
+        eventually(REACTION, "n2 has recorded the new generation", async || {
+            let boot = known_boot(&lab, "n2", "n1").await?;
+            ensure!(boot > Some(FUTURE.0), "the recorded generation is {boot:?}");
+            Ok(())
+        })
+        .await?;
+        let log = node.speaker()?.read_log()?;
+        ensure!(
+            logs::count(&log, "boot_superseded")? > 0,
+            "no boot_superseded event: {log}"
+        );
         Ok(())
-    })
-    .await?;
-    let log = node.speaker()?.read_log()?;
-    ensure!(
-        logs::count(&log, "boot_superseded")? > 0,
-        "no boot_superseded event: {log}"
-    );
-    Ok(())
+    }
 }

@@ -53,81 +53,85 @@ async fn notes(lab: &Lab, reason: &str) -> Result<Vec<String>> {
     Ok(of_reason.filter_map(|event| event.note).collect())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn subnet_broadcast_address_is_answered_with_a_warning() -> Result<()> {
-    let lab = Lab::builder()
-        .process_nodes(1)
-        .keep_nodes_ready()
-        .crds()
-        .start()
-        .await?;
-    lab.create_pool("high", &["192.0.2.250-192.0.2.255"]).await?;
-    lab.create_pool("low", &["192.0.2.0-192.0.2.9"]).await?;
-    let _controllers = lab.start_controller(1, &[]).await?;
-    let request =
-        json!({ "loadBalancerIP": BROADCAST, "ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"] });
-    lab.create_load_balancer("web", request).await?;
-    let vip: IpAddr = BROADCAST.parse()?;
-    ensure!(
-        lab.wait_addresses("web", 1).await? == [vip],
-        "the Service should get the requested address"
-    );
-    overlap_is(&lab, "high", "NoOverlap").await?;
+mod full {
+    use super::*;
 
-    let port = FramePort::open(lab.client_host()?.netns(), "eth0")?;
-    lab.start_speakers(&[]).await?;
-    let message = overlap_is(&lab, "high", "SubnetAddress").await?;
-    let expected = "The pool lists 192.0.2.255, the broadcast address of 192.0.2.0/24. Add such addresses to \
-                    spec.exclude, because hosts in the subnet may be unable to reach them";
-    ensure!(message == expected, "{message}");
-    // This pool has no allocations yet.
-    let message = overlap_is(&lab, "low", "SubnetAddress").await?;
-    ensure!(
-        message.contains("192.0.2.0, the network address of 192.0.2.0/24"),
-        "{message}"
-    );
-    eventually(REACTION, "one Event for each pool", async || {
-        let notes = notes(&lab, "SubnetAddress").await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn subnet_broadcast_address_is_answered_with_a_warning() -> Result<()> {
+        let lab = Lab::builder()
+            .process_nodes(1)
+            .keep_nodes_ready()
+            .crds()
+            .start()
+            .await?;
+        lab.create_pool("high", &["192.0.2.250-192.0.2.255"]).await?;
+        lab.create_pool("low", &["192.0.2.0-192.0.2.9"]).await?;
+        let _controllers = lab.start_controller(1, &[]).await?;
+        let request =
+            json!({ "loadBalancerIP": BROADCAST, "ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"] });
+        lab.create_load_balancer("web", request).await?;
+        let vip: IpAddr = BROADCAST.parse()?;
         ensure!(
-            notes.len() == 2 && notes.contains(&expected.to_owned()),
-            "{notes:?}"
+            lab.wait_addresses("web", 1).await? == [vip],
+            "the Service should get the requested address"
         );
+        overlap_is(&lab, "high", "NoOverlap").await?;
+
+        let port = FramePort::open(lab.client_host()?.netns(), "eth0")?;
+        lab.start_speakers(&[]).await?;
+        let message = overlap_is(&lab, "high", "SubnetAddress").await?;
+        let expected = "The pool lists 192.0.2.255, the broadcast address of 192.0.2.0/24. Add such addresses to \
+                        spec.exclude, because hosts in the subnet may be unable to reach them";
+        ensure!(message == expected, "{message}");
+        // This pool has no allocations yet.
+        let message = overlap_is(&lab, "low", "SubnetAddress").await?;
+        ensure!(
+            message.contains("192.0.2.0, the network address of 192.0.2.0/24"),
+            "{message}"
+        );
+        eventually(REACTION, "one Event for each pool", async || {
+            let notes = notes(&lab, "SubnetAddress").await?;
+            ensure!(
+                notes.len() == 2 && notes.contains(&expected.to_owned()),
+                "{notes:?}"
+            );
+            Ok(())
+        })
+        .await?;
+        let claims: Api<AddressClaim> = Api::all(lab.client());
+        let status = claims.get(&claim_name(vip)).await?.status.context("no status")?;
+        ensure!(status.subnet.as_deref() == Some("192.0.2.0/24"), "{status:?}");
+        check_location_logged(&lab)?;
+
+        // An ARP request gets a reply, ...
+        port.send(&QUESTION)?;
+        let is_answer = |frame: &[u8]| {
+            // An ARP reply from the requested address, unicast to the client.
+            frame.get(..6) == QUESTION.get(6..12)
+                && frame.get(12..14) == QUESTION.get(12..14)
+                && frame.get(28..32) == QUESTION.get(38..42)
+        };
+        port.receive(REACTION, is_answer, |kept| !kept.is_empty())?;
+        lab.oracle()?.expect(vip);
+        // ... but a host in the subnet never sends one, hence the warning.
+        let client = lab.client_host()?;
+        ensure!(
+            client.http_get(vip, 80).await.is_err(),
+            "a broadcast address is no host's"
+        );
+        ensure!(
+            client.neighbor(vip)?.is_none(),
+            "the client resolved the broadcast address"
+        );
+
+        let pools: Api<AddressPool> = Api::all(lab.client());
+        for (pool, excluded) in [("high", BROADCAST), ("low", "192.0.2.0")] {
+            let exclude = Patch::Merge(json!({ "spec": { "exclude": [excluded] } }));
+            pools.patch(pool, &PatchParams::default(), &exclude).await?;
+            overlap_is(&lab, pool, "NoOverlap").await?;
+        }
         Ok(())
-    })
-    .await?;
-    let claims: Api<AddressClaim> = Api::all(lab.client());
-    let status = claims.get(&claim_name(vip)).await?.status.context("no status")?;
-    ensure!(status.subnet.as_deref() == Some("192.0.2.0/24"), "{status:?}");
-    check_location_logged(&lab)?;
-
-    // An ARP request gets a reply, ...
-    port.send(&QUESTION)?;
-    let is_answer = |frame: &[u8]| {
-        // An ARP reply from the requested address, unicast to the client.
-        frame.get(..6) == QUESTION.get(6..12)
-            && frame.get(12..14) == QUESTION.get(12..14)
-            && frame.get(28..32) == QUESTION.get(38..42)
-    };
-    port.receive(REACTION, is_answer, |kept| !kept.is_empty())?;
-    lab.oracle()?.expect(vip);
-    // ... but a host in the subnet never sends one, hence the warning.
-    let client = lab.client_host()?;
-    ensure!(
-        client.http_get(vip, 80).await.is_err(),
-        "a broadcast address is no host's"
-    );
-    ensure!(
-        client.neighbor(vip)?.is_none(),
-        "the client resolved the broadcast address"
-    );
-
-    let pools: Api<AddressPool> = Api::all(lab.client());
-    for (pool, excluded) in [("high", BROADCAST), ("low", "192.0.2.0")] {
-        let exclude = Patch::Merge(json!({ "spec": { "exclude": [excluded] } }));
-        pools.patch(pool, &PatchParams::default(), &exclude).await?;
-        overlap_is(&lab, pool, "NoOverlap").await?;
     }
-    Ok(())
 }
 
 /// Checks that the speaker logs the pool, node, interface and subnet once.

@@ -27,9 +27,22 @@ async fn connections_survive_a_move_and_a_power_cut() -> Result<()> {
     move_and_cut_power(&[], &[]).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn connections_survive_with_the_rapid_profile() -> Result<()> {
-    move_and_cut_power(&["--failover-profile=rapid"], &["--probe-interval-ms=5"]).await
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn connections_survive_the_return_of_one_of_two_nodes() -> Result<()> {
+        return_one_of_two_nodes(Loss::Cable).await
+    }
+
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn connections_survive_with_the_rapid_profile() -> Result<()> {
+            move_and_cut_power(&["--failover-profile=rapid"], &["--probe-interval-ms=5"]).await
+        }
+    }
 }
 
 async fn move_and_cut_power(speaker_flags: &[&str], proxy_flags: &[&str]) -> Result<()> {
@@ -72,11 +85,6 @@ async fn udp_sessions_stay_with_their_pods_and_a_pause_breaks_nothing() -> Resul
     held.forget_node("n3");
     check_held(&held, "another node's death").await?;
     check(&scenario.finish().await?)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn connections_survive_the_return_of_one_of_two_nodes() -> Result<()> {
-    return_one_of_two_nodes(Loss::Cable).await
 }
 
 /// The returning node gets its VIPs back before its proxy hears the other node.

@@ -11,63 +11,68 @@ use serde_json::{Value, json};
 
 use crate::tenant::{Tenant, asking};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn unannounced_addresses_are_reported_until_they_recover() -> Result<()> {
-    let lab = Lab::builder().bare_nodes(2).crds().start().await?;
-    let controllers = lab.start_controller(1, &["--leader-elect=false"]).await?;
-    let tenant = Tenant::new(&lab, "default").await?;
-    let reported = async |status, reason| wait_reported(&lab, &tenant, &controllers[0], status, reason).await;
-    let pool = json!({
-        "addresses": ["192.0.2.200/32", "2001:db8::200/128"],
-        "layer2": [{"name": "a", "interfaces": ["enp1s0"]}],
-    });
-    tenant.pool("nic", pool).await?;
-    let mut service = asking("nic");
-    service["spec"] = json!({"ipFamilyPolicy": "RequireDualStack"});
-    tenant.service("web", service).await?;
-    reported("False", "NoSpeaker").await?;
+mod full {
+    use super::*;
 
-    lab.start_speakers(&[]).await?;
-    reported("False", "NoInterface").await?;
-    // Longer than the interval at which a speaker repeats its diagnosis.
-    writes::wait_quiet(&lab.client(), Duration::from_secs(6), SETTLING).await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unannounced_addresses_are_reported_until_they_recover() -> Result<()> {
+        let lab = Lab::builder().bare_nodes(2).crds().start().await?;
+        let controllers = lab.start_controller(1, &["--leader-elect=false"]).await?;
+        let tenant = Tenant::new(&lab, "default").await?;
+        let reported =
+            async |status, reason| wait_reported(&lab, &tenant, &controllers[0], status, reason).await;
+        let pool = json!({
+            "addresses": ["192.0.2.200/32", "2001:db8::200/128"],
+            "layer2": [{"name": "a", "interfaces": ["enp1s0"]}],
+        });
+        tenant.pool("nic", pool).await?;
+        let mut service = asking("nic");
+        service["spec"] = json!({"ipFamilyPolicy": "RequireDualStack"});
+        tenant.service("web", service).await?;
+        reported("False", "NoSpeaker").await?;
 
-    let select = async |node: &str| {
-        let selectors = json!([{"matchLabels": {"kubernetes.io/hostname": node}}]);
+        lab.start_speakers(&[]).await?;
+        reported("False", "NoInterface").await?;
+        // Longer than the interval at which a speaker repeats its diagnosis.
+        writes::wait_quiet(&lab.client(), Duration::from_secs(6), SETTLING).await?;
+
+        let select = async |node: &str| {
+            let selectors = json!([{"matchLabels": {"kubernetes.io/hostname": node}}]);
+            tenant
+                .change_pool(
+                    "nic",
+                    json!({"layer2": [{"name": "a", "nodeSelectors": selectors}]}),
+                )
+                .await
+        };
+        select("n1").await?;
+        wait_cleared(&tenant).await?;
+
+        // The only possible owner dies.
+        lab.node("n1")?.kill_speaker()?;
+        reported("False", "SpeakerDown").await?;
+        select("n2").await?;
+        wait_cleared(&tenant).await?;
+
+        // The last speaker dies, and its name stays in the claims.
+        lab.node("n2")?.kill_speaker()?;
+        lab.apply(&daemon_set_without_pods().to_string())?;
+        reported("Unknown", "NoSpeakerReady").await?;
+
+        // The DaemonSet is deleted, and the next controller has never seen it.
+        drop(controllers);
+        lab.kubectl(["-n", NAMESPACE, "delete", "daemonset", "ferrolb-speaker"])?;
+        let controllers = lab
+            .start_controller(1, &["--leader-elect=false", "--expect-daemonset"])
+            .await?;
+        writes::wait_quiet(&lab.client(), Duration::from_secs(3), SETTLING).await?;
+        wait_reported(&lab, &tenant, &controllers[0], "Unknown", "NoSpeakerReady").await?;
+
         tenant
-            .change_pool(
-                "nic",
-                json!({"layer2": [{"name": "a", "nodeSelectors": selectors}]}),
-            )
-            .await
-    };
-    select("n1").await?;
-    wait_cleared(&tenant).await?;
-
-    // The only possible owner dies.
-    lab.node("n1")?.kill_speaker()?;
-    reported("False", "SpeakerDown").await?;
-    select("n2").await?;
-    wait_cleared(&tenant).await?;
-
-    // The last speaker dies, and its name stays in the claims.
-    lab.node("n2")?.kill_speaker()?;
-    lab.apply(&daemon_set_without_pods().to_string())?;
-    reported("Unknown", "NoSpeakerReady").await?;
-
-    // The DaemonSet is deleted, and the next controller has never seen it.
-    drop(controllers);
-    lab.kubectl(["-n", NAMESPACE, "delete", "daemonset", "ferrolb-speaker"])?;
-    let controllers = lab
-        .start_controller(1, &["--leader-elect=false", "--expect-daemonset"])
-        .await?;
-    writes::wait_quiet(&lab.client(), Duration::from_secs(3), SETTLING).await?;
-    wait_reported(&lab, &tenant, &controllers[0], "Unknown", "NoSpeakerReady").await?;
-
-    tenant
-        .change("web", json!({"spec": {"type": "ClusterIP"}}))
-        .await?;
-    wait_cleared(&tenant).await
+            .change("web", json!({"spec": {"type": "ClusterIP"}}))
+            .await?;
+        wait_cleared(&tenant).await
+    }
 }
 
 async fn wait_reported(

@@ -156,38 +156,42 @@ fn partitions_of_all_shapes_heal_within_a_second() {
     }
 }
 
-#[test]
-fn a_group_of_a_hundred_notices_a_lost_owner_and_heals_within_three_seconds() {
-    let mut lan = Members::new(100, 1);
-    lan.converge();
-    lan.set_owner(0, true);
-    lan.run(ms(500));
-    let lost = lan.net.now;
-    lan.crash(0);
-    let known = lan.run_until(lost + ms(5000), |lan| {
-        let survivors = lan.nodes.values();
-        survivors
-            .filter(|node| node.events.last().is_some_and(|(at, _)| *at > lost))
-            .count()
-            == 99
-    });
-    let known = known.expect("the death was never noticed") - lost;
-    assert!(known < ms(300), "until everybody knew it took {known:?}");
+mod full {
+    use super::*;
 
-    let left = 30;
-    lan.net.partition(1..left, left..100);
-    let split = lan.run_until(lan.net.now + ms(10_000), |lan| {
-        lan.agree(&(1..left).collect()) && lan.agree(&(left..100).collect())
-    });
-    assert!(split.is_some(), "the cut was never noticed");
-    lan.net.cuts.clear();
-    let since = lan.net.now;
-    lan.converge();
-    assert!(
-        lan.net.now - since < ms(3000),
-        "took {:?} to heal",
-        lan.net.now - since
-    );
+    #[test]
+    fn a_group_of_a_hundred_notices_a_lost_owner_and_heals_within_three_seconds() {
+        let mut lan = Members::new(100, 1);
+        lan.converge();
+        lan.set_owner(0, true);
+        lan.run(ms(500));
+        let lost = lan.net.now;
+        lan.crash(0);
+        let known = lan.run_until(lost + ms(5000), |lan| {
+            let survivors = lan.nodes.values();
+            survivors
+                .filter(|node| node.events.last().is_some_and(|(at, _)| *at > lost))
+                .count()
+                == 99
+        });
+        let known = known.expect("the death was never noticed") - lost;
+        assert!(known < ms(300), "until everybody knew it took {known:?}");
+
+        let left = 30;
+        lan.net.partition(1..left, left..100);
+        let split = lan.run_until(lan.net.now + ms(10_000), |lan| {
+            lan.agree(&(1..left).collect()) && lan.agree(&(left..100).collect())
+        });
+        assert!(split.is_some(), "the cut was never noticed");
+        lan.net.cuts.clear();
+        let since = lan.net.now;
+        lan.converge();
+        assert!(
+            lan.net.now - since < ms(3000),
+            "took {:?} to heal",
+            lan.net.now - since
+        );
+    }
 }
 
 #[test]

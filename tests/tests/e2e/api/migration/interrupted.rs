@@ -41,20 +41,24 @@ const COLLECTIONS: [&str; 6] = [
 /// The spec and the addresses of each object.
 type State = BTreeMap<String, Value>;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn interrupted_migrations_from_kube_vip_can_be_repeated_and_undone() -> Result<()> {
-    let [cut_over] = manual::commands("migration.md", "kube-vip")?;
-    let [uninstall, restore, _] = manual::commands("migration.md", GO_BACK)?;
-    let site = Site::start(SAMPLES[0], "kube-vip-cloud-provider").await?;
-    site.interrupt_everywhere(&[cut_over], &uninstall, &restore).await
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn interrupted_migrations_from_cilium_can_be_repeated_and_undone() -> Result<()> {
-    let steps = manual::commands::<2>("migration.md", "Cilium")?;
-    let [uninstall, _, restore] = manual::commands("migration.md", GO_BACK)?;
-    let site = Site::start(SAMPLES[1], "cilium-operator").await?;
-    site.interrupt_everywhere(&steps, &uninstall, &restore).await
+    #[tokio::test(flavor = "multi_thread")]
+    async fn interrupted_migrations_from_kube_vip_can_be_repeated_and_undone() -> Result<()> {
+        let [cut_over] = manual::commands("migration.md", "kube-vip")?;
+        let [uninstall, restore, _] = manual::commands("migration.md", GO_BACK)?;
+        let site = Site::start(SAMPLES[0], "kube-vip-cloud-provider").await?;
+        site.interrupt_everywhere(&[cut_over], &uninstall, &restore).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn interrupted_migrations_from_cilium_can_be_repeated_and_undone() -> Result<()> {
+        let steps = manual::commands::<2>("migration.md", "Cilium")?;
+        let [uninstall, _, restore] = manual::commands("migration.md", GO_BACK)?;
+        let site = Site::start(SAMPLES[1], "cilium-operator").await?;
+        site.interrupt_everywhere(&steps, &uninstall, &restore).await
+    }
 }
 
 /// A cluster with another product's objects, and FerroLB's chart without a pool.

@@ -17,62 +17,66 @@ const WRITE_PLUGINS: &str = r"mkdir plugins
     printf '\xcf\xfa\xed\xfe\x0c\x00\x00\x01' > plugins/kubectl-ferrolb-darwin-arm64
     printf 'MZ%58s\x40\x00\x00\x00PE\x00\x00\x64\x86' '' > plugins/kubectl-ferrolb-windows-amd64.exe";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_release_installs_from_its_chart_and_from_its_manifest() -> Result<()> {
-    let user = User::start(1).await?;
-    let dist = "cargo xtask dist --output . --registry $REGISTRY";
-    let pools = "--set 'addressPools[0].name=a,addressPools[0].addresses[0]=192.0.2.200'";
-    user.is_refused(&format!("{dist} {pools}"), "addressPools: ")?;
-    user.is_refused(&format!("{dist} --plugins $ARCH"), "unexpected file")?;
-    user.is_refused(&format!("{dist} --download-url example.org"), "HTTPS URL")?;
-    user.run("test ! -e ferrolb.yaml")?;
-    user.run(&format!("{dist}/unpushed --arch $ARCH"))?;
-    assert_eq!(krew_platforms(&user)?.len(), 1);
-    let archive_digest = "sha256sum kubectl-ferrolb-linux-$ARCH.tar.gz";
-    let first_digest = user.run(archive_digest)?;
-    user.run("./kubectl-ferrolb-linux-$ARCH --help | grep explain")?;
-    for name in ["controller", "speaker"] {
-        user.lab
-            .node("n1")?
-            .load_image(&user.lab.home().path(&format!("user/ferrolb-{name}.tar")))?;
-    }
-    user.run("kubectl apply -f ferrolb.yaml")?;
-    fixtures::wait_rolled_out(&user.lab, "daemonset/ferrolb-speaker")?;
-    user.lab.create_pool("home", &[POOL]).await?;
-    user.serve().await?;
-    user.run("kubectl delete service web; kubectl delete -f ferrolb.yaml --cascade=foreground")?;
+mod full {
+    use super::*;
 
-    // The node must pick its own platform, because the other one's programs are empty files.
-    let empty = "for arch in amd64 arm64; do mkdir -p $arch; for name in $ARCH/*; do \
-                 [ $arch = $ARCH ] || touch $arch/${name#*/}; done; done";
-    user.run(WRITE_PLUGINS)?;
-    let image = format!("$REGISTRY/ferrolb-speaker:{}", env!("CARGO_PKG_VERSION"));
-    user.is_refused(&format!("{dist} --plugins plugins"), "FERROLB_RELEASED_IMAGE=")?;
-    user.run(&format!("for file in plugins/*; do echo {image} >> $file; done"))?;
-    user.run(&format!(
-        "{empty}; {dist} --push --plugins plugins --download-url {DOWNLOAD_URL}/"
-    ))?;
-    user.run(
-        "sha256sum --check SHA256SUMS
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_release_installs_from_its_chart_and_from_its_manifest() -> Result<()> {
+        let user = User::start(1).await?;
+        let dist = "cargo xtask dist --output . --registry $REGISTRY";
+        let pools = "--set 'addressPools[0].name=a,addressPools[0].addresses[0]=192.0.2.200'";
+        user.is_refused(&format!("{dist} {pools}"), "addressPools: ")?;
+        user.is_refused(&format!("{dist} --plugins $ARCH"), "unexpected file")?;
+        user.is_refused(&format!("{dist} --download-url example.org"), "HTTPS URL")?;
+        user.run("test ! -e ferrolb.yaml")?;
+        user.run(&format!("{dist}/unpushed --arch $ARCH"))?;
+        assert_eq!(krew_platforms(&user)?.len(), 1);
+        let archive_digest = "sha256sum kubectl-ferrolb-linux-$ARCH.tar.gz";
+        let first_digest = user.run(archive_digest)?;
+        user.run("./kubectl-ferrolb-linux-$ARCH --help | grep explain")?;
+        for name in ["controller", "speaker"] {
+            user.lab
+                .node("n1")?
+                .load_image(&user.lab.home().path(&format!("user/ferrolb-{name}.tar")))?;
+        }
+        user.run("kubectl apply -f ferrolb.yaml")?;
+        fixtures::wait_rolled_out(&user.lab, "daemonset/ferrolb-speaker")?;
+        user.lab.create_pool("home", &[POOL]).await?;
+        user.serve().await?;
+        user.run("kubectl delete service web; kubectl delete -f ferrolb.yaml --cascade=foreground")?;
+
+        // The node must pick its own platform, because the other one's programs are empty files.
+        let empty = "for arch in amd64 arm64; do mkdir -p $arch; for name in $ARCH/*; do \
+                     [ $arch = $ARCH ] || touch $arch/${name#*/}; done; done";
+        user.run(WRITE_PLUGINS)?;
+        let image = format!("$REGISTRY/ferrolb-speaker:{}", env!("CARGO_PKG_VERSION"));
+        user.is_refused(&format!("{dist} --plugins plugins"), "FERROLB_RELEASED_IMAGE=")?;
+        user.run(&format!("for file in plugins/*; do echo {image} >> $file; done"))?;
+        user.run(&format!(
+            "{empty}; {dist} --push --plugins plugins --download-url {DOWNLOAD_URL}/"
+        ))?;
+        user.run(
+            "sha256sum --check SHA256SUMS
         diff <(ls -d ferrolb* kubectl-ferrolb* | sort) <(cut -c 67- SHA256SUMS | sort)",
-    )?;
-    assert_eq!(user.run(archive_digest)?, first_digest);
-    check_plugin_archives(&user)?;
-    let index: Value = user
-        .run(&format!(
-            "skopeo inspect --raw --tls-verify=false docker://{image}"
-        ))?
-        .parse()?;
-    let platforms = [0, 1].map(|n| &index["manifests"][n]["platform"]["architecture"]);
-    assert_eq!(platforms, ["amd64", "arm64"]);
-    user.run(
-        "helm install ferrolb ./ferrolb-*.tgz -n ferrolb-system --create-namespace --wait \
-         --set datapath.enabled=true",
-    )?;
-    user.lab.create_pool("home", &[POOL]).await?;
-    user.serve().await?;
-    user.wait_datapath("Direct").await?;
-    documented_uninstall_leaves_nothing(&user)
+        )?;
+        assert_eq!(user.run(archive_digest)?, first_digest);
+        check_plugin_archives(&user)?;
+        let index: Value = user
+            .run(&format!(
+                "skopeo inspect --raw --tls-verify=false docker://{image}"
+            ))?
+            .parse()?;
+        let platforms = [0, 1].map(|n| &index["manifests"][n]["platform"]["architecture"]);
+        assert_eq!(platforms, ["amd64", "arm64"]);
+        user.run(
+            "helm install ferrolb ./ferrolb-*.tgz -n ferrolb-system --create-namespace --wait \
+             --set datapath.enabled=true",
+        )?;
+        user.lab.create_pool("home", &[POOL]).await?;
+        user.serve().await?;
+        user.wait_datapath("Direct").await?;
+        documented_uninstall_leaves_nothing(&user)
+    }
 }
 
 fn documented_uninstall_leaves_nothing(user: &User) -> Result<()> {

@@ -24,9 +24,13 @@ async fn serves_behind_frr() -> Result<()> {
     serve(Software::Frr).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn serves_behind_bird() -> Result<()> {
-    serve(Software::Bird).await
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn serves_behind_bird() -> Result<()> {
+        serve(Software::Bird).await
+    }
 }
 
 async fn serve(software: Software) -> Result<()> {

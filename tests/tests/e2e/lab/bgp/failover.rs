@@ -71,49 +71,53 @@ async fn routers_leave_failed_nodes_and_keep_slow_ones() -> Result<()> {
     routers.wait(REACTION, &[n1, n2]).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn routers_use_all_nodes_beside_released_speakers() -> Result<()> {
-    let (lab, routers) = start("--failover-profile=fast").await?;
-    let [n1, n2, n3] = lab.nodes() else { unreachable!() };
-    let release = Release::all()
-        .find(|it| it.name == "43acc71f")
-        .context("no such release")?;
-    let released = lab.artifacts().release(&release)?.join("ferrolb-speaker");
-    // The release needs these for an endpoint on no node, and for a distant router.
-    let policy = r#"{"spec":{"externalTrafficPolicy":"Cluster"}}"#;
-    lab.kubectl(["patch", "service", "gateway", "--type=merge", "-p", policy])?;
-    lab.kubectl([
-        "patch",
-        "bgppeer",
-        "far",
-        "--type=merge",
-        "-p",
-        r#"{"spec":{"multihop":true}}"#,
-    ])?;
-    for program in [released, lab.artifacts().speaker()] {
-        for node in lab.nodes() {
-            node.term_speaker().await?;
-            node.start_speaker_from(program.clone())?;
-            node.wait_speaker_ready().await?;
-            routers.wait(REACTION, &[n1, n2, n3]).await?;
-        }
-    }
-    n1.cut_link()?;
-    routers.wait(REACTION, &[n2, n3]).await?;
+mod full {
+    use super::*;
 
-    // The routers keep n1's routes for 180 s, so the lower MED must outlast a restart of all speakers.
-    for node in [n2, n3] {
-        lab.wait_node_state(&node.name(), |report| report.route_metric.is_some())
-            .await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn routers_use_all_nodes_beside_released_speakers() -> Result<()> {
+        let (lab, routers) = start("--failover-profile=fast").await?;
+        let [n1, n2, n3] = lab.nodes() else { unreachable!() };
+        let release = Release::all()
+            .find(|it| it.name == "43acc71f")
+            .context("no such release")?;
+        let released = lab.artifacts().release(&release)?.join("ferrolb-speaker");
+        // The release needs these for an endpoint on no node, and for a distant router.
+        let policy = r#"{"spec":{"externalTrafficPolicy":"Cluster"}}"#;
+        lab.kubectl(["patch", "service", "gateway", "--type=merge", "-p", policy])?;
+        lab.kubectl([
+            "patch",
+            "bgppeer",
+            "far",
+            "--type=merge",
+            "-p",
+            r#"{"spec":{"multihop":true}}"#,
+        ])?;
+        for program in [released, lab.artifacts().speaker()] {
+            for node in lab.nodes() {
+                node.term_speaker().await?;
+                node.start_speaker_from(program.clone())?;
+                node.wait_speaker_ready().await?;
+                routers.wait(REACTION, &[n1, n2, n3]).await?;
+            }
+        }
+        n1.cut_link()?;
+        routers.wait(REACTION, &[n2, n3]).await?;
+
+        // The routers keep n1's routes for 180 s, so the lower MED must outlast a restart of all speakers.
+        for node in [n2, n3] {
+            lab.wait_node_state(&node.name(), |report| report.route_metric.is_some())
+                .await?;
+        }
+        [n2, n3].into_iter().try_for_each(Node::kill_speaker)?;
+        [n2, n3].into_iter().try_for_each(Node::start_speaker)?;
+        for node in [n2, n3] {
+            node.wait_speaker_ready().await?;
+        }
+        routers.wait(REACTION, &[n2, n3]).await?;
+        let unchanged = async || routers.check(&[n2, n3]);
+        throughout(Duration::from_secs(5), "the dead node stays unused", unchanged).await
     }
-    [n2, n3].into_iter().try_for_each(Node::kill_speaker)?;
-    [n2, n3].into_iter().try_for_each(Node::start_speaker)?;
-    for node in [n2, n3] {
-        node.wait_speaker_ready().await?;
-    }
-    routers.wait(REACTION, &[n2, n3]).await?;
-    let unchanged = async || routers.check(&[n2, n3]);
-    throughout(Duration::from_secs(5), "the dead node stays unused", unchanged).await
 }
 
 /// The Service is like a Gateway of Cilium: it has policy Local, and its only endpoints are on no node.

@@ -45,41 +45,45 @@ struct Routers {
     far: Router,
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn frr_and_bird_learn_the_routes_and_failures_are_named() -> Result<()> {
-    let builder = Lab::builder()
-        .bare_nodes(2)
-        .controllers(1, &["--announce-timeout=2"]);
-    // The search for passwords should cover the debug messages.
-    let lab = builder.speakers(&["--log-level=debug"]).start().await?;
-    // FRR does not reach a peer or a next hop through a default route.
-    lab.remote_host()?.netns().ip(&[
-        "route add 192.0.2.0/24 via 198.51.100.1",
-        "route add 2001:db8::/64 via 2001:db8:1::1",
-    ])?;
-    create_services(&lab).await?;
-    configure_peers(&lab).await?;
-    advertise(&lab).await?;
-    wait_announced_condition(&lab, "hosts", Some("NoBGPSession")).await?;
+mod full {
+    use super::*;
 
-    let places = [(Software::Bird, Software::Frr), (Software::Frr, Software::Bird)];
-    for (outer, inner) in places.into_iter().take(sized(1, 2)) {
-        let routers = Routers {
-            edge: Router::start(&lab, lab.router()?, outer, "edge").await?,
-            inner: Router::start(&lab, lab.client_host()?, inner, "inner").await?,
-            far: Router::start(&lab, lab.remote_host()?, outer, "far").await?,
-        };
-        routers.wait_learned(&lab).await?;
-        wait_announced_condition(&lab, "hosts", None).await?;
-        routers.check_bfd(&lab).await?;
-        routers.wait_learned(&lab).await?;
-        paused_upgrade::check(&lab, &routers.edge).await?;
-        routers.wait_learned(&lab).await?;
-        drop(routers.far);
-        failures::check(&lab).await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn frr_and_bird_learn_the_routes_and_failures_are_named() -> Result<()> {
+        let builder = Lab::builder()
+            .bare_nodes(2)
+            .controllers(1, &["--announce-timeout=2"]);
+        // The search for passwords should cover the debug messages.
+        let lab = builder.speakers(&["--log-level=debug"]).start().await?;
+        // FRR does not reach a peer or a next hop through a default route.
+        lab.remote_host()?.netns().ip(&[
+            "route add 192.0.2.0/24 via 198.51.100.1",
+            "route add 2001:db8::/64 via 2001:db8:1::1",
+        ])?;
+        create_services(&lab).await?;
         configure_peers(&lab).await?;
+        advertise(&lab).await?;
+        wait_announced_condition(&lab, "hosts", Some("NoBGPSession")).await?;
+
+        let places = [(Software::Bird, Software::Frr), (Software::Frr, Software::Bird)];
+        for (outer, inner) in places.into_iter().take(sized(1, 2)) {
+            let routers = Routers {
+                edge: Router::start(&lab, lab.router()?, outer, "edge").await?,
+                inner: Router::start(&lab, lab.client_host()?, inner, "inner").await?,
+                far: Router::start(&lab, lab.remote_host()?, outer, "far").await?,
+            };
+            routers.wait_learned(&lab).await?;
+            wait_announced_condition(&lab, "hosts", None).await?;
+            routers.check_bfd(&lab).await?;
+            routers.wait_learned(&lab).await?;
+            paused_upgrade::check(&lab, &routers.edge).await?;
+            routers.wait_learned(&lab).await?;
+            drop(routers.far);
+            failures::check(&lab).await?;
+            configure_peers(&lab).await?;
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// The spec of a peer. Only BFD can remove a failed node's routes within a test's timeouts.

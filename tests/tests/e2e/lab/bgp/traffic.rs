@@ -29,9 +29,13 @@ async fn connections_survive_behind_frr() -> Result<()> {
     survive(Software::Frr).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn connections_survive_behind_bird() -> Result<()> {
-    survive(Software::Bird).await
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn connections_survive_behind_bird() -> Result<()> {
+        survive(Software::Bird).await
+    }
 }
 
 async fn survive(software: Software) -> Result<()> {

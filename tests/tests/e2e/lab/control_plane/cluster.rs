@@ -89,37 +89,42 @@ enum Suite {
     Full,
 }
 
-/// `FERROLB_ROW` selects the rows of both suites whose name contains it. Semicolons separate a sequence of names.
-#[tokio::test(flavor = "multi_thread")]
-async fn serves_through_firewalls_failures_and_take_overs() -> Result<()> {
-    let rows = match std::env::var("FERROLB_ROW") {
-        Ok(names) => Vec::from_iter(names.split(';').flat_map(|name| {
-            ROWS.into_iter()
-                .filter(move |(situation, _)| format!("{situation:?}").contains(name))
-        })),
-        Err(_) => Vec::from_iter(
-            ROWS.into_iter()
-                .filter(|(_, suite)| *suite <= sized(Suite::Default, Suite::Full)),
-        ),
-    };
-    ensure!(!rows.is_empty(), "no row matches FERROLB_ROW");
-    let lab = HaLab::create()?;
-    let mut site = Site::bootstrap(&lab).await?;
-    let mut failed = Vec::new();
-    for (situation, _) in rows {
-        let began = clock::now();
-        println!("{situation:?}");
-        match check(&mut site, situation).await {
-            Ok(()) => println!("    passed in {:.1?}", began.elapsed()),
-            Err(error) => {
-                println!("    FAILED after {:.1?}: {error:#}", began.elapsed());
-                failed.push(situation);
-                site.stop_programs()?;
+/// Three API servers start, and a request must finish within the 300 ms before a planned move.
+mod alone {
+    use super::*;
+
+    /// `FERROLB_ROW` selects the rows of both suites whose name contains it. Semicolons separate a sequence of names.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn serves_through_firewalls_failures_and_take_overs() -> Result<()> {
+        let rows = match std::env::var("FERROLB_ROW") {
+            Ok(names) => Vec::from_iter(names.split(';').flat_map(|name| {
+                ROWS.into_iter()
+                    .filter(move |(situation, _)| format!("{situation:?}").contains(name))
+            })),
+            Err(_) => Vec::from_iter(
+                ROWS.into_iter()
+                    .filter(|(_, suite)| *suite <= sized(Suite::Default, Suite::Full)),
+            ),
+        };
+        ensure!(!rows.is_empty(), "no row matches FERROLB_ROW");
+        let lab = HaLab::create()?;
+        let mut site = Site::bootstrap(&lab).await?;
+        let mut failed = Vec::new();
+        for (situation, _) in rows {
+            let began = clock::now();
+            println!("{situation:?}");
+            match check(&mut site, situation).await {
+                Ok(()) => println!("    passed in {:.1?}", began.elapsed()),
+                Err(error) => {
+                    println!("    FAILED after {:.1?}: {error:#}", began.elapsed());
+                    failed.push(situation);
+                    site.stop_programs()?;
+                }
             }
         }
+        ensure!(failed.is_empty(), "these rows failed: {failed:?}");
+        Ok(())
     }
-    ensure!(failed.is_empty(), "these rows failed: {failed:?}");
-    Ok(())
 }
 
 async fn check(site: &mut Site<'_>, situation: Situation) -> Result<()> {

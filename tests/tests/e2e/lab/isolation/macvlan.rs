@@ -28,72 +28,76 @@ const PATIENCE: Duration = Duration::from_millis(1_500);
 
 type Request = fn(IpAddr) -> Result<()>;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn is_reported_and_served_with_either_workaround() -> Result<()> {
-    let lab = start().await?;
-    let node = lab.node("n2")?;
-    let client = add_client(&lab, node)?;
-    let steps = step_changes(&lab)?;
-    // Each family warns once a minute.
-    for ((vip, own), request) in VIPS.into_iter().zip(CLIENT).zip([udp as Request, tcp]) {
-        eventually(SETTLING, "the proxy names the client", async || {
-            assert!(client.run(|| request(vip)).is_err(), "{vip} answers");
-            ensure!(reports(node)?.iter().any(|line| line["client"] == own));
-            Ok(())
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn is_reported_and_served_with_either_workaround() -> Result<()> {
+        let lab = start().await?;
+        let node = lab.node("n2")?;
+        let client = add_client(&lab, node)?;
+        let steps = step_changes(&lab)?;
+        // Each family warns once a minute.
+        for ((vip, own), request) in VIPS.into_iter().zip(CLIENT).zip([udp as Request, tcp]) {
+            eventually(SETTLING, "the proxy names the client", async || {
+                assert!(client.run(|| request(vip)).is_err(), "{vip} answers");
+                ensure!(reports(node)?.iter().any(|line| line["client"] == own));
+                Ok(())
+            })
+            .await?;
+        }
+        assert_eq!(step_changes(&lab)?, steps);
+
+        node.exec("sh", &["-ec", ADD_SIBLING])?;
+        wait_served(&client).await?;
+        throughout(Duration::from_secs(10), "it stays served", async || {
+            request_all(&client)
         })
         .await?;
+        assert_eq!(step_changes(&lab)?, steps);
+
+        node.netns()?.ip(&["link delete macvlan-host"])?;
+        ensure!(request_all(&client).is_err());
+        lab.kubectl(["annotate", "service", "web", "ferrolb.io/datapath=kube-proxy"])?;
+        wait_served(&client).await
     }
-    assert_eq!(step_changes(&lab)?, steps);
 
-    node.exec("sh", &["-ec", ADD_SIBLING])?;
-    wait_served(&client).await?;
-    throughout(Duration::from_secs(10), "it stays served", async || {
-        request_all(&client)
-    })
-    .await?;
-    assert_eq!(step_changes(&lab)?, steps);
-
-    node.netns()?.ip(&["link delete macvlan-host"])?;
-    ensure!(request_all(&client).is_err());
-    lab.kubectl(["annotate", "service", "web", "ferrolb.io/datapath=kube-proxy"])?;
-    wait_served(&client).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn is_not_blamed_for_a_vanished_client_that_a_pod_keeps_sending_to() -> Result<()> {
-    let lab = start().await?;
-    let (node, client) = (lab.node("n2")?, lab.client_host()?);
-    let (pod, _) = node.app_network("web")?;
-    let server = pod.run(|| Ok(UdpSocket::bind("0.0.0.0:9000")?))?;
-    server.set_read_timeout(Some(PATIENCE))?;
-    let port = r#"[{"op": "replace", "path": "/spec/ports/1/targetPort", "value": 9000}]"#;
-    lab.kubectl(["patch", "service", "web", "--type=json", "--patch", port])?;
-    let peer = eventually(SETTLING, "the pod hears the client", async || {
-        client
-            .netns()
-            .run(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"?", (VIPS[0], 80))?))?;
-        Ok(server.recv_from(&mut [0; 8])?.1)
-    })
-    .await?;
-    client.netns().ip(&["address flush dev eth0"])?;
-    node.as_host()?.forget_neighbor(peer.ip())?;
-    throughout(
-        Duration::from_secs(12),
-        "the proxy blames no client",
-        async || {
-            server.send_to(b"!", peer)?;
-            let reports = reports(node)?;
-            ensure!(reports.is_empty(), "{reports:?}");
-            Ok(())
-        },
-    )
-    .await?;
-    let entry = node.exec("ip", &["neighbor", "show", &peer.ip().to_string()])?;
-    ensure!(
-        entry.contains("INCOMPLETE") || entry.contains("FAILED"),
-        "{entry}"
-    );
-    Ok(())
+    #[tokio::test(flavor = "multi_thread")]
+    async fn is_not_blamed_for_a_vanished_client_that_a_pod_keeps_sending_to() -> Result<()> {
+        let lab = start().await?;
+        let (node, client) = (lab.node("n2")?, lab.client_host()?);
+        let (pod, _) = node.app_network("web")?;
+        let server = pod.run(|| Ok(UdpSocket::bind("0.0.0.0:9000")?))?;
+        server.set_read_timeout(Some(PATIENCE))?;
+        let port = r#"[{"op": "replace", "path": "/spec/ports/1/targetPort", "value": 9000}]"#;
+        lab.kubectl(["patch", "service", "web", "--type=json", "--patch", port])?;
+        let peer = eventually(SETTLING, "the pod hears the client", async || {
+            client
+                .netns()
+                .run(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"?", (VIPS[0], 80))?))?;
+            Ok(server.recv_from(&mut [0; 8])?.1)
+        })
+        .await?;
+        client.netns().ip(&["address flush dev eth0"])?;
+        node.as_host()?.forget_neighbor(peer.ip())?;
+        throughout(
+            Duration::from_secs(12),
+            "the proxy blames no client",
+            async || {
+                server.send_to(b"!", peer)?;
+                let reports = reports(node)?;
+                ensure!(reports.is_empty(), "{reports:?}");
+                Ok(())
+            },
+        )
+        .await?;
+        let entry = node.exec("ip", &["neighbor", "show", &peer.ip().to_string()])?;
+        ensure!(
+            entry.contains("INCOMPLETE") || entry.contains("FAILED"),
+            "{entry}"
+        );
+        Ok(())
+    }
 }
 
 /// `n1` owns the VIPs, and `n2` has the pod.

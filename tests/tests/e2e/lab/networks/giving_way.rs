@@ -31,31 +31,35 @@ const OTHER_ROUTE: &str = "ip link add wan0 up type veth peer name wan1; ip link
     ip route add default via 192.0.2.1 metric 100
     ip route replace default via 203.0.113.1; ip route add default via 2001:db8:2::1 metric 1";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn with_one_pod() -> Result<()> {
-    gives_way(&[OWNER]).await
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn with_a_pod_on_each_node() -> Result<()> {
-    gives_way(&NODES).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn not_to_a_network_policy_or_a_shared_firewall() -> Result<()> {
-    let lab = start(&[OWNER]).await?;
-    for (script, nodes) in [(NETWORK_POLICY, &[OWNER][..]), (FIREWALL, &NODES)] {
-        wait_direct(&lab).await?;
-        run(&lab, nodes, script)?;
-        wait_report(&lab, Cause::ForwardFilter).await?;
-        throughout(OBSERVATION, "the addresses stay", async || {
-            ensure!(owned(&lab).await? == VIPS.len());
-            Ok(())
-        })
-        .await?;
-        run(&lab, nodes, DELETE_TABLE)?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn with_one_pod() -> Result<()> {
+        gives_way(&[OWNER]).await
     }
-    Ok(())
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn with_a_pod_on_each_node() -> Result<()> {
+        gives_way(&NODES).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn not_to_a_network_policy_or_a_shared_firewall() -> Result<()> {
+        let lab = start(&[OWNER]).await?;
+        for (script, nodes) in [(NETWORK_POLICY, &[OWNER][..]), (FIREWALL, &NODES)] {
+            wait_direct(&lab).await?;
+            run(&lab, nodes, script)?;
+            wait_report(&lab, Cause::ForwardFilter).await?;
+            throughout(OBSERVATION, "the addresses stay", async || {
+                ensure!(owned(&lab).await? == VIPS.len());
+                Ok(())
+            })
+            .await?;
+            run(&lab, nodes, DELETE_TABLE)?;
+        }
+        Ok(())
+    }
 }
 
 async fn gives_way(pods: &[&str]) -> Result<()> {

@@ -34,14 +34,108 @@ async fn connect<'a>(lab: &'a Lab, node: &str) -> Result<Client<'a>> {
     Client::connect(lab, lab.remote_host()?, &VIPS, node).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_readiness_blip_keeps_connections_without_the_datapath() -> Result<()> {
-    fail_readiness_after_a_rolling_update(false).await
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_readiness_blip_keeps_connections_with_the_datapath() -> Result<()> {
-    fail_readiness_after_a_rolling_update(true).await
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_readiness_blip_keeps_connections_without_the_datapath() -> Result<()> {
+        fail_readiness_after_a_rolling_update(false).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_readiness_blip_keeps_connections_with_the_datapath() -> Result<()> {
+        fail_readiness_after_a_rolling_update(true).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_graceful_shutdown_keeps_connections_without_the_datapath() -> Result<()> {
+        shut_down_gracefully(false).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_graceful_shutdown_keeps_connections_with_the_datapath() -> Result<()> {
+        shut_down_gracefully(true).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_selector_switch_keeps_connections_without_the_datapath() -> Result<()> {
+        switch_selector(false).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_selector_switch_keeps_connections_with_the_datapath() -> Result<()> {
+        switch_selector(true).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn explain_says_why_an_address_waits() -> Result<()> {
+        let lab = start(&NODES, false).await?;
+        let shows = async |node: &str, reason: &str, has_deadline: bool| {
+            eventually(SETTLING, reason, async || {
+                let report = tokio::task::block_in_place(|| Plugin::of(&lab).json("explain web"))?;
+                let wait = &report["addresses"][0]["wait"];
+                ensure!(wait["node"] == node && wait["reason"] == reason, "{report}");
+                ensure!(wait["until"].is_string() == has_deadline, "{wait}");
+                Ok(())
+            })
+            .await
+        };
+        lab.node("n1")?.cut_management()?;
+        lab.block_port("n1")?;
+        shows("n1", "PodsNodeSilent", true).await?;
+        lab.heal_lan()?;
+        lab.node("n1")?.restore_management()?;
+        lab.run_app(WEB, &["n2"]).await?;
+        lab.terminate_app(WEB, "n1").await?;
+        shows("n2", "OpenConnections", false).await
+    }
+
+    /// As in a rollout with `maxUnavailable: 2`. The speaker of the pod's node returns last.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_restart_of_two_speakers_keeps_connections() -> Result<()> {
+        let lab = start(&NODES, false).await?;
+        let client = connect(&lab, "n1").await?;
+        let (n1, n2) = (lab.node("n1")?, lab.node("n2")?);
+        tokio::try_join!(n1.term_speaker(), n2.term_speaker())?;
+        n2.start_speaker()?;
+        client.stays_connected(4).await?;
+        n1.start_speaker()?;
+        n1.wait_speaker_ready().await?;
+        client.finish("n1").await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_router_restart_moves_no_address() -> Result<()> {
+        restart_router(&NODES, &[&["n3"], &["n1", "n2"]]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_router_restart_moves_no_address_to_a_static_route() -> Result<()> {
+        restart_router(&["n1", "n2"], &[&[], &["n1"]]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn starting_speakers_do_not_wait_for_a_node_without_the_interface() -> Result<()> {
+        let lab = start(&NODES, false).await?;
+        let patch = r#"[{"op": "add", "path": "/spec/layer2/0/interfaces", "value": ["eth0"]}]"#;
+        lab.kubectl(["patch", "addresspool", "lan", "--type=json", "--patch", patch])?;
+        lab.node("n1")?.netns()?.ip(&["link set eth0 name eth9"])?;
+        for vip in VIPS {
+            lab.wait_moved_from(vip, "n1").await?;
+            lab.wait_served(vip).await?;
+        }
+        for node in lab.nodes() {
+            node.term_speaker().await?;
+        }
+        let client = lab.client_host()?;
+        client.netns().ip(&["neigh flush dev eth0"])?;
+        for node in lab.nodes() {
+            node.start_speaker()?;
+        }
+        let request = || try_join_all(VIPS.map(|vip| client.http_get(vip, 80)));
+        as_soon_as(FAILOVER, "a new client is served", request).await?;
+        Ok(())
+    }
 }
 
 async fn fail_readiness_after_a_rolling_update(has_datapath: bool) -> Result<()> {
@@ -59,16 +153,6 @@ async fn fail_readiness_after_a_rolling_update(has_datapath: bool) -> Result<()>
     client.finish("n2").await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_graceful_shutdown_keeps_connections_without_the_datapath() -> Result<()> {
-    shut_down_gracefully(false).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_graceful_shutdown_keeps_connections_with_the_datapath() -> Result<()> {
-    shut_down_gracefully(true).await
-}
-
 async fn shut_down_gracefully(has_datapath: bool) -> Result<()> {
     let lab = start(&NODES, has_datapath).await?;
     let client = connect(&lab, "n1").await?;
@@ -78,16 +162,6 @@ async fn shut_down_gracefully(has_datapath: bool) -> Result<()> {
     client.finish("n2").await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_selector_switch_keeps_connections_without_the_datapath() -> Result<()> {
-    switch_selector(false).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_selector_switch_keeps_connections_with_the_datapath() -> Result<()> {
-    switch_selector(true).await
-}
-
 async fn switch_selector(has_datapath: bool) -> Result<()> {
     let lab = start(&NODES, has_datapath).await?;
     lab.run_app("green", &["n2"]).await?;
@@ -95,53 +169,6 @@ async fn switch_selector(has_datapath: bool) -> Result<()> {
     lab.patch_service(WEB, &json!({"spec": {"selector": {"app": "green"}}}))
         .await?;
     client.finish("n2").await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn explain_says_why_an_address_waits() -> Result<()> {
-    let lab = start(&NODES, false).await?;
-    let shows = async |node: &str, reason: &str, has_deadline: bool| {
-        eventually(SETTLING, reason, async || {
-            let report = tokio::task::block_in_place(|| Plugin::of(&lab).json("explain web"))?;
-            let wait = &report["addresses"][0]["wait"];
-            ensure!(wait["node"] == node && wait["reason"] == reason, "{report}");
-            ensure!(wait["until"].is_string() == has_deadline, "{wait}");
-            Ok(())
-        })
-        .await
-    };
-    lab.node("n1")?.cut_management()?;
-    lab.block_port("n1")?;
-    shows("n1", "PodsNodeSilent", true).await?;
-    lab.heal_lan()?;
-    lab.node("n1")?.restore_management()?;
-    lab.run_app(WEB, &["n2"]).await?;
-    lab.terminate_app(WEB, "n1").await?;
-    shows("n2", "OpenConnections", false).await
-}
-
-/// As in a rollout with `maxUnavailable: 2`. The speaker of the pod's node returns last.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_restart_of_two_speakers_keeps_connections() -> Result<()> {
-    let lab = start(&NODES, false).await?;
-    let client = connect(&lab, "n1").await?;
-    let (n1, n2) = (lab.node("n1")?, lab.node("n2")?);
-    tokio::try_join!(n1.term_speaker(), n2.term_speaker())?;
-    n2.start_speaker()?;
-    client.stays_connected(4).await?;
-    n1.start_speaker()?;
-    n1.wait_speaker_ready().await?;
-    client.finish("n1").await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_router_restart_moves_no_address() -> Result<()> {
-    restart_router(&NODES, &[&["n3"], &["n1", "n2"]]).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_router_restart_moves_no_address_to_a_static_route() -> Result<()> {
-    restart_router(&["n1", "n2"], &[&[], &["n1"]]).await
 }
 
 /// The groups lose their advertised IPv6 default routes for 3 s and 8 s. Other nodes have a static route.
@@ -164,28 +191,5 @@ async fn restart_router(nodes: &[&str], groups: &[&[&str]; 2]) -> Result<()> {
     client.finish("n1").await?;
     let after = lab.wait_owned(VIPS[1]).await?;
     ensure!(after == before, "{before:?} became {after:?}");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn starting_speakers_do_not_wait_for_a_node_without_the_interface() -> Result<()> {
-    let lab = start(&NODES, false).await?;
-    let patch = r#"[{"op": "add", "path": "/spec/layer2/0/interfaces", "value": ["eth0"]}]"#;
-    lab.kubectl(["patch", "addresspool", "lan", "--type=json", "--patch", patch])?;
-    lab.node("n1")?.netns()?.ip(&["link set eth0 name eth9"])?;
-    for vip in VIPS {
-        lab.wait_moved_from(vip, "n1").await?;
-        lab.wait_served(vip).await?;
-    }
-    for node in lab.nodes() {
-        node.term_speaker().await?;
-    }
-    let client = lab.client_host()?;
-    client.netns().ip(&["neigh flush dev eth0"])?;
-    for node in lab.nodes() {
-        node.start_speaker()?;
-    }
-    let request = || try_join_all(VIPS.map(|vip| client.http_get(vip, 80)));
-    as_soon_as(FAILOVER, "a new client is served", request).await?;
     Ok(())
 }

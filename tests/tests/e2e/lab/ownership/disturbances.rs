@@ -69,95 +69,103 @@ impl Drop for Hogs {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn loss_load_and_short_pauses_move_nothing() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    let before = lab.held_by(&OWNERS).await?;
-    let stays = async |what: &str| {
-        throughout(lasting(), what, async || {
-            // The queried speaker may itself be delayed.
-            let held = lab.wait_agreed(&OWNERS).await?;
-            ensure!(held == before, "{before:?} became {held:?}");
-            Ok(())
-        })
-        .await
-    };
+mod full {
+    use super::*;
 
-    lab.lose_percent(5)?;
-    stays("nothing moves while 5 % of all frames are lost").await?;
-    lab.heal_lan()?;
-
-    let hogs = Hogs::start();
-    stays("nothing moves while others want the processors").await?;
-    drop(hogs);
-
-    for pause in SHORT.into_iter().cycle().take(12) {
-        for node in OWNERS {
-            let node = lab.node(node)?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn stall_near_the_heartbeat_timeout_leaves_one_owner() -> Result<()> {
+        let lab = four_nodes().start().await?;
+        let [vip, _] = VIPS;
+        let owner = async || {
+            eventually(REACTION, "one node answers and all speakers agree", async || {
+                let mut held = lab.held_by(&OWNERS).await?;
+                let owner = held
+                    .remove(&vip)
+                    .context("the speakers have no record of the VIP")?
+                    .owner;
+                let answering = lab.answering(vip).await?;
+                ensure!(
+                    answering == [owner.as_str()],
+                    "{owner} owns it, {answering:?} answer"
+                );
+                Ok(owner)
+            })
+            .await
+        };
+        for pause in CLOSE.into_iter().cycle().take(sized(8, 24)) {
+            let owner = owner().await?;
+            let node = lab.node(&owner)?;
             node.freeze_speaker()?;
             sleep(pause).await;
             node.thaw_speaker()?;
         }
+        println!("{vip} went to {:?}", lab.wait_owned(vip).await?);
+        owner().await.map(drop)
     }
-    stays("nothing moved for short pauses").await
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn stall_near_the_heartbeat_timeout_leaves_one_owner() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    let [vip, _] = VIPS;
-    let owner = async || {
-        eventually(REACTION, "one node answers and all speakers agree", async || {
-            let mut held = lab.held_by(&OWNERS).await?;
-            let owner = held
-                .remove(&vip)
-                .context("the speakers have no record of the VIP")?
-                .owner;
-            let answering = lab.answering(vip).await?;
-            ensure!(
-                answering == [owner.as_str()],
-                "{owner} owns it, {answering:?} answer"
-            );
-            Ok(owner)
-        })
-        .await
-    };
-    for pause in CLOSE.into_iter().cycle().take(sized(8, 24)) {
-        let owner = owner().await?;
-        let node = lab.node(&owner)?;
-        node.freeze_speaker()?;
-        sleep(pause).await;
-        node.thaw_speaker()?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn flapping_link_moves_a_vip_once() -> Result<()> {
+        let lab = four_nodes().start().await?;
+        let [vip, _] = VIPS;
+        let before = lab.wait_owned(vip).await?;
+        let node = lab.node(&before.node)?;
+        for _ in 0..FLAPS {
+            node.cut_link()?;
+            sleep(Duration::from_millis(400)).await;
+            node.restore_link()?;
+            sleep(Duration::from_millis(400)).await;
+        }
+        let after = lab.wait_moved_from(vip, &before.node).await?;
+        lab.wait_candidate(&before.node).await?;
+        assert_eq!(lab.wait_owned(vip).await?, after, "the VIP must not fail back");
+        let mut takers = Vec::new();
+        for node in OWNERS {
+            takers.extend(acquisitions(&lab, vip, node)?.iter().map(|_| node));
+        }
+        assert_eq!(
+            takers.len(),
+            2,
+            "the VIP moved from {before:?} to {after:?} via {takers:?}"
+        );
+        check_reports(&lab, &[&before.node, &after.node]).await
     }
-    println!("{vip} went to {:?}", lab.wait_owned(vip).await?);
-    owner().await.map(drop)
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn flapping_link_moves_a_vip_once() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    let [vip, _] = VIPS;
-    let before = lab.wait_owned(vip).await?;
-    let node = lab.node(&before.node)?;
-    for _ in 0..FLAPS {
-        node.cut_link()?;
-        sleep(Duration::from_millis(400)).await;
-        node.restore_link()?;
-        sleep(Duration::from_millis(400)).await;
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn loss_load_and_short_pauses_move_nothing() -> Result<()> {
+            let lab = four_nodes().start().await?;
+            let before = lab.held_by(&OWNERS).await?;
+            let stays = async |what: &str| {
+                throughout(lasting(), what, async || {
+                    // The queried speaker may itself be delayed.
+                    let held = lab.wait_agreed(&OWNERS).await?;
+                    ensure!(held == before, "{before:?} became {held:?}");
+                    Ok(())
+                })
+                .await
+            };
+
+            lab.lose_percent(5)?;
+            stays("nothing moves while 5 % of all frames are lost").await?;
+            lab.heal_lan()?;
+
+            let hogs = Hogs::start();
+            stays("nothing moves while others want the processors").await?;
+            drop(hogs);
+
+            for pause in SHORT.into_iter().cycle().take(12) {
+                for node in OWNERS {
+                    let node = lab.node(node)?;
+                    node.freeze_speaker()?;
+                    sleep(pause).await;
+                    node.thaw_speaker()?;
+                }
+            }
+            stays("nothing moved for short pauses").await
+        }
     }
-    let after = lab.wait_moved_from(vip, &before.node).await?;
-    lab.wait_candidate(&before.node).await?;
-    assert_eq!(lab.wait_owned(vip).await?, after, "the VIP must not fail back");
-    let mut takers = Vec::new();
-    for node in OWNERS {
-        takers.extend(acquisitions(&lab, vip, node)?.iter().map(|_| node));
-    }
-    assert_eq!(
-        takers.len(),
-        2,
-        "the VIP moved from {before:?} to {after:?} via {takers:?}"
-    );
-    check_reports(&lab, &[&before.node, &after.node]).await
 }
 
 /// Checks that each speaker's move counters match its log for every reason, and are nonzero on these

@@ -115,26 +115,30 @@ async fn fails_over_when_the_speaker_dies_hangs_or_loses_its_link() -> Result<()
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn owner_hands_over_on_link_loss_if_gossip_still_works() -> Result<()> {
-    let flags = ["--gossip-advertise=MANAGEMENT", "--failover-profile=relaxed"];
-    let lab = four_nodes().speakers(&flags).start().await?;
-    let [vip, _] = VIPS;
-    let before = lab.wait_owned(vip).await?;
-    let prober = lab.probe(vip).await?;
-    let node = lab.node(&before.node)?;
-    node.cut_link()?;
-    let after = lab.wait_moved_from(vip, &before.node).await?;
-    assert_eq!(
-        after.reason, "Ineligible",
-        "expected a handover rather than a failover"
-    );
-    let outage = prober.stop_after_failover().await?.longest_outage();
-    ensure!(outage < AT_ONCE, "the outage lasted {outage:?}");
-    node.restore_link()?;
-    lab.wait_candidate(&before.node).await?;
-    assert_eq!(lab.wait_owned(vip).await?, after, "the VIP must not fail back");
-    Ok(())
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn owner_hands_over_on_link_loss_if_gossip_still_works() -> Result<()> {
+        let flags = ["--gossip-advertise=MANAGEMENT", "--failover-profile=relaxed"];
+        let lab = four_nodes().speakers(&flags).start().await?;
+        let [vip, _] = VIPS;
+        let before = lab.wait_owned(vip).await?;
+        let prober = lab.probe(vip).await?;
+        let node = lab.node(&before.node)?;
+        node.cut_link()?;
+        let after = lab.wait_moved_from(vip, &before.node).await?;
+        assert_eq!(
+            after.reason, "Ineligible",
+            "expected a handover rather than a failover"
+        );
+        let outage = prober.stop_after_failover().await?.longest_outage();
+        ensure!(outage < AT_ONCE, "the outage lasted {outage:?}");
+        node.restore_link()?;
+        lab.wait_candidate(&before.node).await?;
+        assert_eq!(lab.wait_owned(vip).await?, after, "the VIP must not fail back");
+        Ok(())
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -56,24 +56,28 @@ const PROTECTED: [(Fault, Expect); 2] = [
     (Fault::Dies, Expect::MovedWithin(1)),
 ];
 
-#[tokio::test(flavor = "multi_thread")]
-async fn slow_owner_keeps_its_connections_on_three_nodes() -> Result<()> {
-    check(&start(3, &[]).await?, &UNPROTECTED, None).await
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn slow_owner_keeps_its_connections_on_two_nodes() -> Result<()> {
-    check(&start(2, &[]).await?, &UNPROTECTED, None).await
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn slow_owner_keeps_its_connections_on_three_nodes() -> Result<()> {
+        check(&start(3, &[]).await?, &UNPROTECTED, None).await
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn slow_owner_is_awaited_only_after_a_step_down_on_three_nodes() -> Result<()> {
-    check_with_datapath(3).await
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn slow_owner_keeps_its_connections_on_two_nodes() -> Result<()> {
+        check(&start(2, &[]).await?, &UNPROTECTED, None).await
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn slow_owner_is_awaited_only_after_a_step_down_on_two_nodes() -> Result<()> {
-    check_with_datapath(2).await
+    #[tokio::test(flavor = "multi_thread")]
+    async fn slow_owner_is_awaited_only_after_a_step_down_on_three_nodes() -> Result<()> {
+        check_with_datapath(3).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn slow_owner_is_awaited_only_after_a_step_down_on_two_nodes() -> Result<()> {
+        check_with_datapath(2).await
+    }
 }
 
 async fn start(nodes: u8, flags: &[&str]) -> Result<Lab> {

@@ -134,46 +134,50 @@ async fn rolling_restart_is_lossless() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_new_connection_is_lost_while_addresses_move() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    for vip in VIPS {
-        let caller = lab.client_host()?.call(vip, 80);
-        for _ in 0..called_moves() {
-            let owner = lab.wait_owned(vip).await?.node;
-            lab.move_off_owner(vip, &owner).await?;
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_new_connection_is_lost_while_addresses_move() -> Result<()> {
+        let lab = four_nodes().start().await?;
+        for vip in VIPS {
+            let caller = lab.client_host()?.call(vip, 80);
+            for _ in 0..called_moves() {
+                let owner = lab.wait_owned(vip).await?.node;
+                lab.move_off_owner(vip, &owner).await?;
+            }
+            let calls = caller.stop()?;
+            println!("{vip}: {calls:?}");
+            ensure!(calls.lost.is_empty(), "{vip}: {calls:?}");
+            ensure!(calls.answered > 10 * called_moves(), "{vip}: {calls:?}");
+            // One connection may be open while the client switches to the next owner.
+            ensure!(calls.broken.len() <= called_moves(), "{vip}: {calls:?}");
         }
-        let calls = caller.stop()?;
-        println!("{vip}: {calls:?}");
-        ensure!(calls.lost.is_empty(), "{vip}: {calls:?}");
-        ensure!(calls.answered > 10 * called_moves(), "{vip}: {calls:?}");
-        // One connection may be open while the client switches to the next owner.
-        ensure!(calls.broken.len() <= called_moves(), "{vip}: {calls:?}");
+        Ok(())
     }
-    Ok(())
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_datagram_is_lost_when_the_owners_proxy_hangs() -> Result<()> {
-    let lab = four_nodes()
-        .speakers(&["--proxy-health-url=http://127.0.0.1:10256/healthz"])
-        .start()
-        .await?;
-    let [vip, _] = VIPS;
-    let before = lab.wait_owned(vip).await?;
-    let prober = lab.probe(vip).await?;
-    lab.node(&before.node)?.freeze_proxy()?;
-    let after = lab.wait_moved_from(vip, &before.node).await?;
-    prober.wait_for_answers(AFTERWARDS, FAILOVER).await?;
-    let report = prober.stop()?;
-    assert_eq!(report.lost(), 0, "{:?}", report.outages());
-    assert_eq!(after.reason, "Ineligible");
-    lab.node(&before.node)?.thaw_proxy()?;
-    lab.wait_candidate(&before.node).await?;
-    assert_eq!(lab.wait_owned(vip).await?, after, "the VIP must not fail back");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_datagram_is_lost_when_the_owners_proxy_hangs() -> Result<()> {
+        let lab = four_nodes()
+            .speakers(&["--proxy-health-url=http://127.0.0.1:10256/healthz"])
+            .start()
+            .await?;
+        let [vip, _] = VIPS;
+        let before = lab.wait_owned(vip).await?;
+        let prober = lab.probe(vip).await?;
+        lab.node(&before.node)?.freeze_proxy()?;
+        let after = lab.wait_moved_from(vip, &before.node).await?;
+        prober.wait_for_answers(AFTERWARDS, FAILOVER).await?;
+        let report = prober.stop()?;
+        assert_eq!(report.lost(), 0, "{:?}", report.outages());
+        assert_eq!(after.reason, "Ineligible");
+        lab.node(&before.node)?.thaw_proxy()?;
+        lab.wait_candidate(&before.node).await?;
+        assert_eq!(lab.wait_owned(vip).await?, after, "the VIP must not fail back");
 
-    let downtime = std::time::Duration::from_secs(4);
-    lab.node(&after.node)?.restart_proxy(downtime).await?;
-    assert_eq!(lab.wait_owned(vip).await?, after, "a proxy restart moves nothing");
-    Ok(())
+        let downtime = std::time::Duration::from_secs(4);
+        lab.node(&after.node)?.restart_proxy(downtime).await?;
+        assert_eq!(lab.wait_owned(vip).await?, after, "a proxy restart moves nothing");
+        Ok(())
+    }
 }

@@ -28,14 +28,18 @@ enum Interruption {
     Carrier(u64),
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn two_nodes_keep_their_vips_and_connections() -> Result<()> {
-    keep_vips_and_connections(2).await
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_keep_their_vips_and_connections() -> Result<()> {
-    keep_vips_and_connections(3).await
+    #[tokio::test(flavor = "multi_thread")]
+    async fn two_nodes_keep_their_vips_and_connections() -> Result<()> {
+        keep_vips_and_connections(2).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn three_nodes_keep_their_vips_and_connections() -> Result<()> {
+        keep_vips_and_connections(3).await
+    }
 }
 
 async fn keep_vips_and_connections(nodes: u8) -> Result<()> {

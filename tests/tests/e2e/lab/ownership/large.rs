@@ -13,39 +13,47 @@ const VIPS: u16 = 10_000;
 /// Timeout for the state transfer. `cargo xtask bench restart` measures the actual time.
 const LEARNED: Duration = Duration::from_secs(10);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_vips_survive_speaker_restart_during_api_outage() -> Result<()> {
-    let nodes = u8::try_from(OWNERS.len())?;
-    let lab = Lab::builder().bare_nodes(nodes).crds().start().await?;
-    for family in Family::ALL {
-        lab.create_claims_of(family, VIPS / 2).await?;
-    }
-    lab.start_speakers(&[]).await?;
-    lab.wait_announced(VIPS).await?;
+mod full {
+    use super::*;
 
-    lab.api_server().stop()?;
-    let [.., restarted] = OWNERS;
-    let node = lab.node(restarted)?;
-    node.kill_speaker()?;
-    lab.wait_announced(VIPS).await?;
-    node.start_speaker()?;
-    let held = eventually(
-        LEARNED,
-        "the restarted speaker has synced ownership",
-        async || {
-            let held = lab.held_by(&OWNERS).await?;
-            ensure!(
-                held.len() == usize::from(VIPS),
-                "unexpected VIP count: {}",
-                held.len()
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn ten_thousand_vips_survive_speaker_restart_during_api_outage() -> Result<()> {
+            let nodes = u8::try_from(OWNERS.len())?;
+            let lab = Lab::builder().bare_nodes(nodes).crds().start().await?;
+            for family in Family::ALL {
+                lab.create_claims_of(family, VIPS / 2).await?;
+            }
+            lab.start_speakers(&[]).await?;
+            lab.wait_announced(VIPS).await?;
+
+            lab.api_server().stop()?;
+            let [.., restarted] = OWNERS;
+            let node = lab.node(restarted)?;
+            node.kill_speaker()?;
+            lab.wait_announced(VIPS).await?;
+            node.start_speaker()?;
+            let held = eventually(
+                LEARNED,
+                "the restarted speaker has synced ownership",
+                async || {
+                    let held = lab.held_by(&OWNERS).await?;
+                    ensure!(
+                        held.len() == usize::from(VIPS),
+                        "unexpected VIP count: {}",
+                        held.len()
+                    );
+                    Ok(held)
+                },
             );
-            Ok(held)
-        },
-    );
-    let held = held.await?;
-    assert!(
-        held.values().all(|held| held.owner != restarted),
-        "the restarted speaker must not take owned VIPs"
-    );
-    Ok(())
+            let held = held.await?;
+            assert!(
+                held.values().all(|held| held.owner != restarted),
+                "the restarted speaker must not take owned VIPs"
+            );
+            Ok(())
+        }
+    }
 }

@@ -44,59 +44,63 @@ async fn check_refused(lab: &Lab, vip: IpAddr) -> Result<()> {
     Err(error.context(format!("{vip} is not refused")))
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_datagram_is_lost_while_the_endpoints_of_a_local_service_move() -> Result<()> {
-    let (lab, vips) = start().await?;
-    let mut probers = Vec::new();
-    for vip in &vips {
-        probers.push(lab.probe(*vip).await?);
-    }
-    let nodes = OWNERS.into_iter().cycle();
-    for (round, (old, new)) in nodes.clone().zip(nodes.skip(1)).take(sized(2, 6)).enumerate() {
-        // The node is drained before its workload is moved.
-        let is_drained = round % 2 == 1;
-        if is_drained {
-            lab.kubectl(["annotate", "node", old, "ferrolb.io/drain="])?;
-        }
-        // As in a Deployment, the old replica terminates once the new one is Ready.
-        lab.run_app(SERVICE, &[new]).await?;
-        lab.terminate_app(SERVICE, old).await?;
-        for vip in &vips {
-            assert_eq!(lab.wait_moved_from(*vip, old).await?.node, new);
-        }
-        lab.stop_app(SERVICE, old).await?;
-        if is_drained {
-            lab.kubectl(["annotate", "node", old, "ferrolb.io/drain-"])?;
-        }
-    }
-    for prober in probers {
-        prober.wait_for_answers(AFTERWARDS, FAILOVER).await?;
-        prober.stop_lossless()?;
-    }
-    Ok(())
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn replacing_the_only_replica_moves_nothing_and_clients_are_refused_meanwhile() -> Result<()> {
-    let (lab, vips) = start().await?;
-    let mut before = Vec::new();
-    for vip in &vips {
-        before.push(lab.wait_owned(*vip).await?);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_datagram_is_lost_while_the_endpoints_of_a_local_service_move() -> Result<()> {
+        let (lab, vips) = start().await?;
+        let mut probers = Vec::new();
+        for vip in &vips {
+            probers.push(lab.probe(*vip).await?);
+        }
+        let nodes = OWNERS.into_iter().cycle();
+        for (round, (old, new)) in nodes.clone().zip(nodes.skip(1)).take(sized(2, 6)).enumerate() {
+            // The node is drained before its workload is moved.
+            let is_drained = round % 2 == 1;
+            if is_drained {
+                lab.kubectl(["annotate", "node", old, "ferrolb.io/drain="])?;
+            }
+            // As in a Deployment, the old replica terminates once the new one is Ready.
+            lab.run_app(SERVICE, &[new]).await?;
+            lab.terminate_app(SERVICE, old).await?;
+            for vip in &vips {
+                assert_eq!(lab.wait_moved_from(*vip, old).await?.node, new);
+            }
+            lab.stop_app(SERVICE, old).await?;
+            if is_drained {
+                lab.kubectl(["annotate", "node", old, "ferrolb.io/drain-"])?;
+            }
+        }
+        for prober in probers {
+            prober.wait_for_answers(AFTERWARDS, FAILOVER).await?;
+            prober.stop_lossless()?;
+        }
+        Ok(())
     }
-    lab.terminate_app(SERVICE, OWNERS[0]).await?;
-    for vip in &vips {
-        lab.client_host()?.http_get(*vip, 80).await?;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn replacing_the_only_replica_moves_nothing_and_clients_are_refused_meanwhile() -> Result<()> {
+        let (lab, vips) = start().await?;
+        let mut before = Vec::new();
+        for vip in &vips {
+            before.push(lab.wait_owned(*vip).await?);
+        }
+        lab.terminate_app(SERVICE, OWNERS[0]).await?;
+        for vip in &vips {
+            lab.client_host()?.http_get(*vip, 80).await?;
+        }
+        lab.stop_app(SERVICE, OWNERS[0]).await?;
+        for vip in &vips {
+            eventually(REACTION, &format!("{vip} is refused"), async || {
+                check_refused(&lab, *vip).await
+            })
+            .await?;
+        }
+        lab.run_app(SERVICE, &OWNERS[..1]).await?;
+        for (vip, before) in vips.iter().zip(before) {
+            assert_eq!(lab.wait_served(*vip).await?, before);
+        }
+        Ok(())
     }
-    lab.stop_app(SERVICE, OWNERS[0]).await?;
-    for vip in &vips {
-        eventually(REACTION, &format!("{vip} is refused"), async || {
-            check_refused(&lab, *vip).await
-        })
-        .await?;
-    }
-    lab.run_app(SERVICE, &OWNERS[..1]).await?;
-    for (vip, before) in vips.iter().zip(before) {
-        assert_eq!(lab.wait_served(*vip).await?, before);
-    }
-    Ok(())
 }

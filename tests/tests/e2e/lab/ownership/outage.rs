@@ -132,51 +132,55 @@ async fn an_api_server_outage_moves_nothing_and_stops_no_failover() -> Result<()
     writes::wait_quiet(&lab.client(), QUIET, REACTION).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn speaker_restarted_during_api_outage_can_take_over() -> Result<()> {
-    let lab = four_monitored_nodes().start().await?;
-    let [restarted, others @ ..] = OWNERS;
-    lab.run_app(LOCAL, &others[..1]).await?;
-    let spec = json!({ "externalTrafficPolicy": "Local" });
-    lab.create_load_balancer(LOCAL, spec).await?;
-    let elsewhere = lab.wait_addresses(LOCAL, 2).await?;
-    for vip in &elsewhere {
-        assert_eq!(lab.wait_served(*vip).await?.node, others[0]);
-    }
-    lab.api_server().stop()?;
-    let node = lab.node(restarted)?;
-    node.kill_speaker()?;
-    node.start_speaker()?;
-    eventually(
-        REACTION,
-        "the speaker has the cluster state from its peers",
-        async || {
-            ensure!(
-                lab.speaker_state(restarted).await?["isSynced"] == true,
-                "not synced yet"
-            );
-            Ok(())
-        },
-    )
-    .await?;
-    for other in others {
-        lab.node(other)?.kill_speaker()?;
-    }
-    let client = lab.client_host()?;
-    for vip in VIPS {
-        client.forget_neighbor(vip)?;
-        eventually(FAILOVER, &format!("{vip} is served"), async || {
-            client.http_get(vip, 80).await
-        })
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn speaker_restarted_during_api_outage_can_take_over() -> Result<()> {
+        let lab = four_monitored_nodes().start().await?;
+        let [restarted, others @ ..] = OWNERS;
+        lab.run_app(LOCAL, &others[..1]).await?;
+        let spec = json!({ "externalTrafficPolicy": "Local" });
+        lab.create_load_balancer(LOCAL, spec).await?;
+        let elsewhere = lab.wait_addresses(LOCAL, 2).await?;
+        for vip in &elsewhere {
+            assert_eq!(lab.wait_served(*vip).await?.node, others[0]);
+        }
+        lab.api_server().stop()?;
+        let node = lab.node(restarted)?;
+        node.kill_speaker()?;
+        node.start_speaker()?;
+        eventually(
+            REACTION,
+            "the speaker has the cluster state from its peers",
+            async || {
+                ensure!(
+                    lab.speaker_state(restarted).await?["isSynced"] == true,
+                    "not synced yet"
+                );
+                Ok(())
+            },
+        )
         .await?;
-        let mac = client.neighbor(vip)?;
-        ensure!(mac == Some(node.lan().mac()), "{vip} is at {mac:?}");
+        for other in others {
+            lab.node(other)?.kill_speaker()?;
+        }
+        let client = lab.client_host()?;
+        for vip in VIPS {
+            client.forget_neighbor(vip)?;
+            eventually(FAILOVER, &format!("{vip} is served"), async || {
+                client.http_get(vip, 80).await
+            })
+            .await?;
+            let mac = client.neighbor(vip)?;
+            ensure!(mac == Some(node.lan().mac()), "{vip} is at {mac:?}");
+        }
+        for vip in elsewhere {
+            let withheld = lab.withheld(restarted, vip).await?;
+            ensure!(withheld == "NoLocalEndpoint", "{vip} is withheld for {withheld}");
+        }
+        lab.api_server().start().await
     }
-    for vip in elsewhere {
-        let withheld = lab.withheld(restarted, vip).await?;
-        ensure!(withheld == "NoLocalEndpoint", "{vip} is withheld for {withheld}");
-    }
-    lab.api_server().start().await
 }
 
 /// Adds the other Services; returns all VIPs.

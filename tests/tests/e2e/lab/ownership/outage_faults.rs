@@ -22,47 +22,51 @@ const FAULTS: [Fault; 4] = [Fault::Leaves, Fault::Killed, Fault::Frozen, Fault::
 /// The longest that a speaker hangs.
 const HANGS: Duration = Duration::from_secs(60);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn speakers_fail_and_rejoin_during_api_outage() -> Result<()> {
-    let lasting = Duration::from_secs(number("FERROLB_AWAY_SECONDS")?.unwrap_or_default());
-    let lab = four_monitored_nodes().start().await?;
-    lab.api_server().stop()?;
-    let began = clock::now();
-    let (mut rounds, mut injector) = (0, Injector::default());
-    while rounds < FAULTS.len() || began.elapsed() < lasting {
-        let vip = VIPS[rounds / FAULTS.len() % 2];
-        // Each hang is longer than the last, while time remains.
-        let away = (began.elapsed() / 4).min(HANGS);
-        let is_measured = happens(&lab, &mut injector, FAULTS[rounds % FAULTS.len()], vip, away)
-            .await
-            .with_context(|| format!("round {rounds}, after {:?}", began.elapsed()))?;
-        rounds += usize::from(is_measured);
-    }
-    let held = lab.held_by(&OWNERS).await?;
-    println!(
-        "{rounds} owners went, in {:?} without an API server",
-        began.elapsed()
-    );
+mod full {
+    use super::*;
 
-    lab.api_server().start().await?;
-    for (vip, held) in held {
-        eventually(
-            REACTION,
-            &format!("the claim of {vip} reports {held:?}"),
-            async || {
-                let owned = lab.owned(vip).await?;
-                let is_told = owned.node == held.owner && u64::try_from(owned.epoch)? == held.epoch;
-                ensure!(is_told, "the claim reports {owned:?}");
-                let is_logged = acquisitions(&lab, vip, &held.owner)?
-                    .iter()
-                    .any(|change| change["reason"] == owned.reason);
-                ensure!(is_logged, "{} has logged no such reason: {owned:?}", held.owner);
-                Ok(())
-            },
-        )
-        .await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn speakers_fail_and_rejoin_during_api_outage() -> Result<()> {
+        let lasting = Duration::from_secs(number("FERROLB_AWAY_SECONDS")?.unwrap_or_default());
+        let lab = four_monitored_nodes().start().await?;
+        lab.api_server().stop()?;
+        let began = clock::now();
+        let (mut rounds, mut injector) = (0, Injector::default());
+        while rounds < FAULTS.len() || began.elapsed() < lasting {
+            let vip = VIPS[rounds / FAULTS.len() % 2];
+            // Each hang is longer than the last, while time remains.
+            let away = (began.elapsed() / 4).min(HANGS);
+            let is_measured = happens(&lab, &mut injector, FAULTS[rounds % FAULTS.len()], vip, away)
+                .await
+                .with_context(|| format!("round {rounds}, after {:?}", began.elapsed()))?;
+            rounds += usize::from(is_measured);
+        }
+        let held = lab.held_by(&OWNERS).await?;
+        println!(
+            "{rounds} owners went, in {:?} without an API server",
+            began.elapsed()
+        );
+
+        lab.api_server().start().await?;
+        for (vip, held) in held {
+            eventually(
+                REACTION,
+                &format!("the claim of {vip} reports {held:?}"),
+                async || {
+                    let owned = lab.owned(vip).await?;
+                    let is_told = owned.node == held.owner && u64::try_from(owned.epoch)? == held.epoch;
+                    ensure!(is_told, "the claim reports {owned:?}");
+                    let is_logged = acquisitions(&lab, vip, &held.owner)?
+                        .iter()
+                        .any(|change| change["reason"] == owned.reason);
+                    ensure!(is_logged, "{} has logged no such reason: {owned:?}", held.owner);
+                    Ok(())
+                },
+            )
+            .await?;
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Removes and restores the owner. The VIP must move once, without packet loss if the shutdown is graceful.

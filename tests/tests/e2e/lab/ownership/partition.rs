@@ -27,66 +27,85 @@ const WHILE_CLOSED: u64 = 2_000;
 /// last seconds.
 const DEFENDED: Duration = Duration::from_secs(2);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn blocked_gossip_port_falls_back_to_layer2_frames() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    lab.separate().await?;
-    let before = lab.held_by(&OWNERS).await?;
-    let client = lab.client_host()?;
-    let mut probers = Vec::new();
-    for vip in VIPS {
-        probers.push(client.probe(vip, 80, PROBE_INTERVAL)?);
-    }
-    lab.close_gossip_port()?;
-    for prober in &probers {
-        prober.wait_for_answers(WHILE_CLOSED, REACTION).await?;
-    }
-    assert_eq!(
-        lab.held_by(&OWNERS).await?,
-        before,
-        "gossip continues over layer 2, so no VIP should move"
-    );
-    for prober in probers {
-        prober.stop_lossless()?;
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn blocked_gossip_port_falls_back_to_layer2_frames() -> Result<()> {
+        let lab = four_nodes().start().await?;
+        lab.separate().await?;
+        let before = lab.held_by(&OWNERS).await?;
+        let client = lab.client_host()?;
+        let mut probers = Vec::new();
+        for vip in VIPS {
+            probers.push(client.probe(vip, 80, PROBE_INTERVAL)?);
+        }
+        lab.close_gossip_port()?;
+        for prober in &probers {
+            prober.wait_for_answers(WHILE_CLOSED, REACTION).await?;
+        }
+        assert_eq!(
+            lab.held_by(&OWNERS).await?,
+            before,
+            "gossip continues over layer 2, so no VIP should move"
+        );
+        for prober in probers {
+            prober.stop_lossless()?;
+        }
+
+        let [vip, _] = VIPS;
+        let owner = before[&vip].owner.clone();
+        let prober = lab.probe(vip).await?;
+        Fault::Killed.inject_for(lab.node(&owner)?, &client, vip).await?;
+        let after = lab.wait_moved_from(vip, &owner).await?;
+        assert_eq!(after.reason, "NodeDown");
+        println!(
+            "failover by frames: {:?}",
+            prober.stop_after_failover().await?.longest_outage()
+        );
+        Ok(())
     }
 
-    let [vip, _] = VIPS;
-    let owner = before[&vip].owner.clone();
-    let prober = lab.probe(vip).await?;
-    Fault::Killed.inject_for(lab.node(&owner)?, &client, vip).await?;
-    let after = lab.wait_moved_from(vip, &owner).await?;
-    assert_eq!(after.reason, "NodeDown");
-    println!(
-        "failover by frames: {:?}",
-        prober.stop_after_failover().await?.longest_outage()
-    );
-    Ok(())
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn split_brain_without_gossip_converges_to_one_owner() -> Result<()> {
+        let lab = four_nodes().start().await?;
+        lab.close_all_gossip()?;
+        eventually(FAILOVER, "every speaker believes to be alone", async || {
+            for node in OWNERS {
+                ensure!(lab.is_alone(node).await?, "{node} still has peers");
+            }
+            Ok(())
+        })
+        .await?;
+        // The packet oracle checks how long two nodes answer.
+        stays_one(&lab, Duration::from_secs(sized(4, 10))).await?;
+        // A speaker that starts now has had no contact with its peers.
+        for &name in sized(&OWNERS[..1], &OWNERS) {
+            let node = lab.node(name)?;
+            node.kill_speaker()?;
+            node.start_speaker()?;
+            node.wait_speaker_ready().await?;
+            stays_one(&lab, Duration::from_secs(2)).await?;
+        }
+        lab.heal_lan()?;
+        lab.wait_agreed(&OWNERS).await?;
+        Ok(())
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn split_brain_without_gossip_converges_to_one_owner() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    lab.close_all_gossip()?;
-    eventually(FAILOVER, "every speaker believes to be alone", async || {
-        for node in OWNERS {
-            ensure!(lab.is_alone(node).await?, "{node} still has peers");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn node_that_cannot_receive_takes_vips_only_briefly() -> Result<()> {
+        let lab = four_nodes().start().await?;
+        // The tie-break depends on both owners.
+        for &deaf in sized(&["n1", "n3"][..], &OWNERS) {
+            for vip in VIPS {
+                if lab.wait_owned(vip).await?.node == deaf {
+                    lab.move_off_owner(vip, deaf).await?;
+                }
+            }
+            takes_for_a_moment_only(&lab, deaf).await?;
         }
         Ok(())
-    })
-    .await?;
-    // The packet oracle checks how long two nodes answer.
-    stays_one(&lab, Duration::from_secs(sized(4, 10))).await?;
-    // A speaker that starts now has had no contact with its peers.
-    for &name in sized(&OWNERS[..1], &OWNERS) {
-        let node = lab.node(name)?;
-        node.kill_speaker()?;
-        node.start_speaker()?;
-        node.wait_speaker_ready().await?;
-        stays_one(&lab, Duration::from_secs(2)).await?;
     }
-    lab.heal_lan()?;
-    lab.wait_agreed(&OWNERS).await?;
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,21 +154,6 @@ async fn a_split_lan_is_served_on_both_sides_and_heals_to_one_owner() -> Result<
                 .await?;
             }
         }
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn node_that_cannot_receive_takes_vips_only_briefly() -> Result<()> {
-    let lab = four_nodes().start().await?;
-    // The tie-break depends on both owners.
-    for &deaf in sized(&["n1", "n3"][..], &OWNERS) {
-        for vip in VIPS {
-            if lab.wait_owned(vip).await?.node == deaf {
-                lab.move_off_owner(vip, deaf).await?;
-            }
-        }
-        takes_for_a_moment_only(&lab, deaf).await?;
     }
     Ok(())
 }

@@ -35,90 +35,94 @@ async fn moves(
     Ok(after.node)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn requested_moves_are_lossless() -> Result<()> {
-    let lab = four_nodes().speakers(&["--drain-cordoned"]).start().await?;
-    let vip = VIPS[0];
-    let claim = claim_name(vip);
+mod full {
+    use super::*;
 
-    // The pool prefers a node other than the owner.
-    let mut wanted = "";
-    let preferred = moves(&lab, vip, "Preferred", async |from| {
-        wanted = other_than(from)?;
-        let prefer = format!(
-            r#"[{{"op": "add", "path": "/spec/layer2/0/preferredNodes", "value": [{{"weight": 10,
+    #[tokio::test(flavor = "multi_thread")]
+    async fn requested_moves_are_lossless() -> Result<()> {
+        let lab = four_nodes().speakers(&["--drain-cordoned"]).start().await?;
+        let vip = VIPS[0];
+        let claim = claim_name(vip);
+
+        // The pool prefers a node other than the owner.
+        let mut wanted = "";
+        let preferred = moves(&lab, vip, "Preferred", async |from| {
+            wanted = other_than(from)?;
+            let prefer = format!(
+                r#"[{{"op": "add", "path": "/spec/layer2/0/preferredNodes", "value": [{{"weight": 10,
                 "selector": {{"matchLabels": {{"kubernetes.io/hostname": "{wanted}"}}}}}}]}}]"#
+            );
+            lab.kubectl(["patch", "addresspool", "lan", "--type=json", "--patch", &prefer])
+                .map(drop)
+        })
+        .await?;
+        ensure!(
+            preferred == wanted,
+            "{wanted} is preferred, but the VIP moved to {preferred}"
         );
-        lab.kubectl(["patch", "addresspool", "lan", "--type=json", "--patch", &prefer])
-            .map(drop)
-    })
-    .await?;
-    ensure!(
-        preferred == wanted,
-        "{wanted} is preferred, but the VIP moved to {preferred}"
-    );
-    wait_nodes(&lab, 1).await?;
+        wait_nodes(&lab, 1).await?;
 
-    // Both VIPs are now on that node. Without the preference, the pool is rebalanced.
-    let drop_preference = r#"[{"op": "remove", "path": "/spec/layer2/0/preferredNodes"}]"#;
-    lab.kubectl([
-        "patch",
-        "addresspool",
-        "lan",
-        "--type=json",
-        "--patch",
-        drop_preference,
-    ])?;
-    let mut probers = Vec::new();
-    for vip in VIPS {
-        probers.push(lab.probe_beside(vip).await?);
+        // Both VIPs are now on that node. Without the preference, the pool is rebalanced.
+        let drop_preference = r#"[{"op": "remove", "path": "/spec/layer2/0/preferredNodes"}]"#;
+        lab.kubectl([
+            "patch",
+            "addresspool",
+            "lan",
+            "--type=json",
+            "--patch",
+            drop_preference,
+        ])?;
+        let mut probers = Vec::new();
+        for vip in VIPS {
+            probers.push(lab.probe_beside(vip).await?);
+        }
+        lab.kubectl(["annotate", "addresspool", "lan", "ferrolb.io/rebalance="])?;
+        wait_nodes(&lab, 2).await?;
+        let mut reasons = Vec::new();
+        for (prober, vip) in probers.into_iter().zip(VIPS) {
+            prober.wait_for_answers(100, REACTION).await?;
+            prober.stop_lossless()?;
+            reasons.push(lab.wait_owned(vip).await?.reason);
+        }
+        ensure!(
+            reasons.contains(&"Rebalanced".to_owned()),
+            "they are where they are by {reasons:?}"
+        );
+        lab.kubectl(["annotate", "addresspool", "lan", "ferrolb.io/rebalance-"])?;
+
+        // An operator requests a node.
+        let arrived = moves(&lab, vip, "Requested", async |from| {
+            wanted = other_than(from)?;
+            let request = format!("ferrolb.io/move-to={wanted}");
+            lab.kubectl(["annotate", "addressclaim", &claim, &request])
+                .map(drop)
+        })
+        .await?;
+        ensure!(
+            arrived == wanted,
+            "requested {wanted}, but the VIP moved to {arrived}"
+        );
+        lab.kubectl(["annotate", "addressclaim", &claim, "ferrolb.io/move-to-"])?;
+
+        // The node is drained, and no VIP returns to it.
+        let next = moves(&lab, vip, "Drain", async |from| {
+            lab.kubectl(["annotate", "node", from, "ferrolb.io/drain="])
+                .map(drop)
+        })
+        .await?;
+        lab.kubectl(["annotate", "node", &arrived, "ferrolb.io/drain-"])?;
+        lab.wait_candidate(&arrived).await?;
+        ensure!(
+            lab.wait_owned(vip).await?.node == next,
+            "the VIP must not fail back"
+        );
+
+        moves(&lab, vip, "Drain", async |from| {
+            lab.kubectl(["cordon", from]).map(drop)
+        })
+        .await?;
+        Ok(())
     }
-    lab.kubectl(["annotate", "addresspool", "lan", "ferrolb.io/rebalance="])?;
-    wait_nodes(&lab, 2).await?;
-    let mut reasons = Vec::new();
-    for (prober, vip) in probers.into_iter().zip(VIPS) {
-        prober.wait_for_answers(100, REACTION).await?;
-        prober.stop_lossless()?;
-        reasons.push(lab.wait_owned(vip).await?.reason);
-    }
-    ensure!(
-        reasons.contains(&"Rebalanced".to_owned()),
-        "they are where they are by {reasons:?}"
-    );
-    lab.kubectl(["annotate", "addresspool", "lan", "ferrolb.io/rebalance-"])?;
-
-    // An operator requests a node.
-    let arrived = moves(&lab, vip, "Requested", async |from| {
-        wanted = other_than(from)?;
-        let request = format!("ferrolb.io/move-to={wanted}");
-        lab.kubectl(["annotate", "addressclaim", &claim, &request])
-            .map(drop)
-    })
-    .await?;
-    ensure!(
-        arrived == wanted,
-        "requested {wanted}, but the VIP moved to {arrived}"
-    );
-    lab.kubectl(["annotate", "addressclaim", &claim, "ferrolb.io/move-to-"])?;
-
-    // The node is drained, and no VIP returns to it.
-    let next = moves(&lab, vip, "Drain", async |from| {
-        lab.kubectl(["annotate", "node", from, "ferrolb.io/drain="])
-            .map(drop)
-    })
-    .await?;
-    lab.kubectl(["annotate", "node", &arrived, "ferrolb.io/drain-"])?;
-    lab.wait_candidate(&arrived).await?;
-    ensure!(
-        lab.wait_owned(vip).await?.node == next,
-        "the VIP must not fail back"
-    );
-
-    moves(&lab, vip, "Drain", async |from| {
-        lab.kubectl(["cordon", from]).map(drop)
-    })
-    .await?;
-    Ok(())
 }
 
 /// Waits until the VIPs are on so many nodes.

@@ -25,19 +25,23 @@ async fn shares(lab: &Lab) -> Result<Vec<u64>> {
     Ok(shares)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn fifty_vips_have_one_owner_each_soon_after_a_split_of_five_nodes() -> Result<()> {
-    let lab = start().await?;
-    let start = shares(&lab).await?;
-    ensure!(start == [10; 5], "{start:?}");
-    for apart in [["n1", "n2"], ["n2", "n4"]] {
-        lab.split_lan(&apart)?;
-        // Each side of the partition serves its own clients.
-        lab.wait_announced(2 * VIPS).await?;
-        lab.heal_lan()?;
-        // The packet oracle checks that the split brain ends within a second and does not recur.
-        let shares = shares(&lab).await?;
-        println!("{apart:?} were apart, and now there are {shares:?}");
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn fifty_vips_have_one_owner_each_soon_after_a_split_of_five_nodes() -> Result<()> {
+        let lab = start().await?;
+        let start = shares(&lab).await?;
+        ensure!(start == [10; 5], "{start:?}");
+        for apart in [["n1", "n2"], ["n2", "n4"]] {
+            lab.split_lan(&apart)?;
+            // Each side of the partition serves its own clients.
+            lab.wait_announced(2 * VIPS).await?;
+            lab.heal_lan()?;
+            // The packet oracle checks that the split brain ends within a second and does not recur.
+            let shares = shares(&lab).await?;
+            println!("{apart:?} were apart, and now there are {shares:?}");
+        }
+        Ok(())
     }
-    Ok(())
 }

@@ -13,32 +13,36 @@ use super::{OWNERS, four_monitored_nodes};
 /// A Service created during the outage, with the same endpoints as the fixture's Service.
 const NEW: &str = "new";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn node_without_api_access_uses_state_from_peers() -> Result<()> {
-    let lab = four_monitored_nodes().start().await?;
-    let [gone, _] = VIPS;
-    let behind = lab.wait_owned(gone).await?.node;
-    lab.node(&behind)?.cut_management()?;
-    wait_following(&lab, &behind, false).await?;
+mod full {
+    use super::*;
 
-    let spec = json!({ "selector": { "app": WEB } });
-    lab.create_load_balancer(NEW, spec).await?;
-    let new = lab.wait_addresses(NEW, 2).await?;
-    lab.kubectl(["delete", "service", WEB, "--wait=false"])?;
-    let held = eventually(REACTION, "all speakers agree on the owners", async || {
-        for vip in VIPS {
-            let answering = lab.answering(vip).await?;
-            ensure!(answering.is_empty(), "{answering:?} answer for {vip}");
-        }
-        owners(&lab, &new).await
-    })
-    .await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn node_without_api_access_uses_state_from_peers() -> Result<()> {
+        let lab = four_monitored_nodes().start().await?;
+        let [gone, _] = VIPS;
+        let behind = lab.wait_owned(gone).await?.node;
+        lab.node(&behind)?.cut_management()?;
+        wait_following(&lab, &behind, false).await?;
 
-    lab.node(&behind)?.restore_management()?;
-    wait_following(&lab, &behind, true).await?;
-    let now = owners(&lab, &new).await?;
-    ensure!(now == held, "{held:?} became {now:?} when {behind} was back");
-    Ok(())
+        let spec = json!({ "selector": { "app": WEB } });
+        lab.create_load_balancer(NEW, spec).await?;
+        let new = lab.wait_addresses(NEW, 2).await?;
+        lab.kubectl(["delete", "service", WEB, "--wait=false"])?;
+        let held = eventually(REACTION, "all speakers agree on the owners", async || {
+            for vip in VIPS {
+                let answering = lab.answering(vip).await?;
+                ensure!(answering.is_empty(), "{answering:?} answer for {vip}");
+            }
+            owners(&lab, &new).await
+        })
+        .await?;
+
+        lab.node(&behind)?.restore_management()?;
+        wait_following(&lab, &behind, true).await?;
+        let now = owners(&lab, &new).await?;
+        ensure!(now == held, "{held:?} became {now:?} when {behind} was back");
+        Ok(())
+    }
 }
 
 /// The owners of these VIPs. Fails unless all speakers agree.

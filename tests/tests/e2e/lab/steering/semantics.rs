@@ -26,14 +26,18 @@ async fn hold_beside_nftables() -> Result<()> {
     check_all(start(Lab::builder().proxy(ProxyMode::Nftables)).await?).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn hold_beside_iptables_on_a_bridge_with_vxlan_and_strict_filters() -> Result<()> {
-    let lab = start(Lab::builder().proxy(ProxyMode::Iptables)).await?;
-    bridge_lan_interfaces(&lab)?;
-    for node in lab.nodes() {
-        node.exec("sh", &["-ec", STRICT_FILTERS])?;
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hold_beside_iptables_on_a_bridge_with_vxlan_and_strict_filters() -> Result<()> {
+        let lab = start(Lab::builder().proxy(ProxyMode::Iptables)).await?;
+        bridge_lan_interfaces(&lab)?;
+        for node in lab.nodes() {
+            node.exec("sh", &["-ec", STRICT_FILTERS])?;
+        }
+        check_all(lab).await
     }
-    check_all(lab).await
 }
 
 pub(super) async fn check_all(lab: Lab) -> Result<()> {

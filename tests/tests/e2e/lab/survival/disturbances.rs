@@ -28,51 +28,55 @@ const TABLE: [(Disturbance<'_>, u64); 8] = [
 
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
-#[tokio::test(flavor = "multi_thread")]
-async fn break_no_connection_on_three_nodes() -> Result<()> {
-    check(3).await
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn break_no_connection_on_two_nodes() -> Result<()> {
-    check(2).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn udp_sessions_survive_when_the_owner_gets_no_copies() -> Result<()> {
-    let (stage, vips) = stage_that_drops_copies("n1").await?;
-    let client = stage.lab().remote_host()?;
-    // The owner remembers a first datagram for 3 s. With staggered starts, that time ends for some sessions just as
-    // their node becomes suspect.
-    let mut groups = Vec::new();
-    for _ in 0..15 {
-        groups.push(Held::start(&client, &vips, &[Protocol::Udp]));
-        sleep(Duration::from_millis(200)).await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn break_no_connection_on_three_nodes() -> Result<()> {
+        check(3).await
     }
-    check_kept(&groups).await?;
-    SilentNode("n2")
-        .inflict(stage.lab(), Duration::from_secs(2))
-        .await?;
-    check_kept(&groups).await?;
-    stop_dropping_copies(&stage, "n1")
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn udp_sessions_survive_when_the_next_owner_misses_the_first_copies() -> Result<()> {
-    let (stage, vips) = stage_that_drops_copies("n2").await?;
-    let groups = [Held::open(&stage.lab().remote_host()?, &vips, &[Protocol::Udp]).await?];
-    // The second datagram causes the first copy.
-    check_kept(&groups).await?;
-    stop_dropping_copies(&stage, "n2")?;
-    // n2 forgets the first datagrams meanwhile.
-    sleep(Duration::from_secs(3)).await;
-    let list = |command| stage.node(1)?.exec("nft", &[command]);
-    let flows = list("list set ip ferrolb flows")? + &list("list set ip6 ferrolb flows")?;
-    ensure!(flows.contains("expires"), "n2 remembers no session: {flows}");
-    SilentNode("n1")
-        .inflict(stage.lab(), Duration::from_secs(4))
-        .await?;
-    check_kept(&groups).await
+    #[tokio::test(flavor = "multi_thread")]
+    async fn break_no_connection_on_two_nodes() -> Result<()> {
+        check(2).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn udp_sessions_survive_when_the_owner_gets_no_copies() -> Result<()> {
+        let (stage, vips) = stage_that_drops_copies("n1").await?;
+        let client = stage.lab().remote_host()?;
+        // The owner remembers a first datagram for 3 s. With staggered starts, that time ends for some sessions just as
+        // their node becomes suspect.
+        let mut groups = Vec::new();
+        for _ in 0..15 {
+            groups.push(Held::start(&client, &vips, &[Protocol::Udp]));
+            sleep(Duration::from_millis(200)).await;
+        }
+        check_kept(&groups).await?;
+        SilentNode("n2")
+            .inflict(stage.lab(), Duration::from_secs(2))
+            .await?;
+        check_kept(&groups).await?;
+        stop_dropping_copies(&stage, "n1")
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn udp_sessions_survive_when_the_next_owner_misses_the_first_copies() -> Result<()> {
+        let (stage, vips) = stage_that_drops_copies("n2").await?;
+        let groups = [Held::open(&stage.lab().remote_host()?, &vips, &[Protocol::Udp]).await?];
+        // The second datagram causes the first copy.
+        check_kept(&groups).await?;
+        stop_dropping_copies(&stage, "n2")?;
+        // n2 forgets the first datagrams meanwhile.
+        sleep(Duration::from_secs(3)).await;
+        let list = |command| stage.node(1)?.exec("nft", &[command]);
+        let flows = list("list set ip ferrolb flows")? + &list("list set ip6 ferrolb flows")?;
+        ensure!(flows.contains("expires"), "n2 remembers no session: {flows}");
+        SilentNode("n1")
+            .inflict(stage.lab(), Duration::from_secs(4))
+            .await?;
+        check_kept(&groups).await
+    }
 }
 
 /// Starts two nodes, one of which drops the copies by which its peer reports UDP sessions. Also returns a VIP of

@@ -28,35 +28,39 @@ const LOAD: Load = Load {
 /// How long new connections may fail while a fault is repaired.
 const REPAIR_LIMIT: Duration = Duration::from_secs(1);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn every_row_on_two_nodes() -> Result<()> {
-    run_all(&start(2).await?, ROWS).await
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn every_row_on_three_nodes() -> Result<()> {
-    run_all(&start(3).await?, ROWS).await
-}
-
-/// For saturated CPUs, so it checks no time. Kubernetes would never remove the endpoints.
-#[tokio::test(flavor = "multi_thread")]
-async fn traffic_leaves_a_node_that_hangs_or_cannot_forward() -> Result<()> {
-    let stage = super::stage_with_ready_nodes(2).await?;
-    stage.enable_datapath().await?;
-    let (lab, node) = (stage.lab(), stage.node(0)?);
-    let traffic = stage.traffic(&stage.vips(), super::LOAD).await?;
-    // A pod with a UDP port is judged by its TCP ports only once the proxy, which samples every second, has seen them serve.
-    traffic.wait_attempts(25).await?;
-    for fault in SAMPLE {
-        fault.inflict(lab, node).await?;
-        traffic
-            .wait_only("n2")
-            .await
-            .with_context(|| format!("{fault:?}"))?;
-        fault.repair(lab, node).await?;
-        stage.wait_datapath().await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn every_row_on_two_nodes() -> Result<()> {
+        run_all(&start(2).await?, ROWS).await
     }
-    Ok(())
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn every_row_on_three_nodes() -> Result<()> {
+        run_all(&start(3).await?, ROWS).await
+    }
+
+    /// For saturated CPUs, so it checks no time. Kubernetes would never remove the endpoints.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn traffic_leaves_a_node_that_hangs_or_cannot_forward() -> Result<()> {
+        let stage = super::super::stage_with_ready_nodes(2).await?;
+        stage.enable_datapath().await?;
+        let (lab, node) = (stage.lab(), stage.node(0)?);
+        let traffic = stage.traffic(&stage.vips(), super::super::LOAD).await?;
+        // A pod with a UDP port is judged by its TCP ports only once the proxy, which samples every second, has seen them serve.
+        traffic.wait_attempts(25).await?;
+        for fault in SAMPLE {
+            fault.inflict(lab, node).await?;
+            traffic
+                .wait_only("n2")
+                .await
+                .with_context(|| format!("{fault:?}"))?;
+            fault.repair(lab, node).await?;
+            stage.wait_datapath().await?;
+        }
+        Ok(())
+    }
 }
 
 async fn start(nodes: u8) -> Result<Stage> {

@@ -68,56 +68,64 @@ struct Soak<'a> {
     overlaps: Vec<(usize, Duration, bool)>,
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn random_faults_break_no_connection_and_leak_nothing() -> Result<()> {
-    let duration = Duration::from_secs(number("FERROLB_SOAK_SECONDS")?.unwrap_or(60));
-    let random = StdRng::seed_from_u64(seed()?);
-    let lab = Lab::builder().process_nodes(NODES as u8).default_timers();
-    let stage = Stage::start_in(lab.start().await?, &[]).await?;
-    stage.enable_datapath().await?;
-    let mut soak = Soak {
-        stage: &stage,
-        scenario: Scenario::start(&stage, LOAD).await?,
-        random,
-        pods: [1; NODES],
-        overlaps: Vec::new(),
-    };
-    let unreliable = UnreliableClients::start(&stage)?;
-    let (rules, started) = (count_steady_rules(&stage).await?, clock::now());
-    let mut memory = Vec::new();
-    while started.elapsed() < duration {
-        if let Err(error) = soak.step().await {
-            // Printed, because a violation that the lab's packet oracle finds would replace it.
-            println!("A step failed: {error:#}");
-            report(&judge_overlaps(&soak.scenario.finish().await?, &soak.overlaps).0);
-            return Err(error);
+mod full {
+    use super::*;
+
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn random_faults_break_no_connection_and_leak_nothing() -> Result<()> {
+            let duration = Duration::from_secs(number("FERROLB_SOAK_SECONDS")?.unwrap_or(60));
+            let random = StdRng::seed_from_u64(seed()?);
+            let lab = Lab::builder().process_nodes(NODES as u8).default_timers();
+            let stage = Stage::start_in(lab.start().await?, &[]).await?;
+            stage.enable_datapath().await?;
+            let mut soak = Soak {
+                stage: &stage,
+                scenario: Scenario::start(&stage, LOAD).await?,
+                random,
+                pods: [1; NODES],
+                overlaps: Vec::new(),
+            };
+            let unreliable = UnreliableClients::start(&stage)?;
+            let (rules, started) = (count_steady_rules(&stage).await?, clock::now());
+            let mut memory = Vec::new();
+            while started.elapsed() < duration {
+                if let Err(error) = soak.step().await {
+                    // Printed, because a violation that the lab's packet oracle finds would replace it.
+                    println!("A step failed: {error:#}");
+                    report(&judge_overlaps(&soak.scenario.finish().await?, &soak.overlaps).0);
+                    return Err(error);
+                }
+                memory.push(stage.node(WITNESS)?.with_datapath(Process::resident_kib)?);
+            }
+            for (node, pods) in stage.lab().nodes().iter().zip(soak.pods) {
+                for _ in 1..pods {
+                    soak.scenario.scale_down(node).await?;
+                }
+            }
+            let (outcomes, mut slow) = judge_overlaps(&soak.scenario.finish().await?, &soak.overlaps);
+            report(&outcomes);
+            unreliable.finish()?;
+            let (warm, last) = (memory[memory.len() / 4], memory[memory.len() - 1]);
+            println!("Proxy memory: {warm} KiB after a quarter of the run, {last} KiB at its end");
+            ensure!(
+                last <= warm + MEMORY_TOLERANCE_KIB,
+                "the proxy grew: {memory:?} KiB"
+            );
+            eventually(Duration::from_secs(10), "the rules are as before", async || {
+                let now = count_rules(&stage)?;
+                ensure!(now == rules, "{rules:?} objects became {now:?}");
+                println!("nftables objects per node: {rules:?} before, {now:?} after");
+                Ok(())
+            })
+            .await?;
+            slow.extend(outcomes.iter().filter_map(Outcome::slow_recovery));
+            ensure!(slow.is_empty(), "{slow:#?}");
+            check(&outcomes)
         }
-        memory.push(stage.node(WITNESS)?.with_datapath(Process::resident_kib)?);
     }
-    for (node, pods) in stage.lab().nodes().iter().zip(soak.pods) {
-        for _ in 1..pods {
-            soak.scenario.scale_down(node).await?;
-        }
-    }
-    let (outcomes, mut slow) = judge_overlaps(&soak.scenario.finish().await?, &soak.overlaps);
-    report(&outcomes);
-    unreliable.finish()?;
-    let (warm, last) = (memory[memory.len() / 4], memory[memory.len() - 1]);
-    println!("Proxy memory: {warm} KiB after a quarter of the run, {last} KiB at its end");
-    ensure!(
-        last <= warm + MEMORY_TOLERANCE_KIB,
-        "the proxy grew: {memory:?} KiB"
-    );
-    eventually(Duration::from_secs(10), "the rules are as before", async || {
-        let now = count_rules(&stage)?;
-        ensure!(now == rules, "{rules:?} objects became {now:?}");
-        println!("nftables objects per node: {rules:?} before, {now:?} after");
-        Ok(())
-    })
-    .await?;
-    slow.extend(outcomes.iter().filter_map(Outcome::slow_recovery));
-    ensure!(slow.is_empty(), "{slow:#?}");
-    check(&outcomes)
 }
 
 /// Returns the outcomes of the single faults, which have stricter limits, and the pairs' violations of the invariant.

@@ -11,38 +11,42 @@ use crate::lab::isolation::select;
 
 const OLDEST: &str = "5da2781";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn proxies_are_upgraded_and_rolled_back_under_traffic() -> Result<()> {
-    let releases = Release::all().filter(|release| release.has("proxy") && release.name != OLDEST);
-    for release in select(&Vec::from_iter(releases), |release| release.name)? {
-        upgrade_and_roll_back(release).await.context(release.name)?;
-    }
-    Ok(())
-}
+mod full {
+    use super::*;
 
-/// That proxy returns no path probes, so kube-proxy serves meanwhile, and open connections may break.
-#[tokio::test(flavor = "multi_thread")]
-async fn services_stay_reachable_while_the_oldest_proxies_are_upgraded() -> Result<()> {
-    let release = Release::all().find(|it| it.name == OLDEST).context(OLDEST)?;
-    let stage = stage_with_ready_nodes(3).await?;
-    let (lab, client) = (stage.lab(), stage.lab().remote_host()?);
-    for node in lab.nodes() {
-        node.set_datapath_program(lab.artifacts().release(&release)?.join("ferrolb-proxy"));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn proxies_are_upgraded_and_rolled_back_under_traffic() -> Result<()> {
+        let releases = Release::all().filter(|release| release.has("proxy") && release.name != OLDEST);
+        for release in select(&Vec::from_iter(releases), |release| release.name)? {
+            upgrade_and_roll_back(release).await.context(release.name)?;
+        }
+        Ok(())
     }
-    stage.enable_datapath().await?;
-    for node in lab.nodes() {
-        node.set_datapath_program(lab.artifacts().proxy());
-        node.term_datapath().await?;
-        node.start_datapath()?;
-        node.wait_datapath(2).await?;
-        for (owner, vip) in lab.nodes().iter().cycle().zip(stage.vips().repeat(3)) {
-            stage.hand_over(vip, owner).await?;
-            for _ in 0..10 {
-                client.http_get(vip, 80).await?;
+
+    /// That proxy returns no path probes, so kube-proxy serves meanwhile, and open connections may break.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn services_stay_reachable_while_the_oldest_proxies_are_upgraded() -> Result<()> {
+        let release = Release::all().find(|it| it.name == OLDEST).context(OLDEST)?;
+        let stage = stage_with_ready_nodes(3).await?;
+        let (lab, client) = (stage.lab(), stage.lab().remote_host()?);
+        for node in lab.nodes() {
+            node.set_datapath_program(lab.artifacts().release(&release)?.join("ferrolb-proxy"));
+        }
+        stage.enable_datapath().await?;
+        for node in lab.nodes() {
+            node.set_datapath_program(lab.artifacts().proxy());
+            node.term_datapath().await?;
+            node.start_datapath()?;
+            node.wait_datapath(2).await?;
+            for (owner, vip) in lab.nodes().iter().cycle().zip(stage.vips().repeat(3)) {
+                stage.hand_over(vip, owner).await?;
+                for _ in 0..10 {
+                    client.http_get(vip, 80).await?;
+                }
             }
         }
+        Ok(())
     }
-    Ok(())
 }
 
 async fn upgrade_and_roll_back(release: &Release) -> Result<()> {

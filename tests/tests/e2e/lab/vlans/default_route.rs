@@ -40,93 +40,97 @@ async fn lose_route(site: &Site, family: usize) -> Result<()> {
     move_to_n1(site, &VIPS).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_or_expired_route_moves_vips_without_the_datapath() -> Result<()> {
-    // Of two nodes, one that loses its IPv6 route first suspects the router.
-    let site = start(3, false).await?;
-    lose_route(&site, 0).await?;
-    let route = ROUTES[1];
-    site.lab.node("n1")?.netns()?.ip(&[
-        &format!("route del {route}"),
-        &format!("route add {route} expires 2"),
-    ])?;
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    check_recovery(&site.lab.remote_host()?, VIPS[1]).await
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn peers_report_a_node_that_also_loses_the_api_server() -> Result<()> {
-    let site = start(2, false).await?;
-    site.lab.wait_node_state("n1", |_| true).await?;
-    let node = site.lab.node("n1")?;
-    // A pod needs the default route for the API server's ClusterIP.
-    node.cut_management()?;
-    node.netns()?.ip(&[&format!("route del {}", ROUTES[0])])?;
-    check_recovery(&site.lab.remote_host()?, VIPS[0]).await?;
-    site.wait_finding("doctor", &["NoDefaultRoute", "Node n1", "eth0"])
-        .await
-        .map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_connections_avoid_the_node_unless_all_lack_the_route() -> Result<()> {
-    let site = start(3, true).await?;
-    let lab = &site.lab;
-    lose_route(&site, 1).await?;
-    site.wait_served(&lab.remote_host()?, &VIPS, Some(true)).await?;
-    for node in lab.nodes() {
-        node.netns()?.ip(&[&format!("route del {}", ROUTES[1])])?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_deleted_or_expired_route_moves_vips_without_the_datapath() -> Result<()> {
+        // Of two nodes, one that loses its IPv6 route first suspects the router.
+        let site = start(3, false).await?;
+        lose_route(&site, 0).await?;
+        let route = ROUTES[1];
+        site.lab.node("n1")?.netns()?.ip(&[
+            &format!("route del {route}"),
+            &format!("route add {route} expires 2"),
+        ])?;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        check_recovery(&site.lab.remote_host()?, VIPS[1]).await
     }
-    check_stays_on_n1(&site, &VIPS).await?;
-    site.wait_served(&lab.client_host()?, &VIPS, Some(true)).await
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_only_pod_is_served_through_another_node() -> Result<()> {
-    let site = start(2, true).await?;
-    site.lab.stop_app("web", "n2").await?;
-    check_stays_on_n1(&site, &VIPS).await?;
-    lose_route(&site, 1).await?;
-    lose_route(&site, 0).await
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn peers_report_a_node_that_also_loses_the_api_server() -> Result<()> {
+        let site = start(2, false).await?;
+        site.lab.wait_node_state("n1", |_| true).await?;
+        let node = site.lab.node("n1")?;
+        // A pod needs the default route for the API server's ClusterIP.
+        node.cut_management()?;
+        node.netns()?.ip(&[&format!("route del {}", ROUTES[0])])?;
+        check_recovery(&site.lab.remote_host()?, VIPS[0]).await?;
+        site.wait_finding("doctor", &["NoDefaultRoute", "Node n1", "eth0"])
+            .await
+            .map(drop)
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_lists_no_ipv6_address_is_named() -> Result<()> {
-    let site = start(2, true).await?;
-    let patch =
-        json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.12"}]}}).to_string();
-    site.lab.kubectl([
-        "patch",
-        "node",
-        "n2",
-        "--subresource=status",
-        "--type=merge",
-        "-p",
-        &patch,
-    ])?;
-    site.wait_finding(
-        "doctor",
-        &["NoNodeAddress", "default/lan", "n2", "lists no IPv6", "--node-ip"],
-    )
-    .await?;
-    site.wait_served(&site.lab.remote_host()?, &VIPS, None).await?;
-    let report = site.wait_finding("doctor", &["NoNodeAddress"]).await?;
-    ensure!(!report.contains("7978"), "{report}");
-    Ok(())
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn new_connections_avoid_the_node_unless_all_lack_the_route() -> Result<()> {
+        let site = start(3, true).await?;
+        let lab = &site.lab;
+        lose_route(&site, 1).await?;
+        site.wait_served(&lab.remote_host()?, &VIPS, Some(true)).await?;
+        for node in lab.nodes() {
+            node.netns()?.ip(&[&format!("route del {}", ROUTES[1])])?;
+        }
+        check_stays_on_n1(&site, &VIPS).await?;
+        site.wait_served(&lab.client_host()?, &VIPS, Some(true)).await
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn routes_in_another_table_or_in_two_halves_count() -> Result<()> {
-    let site = start(2, false).await?;
-    site.lab.node("n1")?.netns()?.ip(&[
-        &format!("route add {} table 100", ROUTES[0]),
-        "rule add table 100 priority 40000",
-        "route add ::/1 via 2001:db8::1",
-        "route add 8000::/1 via 2001:db8::1",
-        &format!("route del {}", ROUTES[0]),
-        &format!("route del {}", ROUTES[1]),
-    ])?;
-    check_stays_on_n1(&site, &VIPS).await?;
-    site.wait_no_finding(&["NoDefaultRoute"]).await?;
-    site.wait_served(&site.lab.remote_host()?, &VIPS, None).await
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_only_pod_is_served_through_another_node() -> Result<()> {
+        let site = start(2, true).await?;
+        site.lab.stop_app("web", "n2").await?;
+        check_stays_on_n1(&site, &VIPS).await?;
+        lose_route(&site, 1).await?;
+        lose_route(&site, 0).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_node_that_lists_no_ipv6_address_is_named() -> Result<()> {
+        let site = start(2, true).await?;
+        let patch =
+            json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.12"}]}}).to_string();
+        site.lab.kubectl([
+            "patch",
+            "node",
+            "n2",
+            "--subresource=status",
+            "--type=merge",
+            "-p",
+            &patch,
+        ])?;
+        site.wait_finding(
+            "doctor",
+            &["NoNodeAddress", "default/lan", "n2", "lists no IPv6", "--node-ip"],
+        )
+        .await?;
+        site.wait_served(&site.lab.remote_host()?, &VIPS, None).await?;
+        let report = site.wait_finding("doctor", &["NoNodeAddress"]).await?;
+        ensure!(!report.contains("7978"), "{report}");
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn routes_in_another_table_or_in_two_halves_count() -> Result<()> {
+        let site = start(2, false).await?;
+        site.lab.node("n1")?.netns()?.ip(&[
+            &format!("route add {} table 100", ROUTES[0]),
+            "rule add table 100 priority 40000",
+            "route add ::/1 via 2001:db8::1",
+            "route add 8000::/1 via 2001:db8::1",
+            &format!("route del {}", ROUTES[0]),
+            &format!("route del {}", ROUTES[1]),
+        ])?;
+        check_stays_on_n1(&site, &VIPS).await?;
+        site.wait_no_finding(&["NoDefaultRoute"]).await?;
+        site.wait_served(&site.lab.remote_host()?, &VIPS, None).await
+    }
 }

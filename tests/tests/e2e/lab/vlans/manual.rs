@@ -55,69 +55,73 @@ async fn count_open(client: &Host, servers: &[(IpAddr, u16)]) -> usize {
     results.iter().flatten().count()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn clients_on_the_vlan_keep_the_main_lan_and_bypass_no_firewall() -> Result<()> {
-    let site = Site::start(2).await?;
-    let (lab, client, user) = (&site.lab, site.add_client()?, Plugin::of(&site.lab));
-    let server = Launch::new("sshd", &lab.node("n1")?.netns()?, lab.artifacts().testapp());
-    let _server = server
-        .args(["serve", &format!("-http=:{HOST_PORT}"), "-udp="])
-        .start(lab.home())?;
-    site.start_ferrolb(true).await?;
-    site.wait_served(&client, &VLAN_VIPS, Some(true)).await?;
-    let n1 = "192.0.2.11".parse()?;
-    let main_lan = [
-        (VIPS[0], 80),
-        (VIPS[1], 80),
-        (n1, HOST_PORT),
-        (n1, node_port(&site)?),
-    ];
-    assert_eq!(
-        count_open(&client, &main_lan).await,
-        0,
-        "the router is not stateful"
-    );
-    site.wait_finding(
-        "doctor",
-        &["AsymmetricReplies", "AddressPool lan", "spec.gateways"],
-    )
-    .await?;
-    site.wait_finding(
-        "doctor",
-        &["Node n1", "203.0.113.0/24", "2001:db8:2::/64", "ip rule"],
-    )
-    .await?;
-    let exposed = exposed(&site, &client).await?;
+mod full {
+    use super::*;
 
-    user.paste(&step("1. Prepare the cluster")?)?.expect(0, &[])?;
-    for (node, host) in lab.nodes().iter().zip(11..) {
-        node.exec("sh", &["-ec", &step("2. Protect the nodes")?])?;
-        let connect = step("3. Connect the nodes")?.replace(".11/", &format!(".{host}/"));
-        node.exec("sh", &["-ec", &connect])?;
-        node.exec("sh", &["-ec", IPV6_RULE])?;
-    }
-    let mut examples = manual::yaml_examples()?.into_iter();
-    let (_, pool) = examples
-        .find(|(page, _)| page.ends_with("vlans.md"))
-        .context("no pool")?;
-    lab.apply(&adapt(&pool))?;
-    assert_eq!(count_open(&client, &exposed).await, 0);
-    for client in [&client, &lab.client_host()?, &lab.remote_host()?] {
-        site.wait_served(client, &[VIPS, VLAN_VIPS].concat(), Some(true))
-            .await?;
-    }
-    assert_eq!(count_open(&client, &main_lan).await, main_lan.len());
-    site.wait_no_finding(&[
-        "AsymmetricReplies",
-        "GatewayUnused",
-        "NetworkUnreachable",
-        "SourceFilter",
-    ])
-    .await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn clients_on_the_vlan_keep_the_main_lan_and_bypass_no_firewall() -> Result<()> {
+        let site = Site::start(2).await?;
+        let (lab, client, user) = (&site.lab, site.add_client()?, Plugin::of(&site.lab));
+        let server = Launch::new("sshd", &lab.node("n1")?.netns()?, lab.artifacts().testapp());
+        let _server = server
+            .args(["serve", &format!("-http=:{HOST_PORT}"), "-udp="])
+            .start(lab.home())?;
+        site.start_ferrolb(true).await?;
+        site.wait_served(&client, &VLAN_VIPS, Some(true)).await?;
+        let n1 = "192.0.2.11".parse()?;
+        let main_lan = [
+            (VIPS[0], 80),
+            (VIPS[1], 80),
+            (n1, HOST_PORT),
+            (n1, node_port(&site)?),
+        ];
+        assert_eq!(
+            count_open(&client, &main_lan).await,
+            0,
+            "the router is not stateful"
+        );
+        site.wait_finding(
+            "doctor",
+            &["AsymmetricReplies", "AddressPool lan", "spec.gateways"],
+        )
+        .await?;
+        site.wait_finding(
+            "doctor",
+            &["Node n1", "203.0.113.0/24", "2001:db8:2::/64", "ip rule"],
+        )
+        .await?;
+        let exposed = exposed(&site, &client).await?;
 
-    let moved: [IpAddr; 2] = ["203.0.113.201".parse()?, "2001:db8:2::201".parse()?];
-    user.paste(&step("4. Create the pool")?)?.expect(0, &[])?;
-    site.wait_served(&lab.remote_host()?, &moved, Some(true)).await
+        user.paste(&step("1. Prepare the cluster")?)?.expect(0, &[])?;
+        for (node, host) in lab.nodes().iter().zip(11..) {
+            node.exec("sh", &["-ec", &step("2. Protect the nodes")?])?;
+            let connect = step("3. Connect the nodes")?.replace(".11/", &format!(".{host}/"));
+            node.exec("sh", &["-ec", &connect])?;
+            node.exec("sh", &["-ec", IPV6_RULE])?;
+        }
+        let mut examples = manual::yaml_examples()?.into_iter();
+        let (_, pool) = examples
+            .find(|(page, _)| page.ends_with("vlans.md"))
+            .context("no pool")?;
+        lab.apply(&adapt(&pool))?;
+        assert_eq!(count_open(&client, &exposed).await, 0);
+        for client in [&client, &lab.client_host()?, &lab.remote_host()?] {
+            site.wait_served(client, &[VIPS, VLAN_VIPS].concat(), Some(true))
+                .await?;
+        }
+        assert_eq!(count_open(&client, &main_lan).await, main_lan.len());
+        site.wait_no_finding(&[
+            "AsymmetricReplies",
+            "GatewayUnused",
+            "NetworkUnreachable",
+            "SourceFilter",
+        ])
+        .await?;
+
+        let moved: [IpAddr; 2] = ["203.0.113.201".parse()?, "2001:db8:2::201".parse()?];
+        user.paste(&step("4. Create the pool")?)?.expect(0, &[])?;
+        site.wait_served(&lab.remote_host()?, &moved, Some(true)).await
+    }
 }
 
 fn node_port(site: &Site) -> Result<u16> {

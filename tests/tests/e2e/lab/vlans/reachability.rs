@@ -14,68 +14,83 @@ use crate::plugin::Plugin;
 
 pub(super) const MOVE_LIMIT: Duration = Duration::from_secs(5);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn two_nodes_without_the_datapath() -> Result<()> {
-    let site = Site::start(2).await?;
-    let router = site.lab.router()?;
-    site.set_port(11, false)?;
-    site.start_ferrolb(false).await?;
-    check_cut_off(&site, &router).await?;
-    site.set_port(11, true)?;
-    lose_and_regain(&site, &router).await?;
+mod full {
+    use super::*;
 
-    let epochs = async || {
-        let statuses = futures::future::try_join_all(VLAN_VIPS.map(|vip| site.lab.claim_status(vip))).await?;
-        anyhow::Ok(Vec::from_iter(statuses.iter().map(|status| status.epoch)))
-    };
-    let before = epochs().await?;
-    let isolate = ["leg11", "leg12"].map(|port| format!("link set {port} type bridge_slave isolated on"));
-    site.lab.bridge()?.ip(&[&isolate[0], &isolate[1]])?;
-    for is_router_up in [true, false, true] {
-        site.set_port(1, is_router_up)?;
-        throughout(
-            MOVE_LIMIT * 3 / 2,
-            "nothing moves between isolated ports",
-            async || {
-                ensure!(epochs().await? == before);
-                Ok(())
-            },
-        )
-        .await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn two_nodes_without_the_datapath() -> Result<()> {
+        let site = Site::start(2).await?;
+        let router = site.lab.router()?;
+        site.set_port(11, false)?;
+        site.start_ferrolb(false).await?;
+        check_cut_off(&site, &router).await?;
+        site.set_port(11, true)?;
+        lose_and_regain(&site, &router).await?;
+
+        let epochs = async || {
+            let statuses =
+                futures::future::try_join_all(VLAN_VIPS.map(|vip| site.lab.claim_status(vip))).await?;
+            anyhow::Ok(Vec::from_iter(statuses.iter().map(|status| status.epoch)))
+        };
+        let before = epochs().await?;
+        let isolate = ["leg11", "leg12"].map(|port| format!("link set {port} type bridge_slave isolated on"));
+        site.lab.bridge()?.ip(&[&isolate[0], &isolate[1]])?;
+        for is_router_up in [true, false, true] {
+            site.set_port(1, is_router_up)?;
+            throughout(
+                MOVE_LIMIT * 3 / 2,
+                "nothing moves between isolated ports",
+                async || {
+                    ensure!(epochs().await? == before);
+                    Ok(())
+                },
+            )
+            .await?;
+        }
+        site.set_gateways(&GATEWAYS).await?;
+        site.wait_finding("doctor", &["GatewayUnused", "the datapath is off"])
+            .await?;
+        site.wait_served(&router, &VLAN_VIPS, None).await
     }
-    site.set_gateways(&GATEWAYS).await?;
-    site.wait_finding("doctor", &["GatewayUnused", "the datapath is off"])
-        .await?;
-    site.wait_served(&router, &VLAN_VIPS, None).await
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_with_the_datapath() -> Result<()> {
-    let site = Site::start(3).await?;
-    let remote = site.lab.remote_host()?;
-    site.set_port(11, false)?;
-    site.start_ferrolb(true).await?;
-    site.set_gateways(&GATEWAYS).await?;
-    site.wait_served(&remote, &VLAN_VIPS, None).await?;
-    site.set_port(11, true)?;
-    move_to_n1(&site, &VLAN_VIPS).await?;
-    site.wait_served(&remote, &VLAN_VIPS, Some(true)).await?;
-    let mut held = Held::open(&remote, &VLAN_VIPS, &[Protocol::Tcp, Protocol::Udp]).await?;
-    held.forget_node("n1");
-    lose_and_regain(&site, &remote).await?;
-    let lost = held.lost(site.timeout).await;
-    ensure!(held.count() > 0 && lost.is_empty(), "{lost:#?}");
-    Ok(())
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn three_nodes_with_the_datapath() -> Result<()> {
+        let site = Site::start(3).await?;
+        let remote = site.lab.remote_host()?;
+        site.set_port(11, false)?;
+        site.start_ferrolb(true).await?;
+        site.set_gateways(&GATEWAYS).await?;
+        site.wait_served(&remote, &VLAN_VIPS, None).await?;
+        site.set_port(11, true)?;
+        move_to_n1(&site, &VLAN_VIPS).await?;
+        site.wait_served(&remote, &VLAN_VIPS, Some(true)).await?;
+        let mut held = Held::open(&remote, &VLAN_VIPS, &[Protocol::Tcp, Protocol::Udp]).await?;
+        held.forget_node("n1");
+        lose_and_regain(&site, &remote).await?;
+        let lost = held.lost(site.timeout).await;
+        ensure!(held.count() > 0 && lost.is_empty(), "{lost:#?}");
+        Ok(())
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_interface_on_the_main_lan_gives_way_with_the_datapath() -> Result<()> {
-    attach_to_the_main_lan(3, true).await
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_interface_on_the_main_lan_gives_way_with_the_datapath() -> Result<()> {
+        attach_to_the_main_lan(3, true).await
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_interface_on_the_main_lan_gives_way_without_the_datapath() -> Result<()> {
-    attach_to_the_main_lan(2, false).await
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_interface_on_the_main_lan_gives_way_without_the_datapath() -> Result<()> {
+        attach_to_the_main_lan(2, false).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_interface_on_a_third_vlan_gives_way_with_the_datapath() -> Result<()> {
+        attach_to_a_third_vlan(3, true).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_interface_on_a_third_vlan_gives_way_without_the_datapath() -> Result<()> {
+        attach_to_a_third_vlan(2, false).await
+    }
 }
 
 /// The router answers ARP for its VLAN address there too.
@@ -102,16 +117,6 @@ async fn attach_to_the_main_lan(nodes: u8, has_datapath: bool) -> Result<()> {
     move_to_n1(&site, &VLAN_VIPS).await?;
     check_stays_on_n1(&site, &VLAN_VIPS).await?;
     site.wait_served(&client, &VLAN_VIPS, None).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_interface_on_a_third_vlan_gives_way_with_the_datapath() -> Result<()> {
-    attach_to_a_third_vlan(3, true).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_interface_on_a_third_vlan_gives_way_without_the_datapath() -> Result<()> {
-    attach_to_a_third_vlan(2, false).await
 }
 
 /// As on a trunk, the router has the same MAC address on both VLANs.

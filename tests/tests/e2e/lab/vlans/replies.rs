@@ -19,24 +19,86 @@ nft 'table ip6 firewall { chain prerouting { type filter hook prerouting priorit
     fib saddr . mark . iif oif missing drop
 }; }'";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn reach_clients_at_every_step_and_after_a_failover() -> Result<()> {
-    let site = Site::start(3).await?;
-    let (lab, remote) = (&site.lab, site.lab.remote_host()?);
-    for (node, number) in lab.nodes().iter().zip(1..) {
-        let script = format!("n={number}\n{}", include_str!("../networks/scripts/overlay.sh"));
-        node.exec("sh", &["-ec", &script])?;
-    }
-    site.start_ferrolb(true).await?;
-    site.set_gateways(&GATEWAYS).await?;
-    serve_at_every_step(&site).await?;
+mod full {
+    use super::*;
 
-    let mut held = Held::open(&remote, &VLAN_VIPS, &[Protocol::Tcp, Protocol::Udp]).await?;
-    held.forget_node("n1");
-    lab.node("n1")?.power_off().await?;
-    let lost = held.lost(site.timeout).await;
-    ensure!(held.count() > 0 && lost.is_empty(), "{lost:#?}");
-    Ok(())
+    #[tokio::test(flavor = "multi_thread")]
+    async fn reach_clients_at_every_step_and_after_a_failover() -> Result<()> {
+        let site = Site::start(3).await?;
+        let (lab, remote) = (&site.lab, site.lab.remote_host()?);
+        for (node, number) in lab.nodes().iter().zip(1..) {
+            let script = format!("n={number}\n{}", include_str!("../networks/scripts/overlay.sh"));
+            node.exec("sh", &["-ec", &script])?;
+        }
+        site.start_ferrolb(true).await?;
+        site.set_gateways(&GATEWAYS).await?;
+        serve_at_every_step(&site).await?;
+
+        let mut held = Held::open(&remote, &VLAN_VIPS, &[Protocol::Tcp, Protocol::Udp]).await?;
+        held.forget_node("n1");
+        lab.node("n1")?.power_off().await?;
+        let lost = held.lost(site.timeout).await;
+        ensure!(held.count() > 0 && lost.is_empty(), "{lost:#?}");
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn deleted_routing_returns_also_after_a_restart_in_an_api_outage() -> Result<()> {
+        /// As systemd-networkd does when it restarts.
+        const DELETE: &str = "for family in -4 -6; do
+        ip $family route flush table all protocol 251; ip $family rule flush protocol 251
+    done";
+
+        let site = start_strict().await?;
+        let (lab, node) = (&site.lab, site.lab.node("n1")?);
+        let installed = routing(node)?;
+        ensure!(installed.contains("793:"), "{installed}");
+        let delete_and_wait = async || {
+            node.with_datapath(Process::freeze)?;
+            node.exec("sh", &["-ec", DELETE])?;
+            ensure!(!routing(node)?.contains("proto 251"));
+            node.with_datapath(Process::thaw)?;
+            eventually(REACTION, "the routing is back", async || {
+                let present = routing(node)?;
+                ensure!(present == installed, "{present}");
+                Ok(())
+            })
+            .await
+        };
+        delete_and_wait().await?;
+
+        lab.api_server().freeze()?;
+        node.kill_datapath()?;
+        node.start_datapath()?;
+        eventually(REACTION, "the proxy runs", || node.datapath_metrics()).await?;
+        delete_and_wait().await?;
+        lab.api_server().thaw()?;
+        lab.wait_datapath().await?;
+
+        // Without a DaemonSet, this is an uninstall.
+        node.exec("sh", &["-ec", DELETE])?;
+        node.term_datapath().await?;
+        let left = routing(node)?;
+        ensure!(
+            left.contains("vlan30/src_valid_mark:0") && !left.contains("proto 251"),
+            "{left}"
+        );
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn requests_pass_the_reverse_path_filter_although_a_vpn_overwrites_their_mark() -> Result<()> {
+        const WG_QUICK: &str =
+            "table inet wg-quick { chain premangle { type filter hook prerouting priority -150
+        meta l4proto udp meta mark set ct mark
+    }; }";
+
+        let site = start_strict().await?;
+        site.lab.node("n1")?.exec("nft", &[WG_QUICK])?;
+        Held::open(&site.lab.remote_host()?, &VLAN_VIPS, &[Protocol::Udp])
+            .await
+            .map(drop)
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,63 +166,6 @@ async fn a_wrong_gateway_breaks_nothing_and_an_uninstall_removes_the_routes() ->
     node.term_datapath().await?;
     assert_eq!(routing(node)?, before);
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn deleted_routing_returns_also_after_a_restart_in_an_api_outage() -> Result<()> {
-    /// As systemd-networkd does when it restarts.
-    const DELETE: &str = "for family in -4 -6; do
-        ip $family route flush table all protocol 251; ip $family rule flush protocol 251
-    done";
-
-    let site = start_strict().await?;
-    let (lab, node) = (&site.lab, site.lab.node("n1")?);
-    let installed = routing(node)?;
-    ensure!(installed.contains("793:"), "{installed}");
-    let delete_and_wait = async || {
-        node.with_datapath(Process::freeze)?;
-        node.exec("sh", &["-ec", DELETE])?;
-        ensure!(!routing(node)?.contains("proto 251"));
-        node.with_datapath(Process::thaw)?;
-        eventually(REACTION, "the routing is back", async || {
-            let present = routing(node)?;
-            ensure!(present == installed, "{present}");
-            Ok(())
-        })
-        .await
-    };
-    delete_and_wait().await?;
-
-    lab.api_server().freeze()?;
-    node.kill_datapath()?;
-    node.start_datapath()?;
-    eventually(REACTION, "the proxy runs", || node.datapath_metrics()).await?;
-    delete_and_wait().await?;
-    lab.api_server().thaw()?;
-    lab.wait_datapath().await?;
-
-    // Without a DaemonSet, this is an uninstall.
-    node.exec("sh", &["-ec", DELETE])?;
-    node.term_datapath().await?;
-    let left = routing(node)?;
-    ensure!(
-        left.contains("vlan30/src_valid_mark:0") && !left.contains("proto 251"),
-        "{left}"
-    );
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn requests_pass_the_reverse_path_filter_although_a_vpn_overwrites_their_mark() -> Result<()> {
-    const WG_QUICK: &str = "table inet wg-quick { chain premangle { type filter hook prerouting priority -150
-        meta l4proto udp meta mark set ct mark
-    }; }";
-
-    let site = start_strict().await?;
-    site.lab.node("n1")?.exec("nft", &[WG_QUICK])?;
-    Held::open(&site.lab.remote_host()?, &VLAN_VIPS, &[Protocol::Udp])
-        .await
-        .map(drop)
 }
 
 /// One node that uses the gateways, and filters by the reverse path.

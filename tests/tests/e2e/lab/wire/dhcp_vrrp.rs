@@ -57,26 +57,30 @@ async fn defends_a_vip_against_dhcp_and_vrrp() -> Result<()> {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn defends_a_vip_against_vrrp_on_another_node() -> Result<()> {
-    let lab = start(2).await?;
-    let (vip, client) = (VIP4.parse()?, lab.client_host()?);
-    allocate(&lab, "lan", VIP4).await?;
-    lab.wait_owner(vip, None).await?;
-    // Both speakers may take a new VIP at once, so the claim's first owner may not last.
-    let held = lab.wait_agreed(&["n1", "n2"]).await?;
-    let owner = lab.node(&held[&vip].owner)?;
-    resolves_to(&lab, VIP4, &owner.lan().mac()).await?;
-    let other = lab.nodes().iter().find(|node| node.name() != owner.name());
-    let other = other.context("there are two")?;
+mod full {
+    use super::*;
 
-    lab.oracle()?.leave_alone(vip);
-    let port = FramePort::open(client.netns(), "eth0")?;
-    let _keepalived = start_keepalived(&lab, &other.as_host()?)?;
-    wait_final_announcement(&port, &other.lan().mac())?;
-    client.ask_for(vip)?;
-    ensure!(client.neighbor(vip)? == Some(owner.lan().mac()));
-    Ok(())
+    #[tokio::test(flavor = "multi_thread")]
+    async fn defends_a_vip_against_vrrp_on_another_node() -> Result<()> {
+        let lab = start(2).await?;
+        let (vip, client) = (VIP4.parse()?, lab.client_host()?);
+        allocate(&lab, "lan", VIP4).await?;
+        lab.wait_owner(vip, None).await?;
+        // Both speakers may take a new VIP at once, so the claim's first owner may not last.
+        let held = lab.wait_agreed(&["n1", "n2"]).await?;
+        let owner = lab.node(&held[&vip].owner)?;
+        resolves_to(&lab, VIP4, &owner.lan().mac()).await?;
+        let other = lab.nodes().iter().find(|node| node.name() != owner.name());
+        let other = other.context("there are two")?;
+
+        lab.oracle()?.leave_alone(vip);
+        let port = FramePort::open(client.netns(), "eth0")?;
+        let _keepalived = start_keepalived(&lab, &other.as_host()?)?;
+        wait_final_announcement(&port, &other.lan().mac())?;
+        client.ask_for(vip)?;
+        ensure!(client.neighbor(vip)? == Some(owner.lan().mac()));
+        Ok(())
+    }
 }
 
 /// keepalived announces the VIP five times, and five more times after 5 s. Waits for the owner's announcement

@@ -96,46 +96,50 @@ async fn peer_probe_detects_a_silent_conflicting_host() -> Result<()> {
     Ok(())
 }
 
-/// Mimics kube-proxy in IPVS mode without strictARP.
-#[tokio::test(flavor = "multi_thread")]
-async fn kernel_replies_for_vips_trigger_a_warning_and_reannouncement() -> Result<()> {
-    let lab = start(3).await?;
-    let vips = allocate_some(&lab, &[Family::V4]).await?;
-    tokio::time::sleep(BURSTS).await;
-    let port = FramePort::open(lab.client_host()?.netns(), "eth0")?;
-    let proxied = lab.node("n2")?;
-    for vip in &vips {
-        lab.oracle()?.leave_alone(*vip);
-    }
-    add(&proxied.netns()?, "lo", &vips)?;
+mod full {
+    use super::*;
 
-    eventually(TWO_ROUNDS, "the node reports the fix", async || {
-        let log = proxied.speaker()?.read_log()?;
-        let lines = logs::select(&log, "kernel_answers_vip")?;
-        ensure!(
-            lines
-                .iter()
-                .any(|line| logs::mentions(line, "message", "strictARP")),
-            "{log}"
-        );
-        Ok(())
-    })
-    .await?;
-    eventually(
-        TWO_ROUNDS,
-        "an owner learns of the conflicting node",
-        async || {
-            ensure!(count(&lab, "OtherNode").await? > 0, "none is");
+    /// Mimics kube-proxy in IPVS mode without strictARP.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn kernel_replies_for_vips_trigger_a_warning_and_reannouncement() -> Result<()> {
+        let lab = start(3).await?;
+        let vips = allocate_some(&lab, &[Family::V4]).await?;
+        tokio::time::sleep(BURSTS).await;
+        let port = FramePort::open(lab.client_host()?.netns(), "eth0")?;
+        let proxied = lab.node("n2")?;
+        for vip in &vips {
+            lab.oracle()?.leave_alone(*vip);
+        }
+        add(&proxied.netns()?, "lo", &vips)?;
+
+        eventually(TWO_ROUNDS, "the node reports the fix", async || {
+            let log = proxied.speaker()?.read_log()?;
+            let lines = logs::select(&log, "kernel_answers_vip")?;
+            ensure!(
+                lines
+                    .iter()
+                    .any(|line| logs::mentions(line, "message", "strictARP")),
+                "{log}"
+            );
             Ok(())
-        },
-    )
-    .await?;
-    // Only a burst has this form.
-    let is_gratuitous_reply = |frame: &[u8]| {
-        frame.get(12..14) == Some(&[8, 6])
-            && frame.get(20..22) == Some(&[0, 2])
-            && frame.get(28..32) == frame.get(38..42)
-    };
-    port.receive(TWO_ROUNDS, is_gratuitous_reply, |kept| !kept.is_empty())?;
-    Ok(())
+        })
+        .await?;
+        eventually(
+            TWO_ROUNDS,
+            "an owner learns of the conflicting node",
+            async || {
+                ensure!(count(&lab, "OtherNode").await? > 0, "none is");
+                Ok(())
+            },
+        )
+        .await?;
+        // Only a burst has this form.
+        let is_gratuitous_reply = |frame: &[u8]| {
+            frame.get(12..14) == Some(&[8, 6])
+                && frame.get(20..22) == Some(&[0, 2])
+                && frame.get(28..32) == frame.get(38..42)
+        };
+        port.receive(TWO_ROUNDS, is_gratuitous_reply, |kept| !kept.is_empty())?;
+        Ok(())
+    }
 }
