@@ -13,7 +13,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
 
 use self::services::ServiceMetrics;
-pub(crate) use self::services::{ServiceLabels, ServiceSeries};
+pub(crate) use self::services::{ServiceCondition, ServiceLabels, ServiceSeries};
 
 /// The controller's metrics. Clones share them.
 #[derive(Clone, Debug)]

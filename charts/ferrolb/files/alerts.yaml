@@ -4,6 +4,8 @@
 #
 # Some counters first appear with a value above zero, which increase() ignores. Rules on those counters use
 # `M unless M == last_over_time(M[...] offset ...)`, which selects series that are new or have changed.
+#
+# During a rollout, two pods of a node are scraped at one address, so rules compare nodes instead of pods.
 groups:
 - name: ferrolb
   rules:
@@ -79,6 +81,32 @@ groups:
       description: >-
         Service {{ $labels.service_namespace }}/{{ $labels.service_name }} has a closed port on {{ $labels.address }}.
 
+  - alert: FerroLBNoReadyPod
+    expr: max by (service_namespace, service_name) (ferrolb_speaker_service_unready) == 1
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbnoreadypod
+      summary: A Service has pods, but none is ready.
+      description: >-
+        No pod of Service {{ $labels.service_namespace }}/{{ $labels.service_name }} is ready, so its clients fail.
+
+  - alert: FerroLBServiceRenumbered
+    # The range bridges a change of leader.
+    expr: |
+      time() - max by (service_namespace, service_name, reason) (
+        max_over_time(ferrolb_controller_service_condition_timestamp_seconds{
+          condition="Renumbered", reason!~"PrefixChanged|RequestChanged|AddressReserved"
+        }[3m])
+      ) < 3600
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbservicerenumbered
+      summary: A Service's external IP has changed without a request.
+      description: >-
+        Service {{ $labels.service_namespace }}/{{ $labels.service_name }} got another address in the last hour
+        because of {{ $labels.reason }}. `kubectl describe service` shows both addresses.
+
   - alert: FerroLBServicePending
     # A former leader keeps exporting its last value.
     expr: max(ferrolb_controller_services_waiting and ferrolb_controller_leading == 1) > 0
@@ -107,7 +135,7 @@ groups:
     # The smallest pools, and those that were as full six hours ago, are usually meant to be full.
     expr: |
       max by (pool, family) (ferrolb_controller_pool_addresses{state="available"})
-        <= 0.1 * (max by (pool, family) (ferrolb_controller_pool_addresses{state="total"}) >= 5)
+        <= 0.1 * (max by (pool, family) (ferrolb_controller_pool_addresses{state="total"}) >= 10)
       unless max by (pool, family) (ferrolb_controller_pool_addresses{state="available"})
         >= min by (pool, family) (min_over_time(ferrolb_controller_pool_addresses{state="available"}[1d] offset 6h))
     for: 15m
@@ -125,7 +153,7 @@ groups:
         increase(ferrolb_speaker_foreign_claims_total[30m]) > 0
         or (
           ferrolb_speaker_unconfirmed_checks_total{reason="ForeignHost"}
-            unless ferrolb_speaker_unconfirmed_checks_total
+            unless on (node, reason) ferrolb_speaker_unconfirmed_checks_total
               == last_over_time(ferrolb_speaker_unconfirmed_checks_total[1h] offset 30m)
         )
       )
@@ -169,13 +197,28 @@ groups:
         The speaker on node {{ $labels.node }} reaches only {{ $value }} of its peers.
         Open the gossip port between the nodes, and check that all speakers have the same key.
 
+  - alert: FerroLBRolloutStalled
+    # Progress changes the label `pending`, which restarts the 15 minutes. The range bridges a change of leader.
+    expr: |
+      count_values by (component) (
+        "pending", max by (component) (max_over_time(ferrolb_controller_rollout_pending_nodes[3m])) > 0
+      )
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbrolloutstalled
+      summary: A rolling update of FerroLB makes no progress.
+      description: >-
+        Running nodes that await the new ferrolb-{{ $labels.component }}: {{ $labels.pending }}.
+        `kubectl ferrolb doctor` names the pod that blocks the update, and the cause.
+
   - alert: FerroLBFrequentMoves
     # Counts minutes instead of VIPs, because one failure can move hundreds.
     expr: |
       count_over_time(
         count(
           ferrolb_speaker_ownership_moves_total{reason=~"NodeDown|Healed"}
-            unless ferrolb_speaker_ownership_moves_total
+            unless on (node, reason) ferrolb_speaker_ownership_moves_total
               == last_over_time(ferrolb_speaker_ownership_moves_total[1h] offset 1m)
         )[1h:1m]
       ) >= 5
@@ -205,7 +248,7 @@ groups:
       count by (node) (
         increase(ferrolb_proxy_syncs_total{result="error"}[5m]) > 0
         or increase(ferrolb_proxy_repairs_total[5m]) > 0
-        or (up{job="ferrolb-proxy"} == 0 unless on (node) up{job="ferrolb-speaker"} == 0)
+        or (max by (node) (up{job="ferrolb-proxy"}) == 0 unless max by (node) (up{job="ferrolb-speaker"}) == 0)
       )
     for: 10m
     labels: {severity: warning}
@@ -229,6 +272,23 @@ groups:
       description: >-
         Services on the step {{ $labels.step }} because of {{ $labels.reason }} at node {{ $labels.obstacle_node }}: {{ $value }}.
         `kubectl ferrolb doctor` gives the likely cause and the fix.
+
+  - alert: FerroLBDatapathUnused
+    # The other reasons follow from the Service itself, or have their own alert.
+    expr: |
+      count by (reason) (
+        max by (service_namespace, service_name, reason) (ferrolb_controller_service_condition_timestamp_seconds{
+          condition="Datapath", reason=~"ProxyUnreachable|ProxyNotRunning|NoNodeAddress|OtherInterface|EbpfDatapath"
+        })
+      )
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      runbook_url: docs/monitoring.md#ferrolbdatapathunused
+      summary: A node's setup leaves Services to kube-proxy, so a failover can break their connections.
+      description: >-
+        Services off the datapath because of {{ $labels.reason }}: {{ $value }}.
+        `kubectl ferrolb doctor` gives the node and the fix.
 
   - alert: FerroLBDatapathIsolated
     # Single peers may be switched off or run no proxy.

@@ -1,4 +1,4 @@
-//! The metrics with one series per Service and address. Their labels are formatted only during a scrape.
+//! The metrics with series for each Service. Their labels are formatted only during a scrape.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -19,10 +19,20 @@ pub(crate) struct ServiceLabels {
     pub(crate) node: Option<NodeName>,
 }
 
+/// A condition that alerts read. It is in the Service's status, so every leader exports the same.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct ServiceCondition {
+    pub(crate) name: &'static str,
+    pub(crate) reason: Reason,
+    /// Its last transition, in Unix seconds.
+    pub(crate) since: i64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct ServiceSeries {
     pub(crate) announced: Vec<(ServiceLabels, bool)>,
     pub(crate) failed: Vec<(ServiceLabels, Reason)>,
+    pub(crate) conditions: Vec<(ServiceKey, ServiceCondition)>,
 }
 
 /// Clones share the series.
@@ -48,6 +58,22 @@ impl Collector for ServiceMetrics {
         let mut metric = encoder.encode_descriptor("service_check_failed", help, None, MetricType::Gauge)?;
         for (labels, reason) in &series.failed {
             labels.encode(&mut metric, Some(*reason), true)?;
+        }
+        let help = "When a Service was last renumbered, or left the datapath, by condition and reason.";
+        let mut metric = encoder.encode_descriptor(
+            "service_condition_timestamp_seconds",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
+        for (service, condition) in &series.conditions {
+            let labels = [
+                ("service_namespace", service.namespace()),
+                ("service_name", service.name()),
+                ("condition", condition.name),
+                ("reason", condition.reason.as_str()),
+            ];
+            metric.encode_family(&labels)?.encode_gauge(&condition.since)?;
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use super::cache::Cache;
 use super::unannounced::View;
 use super::update::CachedClaim;
 use crate::checks::failures::Failure;
-use crate::metrics::{ServiceLabels, ServiceSeries};
+use crate::metrics::{ServiceCondition, ServiceLabels, ServiceSeries};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -118,6 +118,7 @@ impl CheckReporter {
             events,
             ServiceSeries {
                 announced: announced(cache),
+                conditions: conditions(cache),
                 failed,
             },
         ))
@@ -199,6 +200,16 @@ fn foreign_mac(claim: &CachedClaim) -> Option<&str> {
         .message
         .split(' ')
         .find(|word| word.len() == 17 && word.split(':').all(is_octet))
+}
+
+fn conditions(cache: &Cache) -> Vec<(ServiceKey, ServiceCondition)> {
+    let series = cache.services.iter().flat_map(|(_, cached)| {
+        cached
+            .exported
+            .iter()
+            .map(|it| (cached.known.service.key.clone(), *it))
+    });
+    series.collect()
 }
 
 fn announced(cache: &Cache) -> Vec<(ServiceLabels, bool)> {

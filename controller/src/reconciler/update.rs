@@ -6,17 +6,18 @@ use std::net::IpAddr;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::placement::cluster_state::Advertisement;
+use ferrolb_core::reason::Reason;
 use ferrolb_core::resources::claim::Claim;
 use ferrolb_core::resources::hints::ServiceHints;
 use ferrolb_core::resources::pool::Pool;
 use ferrolb_core::resources::pool::config::PoolConfig;
 use ferrolb_core::resources::pool::prefix::PrefixMode;
 use ferrolb_core::time::Timestamp;
-use ferrolb_crds::AddressClaim;
-use ferrolb_crds::annotation::{ADVERTISED_EXTERNALLY, SERVICE_ANNOUNCED, is_set};
+use ferrolb_crds::annotation::{ADVERTISED_EXTERNALLY, SERVICE_ANNOUNCED, SERVICE_RENUMBERED, is_set};
 use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_crds::convert::{claim, service};
 use ferrolb_crds::pool::{AddressPool, PrefixStatus};
+use ferrolb_crds::{AddressClaim, datapath};
 use ferrolb_runtime::index::Change;
 use ferrolb_runtime::parsed::Unreadable;
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -27,6 +28,7 @@ use kube::ResourceExt;
 use super::source_rules::SourceRules;
 use crate::bgp::PodState;
 use crate::checks::failures::NodeChecks;
+use crate::metrics::ServiceCondition;
 use crate::project::{self, Classes, KnownService};
 
 /// A change from one of the watches.
@@ -62,6 +64,7 @@ pub(crate) struct CachedService {
     pub(crate) known: KnownService,
     pub(super) hints: Option<Box<ServiceHints>>,
     pub(super) announced: Option<Box<Condition>>,
+    pub(super) exported: Box<[ServiceCondition]>,
     pub(super) source_rules: SourceRules,
     /// The TCP ports that differ from their target.
     target_ports: Box<[(i32, IntOrString)]>,
@@ -120,6 +123,7 @@ impl CachedService {
             known,
             hints: (!hints.is_empty()).then(|| Box::new(hints)),
             announced: announced.cloned().map(Box::new),
+            exported: exported_conditions(object),
             source_rules: SourceRules::of_service(object),
             target_ports: targets
                 .filter(|(port, target)| *target != IntOrString::Int(*port))
@@ -229,6 +233,7 @@ impl From<Input> for Update {
                 known,
                 hints: None,
                 announced: None,
+                exported: Box::default(),
                 source_rules: SourceRules::default(),
                 target_ports: Box::default(),
             })),
@@ -258,6 +263,22 @@ impl From<Input> for Update {
             })),
         }
     }
+}
+
+fn exported_conditions(service: &Service) -> Box<[ServiceCondition]> {
+    let wanted = [
+        ("Renumbered", SERVICE_RENUMBERED, "True"),
+        ("Datapath", datapath::CONDITION, "False"),
+    ];
+    let found = wanted.into_iter().filter_map(|(name, type_, status)| {
+        let condition = project::condition(service, type_).filter(|it| it.status == status)?;
+        Some(ServiceCondition {
+            name,
+            reason: Reason::from_code(&condition.reason)?,
+            since: condition.last_transition_time.0.as_second(),
+        })
+    });
+    found.collect()
 }
 
 fn map<V, W>(change: Change<V>, convert: impl Fn(V) -> W) -> Change<W> {

@@ -5,6 +5,7 @@
 
 mod check_targets;
 mod pool_edits;
+mod slices;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,6 +15,7 @@ use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::k8s::service::{ServiceKey, TrafficPolicy};
 use ferrolb_core::net::address::{Family, parse_claim_name};
 use ferrolb_core::net::address_set::AddressSet;
+use ferrolb_core::net::prefix::Prefix;
 use ferrolb_core::net::range::AddressRange;
 use ferrolb_core::ownership::NamedOwner;
 use ferrolb_core::placement::address::Address;
@@ -23,14 +25,17 @@ use ferrolb_core::speaker::Gateways;
 use ferrolb_crds::AddressClaim;
 use ferrolb_crds::annotation::{REBALANCE, is_set};
 use ferrolb_crds::convert::claim;
-use ferrolb_crds::convert::endpoints::{SliceInfo, pods_of, serving_nodes};
+use ferrolb_crds::convert::endpoints::{pods_of, serving_nodes};
 use ferrolb_crds::entry::AddressEntry;
 use ferrolb_crds::pool::{AddressPool, AddressPoolSpec};
 use ferrolb_runtime::index::{Change, Index, ObjectKey};
 
 use self::check_targets::ClaimPorts;
 use self::pool_edits::{Entries, PoolEdits};
+pub(crate) use self::slices::{SliceView, slice_view};
 use super::status::Observed;
+
+const GLOBAL_UNICAST: &str = "2000::/3";
 
 /// A watch event.
 #[derive(Clone, Debug)]
@@ -38,7 +43,7 @@ pub(crate) enum ApiEvent {
     Claims(Change<ClaimView>),
     Pools(Change<PoolView>),
     Nodes(Change<NodeInfo>),
-    Slices(Change<SliceInfo>),
+    Slices(Change<SliceView>),
 }
 
 /// The cached fields of a claim.
@@ -58,6 +63,9 @@ pub(crate) struct PoolView {
     labels: Labels,
     is_rebalanced: bool,
     addresses: AddressSet,
+    is_global: bool,
+    follows_prefix: bool,
+    prefix: Option<Prefix>,
     gateways: Vec<IpAddr>,
     /// The addresses that are or were a Node's own.
     node_addresses: Vec<IpAddr>,
@@ -89,7 +97,7 @@ pub(crate) struct ApiIndex {
     claims: Index<ClaimView>,
     pools: Index<PoolView>,
     nodes: Index<NodeInfo>,
-    slices: Index<SliceInfo>,
+    slices: Index<SliceView>,
     /// The claims in the last snapshot.
     published: BTreeSet<IpAddr>,
     pool_edits: PoolEdits,
@@ -106,13 +114,19 @@ pub(crate) fn claim_view(object: &AddressClaim) -> ClaimView {
 
 /// Reduces a pool.
 pub(crate) fn pool_view(object: &AddressPool) -> PoolView {
+    let addresses = addresses(&object.spec);
     PoolView {
+        is_global: GLOBAL_UNICAST
+            .parse()
+            .is_ok_and(|range| addresses.first_in(range).is_some()),
+        follows_prefix: object.spec.follow_prefix,
+        prefix: object.prefix(),
         gateways: object.spec.gateways.clone(),
         node_addresses: object.node_addresses().into_keys().collect(),
         layer2: Entries::of(&object.spec).into(),
         labels: object.metadata.labels.clone().unwrap_or_default(),
         is_rebalanced: is_set(&object.metadata, REBALANCE),
-        addresses: addresses(&object.spec),
+        addresses,
     }
 }
 
@@ -149,13 +163,13 @@ impl ApiIndex {
     pub(crate) fn pods(&self, cluster: &ClusterState) -> Pods {
         let lists = self.lists();
         let is_listed = lists.are_complete && (lists.have_endpoints || !self.needs_slices());
-        pods_of(cluster, self.slices.iter().map(|(_, slice)| slice))
+        pods_of(cluster, self.slices.iter().map(|(_, slice)| &slice.info))
             .outdated(!is_listed || lists.are_outdated)
     }
 
     /// Adds what the address check may connect to.
     pub(crate) fn add_check_targets(&self, pods: &mut Pods) {
-        let mut slices = Vec::from_iter(self.slices.iter().map(|(_, slice)| slice));
+        let mut slices = Vec::from_iter(self.slices.iter().map(|(_, slice)| &slice.info));
         slices.sort_by_key(|slice| slice.service());
         for (_, view) in self.claims.iter() {
             if let Some((vip, claim)) = &view.info
@@ -164,6 +178,26 @@ impl ApiIndex {
                 pods.set_target(*vip, target);
             }
         }
+    }
+
+    /// The Services with a claim whose pods are all unready. Empty while the cache may be outdated.
+    pub(crate) fn unready_services(&self) -> BTreeSet<ServiceKey> {
+        let unready = slices::unready_services(self.slices.iter().map(|(_, slice)| slice), |node| {
+            self.nodes
+                .get(&ObjectKey::cluster(node.as_str()))
+                .is_some_and(|node| node.ready)
+        });
+        if unready.is_empty() || self.lists().are_outdated {
+            return BTreeSet::new();
+        }
+        let claims = self.claims.iter().filter_map(|(_, view)| view.info.as_ref());
+        let services = claims
+            .flat_map(|(_, claim)| claim.holders.iter())
+            .map(|holder| &holder.service);
+        services
+            .filter(|service| unready.contains(service))
+            .cloned()
+            .collect()
     }
 
     fn has_local_claim(&self) -> bool {
@@ -223,7 +257,7 @@ impl ApiIndex {
             are_endpoints_listed: lists.have_endpoints || !self.has_local_claim(),
             ..ClusterState::default()
         };
-        let slices = Vec::from_iter(self.slices.iter().map(|(_, slice)| slice));
+        let slices = Vec::from_iter(self.slices.iter().map(|(_, slice)| &slice.info));
         state.local_endpoints = serving_nodes(&services, &slices, &state.nodes.keys());
         for (vip, claim) in claims {
             state.insert(vip, Address::Service(claim));
@@ -241,13 +275,29 @@ impl ApiIndex {
         self.claims.iter().filter_map(named).collect()
     }
 
-    /// The addresses of all pools.
+    /// The addresses of all pools, except the Nodes' own, which a DHCP server may lease.
     pub(crate) fn pooled(&self) -> AddressSet {
         let mut all = AddressSet::default();
         for (_, pool) in self.pools.iter() {
             all.extend(&pool.addresses);
         }
+        for address in self.pools.iter().flat_map(|(_, pool)| &pool.node_addresses) {
+            all.remove(AddressRange::single(*address));
+        }
         all
+    }
+
+    /// Whether a layer 2 pool has global IPv6 addresses.
+    pub(crate) fn has_global_pool(&self) -> bool {
+        self.pools
+            .iter()
+            .any(|(_, pool)| pool.is_global && !pool.layer2.advertisements.is_empty())
+    }
+
+    /// The prefix of each pool with `followPrefix`, if it has chosen one.
+    pub(crate) fn followed_prefixes(&self) -> Vec<Option<Prefix>> {
+        let following = self.pools.iter().filter(|(_, pool)| pool.follows_prefix);
+        following.map(|(_, pool)| pool.prefix).collect()
     }
 
     pub(crate) fn gateways(&self) -> Gateways {

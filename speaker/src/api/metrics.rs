@@ -1,9 +1,13 @@
-//! Metrics of the claim status writer.
+//! Metrics of the API thread.
 
+use std::collections::BTreeSet;
+
+use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_runtime::error::Reason;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 /// Outcomes of claim status patches.
@@ -41,5 +45,40 @@ impl WriteMetrics {
 
     pub(super) fn failed(&self, reason: Reason) {
         self.failed.get_or_create(&FailureLabels { reason }).inc();
+    }
+}
+
+/// One series for each Service whose pods are all unready.
+#[derive(Default)]
+pub(super) struct UnreadyServices {
+    series: Family<[(&'static str, String); 2], Gauge>,
+    services: BTreeSet<ServiceKey>,
+}
+
+impl UnreadyServices {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register(
+            "service_unready",
+            "1 while a Service has pods on Ready nodes, but no ready endpoint",
+            metrics.series.clone(),
+        );
+        metrics
+    }
+
+    pub(super) fn set(&mut self, services: BTreeSet<ServiceKey>) {
+        let labels = |key: &ServiceKey| {
+            [
+                ("service_namespace", key.namespace().to_owned()),
+                ("service_name", key.name().to_owned()),
+            ]
+        };
+        for service in self.services.difference(&services) {
+            self.series.remove(&labels(service));
+        }
+        for service in services.difference(&self.services) {
+            self.series.get_or_create(&labels(service)).set(1);
+        }
+        self.services = services;
     }
 }

@@ -20,6 +20,15 @@
     {{- if and $optional (eq .alert "FerroLBSpeakerMissing") }}
       {{- $_ := printf "(%s) unless on (node) up{node=~%q}" .expr $optional | set . "expr" }}
     {{- end }}
+    {{- if and $optional (eq .alert "FerroLBAddressNotAnnounced") }}
+      {{- /* SpeakerDown is expected while only optional nodes are off. A graceful shutdown removes a node's target. */}}
+      {{- $off := list }}
+      {{- range $.Values.monitoring.prometheusRule.optionalNodes }}
+        {{- $off = printf `absent(up{job="ferrolb-speaker",node=%q} == 1)` . | append $off }}
+      {{- end }}
+      {{- $only := printf `(%s) unless on () max by (node) (up{job="ferrolb-speaker",node!~%q}) == 0` (join " or " $off) $optional }}
+      {{- $_ := printf `(%s) unless on (reason) label_replace(%s, "reason", "SpeakerDown", "", "")` .expr $only | set . "expr" }}
+    {{- end }}
     {{- $rules = append $rules . }}
   {{- end }}
 {{- end }}

@@ -28,20 +28,24 @@ impl Cluster {
                 .nodes
                 .apply(ObjectKey::cluster(name), CachedNode::new(&node));
         }
+        cluster.set_services(json!({"spec": {"ports": [{"port": 80, "targetPort": "http"}]}}));
+        cluster.set_pod(PodState::Ready);
+        cluster.set_status(&json!({"owner": {"node": "n1"}}));
+        cluster
+    }
+
+    fn set_services(&mut self, object: Value) {
         let classes = Classes {
             handled: [].into(),
             handle_unset: true,
         };
-        let service = from_value(json!({"spec": {"ports": [{"port": 80, "targetPort": "http"}]}})).unwrap();
+        let service = from_value(object).unwrap();
         for name in ["web", "dns"] {
-            cluster.cache.services.apply(
+            self.cache.services.apply(
                 ObjectKey::namespaced("shop", name),
                 CachedService::new(&service, &classes),
             );
         }
-        cluster.set_pod(PodState::Ready);
-        cluster.set_status(&json!({"owner": {"node": "n1"}}));
-        cluster
     }
 
     fn set_pod(&mut self, state: PodState) {
@@ -141,4 +145,26 @@ fn copies_only_a_mac_address_and_a_valid_node_name() {
     assert!(events[1].message.contains("02:00:00:00:00:9a") && !events[1].message.contains("hello"));
     assert_eq!(series.announced[0].0.node, None);
     assert_eq!(cluster.counts(), (0, 0));
+}
+
+#[test]
+fn exports_renumbering_and_fallback_with_known_reasons() {
+    for (name, status, reason, is_exported) in [
+        ("Renumbered", "True", "AddressNotInPool", true),
+        ("Renumbered", "True", "FreeText", false),
+        ("Datapath", "False", "ProxyUnreachable", true),
+        ("Datapath", "True", "Direct", false),
+    ] {
+        let condition = json!({
+            "type": format!("ferrolb.io/{name}"), "status": status, "reason": reason,
+            "lastTransitionTime": "1970-01-01T00:01:00Z", "message": "",
+        });
+        let mut cluster = Cluster::new();
+        cluster.set_services(json!({"status": {"conditions": [condition]}}));
+        let found = cluster.poll().1.conditions.pop();
+        assert_eq!(
+            found.map(|(_, it)| (it.name, it.reason.as_str(), it.since)),
+            is_exported.then_some((name, reason, 60))
+        );
+    }
 }

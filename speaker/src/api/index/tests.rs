@@ -10,7 +10,6 @@
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address::Family;
 use ferrolb_core::placement::cluster_state::{EndpointState, Hosts};
-use ferrolb_crds::convert::endpoints::slice_info;
 use serde_json::json;
 
 use super::*;
@@ -62,7 +61,7 @@ fn mk_slice(address: &str, node: &str) -> ApiEvent {
         "addressType": "IPv4",
         "endpoints": [{"addresses": ["10.0.0.1"], "nodeName": node}],
     });
-    let slice = slice_info(serde_json::from_value(slice).expect("a slice"));
+    let slice = slice_view(serde_json::from_value(slice).expect("a slice"));
     ApiEvent::Slices(Change::Reset {
         objects: BTreeMap::from([(ObjectKey::namespaced("default", "s"), slice)]),
         unreadable: BTreeSet::new(),
@@ -295,4 +294,16 @@ fn no_pool_edit_announces_an_unselected_service() {
 fn a_speaker_that_starts_after_a_pool_edit_uses_the_entries_without_selectors() {
     let events = [pool_with("home", "b=eth0? c=eth1"), pool_with("home", "b=eth0?")];
     assert_eq!(interfaces_after("b=eth0?", "a", events), ["eth1", ""]);
+}
+
+#[test]
+fn dhcp_may_lease_a_nodes_own_address() {
+    let pool =
+        json!({"metadata": {}, "spec": {"addresses": [WEB, API]}, "status": {"nodeAddresses": {WEB: "n1"}}});
+    let (mut index, view) = (mk_listed(), pool_view(&serde_json::from_value(pool).unwrap()));
+    index.absorb(ApiEvent::Pools(Change::Apply(ObjectKey::cluster("own"), view)));
+    assert_eq!(
+        [WEB, API].map(|it| index.pooled().contains(it.parse().unwrap())),
+        [false, true]
+    );
 }

@@ -1,5 +1,5 @@
 # promtool tests of the rendered PrometheusRule. Samples are a minute apart. Each test has a fault, and a similar but
-# harmless situation that must not fire. The node gpu.lan is in optionalNodes.
+# harmless situation that must not fire. The nodes nas and gpu.lan are in optionalNodes.
 rule_files: [rules.yaml]
 tests:
 - name: an address stays unannounced
@@ -36,7 +36,7 @@ tests:
         summary: A LoadBalancer Service has no external IP.
         description: "Pending Services: 1. `kubectl describe service` gives the cause and the fix."
 
-- name: a pool is 90% full, unlike one with room, one without the family, a huge one and a single address
+- name: a pool is 90% full, unlike one with room, one without the family, a huge one and a small one
   interval: 1m
   input_series:
   - {series: 'ferrolb_controller_pool_addresses{pool="home",family="IPv4",state="total"}', values: 40x15}
@@ -47,8 +47,8 @@ tests:
   - {series: 'ferrolb_controller_pool_addresses{pool="dmz",family="IPv4",state="available"}', values: 5x15}
   - {series: 'ferrolb_controller_pool_addresses{pool="dmz",family="IPv6",state="total"}', values: 9.2e18x15}
   - {series: 'ferrolb_controller_pool_addresses{pool="dmz",family="IPv6",state="available"}', values: 9.2e18x15}
-  - {series: 'ferrolb_controller_pool_addresses{pool="node",family="IPv4",state="total"}', values: 1x15}
-  - {series: 'ferrolb_controller_pool_addresses{pool="node",family="IPv4",state="available"}', values: 0x15}
+  - {series: 'ferrolb_controller_pool_addresses{pool="small",family="IPv4",state="total"}', values: 9x15}
+  - {series: 'ferrolb_controller_pool_addresses{pool="small",family="IPv4",state="available"}', values: 0x15}
   alert_rule_test:
   - alertname: FerroLBPoolNearlyFull
     eval_time: 15m
@@ -470,7 +470,7 @@ tests:
 - name: a pool fills up further, unlike one that has been full for six hours
   interval: 1m
   input_series:
-  - {series: 'ferrolb_controller_pool_addresses{pool="fixed",family="IPv4",state="total"}', values: 5x400}
+  - {series: 'ferrolb_controller_pool_addresses{pool="fixed",family="IPv4",state="total"}', values: 10x400}
   - {series: 'ferrolb_controller_pool_addresses{pool="fixed",family="IPv4",state="available"}', values: 0x400}
   - {series: 'ferrolb_controller_pool_addresses{pool="home",family="IPv4",state="total"}', values: 40x400}
   - {series: 'ferrolb_controller_pool_addresses{pool="home",family="IPv4",state="available"}', values: 4x369 3x30}
@@ -574,3 +574,120 @@ tests:
         description: >-
           No scraped node owns the address of the API server.
           Run `kubectl ferrolb doctor` with --server set to a control plane node's own address.
+
+- name: a Service's pods stay unready, unlike one that starts slowly
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_speaker_service_unready{node="n1",service_namespace="shop",service_name="web"}', values: 1x4 stale}
+  - {series: 'ferrolb_speaker_service_unready{node="n2",service_namespace="shop",service_name="web"}', values: 1x10}
+  - {series: 'ferrolb_speaker_service_unready{node="n2",service_namespace="shop",service_name="slow"}', values: _ 1x9}
+  alert_rule_test:
+  - alertname: FerroLBNoReadyPod
+    eval_time: 10m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, service_namespace: shop, service_name: web}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbnoreadypod
+        summary: A Service has pods, but none is ready.
+        description: No pod of Service shop/web is ready, so its clients fail.
+
+- name: a renumbering alerts for an hour across leaders, unless it was requested or follows the prefix
+  interval: 1m
+  input_series:
+  - series: 'ferrolb_controller_service_condition_timestamp_seconds{pod="a",service_namespace="shop",service_name="web",condition="Renumbered",reason="AddressNotInPool"}'
+    values: 0x9 stale
+  - series: 'ferrolb_controller_service_condition_timestamp_seconds{pod="b",service_namespace="shop",service_name="web",condition="Renumbered",reason="AddressNotInPool"}'
+    values: _x11 0x60
+  - series: 'ferrolb_controller_service_condition_timestamp_seconds{pod="a",service_namespace="shop",service_name="v6",condition="Renumbered",reason="PrefixChanged"}'
+    values: 0x70
+  - series: 'ferrolb_controller_service_condition_timestamp_seconds{pod="a",service_namespace="shop",service_name="dns",condition="Renumbered",reason="RequestChanged"}'
+    values: 0x70
+  - series: 'ferrolb_controller_service_condition_timestamp_seconds{pod="a",service_namespace="shop",service_name="mail",condition="Renumbered",reason="AddressReserved"}'
+    values: 0x70
+  - series: 'ferrolb_controller_service_condition_timestamp_seconds{pod="a",service_namespace="shop",service_name="ftp",condition="Datapath",reason="Disabled"}'
+    values: 0x70
+  alert_rule_test:
+  - alertname: FerroLBServiceRenumbered
+    eval_time: 10m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, service_namespace: shop, service_name: web,
+        reason: AddressNotInPool}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbservicerenumbered
+        summary: A Service's external IP has changed without a request.
+        description: >-
+          Service shop/web got another address in the last hour because of AddressNotInPool.
+          `kubectl describe service` shows both addresses.
+  - {alertname: FerroLBServiceRenumbered, eval_time: 60m}
+
+- name: a family is not steered, unlike a Service that opts out or is scaled to zero
+  interval: 1m
+  input_series:
+  - series: 'ferrolb_controller_service_condition_timestamp_seconds{pod="a",service_namespace="shop",service_name="web",condition="Datapath",reason="NoNodeAddress"}'
+    values: 0x10
+  - series: 'ferrolb_controller_service_condition_timestamp_seconds{pod="a",service_namespace="shop",service_name="ftp",condition="Datapath",reason="Disabled"}'
+    values: 0x10
+  - series: 'ferrolb_controller_service_condition_timestamp_seconds{pod="a",service_namespace="shop",service_name="idle",condition="Datapath",reason="NoEndpoints"}'
+    values: 0x10
+  alert_rule_test:
+  - {alertname: FerroLBDatapathUnused, eval_time: 9m}
+  - alertname: FerroLBDatapathUnused
+    eval_time: 10m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, reason: NoNodeAddress}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbdatapathunused
+        summary: A node's setup leaves Services to kube-proxy, so a failover can break their connections.
+        description: >-
+          Services off the datapath because of NoNodeAddress: 1. `kubectl ferrolb doctor` gives the node and the fix.
+
+- name: a rollout stalls across a change of leader, unlike a long one that progresses
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_controller_rollout_pending_nodes{pod="a",component="speaker"}', values: 3x6 stale}
+  - {series: 'ferrolb_controller_rollout_pending_nodes{pod="b",component="speaker"}', values: 0x8 3x10 0x20}
+  - {series: 'ferrolb_controller_rollout_pending_nodes{pod="b",component="proxy"}', values: 3x9 2x9 1x9 0x10}
+  alert_rule_test:
+  - {alertname: FerroLBRolloutStalled, eval_time: 14m}
+  - alertname: FerroLBRolloutStalled
+    eval_time: 15m
+    exp_alerts:
+    - exp_labels: {namespace: ferrolb-system, severity: warning, component: speaker, pending: "3"}
+      exp_annotations:
+        runbook_url: docs/monitoring.md#ferrolbrolloutstalled
+        summary: A rolling update of FerroLB makes no progress.
+        description: >-
+          Running nodes that await the new ferrolb-speaker: 3.
+          `kubectl ferrolb doctor` names the pod that blocks the update, and the cause.
+  - {alertname: FerroLBRolloutStalled, eval_time: 25m}
+  - {alertname: FerroLBRolloutStalled, eval_time: 40m}
+
+- name: a second pod on a node repeats the first one's old counts, or is not listening yet
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_controller_leading{pod="a"}', values: 1x90}
+  - {series: 'up{job="ferrolb-speaker",node="n1",pod="old"}', values: 1x90}
+  - {series: 'up{job="ferrolb-speaker",node="n1",pod="new"}', values: _x70 1x20}
+  - {series: 'up{job="ferrolb-proxy",node="n1",pod="old"}', values: 1x90}
+  - {series: 'up{job="ferrolb-proxy",node="n1",pod="new"}', values: _x70 0x20}
+  - {series: 'ferrolb_speaker_members{node="n1",pod="old"}', values: 0x90}
+  - {series: 'ferrolb_speaker_members{node="n1",pod="new"}', values: _x70 0x20}
+  - {series: 'ferrolb_speaker_unconfirmed_checks_total{node="n1",pod="old",reason="ForeignHost"}', values: 4x90}
+  - {series: 'ferrolb_speaker_unconfirmed_checks_total{node="n1",pod="new",reason="ForeignHost"}', values: _x70 4x20}
+  - {series: 'ferrolb_speaker_ownership_moves_total{node="n1",pod="old",reason="NodeDown"}', values: _x50 1 2 3 4x40}
+  - {series: 'ferrolb_speaker_ownership_moves_total{node="n1",pod="new",reason="NodeDown"}', values: _x70 4x20}
+  promql_expr_test:
+  - {expr: ALERTS, eval_time: 90m, exp_samples: []}
+
+- name: an address waits for an optional node that is down or has no target, unless it is back or another is down too
+  interval: 1m
+  input_series:
+  - {series: 'ferrolb_controller_unannounced_addresses{reason="SpeakerDown"}', values: 1x20}
+  - {series: 'up{job="ferrolb-speaker",node="nas"}', values: 1x20}
+  - {series: 'up{job="ferrolb-speaker",node="gpu.lan"}', values: 0x4 stale _x9 1x5}
+  - {series: 'up{job="ferrolb-speaker",node="n1"}', values: 1x9 0x4 1x5}
+  promql_expr_test:
+  - {expr: &critical 'count(ALERTS{severity="critical",alertstate="firing"})', eval_time: 4m, exp_samples: []}
+  - {expr: *critical, eval_time: 9m, exp_samples: []}
+  - {expr: *critical, eval_time: 14m, exp_samples: [{labels: '{}', value: 1}]}
+  - {expr: *critical, eval_time: 20m, exp_samples: [{labels: '{}', value: 1}]}
