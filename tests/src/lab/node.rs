@@ -41,6 +41,7 @@ pub(crate) struct Site {
     pub(crate) kind: NodeKind,
     pub(crate) nodes: u8,
     pub(crate) has_guest: bool,
+    pub(crate) has_virtual_time: bool,
     pub(crate) keeps_nodes_ready: bool,
     pub(crate) timers: Timers,
     pub(crate) oracle: Oracle,
@@ -121,7 +122,7 @@ impl Node {
     }
 
     /// Its address on the management network.
-    pub(crate) fn management(&self) -> Ipv4Addr {
+    pub fn management(&self) -> Ipv4Addr {
         self.addresses.management()
     }
 

@@ -94,6 +94,11 @@ impl Controller {
         wait_ready(&self.netns, self.admin, self.process()?).await
     }
 
+    /// The namespace and the address of its admin server.
+    pub const fn admin_address(&self) -> (&Netns, SocketAddr) {
+        (&self.netns, self.admin)
+    }
+
     /// Sends a GET request to its admin server.
     pub async fn admin(&self, path: &str) -> Result<http::Answer> {
         http::request(&self.netns, "GET", self.admin, path).await

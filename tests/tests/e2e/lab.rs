@@ -1,6 +1,7 @@
 //! Tests that run the real binaries as processes in per-node network namespaces.
 
 mod address_check;
+mod alerts;
 mod allowlist;
 mod bgp;
 mod cleanup;
@@ -31,6 +32,7 @@ mod stale_gossip;
 mod start;
 mod steering;
 mod subnets;
+mod suites;
 pub(crate) mod survival;
 mod unannounced;
 mod vlans;

@@ -20,6 +20,7 @@ mod cluster;
 mod exit;
 mod lab;
 mod plugin;
+mod prometheus;
 mod shell;
 mod suite;
 mod tenant;

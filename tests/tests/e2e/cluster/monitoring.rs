@@ -1,13 +1,10 @@
 //! The chart's PodMonitor, alerts and dashboard with a real Prometheus.
 //!
-//! Alerts take minutes to fire, so this test watches for pending ones. `api::chart::monitoring` tests the delays.
+//! Alerts take minutes to fire, so this test watches for pending ones. `lab::alerts` makes each of them fire.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use ferrolb_tests::chart;
-use ferrolb_tests::lab::frames::FramePort;
 use ferrolb_tests::lab::network::LanHost;
 use ferrolb_tests::lab::{Lab, clock, eventually, throughout};
 use ferrolb_tests::timeouts::SETTLING;
@@ -21,53 +18,55 @@ mod prometheus;
 const VALUES: &str = "--set=monitoring.podMonitor.enabled=true,monitoring.prometheusRule.enabled=true,\
     monitoring.dashboard.enabled=true,datapath.enabled=true,speaker.failoverProfile=balanced";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn dashboard_has_data_and_alerts_tell_faults_from_drains() -> Result<()> {
-    let lab = Lab::builder().pod_nodes(3).start().await?;
-    prometheus::install_crds(&lab)?;
-    fixtures::install(&lab, &[VALUES])?;
-    lab.create_pool("home", &["192.0.2.200-192.0.2.220", "2001:db8::200/120"])
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn dashboard_has_data_and_alerts_tell_faults_from_drains() -> Result<()> {
+        let lab = Lab::builder().pod_nodes(3).start().await?;
+        prometheus::install_crds(&lab)?;
+        fixtures::install(&lab, &[VALUES])?;
+        lab.create_pool("home", &["192.0.2.200-192.0.2.220", "2001:db8::200/120"])
+            .await?;
+        fixtures::run_web(&lab, &["n1", "n2", "n3"])?;
+        let prometheus = Prometheus::start(&lab)?;
+        wait_healthy(&prometheus).await?;
+
+        let started = clock::now();
+        lab.create_load_balancer("web", json!({})).await?;
+        let vips = lab.wait_addresses("web", 2).await?;
+        fixtures::wait_served(&lab, &vips).await?;
+        let owner = lab.wait_owner(vips[0], None).await?;
+        lab.kubectl(["annotate", "node", &owner, "ferrolb.io/drain="])?;
+        let successor = lab.wait_owner(vips[0], Some(&owner)).await?;
+        let labels = format!(r#"service_name="web",node="{successor}",exported_node="""#);
+        wait_sample(
+            &prometheus,
+            &format!("ferrolb_controller_service_announced{{{labels}}} == 1"),
+        )
         .await?;
-    fixtures::run_web(&lab, &["n1", "n2", "n3"])?;
-    let prometheus = Prometheus::start(&lab)?;
-    wait_healthy(&prometheus).await?;
+        wait_sample(
+            &prometheus,
+            r#"ferrolb_speaker_ownership_moves_total{reason="Drain"}"#,
+        )
+        .await?;
+        throughout(Duration::from_secs(15), "a drain raises no alert", async || {
+            let query = format!("count_over_time(ALERTS[{}s])", started.elapsed().as_secs().max(1));
+            let alerts = prometheus.query(&query)?;
+            ensure!(alerts.is_empty(), "{alerts:?}");
+            Ok(())
+        })
+        .await?;
+        // This may evict the leader, so alerts can be pending until another replica is scraped.
+        lab.kubectl(["drain", &owner, "--ignore-daemonsets", "--timeout=2m"])?;
+        fixtures::wait_rolled_out(&lab, "deployment/ferrolb-controller")?;
+        wait_healthy(&prometheus).await?;
+        let fired = prometheus.query(r#"count_over_time(ALERTS{alertstate="firing"}[1h])"#)?;
+        ensure!(fired.is_empty(), "{fired:?}");
 
-    let started = clock::now();
-    lab.create_load_balancer("web", json!({})).await?;
-    let vips = lab.wait_addresses("web", 2).await?;
-    fixtures::wait_served(&lab, &vips).await?;
-    let owner = lab.wait_owner(vips[0], None).await?;
-    lab.kubectl(["annotate", "node", &owner, "ferrolb.io/drain="])?;
-    let successor = lab.wait_owner(vips[0], Some(&owner)).await?;
-    let labels = format!(r#"service_name="web",node="{successor}",exported_node="""#);
-    wait_sample(
-        &prometheus,
-        &format!("ferrolb_controller_service_announced{{{labels}}} == 1"),
-    )
-    .await?;
-    wait_sample(
-        &prometheus,
-        r#"ferrolb_speaker_ownership_moves_total{reason="Drain"}"#,
-    )
-    .await?;
-    throughout(Duration::from_secs(15), "a drain raises no alert", async || {
-        let query = format!("count_over_time(ALERTS[{}s])", started.elapsed().as_secs().max(1));
-        let alerts = prometheus.query(&query)?;
-        ensure!(alerts.is_empty(), "{alerts:?}");
-        Ok(())
-    })
-    .await?;
-    // This may evict the leader, so alerts can be pending until another replica is scraped.
-    lab.kubectl(["drain", &owner, "--ignore-daemonsets", "--timeout=2m"])?;
-    fixtures::wait_rolled_out(&lab, "deployment/ferrolb-controller")?;
-    wait_healthy(&prometheus).await?;
-    let fired = prometheus.query(r#"count_over_time(ALERTS{alertstate="firing"}[1h])"#)?;
-    ensure!(fired.is_empty(), "{fired:?}");
-
-    allocation_faults_raise_alerts(&lab, &prometheus).await?;
-    refused_bgp_session_raises_an_alert(&lab, &prometheus).await?;
-    dashboard_has_data(&lab, &prometheus).await?;
-    node_faults_raise_alerts(&lab, &prometheus, vips[0]).await
+        refused_bgp_session_raises_an_alert(&lab, &prometheus).await?;
+        dashboard_has_data(&lab, &prometheus).await
+    }
 }
 
 /// Waits until two controllers, three speakers and three proxies are scraped, and no alert is pending.
@@ -95,14 +94,6 @@ async fn wait_sample(prometheus: &Prometheus<'_>, query: &str) -> Result<()> {
     .await
 }
 
-async fn wait_alert(prometheus: &Prometheus<'_>, name: &str, labels: &str) -> Result<()> {
-    wait_sample(
-        prometheus,
-        &format!(r#"ALERTS{{alertname="FerroLB{name}",{labels}}}"#),
-    )
-    .await
-}
-
 async fn dashboard_has_data(lab: &Lab, prometheus: &Prometheus<'_>) -> Result<()> {
     let config_maps = get(lab, &["configmaps", "-l", "grafana_dashboard=1"])?;
     let text = config_maps["items"][0]["data"]["ferrolb.json"].as_str();
@@ -121,26 +112,6 @@ async fn dashboard_has_data(lab: &Lab, prometheus: &Prometheus<'_>) -> Result<()
     Ok(())
 }
 
-/// Six Services compete for five addresses that no node may announce.
-async fn allocation_faults_raise_alerts(lab: &Lab, prometheus: &Prometheus<'_>) -> Result<()> {
-    let pool = json!({
-        "apiVersion": "ferrolb.io/v1alpha1", "kind": "AddressPool", "metadata": {"name": "small"},
-        "spec": {"addresses": ["192.0.2.231-192.0.2.235"], "autoAssign": false, "layer2": []},
-    });
-    lab.apply(&pool.to_string())?;
-    for number in 0..6 {
-        let service = json!({
-            "apiVersion": "v1", "kind": "Service",
-            "metadata": {"name": format!("s{number}"), "annotations": {"ferrolb.io/address-pool": "small"}},
-            "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]},
-        });
-        lab.apply(&service.to_string())?;
-    }
-    wait_alert(prometheus, "ServicePending", "").await?;
-    wait_alert(prometheus, "PoolNearlyFull", r#"pool="small",family="IPv4""#).await?;
-    wait_alert(prometheus, "ServiceNotSelected", "").await
-}
-
 /// The lab's router runs no BGP here.
 async fn refused_bgp_session_raises_an_alert(lab: &Lab, prometheus: &Prometheus<'_>) -> Result<()> {
     let peer = json!({
@@ -148,34 +119,9 @@ async fn refused_bgp_session_raises_an_alert(lab: &Lab, prometheus: &Prometheus<
         "spec": {"address": LanHost::ROUTER.ipv4(), "asn": 64512, "localASN": 64513},
     });
     lab.apply(&peer.to_string())?;
-    wait_alert(prometheus, "BGPSessionDown", r#"node="n1",peer="router""#).await
-}
-
-async fn node_faults_raise_alerts(lab: &Lab, prometheus: &Prometheus<'_>, vip: IpAddr) -> Result<()> {
-    let owner = lab.wait_owner(vip, None).await?;
-    let IpAddr::V4(vip) = vip else {
-        anyhow::bail!("{vip} is not IPv4");
-    };
-    // A gratuitous ARP request for the VIP from another host.
-    let (mac, vip) = ([2, 0xfe, 0, 0, 0, 0x99], vip.octets());
-    let header = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
-    let frame = [&[0xff; 6][..], &mac, &header, &mac, &vip, &[0; 6], &vip].concat();
-    FramePort::open(lab.client_host()?.netns(), "eth0")?.send(&frame)?;
-    wait_alert(prometheus, "AddressConflict", &format!(r#"node="{owner}""#)).await?;
-
-    lab.node("n2")?
-        .exec("nft", &["delete", "table", "ip", "ferrolb"])?;
-    wait_alert(prometheus, "DatapathFailing", r#"node="n2""#).await?;
-
-    lab.kubectl([
-        "-n",
-        chart::NAMESPACE,
-        "scale",
-        "deployment/ferrolb-controller",
-        "--replicas=0",
-    ])?;
-    wait_alert(prometheus, "ControllerMissing", "").await?;
-
-    lab.node("n3")?.power_off().await?;
-    wait_alert(prometheus, "SpeakerMissing", r#"node="n3""#).await
+    wait_sample(
+        prometheus,
+        r#"ALERTS{alertname="FerroLBBGPSessionDown",node="n1",peer="router"}"#,
+    )
+    .await
 }

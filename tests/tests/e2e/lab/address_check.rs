@@ -17,13 +17,17 @@ const VERDICT: Duration = Duration::from_secs(60);
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-#[tokio::test(flavor = "multi_thread")]
-async fn table_holds_on_two_nodes() -> Result<()> {
-    table::Table::break_addresses(&NODES[..2], false).await.map(drop)
+mod alone {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn table_holds_on_two_nodes() -> Result<()> {
+        table::Table::break_addresses(&NODES[..2], false).await.map(drop)
+    }
 }
 
 /// Drops the forwarded packets that match, until the table `fault` is deleted.
-fn drop_forwarded(netns: &Netns, family: &str, matching: &str) -> Result<()> {
+pub(super) fn drop_forwarded(netns: &Netns, family: &str, matching: &str) -> Result<()> {
     let chain = format!("chain dropping {{ type filter hook forward priority -10; {matching} drop; }}");
     netns
         .exec("nft", &[&format!("table {family} fault {{ {chain}; }}")])
