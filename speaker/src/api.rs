@@ -22,7 +22,6 @@ use ferrolb_core::membership::Detection;
 use ferrolb_core::net::address::Family;
 use ferrolb_core::placement::pods::Pods;
 use ferrolb_crds::AddressClaim;
-use ferrolb_crds::convert::endpoints;
 use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_runtime::client;
 use ferrolb_runtime::readiness::{Guard, Readiness};
@@ -43,6 +42,7 @@ pub(crate) mod index;
 mod kernel;
 pub mod metrics;
 mod node_state;
+mod router_socket;
 mod routing;
 pub(crate) mod status;
 mod writer;
@@ -52,10 +52,11 @@ use crate::bgp::{Bgp, BgpMetrics, Objects, Sessions};
 use crate::source::{Source, SourcePorts};
 use crate::wait::until;
 use health::NodeAddress;
-use index::{ApiEvent, ApiIndex, claim_view, pool_view};
+use index::{ApiEvent, ApiIndex, claim_view, pool_view, slice_view};
 use kernel::KernelView;
-use metrics::WriteMetrics;
+use metrics::{UnreadyServices, WriteMetrics};
 use node_state::{Cluster, Publisher};
+use router_socket::RouterSocket;
 use writer::Writer;
 
 pub use crate::source::{ApiState, Ask};
@@ -94,11 +95,13 @@ struct ApiLoop {
     watch_metrics: WatchMetrics,
     ports: SourcePorts,
     index: ApiIndex,
+    unready: UnreadyServices,
     writer: Writer,
     bgp: Bgp,
     /// The sender is kept for the EndpointSlice watch, which starts on demand.
     changes: (mpsc::Sender<ApiEvent>, mpsc::Receiver<ApiEvent>),
     slices: Option<(JoinHandle<()>, Guard)>,
+    routers: RouterSocket,
     kernel: KernelView,
     check_kernel_at: Instant,
     address: NodeAddress,
@@ -162,8 +165,10 @@ impl Source for ApiSource {
             writer: Writer::new(self.client.clone(), WriteMetrics::register(registry)),
             client: self.client,
             readiness: readiness.clone(),
+            routers: RouterSocket::new(ports.router_socket.clone()),
             ports,
             index: ApiIndex::default(),
+            unready: UnreadyServices::register(registry),
             changes: mpsc::channel(CHANGES),
             slices: None,
             kernel: KernelView::default(),
@@ -208,6 +213,7 @@ impl ApiLoop {
                 }
                 () = until(self.publish_at) => self.publish(),
                 () = sleep_until(self.diagnose_at), if finish_at.is_none() => self.diagnose(),
+                () = self.routers.receive() => {}
                 () = self.writer.advance() => {}
             }
         }
@@ -275,7 +281,7 @@ impl ApiLoop {
                     &self.watch_metrics,
                 );
                 let sink = self.changes.0.clone();
-                let task = tokio::spawn(follow(watch, endpoints::slice_info, ApiEvent::Slices, sink));
+                let task = tokio::spawn(follow(watch, slice_view, ApiEvent::Slices, sink));
                 self.slices = Some((task, guard));
             }
             (false, Some((task, guard))) => {
@@ -304,6 +310,7 @@ impl ApiLoop {
             facts: cluster,
             named_owners: self.index.named_owners(),
         });
+        self.unready.set(self.index.unready_services());
         self.publish_after = began + PUBLISH_INTERVAL.max(began.elapsed() * PUBLISH_SHARE);
     }
 
@@ -326,11 +333,14 @@ impl ApiLoop {
             .conditions(|is_wanted| self.index.with_speaker_conditions(is_wanted));
         self.writer.set_conditions(conditions);
         let pooled = Arc::clone(&self.ports.pooled.borrow());
+        let (nodes, links) = (self.index.nodes(), self.ports.interfaces.borrow().clone());
+        let own = nodes.get(self.node_state.node()).zip(links);
+        let prefixes = own.and_then(|(node, links)| self.routers.poll(&self.index, node, &links.usable));
         let cluster = Cluster {
-            nodes: self.index.nodes(),
+            nodes,
             patterns: self.index.interface_patterns(),
             pooled: &pooled,
-            prefixes: self.ports.prefixes.borrow().clone(),
+            prefixes,
             kernel: &self.kernel,
             bgp: &self.bgp.report(),
         };

@@ -81,6 +81,9 @@ pub fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
         checks_addresses,
         ..Settings::new(&args, detection)
     };
+    if !runtime()?.block_on(ferrolb_runtime::rollout::standby(settings.admin_bind))? {
+        return Ok(());
+    }
     run_source(settings, ApiSource::new(&args, detection, checks_addresses))
 }
 
@@ -214,7 +217,6 @@ fn start<S: Source>(
         protocol,
         announcer,
         interfaces,
-        prefixes,
         api,
     } = connect(&settings, parts, source);
 
@@ -244,9 +246,7 @@ fn start<S: Source>(
             // A node that has just booted would otherwise count as healthy, and could take VIPs that it cannot serve.
             health.changed().await.context("the health check exited")?;
         }
-        supervisor.spawn("netlink", async move {
-            match netlink::run_with(interfaces, prefixes).await {}
-        });
+        supervisor.spawn("netlink", async move { match netlink::run(interfaces).await {} });
         supervisor.spawn("announcer", async move { match announcer.run().await {} });
         // A separate task, so that each datagram does not also poll the futures below.
         let protocol = tokio::spawn(protocol::run(gossip, frames, protocol));

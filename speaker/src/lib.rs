@@ -25,6 +25,7 @@ mod observations;
 pub mod privileges;
 pub mod protocol;
 pub mod proxy_health;
+mod router_discovery;
 mod routes;
 mod settings;
 pub mod socket;

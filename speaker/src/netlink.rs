@@ -20,7 +20,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use message::Message;
-use prefixes::Prefixes;
 
 mod cache;
 mod dump;
@@ -28,7 +27,6 @@ mod dump;
 pub mod fuzz;
 mod message;
 pub(crate) mod neighbors;
-pub(crate) mod prefixes;
 mod reduce;
 #[cfg(any(test, feature = "fuzz"))]
 mod samples;
@@ -99,16 +97,8 @@ impl Interfaces {
 /// Publishes the interfaces of this network namespace, at once and after each change, for as long
 /// as it is polled. Dropping it is safe at any time.
 pub async fn run(interfaces: watch::Sender<Option<Arc<Interfaces>>>) -> Infallible {
-    run_with(interfaces, watch::Sender::default()).await
-}
-
-/// Like [`run`], and publishes the IPv6 prefixes.
-pub(crate) async fn run_with(
-    interfaces: watch::Sender<Option<Arc<Interfaces>>>,
-    prefixes: watch::Sender<Prefixes>,
-) -> Infallible {
     loop {
-        if let Err(error) = follow(&interfaces, &prefixes).await {
+        if let Err(error) = follow(&interfaces).await {
             tracing::warn!(event = "netlink_disconnected", %error, "Lost the connection to netlink");
             sleep(RETRY).await;
         }
@@ -117,10 +107,7 @@ pub(crate) async fn run_with(
 
 /// Subscribes, dumps, and applies events until another dump is needed. Events from before a loss are dropped with the
 /// socket, so they cannot overwrite a newer dump.
-async fn follow(
-    interfaces: &watch::Sender<Option<Arc<Interfaces>>>,
-    prefixes: &watch::Sender<Prefixes>,
-) -> Result<(), NetlinkError> {
+async fn follow(interfaces: &watch::Sender<Option<Arc<Interfaces>>>) -> Result<(), NetlinkError> {
     let (mut connection, _handle, mut events) = rtnetlink::proto::new_connection::<Message>(NETLINK_ROUTE)?;
     let groups = GROUPS
         .iter()
@@ -135,7 +122,6 @@ async fn follow(
     let mut cache = timeout(DUMP_TIMEOUT, dump::dump())
         .await
         .map_err(|_| NetlinkError::Timeout)??;
-    prefixes.send_modify(|known| *known = cache.prefixes(known));
     publish(interfaces, cache.interfaces());
     let expiry = cache
         .first_expiry()
@@ -166,7 +152,6 @@ async fn follow(
                 _ => {}
             }
         }
-        prefixes.send_modify(|known| *known = cache.prefixes(known));
         publish(interfaces, cache.interfaces());
     }
 }

@@ -32,8 +32,9 @@ pub(crate) mod sys;
 
 pub use filter::Subjects;
 
-/// These serve all interfaces: one for gossip, two for probing peers' kernels, and one for the address check.
-const SHARED_SOCKETS: usize = 4;
+/// These serve all interfaces: two for probing peers' kernels, and one each for gossip, the address check and router
+/// discovery.
+const SHARED_SOCKETS: usize = 5;
 
 /// Requested receive buffer, capped by `net.core.rmem_max`. The default holds only about 280 small frames.
 const RECEIVE_BUFFER: usize = 1 << 20;
@@ -220,6 +221,24 @@ impl SocketPool {
         _ = sys::enable_packet_option(socket, libc::PACKET_IGNORE_OUTGOING);
         socket.attach_filter(&filter::check_answers(tag))?;
         Ok(taken)
+    }
+
+    /// A socket for the router advertisements of all interfaces.
+    pub(crate) fn take_for_routers(&self) -> Result<PacketSocket, TakeError> {
+        let taken = self.take(Listen::Ndp, EVERY_INTERFACE)?;
+        taken
+            .socket()?
+            .get_ref()
+            .attach_filter(&filter::router_advertisements())?;
+        Ok(taken)
+    }
+
+    /// Moves a socket into a pool of its own, for a component that needs it later.
+    pub(crate) fn reserve_one(&self) -> Self {
+        let reserved = Vec::from_iter(self.idle.lock().pop());
+        Self {
+            idle: Arc::new(Mutex::new(reserved)),
+        }
     }
 
     /// How many sockets are free.

@@ -34,8 +34,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::announcer::answering::Answering;
 use crate::mailbox::Mailbox;
 use crate::netlink::InterfacesWatch;
-use crate::netlink::prefixes::Prefixes;
 use crate::observations::{Observations, SilentPeers};
+use crate::socket::SocketPool;
 
 /// A source of cluster state.
 pub(crate) trait Source {
@@ -99,7 +99,8 @@ pub(crate) struct SourcePorts {
     pub(crate) observations: Mailbox<Observations>,
     pub(crate) state_requests: mpsc::Receiver<Ask>,
     pub(crate) interfaces: InterfacesWatch,
-    pub(crate) prefixes: watch::Receiver<Prefixes>,
+    /// One idle socket for router discovery.
+    pub(crate) router_socket: SocketPool,
     pub(crate) plan: watch::Receiver<Arc<Plan>>,
     pub(crate) answering: watch::Receiver<Answering>,
     /// Updated only while it has a receiver.

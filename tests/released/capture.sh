@@ -258,6 +258,18 @@ slaac() { # verb, prefix, preferred lifetime
     ip -n "fl-$lab-n$n" address "$1" "2001:db8:$2::1$n/64" dev eth0 nodad valid_lft 3600 preferred_lft "$3"
   done
 }
+advertise() { # prefix; the router advertises it as on-link for 15 s
+  ip netns exec "fl-$lab-router" python3 - "2001:db8:$1::" <<'EOF'
+import socket, struct, sys, time
+sender = socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6)
+sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+prefix = socket.inet_pton(socket.AF_INET6, sys.argv[1])
+message = struct.pack("!B5xH8x4B2I4x16s", 134, 5, 3, 4, 64, 0x80, 3600, 3600, prefix)
+for _ in range(15):
+    sender.sendto(message, ("ff02::1", 0, 0, socket.if_nametoindex("eth0")))
+    time.sleep(1)
+EOF
+}
 wait_for() { kubectl wait "$1" --for=jsonpath="$2" --timeout=2m; }
 wait_for addresspool/own '{.status.nodeAddresses.*}=n3'
 ip -n "fl-$lab-n3" route del default via 2001:db8::1
@@ -265,9 +277,11 @@ wait_for nodestate/n1 '{..unrouted.IPv6[0]}=n3'
 unrouted=$(kubectl get nodestate n1 -o json)
 ip -n "fl-$lab-n3" route add default via 2001:db8::1
 slaac add a 3600
+advertise a
 wait_for addresspool/following '{.status.prefix.current}=2001:db8:a::/64'
 slaac change a 0
 slaac add b 3600
+advertise b
 wait_for addresspool/following '{.status.prefix.current}=2001:db8:b::/64'
 kubectl get addresspool/own addresspool/following nodestate/n2 -o json |
   jq --argjson unrouted "$unrouted" '.items + [$unrouted]' > network-changes.json

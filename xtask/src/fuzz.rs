@@ -44,6 +44,8 @@ enum Target {
     Ownership,
     /// Netlink messages about links, addresses and routes.
     Interfaces,
+    /// IPv6 router advertisements.
+    Routers,
     /// BGP messages from a router.
     Bgp,
 }

@@ -3,17 +3,18 @@
 //! The allocator reads the prefix from the status, so it is stored before any Service moves.
 
 mod status;
-mod voters;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ferrolb_core::allocator::{KubernetesEvent, Regarding};
+use ferrolb_core::net::prefix::Prefix;
 use ferrolb_core::reason::Reason;
-use ferrolb_core::resources::pool::prefix::{PrefixMode, choose};
+use ferrolb_core::resources::pool::prefix::{Link, PrefixMode, choose};
 use ferrolb_core::resources::pool::{Pool, PoolName};
 use ferrolb_core::time::Time;
 use ferrolb_crds::NodeState;
+use ferrolb_crds::node_state::Network;
 use ferrolb_crds::pool::{AddressPool, PrefixStatus};
 use ferrolb_runtime::error::{self, ApiError};
 use ferrolb_runtime::index::{Change, Index};
@@ -21,14 +22,13 @@ use ferrolb_runtime::parsed::Parsed;
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::watch::{Watch, WatchMetrics, follow_dynamic};
 use kube::Client;
-use kube::api::{Api, ApiResource, Patch};
+use kube::api::{Api, ApiResource, DynamicObject, Patch};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::warn;
 
-use self::voters::{NodeLinks, Voters};
 use super::Leader;
 use super::cache::Cache;
 use super::update::CachedPool;
@@ -45,7 +45,6 @@ pub(crate) struct PrefixFollower {
     client: Client,
     metrics: WatchMetrics,
     states: Option<NodeStates>,
-    voters: Voters,
     /// The statuses that differ from the stored ones, and since when.
     proposed: BTreeMap<PoolName, (Option<PrefixStatus>, Time)>,
     due: Time,
@@ -53,8 +52,8 @@ pub(crate) struct PrefixFollower {
 }
 
 struct NodeStates {
-    links: Index<NodeLinks>,
-    changes: mpsc::Receiver<Change<NodeLinks>>,
+    links: Index<Vec<Link>>,
+    changes: mpsc::Receiver<Change<Vec<Link>>>,
     _watch: JoinSet<()>,
 }
 
@@ -64,7 +63,6 @@ impl PrefixFollower {
             client,
             metrics,
             states: None,
-            voters: Voters::default(),
             proposed: BTreeMap::new(),
             due: Time::ZERO,
             writes: JoinSet::new(),
@@ -98,9 +96,9 @@ impl PrefixFollower {
         if !links.is_listed() || links.is_outdated() || cache.nodes.is_outdated() {
             return;
         }
-        let nodes = Vec::from_iter(self.voters.select(links).filter_map(|(key, links)| {
+        let nodes = Vec::from_iter(links.iter().filter_map(|(key, links)| {
             let node = cache.nodes.get(key).filter(|node| node.is_ready)?;
-            Some((&node.labels, links))
+            Some((&node.labels, links.as_slice()))
         }));
         for CachedPool { pool, prefix, .. } in pools {
             let stored = prefix.status.as_deref();
@@ -113,7 +111,7 @@ impl PrefixFollower {
             }
             let unchanged = before.remove(&pool.name).filter(|(status, _)| *status == wanted);
             let since = unchanged.map_or(now, |(_, since)| since);
-            if stored.is_none() || since + hold.unwrap_or(status::HOLD) <= now {
+            if since + hold.unwrap_or(status::HOLD) <= now {
                 let event = wanted.as_ref().and_then(|wanted| event(pool, stored, wanted));
                 self.writes
                     .spawn(send(self.client.clone(), pool.clone(), wanted.clone(), event));
@@ -145,13 +143,25 @@ impl NodeStates {
         let guard = Readiness::new().guard("list of NodeStates");
         let watch = Watch::new(Api::all_with(client.clone(), &kind), guard, metrics);
         let mut task = JoinSet::new();
-        task.spawn(follow_dynamic(watch, kind, NodeLinks::new, |change| change, sink));
+        task.spawn(follow_dynamic(watch, kind, ipv6_links, |change| change, sink));
         Self {
             links: Index::new(),
             changes,
             _watch: task,
         }
     }
+}
+
+/// Reduces a NodeState. An interface without IPv6 hears no router, so it has no vote.
+fn ipv6_links(state: &DynamicObject) -> Vec<Link> {
+    let network = state.data.get("network").cloned().unwrap_or_default();
+    let network: Network = serde_json::from_value(network).unwrap_or_default();
+    let parse = |texts: &[String]| texts.iter().filter_map(|text| Prefix::parse(text)).collect();
+    let prefixes = network.interfaces.iter().map(|link| parse(&link.prefixes));
+    let links = network.links().0.into_iter().zip(prefixes);
+    links
+        .filter(|(link, _)| link.has_ipv6() || network.truncated)
+        .collect()
 }
 
 fn event(pool: &Pool, before: Option<&PrefixStatus>, after: &PrefixStatus) -> Option<KubernetesEvent> {

@@ -210,7 +210,7 @@ reasons! {
         OtherInterface: Warning, "The VIP's interface is not steered.",
             "Give the nodes an address in the VIP's subnet on that interface, or remove it from the pool's interfaces.";
         NoNodeAddress: Warning, "The owner or a pod's node has no InternalIP of that family on Ethernet.",
-            "Set the kubelet's --node-ip to one address of each family.";
+            "Set the kubelet's --node-ip to one static address of each family. If the IPv6 prefix can change, use a unique local address.";
         EbpfDatapath: Warning, "Cilium or Calico takes packets before nftables.",
             "Leave Services to kube-proxy, or disable the datapath.";
         RulesRejected: Warning, "The kernel is older than 5.9, lacks a module or runs in unprivileged LXC.",

@@ -62,7 +62,7 @@ pub struct NetworkInterface {
     /// The IP families whose default route leaves by this interface.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub default_routes: Vec<String>,
-    /// The global IPv6 prefixes that a router advertises, and in which the interface has a SLAAC address.
+    /// The global IPv6 prefixes that a default router advertises. Reported while a pool has global IPv6 addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prefixes: Vec<String>,
     /// Such prefixes that the router has deprecated or stopped advertising.

@@ -18,7 +18,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::announcer::{self, Announcer, Watches};
 use crate::mailbox::Mailbox;
 use crate::netlink::Interfaces;
-use crate::netlink::prefixes::Prefixes;
 use crate::protocol::address::Addresses;
 use crate::protocol::check_socket::CheckSocket;
 use crate::protocol::guards::ProtocolGuards;
@@ -58,7 +57,6 @@ pub(super) struct Components {
     pub(super) protocol: protocol::Ports,
     pub(super) announcer: Announcer,
     pub(super) interfaces: watch::Sender<Option<Arc<Interfaces>>>,
-    pub(super) prefixes: watch::Sender<Prefixes>,
     pub(super) api: ApiTask,
 }
 
@@ -91,6 +89,7 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         .checks_addresses
         .then_some(&parts.sockets)
         .and_then(CheckSocket::open);
+    let router_socket = parts.sockets.reserve_one();
     let announcer = Announcer::new(announcing, watchdog.clone(), watches, parts.sockets);
 
     let readiness = Readiness::new();
@@ -110,7 +109,6 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
     let (routing, routing_watch) = watch::channel(None);
     let (stances, stances_watch) = watch::channel(Default::default());
     let (gateways, gateways_watch) = watch::channel(Default::default());
-    let prefixes = watch::Sender::default();
     let (pods, pods_watch) = watch::channel(Arc::default());
     let last_pause = watch::Sender::default();
     let route_metric = watch::Sender::default();
@@ -128,7 +126,7 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         observations: observations.clone(),
         state_requests: api_asks,
         interfaces: interfaces_watch.clone(),
-        prefixes: prefixes.subscribe(),
+        router_socket,
         plan: plan.subscribe(),
         answering: announcer.answering(),
         members: members.clone(),
@@ -200,7 +198,6 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         protocol,
         announcer,
         interfaces,
-        prefixes,
         api: ApiTask { source, servers },
     }
 }

@@ -12,7 +12,6 @@ use rtnetlink::packet_route::link::LinkMessage;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 
 use super::Interfaces;
-use super::prefixes::{self, Prefixes};
 use super::reduce::{is_default_route, leaves_by, reduce};
 
 /// How often an expired route is read again, until the kernel renews or deletes it.
@@ -72,10 +71,6 @@ impl Cache {
             NewRoute(route) if is_default_route(&route) => self.routes.push(route),
             _ => {}
         }
-    }
-
-    pub(super) fn prefixes(&self, before: &Prefixes) -> Prefixes {
-        prefixes::find(self.addresses.values(), &self.routes, before)
     }
 
     /// How long after the dump the first default route expires, unless a router advertisement renews it. The kernel reports

@@ -212,7 +212,7 @@ fn is_away(link: &LinkMessage) -> bool {
 
 /// The address with its prefix length. On point-to-point links `Address` is the peer's, and
 /// `Local` the interface's own; IPv6 has `Address` only.
-pub(super) fn subnet(address: &AddressMessage) -> Option<IpNet> {
+fn subnet(address: &AddressMessage) -> Option<IpNet> {
     let find = |wanted: fn(&AddressAttribute) -> Option<IpAddr>| address.attributes.iter().find_map(wanted);
     let own = find(|attribute| match attribute {
         AddressAttribute::Local(own) => Some(*own),

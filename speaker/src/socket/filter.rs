@@ -114,6 +114,21 @@ const GOSSIP: &[Instruction] = &[
     Instruction(RETURN, 0, 0, 0),
 ];
 
+/// Accepts router advertisements. The packet type excludes this node's own, and those of VLANs without an interface.
+pub(super) fn router_advertisements() -> Vec<SockFilter> {
+    assemble(&[
+        Instruction(LOAD_BYTE, 0, 0, 20), // the next header
+        Instruction(JUMP_EQUAL, 0, 6, 58),
+        Instruction(LOAD_BYTE, 0, 0, 54), // the ICMPv6 type
+        Instruction(JUMP_EQUAL, 0, 4, 134),
+        Instruction(LOAD_BYTE, 0, 0, PACKET_TYPE),
+        Instruction(JUMP_EQUAL, 1, 0, 0), // PACKET_HOST
+        Instruction(JUMP_EQUAL, 0, 1, 2), // PACKET_MULTICAST
+        Instruction(RETURN, 0, 0, WHOLE),
+        Instruction(RETURN, 0, 0, 0),
+    ])
+}
+
 /// Accepts, if sent to this host, ARP replies, neighbor advertisements, and the TCP segments that answer or repeat a SYN
 /// whose sequence number starts with `tag`.
 pub(super) fn check_answers(tag: u16) -> Vec<SockFilter> {

@@ -10,13 +10,14 @@ use std::{env, fs};
 
 use ferrolb_core::{bgp, membership, ownership, responder};
 use libfuzzer_sys::fuzz_target;
-use speaker::netlink;
+use speaker::{netlink, router_discovery};
 
-/// Only the speaker's netlink module, because the whole crate would take minutes to build.
+/// Only the speaker's fuzzed modules, because the whole crate would take minutes to build.
 #[allow(dead_code, reason = "the harness opens no netlink socket")]
 #[path = "../../../speaker/src"]
 mod speaker {
     pub mod netlink;
+    pub mod router_discovery;
 }
 
 /// Panics if an input violates an invariant.
@@ -36,6 +37,7 @@ fn select_target() -> Check {
         "gossip" => (membership::fuzz::check, membership::fuzz::seeds()),
         "ownership" => (ownership::fuzz::check, ownership::fuzz::seeds()),
         "interfaces" => (netlink::fuzz::check, netlink::fuzz::seeds()),
+        "routers" => (router_discovery::fuzz::check, router_discovery::fuzz::seeds()),
         "bgp" => (bgp::session::fuzz::check, bgp::session::fuzz::seeds()),
         _ => panic!("unknown target FERROLB_FUZZ={target:?}; use `cargo xtask fuzz`"),
     };

@@ -169,6 +169,11 @@ impl Artifacts {
         self.directory.join("node-services")
     }
 
+    /// The root of the packages `network-manager` and `systemd`.
+    pub fn network_managers(&self) -> PathBuf {
+        self.directory.join("network-managers")
+    }
+
     /// The router advertisement daemon.
     pub fn radvd(&self) -> PathBuf {
         self.directory.join("radvd/usr/sbin/radvd")

@@ -45,6 +45,7 @@ pub(crate) const NEIGHBORS: Programs = Programs {
             with_libraries: &["arping"],
         },
         Unpacked::alone("radvd", &["radvd"]),
+        Unpacked::with_libraries("network-managers", &["dbus-daemon", "network-manager", "systemd"]),
         Unpacked::with_libraries("node-services", &["dbus-daemon", "firewalld", "haproxy", "ufw"]),
     ],
 };

@@ -10,6 +10,9 @@ use ferrolb_crds::pool::PrefixStatus;
 /// Speakers report once a second, so they disagree for that long.
 pub(super) const HOLD: Duration = Duration::from_millis(1500);
 
+/// Longer than the speakers take to solicit the routers for a new pool.
+const FIRST_PROBLEM_HOLD: Duration = Duration::from_secs(10);
+
 /// Longer than a router takes to restart and get its prefix back.
 const LONG_HOLD: Duration = Duration::from_secs(600);
 
@@ -29,15 +32,17 @@ pub(super) fn next(
         )
     };
     let Some(best) = agreed.iter().min_by_key(rank).cloned() else {
-        return (status, HOLD);
+        return (status, stored.map_or(FIRST_PROBLEM_HOLD, |_| HOLD));
     };
+    // A working prefix is not left quickly: speakers before 0.7.0 can report a deprecated one as current for seconds.
+    let is_working = status.current.as_ref().is_some_and(|it| agreed.contains(it));
     agreed.retain(|prefix| *prefix != best);
     let (stays, is_fallback) = (
         status.current.as_ref() == Some(&best),
         status.others.contains(&best),
     );
     status.problem = is_fallback.then(|| format!("The pool's prefix is no longer advertised. Unless the router restores or replaces it within 10 minutes, the pool moves to {best}."));
-    let is_slow = stays || is_fallback;
+    let is_slow = is_working || is_fallback;
     if is_slow && status.problem != problem {
         return (status, HOLD);
     }
@@ -65,10 +70,11 @@ mod tests {
             ("and returns first", "af - f af", "aaaa"),
             ("or last", "af - a f", "aaaa"),
             ("a change beside it", "af f fb f", "aabb"),
-            ("a long outage", "af f+ fa af+", "afaa"),
+            ("a long outage", "af f+ fa af+", "affa"),
             ("a planned change", "a ab b", "aab"),
-            ("a return without a withdrawal", "a b ba ab+ a", "abaaa"),
+            ("a return without a withdrawal", "a b ba ab+ a", "abbaa"),
             ("and with one", "a b a b", "abab"),
+            ("an older speaker's flicker", "a b ba b ba b", "abbbbb"),
         ] {
             let mut stored = PrefixStatus::default();
             for (step, expected) in steps.split(' ').zip(expected.chars()) {

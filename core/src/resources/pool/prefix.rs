@@ -149,8 +149,8 @@ fn count(current: Prefix, votes: &BTreeMap<Prefix, usize>, voters: usize) -> Res
     match agreed.first() {
         Some(_) if !is_tied => Ok(agreed),
         _ if votes.is_empty() => Err(
-            "No node has a current SLAAC address in a global /64 on the pool's network. Check the \
-            router, and that the nodes accept its advertisements (accept_ra=2)."
+            "No node has heard a default router advertise a current global /64 on the pool's network. \
+            Check the router's IPv6 connection and its router advertisements."
                 .to_owned(),
         ),
         _ => {
@@ -159,7 +159,7 @@ fn count(current: Prefix, votes: &BTreeMap<Prefix, usize>, voters: usize) -> Res
                 .take(4)
                 .map(|(prefix, count)| format!("{count} of {voters} have {prefix}"));
             Err(format!(
-                "The nodes disagree: {}. Check that all accept router advertisements (accept_ra=2).",
+                "The nodes disagree: {}. Check that router advertisements reach all of them.",
                 Vec::from_iter(counts).join(", ")
             ))
         }

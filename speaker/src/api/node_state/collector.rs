@@ -14,8 +14,8 @@ use ferrolb_crds::node_state::{AddressCheck, BgpSession, FaultReason, Forwarding
 use super::faults::Faults;
 use super::peers::{Peers, Presence};
 use crate::api::kernel::KernelView;
-use crate::netlink::prefixes::{MAX_PREFIXES, Prefixes};
 use crate::observations::{Observations, Rejection, Sample};
+use crate::router_discovery::Prefixes;
 
 /// Once it knows its peers, a restarted speaker takes this long to find its faults again. Reporting earlier would remove
 /// and restore them.
@@ -33,7 +33,8 @@ pub(in crate::api) struct Cluster<'a> {
     /// The `interfaces` of every advertisement.
     pub(in crate::api) patterns: BTreeSet<&'a [String]>,
     pub(in crate::api) pooled: &'a AddressSet,
-    pub(in crate::api) prefixes: Prefixes,
+    /// `None` while a starting speaker waits for the routers. Its predecessor's NodeState stays meanwhile.
+    pub(in crate::api) prefixes: Option<Prefixes>,
     pub(in crate::api) kernel: &'a KernelView,
     pub(in crate::api) bgp: &'a [BgpSession],
 }
@@ -97,7 +98,7 @@ impl Collector {
         if self.peers.with(Presence::Unknown).next().is_none() {
             self.warm_at.get_or_insert(now + WARM_UP);
         }
-        if now < self.warm_at? {
+        if now < self.warm_at? || cluster.prefixes.is_none() {
             return None;
         }
         let names = |presence| self.peers.with(presence).map(ToString::to_string).collect();
@@ -230,20 +231,16 @@ fn network(sample: &Sample, own: &NodeInfo, cluster: &Cluster<'_>) -> Network {
         .preferred_default_routes
         .clone_from(&cluster.kernel.preferred_default_routes);
     network.direct_replies.clone_from(&cluster.kernel.direct_replies);
-    for ((index, prefix), (is_current, _)) in &cluster.prefixes {
+    for (index, lists) in cluster.prefixes.iter().flatten() {
         let name = sample.interfaces.get(*index).map(|link| &link.name);
         if let Some(link) = network
             .interfaces
             .iter_mut()
             .find(|link| Some(&link.name) == name)
         {
-            let list = if *is_current {
-                &mut link.prefixes
-            } else {
-                &mut link.former_prefixes
-            };
-            list.push(prefix.to_string());
-            list.truncate(MAX_PREFIXES);
+            [link.prefixes, link.former_prefixes] = lists
+                .each_ref()
+                .map(|list| list.iter().map(ToString::to_string).collect());
         }
     }
     network

@@ -128,7 +128,7 @@ impl Fixture {
             last_pause: watch::Sender::default(),
             route_metric: watch::Sender::default(),
             cluster: Mailbox::new(),
-            prefixes: watch::Sender::default().subscribe(),
+            router_socket: crate::socket::SocketPool::empty(),
             pooled: watch::Sender::default(),
             reports: Mailbox::new(),
             observations: Mailbox::new(),

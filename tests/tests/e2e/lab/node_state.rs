@@ -22,32 +22,36 @@ const FLAGS: [&str; 2] = [
 /// Longer than a restarted speaker takes to compare its state with the stored one.
 const QUIET: Duration = Duration::from_secs(6);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn node_states_follow_changes_and_nothing_else() -> Result<()> {
-    let lab = Lab::builder()
-        .bare_nodes(2)
-        .keep_nodes_ready()
-        .crds()
-        .start()
-        .await?;
-    lab.create_namespace(NAMESPACE).await?;
-    lab.nodes().iter().try_for_each(Node::start_datapath)?;
-    lab.node("n1")?.wait_datapath(1).await?;
-    lab.node("n2")?.wait_datapath(1).await?;
+mod full {
+    use super::*;
 
-    starts_without_the_crd(&lab).await?;
-    describes_the_node(&lab).await?;
-    ignores_churn_and_restarts(&lab).await?;
-    names_the_peer_with_another_key(&lab).await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn node_states_follow_changes_and_nothing_else() -> Result<()> {
+        let lab = Lab::builder()
+            .bare_nodes(2)
+            .keep_nodes_ready()
+            .crds()
+            .start()
+            .await?;
+        lab.create_namespace(NAMESPACE).await?;
+        lab.nodes().iter().try_for_each(Node::start_datapath)?;
+        lab.node("n1")?.wait_datapath(1).await?;
+        lab.node("n2")?.wait_datapath(1).await?;
 
-    // The node's DHCP lease ends, and the Node object keeps the address.
-    let n2 = lab.node("n2")?;
-    let address = n2.lan().ipv4().to_string();
-    n2.netns()?.ip(&[&format!("addr del {address}/24 dev eth0")])?;
-    lab.wait_fault("n2", FaultReason::NodeAddressMissing, &[&address])
-        .await?;
-    Plugin::of(&lab).expect("status", 1, &["Node n2 (NodeUnreachable)", &address, "DHCP"])?;
-    Ok(())
+        starts_without_the_crd(&lab).await?;
+        describes_the_node(&lab).await?;
+        ignores_churn_and_restarts(&lab).await?;
+        names_the_peer_with_another_key(&lab).await?;
+
+        // The node's DHCP lease ends, and the Node object keeps the address.
+        let n2 = lab.node("n2")?;
+        let address = n2.lan().ipv4().to_string();
+        n2.netns()?.ip(&[&format!("addr del {address}/24 dev eth0")])?;
+        lab.wait_fault("n2", FaultReason::NodeAddressMissing, &[&address])
+            .await?;
+        Plugin::of(&lab).expect("status", 1, &["Node n2 (NodeUnreachable)", &address, "DHCP"])?;
+        Ok(())
+    }
 }
 
 async fn starts_without_the_crd(lab: &Lab) -> Result<()> {
@@ -105,13 +109,6 @@ async fn describes_the_node(lab: &Lab) -> Result<()> {
 }
 
 async fn ignores_churn_and_restarts(lab: &Lab) -> Result<()> {
-    // The first dynamic address shows a prefix. Further ones in that prefix are churn.
-    let stable = "addr add 2001:db8::bbbb/64 dev eth0 valid_lft 3600 preferred_lft 3600 nodad";
-    lab.node("n1")?.netns()?.ip(&[stable])?;
-    lab.wait_node_state("n1", |state| {
-        state.network.interfaces.iter().any(|it| !it.prefixes.is_empty())
-    })
-    .await?;
     let before = writes::count(&lab.client()).await?;
     lab.node("n1")?.netns()?.ip(&[
         "link add veth1 up type veth peer name eni1",

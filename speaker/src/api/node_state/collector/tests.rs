@@ -96,7 +96,7 @@ impl Fixture {
                     .collect(),
                 patterns: BTreeSet::new(),
                 pooled: &self.pooled,
-                prefixes: Prefixes::new(),
+                prefixes: Some(Prefixes::new()),
                 kernel: &self.kernel,
                 bgp: &self.bgp,
             };

@@ -115,7 +115,7 @@ impl Site {
     pub(super) async fn wait_slaac(&self, prefix: u16) -> Result<Instant> {
         eventually(RECONCILE, "the nodes have SLAAC addresses", async || {
             for (node, suffix) in self.lab.nodes().iter().zip(0x11..) {
-                let own = node.exec("ip", &["-6", "address", "show", "dev", "eth0", "dynamic"])?;
+                let own = node.exec("ip", &["-6", "address", "show", "dev", "eth0"])?;
                 ensure!(own.contains(&address(prefix, suffix).to_string()), "{own}");
             }
             Ok(clock::now())
@@ -169,6 +169,7 @@ impl Site {
         let known = self.wait_slaac(prefix).await?;
         eventually(SETTLING, "the Services have moved", || self.check_served(prefix)).await?;
         let took = known.elapsed();
+        println!("prefix {prefix:x} was reachable after {took:.1?}");
         ensure!(took <= LIMIT, "prefix {prefix:x} took {took:?}");
         throughout(LIMIT, "the Services stay reachable", || self.check_served(prefix)).await
     }
