@@ -34,6 +34,11 @@ impl Tables {
         Ok(set.with_context(|| format!("there is no set {name}"))?.1)
     }
 
+    /// Whether the proxy relies on its peers' notices. Until then, it searches all nodes for a new UDP flow.
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.0.contains("@dns") && self.0.contains("jump search") && !self.0.contains("!= @dns jump search")
+    }
+
     /// The ID that a peer's probes carry.
     pub(super) fn node_id(&self, peer: IpAddr) -> Result<u32> {
         let words = self.set("node-ids")?.into_iter();

@@ -13,17 +13,15 @@ mod tap;
 mod verdicts;
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use ferrolb_crds::datapath::ANNOTATION;
 use ferrolb_tests::bgp::Router;
-use ferrolb_tests::lab::{Lab, clock, eventually};
+use ferrolb_tests::lab::{Lab, VIPS, clock, eventually};
 use ferrolb_tests::survival::DATAPATH_SPEAKER_FLAGS;
 use ferrolb_tests::timeouts::REACTION;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
 use self::clients::Clients;
 pub(in crate::lab) use self::clients::block_on;
@@ -33,9 +31,7 @@ use super::programs::PORT;
 use super::swarm;
 use super::trial::Twins;
 use crate::lab::forwarding::Forwarding;
-
-/// For so long after its first start, a proxy may search all nodes for a new UDP flow.
-pub(super) const STARTUP: Duration = Duration::from_secs(3);
+use crate::lab::nftables::Tables;
 
 /// The first owner of the VIPs in layer 2.
 const OWNER: &str = "n1";
@@ -138,10 +134,27 @@ pub(super) async fn start_lab(nodes: u8) -> Result<Lab> {
     Ok(lab)
 }
 
+/// Waits until no proxy searches all nodes for a new UDP flow, as it does after its start.
+pub(super) async fn wait_caught_up(lab: &Lab) -> Result<()> {
+    eventually(REACTION, "the proxies have their peers' notices", async || {
+        for node in lab.nodes() {
+            for vip in VIPS {
+                ensure!(
+                    Tables::read(node, vip)?.has_caught_up(),
+                    "{} still searches",
+                    node.name()
+                );
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
 /// Tries the rows, and prints a line for each.
 pub(super) async fn check(lab: &Lab, router: Option<&Router>, rows: &[&Row]) -> Result<()> {
     swarm::add_addresses(lab)?;
-    sleep(STARTUP).await;
+    wait_caught_up(lab).await?;
     let mut failures = Vec::new();
     for (number, (row, case)) in rows.iter().enumerate() {
         let (name, started) = (format!("row{number}"), clock::now());

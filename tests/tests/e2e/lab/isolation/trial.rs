@@ -161,7 +161,7 @@ impl Trial<'_> {
     }
 
     /// The log events that exclude a pod, or give the steered Service another step than the row's.
-    fn verdicts(&self) -> Result<Vec<String>> {
+    pub(super) fn verdicts(&self) -> Result<Vec<String>> {
         let mut verdicts = Vec::new();
         for node in self.lab.nodes() {
             let log = node.with_datapath(Process::read_log)?;

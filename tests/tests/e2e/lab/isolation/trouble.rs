@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use ferrolb_crds::datapath::Step;
 use ferrolb_tests::lab::netns::Netns;
 use ferrolb_tests::lab::traffic::{Log, Traffic};
-use ferrolb_tests::lab::{clock, eventually};
+use ferrolb_tests::lab::{clock, eventually, throughout};
 use ferrolb_tests::survival::{Protocol, Session};
 use ferrolb_tests::timeouts::{REACTION, SETTLING};
 use nix::sys::socket::setsockopt;
@@ -18,7 +18,7 @@ use socket2::{Domain, Socket, Type};
 use tokio::time::{sleep, timeout};
 
 use super::bystanders::Bystanders;
-use super::flows::STARTUP;
+use super::flows::wait_caught_up;
 use super::programs::{self, DATA_PORT, PORT, SYSLOG_PORT, Wrk};
 use super::swarm::{Fates, Swarm};
 use super::table::{EVERYWHERE, OBSTACLE};
@@ -108,10 +108,7 @@ impl Trial<'_> {
         }
         match self.row.trouble {
             Trouble::FullSet(set) => self.fill(set),
-            Trouble::Queue | Trouble::Loss | Trouble::Blocked => {
-                sleep(STARTUP).await;
-                Ok(())
-            }
+            Trouble::Queue | Trouble::Loss | Trouble::Blocked => wait_caught_up(self.lab).await,
             Trouble::Replaced => {
                 self.lab.kubectl(["delete", "service", &self.names[1]])?;
                 self.change(&[REMOVE_FORWARD_POLICY]).await?;
@@ -154,6 +151,7 @@ impl Trial<'_> {
                     .await
             }
             Trouble::ClosedPort { addresses } => {
+                let known = self.verdicts()?;
                 // A single attempt meets one pod, and the others could then be preferred to it.
                 let swarm = Swarm {
                     flows: addresses,
@@ -162,8 +160,13 @@ impl Trial<'_> {
                 let evidence = self
                     .swarm(swarm, |fates| fates.completed == 0 && fates.refused > 0)
                     .await?;
-                // Time for the proxies to draw conclusions.
-                sleep(seconds(2)).await;
+                // A pod that passes its trial leaves no trace to wait for.
+                throughout(seconds(2), "the proxies reach no verdict", async || {
+                    let verdicts = self.verdicts()?;
+                    ensure!(verdicts == known, "{verdicts:?}");
+                    Ok(())
+                })
+                .await?;
                 self.open_data_port(steered, problems).await?;
                 Ok(evidence)
             }

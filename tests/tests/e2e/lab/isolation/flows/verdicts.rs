@@ -86,8 +86,17 @@ pub(super) async fn stay(run: &Run<'_>) -> Result<String> {
     for clients in &all[1..] {
         clients.wait_served(false).await?;
     }
-    sleep(STEPPING_DOWN).await;
     let changes = || logs::select(&node.with_datapath(Process::read_log)?, "client_step_changed");
+    let (mut count, mut changed) = (0, clock::now());
+    eventually(STEPPING_DOWN * 2, "the last step down is complete", async || {
+        let latest = changes()?.len();
+        if latest != count {
+            (count, changed) = (latest, clock::now());
+        }
+        ensure!(changed.elapsed() >= STEPPING_DOWN, "{count} steps down so far");
+        Ok(())
+    })
+    .await?;
     let (settled, known) = (clock::now(), changes()?);
     for step in ["masquerade", "kube-proxy"] {
         ensure!(
