@@ -93,6 +93,7 @@ pub struct LabBuilder {
     kind: NodeKind,
     proxy: ProxyMode,
     guest: Option<(Arch, ProxyMode)>,
+    has_virtual_time: bool,
     omits_product_images: bool,
     keeps_nodes_ready: bool,
     has_default_timers: bool,
@@ -153,6 +154,14 @@ impl LabBuilder {
     pub fn guest(mut self, arch: Arch, mode: ProxyMode) -> Self {
         self.guest = Some((arch, mode));
         self
+    }
+
+    /// Runs `n1` in a guest whose clock advances by a nanosecond per instruction. Time limits inside the guest then
+    /// hold however slow the emulation is, but its clock falls behind the other nodes'.
+    #[must_use]
+    pub fn guest_in_virtual_time(mut self) -> Self {
+        self.has_virtual_time = true;
+        self.guest(Arch::HOST, ProxyMode::default())
     }
 
     /// Leaves it to the nodes to pull FerroLB's images.
@@ -239,6 +248,7 @@ impl LabBuilder {
                 kind: self.kind,
                 nodes: self.nodes,
                 has_guest: self.guest.is_some(),
+                has_virtual_time: self.has_virtual_time,
                 keeps_nodes_ready: self.keeps_nodes_ready,
                 timers: self.node_timers,
             })),

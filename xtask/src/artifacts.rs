@@ -99,9 +99,10 @@ impl<'a> Artifacts<'a> {
         }
     }
 
-    /// Adds QEMU, a kernel for each architecture, and a quick build of FerroLB for the foreign one.
+    /// Adds QEMU, this program, a kernel for each architecture, and a quick build of FerroLB for the foreign one.
     pub(crate) fn add_guests(&mut self) -> Result<()> {
         self.add(&debian::QEMU)?;
+        link(&std::env::current_exe()?, &self.directory.join("xtask"))?;
         for arch in Arch::ALL {
             let lock = self.workspace.lock_cache()?;
             let guest = guests::ensure(self.workspace, arch)?;

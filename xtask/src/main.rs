@@ -69,6 +69,9 @@ enum Command {
     Cluster(cluster::Args),
     Mutants(mutants::Args),
     Compat(compat::Args),
+    /// Only the checks that `test` starts with. A test runs them in a guest.
+    #[command(hide = true)]
+    Preflight,
 }
 
 fn main() -> ExitCode {
@@ -99,6 +102,7 @@ fn run(cli: Cli) -> Result<()> {
         Command::Cluster(args) => cluster::run(&workspace, &args),
         Command::Mutants(args) => mutants::run(&workspace, &args),
         Command::Compat(args) => compat::run(&workspace, &args),
+        Command::Preflight => test::Args::default().preflight(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `cargo xtask test`: prepares what the tests need and runs them with cargo-nextest.
 //!
-//! `.config/nextest.toml` says which tests only `--full` runs, and which may run concurrently.
+//! `.config/nextest.toml` selects and schedules the tests by their modules, such as `full` and `alone`.
 
 use std::process::Command;
 
@@ -33,7 +33,8 @@ pub(crate) struct Args {
     /// tests of the tooling and the check of the crates' public API.
     #[arg(long)]
     full: bool,
-    /// Run the tests that need a QEMU guest instead: cgroup v2, IPVS, VLANs, bonds and arm64. Needs Debian 12.
+    /// Run the tests that need a QEMU guest instead: cgroup v2, IPVS, VLANs, bonds, kernel modules and arm64.
+    /// Needs Debian 12.
     #[arg(long, conflicts_with = "full")]
     vm: bool,
     /// Run a short form of each benchmark instead, and fail if one misses a budget. Needs an idle machine.
@@ -62,16 +63,10 @@ pub(crate) enum Suite {
 
 /// Runs the command.
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
-    let needs_cluster = args.tiers.is_empty() || args.tiers.iter().any(|tier| tier.needs_cluster());
-    if needs_cluster {
-        preflight::check().context("cannot run the end-to-end tests (`cargo test` runs the others)")?;
-    }
-    if args.tiers.is_empty() || args.tiers.contains(&Tier::Lab) {
-        preflight::check_bridge_netfilter()?;
-    }
+    args.preflight()?;
     let suite = args.suite(workspace)?;
     let mut nextest = args.nextest(workspace, "run", suite)?;
-    if needs_cluster {
+    if args.needs_cluster() {
         prepare(workspace, args, suite)?.pass_to(&mut nextest);
     }
     // The strict time limits assume an idle machine. Only the full profile runs their tests alone.
@@ -142,6 +137,21 @@ pub(crate) fn build(workspace: &Workspace) -> Result<()> {
 }
 
 impl Args {
+    /// Checks that this machine can run the selected tiers.
+    pub(crate) fn preflight(&self) -> Result<()> {
+        if self.needs_cluster() {
+            preflight::check().context("cannot run the end-to-end tests (`cargo test` runs the others)")?;
+        }
+        if self.tiers.is_empty() || self.tiers.contains(&Tier::Lab) {
+            preflight::check_bridge_netfilter()?;
+        }
+        Ok(())
+    }
+
+    fn needs_cluster(&self) -> bool {
+        self.tiers.is_empty() || self.tiers.iter().any(|tier| tier.needs_cluster())
+    }
+
     /// `cargo nextest VERB` for the selected tests.
     pub(crate) fn nextest(&self, workspace: &Workspace, verb: &str, suite: Suite) -> Result<Command> {
         let mut command = workspace.command(&tools::NEXTEST.ensure(workspace)?, &["nextest", verb]);

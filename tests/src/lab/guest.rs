@@ -88,6 +88,12 @@ impl Guest {
         let options = "-nodefaults -display none -serial stdio -no-reboot -m 3G -device virtio-rng-pci";
         let qemu = Launch::new(format!("qemu-{name}"), &site.lan.bridge, program)
             .args(machine.split(' ').chain(options.split(' ')))
+            .args(
+                site.has_virtual_time
+                    .then_some(["-icount", "shift=0"])
+                    .into_iter()
+                    .flatten(),
+            )
             .args(["-kernel".into(), files.join("vmlinuz")])
             .args(["-initrd".into(), pack_initramfs(home, &files)?])
             .args([

@@ -4,6 +4,7 @@ mod arm64;
 mod ipvs;
 mod links;
 mod memory;
+mod modules;
 
 use std::net::IpAddr;
 
