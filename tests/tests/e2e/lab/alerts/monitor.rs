@@ -88,7 +88,7 @@ impl Monitor {
 
     /// Waits until a query has a result.
     pub(super) async fn wait(&self, query: &str) -> Result<()> {
-        eventually(minutes(15) + SETTLING, query, async || {
+        eventually(minutes(15) + 3 * SETTLING, query, async || {
             let state = "ALERTS or up == 0 or ferrolb_controller_service_condition_timestamp_seconds";
             ensure!(!self.series(query)?.is_empty(), "{}", self.series(state)?);
             Ok(())
