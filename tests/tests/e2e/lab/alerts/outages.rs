@@ -74,7 +74,7 @@ pub(super) async fn run() -> Result<()> {
         ("ControllerMissing", ""),
     ];
     let faults = async {
-        lab.close_all_gossip()?;
+        lab.split_lan(&["n1"])?;
         site.controllers.iter().try_for_each(|it| it.process()?.kill())
     };
     monitor.expect(&alerts, faults).await?;
