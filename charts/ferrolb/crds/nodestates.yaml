@@ -278,8 +278,8 @@ spec:
                       type: string
                     prefixes:
                       description: >-
-                        The global IPv6 prefixes that a router advertises, and in which the interface
-                        has a SLAAC address.
+                        The global IPv6 prefixes that a default router advertises. Reported while a
+                        pool has global IPv6 addresses.
                       items:
                         type: string
                       type: array

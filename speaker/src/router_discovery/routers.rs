@@ -38,6 +38,8 @@ pub(super) struct Routers(Vec<Router>);
 struct Router {
     address: Ipv6Addr,
     heard_at: Time,
+    /// When it stops counting as a default router, with time for a reboot.
+    expires_at: Time,
     entries: Vec<Entry>,
 }
 
@@ -62,7 +64,7 @@ impl Routers {
         let has_new_prefix = self
             .sender(now, advertisement)
             .map(|it| it.update(now, advertisement));
-        if !advertisement.is_default_router {
+        if !advertisement.is_default_router() {
             return;
         }
         let is_full = has_new_prefix.is_none();
@@ -75,7 +77,7 @@ impl Routers {
                 let is_overdue = (is_sender || is_full) && entry.heard_at + SPLIT_WINDOW <= now;
                 if let Some(unconfirmed) = &mut entry.unconfirmed {
                     unconfirmed.is_omitted |= is_sender && unconfirmed.solicitations > 0;
-                } else if is_overdue || has_new_prefix == Some(true) {
+                } else if is_overdue || router.expires_at <= now || has_new_prefix == Some(true) {
                     entry.unconfirmed = Some(Unconfirmed {
                         since: now,
                         solicitations: 0,
@@ -89,10 +91,11 @@ impl Routers {
     /// Finds the sender, or adds it if it is a default router and there is room.
     fn sender(&mut self, now: Time, advertisement: &Advertisement) -> Option<&mut Router> {
         let address = advertisement.router;
-        if advertisement.is_default_router && self.0.iter().all(|it| it.address != address) {
+        if advertisement.is_default_router() && self.0.iter().all(|it| it.address != address) {
             let router = Router {
                 address,
                 heard_at: now,
+                expires_at: now,
                 entries: Vec::new(),
             };
             push_bounded(&mut self.0, MAX_ROUTERS, router, |it| {
@@ -153,9 +156,12 @@ impl Routers {
 
 impl Router {
     /// Returns whether a prefix became current. While it reconnects, a router may stop being a default router (RFC 7084,
-    /// G-5). It can then still renew and deprecate its current prefixes.
+    /// G-5). It can then still deprecate its current prefixes, and renew them until it expires.
     fn update(&mut self, now: Time, advertisement: &Advertisement) -> bool {
         self.heard_at = now;
+        if advertisement.is_default_router() {
+            self.expires_at = now + advertisement.router_lifetime.max(REBOOT_TIME);
+        }
         let mut has_new_prefix = false;
         for &(prefix, lifetime) in &advertisement.prefixes {
             let entry = Entry {
@@ -165,8 +171,10 @@ impl Router {
                 unconfirmed: None,
             };
             match self.entries.iter_mut().find(|it| it.prefix == prefix) {
-                Some(known) if known.is_current(now) => *known = entry,
-                _ if advertisement.is_default_router => {
+                Some(known) if known.is_current(now) && (now < self.expires_at || lifetime.is_zero()) => {
+                    *known = entry;
+                }
+                _ if advertisement.is_default_router() => {
                     self.entries.retain(|it| it.prefix != prefix);
                     let is_added = push_bounded(&mut self.entries, MAX_PREFIXES_PER_ROUTER, entry, |it| {
                         !it.is_current(now)

@@ -126,6 +126,19 @@ fn a_replaced_router_is_solicited_three_times() {
 }
 
 #[test]
+fn an_expired_router_loses_its_prefixes_only_beside_another() {
+    for leftover in [vec![], vec![sent_by(1, message(0, &[(0xa, u32::MAX)]))]] {
+        Lan::settled().advertise(&leftover).reports(4000, &[0xa]);
+        let frames = [leftover, vec![offer(2, &[0xb])]].concat();
+        let mut lan = Lan::settled();
+        lan.advertise(&[offer(1, &[0xa]), offer(2, &[0xb])])
+            .reports(60, &[0xa, 0xb]);
+        lan.advertise(&frames).reports(1800, &[0xa, 0xb]);
+        lan.hear(&frames).reports(12, &[0xa, 0xb]).reports(60, &[0xb]);
+    }
+}
+
+#[test]
 fn a_prefix_lasts_while_one_router_prefers_it() {
     Lan::settled()
         .advertise(&[offer(2, &[0xa]), sent_by(1, message(0, &[(0xa, 0)]))])

@@ -23,13 +23,16 @@ const FLAG_AUTONOMOUS: u8 = 0x40;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Advertisement {
     pub(super) router: Ipv6Addr,
-    /// Its router lifetime is not zero.
-    pub(super) is_default_router: bool,
+    pub(super) router_lifetime: Duration,
     /// The global /64 prefixes with their preferred lifetimes. An infinite lifetime reads as 136 years.
     pub(super) prefixes: Vec<(Prefix, Duration)>,
 }
 
 impl Advertisement {
+    pub(super) const fn is_default_router(&self) -> bool {
+        !self.router_lifetime.is_zero()
+    }
+
     /// Also rejects VLAN tags and extension headers, and thus fragments (RFC 6980).
     pub(super) fn parse(frame: &[u8]) -> Option<Self> {
         let frame = EthernetFrame::parse(frame).ok()?;
@@ -53,7 +56,7 @@ impl Advertisement {
         }
         Some(Self {
             router: packet.source,
-            is_default_router: [high, low] != [0, 0],
+            router_lifetime: Duration::from_secs(u16::from_be_bytes([high, low]).into()),
             prefixes,
         })
     }
