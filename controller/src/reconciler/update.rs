@@ -270,7 +270,16 @@ fn exported_conditions(service: &Service) -> Box<[ServiceCondition]> {
         ("Renumbered", SERVICE_RENUMBERED, "True"),
         ("Datapath", datapath::CONDITION, "False"),
     ];
-    let found = wanted.into_iter().filter_map(|(name, type_, status)| {
+    // A fault of the owner's proxy takes precedence in the condition, even if the Service has opted out.
+    let is_steered = service
+        .metadata
+        .annotations
+        .as_ref()
+        .is_none_or(datapath::is_enabled);
+    let wanted = wanted
+        .into_iter()
+        .filter(|(name, ..)| is_steered || *name != "Datapath");
+    let found = wanted.filter_map(|(name, type_, status)| {
         let condition = project::condition(service, type_).filter(|it| it.status == status)?;
         Some(ServiceCondition {
             name,

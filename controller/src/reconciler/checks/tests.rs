@@ -166,5 +166,15 @@ fn exports_renumbering_and_fallback_with_known_reasons() {
             found.map(|(_, it)| (it.name, it.reason.as_str(), it.since)),
             is_exported.then_some((name, reason, 60))
         );
+        let opted_out = json!({"annotations": {"ferrolb.io/datapath": "false"}});
+        cluster.set_services(json!({"metadata": opted_out, "status": {"conditions": [condition]}}));
+        assert!(
+            cluster
+                .poll()
+                .1
+                .conditions
+                .iter()
+                .all(|(_, it)| it.name != "Datapath")
+        );
     }
 }
