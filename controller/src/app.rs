@@ -41,6 +41,7 @@ use crate::metrics::Metrics;
 use crate::project::Classes;
 use crate::reconciler::update::{CachedClaim, CachedNode, CachedPool, CachedService, Update};
 use crate::reconciler::{INBOX, PodChange, PrefixFollower, Reconciler, StateRequest, UnannouncedReporter};
+use crate::rollouts::Rollouts;
 use crate::speakers::Speakers;
 use crate::{checks, withdrawal};
 
@@ -139,6 +140,8 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     let bgp = watch_bgp(&mut supervisor, &client, &args, &watch_metrics);
     let task = checks::watch(client.clone(), args.client.namespace.clone(), inputs.clone());
     supervisor.spawn("watch of the address checks", forever(task));
+    let task = Rollouts::register(&mut registry).run(client.clone(), args.client.namespace.clone());
+    supervisor.spawn("watch of the rollouts", forever(task));
     if !withdraw_endpoints.is_empty() {
         let task = withdrawal::run(
             client.clone(),

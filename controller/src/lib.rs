@@ -27,6 +27,7 @@ pub mod metrics;
 pub mod patch;
 pub mod project;
 pub mod reconciler;
+mod rollouts;
 pub mod speakers;
 #[cfg(test)]
 mod testing;

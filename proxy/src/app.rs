@@ -13,7 +13,7 @@ use ferrolb_runtime::admin::{self, Pages};
 use ferrolb_runtime::readiness::{Guard, Readiness};
 use ferrolb_runtime::supervisor::Supervisor;
 use ferrolb_runtime::watch::WatchMetrics;
-use ferrolb_runtime::{client, clock, logging, memory, shutdown};
+use ferrolb_runtime::{client, clock, logging, memory, rollout, shutdown};
 use prometheus_client::registry::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, sleep_until};
@@ -38,6 +38,9 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// Runs until a signal arrives. The rules stay in the kernel for the next process.
 pub(crate) async fn run(args: Args) -> Result<()> {
     logging::init(&args.log)?;
+    if !rollout::standby(args.admin.admin_bind).await? {
+        return Ok(());
+    }
     info!(
         event = "starting",
         node = args.node_name,
@@ -73,6 +76,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         metrics: metrics.clone(),
         reports,
         rules: readiness.guard("first sync"),
+        fallback: readiness.guard("fallback"),
     };
     let mut supervisor = serve(&args, registry, readiness).await?;
     let leases = kube::Api::namespaced(client.clone(), &args.client.namespace);
@@ -146,6 +150,8 @@ struct Proxy<'a> {
     metrics: Metrics,
     reports: watch::Sender<Option<State>>,
     rules: Guard,
+    /// The kubelet's probe excludes this one, because a fault of the node must not hold up a rollout.
+    fallback: Guard,
 }
 
 impl Proxy<'_> {
@@ -202,6 +208,10 @@ impl Proxy<'_> {
             at: clock::boottime(),
         });
         self.is_current.send_replace(cluster.is_current());
+        match datapaths().find_map(Datapath::fallback_fault) {
+            Some(reason) => self.fallback.missing(reason),
+            None => self.fallback.ready(),
+        }
         match datapaths().find_map(Datapath::unready) {
             Some(reason) => self.rules.missing(reason),
             None if self.reports.borrow().is_some() => self.rules.ready(),

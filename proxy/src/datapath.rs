@@ -122,8 +122,12 @@ impl<B: Backend> Datapath<B> {
             let is_renumbered = self.node.substitute().is_some() && self.report.unavailable().is_some();
             (self.is_listening && self.stage != Stage::Steering && !is_renumbered)
                 .then_some("probing the peers")
-                .or(self.fallback_fault.filter(|_| self.is_listening))
         }
+    }
+
+    /// Why the node should own no VIP although this process works.
+    pub(crate) fn fallback_fault(&self) -> Option<&'static str> {
+        self.fallback_fault.filter(|_| self.is_listening)
     }
 
     /// This node's address, and what to send from it.

@@ -30,9 +30,11 @@ mod rules;
 mod simulation;
 mod steering;
 
+use std::env;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use ferrolb_runtime::rollout;
 
 /// musl's own allocator is too slow; see `docs/performance.md`.
 #[cfg(target_env = "musl")]
@@ -41,7 +43,12 @@ static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let Err(error) = app::run(app::Args::parse()).await else {
+    let result = if env::args_os().nth(1).is_some_and(|word| word == rollout::COMMAND) {
+        rollout::await_turn(env::args_os().skip(1)).await
+    } else {
+        app::run(app::Args::parse()).await
+    };
+    let Err(error) = result else {
         return ExitCode::SUCCESS;
     };
     let error = ferrolb_runtime::error::chain(error.as_ref());

@@ -157,7 +157,7 @@ async fn route(pages: Pages, request: Request<Incoming>) -> Response<Full<Bytes>
     let readiness = pages.readiness.as_ref();
     let page = match request.uri().path() {
         "/livez" => readiness.map(|_| text(StatusCode::OK, "ok\n".to_owned())),
-        "/readyz" => readiness.map(ready),
+        "/readyz" => readiness.map(|it| ready(it, request.uri().query())),
         "/metrics" => Some(metrics(&pages.registry)),
         "/debug/state" => match &pages.state {
             Some(source) => Some(state(source).await),
@@ -168,8 +168,9 @@ async fn route(pages: Pages, request: Request<Incoming>) -> Response<Full<Bytes>
     page.unwrap_or_else(|| not_found(&pages))
 }
 
-fn ready(readiness: &Readiness) -> Response<Full<Bytes>> {
-    let status = if readiness.is_ready() {
+/// As in kube-apiserver, `?exclude=NAME` ignores one prerequisite.
+fn ready(readiness: &Readiness, query: Option<&str>) -> Response<Full<Bytes>> {
+    let status = if readiness.is_ready_except(query.and_then(|it| it.strip_prefix("exclude="))) {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE

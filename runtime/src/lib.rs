@@ -32,6 +32,9 @@ pub mod parsed;
 #[doc(hidden)]
 pub mod qos;
 pub mod readiness;
+// Not part of the stable API.
+#[doc(hidden)]
+pub mod rollout;
 pub mod shutdown;
 pub mod supervisor;
 #[cfg(any(test, feature = "scripted"))]

@@ -50,6 +50,15 @@ impl Readiness {
         self.state.lock().missing.is_empty()
     }
 
+    /// Whether all prerequisites are met, except perhaps the named one.
+    pub(crate) fn is_ready_except(&self, excluded: Option<&str>) -> bool {
+        self.state
+            .lock()
+            .missing
+            .keys()
+            .all(|what| Some(*what) == excluded)
+    }
+
     /// Sets or clears a notice, and returns whether it changed.
     pub fn notice(&self, topic: &'static str, text: Option<String>) -> bool {
         let mut state = self.state.lock();

@@ -4,6 +4,7 @@ use std::env;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use ferrolb_runtime::rollout;
 use ferrolb_speaker::command_line::CommandLine;
 use ferrolb_speaker::{app, control_plane};
 
@@ -12,12 +13,17 @@ use ferrolb_speaker::{app, control_plane};
 #[global_allocator]
 static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
+#[tokio::main(flavor = "current_thread")]
+async fn await_turn() -> anyhow::Result<()> {
+    rollout::await_turn(env::args_os().skip(1)).await
+}
+
 fn main() -> ExitCode {
-    let result = if env::args_os()
-        .nth(1)
-        .is_some_and(|word| word == control_plane::COMMAND)
-    {
+    let is_command = |name: &str| env::args_os().nth(1).is_some_and(|word| word == name);
+    let result = if is_command(control_plane::COMMAND) {
         control_plane::run(control_plane::Args::parse_from(env::args_os().skip(1)))
+    } else if is_command(rollout::COMMAND) {
+        await_turn()
     } else {
         app::run_with(CommandLine::parse(env::args_os()).unwrap_or_else(|error| error.exit()))
     };

@@ -55,6 +55,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         .helm("upgrade", &workspace.root().join(chart::DIRECTORY))?;
     let repository = delivery.repository();
     helm.args(["--install", "--reset-then-reuse-values"])
+        .arg(format!("--timeout={}m", 5 + cluster.nodes()?.len() / 2))
         // Helm would also wait for the pods of skipped nodes.
         .args(args.skip_node.is_empty().then_some("--wait"))
         .arg(format!(
@@ -67,11 +68,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let notes = process::step(&title, || {
         cluster.apply(chart::NAMESPACE_MANIFEST)?;
         let notes = process::output(helm.args(["--kube-context", &cluster.context]))?;
-        match args.skip_node.is_empty() {
-            // Helm 3 does not wait for a DaemonSet's last pod.
-            true => cluster.wait_for_daemon_sets()?,
-            false => rollout::finish_without(&cluster, &args.skip_node)?,
-        }
+        rollout::finish(&cluster, &args.skip_node, !previous.is_empty())?;
         Ok(notes)
     });
     let notes = notes.with_context(|| {

@@ -80,14 +80,14 @@ imagePullPolicy: {{ ternary "Never" $root.Values.image.pullPolicy $sideLoaded }}
 {{- end }}
 {{- end }}
 
-{{/* Takes the admin port of a pod on the host network, where the kubelet can reach the loopback address. */}}
+{{/* Takes a list of the admin port and the readiness path of a pod on the host network, where the kubelet can reach the loopback address. */}}
 {{- define "ferrolb.hostProbes" -}}
 livenessProbe:
-  httpGet: {host: 127.0.0.1, path: /livez, port: {{ . }}}
+  httpGet: {host: 127.0.0.1, path: /livez, port: {{ first . }}}
   periodSeconds: 10
   timeoutSeconds: 3
 readinessProbe:
-  httpGet: {host: 127.0.0.1, path: /readyz, port: {{ . }}}
+  httpGet: {host: 127.0.0.1, path: {{ last . | quote }}, port: {{ first . }}}
   periodSeconds: 2
   timeoutSeconds: 2
 {{- end }}

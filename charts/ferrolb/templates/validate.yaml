@@ -59,9 +59,10 @@
     {{- end }}
     {{- $seen = append $seen .name }}
   {{- end }}
-  {{- $surge := ((.updateStrategy).rollingUpdate).maxSurge | default 0 | toString }}
-  {{- if not (has $surge (list "0" "0%")) }}
-    {{- fail (printf "%s.updateStrategy: maxSurge is %s, but two pods cannot share a node's ports. Use maxUnavailable" $component $surge) }}
+  {{- $rolling := (.updateStrategy).rollingUpdate | default dict }}
+  {{- $surge := $rolling.maxSurge | default 0 | toString }}
+  {{- if not (or (has $surge (list "0" "0%")) (has (toString $rolling.maxUnavailable) (list "0" "0%"))) }}
+    {{- fail (printf "%s.updateStrategy: maxSurge is %s, which a DaemonSet cannot combine with maxUnavailable. Set maxUnavailable to 0" $component $surge) }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -1,5 +1,9 @@
 //! Finds the parts of FerroLB that do not run.
 
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::Node;
+
 use crate::finding::{Finding, Reason};
 use crate::snapshot::Snapshot;
 
@@ -61,48 +65,98 @@ pub(crate) fn of_installation(snapshot: &Snapshot) -> Vec<Finding> {
             );
         }
     }
-    for workload in &installation.workloads {
-        let (ready, desired, namespace) = (workload.ready, workload.desired, &workload.namespace);
-        let mut message = format!("{ready} of {desired} pods are ready.");
-        let pods = installation
-            .pods
+    findings.extend(
+        installation
+            .workloads
             .iter()
-            .filter(|pod| pod.component == workload.component);
-        let mut fix = format!(
-            "kubectl -n {namespace} describe {} {}",
+            .filter_map(|it| of_workload(snapshot, it)),
+    );
+    findings
+}
+
+fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
+    let Workload {
+        ready,
+        desired,
+        outdated,
+        ..
+    } = *workload;
+    if ready > 0 && ready >= desired && outdated <= 0 {
+        return None;
+    }
+    let pods = snapshot
+        .installation
+        .pods
+        .iter()
+        .filter(|pod| pod.component == workload.component);
+    let is_down = |pod: &Pod| snapshot.nodes.get(&pod.node).is_some_and(|node| !is_ready(node));
+    let down = BTreeSet::from_iter(pods.clone().filter(|pod| is_down(pod)).map(|pod| &pod.node));
+    let unready = pods.filter(|pod| !pod.is_ready);
+    let unready = unready.max_by_key(|pod| {
+        (
+            !is_down(pod),
+            !pod.awaits_turn,
+            !pod.is_starting(),
+            !pod.waiting.is_empty(),
+        )
+    });
+    let blocker = unready.filter(|pod| !is_down(pod));
+    let is_blocked = usize::try_from(outdated).is_ok_and(|outdated| outdated > down.len());
+    let mut message = format!("{ready} of {desired} pods are ready.");
+    match blocker {
+        _ if outdated <= 0 => {}
+        Some(Pod { name, node, .. }) if node.is_empty() => {
+            message += &format!(" The rollout waits for {name} to be scheduled.");
+        }
+        Some(Pod { name, node, .. }) => message += &format!(" The rollout waits for {name} on node {node}."),
+        None if is_blocked => message += &format!(" The rollout has yet to replace {outdated}."),
+        None => message += " The rollout finishes when the nodes that are down return.",
+    }
+    let pod = if is_blocked { blocker } else { unready };
+    if let Some(pod) = pod.filter(|pod| !pod.waiting.is_empty()) {
+        message += &format!(" {} is in {}.", pod.name, pod.waiting);
+    }
+    let kubectl = format!("kubectl -n {}", workload.namespace);
+    let fix = match pod {
+        Some(pod @ Pod { name, .. })
+            if pod.component == "speaker" && pod.is_running && snapshot.awaits_session(&pod.node) =>
+        {
+            message += &format!(" {name} runs, but waits for a BGP session, which pauses an upgrade.");
+            format!("Repair the session, or continue without it: {kubectl} delete pod {name}")
+        }
+        Some(pod) => advice(pod, &kubectl),
+        None => format!(
+            "See the cause with: {kubectl} describe {} {}",
             workload.kind.to_lowercase(),
             workload.name
-        );
-        let unready = pods.filter(|pod| !pod.is_ready);
-        let unready = unready.max_by_key(|pod| !pod.waiting.is_empty());
-        if let Some(pod) = unready {
-            if !pod.waiting.is_empty() {
-                message += &format!(" {} is in {}.", pod.name, pod.waiting);
-            }
-            fix = format!("kubectl -n {namespace} describe pod {}", pod.name);
-        }
-        let paused = unready.filter(|pod| pod.component == "speaker" && snapshot.awaits_session(&pod.node));
-        let fix = if let Some(Pod { name, .. }) = paused {
-            message += &format!(" {name} runs, but waits for a BGP session, which pauses an upgrade.");
-            format!("Repair the session, or continue without it: kubectl -n {namespace} delete pod {name}")
-        } else if message.contains("ErrImageNeverPull") {
-            "The pod's node lacks the images, as a new or skipped node does. Run `cargo xtask install` again, \
+        ),
+    };
+    Some(
+        Finding::new(Reason::PodsNotReady, workload, message)
+            .error_if(ready == 0)
+            .with_fix(fix),
+    )
+}
+
+fn is_ready(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|it| it.conditions.iter().flatten());
+    conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+}
+
+fn advice(pod: &Pod, kubectl: &str) -> String {
+    let name = &pod.name;
+    match pod.waiting.as_str() {
+        "ErrImageNeverPull" => "The pod's node lacks the images, as a new or skipped node does. Run `cargo xtask install` again, \
              or import the images on that node."
-                .to_owned()
-        } else if message.contains("ImagePull") {
-            format!(
-                "Check that the pod's node can pull from the registry. For a node of a new architecture, run \
-                 `cargo xtask install` again. See the cause with: {fix}"
-            )
-        } else {
-            format!("See the cause with: {fix}")
-        };
-        if ready == 0 || ready < desired {
-            let finding = Finding::new(Reason::PodsNotReady, workload, message);
-            findings.push(finding.error_if(ready == 0).with_fix(fix));
-        }
+            .to_owned(),
+        "ErrImagePull" | "ImagePullBackOff" => format!(
+            "Check that the registry has the image for the node's architecture, and that the node can pull it. \
+             See the cause with: {kubectl} describe pod {name}"
+        ),
+        "CrashLoopBackOff" => format!("See the cause with: {kubectl} logs {name} --all-containers"),
+        _ if pod.awaits_turn => format!("If this lasts, see the cause with: {kubectl} logs {name} -c await-turn"),
+        _ => format!("See the cause with: {kubectl} describe pod {name}"),
     }
-    findings
 }
 
 #[cfg(test)]
@@ -121,6 +175,31 @@ mod tests {
                 .unwrap()
                 .message
                 .contains("system is being deleted")
+        );
+    }
+
+    #[test]
+    fn names_what_a_rollout_waits_for() {
+        let mut snapshot = healthy();
+        let expect = |snapshot: &Snapshot, message: &str, fix: &str| {
+            let finding = of_installation(snapshot).remove(0);
+            assert!(finding.message.contains(message), "{finding:?}");
+            assert!(finding.fix.as_ref().unwrap().contains(fix), "{finding:?}");
+        };
+        snapshot.nodes.get_mut("n3").unwrap().status = None;
+        snapshot.installation.pods[2].is_ready = false;
+        snapshot.installation.workloads[1].outdated = 1;
+        expect(&snapshot, "when the nodes that are down return", "speaker-n3");
+        snapshot.installation.workloads[1].outdated = 2;
+        expect(&snapshot, "has yet to replace 2", "describe d");
+        let pod = &mut snapshot.installation.pods[1];
+        (pod.is_ready, pod.awaits_turn, pod.waiting) = (false, true, "PodInitializing".to_owned());
+        expect(&snapshot, "waits for speaker-n2 on node n2", "-c await-turn");
+        snapshot.installation.pods[0].is_ready = false;
+        expect(
+            &snapshot,
+            "waits for speaker-n1 on node n1",
+            "describe pod speaker-n1",
         );
     }
 

@@ -54,6 +54,7 @@ pub(crate) fn healthy() -> Snapshot {
             node: name.to_owned(),
             is_ready: true,
             is_running: true,
+            awaits_turn: false,
             waiting: String::new(),
         });
     }
@@ -279,7 +280,7 @@ pub(crate) fn workload(name: &str, container: &Value) -> Workload {
     let object = json!({
         "metadata": {"namespace": "system", "name": name, "labels": {"app.kubernetes.io/component": name}},
         "spec": {"replicas": 1, "template": {"spec": {"containers": [container]}}},
-        "status": {"replicas": 1, "readyReplicas": 1},
+        "status": {"replicas": 1, "readyReplicas": 1, "updatedReplicas": 1},
     });
     Workload::of_deployment(serde_json::from_value(object).unwrap())
 }

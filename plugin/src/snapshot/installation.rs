@@ -31,6 +31,8 @@ pub(crate) struct Pod {
     pub(crate) is_ready: bool,
     /// Whether its container runs, as its kubelet last reported.
     pub(crate) is_running: bool,
+    /// Whether its init container runs, which waits for the pods of other nodes.
+    pub(crate) awaits_turn: bool,
     /// Why its container has not started, such as `ImagePullBackOff`.
     pub(crate) waiting: String,
 }
@@ -99,11 +101,21 @@ impl Installation {
 }
 
 impl Pod {
+    /// Whether the kubelet mounts its volumes or pulls its image, without an error so far.
+    pub(crate) fn is_starting(&self) -> bool {
+        !self.awaits_turn && ["ContainerCreating", "PodInitializing"].contains(&self.waiting.as_str())
+    }
+
     fn of(mut pod: core::Pod) -> Self {
         let status = pod.status.take().unwrap_or_default();
         let mut conditions = status.conditions.iter().flatten();
-        let container = status.container_statuses.into_iter().flatten().next();
-        let state = container.and_then(|it| it.state).unwrap_or_default();
+        let [init, state] = [status.init_container_statuses, status.container_statuses].map(|all| {
+            all.into_iter()
+                .flatten()
+                .next()
+                .and_then(|it| it.state)
+                .unwrap_or_default()
+        });
         Self {
             namespace: pod.namespace().unwrap_or_default(),
             name: pod.name_any(),
@@ -111,7 +123,12 @@ impl Pod {
             node: pod.spec.and_then(|spec| spec.node_name).unwrap_or_default(),
             is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
             is_running: state.running.is_some(),
-            waiting: state.waiting.and_then(|it| it.reason).unwrap_or_default(),
+            awaits_turn: init.running.is_some(),
+            waiting: init
+                .waiting
+                .or(state.waiting)
+                .and_then(|it| it.reason)
+                .unwrap_or_default(),
         }
     }
 }

@@ -23,6 +23,8 @@ pub(crate) struct Workload {
     pub(crate) desired: i32,
     pub(crate) existing: i32,
     pub(crate) ready: i32,
+    /// The pods that a rolling update has yet to replace.
+    pub(crate) outdated: i32,
     /// The Secret that a DaemonSet mounts as the volume `gossip`.
     pub(crate) gossip_secret: Option<String>,
     containers: Vec<Container>,
@@ -50,7 +52,10 @@ impl Workload {
         let (spec, status) = (object.spec.unwrap_or_default(), object.status.unwrap_or_default());
         let pods = [spec.replicas, status.replicas, status.ready_replicas].map(Option::unwrap_or_default);
         let pod = spec.template.spec.unwrap_or_default();
-        Self::new("Deployment", object.metadata, pod.containers, pods)
+        Self {
+            outdated: status.replicas.unwrap_or_default() - status.updated_replicas.unwrap_or_default(),
+            ..Self::new("Deployment", object.metadata, pod.containers, pods)
+        }
     }
 
     pub(crate) fn of_daemon_set(object: DaemonSet) -> Self {
@@ -62,7 +67,10 @@ impl Workload {
         ];
         let pod = spec.template.spec.unwrap_or_default();
         let gossip = pod.volumes.into_iter().flatten().find(|it| it.name == "gossip");
+        let is_rolling = spec.update_strategy.and_then(|it| it.type_).as_deref() == Some("RollingUpdate");
+        let outdated = status.current_number_scheduled - status.updated_number_scheduled.unwrap_or_default();
         Self {
+            outdated: if is_rolling { outdated } else { 0 },
             gossip_secret: gossip.and_then(|volume| volume.secret?.secret_name),
             ..Self::new("DaemonSet", object.metadata, pod.containers, pods)
         }
@@ -95,6 +103,7 @@ impl Workload {
             desired,
             existing,
             ready,
+            outdated: 0,
             gossip_secret: None,
             containers,
         }

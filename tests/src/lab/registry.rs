@@ -5,9 +5,11 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::Result;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::control_plane::{forward, start_forward};
+use super::node::Node;
 use super::process::{Launch, Process};
 use super::{Lab, eventually, http};
 
@@ -19,7 +21,21 @@ const LISTEN: &str = "127.0.0.1:5000";
 pub struct Registry {
     /// Its host and port.
     pub address: String,
-    _processes: Vec<Process>,
+    /// Freeze it to delay pulls.
+    pub server: Process,
+    forwards: Mutex<Vec<Process>>,
+}
+
+impl Registry {
+    /// Makes the registry reachable from a node, until that node is powered off.
+    pub async fn connect(&self, lab: &Lab, node: &Node) -> Result<()> {
+        let name = format!("fwd-registry-{}", self.forwards.lock().len());
+        let mut launch = forward(&name, &lab.artifacts, &lab.control_plane.netns, LISTEN);
+        launch.netns = Some(node.netns()?);
+        let (process, _) = start_forward(&lab.home, &launch.args(["-listen", &self.address])).await?;
+        self.forwards.lock().push(process);
+        Ok(())
+    }
 }
 
 impl Lab {
@@ -39,17 +55,16 @@ impl Lab {
             .start(home)?;
         let (on_host, address) =
             start_forward(home, &forward("fwd-registry", artifacts, netns, LISTEN)).await?;
-        let mut processes = vec![server, on_host];
+        let registry = Registry {
+            address,
+            server,
+            forwards: vec![on_host].into(),
+        };
         for node in &self.nodes {
-            let mut launch = forward(&format!("fwd-registry-{}", node.name()), artifacts, netns, LISTEN);
-            launch.netns = Some(node.netns()?);
-            processes.push(start_forward(home, &launch.args(["-listen", &address])).await?.0);
+            registry.connect(self, node).await?;
         }
         let answers = async || http::request(netns, "GET", LISTEN.parse()?, "/v2/").await;
         eventually(Duration::from_secs(30), "the registry answers", answers).await?;
-        Ok(Registry {
-            address,
-            _processes: processes,
-        })
+        Ok(registry)
     }
 }

@@ -1,6 +1,7 @@
-//! Finishes the rollout while nodes are down.
+//! Finishes the rollout, also while nodes are down.
 //!
-//! The pod of such a node counts against its DaemonSet's `maxUnavailable`, so Kubernetes replaces no other pod.
+//! Kubernetes reports no rollout as complete meanwhile. Without `maxSurge`, the pod of such a node also counts against
+//! `maxUnavailable`, so that no other pod is replaced.
 //! Deleting the outdated pods, unlike raising the limit, leaves nothing to undo after an interruption.
 
 use std::thread;
@@ -13,6 +14,8 @@ use super::cluster::{Cluster, Node, entries, is_ready, text};
 use crate::process;
 
 const POD_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a pod that fails after its standby can still count as Ready.
+const STANDBY_READINESS: Duration = Duration::from_secs(9);
 const HASH: &str = "/metadata/labels/controller-revision-hash";
 
 #[derive(Debug, PartialEq)]
@@ -42,8 +45,22 @@ pub(super) fn check_skipped(nodes: &[Node], skipped: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Returns once the pods of all other nodes are up to date and ready.
-pub(super) fn finish_without(cluster: &Cluster, skipped: &[String]) -> Result<()> {
+/// Returns once the pods of all nodes but the skipped ones are up to date and ready.
+#[allow(clippy::disallowed_methods, reason = "xtask has no runtime")]
+pub(super) fn finish(cluster: &Cluster, skipped: &[String], is_upgrade: bool) -> Result<()> {
+    let wait = || match skipped {
+        // Helm 3 does not wait for a DaemonSet's last pod.
+        [] => cluster.wait_for_daemon_sets(),
+        _ => finish_without(cluster, skipped),
+    };
+    if is_upgrade {
+        wait()?;
+        thread::sleep(STANDBY_READINESS);
+    }
+    wait()
+}
+
+fn finish_without(cluster: &Cluster, skipped: &[String]) -> Result<()> {
     cluster.kubectl(&[
         "rollout",
         "status",
@@ -64,16 +81,20 @@ pub(super) fn finish_without(cluster: &Cluster, skipped: &[String]) -> Result<()
 fn roll(cluster: &Cluster, name: &str, skipped: &[String]) -> Result<()> {
     // kubectl reads them in this order, so the pods are no older than the DaemonSet's status.
     let kinds = "daemonsets,controllerrevisions,pods";
-    let mut progressed = process::now();
+    let (mut progressed, mut updated) = (process::now(), None);
     loop {
         let objects = cluster.kubectl(&["get", kinds, "-l=app.kubernetes.io/name=ferrolb", "-o=json"])?;
         let objects: Value = objects.parse()?;
+        let set = entries(&objects, "/items").find(|it| text(it, "/metadata/name") == name);
+        let count = set.and_then(|it| it.pointer("/status/updatedNumberScheduled")?.as_u64());
+        if count != updated {
+            (progressed, updated) = (process::now(), count);
+        }
         match next_step(&objects, name, skipped) {
             Step::Done => return Ok(()),
             Step::Replace(pod) => {
                 process::note(&format!("replacing pod {pod}"));
                 cluster.kubectl(&["delete", "pod", pod, "--ignore-not-found", "--wait=false"])?;
-                progressed = process::now();
             }
             Step::Wait => {
                 ensure!(
@@ -111,9 +132,12 @@ fn next_step<'a>(objects: &'a Value, name: &str, skipped: &[String]) -> Step<'a>
     if !(is_observed && is_complete && are_available) {
         return Step::Wait;
     }
-    pods.into_iter()
-        .find(|pod| text(pod, HASH) != text(newest, HASH))
-        .map_or(Step::Done, |pod| Step::Replace(text(pod, "/metadata/name")))
+    let surge = set.pointer("/spec/updateStrategy/rollingUpdate/maxSurge");
+    match pods.into_iter().find(|pod| text(pod, HASH) != text(newest, HASH)) {
+        None => Step::Done,
+        Some(_) if surge.is_some_and(|it| it != 0 && it != "0%") => Step::Wait,
+        Some(pod) => Step::Replace(text(pod, "/metadata/name")),
+    }
 }
 
 #[cfg(test)]
@@ -175,6 +199,13 @@ mod tests {
                 assert_eq!(next_step(&objects, "speaker", &skipped), step, "{pods:?}");
             }
         }
+    }
+
+    #[test]
+    fn leaves_a_rollout_with_surge_to_kubernetes() {
+        let mut objects = objects(2, &["n1 old ready"]);
+        objects["items"][0]["spec"] = json!({"updateStrategy": {"rollingUpdate": {"maxSurge": 1}}});
+        assert_eq!(next_step(&objects, "speaker", &[]), Step::Wait);
     }
 
     #[test]

@@ -87,7 +87,7 @@ rules:
 - apiGroups: [apps]
   resources: [daemonsets]
   verbs: [list, watch]
-# A node's BGP sessions count only while its speaker pod works.
+# A node's BGP sessions count only while its speaker pod works. The pods also show how far a rollout is.
 - apiGroups: [""]
   resources: [pods]
   verbs: [list, watch]

@@ -10,10 +10,10 @@ spec:
     matchLabels:
       app.kubernetes.io/name: ferrolb
   podMetricsEndpoints:
-  # Controllers have an admin port. Speakers and proxies have a metrics port.
-  {{- range list "admin" "metrics" }}
-  - port: {{ . }}
-    {{- if eq . "admin" }}
+  {{- range list "controller" "speaker" "proxy" }}
+  - path: /metrics
+    {{- if eq . "controller" }}
+    port: admin
     # The per-Service metrics have their own node label.
     honorLabels: true
     {{- end }}
@@ -21,6 +21,13 @@ spec:
     interval: {{ quote . }}
     {{- end }}
     relabelings:
+    {{- if ne . "controller" }}
+    {{- $port := include "ferrolb.metricsPort" (list $ .) }}
+    # These pods declare no ports, so that two fit on a node during a rollout.
+    - {action: keep, sourceLabels: [__meta_kubernetes_pod_container_name], regex: "{{ . }}"}
+    - {action: replace, sourceLabels: [__meta_kubernetes_pod_ip], targetLabel: __address__, regex: "([^:]+)", replacement: "$1:{{ $port }}"}
+    - {action: replace, sourceLabels: [__meta_kubernetes_pod_ip], targetLabel: __address__, regex: "(.*:.*)", replacement: "[$1]:{{ $port }}"}
+    {{- end }}
     - action: replace
       sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]
       targetLabel: job

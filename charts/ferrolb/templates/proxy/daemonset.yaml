@@ -14,9 +14,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: ferrolb
       app.kubernetes.io/component: proxy
-  {{- with .Values.datapath.updateStrategy }}
-  updateStrategy: {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "ferrolb.rollout" $pod | nindent 2 }}
   template:
     metadata:
       {{- include "ferrolb.podMetadata" $pod | nindent 6 }}
@@ -27,6 +25,7 @@ spec:
       terminationGracePeriodSeconds: 5
       {{- include "ferrolb.podSpec" $pod | nindent 6 }}
       securityContext: {{- include "ferrolb.podSecurityContext" (list $pod dict) | nindent 8 }}
+      {{- include "ferrolb.awaitTurn" (list $pod $adminPort) | nindent 6 }}
       containers:
       - name: proxy
         {{- include "ferrolb.image" $pod | nindent 8 }}
@@ -42,12 +41,9 @@ spec:
         env:
         - name: FERROLB_NODE_NAME
           valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+        {{- include "ferrolb.oldPodFile" . | nindent 8 }}
         {{- include "ferrolb.env" $pod | nindent 8 }}
-        {{- with include "ferrolb.metricsPort" $pod }}
-        ports:
-        - {name: metrics, containerPort: {{ . }}}
-        {{- end }}
-        {{- include "ferrolb.hostProbes" $adminPort | nindent 8 }}
+        {{- include "ferrolb.hostProbes" (list $adminPort "/readyz?exclude=fallback") | nindent 8 }}
         resources: {{- .Values.datapath.resources | default dict | toYaml | nindent 10 }}
         securityContext: {{- include "ferrolb.securityContext" (list $pod "NET_ADMIN" "NET_RAW" "IPC_LOCK") | nindent 10 }}
 {{- end }}

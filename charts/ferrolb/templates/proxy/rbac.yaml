@@ -29,6 +29,8 @@ metadata:
     {{- include "ferrolb.labels" . | nindent 4 }}
 rules:
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list, watch, create, patch]}
+# A new pod replaces the old one on its node only while the pods on the other nodes are ready.
+- {apiGroups: [""], resources: [pods], verbs: [list]}
 # An exiting proxy removes the routes to the pools' gateways if its DaemonSet is gone.
 - {apiGroups: [apps], resources: [daemonsets], resourceNames: [ferrolb-proxy], verbs: [get]}
 {{- if include "ferrolb.openshift" . }}

@@ -17,15 +17,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: ferrolb
       app.kubernetes.io/component: speaker
-  # One node at a time: a speaker is Ready once it has joined, synced and restored its BGP sessions, and
-  # only then may the next one hand its addresses over.
-  updateStrategy:
-    {{- with .Values.speaker.updateStrategy }}
-    {{- toYaml . | nindent 4 }}
-    {{- else }}
-    type: RollingUpdate
-    rollingUpdate: {maxUnavailable: 1}
-    {{- end }}
+  {{- include "ferrolb.rollout" $pod | nindent 2 }}
   template:
     metadata:
       {{- include "ferrolb.podMetadata" $pod | nindent 6 }}
@@ -39,6 +31,7 @@ spec:
       {{- include "ferrolb.podSpec" $pod | nindent 6 }}
       # Token and key stay readable after the speaker has become 65534.
       securityContext: {{- include "ferrolb.podSecurityContext" (list $pod (dict "fsGroup" 65534)) | nindent 8 }}
+      {{- include "ferrolb.awaitTurn" (list $pod $adminPort) | nindent 6 }}
       containers:
       - name: speaker
         {{- include "ferrolb.image" $pod | nindent 8 }}
@@ -79,13 +72,9 @@ spec:
         {{- if .Values.withdrawEndpoints }}
         - {name: FERROLB_REPORT_SILENT_PEERS, value: "true"}
         {{- end }}
+        {{- include "ferrolb.oldPodFile" . | nindent 8 }}
         {{- include "ferrolb.env" $pod | nindent 8 }}
-        ports:
-        - {name: gossip, containerPort: {{ $gossipPort }}, protocol: UDP}
-        {{- with include "ferrolb.metricsPort" $pod }}
-        - {name: metrics, containerPort: {{ . }}}
-        {{- end }}
-        {{- include "ferrolb.hostProbes" $adminPort | nindent 8 }}
+        {{- include "ferrolb.hostProbes" (list $adminPort "/readyz") | nindent 8 }}
         resources: {{ toYaml .Values.speaker.resources | nindent 10 }}
         # Root opens the packet sockets, then becomes 65534 without any capability, for good.
         securityContext: {{- include "ferrolb.securityContext" (list $pod "NET_RAW" "SETUID" "SETGID" "IPC_LOCK") | nindent 10 }}

@@ -44,6 +44,8 @@ metadata:
   labels:
     {{- include "ferrolb.labels" . | nindent 4 }}
 rules:
+# A new pod replaces the old one on its node only while the pods on the other nodes are ready.
+- {apiGroups: [""], resources: [pods], verbs: [list]}
 # The BGP passwords. Speakers can read no other Secret.
 - {apiGroups: [""], resources: [secrets], resourceNames: [ferrolb-bgp], verbs: [list, watch]}
 {{- if (.Values.datapath).enabled }}

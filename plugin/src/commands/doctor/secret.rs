@@ -65,9 +65,7 @@ pub(super) async fn events(client: &Client, namespace: &str, reason: &str) -> Re
 
 /// Events outlast their cause, so only those of a speaker that still waits count.
 fn failed_mount(installation: &Installation, events: &[Event]) -> Option<Fault> {
-    let waiting = installation
-        .speakers()
-        .filter(|pod| pod.waiting == "ContainerCreating");
+    let waiting = installation.speakers().filter(|pod| pod.is_starting());
     let waiting: Vec<_> = waiting.map(|pod| Some(&pod.name)).collect();
     let current = events
         .iter()

@@ -35,7 +35,10 @@ fn start(pods: &[usize]) -> Lan {
 
 fn unready(lan: &mut Lan) -> Vec<usize> {
     (0..3)
-        .filter(|node| lan.proxy(*node).datapath.unready().is_some())
+        .filter(|node| {
+            let datapath = &lan.proxy(*node).datapath;
+            datapath.unready().or(datapath.fallback_fault()).is_some()
+        })
         .collect()
 }
 

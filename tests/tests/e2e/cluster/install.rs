@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use ferrolb_tests::chart;
 use ferrolb_tests::lab::registry::Registry;
 use ferrolb_tests::lab::ssh::Ssh;
-use ferrolb_tests::lab::{Lab, eventually};
+use ferrolb_tests::lab::{Lab, LabBuilder, eventually};
 use ferrolb_tests::timeouts::SETTLING;
 use serde_json::json;
 
@@ -17,6 +17,7 @@ mod dist;
 mod registry;
 mod release;
 mod ssh;
+mod unattended;
 
 const POOL: &str = "192.0.2.200-192.0.2.240";
 
@@ -42,12 +43,11 @@ impl User {
     }
 
     async fn start_cluster(nodes: u8) -> Result<Self> {
-        let lab = Lab::builder()
-            .pod_nodes(nodes)
-            .keep_nodes_ready()
-            .without_product_images()
-            .start()
-            .await?;
+        Self::with(Lab::builder().pod_nodes(nodes).keep_nodes_ready()).await
+    }
+
+    async fn with(lab: LabBuilder) -> Result<Self> {
+        let lab = lab.without_product_images().start().await?;
         let user = Self {
             registry: None,
             ssh: None,

@@ -15,13 +15,21 @@ mod owners;
 pub(super) mod rollout;
 mod workload;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn upgrade_mixed_failover_and_rollback_keep_every_address() -> Result<()> {
-    for release in select(&Vec::from_iter(Release::all()), |release| release.name)? {
-        println!("upgrading from {}", release.name);
-        upgrade_and_roll_back(release).await.context(release.name)?;
+mod full {
+    use super::*;
+
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn upgrade_mixed_failover_and_rollback_keep_every_address() -> Result<()> {
+            for release in select(&Vec::from_iter(Release::all()), |release| release.name)? {
+                println!("upgrading from {}", release.name);
+                upgrade_and_roll_back(release).await.context(release.name)?;
+            }
+            Ok(())
+        }
     }
-    Ok(())
 }
 
 async fn upgrade_and_roll_back(release: &Release) -> Result<()> {
@@ -31,7 +39,9 @@ async fn upgrade_and_roll_back(release: &Release) -> Result<()> {
     check(&lab, &workload.vips(), Old, [Old, Old, Old]).await?;
 
     rollout::hold_speakers(&lab).await?;
-    rollout::upgrade(&lab, &[rollout::VALUES])?;
+    // A pod in standby would replace the killed speaker.
+    let no_surge = "--set=speaker.updateStrategy.rollingUpdate.maxUnavailable=1";
+    rollout::upgrade(&lab, &[rollout::VALUES, no_surge])?;
     // The victim is the only speaker of its version, so every move crosses versions.
     for (upgraded, speakers, victim) in [("n1", [New, Old, Old], "n1"), ("n2", [New, New, Old], "n3")] {
         rollout::replace_speaker(&lab, upgraded).await?;

@@ -138,11 +138,7 @@ fn values_set_labels_ports_and_alerts() -> Result<()> {
     let endpoints = &object(&rendered, "PodMonitor")?["spec"]["podMetricsEndpoints"];
     assert_eq!(endpoints[0]["honorLabels"], true);
     assert_eq!(endpoints[1]["interval"], "15s");
-    let speaker = &object(&rendered, "DaemonSet")?["spec"]["template"]["spec"]["containers"][0];
-    assert_eq!(
-        speaker["ports"][1],
-        json!({"name": "metrics", "containerPort": 9000})
-    );
+    assert_eq!(endpoints[1]["relabelings"][1]["replacement"], "$1:9000");
     let mut expected = alert_names(&render(&[RULES])?)?;
     expected.retain(|name| name != "FerroLBPoolNearlyFull");
     assert_eq!(alert_names(&rendered)?, expected);

@@ -84,7 +84,8 @@ const SPEAKER: [&str; 17] = [
 ];
 
 /// The speaker's additional permissions in its own namespace, without the datapath.
-const SPEAKER_AT_HOME: [&str; 2] = [
+const SPEAKER_AT_HOME: [&str; 3] = [
+    "list pods",
     "list secrets called ferrolb-bgp",
     "watch secrets called ferrolb-bgp",
 ];
@@ -137,6 +138,7 @@ fn proxy_reads_its_inputs_and_writes_only_leases() {
         "create leases.coordination.k8s.io",
         "patch leases.coordination.k8s.io",
         "get daemonsets.apps called ferrolb-proxy",
+        "list pods",
     ];
     assert_eq!(granted(&rendered, "Role", "ferrolb-proxy"), words(&leases));
     let speaker = [&leases[..2], &SPEAKER_AT_HOME].concat();

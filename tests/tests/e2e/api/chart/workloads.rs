@@ -35,6 +35,40 @@ fn rollouts_spread_the_new_controllers() -> Result<()> {
 }
 
 #[test]
+fn only_images_that_can_stand_by_surge() -> Result<()> {
+    let digest = format!("speaker.image.digest=sha256:{}", "0".repeat(64));
+    for (values, surges) in [
+        ("image.tag=", true),
+        ("image.tag=0.7.0-0123abcd", true),
+        ("speaker.image.tag=v0.10.1", true),
+        ("speaker.updateStrategy.type=RollingUpdate", true),
+        (
+            "image.tag=dev,speaker.updateStrategy.rollingUpdate.maxSurge=1,speaker.updateStrategy.rollingUpdate.maxUnavailable=0",
+            true,
+        ),
+        ("image.tag=0.6.0-0123abcd", false),
+        ("image.tag=2026.1.1", false),
+        ("image.tag=dev", false),
+        (&digest, false),
+        ("speaker.updateStrategy.type=OnDelete", false),
+        ("speaker.updateStrategy.rollingUpdate.maxUnavailable=2", false),
+    ] {
+        let spec = &object(&render(&["--set", values])?, "DaemonSet")?["spec"];
+        assert_eq!(
+            spec["updateStrategy"]["rollingUpdate"]["maxSurge"] == 1,
+            surges,
+            "{values}"
+        );
+        assert_eq!(
+            spec["template"]["spec"]["initContainers"].is_array(),
+            surges,
+            "{values}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn only_false_turns_the_address_check_off() -> Result<()> {
     for flags in [&[][..], &["--set=speaker.checkAddresses=null"]] {
         assert!(!render(flags)?.contains("FERROLB_CHECK_ADDRESSES"), "{flags:?}");
@@ -114,7 +148,10 @@ fn speaker_ports_and_probes_follow_the_flags() -> Result<()> {
     assert_contains(&speaker["args"], "--gossip-advertise=$(LAN_IP)");
     assert_contains(&speaker["args"], "--seed=2001:db8::1");
     assert_contains(&speaker["args"], "--admin-bind=127.0.0.1:8001");
-    assert_eq!(speaker["ports"][0]["containerPort"], 8000);
+    assert_contains(
+        &pod(&rendered, "DaemonSet")?["initContainers"][0]["args"],
+        "--admin-port=8001",
+    );
     for probe in ["livenessProbe", "readinessProbe"] {
         assert_eq!(speaker[probe]["httpGet"]["port"], 8001);
     }

@@ -7,71 +7,77 @@ use ferrolb_tests::{chart, manual};
 
 use super::{POOL, User, fixtures};
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The commands of the release notes.
-struct Notes {
+pub(super) struct Notes {
     install: String,
     upgrade: String,
     rollback: String,
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_release_installs_into_a_cluster_without_images() -> Result<()> {
-    let user = User::start(2).await?;
-    user.is_refused(&step("version v0.0.0"), "the tag must be")?;
-    user.is_refused(
-        &step("pull $REGISTRY"),
-        "without credentials: ferrolb-controller ferrolb-speaker ferrolb-proxy charts/ferrolb.",
-    )?;
-    let Notes { install, .. } = publish(&user)?;
-    let unpinned = install.replace(&format!(" --version {VERSION}"), "");
-    for part in unpinned.split(&user.run("printf $REGISTRY")?) {
-        ensure!(
-            chart::readme()?.contains(part),
-            "the README's command lacks {part:?}"
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_release_installs_into_a_cluster_without_images() -> Result<()> {
+        let user = User::start(2).await?;
+        user.is_refused(&step("version v0.0.0"), "the tag must be")?;
+        user.is_refused(
+            &step("pull $REGISTRY"),
+            "without credentials: ferrolb-controller ferrolb-speaker ferrolb-proxy charts/ferrolb.",
+        )?;
+        let Notes { install, .. } = publish(&user)?;
+        let unpinned = install.replace(&format!(" --version {VERSION}"), "");
+        for part in unpinned.split(&user.run("printf $REGISTRY")?) {
+            ensure!(
+                chart::readme()?.contains(part),
+                "the README's command lacks {part:?}"
+            );
+        }
+
+        follow(&user, &install)?;
+        assert_eq!(rolled_out_images(&user)?, released_images(&user)?);
+        user.serve().await?;
+        user.wait_datapath("Direct").await?;
+
+        let [apply_crds] = manual::commands("installation.md", "CRDs")?;
+        follow(
+            &user,
+            &apply_crds.replace("CHART", "oci://$REGISTRY/charts/ferrolb --devel"),
+        )
+    }
+
+    /// `cargo xtask install` stores its images' names in the values that an upgrade reuses.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_release_installs_over_a_source_build_and_rolls_back() -> Result<()> {
+        let user = User::start(1).await?;
+        follow(
+            &user,
+            &format!(
+                "cargo xtask install --registry $REGISTRY/source --pool {POOL} --set datapath.enabled=true"
+            ),
+        )?;
+        user.serve().await?;
+        let (built, addresses) = (
+            rolled_out_images(&user)?,
+            user.lab.wait_addresses("web", 1).await?,
         );
+        let notes = publish(&user)?;
+        for (command, images) in [(notes.upgrade, released_images(&user)?), (notes.rollback, built)] {
+            follow(&user, &command)?;
+            assert_eq!(rolled_out_images(&user)?, images);
+            fixtures::wait_served(&user.lab, &addresses).await?;
+        }
+        Ok(())
     }
-
-    follow(&user, &install)?;
-    assert_eq!(rolled_out_images(&user)?, released_images(&user)?);
-    user.serve().await?;
-    user.wait_datapath("Direct").await?;
-
-    let [apply_crds] = manual::commands("installation.md", "CRDs")?;
-    follow(
-        &user,
-        &apply_crds.replace("CHART", "oci://$REGISTRY/charts/ferrolb --devel"),
-    )
-}
-
-/// `cargo xtask install` stores its images' names in the values that an upgrade reuses.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_release_installs_over_a_source_build_and_rolls_back() -> Result<()> {
-    let user = User::start(1).await?;
-    follow(
-        &user,
-        &format!("cargo xtask install --registry $REGISTRY/source --pool {POOL} --set datapath.enabled=true"),
-    )?;
-    user.serve().await?;
-    let (built, addresses) = (
-        rolled_out_images(&user)?,
-        user.lab.wait_addresses("web", 1).await?,
-    );
-    let notes = publish(&user)?;
-    for (command, images) in [(notes.upgrade, released_images(&user)?), (notes.rollback, built)] {
-        follow(&user, &command)?;
-        assert_eq!(rolled_out_images(&user)?, images);
-        fixtures::wait_served(&user.lab, &addresses).await?;
-    }
-    Ok(())
 }
 
 fn step(arguments: &str) -> String {
     format!(r#""$CARGO_MANIFEST_DIR/../.github/release.sh" {arguments}"#)
 }
 
-fn publish(user: &User) -> Result<Notes> {
+pub(super) fn publish(user: &User) -> Result<Notes> {
     follow(
         user,
         "cargo xtask dist --registry $REGISTRY --arch $ARCH --output dist",

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_tests::chart;
-use ferrolb_tests::lab::{Lab, eventually};
+use ferrolb_tests::lab::{Lab, eventually, throughout};
 use ferrolb_tests::timeouts::SETTLING;
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DeleteParams, PostParams};
@@ -42,45 +42,32 @@ pub(super) async fn a_speaker_without_its_lists_holds_an_update_up(lab: &Lab) ->
     let update = ["rollout", "restart", "daemonset/ferrolb-speaker"];
     lab.kubectl(["-n", chart::NAMESPACE].iter().chain(&update))?;
 
-    let fresh = eventually(SETTLING, "a new speaker reports its missing lists", async || {
-        let now = fixtures::pods(lab, "speaker").await?;
-        let fresh = now
-            .iter()
-            .find(|pod| old.iter().all(|other| other.name_any() != pod.name_any()));
-        let fresh = fresh.context("no new pod")?;
-        let node = fresh.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-        let page = lab.node(node.context("it is on no node")?)?;
-        let page = page.speaker_admin("/readyz").await?;
-        for missing in ["list of AddressClaims", "list of AddressPools", "list of Nodes"] {
-            ensure!(
-                page.status == 503 && page.body.contains(missing),
-                "got {} {}",
-                page.status,
-                page.body
-            );
+    let reporting = async || {
+        let mut nodes = Vec::new();
+        for node in lab.nodes() {
+            let page = node.speaker_admin("/readyz").await?;
+            let lists = ["list of AddressClaims", "list of AddressPools", "list of Nodes"];
+            if page.status == 503 && lists.iter().all(|list| page.body.contains(list)) {
+                nodes.push(node.name());
+            }
         }
-        Ok(fresh.clone())
-    })
-    .await?;
-    // Allow time for several readiness probes, and for the rollout to advance if it is not blocked.
-    let watched = eventually(Duration::from_secs(6), "the update goes on", async || {
+        ensure!(nodes.len() == 1, "these miss their lists: {nodes:?}");
+        Ok(())
+    };
+    eventually(SETTLING, "a new speaker reports its missing lists", reporting).await?;
+    // Long enough for the next node's turn and its minReadySeconds.
+    throughout(Duration::from_secs(30), "the update waits", async || {
         let now = fixtures::pods(lab, "speaker").await?;
-        let ready = now.iter().filter(|pod| fixtures::is_ready(pod)).count();
-        let is_fresh_ready = now
+        let serving = now
             .iter()
-            .any(|pod| pod.name_any() == fresh.name_any() && fixtures::is_ready(pod));
-        ensure!(
-            is_fresh_ready || ready < 2,
-            "{ready} old speakers are Ready, the new one is not"
-        );
+            .filter(|pod| fixtures::is_ready(pod) && pod.metadata.deletion_timestamp.is_none());
+        let kept = serving
+            .filter(|pod| old.iter().any(|it| it.uid() == pod.uid()))
+            .count();
+        ensure!(kept == 2, "{kept} old speakers are Ready");
         Ok(())
     })
-    .await;
-    ensure!(
-        watched.is_err(),
-        "the update did not wait for {}",
-        fresh.name_any()
-    );
+    .await?;
 
     right.metadata.resource_version = None;
     right.metadata.uid = None;

@@ -11,10 +11,11 @@ const SPEAKER: &str = "ferrolb_speaker_";
 const PROXY: &str = "ferrolb_proxy_";
 
 /// The files that register metrics, and the prefixes of their registries.
-const SOURCES: [(&str, &[&str]); 10] = [
+const SOURCES: [(&str, &[&str]); 11] = [
     ("controller/src/metrics.rs", &[CONTROLLER]),
     ("controller/src/metrics/services.rs", &[CONTROLLER]),
     ("controller/src/events.rs", &[CONTROLLER]),
+    ("controller/src/rollouts.rs", &[CONTROLLER]),
     ("proxy/src/datapath/metrics.rs", &[PROXY]),
     ("speaker/src/protocol/metrics.rs", &[SPEAKER]),
     ("speaker/src/api/metrics.rs", &[SPEAKER]),

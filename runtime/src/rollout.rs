@@ -1,0 +1,212 @@
+//! Lets a DaemonSet on the host network roll with `maxSurge`, which pulls each image while the old pod still
+//! serves, and does not wait for nodes that are down.
+//!
+//! A new pod cannot bind its ports until the old one exits, and Kubernetes deletes the old one only once the new one
+//! is ready. The new pod therefore waits in [`standby`], where it counts as ready. That says nothing about how it
+//! will serve, so the next node's init container holds the rollout in [`await_turn`] until it does.
+
+mod turn;
+
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{env, fs};
+
+use anyhow::{Context, Result, bail};
+use clap::Parser;
+use kube::Client;
+use kube::api::ListParams;
+use kube::core::Request;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use self::turn::{Pod, Pods, Turn, is_ready};
+use crate::admin::{self, Pages};
+use crate::args::{ClientArgs, LogArgs};
+use crate::readiness::Readiness;
+use crate::{client, error, logging, shutdown};
+
+/// The first argument of the init container.
+pub const COMMAND: &str = "await-turn";
+
+/// Names the file in which the init container leaves the old pod's admin port.
+const FILE_VARIABLE: &str = "FERROLB_OLD_POD_FILE";
+
+const API_INTERVAL: Duration = Duration::from_secs(2);
+const API_TIMEOUT: Duration = Duration::from_secs(10);
+const PORT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Time for an exiting process to close its other sockets after its admin port.
+const EXIT_MARGIN: Duration = Duration::from_millis(200);
+
+/// Waits until the pods on all other Ready nodes serve, if this pod replaces a running one
+#[derive(Parser)]
+struct Args {
+    /// Label selector of the DaemonSet's pods
+    #[arg(long)]
+    selector: String,
+    /// Admin port of this pod
+    #[arg(long)]
+    admin_port: u16,
+    /// Name of this pod
+    #[arg(long, env = "FERROLB_POD_NAME")]
+    pod_name: String,
+    /// File that tells the main container about the old pod
+    #[arg(long, env = FILE_VARIABLE)]
+    old_pod_file: PathBuf,
+    #[command(flatten)]
+    client: ClientArgs,
+    #[command(flatten)]
+    log: LogArgs,
+}
+
+/// Runs the init container. `arguments` start with [`COMMAND`].
+///
+/// # Errors
+/// If the pod lacks credentials or is deleted.
+pub async fn await_turn(arguments: impl Iterator<Item = OsString>) -> Result<()> {
+    let args = Args::parse_from(arguments);
+    logging::init(&args.log)?;
+    let shutdown = shutdown::on_signals()?;
+    let client = client::connect(&args.client).await?;
+    let old_port = tokio::select! {
+        port = poll(&client, &args) => port,
+        () = shutdown.requested() => bail!("stopped before this pod's turn"),
+    };
+    let path = &args.old_pod_file;
+    old_port
+        .map_or(Ok(()), |port| fs::write(path, port.to_string()))
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Returns the admin port of the node's other pod, if it has one.
+async fn poll(client: &Client, args: &Args) -> Option<u16> {
+    let (mut turn, mut old_port, mut logged) = (Turn::default(), None, None);
+    loop {
+        // A node without a running pod must not wait long for the API server.
+        let limit = match is_listening(old_port.unwrap_or(args.admin_port)).await {
+            true => API_TIMEOUT,
+            false => API_INTERVAL,
+        };
+        let round = async {
+            let pods = list_pods(client, args).await?;
+            old_port = pods.predecessor().and_then(|old| old.admin_port);
+            if pods.predecessor().is_none_or(|old| old.is_terminating) {
+                return anyhow::Ok((true, None));
+            }
+            let obstacle = find_obstacle(client, &pods).await?;
+            Ok((turn.has_come(Instant::now(), &pods, obstacle.is_some()), obstacle))
+        };
+        let result = timeout(limit, round)
+            .await
+            .context("the API server does not respond");
+        let (has_come, obstacle) = result.flatten().unwrap_or_else(|error| {
+            turn = Turn::default();
+            (false, Some(error::chain(error.as_ref())))
+        });
+        if has_come || !is_listening(old_port.unwrap_or(args.admin_port)).await {
+            return old_port;
+        }
+        if let Some(cause) = obstacle.as_ref().filter(|_| obstacle != logged) {
+            info!(
+                event = "rollout_waiting",
+                cause, "Leaving this node to its old pod"
+            );
+        }
+        logged = obstacle;
+        sleep(API_INTERVAL).await;
+    }
+}
+
+async fn list_pods(client: &Client, args: &Args) -> Result<Pods> {
+    let path = format!("/api/v1/namespaces/{}/pods", args.client.namespace);
+    let listed = list(client, &path, &ListParams::default().labels(&args.selector)).await?;
+    Pods::new(&args.pod_name, listed.iter().map(Pod::new)).context("--selector does not match this pod")
+}
+
+/// Describes a pod that holds up the rollout.
+async fn find_obstacle(client: &Client, pods: &Pods) -> Result<Option<String>> {
+    for (pod, obstacle) in pods.obstacles() {
+        let named = ListParams::default().fields(&format!("metadata.name={}", pod.node));
+        if obstacle.outlasts_node() || list(client, "/api/v1/nodes", &named).await?.iter().any(is_ready) {
+            return Ok(Some(format!(
+                "pod {} on node {} {}",
+                pod.name,
+                pod.node,
+                obstacle.as_str()
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Untyped, because typed pods would link the deserializers of a whole pod spec.
+async fn list(client: &Client, path: &str, params: &ListParams) -> Result<Vec<Value>> {
+    let mut list: Value = client.request(Request::new(path).list(params)?).await?;
+    match list.get_mut("items").map(Value::take) {
+        Some(Value::Array(items)) => Ok(items),
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// Waits until the pod that this one replaces has exited. Returns false if a signal came first.
+///
+/// # Errors
+/// If `admin_bind` is a new address, and unavailable.
+pub async fn standby(admin_bind: SocketAddr) -> Result<bool> {
+    let Some(path) = env::var_os(FILE_VARIABLE) else {
+        return Ok(true);
+    };
+    let Some(port) = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()) else {
+        return Ok(true);
+    };
+    if is_listening(port).await {
+        info!(event = "standby", port, "Waiting for this node's old pod to exit");
+        let shutdown = shutdown::on_signals()?;
+        tokio::select! {
+            result = await_exit(port, admin_bind) => result?,
+            () = shutdown.requested() => return Ok(false),
+        }
+    }
+    // Another program may reuse a former port. Otherwise the file stays, in case another pod binds the ports first.
+    if port != admin_bind.port()
+        && let Err(error) = fs::remove_file(path)
+    {
+        warn!(event = "old_pod_file_kept", %error, "Cannot remove the old pod's file");
+    }
+    Ok(true)
+}
+
+async fn await_exit(old_port: u16, admin_bind: SocketAddr) -> Result<()> {
+    // The old pod answers the kubelet's probes, unless the update changes their port.
+    let mut server = JoinSet::new();
+    if old_port != admin_bind.port() {
+        let pages = Pages {
+            readiness: Some(Readiness::new()),
+            registry: Arc::default(),
+            state: None,
+        };
+        server.spawn(admin::serve(
+            admin::bind(admin_bind, "--admin-bind").await?,
+            pages,
+        ));
+    }
+    while is_listening(old_port).await {
+        sleep(PORT_INTERVAL).await;
+    }
+    server.shutdown().await;
+    sleep(EXIT_MARGIN).await;
+    Ok(())
+}
+
+/// A stalled process with a full backlog still holds its ports.
+async fn is_listening(port: u16) -> bool {
+    let result = timeout(PORT_INTERVAL, TcpStream::connect((Ipv4Addr::LOCALHOST, port))).await;
+    !matches!(result, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+}
