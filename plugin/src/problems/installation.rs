@@ -92,17 +92,13 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
     let is_down = |pod: &Pod| snapshot.nodes.get(&pod.node).is_some_and(|node| !is_ready(node));
     let down = BTreeSet::from_iter(pods.clone().filter(|pod| is_down(pod)).map(|pod| &pod.node));
     let unready = pods.filter(|pod| !pod.is_ready);
-    let unready = unready.max_by_key(|pod| {
-        (
-            !is_down(pod),
-            !pod.awaits_turn,
-            !pod.is_starting(),
-            !pod.waiting.is_empty(),
-        )
-    });
+    let unready = unready.max_by_key(|pod| (!is_down(pod), suspicion(pod)));
     let blocker = unready.filter(|pod| !is_down(pod));
     let is_blocked = usize::try_from(outdated).is_ok_and(|outdated| outdated > down.len());
-    let mut message = format!("{ready} of {desired} pods are ready.");
+    let mut message = match ready == 0 || ready < desired {
+        true => format!("{ready} of {desired} pods are ready."),
+        false => String::new(),
+    };
     match blocker {
         _ if outdated <= 0 => {}
         Some(Pod { name, node, .. }) if node.is_empty() => {
@@ -124,6 +120,7 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
             message += &format!(" {name} runs, but waits for a BGP session, which pauses an upgrade.");
             format!("Repair the session, or continue without it: {kubectl} delete pod {name}")
         }
+        Some(pod) if is_down(pod) => format!("Start node {}, or delete its Node if it is gone.", pod.node),
         Some(pod) => advice(pod, &kubectl),
         None => format!(
             "See the cause with: {kubectl} describe {} {}",
@@ -132,10 +129,15 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
         ),
     };
     Some(
-        Finding::new(Reason::PodsNotReady, workload, message)
+        Finding::new(Reason::PodsNotReady, workload, message.trim_start())
             .error_if(ready == 0)
             .with_fix(fix),
     )
+}
+
+/// Orders unready pods by how likely they are the cause, and do not just wait.
+fn suspicion(pod: &Pod) -> [bool; 3] {
+    [!pod.awaits_turn, !pod.is_starting(), !pod.waiting.is_empty()]
 }
 
 fn is_ready(node: &Node) -> bool {
@@ -189,7 +191,7 @@ mod tests {
         snapshot.nodes.get_mut("n3").unwrap().status = None;
         snapshot.installation.pods[2].is_ready = false;
         snapshot.installation.workloads[1].outdated = 1;
-        expect(&snapshot, "when the nodes that are down return", "speaker-n3");
+        expect(&snapshot, "when the nodes that are down return", "Start node n3");
         snapshot.installation.workloads[1].outdated = 2;
         expect(&snapshot, "has yet to replace 2", "describe d");
         let pod = &mut snapshot.installation.pods[1];
