@@ -124,6 +124,7 @@ controller:
   priorityClassName: system-cluster-critical
   # Merged with kubernetes.io/os=linux.
   nodeSelector: {}
+  # By default, a controller leaves an unreachable node after 30 s.
   tolerations: []
   affinity: {}
   resources:
