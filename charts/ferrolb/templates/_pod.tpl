@@ -88,6 +88,9 @@ livenessProbe:
   timeoutSeconds: 3
 readinessProbe:
   httpGet: {host: 127.0.0.1, path: {{ last . | quote }}, port: {{ first . }}}
+  # In a rollout the old pod answers this probe, so a container that exits at once must never get it.
+  # With minReadySeconds instead, the DaemonSet controller can miss that a surge pod has become available.
+  initialDelaySeconds: 3
   periodSeconds: 2
   timeoutSeconds: 2
 {{- end }}

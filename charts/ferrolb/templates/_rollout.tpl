@@ -20,14 +20,6 @@
 {{- if not (has $surge (list "0" "0%")) }}true{{ end }}
 {{- end }}
 
-{{- define "ferrolb.rollout" -}}
-updateStrategy: {{- include "ferrolb.updateStrategy" . | nindent 2 }}
-{{- if include "ferrolb.surges" . }}
-# The old pod answers the new one's probes, so a container that exits at once can be Ready for a moment.
-minReadySeconds: 5
-{{- end }}
-{{- end }}
-
 {{/* A pod's containers share this directory. */}}
 {{- define "ferrolb.oldPodFile" -}}
 - {name: FERROLB_OLD_POD_FILE, value: /dev/shm/ferrolb-old-pod}

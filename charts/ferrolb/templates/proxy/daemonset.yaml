@@ -14,7 +14,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: ferrolb
       app.kubernetes.io/component: proxy
-  {{- include "ferrolb.rollout" $pod | nindent 2 }}
+  updateStrategy: {{- include "ferrolb.updateStrategy" $pod | nindent 4 }}
   template:
     metadata:
       {{- include "ferrolb.podMetadata" $pod | nindent 6 }}

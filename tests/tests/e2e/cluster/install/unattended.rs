@@ -92,6 +92,8 @@ async fn run(components: &[&str]) -> Result<()> {
     still_connected("new ports").await?;
 
     site.upgrade_returning_node().await?;
+    // A lab node loses its images with its power.
+    record::load_images(lab, &release)?;
     site.apply(&old)?;
     wait_rolled_out(lab)?;
     site.new_clients().await?;
