@@ -55,7 +55,7 @@ pub(super) async fn a_speaker_without_its_lists_holds_an_update_up(lab: &Lab) ->
         Ok(())
     };
     eventually(SETTLING, "a new speaker reports its missing lists", reporting).await?;
-    // Long enough for the next node's turn and its minReadySeconds.
+    // Long enough for the next node's turn and its first readiness probe.
     throughout(Duration::from_secs(30), "the update waits", async || {
         let now = fixtures::pods(lab, "speaker").await?;
         let serving = now
