@@ -24,6 +24,7 @@ pub(super) const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// A token bucket for changes that nothing else dampens, such as a flapping link.
 const WRITE_BURST: u32 = 10;
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_DEBT: Duration = WRITE_INTERVAL.saturating_mul(WRITE_BURST - 1);
 
 /// The number of BGP routes changes with every new Service, and waits and inconclusive checks with every rollout. They
 /// may use only half of the bucket, so that a fault or the state of a session is not delayed.
@@ -36,6 +37,12 @@ pub(super) struct Desired {
     pub(super) report: NodeReport,
 }
 
+impl Desired {
+    fn prefixes(&self) -> impl Iterator<Item = &String> {
+        self.report.network.interfaces.iter().flat_map(|it| &it.prefixes)
+    }
+}
+
 pub(super) struct Writer {
     api: Api<NodeState>,
     node: String,
@@ -43,6 +50,8 @@ pub(super) struct Writer {
     /// object, and writing it again would not help.
     written: Option<(Desired, Option<String>)>,
     bucket_full_at: Instant,
+    /// Services are unreachable until a new prefix is written, so other changes must not use up its tokens.
+    prefix_bucket_full_at: Instant,
     last_pause: watch::Sender<Option<Timestamp>>,
     /// The stored object may hold a pause that an earlier speaker recorded.
     must_restore_pause: bool,
@@ -57,6 +66,7 @@ impl Writer {
             node,
             written: None,
             bucket_full_at: Instant::now(),
+            prefix_bucket_full_at: Instant::now(),
             last_pause: watch::Sender::default(),
             must_restore_pause: false,
             route_metric: watch::Sender::default(),
@@ -80,19 +90,13 @@ impl Writer {
         let mut logged = Vec::new();
         let (mut pauses, mut metrics) = (self.last_pause.subscribe(), self.route_metric.subscribe());
         loop {
-            let debt = self.bucket_full_at.saturating_duration_since(Instant::now());
-            sleep(debt.saturating_sub(WRITE_INTERVAL * (WRITE_BURST - 1))).await;
             let current = desired.borrow_and_update().clone();
             pauses.mark_unchanged();
             metrics.mark_unchanged();
             if current.is_some() || self.must_restore_pause || self.must_restore_metric {
-                let debt = self.bucket_full_at.saturating_duration_since(Instant::now());
-                if debt > ROUTINE_DEBT
-                    && current
-                        .clone()
-                        .is_some_and(|it| self.is_routine_change(&self.with_history(it)))
-                {
-                    let _due = timeout(debt - ROUTINE_DEBT, latest::changed(&mut desired)).await;
+                let delay = current.clone().map(|it| self.delay(&self.with_history(it)));
+                if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+                    let _due = timeout(delay, latest::changed(&mut desired)).await;
                     continue;
                 }
                 if let Err(error) = self.sync(current).await {
@@ -122,6 +126,23 @@ impl Writer {
         desired.report.pause_grace = last_pause.and_then(|at| PauseGrace::after(at, clock::timestamp()));
         desired.report.route_metric = self.route_metric.borrow().map(i64::from);
         desired
+    }
+
+    /// The time until the change has a token.
+    fn delay(&self, desired: &Desired) -> Duration {
+        if self.has_prefix_token(desired) {
+            Duration::ZERO
+        } else if self.is_routine_change(desired) {
+            debt(self.bucket_full_at).saturating_sub(ROUTINE_DEBT)
+        } else {
+            debt(self.bucket_full_at).saturating_sub(MAX_DEBT)
+        }
+    }
+
+    fn has_prefix_token(&self, desired: &Desired) -> bool {
+        let written = self.written.as_ref();
+        debt(self.prefix_bucket_full_at) <= MAX_DEBT
+            && written.is_some_and(|(written, _)| written.prefixes().ne(desired.prefixes()))
     }
 
     fn is_routine_change(&self, desired: &Desired) -> bool {
@@ -180,10 +201,18 @@ impl Writer {
             Some(_) => with_timeout(self.api.replace(&self.node, &params, &object)).await?,
             None => with_timeout(self.api.create(&params, &object)).await?,
         };
+        let full_at = match self.has_prefix_token(&desired) {
+            true => &mut self.prefix_bucket_full_at,
+            false => &mut self.bucket_full_at,
+        };
+        *full_at = Instant::now().max(*full_at) + WRITE_INTERVAL;
         self.written = Some((desired, result.resource_version()));
-        self.bucket_full_at = self.bucket_full_at.max(Instant::now()) + WRITE_INTERVAL;
         Ok(())
     }
+}
+
+fn debt(bucket_full_at: Instant) -> Duration {
+    bucket_full_at.saturating_duration_since(Instant::now())
 }
 
 pub(super) fn warn(error: &ApiError) {

@@ -219,3 +219,28 @@ async fn changing_route_counts_do_not_delay_the_state_of_a_session() {
     assert_eq!(requests.last().unwrap().body["bgp"][0]["state"], "Connect");
     assert_eq!(began.elapsed().as_secs(), 20);
 }
+
+#[tokio::test(start_paused = true)]
+async fn prefix_changes_have_a_limited_bucket_of_their_own() {
+    for (prefix_writes, seconds) in [(1, 10), (WRITE_BURST, 19), (WRITE_BURST + 1, 30)] {
+        let script = Script::new().whenever(READ, stored("old", "1"));
+        let writes = 0..WRITE_BURST + prefix_writes;
+        let script = writes.fold(script, |script, _| script.then(REPLACE, stored("a", "2")));
+        let (desired, began) = (start(&script), Instant::now());
+        for change in 1..WRITE_BURST + prefix_writes {
+            sleep(Duration::from_secs(1)).await;
+            let mut next = mk_desired(&change.to_string());
+            if change >= WRITE_BURST {
+                let links = json!([{"name": "eth0", "macAddress": "", "prefixes": [format!("2001:db8:{change}::/64")]}]);
+                next.report.network.interfaces = serde_json::from_value(links).unwrap();
+            }
+            desired.send_replace(Some(next));
+        }
+        script.played().await.unwrap();
+        assert_eq!(
+            began.elapsed().as_secs(),
+            seconds,
+            "{prefix_writes} prefix writes"
+        );
+    }
+}
