@@ -145,10 +145,11 @@ impl Lan {
             router: Netns::create(lab, "router")?,
             remote: Netns::create(lab, "remote")?,
         };
-        lan.bridge.ip(&["link add lan0 type bridge"])?;
-        // The bridge must not send packets of its own.
-        lan.bridge.sysctl(&[("net/ipv6/conf/lan0/disable_ipv6", "1")])?;
-        lan.bridge.ip(&["link set lan0 up"])?;
+        // The bridge and its ports must not send packets of their own, such as router solicitations.
+        lan.bridge
+            .sysctl(&[("net/ipv6/conf/default/disable_ipv6", "1")])?;
+        lan.bridge
+            .ip(&["link add lan0 type bridge", "link set lan0 up"])?;
         // A real switch has no firewall, but `br_netfilter` would pass bridged frames to netfilter.
         if Path::new("/proc/sys/net/bridge").exists() {
             lan.bridge.sysctl(&NO_FIREWALL)?;
