@@ -107,6 +107,7 @@ struct ApiLoop {
     address: NodeAddress,
     /// Whether the node cannot pass connections on to pods.
     is_unfit: bool,
+    checks_ports: bool,
     node_state: Publisher,
     diagnose_at: Instant,
     /// When the next snapshot is due; `None` if nothing changed.
@@ -175,6 +176,7 @@ impl Source for ApiSource {
             check_kernel_at: Instant::now(),
             address: NodeAddress::default(),
             is_unfit: false,
+            checks_ports: true,
             node_state: self.node_state,
             diagnose_at: Instant::now() + node_state::INTERVAL,
             publish_at: None,
@@ -303,7 +305,7 @@ impl ApiLoop {
         self.bgp.apply(&mut cluster, self.index.pools());
         let mut pods = self.index.pods(&cluster);
         if self.node_state.checks_addresses() {
-            self.index.add_check_targets(&mut pods);
+            self.index.add_check_targets(&mut pods, self.checks_ports);
         }
         self.ports.pods.send_replace(pods.into());
         self.ports.cluster.put(ApiState {
@@ -319,6 +321,10 @@ impl ApiLoop {
         let now = Instant::now();
         self.diagnose_at = now + node_state::INTERVAL;
         self.check_health(now);
+        let checks_ports = self.node_state.checks_ports();
+        if std::mem::replace(&mut self.checks_ports, checks_ports) != checks_ports {
+            self.publish_soon();
+        }
         if !self.index.is_complete() {
             return;
         }

@@ -64,6 +64,9 @@ pub struct FamilyDetails {
     pub clients: BTreeMap<String, Clients>,
     /// Whether the proxy keeps flow tables, and follows its peers' [`Self::clients`].
     pub has_flow_tables: bool,
+    /// Whether the rules leave the speakers' address checks to kube-proxy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub skips_checks: bool,
     /// The VIPs and ports whose flows this node tracks without having an endpoint, each with whether it uses UDP.
     /// `None` if that can be any, because they are too many to list or the proxy does not look.
     #[serde(skip_serializing_if = "Option::is_none")]

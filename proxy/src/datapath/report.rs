@@ -69,6 +69,7 @@ impl Report {
 fn describe(decisions: &Decisions) -> (BTreeMap<String, Fallback>, FamilyDetails) {
     let (mut fallbacks, mut details) = (BTreeMap::new(), FamilyDetails::default());
     details.has_flow_tables = true;
+    details.skips_checks = true;
     details.all = decisions.isolated.as_ref().map(step_down);
     for decision in &decisions.services {
         let name = || decision.service.clone();

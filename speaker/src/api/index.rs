@@ -168,13 +168,16 @@ impl ApiIndex {
     }
 
     /// Adds what the address check may connect to.
-    pub(crate) fn add_check_targets(&self, pods: &mut Pods) {
+    pub(crate) fn add_check_targets(&self, pods: &mut Pods, checks_ports: bool) {
         let mut slices = Vec::from_iter(self.slices.iter().map(|(_, slice)| &slice.info));
         slices.sort_by_key(|slice| slice.service());
         for (_, view) in self.claims.iter() {
             if let Some((vip, claim)) = &view.info
-                && let Some(target) = view.ports.target(*vip, claim, &slices)
+                && let Some(mut target) = view.ports.target(*vip, claim, &slices)
             {
+                if !checks_ports {
+                    target.ports.clear();
+                }
                 pods.set_target(*vip, target);
             }
         }

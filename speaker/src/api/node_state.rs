@@ -93,6 +93,11 @@ impl Publisher {
         self.checks_addresses
     }
 
+    /// Whether the address check may send SYNs through this node.
+    pub(super) fn checks_ports(&self) -> bool {
+        !self.proxy.borrow().steers_checks()
+    }
+
     /// Spawns the tasks on the current runtime.
     pub(super) fn start(&self, client: &Client, metrics: &WatchMetrics, ports: &SourcePorts) {
         let mut writer = Writer::new(Api::all(client.clone()), self.node.clone());

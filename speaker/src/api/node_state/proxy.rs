@@ -35,6 +35,7 @@ pub(super) struct ProxyReport {
     forwarding: Vec<Forwarding>,
     faults: Vec<(FaultReason, String)>,
     protection: Arc<Protection>,
+    steers_checks: bool,
 }
 
 impl ProxyReport {
@@ -42,6 +43,10 @@ impl ProxyReport {
         let forwarding = Forwarding::from_lease(&lease);
         let protection = protection(&lease).into();
         let details = Details::from_lease(&lease).unwrap_or_default();
+        let steers_checks = Family::ALL
+            .map(|family| details.family(family))
+            .iter()
+            .any(|it| !it.interfaces.is_empty() && !it.skips_checks);
         let mut faults = Vec::new();
         for family in Family::ALL.map(|family| details.family(family)) {
             let (pods, gateways) = (family.failing.iter(), family.unused_gateways.iter());
@@ -54,7 +59,14 @@ impl ProxyReport {
             forwarding,
             faults,
             protection,
+            steers_checks,
         }
+    }
+
+    /// Whether the proxy is older than the address check. A pod on the checking node cannot answer a steered SYN, which
+    /// the proxies would take for an obstacle.
+    pub(super) const fn steers_checks(&self) -> bool {
+        self.steers_checks
     }
 
     /// Each with its subject, unless the Lease has expired.
@@ -210,6 +222,17 @@ mod tests {
             };
             assert_eq!((steered(Family::V4), steered(Family::V6)), (expected, vec![]));
         }
+    }
+
+    #[test]
+    fn only_an_older_proxy_steers_the_address_check() {
+        let released = include_str!("../../../../tests/released/36b6b7d4/proxy-lease.json");
+        let mut lease: Lease = serde_json::from_str(released).unwrap();
+        assert!(ProxyReport::of(lease.clone()).steers_checks());
+        let mut ipv4 = Details::from_lease(&lease).unwrap().family(Family::V4).clone();
+        ipv4.skips_checks = true;
+        Details::new(ipv4, FamilyDetails::default()).add_to(&mut lease);
+        assert!(!ProxyReport::of(lease).steers_checks());
     }
 
     #[test]

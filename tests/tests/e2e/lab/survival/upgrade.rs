@@ -1,8 +1,10 @@
 //! Each released proxy and the working tree's forward for each other.
 
 use std::slice;
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use ferrolb_tests::lab::throughout;
 use ferrolb_tests::release::Release;
 use ferrolb_tests::survival::{Held, Protocol, Scenario};
 
@@ -10,6 +12,8 @@ use super::{LOAD, check, check_held, stage_with_ready_nodes};
 use crate::lab::isolation::select;
 
 const OLDEST: &str = "5da2781";
+
+const CHECK_CYCLE: Duration = Duration::from_secs(30);
 
 mod full {
     use super::*;
@@ -19,6 +23,16 @@ mod full {
         let releases = Release::all().filter(|release| release.has("proxy") && release.name != OLDEST);
         for release in select(&Vec::from_iter(releases), |release| release.name)? {
             upgrade_and_roll_back(release).await.context(release.name)?;
+        }
+        Ok(())
+    }
+
+    /// The speakers may finish their rollout first. An older proxy takes their address checks for a failing client.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn older_proxies_keep_steering_beside_current_speakers() -> Result<()> {
+        let releases = Release::all().filter(|it| ["43acc71f", "ef40cb39", "36b6b7d4"].contains(&it.name));
+        for release in select(&Vec::from_iter(releases), |release| release.name)? {
+            keep_steering(release).await.context(release.name)?;
         }
         Ok(())
     }
@@ -47,6 +61,27 @@ mod full {
         }
         Ok(())
     }
+}
+
+async fn keep_steering(release: &Release) -> Result<()> {
+    let stage = stage_with_ready_nodes(3).await?;
+    let lab = stage.lab();
+    for node in lab.nodes() {
+        node.set_datapath_program(lab.artifacts().release(release)?.join("ferrolb-proxy"));
+    }
+    stage.enable_datapath().await?;
+    let held = Held::open(
+        &lab.remote_host()?,
+        &stage.vips(),
+        &[Protocol::Tcp, Protocol::Udp],
+    )
+    .await?;
+    throughout(CHECK_CYCLE * 2, "no proxy finds an obstacle", async || {
+        let leases = lab.kubectl(["get", "leases", "-A", "-o=jsonpath={..annotations}"])?;
+        ensure!(!leases.contains("ForwardFilter"), "{leases}");
+        check_held(&held, "the address check").await
+    })
+    .await
 }
 
 async fn upgrade_and_roll_back(release: &Release) -> Result<()> {
