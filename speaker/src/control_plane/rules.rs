@@ -22,7 +22,8 @@ use super::policy::{Phase, Relay};
 const RELAYED_TTL: u8 = 2;
 const DEFAULT_TTL: u8 = 64;
 
-/// `IPS_DST_NAT`.
+/// `IPS_SEEN_REPLY` and `IPS_DST_NAT`.
+const STATUS_SEEN_REPLY: u32 = 1 << 1;
 const STATUS_DNAT: u32 = 1 << 5;
 
 const PROTOCOLS_WITH_PORTS: [u8; 3] = [TCP, libc::IPPROTO_UDP as u8, libc::IPPROTO_SCTP as u8];
@@ -168,7 +169,11 @@ impl Delivery {
             // The first segments can arrive before the owner's rules.
             (false, _) => rules.extend(self.on_lan().map(|rule| (Chain::Unknown, discard(unknown(rule))))),
             (true, None) => {
-                rules.extend([(Chain::Forward, own.clone().reset()), (Chain::Local, own.reset())]);
+                // An unanswered SYN is translated at its next retransmission, when its conntrack entry has been deleted.
+                let opening = own.clone().tcp_flags(SYN).compare(Equal, &[SYN]);
+                for rule in [discard(without_status(opening, STATUS_SEEN_REPLY)), own.reset()] {
+                    rules.extend([(Chain::Forward, rule.clone()), (Chain::Local, rule)]);
+                }
             }
             (true, Some(relay)) => {
                 if !relay.is_in_doubt {
@@ -263,9 +268,7 @@ impl Delivery {
         let rule = rule
             .equals(Field::OriginalDestination, &octets(self.vip))
             .equals(Field::ConntrackDirection, &[0]);
-        let shown = rule
-            .masked(Field::ConntrackStatus, &STATUS_DNAT.to_ne_bytes())
-            .compare(Equal, &[0; 4]);
+        let shown = without_status(rule, STATUS_DNAT);
         let record = |operator, set| {
             let rule = shown
                 .clone()
@@ -376,6 +379,11 @@ fn relayed(rule: Program) -> Program {
 
 fn mid_stream(rule: Program) -> Program {
     rule.tcp_flags(SYN).compare(Equal, &[0])
+}
+
+fn without_status(rule: Program, bit: u32) -> Program {
+    rule.masked(Field::ConntrackStatus, &bit.to_ne_bytes())
+        .compare(Equal, &[0; 4])
 }
 
 fn with_ttl(rule: Program, ttl: u8) -> Program {

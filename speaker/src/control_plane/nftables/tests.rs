@@ -328,3 +328,30 @@ async fn a_relayed_fin_is_not_relayed_again() {
         assert!(tap.contains("packets 1 "), "{tap}");
     }
 }
+
+/// A SYN can be retransmitted between the new owner's rules and [`forget_stale`].
+#[tokio::test]
+#[ignore = "needs root; run by cargo xtask test"]
+async fn a_syn_with_a_stale_conntrack_entry_is_not_refused() {
+    for site in Site::each(|it| (it.is_owner, it.phase) = (false, Phase::Evicting)) {
+        let mut delivery = site.table.installed.clone().unwrap();
+        shell(&format!(
+            "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding
+             ip neighbor add {} lladdr 2:0:0:0:0:9 dev eth0",
+            delivery.vip
+        ));
+        let client = site.connect(CLIENT, TCP);
+        assert!(!site.admits(CLIENT, 22, 64));
+
+        (delivery.is_owner, delivery.phase) = (true, Phase::Serving);
+        let rules = delivery.rules(None).into_iter().filter_map(new_rule);
+        site.table
+            .commit([flush()].into_iter().chain(rules).collect())
+            .unwrap();
+        assert!(!site.admits(CLIENT, 22, 64));
+        assert!(!receives(&client), "the SYN was refused");
+
+        forget_stale(delivery.vip);
+        assert!(site.admits(CLIENT, 22, 64));
+    }
+}
