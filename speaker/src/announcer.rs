@@ -23,7 +23,7 @@ use ferrolb_core::net::interface::{IfIndex, MacAddress};
 use ferrolb_core::responder::burst::Pacing;
 use ferrolb_core::responder::plan::Plan;
 use ferrolb_runtime::latest;
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 
 use crate::mailbox::Mailbox;
@@ -61,9 +61,14 @@ pub(crate) struct Watches {
     pub(crate) interfaces: InterfacesWatch,
     /// The addresses of all pools, for detecting overlap with a DHCP range.
     pub(crate) pooled: watch::Receiver<Arc<AddressSet>>,
+    /// Without it, each interface needs a socket for DHCP.
+    pub(crate) dhcp: Option<DhcpFrames>,
     /// Receives the pool addresses that a DHCP server leased.
     pub(crate) observations: Mailbox<Observations>,
 }
+
+/// The DHCP broadcasts of all interfaces.
+pub(crate) type DhcpFrames = broadcast::Sender<(IfIndex, Arc<[u8]>)>;
 
 /// Reconciles sockets and responders with the plan and the usable interfaces.
 #[derive(Debug)]
@@ -79,6 +84,7 @@ struct Shared {
     plan: watch::Receiver<Arc<Plan>>,
     interfaces: InterfacesWatch,
     pooled: watch::Receiver<Arc<AddressSet>>,
+    dhcp: Option<DhcpFrames>,
     sockets: SocketPool,
     table: AnsweringTable,
     unserved: Arc<watch::Sender<Unserved>>,
@@ -112,6 +118,7 @@ impl Announcer {
             plan,
             interfaces,
             pooled,
+            dhcp,
             observations,
         } = watches;
         Self {
@@ -121,6 +128,7 @@ impl Announcer {
                 plan,
                 interfaces,
                 pooled,
+                dhcp,
                 sockets,
                 table: AnsweringTable::default(),
                 unserved: Arc::default(),

@@ -33,7 +33,7 @@ use crate::gossip::BoundGossip;
 use crate::key_file::KeyFile;
 use crate::protocol::state_file::StateFile;
 use crate::settings::Settings;
-use crate::socket::SocketPool;
+use crate::socket::{Listen, SocketPool};
 use crate::source::{Role, Source};
 use crate::timer::Timer;
 use crate::{netlink, privileges, protocol};
@@ -118,7 +118,8 @@ fn prepare<S: Source>(
     open_source: impl Future<Output = anyhow::Result<S>>,
 ) -> anyhow::Result<Prepared<S>> {
     let (key_file, keys) = KeyFile::read(settings.key_file.clone(), &settings.key_advice)?;
-    let sockets = SocketPool::open(settings.max_interfaces, settings.answers_pings)?;
+    let listens = Listen::needed(settings.answers_pings, settings.checks_addresses);
+    let sockets = SocketPool::open_for(settings.max_interfaces, listens.count())?;
     let gossip = BoundGossip::bind(settings.gossip_bind)?;
     // This runtime starts no threads, so it can exist before privileges are dropped. Credentials are read now
     // because they may be readable only by root.

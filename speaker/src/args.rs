@@ -23,7 +23,7 @@ pub const GOSSIP_PORT: u16 = 7979;
 /// The default admin port, one above the controller's.
 pub const ADMIN_PORT: u16 = 7981;
 
-/// The default of `--max-interfaces`: ample for a node, at three idle sockets per interface.
+/// The default of `--max-interfaces`: ample for a node, at two or three idle sockets per interface.
 const INTERFACES: usize = 32;
 
 /// Answers ARP and neighbor discovery for the VIPs that this node owns.

@@ -159,7 +159,10 @@ impl PacketSocket {
 impl SocketPool {
     /// Opens enough sockets for the given number of interfaces.
     pub fn open(interfaces: usize, answers_pings: bool) -> Result<Self, OpenError> {
-        let per_interface = Listen::on_interface(answers_pings).count();
+        Self::open_for(interfaces, Listen::on_interface(answers_pings).count())
+    }
+
+    pub(crate) fn open_for(interfaces: usize, per_interface: usize) -> Result<Self, OpenError> {
         let open_files =
             getrlimit(Resource::RLIMIT_NOFILE).map(|(soft, _)| usize::try_from(soft).unwrap_or(usize::MAX));
         let limit = budget::max_interfaces(open_files.ok(), per_interface);
@@ -301,6 +304,11 @@ impl Listen {
         let pings = Family::ALL.map(Self::Ping).into_iter();
         let pings = pings.filter(move |_| answers_pings);
         [Self::Arp, Self::Ndp, Self::Dhcp].into_iter().chain(pings)
+    }
+
+    /// [`Self::on_interface`] without DHCP if the address check's socket receives that.
+    pub(crate) fn needed(answers_pings: bool, has_check: bool) -> impl Iterator<Item = Self> {
+        Self::on_interface(answers_pings).filter(move |listen| !has_check || *listen != Self::Dhcp)
     }
 
     const fn ether_type(self) -> u16 {

@@ -8,10 +8,11 @@ use ferrolb_core::net::interface::{IfIndex, Interface};
 use ferrolb_core::responder::Responder;
 use ferrolb_core::time::Time;
 use ferrolb_runtime::latest;
+use tokio::sync::broadcast;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
-use crate::announcer::Shared;
+use crate::announcer::{DhcpFrames, Shared};
 use crate::netlink::Interfaces;
 use crate::socket::{Failure, TakeError};
 use crate::wait::until;
@@ -35,6 +36,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(1);
 pub(super) struct InterfaceTask {
     index: IfIndex,
     shared: Shared,
+    dhcp: Option<broadcast::Receiver<(IfIndex, Arc<[u8]>)>>,
     /// The origin of the responder's clock.
     origin: Instant,
 }
@@ -55,6 +57,8 @@ enum Wake {
     Converge,
     /// An announcement or probe is due.
     Frame,
+    /// A DHCP client has sent this broadcast.
+    Dhcp(Arc<[u8]>),
     /// A socket failed.
     Stop(Stop),
 }
@@ -63,6 +67,7 @@ impl InterfaceTask {
     pub(super) fn new(index: IfIndex, shared: Shared) -> Self {
         Self {
             index,
+            dhcp: shared.dhcp.as_ref().map(DhcpFrames::subscribe),
             shared,
             origin: Instant::now(),
         }
@@ -137,6 +142,7 @@ impl InterfaceTask {
                     yield_now().await;
                     sent
                 }
+                Wake::Dhcp(frame) => installed.handle_dhcp(&frame),
                 Wake::Stop(stop) => Err(stop),
             };
             if let Err(stop) = served {
@@ -150,6 +156,16 @@ impl InterfaceTask {
         let next_frame = installed
             .next_frame_at()
             .map(|at| self.origin + at.since_origin());
+        let dhcp = async {
+            // The channel stays open, because this task has a sender. An error only means that frames were dropped.
+            loop {
+                if let Ok((index, frame)) = self.dhcp.as_mut()?.recv().await
+                    && index == self.index
+                {
+                    return Some(frame);
+                }
+            }
+        };
         tokio::select! {
             // Withdrawals go first. Announcements precede replies, and cannot starve them because of the rate
             // limit.
@@ -159,6 +175,7 @@ impl InterfaceTask {
             () = until(installed.rejoin_at()) => Wake::Converge,
             () = until(next_frame) => Wake::Frame,
             stop = installed.answer(buffer) => Wake::Stop(stop),
+            Some(frame) = dhcp => Wake::Dhcp(frame),
         }
     }
 

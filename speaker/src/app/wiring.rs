@@ -78,17 +78,18 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         seed: entropy::random(),
     };
     let watchdog = Watchdog::new(settings.detection);
-    let watches = Watches {
-        plan: plan_watch,
-        interfaces: interfaces_watch.clone(),
-        pooled: pooled_watch,
-        observations: observations.clone(),
-    };
     let kernel_probes = KernelProbes::new(&parts.sockets);
     let check_socket = settings
         .checks_addresses
         .then_some(&parts.sockets)
         .and_then(CheckSocket::open);
+    let watches = Watches {
+        plan: plan_watch,
+        interfaces: interfaces_watch.clone(),
+        pooled: pooled_watch,
+        dhcp: check_socket.as_ref().map(CheckSocket::dhcp),
+        observations: observations.clone(),
+    };
     let router_socket = parts.sockets.reserve_one();
     let announcer = Announcer::new(announcing, watchdog.clone(), watches, parts.sockets);
 

@@ -1,13 +1,18 @@
 //! The packet socket with which the address check sends TCP segments and receives all its answers.
+//!
+//! Its filter runs for every packet, so it also receives the announcer's DHCP broadcasts. A socket for IPv4 alone would
+//! make the kernel clone each IPv4 packet, which costs twice as much again.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use ferrolb_core::address_check::sequence_tag;
 use ferrolb_core::net::interface::IfIndex;
+use ferrolb_core::responder::PacketType;
 use ferrolb_core::speaker::Speaker;
 use ferrolb_core::time::Time;
 
+use crate::announcer::DhcpFrames;
 use crate::entropy;
 use crate::socket::groups::SolicitedNodeGroups;
 use crate::socket::{PacketSocket, SocketPool};
@@ -15,12 +20,16 @@ use crate::socket::{PacketSocket, SocketPool};
 /// Maximum frames read per turn, so that a flood cannot starve the timers.
 const MAX_FRAMES: usize = 1024;
 
-/// Room for the headers of any answer.
-const BUFFER: usize = 256;
+/// Room for a DHCP request at an MTU of 1500.
+const BUFFER: usize = 2048;
+
+/// The DHCP broadcasts that can wait for the announcer. More replace the oldest.
+const DHCP_QUEUE: usize = 256;
 
 pub(crate) struct CheckSocket {
     socket: PacketSocket,
     seed: u64,
+    dhcp: DhcpFrames,
     /// For the VIPs that this node stands in for.
     groups: BTreeMap<IfIndex, SolicitedNodeGroups>,
 }
@@ -39,8 +48,13 @@ impl CheckSocket {
         Some(Self {
             socket: socket.ok()?,
             seed,
+            dhcp: DhcpFrames::new(DHCP_QUEUE),
             groups: BTreeMap::new(),
         })
+    }
+
+    pub(crate) fn dhcp(&self) -> DhcpFrames {
+        self.dhcp.clone()
     }
 
     pub(super) fn attach(&self, now: Time, speaker: &mut Speaker) {
@@ -53,7 +67,12 @@ impl CheckSocket {
             let Ok(received) = self.socket.try_receive(&mut buffer) else {
                 break;
             };
-            speaker.handle_check_answer(buffer.get(..received.length).unwrap_or_default());
+            let frame = buffer.get(..received.length).unwrap_or_default();
+            match received.packet_type {
+                // Fails while no interface is served.
+                PacketType::Broadcast => _ = self.dhcp.send((received.interface, frame.into())),
+                _ => speaker.handle_check_answer(frame),
+            }
         }
     }
 

@@ -24,6 +24,7 @@ const LOAD_HALF: u16 = 0x28;
 const LOAD_WORD: u16 = 0x20;
 const JUMP_EQUAL: u16 = 0x15;
 const JUMP_AT_LEAST: u16 = 0x35;
+const JUMP_ANY_BIT: u16 = 0x45;
 const LOAD_HALF_INDEXED: u16 = 0x48;
 const SET_INDEX: u16 = 0x01;
 const SET_INDEX_TO_HEADER_LENGTH: u16 = 0xb1;
@@ -31,6 +32,9 @@ const RETURN: u16 = 0x06;
 
 /// The ancillary offset of the packet type: `SKF_AD_OFF + SKF_AD_PKTTYPE`.
 const PACKET_TYPE: u32 = 0xffff_f000 + 4;
+/// Those of `SKF_AD_VLAN_TAG` and `SKF_AD_VLAN_TAG_PRESENT`.
+const VLAN_TAG: u32 = 0xffff_f000 + 44;
+const HAS_VLAN_TAG: u32 = 0xffff_f000 + 48;
 /// The return value that accepts the whole frame.
 const WHOLE: u32 = 0x0004_0000;
 
@@ -130,11 +134,21 @@ pub(super) fn router_advertisements() -> Vec<SockFilter> {
 }
 
 /// Accepts, if sent to this host, ARP replies, neighbor advertisements, and the TCP segments that answer or repeat a SYN
-/// whose sequence number starts with `tag`.
+/// whose sequence number starts with `tag`. Of the broadcasts, it accepts those of DHCP clients.
 pub(super) fn check_answers(tag: u16) -> Vec<SockFilter> {
-    let (tag, port) = (tag.into(), FIRST_PORT.into());
-    assemble(&[
+    let (tag, port, dhcp) = (tag.into(), FIRST_PORT.into(), DHCP.len() as u8);
+    let broadcasts = [
         Instruction(LOAD_BYTE, 0, 0, PACKET_TYPE),
+        Instruction(JUMP_EQUAL, 0, 6 + dhcp, 1), // PACKET_BROADCAST
+        Instruction(LOAD_HALF, 0, 0, 12),
+        Instruction(JUMP_EQUAL, 0, 3 + dhcp, 0x0800), // IPv4
+        // A VLAN's frame is seen on the parent first. VLAN 0 only carries a priority.
+        Instruction(LOAD_BYTE, 0, 0, HAS_VLAN_TAG),
+        Instruction(JUMP_EQUAL, 2, 0, 0),
+        Instruction(LOAD_HALF, 0, 0, VLAN_TAG),
+        Instruction(JUMP_ANY_BIT, dhcp - 1, 0, 0xfff),
+    ];
+    let answers = [
         Instruction(JUMP_EQUAL, 0, 24, 0), // PACKET_HOST
         Instruction(LOAD_HALF, 0, 0, 12),
         Instruction(JUMP_EQUAL, 0, 2, 0x0806), // ARP
@@ -161,7 +175,8 @@ pub(super) fn check_answers(tag: u16) -> Vec<SockFilter> {
         Instruction(JUMP_AT_LEAST, 0, 1, port),
         Instruction(RETURN, 0, 0, WHOLE),
         Instruction(RETURN, 0, 0, 0),
-    ])
+    ];
+    assemble(&[&broadcasts, DHCP, &answers].concat())
 }
 
 /// Attaches the most precise filter for these addresses that the kernel has memory for.

@@ -26,6 +26,7 @@ use crate::announcer::{RecentHandovers, Shared};
 use crate::mailbox::Mailbox;
 use crate::netlink::Interfaces;
 use crate::observations::Observations;
+use crate::socket::Listen;
 use crate::socket::groups::SolicitedNodeGroups;
 use crate::watchdog::Watchdog;
 
@@ -88,8 +89,9 @@ impl<'a> Installed<'a> {
             ..
         } = shared;
         let index = interface.index;
+        let listens = Listen::needed(settings.answers_pings, shared.dhcp.is_some());
         Ok(Self {
-            sockets: Sockets::take(sockets, index, settings.answers_pings).map_err(Stop::of_take)?,
+            sockets: Sockets::take(sockets, index, listens).map_err(Stop::of_take)?,
             groups: SolicitedNodeGroups::new(index),
             watchdog: watchdog.clone(),
             pooled: pooled.clone(),

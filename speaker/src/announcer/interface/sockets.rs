@@ -20,8 +20,11 @@ pub(super) struct Sockets {
 
 impl Sockets {
     /// Takes all required sockets from the pool, or none.
-    pub(super) fn take(pool: &SocketPool, index: IfIndex, answers_pings: bool) -> Result<Self, TakeError> {
-        let listens = Listen::on_interface(answers_pings);
+    pub(super) fn take(
+        pool: &SocketPool,
+        index: IfIndex,
+        listens: impl Iterator<Item = Listen>,
+    ) -> Result<Self, TakeError> {
         let all = listens.map(|listen| pool.take(listen, index));
         Ok(Self {
             all: all.collect::<Result<_, _>>()?,

@@ -1,8 +1,11 @@
 //! Tests of the BPF programs, run in the kernel.
 
 use std::fs;
+use std::io::Read as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+use std::time::Duration;
 
 use ferrolb_core::net::interface::MacAddress;
 use ferrolb_core::wire::{arp, ndp};
@@ -12,6 +15,7 @@ use proptest::prelude::*;
 use socket2::SockRef;
 
 use super::*;
+use crate::socket::groups::tests::LOOPBACK;
 use crate::socket::{open_idle, sys};
 
 const MAC: MacAddress = MacAddress([2, 0, 0, 0, 0, 1]);
@@ -165,6 +169,42 @@ fn falls_back_to_a_coarser_filter_with_low_optmem() {
         0
     });
     assert_eq!(status.unwrap(), 0);
+}
+
+#[test]
+#[ignore = "needs root; run by cargo xtask test"]
+fn the_check_receives_no_broadcast_but_dhcp_of_the_same_vlan() {
+    unshare(CloneFlags::CLONE_NEWNET).expect("needs root");
+    assert!(
+        Command::new("ip")
+            .args(["link", "set", "lo", "up", "broadcast", "ff:ff:ff:ff:ff:ff"])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let mut socket = open_idle().unwrap();
+    socket.set_nonblocking(false).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    socket.attach_filter(&check_answers(1)).unwrap();
+    sys::bind(&socket, libc::ETH_P_ALL as u16, LOOPBACK).unwrap();
+    for (ether_type, port, passes) in [
+        (&[8, 0][..], 67, true),
+        (&[8, 0], 68, false),
+        (&[8, 6], 67, false),
+        (&[0x81, 0, 0, 7, 8, 0], 67, false),
+        (&[0x81, 0, 0xa0, 0, 8, 0], 67, true),
+    ] {
+        let mut packet = [0; 28];
+        (packet[9], packet[23]) = (17, port);
+        socket
+            .send(&[&[0xff; 6], &MAC.0, ether_type, &packet].concat())
+            .unwrap();
+        assert_eq!(
+            socket.read(&mut [0; 64]).is_ok(),
+            passes,
+            "{ether_type:?}, port {port}"
+        );
+    }
 }
 
 proptest! {

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrolb_core::responder::Handled;
+use ferrolb_core::responder::{Handled, PacketType};
 use ferrolb_core::time::Time;
 use ferrolb_core::wire::Frame;
 use ferrolb_runtime::clock;
@@ -74,6 +74,14 @@ impl Installed<'_> {
                 Err(stop) => return stop,
             }
         }
+    }
+
+    /// Handles a DHCP broadcast that another component has received.
+    pub(in super::super) fn handle_dhcp(&mut self, frame: &[u8]) -> Result<(), Stop> {
+        self.responder.set_pooled(Arc::clone(&self.pooled.borrow()));
+        let handled = self.responder.handle_frame(frame, PacketType::Broadcast);
+        self.count();
+        self.act_on(handled)
     }
 
     /// Returns whether more frames may be queued.

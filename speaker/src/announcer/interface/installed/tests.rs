@@ -16,6 +16,7 @@ fn mk_shared() -> Shared {
     let watches = Watches {
         plan: watch::channel(Arc::default()).1,
         interfaces: watch::channel(None).1,
+        dhcp: None,
         pooled: watch::channel(Arc::default()).1,
         observations: Mailbox::new(),
     };

@@ -1,5 +1,6 @@
 //! The further variants, which run with `--full`.
 
+use std::net::UdpSocket;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -109,6 +110,38 @@ async fn older_speakers_cause_no_move_and_no_warning() -> Result<()> {
     }
     lab.wait_node_state("n2", |report| report.faults.is_empty())
         .await?;
+    no_check_has_failed(&lab)
+}
+
+/// DHCP broadcasts share a socket with the check's answers.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dhcp_storm_causes_no_finding() -> Result<()> {
+    let lab = start(&NODES[..2], false).await?;
+    lab.wait_node_state("n1", |report| report.faults.is_empty())
+        .await?;
+    let client = lab.client_host()?;
+    let socket = client.netns().run(|| Ok(UdpSocket::bind("0.0.0.0:68")?))?;
+    socket.set_broadcast(true)?;
+    let storm = tokio::task::spawn_blocking(move || {
+        let since = clock::now();
+        while since.elapsed() < VERDICT {
+            for _ in 0..100 {
+                socket.send_to(&[0; 1400], "192.0.2.255:67")?;
+            }
+            std::thread::park_timeout(Duration::from_millis(10));
+        }
+        anyhow::Ok(())
+    });
+    throughout(VERDICT, "every check passes", async || {
+        for vip in VIPS {
+            let found = finding(&lab, "n1", vip).await?;
+            ensure!(found.is_none(), "{vip}: {found:?}");
+            ensure!(lab.owned(vip).await?.node == "n1", "{vip} has moved");
+        }
+        Ok(())
+    })
+    .await?;
+    storm.await??;
     no_check_has_failed(&lab)
 }
 

@@ -58,7 +58,16 @@ async fn defends_a_vip_against_dhcp_and_vrrp() -> Result<()> {
 }
 
 mod full {
+    use super::super::start_with;
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn reports_dhcp_leases_without_the_address_check() -> Result<()> {
+        let lab = start_with(1, &["--check-addresses=false"]).await?;
+        allocate(&lab, "lan", VIP4).await?;
+        resolves_to(&lab, VIP4, &lab.node("n1")?.lan().mac()).await?;
+        is_declined(&lab).await
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn defends_a_vip_against_vrrp_on_another_node() -> Result<()> {
