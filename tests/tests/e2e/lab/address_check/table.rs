@@ -303,7 +303,9 @@ impl Table {
         ];
         for (row, _) in &self.rows {
             let (name, mac) = (row.name(), LanHost::CLIENT.mac());
-            let selector = format!("--field-selector=type=Warning,involvedObject.name={name}");
+            // Kubernetes warns about races of its own when many Services are created at once.
+            let ours = "type=Warning,reportingComponent=ferrolb.io/ferrolb-controller";
+            let selector = format!("--field-selector={ours},involvedObject.name={name}");
             let events = self.lab.kubectl(["get", "events", &selector])?;
             let explained = plugin.run(&format!("explain {name}"), "")?.stdout;
             let texts = match (row, self.verdict(*row).0) {
