@@ -54,7 +54,7 @@ const ROUND: Duration = Duration::from_millis(1_500);
 const REPORT_LIFETIME: u8 = 7;
 
 /// The upper half of all sequence numbers of a speaker with this seed. A socket filter can select the answers by it, so
-/// that a client can neither forge them nor crowd them out.
+/// that TCP segments from a client can neither forge them nor crowd them out.
 pub const fn sequence_tag(seed: u64) -> u16 {
     seed as u16
 }

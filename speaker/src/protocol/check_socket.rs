@@ -1,7 +1,7 @@
 //! The packet socket with which the address check sends TCP segments and receives all its answers.
 //!
 //! Its filter runs for every packet, so it also receives the announcer's DHCP broadcasts. A socket for IPv4 alone would
-//! make the kernel clone each IPv4 packet, which costs twice as much again.
+//! make the kernel clone each IPv4 packet, which at least doubles the cost.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
