@@ -13,6 +13,8 @@
 //! | `silent_nodes` | Whether the pods of a silent node are reachable |
 
 mod case;
+pub mod coverage;
+pub mod diagnosis;
 mod prober;
 mod rounds;
 mod silent_nodes;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use ferrolb_core::address_check::coverage;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::membership::Departure;
 use ferrolb_core::net::address::Family;
@@ -21,7 +22,6 @@ use crate::netlink::Interfaces;
 const MAX_ADDRESSES: usize = 256;
 
 const MAX_WAITS: usize = 128;
-const MAX_CHECKS: usize = 128;
 
 /// The former members that timed out, rather than announcing their exit.
 pub(crate) type SilentPeers = BTreeSet<NodeName>;
@@ -62,7 +62,7 @@ pub(crate) struct Sample {
 pub(crate) fn reported_checks(speaker: &Speaker) -> Vec<AddressCheck> {
     let mut findings = Vec::from_iter(speaker.check_findings());
     findings.sort_by_key(|(_, finding)| finding.reason == Reason::CheckInconclusive);
-    findings.truncate(MAX_CHECKS);
+    findings.truncate(coverage::MAX_REPORTED);
     findings
         .into_iter()
         .map(|(vip, finding)| AddressCheck::new(vip, finding))

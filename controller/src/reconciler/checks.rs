@@ -1,11 +1,12 @@
 //! Turns the address check's verdicts into Events of Services, and provides the per-Service metrics. No I/O.
 //!
-//! Any speaker can write any claim and NodeState, so no free text of theirs is copied.
+//! Any speaker can write any claim and NodeState, so free text from those objects is never copied into an Event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ferrolb_core::address_check::diagnosis::{Diagnosis, avoids_node, is_current_failure};
 use ferrolb_core::allocator::{KubernetesEvent, Regarding};
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::k8s::service::{Protocol, ServiceKey};
@@ -21,13 +22,17 @@ use super::update::CachedClaim;
 use crate::checks::failures::Failure;
 use crate::metrics::{ServiceCondition, ServiceLabels, ServiceSeries};
 
+/// The minimum time between two updates.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Lasts for one leadership term, so a new leader repeats the Events of the current verdicts once.
+/// Emits one Event per verdict. The reporter lasts for one leadership term, so a new leader repeats the Events of
+/// the current verdicts once.
 #[derive(Default)]
 pub(super) struct CheckReporter {
+    /// The earliest time of the next update.
     due: Time,
     is_up_to_date: bool,
+    /// The verdicts of the last update, whose Events have been emitted.
     reported: BTreeSet<Verdict>,
 }
 
@@ -35,9 +40,19 @@ pub(super) struct CheckReporter {
 struct Verdict {
     service: ServiceKey,
     address: IpAddr,
-    /// `None` for a foreign host.
+    /// The node through which the check fails. `None` if the verdict is that a foreign host answers.
     node: Option<NodeName>,
     reason: &'static str,
+}
+
+/// A current failure, as it affects one Service.
+struct Problem<'a> {
+    holder: &'a Holder,
+    address: IpAddr,
+    /// The node through which the check fails. `None` if a foreign host answers.
+    node: Option<NodeName>,
+    reason: Reason,
+    message: String,
 }
 
 impl CheckReporter {
@@ -46,92 +61,106 @@ impl CheckReporter {
         self.is_up_to_date = false;
     }
 
-    /// The Events of new verdicts and all series, if an update is due.
+    /// Returns the Events of new verdicts and all per-Service metric series, if an update is due.
     pub(super) fn poll(&mut self, cache: &Cache, now: Time) -> Option<(Vec<KubernetesEvent>, ServiceSeries)> {
         if self.is_up_to_date || now < self.due {
             return None;
         }
-        (self.is_up_to_date, self.due) = (true, now + INTERVAL);
-        let before = std::mem::take(&mut self.reported);
-        let (mut events, mut failed) = (Vec::new(), Vec::new());
-        let mut add = |holder: &Holder, address, node: Option<NodeName>, reason: Reason, message| {
-            let (service, uid) = (holder.service.clone(), holder.uid.clone());
+        self.is_up_to_date = true;
+        self.due = now + INTERVAL;
+        let previous = std::mem::take(&mut self.reported);
+        let mut events = Vec::new();
+        let mut failed = Vec::new();
+        for problem in failed_checks(cache).into_iter().chain(foreign_hosts(cache)) {
             let verdict = Verdict {
-                service: service.clone(),
-                address,
-                node: node.clone(),
-                reason: reason.as_str(),
+                service: problem.holder.service.clone(),
+                address: problem.address,
+                node: problem.node,
+                reason: problem.reason.as_str(),
             };
-            if !self.reported.insert(verdict.clone()) {
-                return;
+            let is_duplicate = !self.reported.insert(verdict.clone());
+            if is_duplicate {
+                continue;
             }
-            if !before.contains(&verdict) {
+            if !previous.contains(&verdict) {
                 events.push(KubernetesEvent {
                     regarding: Regarding::Service {
-                        key: verdict.service,
-                        uid,
+                        key: verdict.service.clone(),
+                        uid: problem.holder.uid.clone(),
                     },
                     is_warning: true,
-                    reason: reason.to_string(),
-                    message,
+                    reason: problem.reason.to_string(),
+                    message: problem.message,
                 });
             }
-            if node.is_some() {
-                failed.push((
-                    ServiceLabels {
-                        service,
-                        address,
-                        node,
-                    },
-                    reason,
-                ));
+            if verdict.node.is_some() {
+                let labels = ServiceLabels {
+                    service: verdict.service,
+                    address: verdict.address,
+                    node: verdict.node,
+                };
+                failed.push((labels, problem.reason));
             }
+        }
+        let series = ServiceSeries {
+            announced: announced(cache),
+            conditions: conditions(cache),
+            failed,
         };
-        for (node, failure) in current_failures(cache) {
-            let Some(claim) = cache.claim(failure.address) else {
-                continue;
-            };
-            for holder in holders(claim) {
-                if let Some(message) = describe(cache, claim, holder, node, failure) {
-                    add(
-                        holder,
-                        failure.address,
-                        Some(node.into()),
-                        failure.reason,
-                        message,
-                    );
-                }
-            }
-        }
-        for claim in cache.claims.iter().filter_map(|(_, it)| it.as_ref()) {
-            let Some(mac) = foreign_mac(claim) else { continue };
-            let address = claim.claim.spec.address;
-            for holder in holders(claim) {
-                let message = format!(
-                    "The host {mac} also answers for {address}. {}",
-                    Reason::ForeignHost.fix()
-                );
-                add(holder, address, None, Reason::ForeignHost, message);
-            }
-        }
-        Some((
-            events,
-            ServiceSeries {
-                announced: announced(cache),
-                conditions: conditions(cache),
-                failed,
-            },
-        ))
+        Some((events, series))
     }
 }
 
+/// The failures that the NodeStates list, once for each affected Service.
+fn failed_checks(cache: &Cache) -> Vec<Problem<'_>> {
+    let mut problems = Vec::new();
+    for (node, failure) in current_failures(cache) {
+        let Some(claim) = cache.claim(failure.address) else {
+            continue;
+        };
+        for holder in holders(claim) {
+            if let Some(message) = describe(cache, claim, holder, node, failure) {
+                problems.push(Problem {
+                    holder,
+                    address: failure.address,
+                    node: Some(node.into()),
+                    reason: failure.reason,
+                    message,
+                });
+            }
+        }
+    }
+    problems
+}
+
+/// The addresses for which a host outside the cluster also answers, once for each of their Services.
+fn foreign_hosts(cache: &Cache) -> Vec<Problem<'_>> {
+    let mut problems = Vec::new();
+    for claim in cache.claims.iter().filter_map(|(_, claim)| claim.as_ref()) {
+        let Some(mac) = foreign_mac(claim) else { continue };
+        let address = claim.claim.spec.address;
+        let reason = Reason::ForeignHost;
+        for holder in holders(claim) {
+            problems.push(Problem {
+                holder,
+                address,
+                node: None,
+                reason,
+                message: format!("The host {mac} also answers for {address}. {}", reason.fix()),
+            });
+        }
+    }
+    problems
+}
+
+/// The claim's holders, except those with a name that no Service can have.
 fn holders(claim: &CachedClaim) -> impl Iterator<Item = &Holder> {
     claim
         .claim
         .spec
         .holders
         .iter()
-        .filter(|it| it.service.is_possible())
+        .filter(|holder| holder.service.is_possible())
 }
 
 /// The failures that working speakers report, each with its node.
@@ -140,16 +169,18 @@ fn current_failures(cache: &Cache) -> impl Iterator<Item = (&str, &Failure)> {
         cache
             .speaker_pods
             .iter()
-            .map(|(key, it)| (key.name.as_str(), *it)),
+            .map(|(key, pod)| (key.name.as_str(), *pod)),
     );
     let current = cache.checks.iter().filter_map(move |(node, checks)| {
-        let (checks, is_ready) = (checks.as_ref()?, cache.nodes.get(node)?.is_ready);
+        let checks = checks.as_ref()?;
+        let is_ready = cache.nodes.get(node)?.is_ready;
         (is_ready && checks.writer.is_live(&pods, is_ready)).then_some((node.name.as_str(), checks))
     });
-    current.flat_map(|(node, checks)| checks.failures.iter().map(move |it| (node, it)))
+    current.flat_map(|(node, checks)| checks.failures.iter().map(move |failure| (node, failure)))
 }
 
-/// `None` if the failure does not concern this holder, or ended when the address left the node.
+/// The Event's message. `None` if the failure does not concern this holder, or ended when the address left the
+/// node.
 fn describe(
     cache: &Cache,
     claim: &CachedClaim,
@@ -157,44 +188,51 @@ fn describe(
     node: &str,
     failure: &Failure,
 ) -> Option<String> {
-    let (address, fix) = (failure.address, failure.reason.fix());
-    let other = failure.passes_through.as_deref();
-    let other = other.filter(|name| cache.nodes.get(&ObjectKey::cluster(*name)).is_some());
-    let target = failure
-        .port
-        .map_or(address.to_string(), |port| format!("{address} port {port}"));
-    let is_owner = claim.owner.as_ref().is_some_and(|it| it.as_str() == node);
-    match failure.reason {
-        Reason::Unanswered => Some(format!(
-            "{} requests for {address} get no reply from {node}, so the address avoids that node. {fix}",
-            if address.is_ipv4() { "ARP" } else { "NDP" }
-        )),
-        Reason::NotForwarded => Some(format!(
-            "No TCP connection to {target} gets through {node}, so the address avoids that node. {fix}"
-        )),
-        Reason::PartlyForwarded if is_owner => Some(format!(
-            "Some TCP connections to {target} fail through {node}. Check its pod network and kube-proxy. \
-             To move the address, which can break open connections, run: kubectl ferrolb move {address} {}",
-            other.unwrap_or("NODE")
-        )),
-        Reason::PortClosed if is_owner => {
-            let tcp = holder.ports.iter().filter(|it| it.protocol == Protocol::Tcp);
-            let port = tcp
-                .map(|it| i32::from(it.port))
-                .find(|it| Some(*it) == failure.port)?;
-            Some(format!(
-                "TCP connections to {target} through {node} are refused: a ready pod does not listen on targetPort {}. {fix}",
-                cache.service(&holder.service)?.target_port(port)
-            ))
-        }
-        _ => None,
+    let is_owner = claim.owner.as_ref().is_some_and(|owner| owner.as_str() == node);
+    if !is_current_failure(failure.reason, is_owner) {
+        return None;
     }
+    let mut target_port = None;
+    if failure.reason == Reason::PortClosed {
+        let closed = holder
+            .ports
+            .iter()
+            .filter(|port| port.protocol == Protocol::Tcp)
+            .map(|port| i32::from(port.port))
+            .find(|port| Some(*port) == failure.port)?;
+        let service = cache.service(&holder.service)?;
+        target_port = Some(service.target_port(closed));
+    }
+
+    let mut diagnosis = Diagnosis::new(failure.reason, failure.address, node);
+    diagnosis.port = failure.port;
+    diagnosis.target_port = target_port.as_deref();
+    diagnosis.passes_through = failure
+        .passes_through
+        .as_deref()
+        .filter(|name| cache.nodes.get(&ObjectKey::cluster(*name)).is_some());
+    let consequence = if avoids_node(failure.reason) {
+        ", so the address avoids that node"
+    } else {
+        ""
+    };
+    Some(format!(
+        "{}{consequence}. {}",
+        diagnosis.symptom(),
+        diagnosis.fix()
+    ))
 }
 
-/// Speakers publish the MAC address only in the condition's message.
+/// The MAC address of a foreign host that answers for the claim's address. Speakers publish it only in the
+/// condition's message.
 fn foreign_mac(claim: &CachedClaim) -> Option<&str> {
-    claim.claim.conflict.filter(|it| *it == Conflict::ForeignHost)?;
-    let condition = claim.conditions.iter().find(|it| it.type_ == CONFLICT)?;
+    if claim.claim.conflict != Some(Conflict::ForeignHost) {
+        return None;
+    }
+    let condition = claim
+        .conditions
+        .iter()
+        .find(|condition| condition.type_ == CONFLICT)?;
     let is_octet = |text: &str| text.len() == 2 && u8::from_str_radix(text, 16).is_ok();
     condition
         .message
@@ -202,18 +240,21 @@ fn foreign_mac(claim: &CachedClaim) -> Option<&str> {
         .find(|word| word.len() == 17 && word.split(':').all(is_octet))
 }
 
+/// The Service conditions that are exported as metrics.
 fn conditions(cache: &Cache) -> Vec<(ServiceKey, ServiceCondition)> {
     let series = cache.services.iter().flat_map(|(_, cached)| {
         cached
             .exported
             .iter()
-            .map(|it| (cached.known.service.key.clone(), *it))
+            .map(|condition| (cached.known.service.key.clone(), *condition))
     });
     series.collect()
 }
 
+/// For each address of each Service, whether a node serves it.
 fn announced(cache: &Cache) -> Vec<(ServiceLabels, bool)> {
-    let (view, mut series) = (View::new(cache), Vec::with_capacity(cache.claims.len()));
+    let view = View::new(cache);
+    let mut series = Vec::with_capacity(cache.claims.len());
     for (key, cached) in cache.claims.iter() {
         if let Some(cached) = cached
             && let Some(is_served) = view.is_served(&cached.claim, view.stored_reason(key))
@@ -221,9 +262,9 @@ fn announced(cache: &Cache) -> Vec<(ServiceLabels, bool)> {
             let labels = |holder: &Holder| ServiceLabels {
                 service: holder.service.clone(),
                 address: cached.claim.spec.address,
-                node: cached.owner.clone().filter(|_| is_served),
+                node: if is_served { cached.owner.clone() } else { None },
             };
-            series.extend(holders(cached).map(|it| (labels(it), is_served)));
+            series.extend(holders(cached).map(|holder| (labels(holder), is_served)));
         }
     }
     series

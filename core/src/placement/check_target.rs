@@ -4,21 +4,59 @@ use std::net::IpAddr;
 
 use crate::k8s::node::NodeName;
 
-/// The most ports of an address or a pod that are checked.
+/// The maximum number of ports that are checked per address, and per pod.
 pub const MAX_PORTS: usize = 16;
 
-/// The Services of a VIP whose endpoints are all expected to serve.
+/// The ports and pods behind a VIP. Only Services whose endpoints are all expected to serve are included.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct CheckTarget {
-    /// Their TCP ports.
+    /// The Services' TCP ports.
     pub ports: Vec<u16>,
     /// One ready pod per EndpointSlice and node.
     pub pods: Vec<ReadyPod>,
-    /// A Service may admit one prober and not another.
+    /// Whether a Service has `loadBalancerSourceRanges`, which may admit one probing node and not another.
     pub has_source_ranges: bool,
-    /// A node sends all of a prober's connections to one pod.
+    /// Whether a Service has session affinity, so that all connections from one probing node go to the same pod.
     pub has_session_affinity: bool,
+}
+
+/// Whether [`CheckTarget::add_service`] has included a Service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Inclusion {
+    /// The Service's ports and pods were added.
+    Included,
+    /// Left out, because no connection could succeed.
+    NoReadyPod,
+    /// Left out, because some connections would fail through any node.
+    PublishesUnreadyPod,
+}
+
+impl CheckTarget {
+    /// Adds one of the VIP's Services, if every connection to it should succeed.
+    ///
+    /// `slices` yields the ready pods of each of the Service's EndpointSlices, or `None` for a slice that also
+    /// publishes an unready pod.
+    pub fn add_service<'a>(
+        &mut self,
+        tcp_ports: impl IntoIterator<Item = u16>,
+        slices: impl IntoIterator<Item = Option<&'a [ReadyPod]>>,
+    ) -> Inclusion {
+        let mut pods = Vec::new();
+        for slice in slices {
+            let Some(ready) = slice else {
+                return Inclusion::PublishesUnreadyPod;
+            };
+            pods.extend_from_slice(ready);
+        }
+        if pods.is_empty() {
+            return Inclusion::NoReadyPod;
+        }
+        self.ports.extend(tcp_ports);
+        self.pods.extend(pods);
+        Inclusion::Included
+    }
 }
 
 /// A pod that can be probed without the service proxy.
@@ -30,7 +68,7 @@ pub struct ReadyPod {
 }
 
 impl ReadyPod {
-    /// Takes the pod's TCP ports.
+    /// `ports` are the pod's TCP ports. Only the first [`MAX_PORTS`] are used.
     pub fn new(node: NodeName, address: IpAddr, ports: impl IntoIterator<Item = u16>) -> Self {
         let ports = ports.into_iter().take(MAX_PORTS).collect();
         Self { node, address, ports }

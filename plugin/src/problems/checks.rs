@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use ferrolb_core::address_check::diagnosis::{Diagnosis, avoids_node, generic_symptom};
+use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_crds::node_state::AddressCheck;
 
 use super::claims::describe;
@@ -15,76 +17,65 @@ pub(crate) fn of_address(snapshot: &Snapshot, address: IpAddr) -> impl Iterator<
         .filter_map(move |(node, check)| of_failure(snapshot, address, node, check))
 }
 
-/// Only a warning while another node serves the address. `None` if no Service is affected any more.
+/// The finding for a check that has failed through `node`. `None` if no Service is affected any more.
 pub(crate) fn of_failure(
     snapshot: &Snapshot,
     address: IpAddr,
     node: &str,
     check: &AddressCheck,
 ) -> Option<Finding> {
-    let claim = snapshot
-        .claims
-        .get(&address)
-        .filter(|it| !it.spec.holders.is_empty())?;
+    let claim = snapshot.claims.get(&address)?;
+    if claim.spec.holders.is_empty() {
+        return None;
+    }
     let object = describe(address, claim);
-    let target = check
-        .port
-        .map_or(address.to_string(), |port| format!("{address} port {port}"));
-    let avoided = |reason, mut message: String| {
-        let owner = snapshot.owner(address).filter(|owner| *owner != node);
-        message.extend(
-            owner.map(|it| format!(" The address is on {it}, and avoids {node} until the check passes.")),
-        );
-        Finding::new(reason, &object, message).error_if(owner.is_none())
+    let Some(reason) = Reason::from_code(&check.reason) else {
+        let message = format!("{}.", generic_symptom(address, check.port, node));
+        return Some(Finding::reported(
+            severity_of(&check.reason),
+            &check.reason,
+            object,
+            message,
+        ));
     };
-    Some(match Reason::from_code(&check.reason) {
-        Some(reason @ Reason::Unanswered) => {
-            let stage = if address.is_ipv4() { "ARP" } else { "NDP" };
-            avoided(
-                reason,
-                format!("{stage} requests for {address} get no reply from {node}."),
-            )
-        }
-        Some(reason @ Reason::NotForwarded) => avoided(
-            reason,
-            format!("No TCP connection to {target} gets through {node}."),
-        ),
-        Some(reason @ Reason::PartlyForwarded) => {
-            let other = check
-                .passes_through
-                .as_deref()
-                .filter(|it| snapshot.nodes.contains_key(*it));
-            let message = format!(
-                "Some TCP connections to {target} fail through {node}, but none through {}.",
-                other.unwrap_or("another node")
-            );
-            Finding::new(reason, object, message).with_fix(format!(
-                "Check the pod network and kube-proxy on {node}. To move the address, which can break open connections, run: kubectl ferrolb move {address} {}",
-                other.unwrap_or("NODE")
-            ))
-        }
-        Some(reason @ Reason::PortClosed) => snapshot::holders(claim).find_map(|key| {
-            let tcp = ports(snapshot.services.get(&key)?)
-                .iter()
-                .filter(|it| protocol(it) == "TCP");
-            let port = tcp.clone().find(|it| Some(it.port) == check.port)?;
-            let message = format!(
-                "TCP connections to {target} are refused: a ready pod does not listen on targetPort {}.",
-                target_port(port)
-            );
-            let finding = Finding::new(reason, format!("Service {key}"), message);
-            // Charts often list optional ports.
-            Some(if tcp.count() > 1 {
-                finding.into_warning()
-            } else {
-                finding
-            })
-        })?,
-        _ => {
-            let message = format!("{target} fails its check through {node}.");
-            Finding::reported(severity_of(&check.reason), &check.reason, object, message)
-        }
-    })
+
+    let mut diagnosis = Diagnosis::new(reason, address, node);
+    diagnosis.port = check.port;
+    diagnosis.passes_through = check
+        .passes_through
+        .as_deref()
+        .filter(|other| snapshot.nodes.contains_key(*other));
+    if reason == Reason::PortClosed {
+        return snapshot::holders(claim).find_map(|key| of_closed_port(snapshot, &key, diagnosis));
+    }
+
+    let mut message = format!("{}.", diagnosis.symptom());
+    if !avoids_node(reason) {
+        return Some(Finding::new(reason, object, message).with_fix(diagnosis.fix()));
+    }
+    // The failure is only a warning while another node serves the address.
+    let other_owner = snapshot.owner(address).filter(|owner| *owner != node);
+    if let Some(owner) = other_owner {
+        message += &format!(" The address is on {owner}, and avoids {node} until the check passes.");
+    }
+    Some(Finding::new(reason, object, message).error_if(other_owner.is_none()))
+}
+
+/// The finding for a port that refuses connections. `None` if this Service does not have that port.
+fn of_closed_port(snapshot: &Snapshot, key: &ServiceKey, diagnosis: Diagnosis<'_>) -> Option<Finding> {
+    let service = snapshot.services.get(key)?;
+    let tcp_ports = ports(service).iter().filter(|port| protocol(port) == "TCP");
+    let closed = tcp_ports.clone().find(|port| Some(port.port) == diagnosis.port)?;
+    let target_port = target_port(closed);
+    let mut detailed = diagnosis;
+    detailed.target_port = Some(&target_port);
+    let message = format!("{}.", detailed.symptom());
+    let finding = Finding::new(Reason::PortClosed, format!("Service {key}"), message);
+    // Charts often list optional ports, so one closed port among several may be intended.
+    if tcp_ports.count() > 1 {
+        return Some(finding.into_warning());
+    }
+    Some(finding)
 }
 
 #[cfg(test)]

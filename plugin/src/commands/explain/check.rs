@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ferrolb_core::address_check::diagnosis::resolution_protocol;
 use ferrolb_crds::convert::node::own_addresses;
 use serde::Serialize;
 
@@ -18,7 +19,7 @@ pub(super) struct CheckReport {
 
 impl CheckReport {
     pub(super) fn of(snapshot: &Snapshot, address: IpAddr) -> Self {
-        let stage = if address.is_ipv4() { "ARP" } else { "NDP" };
+        let stage = resolution_protocol(address);
         let (result, message) = match snapshot.check_state(address) {
             CheckState::NotChecked(cause) => ("NotChecked", format!("Not checked, because {cause}")),
             CheckState::Failed(reason) => ("Failed", format!("Failed with {reason}; see above")),
@@ -47,12 +48,18 @@ impl CheckReport {
     }
 }
 
-/// `None` if the owner's settings are unknown, or its kernel has the address.
+/// Says what a ping to the address would show. `None` if the owner's settings are unknown, or if the address is the
+/// owner's own, for which its kernel replies.
 pub(super) fn ping(snapshot: &Snapshot, address: IpAddr) -> Option<&'static str> {
     let owner = snapshot.owner(address)?;
-    let text = match snapshot.states.current.get(owner)?.settings.answer_ping {
-        true => "The owner replies, whether or not the Service works",
-        false => "Gets no reply even if the Service works, because speaker.answerPing is false",
-    };
-    (!own_addresses(snapshot.nodes.get(owner)?).contains(&address)).then_some(text)
+    let report = snapshot.states.current.get(owner)?;
+    let node = snapshot.nodes.get(owner)?;
+    if own_addresses(node).contains(&address) {
+        return None;
+    }
+    if report.settings.answer_ping {
+        Some("The owner replies, whether or not the Service works")
+    } else {
+        Some("Gets no reply even if the Service works, because speaker.answerPing is false")
+    }
 }

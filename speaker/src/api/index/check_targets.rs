@@ -14,35 +14,40 @@ use ferrolb_crds::convert::endpoints::SliceInfo;
 /// The fields of a claim that only the check needs.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ClaimPorts {
-    /// The TCP ports, each with the position of its holder.
-    ports: Box<[(u16, u16)]>,
+    ports: Box<[TcpPort]>,
     has_source_ranges: bool,
     has_session_affinity: bool,
 }
 
+#[derive(Clone, Debug, PartialEq)]
+struct TcpPort {
+    number: u16,
+    /// The position of the port's Service among the claim's holders.
+    holder_index: u16,
+}
+
 impl ClaimPorts {
     pub(super) fn of(claim: &AddressClaim) -> Self {
-        let ports = claim
-            .spec
-            .holders
-            .iter()
-            .zip(0..u16::MAX)
-            .flat_map(|(holder, position)| {
-                let tcp = holder
-                    .ports
-                    .iter()
-                    .filter(|it| it.protocol == ClaimProtocol::Tcp)
-                    .take(MAX_PORTS);
-                tcp.filter_map(move |it| Some((it.port.try_into().ok()?, position)))
-            });
+        let mut ports = Vec::new();
+        for (holder, holder_index) in claim.spec.holders.iter().zip(0..u16::MAX) {
+            let tcp = holder
+                .ports
+                .iter()
+                .filter(|port| port.protocol == ClaimProtocol::Tcp);
+            for port in tcp.take(MAX_PORTS) {
+                if let Ok(number) = port.port.try_into() {
+                    ports.push(TcpPort { number, holder_index });
+                }
+            }
+        }
         Self {
-            ports: ports.collect(),
+            ports: ports.into(),
             has_source_ranges: is_set(&claim.metadata, HAS_SOURCE_RANGES),
             has_session_affinity: is_set(&claim.metadata, HAS_SESSION_AFFINITY),
         }
     }
 
-    /// `slices` are sorted by Service. `None` without a ready pod.
+    /// The ports and pods to check behind `vip`, or `None` without a ready pod. `slices` must be sorted by Service.
     pub(super) fn target(
         &self,
         vip: IpAddr,
@@ -50,23 +55,20 @@ impl ClaimPorts {
         slices: &[&SliceInfo],
     ) -> Option<CheckTarget> {
         let mut target = CheckTarget::default();
-        (target.has_source_ranges, target.has_session_affinity) =
-            (self.has_source_ranges, self.has_session_affinity);
-        for (holder, position) in claim.holders.iter().zip(0..u16::MAX) {
+        target.has_source_ranges = self.has_source_ranges;
+        target.has_session_affinity = self.has_session_affinity;
+        for (holder, holder_index) in claim.holders.iter().zip(0..u16::MAX) {
             let service: Option<&ServiceKey> = Some(&holder.service);
             let first = slices.partition_point(|slice| slice.service() < service);
-            let own = slices
+            let own_slices = slices
                 .iter()
                 .skip(first)
                 .take_while(|slice| slice.service() == service);
-            let pods: Option<Vec<_>> = own.map(|slice| slice.ready_pods(Family::of(vip))).collect();
-            let pods = pods.unwrap_or_default().concat();
-            if !pods.is_empty() {
-                target
-                    .ports
-                    .extend(self.ports.iter().filter(|it| it.1 == position).map(|it| it.0));
-                target.pods.extend(pods);
-            }
+            let own_ports = self.ports.iter().filter(|port| port.holder_index == holder_index);
+            target.add_service(
+                own_ports.map(|port| port.number),
+                own_slices.map(|slice| slice.ready_pods(Family::of(vip))),
+            );
         }
         target.pods.shrink_to_fit();
         (!target.pods.is_empty()).then_some(target)
