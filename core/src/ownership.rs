@@ -1,16 +1,24 @@
 //! Elects one owner per VIP and decides what this node announces, without I/O. `docs/contributing/election.md`
 //! describes the protocol.
 //!
+//! Exactly one node should answer ARP and NDP for a VIP, even without a quorum or the API server. Each owner therefore
+//! gossips a *record* per VIP, with an *epoch* that grows with every change of owner, and the greatest record of a live
+//! speaker wins. For example, n1 owns a VIP at epoch 4 and falls silent. n2 ranks first among the other candidates, and
+//! takes the VIP at epoch 5. When n1 returns, it receives n2's record and stops answering.
+//!
 //! After each `handle_*` call, the driver applies [`Ownership::plan`] if its revision changed, then drains
 //! [`Ownership::poll_effect`], then arms its timer from [`Ownership::poll_timeout`]. This order makes a handover gapless:
 //! the new owner answers before the old one can learn of it.
 //!
-//! [`Ownership`] only connects components. This file routes each input and timer to them, `reconcile` moves each
-//! dirty VIP to its next state, and `status` answers queries. A component imports only from rows below its own:
+//! [`Ownership`] only connects components. This file routes each input and timer to them, and *requeues* the VIPs that
+//! may be affected. `reconcile` then moves each of those to its next state, and `status` answers queries. A component
+//! imports only from rows below its own:
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | `election`, `planner` | Waits, takeover, handover and epochs; the plan for the announcer |
+//! | `transitions` | Taking a VIP, giving it up, and publishing the change |
+//! | `planner` | The plan for the announcer |
+//! | `election` | The rules for waits, takeover, handover and epochs |
 //! | `vip` | The state of each VIP, and which ones are dirty |
 //! | `conflict` | Other hosts that answer for a VIP |
 //! | `candidates` | Which nodes may own a VIP |
@@ -35,6 +43,7 @@ mod sparse;
 mod status;
 mod timers;
 mod timing;
+mod transitions;
 mod vip;
 mod wire;
 
@@ -61,11 +70,13 @@ pub use crate::deprecated::ownership::*;
 use self::candidates::Candidates;
 use self::cluster::state_transfer::StateTransfer;
 use self::cluster::view::ClusterView;
+use self::conflict::checks;
 use self::election::epochs::{self, EpochSync};
-use self::election::handover::{self, Handovers};
+use self::election::handover::Handovers;
 use self::election::isolation::{Contact, Isolation, Verdict};
+use self::election::rebalance;
 use self::election::takeover::Takeovers;
-use self::election::waits::Waits;
+use self::election::waits::{self, Waits};
 pub(crate) use self::election::waits::{LONGEST_WAIT, PAUSE_GRACE, PeerState, STALL_GRACE};
 use self::lifecycle::Lifecycle;
 use self::outbox::Outbox;
@@ -73,7 +84,9 @@ use self::peers::{Liveness, Peers};
 use self::planner::Planner;
 use self::replication::Replicator;
 use self::timers::{Timer, Timers};
+use self::transitions::Transitions;
 use self::vip::Vips;
+use self::vip::owned::Owned;
 use crate::k8s::node::{Boot, NodeName};
 use crate::net::address::Family;
 use crate::net::interface::{IfIndex, MacAddress};
@@ -81,7 +94,6 @@ use crate::placement::cluster_state::ClusterState;
 use crate::placement::eligibility::out_of_service;
 use crate::placement::pods::Pods;
 use crate::placement::protection::Protection;
-use crate::placement::record::Epoch;
 use crate::placement::stance::Stances;
 use crate::placement::table::{Changes, Replica};
 use crate::reason::MoveReason;
@@ -318,8 +330,9 @@ impl Ownership {
     }
 
     /// Replaces the Services that the datapath steers. It takes effect with the next input or timer.
-    pub(crate) fn set_protection(&mut self, protection: Arc<Protection>) {
-        if std::mem::replace(&mut self.cluster.protection, protection) != self.cluster.protection {
+    pub(crate) fn set_protection(&mut self, steering: Arc<Protection>) {
+        let previous = std::mem::replace(&mut self.cluster.steering, steering);
+        if previous != self.cluster.steering {
             self.requeue_waiting();
         }
     }
@@ -379,7 +392,7 @@ impl Ownership {
             self.isolation.note_stall(now);
             self.lifecycle.note_stall(&mut self.timers);
             for vip in self.vips.all_owned().clone() {
-                self.update_plan(vip);
+                self.transitions().update_plan(vip);
             }
             self.reconcile(now);
         }
@@ -401,19 +414,12 @@ impl Ownership {
 
     /// Handles a peer's current state. Call it in every turn, and before the peer is reported down.
     pub(crate) fn handle_peer_state(&mut self, now: Time, node: &NodeName, state: PeerState) {
-        if self.peers.get(node).is_some_and(|peer| peer.left_at().is_some())
-            && Waits::expects_restart(now, state)
-            && !self.is_fully_protected()
-            && self
-                .cluster_state()
-                .nodes
-                .get(self.node())
-                .and_then(out_of_service)
-                .is_some()
-        {
+        let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle);
+        if waits::last_resort_awaits_restart(now, node, state, candidates) {
             self.cluster.substitutes.extend(now, node);
         }
-        if self.waits.set_peer(node, state) && !self.lifecycle.has_left() {
+        let has_changed = self.waits.set_peer(node, state);
+        if has_changed && !self.lifecycle.has_left() {
             self.requeue_waiting();
             self.reconcile(now);
         }
@@ -474,6 +480,21 @@ impl Ownership {
         self.transfer.take_unreadable()
     }
 
+    fn transitions(&mut self) -> Transitions<'_> {
+        Transitions {
+            candidates: Candidates::new(&self.cluster, &self.peers, &self.lifecycle),
+            uses_snapshot: self.transfer.source().is_some(),
+            vips: &mut self.vips,
+            isolation: &mut self.isolation,
+            replicator: &mut self.replicator,
+            planner: &mut self.planner,
+            outbox: &mut self.outbox,
+        }
+    }
+}
+
+// Timers.
+impl Ownership {
     fn deadline(&self, timer: Timer) -> Option<Time> {
         match timer {
             _ if self.lifecycle.has_left() && timer != Timer::Leave => None,
@@ -532,8 +553,13 @@ impl Ownership {
             Timer::EpochDownload => self.epoch_sync.retry(now, timers.timing(), outbox),
             Timer::StateTransfer => self.request_cluster_state(now),
             Timer::Rebalance => {
-                self.handovers
-                    .rebalance(now, &mut self.vips, candidates.owning(true), timers);
+                rebalance::move_one(
+                    now,
+                    &mut self.handovers,
+                    &mut self.vips,
+                    candidates.owning(true),
+                    timers,
+                );
             }
             // The reconciliation that follows every timeout takes the orphans.
             Timer::MissingRecords => {}
@@ -570,7 +596,10 @@ impl Ownership {
         self.transfer.drop_cache();
         self.timers.set(Timer::Purge, now + timing.purge);
     }
+}
 
+// Input from peers and from the LAN.
+impl Ownership {
     /// Registers contact with an instance of a peer. Returns false if its input must be ignored.
     fn admit(&mut self, now: Time, node: &NodeName, boot: Boot) -> bool {
         if !self.peers.accepts(node, boot) {
@@ -598,16 +627,14 @@ impl Ownership {
         };
         let owned = self.vips.all_owned().iter().copied();
         match self.isolation.note_contact(now, &mut self.timers, contact, owned) {
-            Verdict::Republish(vips) => vips.into_iter().for_each(|vip| self.publish_owned(vip)),
+            Verdict::Republish(vips) => {
+                for vip in vips {
+                    self.transitions().publish_owned(vip);
+                }
+            }
             Verdict::Outbid(bids) => {
-                for (vip, epochs) in bids {
-                    let status = self
-                        .cluster_state()
-                        .claims
-                        .get(&vip)
-                        .map_or(0, |claim| claim.status_epoch);
-                    let epoch = Epoch(self.vips.highest_epoch(vip).0.max(status).saturating_add(epochs));
-                    self.raise_epoch(vip, epoch, MoveReason::FloorRaised);
+                for (vip, increase) in bids {
+                    self.transitions().outbid(vip, increase);
                 }
             }
             Verdict::Neutral => {}
@@ -652,9 +679,8 @@ impl Ownership {
             }
             self.evict_if_full(entry.vip);
         }
-        let offers = self.handovers.offers(&self.vips);
-        let void = offers.filter_map(|(vip, offer)| (offer.target == *node).then_some(vip));
-        self.vips.requeue(Vec::from_iter(void));
+        let failed_offers = self.handovers.offered_to(node, &self.vips);
+        self.vips.requeue(failed_offers);
     }
 
     fn on_digest(&mut self, now: Time, from: &NodeName, digest: Digest) {
@@ -676,7 +702,7 @@ impl Ownership {
         }
         self.on_candidates_change(now);
         if is_ready {
-            handover::schedule_rebalance(now, self.cluster.state(), &self.peers, &mut self.timers);
+            rebalance::schedule(now, self.cluster.state(), &self.peers, &mut self.timers);
             let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle);
             self.vips.requeue_owned_if(|vip| candidates.can_be_displaced(vip));
         }
@@ -699,7 +725,7 @@ impl Ownership {
                 .note_peer_entry(from, entry.epoch, entry.standing);
             self.evict_if_full(vip);
             // The dirty queue may be long, and two nodes would answer meanwhile.
-            self.yield_to_winner(vip);
+            self.transitions().yield_to_winner(vip);
         }
     }
 
@@ -716,6 +742,53 @@ impl Ownership {
         }
     }
 
+    /// Handles the end of a round of ARP or NDP probes for an owned VIP.
+    fn on_probe_finished(&mut self, now: Time, vip: IpAddr, link: IfIndex) {
+        let Some(owned) = self.vips.track_owned(vip) else {
+            return;
+        };
+        let Some(silent) = owned
+            .conflicts
+            .end_round(vip, link, self.cluster.state(), &self.peers)
+        else {
+            return;
+        };
+        // The winner of a split brain has stopped answering, so resume every VIP that was yielded to it. If the winner
+        // still announces some of them, those conflicts are detected again.
+        let reactions = self
+            .vips
+            .update_owned(|owned| owned.conflicts.resume(link, &silent));
+        for (vip, reaction) in reactions {
+            self.transitions().react(now, vip, reaction);
+        }
+    }
+
+    /// Handles a peer's report that its request for one of this node's VIPs got no reply, or one from another host.
+    fn on_failed_check(&mut self, now: Time, from: &NodeName, checked: Checked) {
+        let Checked { vip, answered_by, .. } = checked;
+        let Some(owned) = self.vips.owned(vip) else {
+            return;
+        };
+        if owned.term.epoch != checked.epoch || owned.answering().is_empty() {
+            return;
+        }
+        let reason = checks::classify(&checked, &self.peers);
+        self.vips.requeue([vip]);
+        self.update_conflicts(now, vip, |conflicts, context| {
+            conflicts.note_failed_check(context, &checked)
+        });
+        self.outbox.report(Effect::Unconfirmed {
+            vip,
+            by: from.clone(),
+            answered_by,
+            reason,
+        });
+    }
+}
+
+// Changes of the cluster state and of the candidates.
+impl Ownership {
+    /// Updates the set of speakers whose presence keeps excluded and drained nodes from owning VIPs.
     fn update_substitutes(&mut self, now: Time) {
         let ready = self
             .speakers()
@@ -757,7 +830,7 @@ impl Ownership {
         self.vips
             .requeue(changed.map(|(vip, _)| vip).chain(deleted).copied());
         if old.rebalanced != new.rebalanced {
-            handover::schedule_rebalance(now, new, &self.peers, &mut self.timers);
+            rebalance::schedule(now, new, &self.peers, &mut self.timers);
         }
         self.transfer.invalidate_cache();
         self.update_substitutes(now);
@@ -782,6 +855,96 @@ impl Ownership {
             self.vips.requeue(Vec::from_iter(deleted.map(|(vip, _)| *vip)));
         }
         self.replicator.set_profile(profile);
+    }
+}
+
+// The end of startup, of a stall, of an isolation, and of this speaker.
+impl Ownership {
+    /// Ends the wait after startup, a stall or an isolation before its timer does, if all peers have reported.
+    fn finish_syncing(&mut self, now: Time) {
+        if !self.is_synced() && self.cluster_state().complete {
+            self.lifecycle.await_peers(now, &self.peers, &mut self.timers);
+            if self.awaited().is_empty() && !self.is_listing_for_first_election() {
+                self.finish_startup(now);
+            }
+        }
+        if self.lifecycle.can_resume(&self.peers) {
+            self.resume();
+        }
+        if self
+            .isolation
+            .has_all_records(now, self.cluster_state(), &self.peers, self.timers.timing())
+        {
+            self.end_rejoin_phase(now, true);
+        }
+    }
+
+    /// Whether no claim has had an owner yet, and this speaker is still listing the pods. It then prolongs its startup:
+    /// it takes no VIP before it knows the pods, and peers leave it its share only while it is syncing.
+    fn is_listing_for_first_election(&self) -> bool {
+        let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle);
+        let claims = &self.cluster_state().claims;
+        candidates.is_listing_pods()
+            && !claims.is_empty()
+            && claims.values().all(|claim| claim.status_epoch == 0)
+    }
+
+    fn finish_startup(&mut self, now: Time) {
+        self.lifecycle.finish_startup(now, &mut self.timers);
+        self.epoch_sync.reset([]);
+        self.on_candidates_change(now);
+        self.update_profile();
+        self.vips.note_synced(self.cluster.state());
+    }
+
+    /// Ends the recovery from a stall.
+    fn resume(&mut self) {
+        self.lifecycle.resume(&mut self.timers);
+        self.transitions().resume_announcing();
+        self.vips.requeue_owned();
+    }
+
+    /// Advances the recovery from an isolation. See [`Isolation::end_phase`].
+    fn end_rejoin_phase(&mut self, now: Time, has_all_records: bool) {
+        for vip in self.isolation.end_phase(now, has_all_records, &mut self.timers) {
+            self.transitions().publish_owned(vip);
+        }
+        self.vips.requeue_owned();
+        self.vips.requeue(self.vips.all_orphans().clone());
+    }
+
+    /// Releases the VIPs that the peers will leave to this node's next speaker. Call it before the drain starts.
+    fn release_for_restart(&mut self) {
+        for vip in self.vips.all_owned().clone() {
+            let is_offered = self.vips.owned(vip).and_then(Owned::offer).is_some();
+            let candidates = self.candidates(vip);
+            if !is_offered
+                && self.waits.keeps_across_restart(vip, candidates)
+                && candidates.local_interfaces(vip).is_ok()
+            {
+                self.transitions().release(vip, MoveReason::Leave);
+            }
+        }
+    }
+
+    /// Ends the drain, and releases the VIPs that have not moved.
+    fn leave(&mut self, now: Time) {
+        self.lifecycle.finish_drain(&self.peers);
+        // Peers may already have taken some of the remaining VIPs.
+        self.reconcile_all(now);
+        for vip in self.vips.all_owned().clone() {
+            self.transitions().release(vip, MoveReason::Leave);
+        }
+        self.reconcile_all(now);
+        // The final records go out before `Leave`.
+        self.replicator.flush(now, &mut self.outbox);
+        self.send_leave(now);
+    }
+
+    fn send_leave(&mut self, now: Time) {
+        let table = self.replicator.table().version();
+        self.lifecycle
+            .send_leave(now, table, &mut self.timers, &mut self.outbox);
     }
 }
 

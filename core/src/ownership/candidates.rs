@@ -27,6 +27,9 @@ use crate::reason::Withheld;
 use crate::time::Time;
 use crate::util::small::SmallSet;
 
+/// The smallest difference in load that rebalancing acts on. At a difference of one, a move would only swap the loads.
+pub(crate) const MIN_IMBALANCE: usize = 2;
+
 /// Read-only queries about candidates.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidates<'a> {
@@ -94,6 +97,12 @@ impl<'a> Candidates<'a> {
         self.peers.local()
     }
 
+    /// Whether this speaker is recovering from a stall.
+    pub(crate) const fn is_resuming(self) -> bool {
+        self.lifecycle.is_resuming()
+    }
+
+    /// Whether this speaker is exiting. This is unrelated to a drained Node.
     pub(crate) const fn is_draining(self) -> bool {
         self.lifecycle.is_exiting()
     }
@@ -117,9 +126,24 @@ impl<'a> Candidates<'a> {
     }
 
     /// Whether a VIP can move without breaking connections, because the datapath steers it.
-    pub(crate) fn is_protected(self, vip: IpAddr) -> bool {
+    pub(crate) fn is_steered(self, vip: IpAddr) -> bool {
         let claim = self.cluster_state().claims.get(&vip);
-        claim.is_some_and(|claim| self.view.protection.covers(vip, claim))
+        claim.is_some_and(|claim| self.view.steering.steers_vip(vip, claim))
+    }
+
+    /// Whether the datapath steers every Service.
+    pub(crate) fn is_fully_steered(self) -> bool {
+        self.view.steering.steers_all()
+    }
+
+    /// Whether this speaker lacks a current list of pods although its other watches work, as just after its start.
+    pub(crate) fn is_listing_pods(self) -> bool {
+        self.pods().is_outdated() && !self.cluster_state().is_outdated
+    }
+
+    /// Whether this speaker knows the current owners: it is neither starting nor recovering from a stall.
+    pub(crate) const fn knows_owners(self) -> bool {
+        self.lifecycle.is_current()
     }
 
     /// Whether a VIP [depends on](Pods::depends_on) a node that the configuration allows, and likes no less than the
@@ -203,7 +227,7 @@ impl<'a> Candidates<'a> {
             self.peers
                 .get(node)
                 .is_some_and(|peer| peer.accepts_rebalancing(now))
-                && load.of(node) + 2 <= load.of(self.local())
+                && load.of(node) + MIN_IMBALANCE <= load.of(self.local())
                 && self.priority(vip, node) >= own
         });
         nodes

@@ -124,11 +124,18 @@ impl Lifecycle {
     /// Restarts the cold start wait because of unreadable gossip. This is limited to ten minutes: the senders may be
     /// waiting for the same reason, or be spoofed.
     pub(crate) fn extend_startup(&mut self, now: Time, timers: &mut Timers) {
-        let (startup, timing) = (&mut self.startup, timers.timing());
-        if now < *startup.extensible_until.get_or_insert(now + timing.estranged) {
-            startup.cold_deadline = startup.cold_deadline.map(|_| now + timing.cold_start);
-            timers.set(Timer::Startup, startup.deadline());
+        let startup = &mut self.startup;
+        let timing = timers.timing();
+        let limit = *startup
+            .extensible_until
+            .get_or_insert(now + timing.unreadable_gossip_wait());
+        if limit <= now {
+            return;
         }
+        if let Some(deadline) = &mut startup.cold_deadline {
+            *deadline = now + timing.cold_start;
+        }
+        timers.set(Timer::Startup, startup.deadline());
     }
 
     pub(crate) fn resync(&mut self, timers: &mut Timers) {

@@ -155,6 +155,11 @@ impl Peers {
         *node == self.local || self.get(node).is_some_and(Peer::is_live)
     }
 
+    /// Whether a node is a live peer in stage `Ready`.
+    pub(crate) fn is_ready(&self, node: &NodeName) -> bool {
+        self.ready().any(|(name, _)| name == node)
+    }
+
     pub(crate) fn is_alone(&self) -> bool {
         self.live().next().is_none()
     }

@@ -7,9 +7,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::candidates::Candidates;
+use super::election::isolation::Isolation;
 use super::outbox::Outbox;
 use super::peers::Peers;
 use super::vip::Vips;
+use super::vip::history::History;
 use super::vip::owned::Owned;
 use super::wire::message::{Message, fill_message};
 use crate::k8s::node::NodeName;
@@ -56,8 +59,67 @@ impl Planner {
         owned.trigger.is_in_demand = self.is_in_demand(vip);
     }
 
-    /// Updates a VIP's announcement, probe and yielded links. Returns whether any of them changed.
-    pub(crate) fn update(&mut self, vip: IpAddr, owned: Option<&Owned>) -> bool {
+    /// Brings a VIP's part of the plan up to date. If this node has stopped announcing the VIP, the plan says why.
+    pub(crate) fn update(
+        &mut self,
+        vip: IpAddr,
+        vips: &Vips,
+        isolation: &Isolation,
+        candidates: Candidates<'_>,
+    ) {
+        let silenced = self.plan.silenced.get(&vip);
+        let was_announced = silenced.is_some() || self.plan.announcements.contains_key(&vip);
+        let is_reason_stale = silenced == Some(&Withheld::NotSynced) && !candidates.is_resuming();
+        let must_be_silent = candidates.is_resuming() || isolation.is_withheld(vip);
+        let owned = if must_be_silent { None } else { vips.owned(vip) };
+        let has_changed = self.update_entries(vip, owned);
+        if was_announced && (has_changed || is_reason_stale) {
+            let reason = self.withheld(vip, vips, isolation, candidates);
+            self.set_silenced(vip, reason);
+        }
+    }
+
+    /// Why this node does not announce a VIP; `None` if it does, or if there is no claim.
+    pub(crate) fn withheld(
+        &self,
+        vip: IpAddr,
+        vips: &Vips,
+        isolation: &Isolation,
+        candidates: Candidates<'_>,
+    ) -> Option<Withheld> {
+        let claim = candidates.cluster_state().claims.get(&vip)?;
+        if self.plan.announcements.contains_key(&vip) {
+            return None;
+        }
+        if !candidates.knows_owners() || isolation.is_withheld(vip) {
+            return Some(Withheld::NotSynced);
+        }
+        if let Err(withheld) = candidates.owning(vips.is_owned(vip)).local_interfaces(vip) {
+            return Some(withheld);
+        }
+        if let Some(owned) = vips.owned(vip) {
+            if owned.conflicts.is_probing() {
+                return match owned.conflicts.host() {
+                    Some(_) => Some(Withheld::InUse),
+                    None => Some(Withheld::Probing),
+                };
+            }
+            if owned.is_suppressed() {
+                return Some(Withheld::OwnerUnheard);
+            }
+        }
+        if vips.history(vip).and_then(History::owner).is_some() {
+            return Some(Withheld::OtherOwner);
+        }
+        if vips.is_deleted(vip, claim) {
+            return Some(Withheld::ViewOutdated);
+        }
+        Some(Withheld::Waiting)
+    }
+
+    /// Updates a VIP's announcement, its conflict probe (the plan's `trials`), and the links that it has yielded in a
+    /// split brain. Returns whether any of them changed.
+    fn update_entries(&mut self, vip: IpAddr, owned: Option<&Owned>) -> bool {
         let announcement = owned
             .map(|owned| Announcement {
                 interfaces: owned.answering(),

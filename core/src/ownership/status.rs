@@ -181,7 +181,7 @@ impl Ownership {
 
     /// Whether the datapath steers every Service.
     pub(crate) fn is_fully_protected(&self) -> bool {
-        self.cluster.protection.is_complete()
+        self.cluster.steering.steers_all()
     }
 
     pub(crate) fn has_stance(&self, vip: IpAddr) -> bool {
@@ -295,7 +295,9 @@ impl Ownership {
             owner: owner.map(|owner| owner.node.clone()),
             epoch: owner.map_or(0, |owner| owner.epoch.0),
             floor: history.map_or(0, |history| history.highest_epoch().0),
-            withheld: self.withheld(vip),
+            withheld: self
+                .planner
+                .withheld(vip, &self.vips, &self.isolation, self.candidates(vip)),
         }
     }
 
@@ -306,32 +308,54 @@ impl Ownership {
         if let Some(owned) = self.vips.owned(vip) {
             return self.owner_status(vip, owned);
         }
-        let (named, history, local) = (named?, self.vips.history(vip), self.peers.local());
+        let named = named?;
+        let history = self.vips.history(vip);
         if !self.is_synced() || history.and_then(History::owner).is_some() {
             return None;
         }
-        let is_abandoned = history.is_none_or(History::is_abandoned) && !self.waits().contains_key(&vip);
-        let must_clear = if named.node == *local {
-            let entry = self.replicator.table().get(vip);
-            // A speaker that starts during this one's restart learns from the status whom to wait for.
-            let is_kept = match self.lifecycle.is_exiting() {
-                true => self.waits.keeps(vip, self.candidates(vip)),
-                false => {
-                    self.vips.orphan(vip).is_some() && self.candidates(vip).local_interfaces(vip).is_ok()
-                }
-            };
-            !is_kept && (is_abandoned || entry.is_some_and(|entry| entry.standing.is_released()))
+        let must_clear = if named.node == *self.peers.local() {
+            self.must_clear_own_name(vip)
         } else {
-            is_abandoned && !self.is_live(&named.node) && self.peers.live_names().all(|node| local < node)
+            self.must_clear_dead_owner(vip, &named.node)
         };
-        must_clear.then(|| DesiredStatus::Clear {
-            epoch: named.epoch.max(self.vips.highest_epoch(vip).0),
+        if !must_clear {
+            return None;
+        }
+        let reason = match history.and_then(History::last_loss) {
+            Some(loss) if loss.epoch.0 >= named.epoch => loss.reason,
             // An owner that this node has never heard counts as down.
-            reason: history
-                .and_then(History::last_loss)
-                .filter(|loss| loss.epoch.0 >= named.epoch)
-                .map_or(MoveReason::NodeDown, |loss| loss.reason),
-        })
+            _ => MoveReason::NodeDown,
+        };
+        let epoch = named.epoch.max(self.vips.highest_epoch(vip).0);
+        Some(DesiredStatus::Clear { epoch, reason })
+    }
+
+    /// Whether this node should remove its own name from the status of an unowned VIP.
+    fn must_clear_own_name(&self, vip: IpAddr) -> bool {
+        let expects_vip_back = if self.lifecycle.is_exiting() {
+            // A speaker that starts during this one's restart learns from the status which node to wait for.
+            self.waits.keeps_across_restart(vip, self.candidates(vip))
+        } else {
+            self.vips.orphan(vip).is_some() && self.candidates(vip).local_interfaces(vip).is_ok()
+        };
+        if expects_vip_back {
+            return false;
+        }
+        let entry = self.replicator.table().get(vip);
+        self.is_abandoned(vip) || entry.is_some_and(|entry| entry.standing.is_released())
+    }
+
+    /// Whether this node should remove a peer's name from the status. Only the live speaker with the lowest name does.
+    fn must_clear_dead_owner(&self, vip: IpAddr, named: &NodeName) -> bool {
+        if !self.is_abandoned(vip) || self.is_live(named) {
+            return false;
+        }
+        self.peers.live_names().all(|node| self.peers.local() < node)
+    }
+
+    /// Whether a VIP has been unowned for long enough to clear its status, and does not wait for its former owner.
+    fn is_abandoned(&self, vip: IpAddr) -> bool {
+        self.vips.history(vip).is_none_or(History::is_abandoned) && !self.waits.is_waiting(vip)
     }
 
     fn owner_status(&self, vip: IpAddr, owned: &Owned) -> Option<DesiredStatus> {
@@ -352,35 +376,6 @@ impl Ownership {
             // The host may since have turned out to be a peer.
             stranger: host.filter(|mac| self.peers.with_mac(*mac).is_none()),
         })
-    }
-
-    /// See [`VipView::withheld`].
-    pub(super) fn withheld(&self, vip: IpAddr) -> Option<Withheld> {
-        let claim = self.cluster_state().claims.get(&vip)?;
-        if self.plan().announcements.contains_key(&vip) {
-            return None;
-        }
-        let owned = self.vips.owned(vip);
-        Some(
-            if !self.lifecycle.is_current() || self.isolation.is_withheld(vip) {
-                Withheld::NotSynced
-            } else if let Err(withheld) = self.candidates(vip).local_interfaces(vip) {
-                withheld
-            } else if let Some(owned) = owned.filter(|owned| owned.conflicts.is_probing()) {
-                owned
-                    .conflicts
-                    .host()
-                    .map_or(Withheld::Probing, |_| Withheld::InUse)
-            } else if owned.is_some_and(Owned::is_suppressed) {
-                Withheld::OwnerUnheard
-            } else if self.vips.history(vip).and_then(History::owner).is_some() {
-                Withheld::OtherOwner
-            } else if self.vips.is_deleted(vip, claim) {
-                Withheld::ViewOutdated
-            } else {
-                Withheld::Waiting
-            },
-        )
     }
 
     /// The greatest record of any live speaker.

@@ -61,6 +61,15 @@ pub struct Timing {
 }
 
 impl Timing {
+    /// How long a move counts as recent. This is a clearer name for the released field `restless`.
+    pub(super) const fn move_memory(&self) -> Duration {
+        self.restless
+    }
+
+    /// The longest startup wait while gossip cannot be decrypted. This is a clearer name for the released field `estranged`.
+    pub(super) const fn unreadable_gossip_wait(&self) -> Duration {
+        self.estranged
+    }
     /// The time to get a digest from a peer if two requests are lost.
     pub(super) fn digest_timeout(&self) -> Duration {
         self.ask * 2 + self.resend

@@ -171,7 +171,8 @@ impl Vips {
     pub(crate) fn set_winner(
         &mut self,
         now: Time,
-        (vip, claim): (IpAddr, Option<&ClaimInfo>),
+        vip: IpAddr,
+        claim: Option<&ClaimInfo>,
         winner: Option<Record>,
         timers: &mut Timers,
     ) {

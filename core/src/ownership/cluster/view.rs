@@ -39,7 +39,7 @@ pub(crate) struct ClusterView {
     unstable_until: BTreeMap<NodeName, Time>,
     segments: OnceLock<BTreeSet<IfIndex>>,
     pub(crate) pods: PodView,
-    pub(crate) protection: Arc<Protection>,
+    pub(crate) steering: Arc<Protection>,
     pub(crate) substitutes: Substitutes,
     pub(crate) stances: Stances,
     /// The links, of this node and its peers, that have a carrier but do not reach their network.
@@ -62,7 +62,7 @@ impl ClusterView {
             unstable_until: BTreeMap::new(),
             segments: OnceLock::new(),
             pods: PodView::default(),
-            protection: Arc::default(),
+            steering: Arc::default(),
             substitutes: Substitutes::default(),
             stances: Stances::new(),
             cut_off: BTreeSet::new(),

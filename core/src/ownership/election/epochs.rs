@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use crate::k8s::node::NodeName;
 use crate::ownership::candidates::Candidates;
@@ -12,7 +13,10 @@ use crate::ownership::outbox::Outbox;
 use crate::ownership::timers::{Timer, Timers};
 use crate::ownership::timing::Timing;
 use crate::ownership::vip::Vips;
+use crate::ownership::vip::history::History;
+use crate::ownership::vip::owned::Owned;
 use crate::ownership::wire::message::{EpochsPage, HighestEpoch, Message, Rest, fill_message};
+use crate::placement::cluster_state::ClaimInfo;
 use crate::placement::record::{Epoch, Record};
 use crate::placement::table::Table;
 use crate::time::Time;
@@ -178,37 +182,47 @@ pub(crate) fn serve(
     }
 }
 
-/// The current and the new epoch of an owned VIP, if it is time to exceed a peer's or the claim's epoch.
-///
-/// The status counts only after 1 s, because the record behind it may still arrive by gossip. An owner that appears to
-/// be isolated waits a minute: it would outbid its successor and take the VIP back when it reconnects.
-pub(crate) fn due_raise(
+/// Returns the new epoch of an owned VIP, if it is time to exceed a higher one from gossip or the claim's status.
+/// Updates the VIP's backoff, and requeues the VIP if a raise is due later.
+pub(crate) fn poll_raise(
     now: Time,
     vip: IpAddr,
-    vips: &mut Vips,
+    owned: &mut Owned,
+    history: &History,
     candidates: Candidates<'_>,
     timers: &mut Timers,
-) -> Option<(Epoch, Epoch)> {
-    let (cluster, peers) = (candidates.cluster_state(), candidates.peers());
-    let (owned, history) = vips.owned_with_history(vip)?;
-    let (claim, epoch) = (cluster.claims.get(&vip)?, owned.term.epoch);
-    // The winner of a split brain may write any status.
-    let is_outbid = !owned.is_suppressed() && owned.is_outbid(claim, peers);
-    let named = claim.status_owner.as_ref().filter(|node| *node != peers.local());
-    let delay = match named.is_some_and(|node| cluster.is_ready(node)) && peers.is_alone() {
-        true => timers.timing().cut_off,
-        false => timers.timing().raise,
-    };
+) -> Option<Epoch> {
+    let claim = candidates.cluster_state().claims.get(&vip)?;
+    let mut to_exceed = None;
+    if owned.term.epoch < history.highest_epoch() {
+        to_exceed = Some(history.highest_epoch());
+    }
+    // The loser of a split brain ignores the status, which belongs to the winner.
+    let is_outbid = !owned.is_suppressed() && owned.is_outbid(claim, candidates.peers());
     owned.raise_backoff.update(|backoff| {
-        let status = backoff
-            .track_outbid(now, is_outbid)
-            .filter(|since| timers.passed_or_requeue(now, *since + delay, vip))
-            .map(|_| Epoch(claim.status_epoch));
-        let highest = Some(history.highest_epoch())
-            .filter(|highest| epoch < *highest)
-            .max(status)?;
-        backoff
-            .try_raise(now, vip, timers)
-            .then_some((epoch, highest.next()))
+        if let Some(since) = backoff.track_outbid(now, is_outbid) {
+            let counts_at = since + status_delay(claim, candidates, timers.timing());
+            if timers.passed_or_requeue(now, counts_at, vip) {
+                to_exceed = to_exceed.max(Some(Epoch(claim.status_epoch)));
+            }
+        }
+        let highest = to_exceed?;
+        let is_allowed = backoff.try_raise(now, vip, timers);
+        is_allowed.then_some(highest.next())
     })
+}
+
+/// How long an owner ignores a claim status that outbids it.
+///
+/// The usual delay is 1 s, because the record behind the status may still arrive by gossip. An owner that appears to be
+/// isolated waits a minute: it would outbid its successor, and take the VIP back when it reconnects.
+fn status_delay(claim: &ClaimInfo, candidates: Candidates<'_>, timing: &Timing) -> Duration {
+    if let Some(successor) = &claim.status_owner
+        && successor != candidates.local()
+        && candidates.cluster_state().is_ready(successor)
+        && candidates.peers().is_alone()
+    {
+        return timing.cut_off;
+    }
+    timing.raise
 }

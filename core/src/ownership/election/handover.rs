@@ -1,11 +1,15 @@
-//! Planned moves, make before break: the owner offers a VIP and keeps answering until the target publishes a record.
+//! Moves a VIP between two live nodes without a gap: the owner offers it, and keeps answering until the *target*
+//! publishes its own record.
 //!
-//! A VIP moves if its owner is no longer a candidate, if another candidate is preferred or has its pods, or to rebalance
-//! its pool. Rebalancing happens only on request, and never takes a VIP away from its pods.
+//! For example, n1 owns a VIP at epoch 4 and is drained. It offers the VIP to n2 at epoch 5. n2 starts answering and
+//! publishes its record, and n1 stops when that arrives. If n2 refuses, or is silent for 150 ms, n1 *voids* the offer: it
+//! raises its own epoch to 6, which beats a late acceptance. Then it tries n3.
 //!
-//! A failed offer is voided, which takes the VIP back from a target that accepted late. A move that the user requested
-//! has no other target to try, so its offer stays open long enough for a busy node. Any offer expires only on a timer,
-//! after the driver has read its sockets.
+//! A move is *necessary* if the owner is no longer a candidate ([`Handovers::evacuate`]). If no target accepts, the VIP is
+//! released. The moves that `waits::owned` and `rebalance` ask for are *optional*: if no target accepts, the VIP stays.
+//!
+//! The owner's steps are [`Handovers::set_wanted`], [`choose_target`], [`Handovers::start`], [`Handovers::send_offers`]
+//! and possibly [`note_failure`]. The target's only step is [`Handovers::answer`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,29 +23,26 @@ use crate::ownership::peers::Peers;
 use crate::ownership::timers::{Timer, Timers};
 use crate::ownership::timing::Timing;
 use crate::ownership::vip::Vips;
-use crate::ownership::vip::history::History;
 use crate::ownership::vip::owned::{Handover, Owned, PendingOffer};
 use crate::ownership::wire::message::{Message, OFFERS_PER_MESSAGE, Offer};
 use crate::placement::cluster_state::ClusterState;
 use crate::placement::rank::Load;
-use crate::placement::record::Epoch;
+use crate::placement::record::{Epoch, Record};
 use crate::reason::{MoveReason, Withheld};
 use crate::time::Time;
 
-/// Targets to try before releasing the VIP. Each failure costs two epochs, and this many suggest that the owner's view
-/// is wrong.
+/// How many targets a necessary move tries before the VIP is released. Each failure costs two epochs, and three
+/// failures suggest that the owner's view is wrong.
 const MAX_TARGETS: usize = 3;
 /// How long the offer of a requested move stays open. Membership marks a silent target down sooner.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time between a node's rebalancing moves, so that peers learn of each and switches are not flooded.
-const REBALANCE_INTERVAL: Duration = Duration::from_millis(500);
-/// The time between scans of the owned VIPs while none can move.
-const REBALANCE_IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The work queues for handovers. Each VIP's [`Handover`] is authoritative, and outdated queue entries are skipped.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Handovers {
+    /// The VIPs that need a target.
     queued: BTreeSet<IpAddr>,
+    /// The VIPs with a pending offer.
     offered: BTreeSet<IpAddr>,
     /// See [`Speaker::trust_requested_moves`](crate::speaker::Speaker::trust_requested_moves).
     trusts_requests: bool,
@@ -52,9 +53,19 @@ pub(crate) struct Handovers {
 pub(crate) enum Recovery {
     /// Void a late acceptance with this epoch. If the VIP must still move, the next target is tried.
     Raise(Epoch),
-    /// The owner has no interface for the VIP and may be isolated. Raising its epoch would only force a successor to
-    /// raise its own.
+    /// Release the VIP, because the owner has no interface for it and may be isolated. Raising the epoch would only force
+    /// a successor to raise its own.
     Release(MoveReason),
+}
+
+/// A target's response to an offer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    /// Take the VIP if this node is a candidate, and refuse otherwise.
+    AcceptIfCandidate,
+    Refuse,
+    /// Send nothing. This node's view may catch up while the owner retransmits the offer.
+    Ignore,
 }
 
 impl Handovers {
@@ -62,39 +73,78 @@ impl Handovers {
         self.trusts_requests = true;
     }
 
-    /// Whether the reason for an offer also holds in this node's view.
-    pub(crate) fn is_justified(
+    /// Decides how this node responds to a peer's offer. `winner` is the VIP's greatest live record.
+    pub(crate) fn answer(
         &self,
         offer: &Offer,
         from: &NodeName,
+        winner: Option<&Record>,
         vips: &Vips,
-        view: Candidates<'_>,
-    ) -> bool {
+        candidates: Candidates<'_>,
+    ) -> Answer {
+        let has_accepted = vips
+            .owned(offer.vip)
+            .is_some_and(|owned| owned.term.epoch == offer.epoch);
+        if has_accepted {
+            return Answer::Ignore;
+        }
+        // An offer that was delayed by a partition can arrive after a third node has taken over.
+        if winner.is_some_and(|winner| winner.node != *from && winner.node != *candidates.local()) {
+            return Answer::Ignore;
+        }
+        if !self.is_justified(offer, from, vips, candidates) {
+            return Answer::Ignore;
+        }
+        let is_superseded = offer.epoch <= vips.highest_epoch(offer.vip);
+        if is_superseded || !candidates.knows_owners() {
+            return Answer::Refuse;
+        }
+        Answer::AcceptIfCandidate
+    }
+
+    /// Whether the reason for an optional move also holds in this node's view. A necessary move is always justified.
+    fn is_justified(&self, offer: &Offer, from: &NodeName, vips: &Vips, candidates: Candidates<'_>) -> bool {
+        let vip = offer.vip;
+        let local = candidates.local();
         match offer.reason {
             MoveReason::Requested if self.trusts_requests => true,
-            MoveReason::Preferred => view.priority(offer.vip, view.local()) > view.priority(offer.vip, from),
-            MoveReason::Requested => {
-                view.preference(offer.vip, view.local()) > view.preference(offer.vip, from)
-            }
+            MoveReason::Requested => candidates.preference(vip, local) > candidates.preference(vip, from),
+            MoveReason::Preferred => candidates.priority(vip, local) > candidates.priority(vip, from),
             MoveReason::Rebalanced => {
-                let own = vips.all_owned().len();
-                own < view.peers().load(own).of(from)
+                let own_load = vips.all_owned().len();
+                own_load < candidates.peers().load(own_load).of(from)
             }
             _ => true,
         }
     }
 
+    /// This node's pending offers.
     pub(crate) fn offers<'a>(&'a self, vips: &'a Vips) -> impl Iterator<Item = (IpAddr, &'a PendingOffer)> {
-        self.offered
-            .iter()
-            .filter_map(|vip| Some((*vip, vips.owned(*vip)?.offer()?)))
+        self.offered.iter().filter_map(|&vip| {
+            let offer = vips.owned(vip).and_then(Owned::offer)?;
+            Some((vip, offer))
+        })
+    }
+
+    /// The VIPs that are on offer to a node.
+    pub(crate) fn offered_to(&self, node: &NodeName, vips: &Vips) -> Vec<IpAddr> {
+        self.offers(vips)
+            .filter(|(_, offer)| offer.target == *node)
+            .map(|(vip, _)| vip)
+            .collect()
     }
 
     /// Queues a move or, with `None`, cancels a queued one. A pending offer is not affected.
     pub(crate) fn set_wanted(&mut self, vip: IpAddr, owned: &mut Owned, reason: Option<MoveReason>) {
-        if owned.offer().is_none() {
-            owned.handover = reason.map_or(Handover::None, Handover::Queued);
-            self.queued.extend(reason.map(|_| vip));
+        if owned.offer().is_some() {
+            return;
+        }
+        match reason {
+            Some(reason) => {
+                owned.handover = Handover::Queued(reason);
+                self.queued.insert(vip);
+            }
+            None => owned.handover = Handover::None,
         }
     }
 
@@ -110,6 +160,7 @@ impl Handovers {
             .interfaces
             .retain(|index| cluster.interfaces.iter().any(|link| link.index == *index));
         let reason = match cause {
+            // An invalid selector rules out every node, so the owner keeps the VIP while it can answer.
             Withheld::InvalidSelector if !owned.interfaces.is_empty() => return,
             Withheld::Draining => MoveReason::Leave,
             Withheld::NodeExcluded | Withheld::NodeDrained => MoveReason::Drain,
@@ -119,20 +170,18 @@ impl Handovers {
         self.set_wanted(vip, owned, Some(reason));
     }
 
-    /// Empties the queue.
+    /// Empties the queue, and returns the moves that are still wanted.
     pub(crate) fn take_queued(&mut self, vips: &mut Vips) -> Vec<(IpAddr, MoveReason)> {
-        let take = |vip| {
-            let handover = &mut vips.owned_mut(vip)?.handover;
-            let Handover::Queued(reason) = *handover else {
-                return None;
-            };
-            *handover = Handover::None;
-            Some((vip, reason))
-        };
-        std::mem::take(&mut self.queued)
-            .into_iter()
-            .filter_map(take)
-            .collect()
+        let mut wanted = Vec::new();
+        for vip in std::mem::take(&mut self.queued) {
+            if let Some(owned) = vips.owned_mut(vip)
+                && let Handover::Queued(reason) = owned.handover
+            {
+                owned.handover = Handover::None;
+                wanted.push((vip, reason));
+            }
+        }
+        wanted
     }
 
     /// The load of each speaker, including the VIPs that are on offer to it.
@@ -144,6 +193,7 @@ impl Handovers {
         load
     }
 
+    /// Makes an offer pending. The next [`Self::send_offers`] sends it.
     pub(crate) fn start(&mut self, vip: IpAddr, owned: &mut Owned, offer: PendingOffer, timers: &mut Timers) {
         timers.requeue_at(offer.deadline, vip);
         owned.handover = Handover::Offered(Box::new(offer));
@@ -158,26 +208,26 @@ impl Handovers {
         timers: &mut Timers,
         outbox: &mut Outbox,
     ) {
+        self.offered
+            .retain(|vip| vips.owned(*vip).and_then(Owned::offer).is_some());
         let mut by_target: BTreeMap<NodeName, Vec<Offer>> = BTreeMap::new();
-        self.offered.retain(|&vip| {
-            let Some(Handover::Offered(pending)) = vips.owned_mut(vip).map(|owned| &mut owned.handover)
-            else {
-                return false;
-            };
-            if pending.send_at <= now {
-                let timing = timers.timing();
-                // A target that is this late is busy, and more copies would add to its backlog.
-                let is_late = pending.since + timing.offer <= now;
-                pending.send_at = now + if is_late { timing.offer } else { timing.resend };
-                let PendingOffer { epoch, reason, .. } = **pending;
-                // After a stall, the reason for an expired offer may be gone.
+        for &vip in &self.offered {
+            if let Some(owned) = vips.owned_mut(vip)
+                && let Handover::Offered(pending) = &mut owned.handover
+                && pending.send_at <= now
+            {
+                pending.send_at = now + resend_interval(now, pending, timers.timing());
+                // After a stall, an offer can be overdue. It is not sent, because its reason may be gone.
                 if now <= pending.deadline {
-                    let offers = by_target.entry(pending.target.clone()).or_default();
-                    offers.push(Offer { vip, epoch, reason });
+                    let offer = Offer {
+                        vip,
+                        epoch: pending.epoch,
+                        reason: pending.reason,
+                    };
+                    by_target.entry(pending.target.clone()).or_default().push(offer);
                 }
             }
-            true
-        });
+        }
         timers.set(
             Timer::Offers,
             self.offers(vips).map(|(_, offer)| offer.send_at).min(),
@@ -188,55 +238,23 @@ impl Handovers {
             }
         }
     }
-
-    /// Queues one VIP if a candidate for it owns at least two fewer than this node.
-    pub(crate) fn rebalance(
-        &mut self,
-        now: Time,
-        vips: &mut Vips,
-        candidates: Candidates<'_>,
-        timers: &mut Timers,
-    ) {
-        timers.set(Timer::Rebalance, now + REBALANCE_INTERVAL);
-        let (cluster, peers, timing) = (candidates.cluster_state(), candidates.peers(), timers.timing());
-        let own = vips.all_owned().len();
-        let load = peers.load(own);
-        // A peer whose records are missing would appear to own nothing.
-        if candidates.is_draining()
-            || self.offers(vips).next().is_some()
-            || peers.awaits_records_until(now, timing).is_some()
-            || peers.live().any(|(_, peer)| now < peer.recovered_at())
-            || !peers.live_names().any(|node| load.of(node) + 2 <= own)
-        {
-            return;
-        }
-        let movable = vips.all_owned().iter().copied().find(|&vip| {
-            let (claim, moves) = (cluster.claims.get(&vip), vips.history(vip).map(History::moves));
-            claim.is_some_and(|claim| cluster.rebalanced.contains(&claim.pool))
-                && moves.is_none_or(|moves| moves.blocked_until(timing) <= now)
-                && !candidates.less_loaded(now, vip, &load).is_empty()
-        });
-        match movable.and_then(|vip| Some((vip, vips.owned_mut(vip)?))) {
-            Some((vip, owned)) => self.set_wanted(vip, owned, Some(MoveReason::Rebalanced)),
-            None => timers.set(Timer::Rebalance, now + REBALANCE_IDLE_INTERVAL),
-        }
-    }
 }
 
-/// Schedules rebalancing if any pool requests it, and stops it otherwise.
-pub(crate) fn schedule_rebalance(now: Time, cluster: &ClusterState, peers: &Peers, timers: &mut Timers) {
-    // Staggered, so that speakers do not all pick the same target.
-    let position = peers.live_names().filter(|node| *node < peers.local()).count();
-    let speakers = peers.live().count() + 1;
-    let soon = now + REBALANCE_INTERVAL + REBALANCE_INTERVAL.mul_f64(position as f64 / speakers as f64);
-    let at = timers.get(Timer::Rebalance).map_or(soon, |at| at.min(soon));
-    timers.set(Timer::Rebalance, (!cluster.rebalanced.is_empty()).then_some(at));
+/// The time until an offer is sent again: 15 ms, and 150 ms once the usual timeout has passed. A target that is so late
+/// is busy, and more copies would add to its backlog.
+fn resend_interval(now: Time, offer: &PendingOffer, timing: &Timing) -> Duration {
+    if now < offer.since + timing.offer {
+        timing.resend
+    } else {
+        timing.offer
+    }
 }
 
 /// The best target for a queued move that has not declined it yet.
 pub(crate) fn choose_target(
     now: Time,
-    (vip, reason): (IpAddr, MoveReason),
+    vip: IpAddr,
+    reason: MoveReason,
     owned: &Owned,
     load: &Load,
     candidates: Candidates<'_>,
@@ -247,10 +265,14 @@ pub(crate) fn choose_target(
         _ => candidates.others(vip),
     };
     if let Some(declined) = owned.declined_by.get() {
-        nodes.retain(|node| declined.len() < MAX_TARGETS && !declined.contains(*node));
+        if declined.len() >= MAX_TARGETS {
+            return None;
+        }
+        nodes.retain(|node| !declined.contains(*node));
     }
     let priority = |node: &NodeName| candidates.priority(vip, node);
-    Some(load.rank_by(vip, &nodes, candidates.local(), priority)?.first)
+    let rank = load.rank_by(vip, &nodes, candidates.local(), priority)?;
+    Some(rank.first)
 }
 
 /// A new offer, which is due to be sent. [`review_offer`] may extend its deadline.
@@ -272,9 +294,7 @@ pub(crate) fn new_offer(
     }
 }
 
-/// Keeps an offer open for longer while it has only one possible target: the requested node, or that of a pod, which may
-/// not have seen the pod yet. Otherwise the usual timeout remains, so that an acceptance in flight still counts and the
-/// next move does not wait.
+/// Updates the deadline of an offer to a requested or preferred node. Other offers always expire after 150 ms.
 pub(crate) fn review_offer(
     now: Time,
     vip: IpAddr,
@@ -282,21 +302,13 @@ pub(crate) fn review_offer(
     candidates: Candidates<'_>,
     timers: &mut Timers,
 ) {
-    let pod = |node| candidates.pods().on(vip, node);
-    let (is_wanted, timeout) = match offer.reason {
-        MoveReason::Requested => (
-            candidates.preference(vip, &offer.target).is_requested,
-            REQUEST_TIMEOUT,
-        ),
-        MoveReason::Preferred => (pod(&offer.target) > pod(candidates.local()), POD_CHANGE),
-        _ => return,
-    };
-    let applies = is_wanted
-        && candidates.others(vip).contains(&&offer.target)
-        && candidates.local_interfaces(vip).is_ok();
-    offer.deadline = match applies {
-        true => offer.since + timeout,
-        false => offer.deadline.min(now + timers.timing().offer),
+    if !matches!(offer.reason, MoveReason::Requested | MoveReason::Preferred) {
+        return;
+    }
+    offer.deadline = match extended_timeout(vip, offer, candidates) {
+        Some(timeout) => offer.since + timeout,
+        // At most the usual timeout remains: an acceptance in flight still counts, and the next move is not held up.
+        None => offer.deadline.min(now + timers.timing().offer),
     };
     // An expired offer remains while this node recovers from a stall, and its timer would fire in a loop.
     if !offer.is_expired {
@@ -304,7 +316,37 @@ pub(crate) fn review_offer(
     }
 }
 
-/// Records that the pending offer was refused or has expired.
+/// The longer timeout of an offer that has no other target to try. A requested node gets 10 s, because it may be busy.
+/// A node with a better pod gets 1 s, because it may not have seen the pod yet. Both nodes must still be candidates.
+fn extended_timeout(vip: IpAddr, offer: &PendingOffer, candidates: Candidates<'_>) -> Option<Duration> {
+    let pod_on = |node| candidates.pods().on(vip, node);
+    let timeout = match offer.reason {
+        MoveReason::Requested if candidates.preference(vip, &offer.target).is_requested => REQUEST_TIMEOUT,
+        MoveReason::Preferred if pod_on(&offer.target) > pod_on(candidates.local()) => POD_CHANGE,
+        _ => return None,
+    };
+    if !candidates.others(vip).contains(&&offer.target) {
+        return None;
+    }
+    if candidates.local_interfaces(vip).is_err() {
+        return None;
+    }
+    Some(timeout)
+}
+
+/// Whether an offer stays open although its target has refused it, because there is no other target to try. A target
+/// refuses while it recovers from a stall, and then accepts a later copy.
+pub(crate) fn survives_refusal(offer: &PendingOffer, timing: &Timing) -> bool {
+    let is_extended = offer.deadline > offer.since + timing.offer;
+    offer.reason == MoveReason::Requested || is_extended
+}
+
+/// Whether an offer has expired, or its target is down.
+pub(crate) fn has_failed(offer: &PendingOffer, peers: &Peers) -> bool {
+    offer.is_expired || !peers.is_live(&offer.target)
+}
+
+/// Records that the pending offer was refused or has failed. Returns the next step, or `None` without a pending offer.
 pub(crate) fn note_failure(
     now: Time,
     owned: &mut Owned,
@@ -313,14 +355,18 @@ pub(crate) fn note_failure(
 ) -> Option<Recovery> {
     let offer = owned.offer()?.clone();
     if owned.interfaces.is_empty() {
-        return Some(Recovery::Release(match is_optional(offer.reason) {
-            true => MoveReason::Ineligible,
-            false => offer.reason,
-        }));
+        let reason = if is_optional(offer.reason) {
+            MoveReason::Ineligible
+        } else {
+            offer.reason
+        };
+        return Some(Recovery::Release(reason));
     }
     back_off(now, owned, timing);
-    if let (MoveReason::Rebalanced, Some(peer)) = (offer.reason, peers.get_mut(&offer.target)) {
-        peer.suspend_rebalancing(now + timing.restless);
+    if offer.reason == MoveReason::Rebalanced
+        && let Some(peer) = peers.get_mut(&offer.target)
+    {
+        peer.suspend_rebalancing(now + timing.move_memory());
     }
     owned.declined_by.update(|nodes| nodes.insert(offer.target));
     Some(Recovery::Raise(offer.epoch.next()))
@@ -328,17 +374,20 @@ pub(crate) fn note_failure(
 
 /// Delays the next offer to a preferred or requested node, because the pending one is about to be voided.
 pub(crate) fn back_off(now: Time, owned: &mut Owned, timing: &Timing) {
-    if let Handover::Offered(offer) = &owned.handover {
-        owned.hold_down.update(|hold_down| {
-            let is_wanted = match offer.reason {
-                MoveReason::Requested => hold_down.request() == Some(&offer.target),
-                reason => reason == MoveReason::Preferred,
-            };
-            if is_wanted {
-                hold_down.note_declined(now, timing);
-            }
-        });
-    }
+    let Handover::Offered(offer) = &owned.handover else {
+        return;
+    };
+    owned.hold_down.update(|hold_down| {
+        let would_be_repeated = match offer.reason {
+            // The user may have requested another node since, and that move should not wait.
+            MoveReason::Requested => hold_down.request() == Some(&offer.target),
+            MoveReason::Preferred => true,
+            _ => false,
+        };
+        if would_be_repeated {
+            hold_down.note_declined(now, timing);
+        }
+    });
 }
 
 /// Whether the VIP stays with its owner if no target accepts.
@@ -348,3 +397,6 @@ pub(crate) const fn is_optional(reason: MoveReason) -> bool {
         MoveReason::Preferred | MoveReason::Requested | MoveReason::Rebalanced
     )
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,13 +1,19 @@
-//! Decides when this node takes an orphan: a VIP that has a claim and no live owner.
+//! Decides when this node takes an *orphan*: a VIP that has a claim, no live owner, and no reason to wait for its
+//! former owner (see `waits`).
 //!
-//! Every speaker ranks the candidates in the same way. The first takes the VIP at once, and each later one waits one
-//! more slot ([`Timing::slot`]).
+//! There is no vote. Every speaker ranks the candidates in the same way, and a candidate's position is its *slot*. The
+//! first takes the VIP at once, and each later one waits 50 ms more ([`Timing::slot`]) for its *turn*.
+//!
+//! For example, n1 fails while it owns a VIP at epoch 4, and the ranking is n3, n2. n3 takes the VIP at epoch 5, and its
+//! record cancels n2's takeover. If n3 has failed too, n2 takes the VIP after 50 ms.
+//!
+//! An orphan passes through [`mark_orphan`], [`Takeovers::rank`], [`turn_at`] and [`next_term`], in that order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::isolation::Previous;
+use super::isolation::{Isolation, Previous};
 use crate::k8s::node::NodeName;
 use crate::k8s::service::TrafficPolicy;
 use crate::ownership::candidates::{Candidates, Ranker};
@@ -19,7 +25,7 @@ use crate::ownership::vip::owned::Term;
 use crate::ownership::vip::{Orphan, Role, Turn, Vips};
 use crate::ownership::wire::message::Stage;
 use crate::placement::cluster_state::ClaimInfo;
-use crate::placement::rank::Rank;
+use crate::placement::rank::{Load, Rank};
 use crate::placement::record::{Epoch, LAST_SLOT};
 use crate::reason::MoveReason;
 use crate::time::Time;
@@ -27,8 +33,11 @@ use crate::time::Time;
 /// The work queues for orphans.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Takeovers {
+    /// The orphans that need a ranking.
     unranked: BTreeSet<IpAddr>,
+    /// The orphans for which this node's turn has come.
     due: BTreeSet<IpAddr>,
+    /// The candidates have changed, so every orphan must be ranked again.
     is_ranking_stale: bool,
     /// VIPs that any speaker took recently, and when this node learned of it.
     recent: BTreeMap<IpAddr, Time>,
@@ -64,10 +73,13 @@ impl Takeovers {
     /// Queues an orphan for its turn or, if it has none, for ranking.
     pub(crate) fn enqueue(&mut self, now: Time, vip: IpAddr, turn_at: Option<Time>, timers: &mut Timers) {
         match turn_at {
-            None => self.unranked.extend([vip]),
-            Some(at) => self
-                .due
-                .extend(timers.passed_or_requeue(now, at, vip).then_some(vip)),
+            None => {
+                self.unranked.insert(vip);
+            }
+            Some(at) if at <= now => {
+                self.due.insert(vip);
+            }
+            Some(at) => timers.requeue_at(at, vip),
         }
     }
 
@@ -75,7 +87,7 @@ impl Takeovers {
         self.due.remove(&vip);
     }
 
-    /// Ends the takeover of a VIP that has an owner or no valid claim.
+    /// Ends the takeover of a VIP that is no longer an orphan.
     pub(crate) fn cancel(&mut self, vip: IpAddr, vips: &mut Vips) {
         self.unranked.remove(&vip);
         self.due.remove(&vip);
@@ -84,11 +96,8 @@ impl Takeovers {
         }
     }
 
-    /// Ranks the queued orphans in address order. Each adds to its first candidate's load before the next is ranked.
-    ///
-    /// VIPs that were just taken from the same owner are counted at their position in that order, so a speaker that
-    /// ranks slightly later gets the same result. Other recent moves are counted up front, because speakers disagree
-    /// on when they happened.
+    /// Ranks the queued orphans in address order. Each adds to its first candidate's load before the next is ranked,
+    /// which spreads a failed node's VIPs evenly.
     pub(crate) fn rank(
         &mut self,
         now: Time,
@@ -96,61 +105,87 @@ impl Takeovers {
         candidates: Candidates<'_>,
         timers: &mut Timers,
     ) {
-        if std::mem::take(&mut self.is_ranking_stale) {
+        if self.is_ranking_stale {
+            self.is_ranking_stale = false;
             self.unranked.extend(vips.all_orphans());
         }
         if self.unranked.is_empty() {
             return;
         }
         self.expire_recent(now, timers.timing());
-        let lost_by = |vip: &IpAddr| last_loss(*vip, vips)?.node.as_ref();
-        let previous_owners: BTreeSet<_> = vips.all_orphans().iter().map(lost_by).collect();
-        let mut load = candidates.peers().load(vips.all_owned().len());
-        let mut batch = vips.all_orphans().clone();
-        for vip in self.recent.keys() {
-            if previous_owners.contains(&lost_by(vip))
-                && let Some(owner) = owner(*vip, vips)
-            {
-                load.remove(owner);
-                batch.insert(*vip);
-            }
-        }
-        let delay = timers.timing().delay_per_slot(vips.all_orphans().len());
+        let (batch, mut load) = self.batch_and_initial_load(vips, candidates.peers());
         let mut ranker = Ranker::new(now, candidates);
         for vip in batch {
-            let is_new = vips.highest_epoch(vip) == Epoch::NONE;
-            if self.unranked.contains(&vip)
-                && !awaits_input(now, vip, vips, candidates, timers.timing())
-                && let Some(orphan) = vips.orphan_mut(vip)
-            {
+            if self.can_rank(now, vip, vips, candidates, timers.timing()) {
                 self.unranked.remove(&vip);
                 let rank = ranker.rank(vip, &load);
-                let delay = match is_new && awaits_requested_node(vip, rank.as_ref(), candidates) {
-                    true => delay.max(timers.timing().sync),
-                    false => delay,
-                };
-                assign_turn(now, orphan, rank, delay);
+                let delay = delay_per_slot(vip, rank.as_ref(), vips, candidates, timers.timing());
+                if let Some(orphan) = vips.orphan_mut(vip) {
+                    assign_turn(now, orphan, rank, delay);
+                }
                 if let Some(at) = turn_at(vip, vips, candidates.peers(), timers.timing()) {
                     self.enqueue(now, vip, Some(at), timers);
                 }
             }
-            let expected = vips.orphan(vip).and_then(|orphan| orphan.first.as_ref());
-            if let Some(node) = expected.or_else(|| owner(vip, vips)) {
+            let expected_owner = vips.orphan(vip).and_then(|orphan| orphan.first.as_ref());
+            if let Some(node) = expected_owner.or_else(|| owner(vip, vips)) {
                 load.add(node, 1);
             }
         }
     }
+
+    /// The VIPs that a ranking goes through, and each node's load without them.
+    ///
+    /// A faster peer may have taken some of a failed node's VIPs already. Those join the orphans in the batch, so that
+    /// this speaker counts them at the same point as the peer did, and gets the same ranking. Other recent moves stay
+    /// in the initial load, because speakers disagree on when they happened.
+    fn batch_and_initial_load(&self, vips: &Vips, peers: &Peers) -> (BTreeSet<IpAddr>, Load) {
+        let mut batch = vips.all_orphans().clone();
+        let mut load = peers.load(vips.all_owned().len());
+        let former_owners: BTreeSet<_> = batch.iter().map(|vip| former_owner(*vip, vips)).collect();
+        for &vip in self.recent.keys() {
+            if former_owners.contains(&former_owner(vip, vips))
+                && let Some(owner) = owner(vip, vips)
+            {
+                load.remove(owner);
+                batch.insert(vip);
+            }
+        }
+        (batch, load)
+    }
+
+    /// Whether a VIP is an orphan that needs a ranking, and lacks no input for it.
+    fn can_rank(
+        &self,
+        now: Time,
+        vip: IpAddr,
+        vips: &Vips,
+        candidates: Candidates<'_>,
+        timing: &Timing,
+    ) -> bool {
+        if !self.unranked.contains(&vip) {
+            return false;
+        }
+        let Some(orphan) = vips.orphan(vip) else {
+            return false;
+        };
+        // Missing input delays only an orphan without a turn, and for at most 1 s.
+        if orphan.turn.is_some() || orphan.since + timing.sync <= now {
+            return true;
+        }
+        !awaits_record(vip, orphan, vips, candidates.peers()) && !awaits_endpoints(vip, vips, candidates)
+    }
 }
 
-/// Makes a VIP an orphan. Returns whether peers should be asked for a record that may be missing.
+/// Makes a VIP an orphan. If its ranking has to wait for input, requeues it for the end of that wait.
 pub(crate) fn mark_orphan(
     now: Time,
     vip: IpAddr,
     vips: &mut Vips,
     candidates: Candidates<'_>,
     timers: &mut Timers,
-) -> bool {
-    let awaits_record = last_loss(vip, vips).is_some_and(|loss| loss.may_be_superseded);
+) {
+    let awaits_record = may_lack_record(vip, vips);
     if awaits_record || awaits_endpoints(vip, vips, candidates) {
         timers.requeue_at(now + timers.timing().sync, vip);
     }
@@ -161,24 +196,83 @@ pub(crate) fn mark_orphan(
         turn: None,
     };
     vips.set_role(vip, Role::Orphan(Box::new(orphan)));
-    awaits_record
 }
 
-/// Whether a VIP that never had an owner should go to the node that the user requested. That node gets more time,
-/// because it may have the connections that another load balancer accepted.
-fn awaits_requested_node(vip: IpAddr, rank: Option<&Rank>, candidates: Candidates<'_>) -> bool {
-    let claim = candidates.cluster_state().claims.get(&vip);
-    claim
-        .zip(rank)
-        .is_some_and(|(claim, rank)| claim.status_epoch == 0 && claim.move_to.as_ref() == Some(&rank.first))
+/// Whether the former owner may have a successor whose record has not arrived.
+pub(crate) fn may_lack_record(vip: IpAddr, vips: &Vips) -> bool {
+    last_loss(vip, vips).is_some_and(|loss| loss.may_be_superseded)
 }
 
+/// Whether the record of a successor may still arrive.
+fn awaits_record(vip: IpAddr, orphan: &Orphan, vips: &Vips, peers: &Peers) -> bool {
+    if !orphan.awaits_record {
+        return false;
+    }
+    // A peer has yielded to an unknown winner. Digests cannot rule that winner out, because it may be a peer that this
+    // node has yet to discover.
+    if former_owner(vip, vips).is_none() {
+        return true;
+    }
+    !peers.all_sent_digest_after(orphan.since)
+}
+
+/// Whether EndpointSlices that affect the ranking are about to arrive.
+fn awaits_endpoints(vip: IpAddr, vips: &Vips, candidates: Candidates<'_>) -> bool {
+    let Some(claim) = candidates.cluster_state().claims.get(&vip) else {
+        return false;
+    };
+    awaits_pod_list(vip, claim, vips, candidates) || awaits_first_slice(vip, claim, vips, candidates)
+}
+
+/// A speaker that is still listing the pods waits for them, except in a failover or to take its own VIP back.
+fn awaits_pod_list(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, candidates: Candidates<'_>) -> bool {
+    if !candidates.is_listing_pods() || last_loss(vip, vips).is_some() {
+        return false;
+    }
+    claim.status_owner.as_ref() != Some(candidates.local())
+}
+
+/// A new VIP with policy Local waits for its first EndpointSlice. Kubernetes creates one for every Service with a
+/// selector, even if no pod matches.
+fn awaits_first_slice(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, candidates: Candidates<'_>) -> bool {
+    if !was_never_owned(vip, claim, vips) {
+        return false;
+    }
+    let cluster = candidates.cluster_state();
+    claim.holders.iter().any(|holder| {
+        holder.traffic_policy == TrafficPolicy::Local && cluster.hosts_of(&holder.service, vip).is_none()
+    })
+}
+
+/// The time between the turns of successive candidates.
+///
+/// It is at least 1 s if the VIP never had an owner and the user has requested its first candidate. During a migration,
+/// that node has the connections that the previous load balancer accepted.
+fn delay_per_slot(
+    vip: IpAddr,
+    rank: Option<&Rank>,
+    vips: &Vips,
+    candidates: Candidates<'_>,
+    timing: &Timing,
+) -> Duration {
+    let usual = timing.delay_per_slot(vips.all_orphans().len());
+    if let Some(rank) = rank
+        && let Some(claim) = candidates.cluster_state().claims.get(&vip)
+        && claim.move_to.as_ref() == Some(&rank.first)
+        && was_never_owned(vip, claim, vips)
+    {
+        return usual.max(timing.sync);
+    }
+    usual
+}
+
+/// Stores a ranking. If this node had a turn already, its new slot counts from the same start.
 fn assign_turn(now: Time, orphan: &mut Orphan, rank: Option<Rank>, delay: Duration) {
     let old = orphan.turn;
     orphan.turn = rank.as_ref().and_then(|rank| rank.place).map(|place| Turn {
         slot: u8::try_from(place).unwrap_or(LAST_SLOT).min(LAST_SLOT),
         since: old.map_or(now, |old| old.since),
-        // Never shrinks: the fewer orphans remain, the more takeovers may still be unreported.
+        // The delay never shrinks: the fewer orphans remain, the more takeovers may still be unreported.
         delay_per_slot: old.map_or(delay, |old| old.delay_per_slot.max(delay)),
     });
     orphan.first = rank.map(|rank| rank.first);
@@ -187,96 +281,95 @@ fn assign_turn(now: Time, orphan: &mut Orphan, rank: Option<Rank>, delay: Durati
 
 /// When this node may take an orphan; `None` unless it is ranked as a candidate.
 ///
-/// It waits up to 1 s longer while the first candidate is taking other VIPs. If the VIP has no previous owner, it also
-/// waits while the first candidate is syncing, so that a cold start spreads the VIPs.
+/// The slots count from the ranking, or from up to 1 s later while the first candidate is busy.
 pub(crate) fn turn_at(vip: IpAddr, vips: &Vips, peers: &Peers, timing: &Timing) -> Option<Time> {
     let orphan = vips.orphan(vip)?;
     let turn = orphan.turn?;
-    let latest = turn.since + timing.sync;
-    let first = orphan.first.as_ref().and_then(|first| peers.get(first));
-    let progress_at = first.and_then(|first| match first.profile_in(Stage::Syncing) {
-        Some(_) if last_loss(vip, vips).is_none() => Some(latest),
-        _ => first.progress_at(),
-    });
-    let start = progress_at.unwrap_or_default().clamp(turn.since, latest);
+    let latest_start = turn.since + timing.sync;
+    let first_peer = orphan.first.as_ref().and_then(|first| peers.get(first));
+    let start = match first_peer {
+        // This node is the first candidate.
+        None => turn.since,
+        // In a cold start, a speaker that is still syncing should get its share of the VIPs.
+        Some(peer) if peer.profile_in(Stage::Syncing).is_some() && last_loss(vip, vips).is_none() => {
+            latest_start
+        }
+        // A peer that has just taken another VIP, or become ready, will probably get to this one.
+        Some(peer) => peer
+            .progress_at()
+            .unwrap_or(turn.since)
+            .clamp(turn.since, latest_start),
+    };
     Some(start + turn.delay_per_slot * u32::from(turn.slot))
 }
 
-/// Whether ranking should wait, for at most 1 s, for a record or endpoints that are about to arrive.
-fn awaits_input(now: Time, vip: IpAddr, vips: &Vips, candidates: Candidates<'_>, timing: &Timing) -> bool {
-    vips.orphan(vip).is_some_and(|orphan| {
-        // Digests cannot rule out an unknown winner, which may be a peer that this node has yet to discover.
-        let is_ruled_out = || {
-            last_loss(vip, vips).is_some_and(|loss| loss.node.is_some())
-                && candidates.peers().all_sent_digest_after(orphan.since)
-        };
-        now < orphan.since + timing.sync
-            && orphan.turn.is_none()
-            && (orphan.awaits_record && !is_ruled_out() || awaits_endpoints(vip, vips, candidates))
-    })
-}
-
-/// Whether a new VIP with policy Local has no EndpointSlice yet. Kubernetes creates one for every Service with a
-/// selector, even if no pod matches. A speaker that has just started also waits for its list of them.
-fn awaits_endpoints(vip: IpAddr, vips: &Vips, candidates: Candidates<'_>) -> bool {
-    let cluster = candidates.cluster_state();
-    let is_listing =
-        candidates.pods().is_outdated() && !cluster.is_outdated && last_loss(vip, vips).is_none();
-    cluster.claims.get(&vip).is_some_and(|claim| {
-        is_listing && claim.status_owner.as_ref() != Some(candidates.local())
-            || claim.status_epoch == 0
-                && vips.highest_epoch(vip) == Epoch::NONE
-                && claim.holders.iter().any(|holder| {
-                    holder.traffic_policy == TrafficPolicy::Local
-                        && cluster.hosts_of(&holder.service, vip).is_none()
-                })
-    })
-}
-
-/// The previous ownership, and the term with which this node takes an orphan.
-pub(crate) fn next_term(
-    vip: IpAddr,
-    claim: &ClaimInfo,
-    vips: &Vips,
-    peers: &Peers,
-) -> Option<(Previous, Term)> {
-    let slot = vips.orphan(vip)?.turn?.slot;
+/// The term with which this node takes an orphan: one epoch above all that it knows from gossip and the claim's status.
+pub(crate) fn next_term(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, peers: &Peers) -> Option<Term> {
+    let orphan = vips.orphan(vip)?;
+    let turn = orphan.turn?;
     let highest = vips.highest_epoch(vip).max(Epoch(claim.status_epoch));
-    let loss = last_loss(vip, vips).filter(|loss| match loss.reason {
-        MoveReason::NodeDown => true,
-        MoveReason::Gone => false,
-        // A release explains this move only if there has been no owner since.
-        _ => loss.epoch >= highest,
-    });
-    let (from, mut reason) = match loss {
-        Some(loss) => (loss.node.clone(), loss.reason),
-        None if claim.status_owner.is_none() => (None, MoveReason::Unowned),
-        None => (claim.status_owner.clone(), MoveReason::NodeDown),
+    let (from, mut reason) = match last_loss(vip, vips) {
+        Some(loss) if explains_takeover(loss, highest) => (loss.node.clone(), loss.reason),
+        _ if claim.status_owner.is_some() => (claim.status_owner.clone(), MoveReason::NodeDown),
+        _ => (None, MoveReason::Unowned),
     };
-    // A previous owner that is live has restarted, or released the VIP when its claim was deleted.
+    // A former owner that is live has restarted, or released the VIP when its claim was deleted.
     if reason == MoveReason::NodeDown && from.as_ref().is_some_and(|node| peers.is_live(node)) {
         reason = MoveReason::Unowned;
     }
-    let term = Term {
+    Some(Term {
         epoch: highest.next(),
-        slot,
+        slot: turn.slot,
         reason,
         from,
+    })
+}
+
+/// Whether the last known loss is the reason to report for a takeover.
+fn explains_takeover(loss: &Loss, highest: Epoch) -> bool {
+    match loss.reason {
+        MoveReason::NodeDown => true,
+        // The loss belongs to an earlier claim of the address.
+        MoveReason::Gone => false,
+        // A release explains the takeover only if there has been no owner since.
+        _ => loss.epoch >= highest,
+    }
+}
+
+/// An orphan's ownership before this node takes it. The node returns to that epoch if it finds that it was isolated.
+pub(crate) fn previous_ownership(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, peers: &Peers) -> Previous {
+    // The status is only a fallback, because a higher epoch there may come from another isolated node.
+    let epoch = match vips.highest_epoch(vip) {
+        Epoch::NONE => Epoch(claim.status_epoch),
+        gossiped => gossiped,
     };
-    let previous = Previous {
-        // A higher epoch in the status may come from another isolated node.
-        epoch: Some(vips.highest_epoch(vip))
-            .filter(|highest| *highest > Epoch::NONE)
-            .unwrap_or(highest),
-        was_own: last_loss(vip, vips).is_some_and(|loss| loss.node.as_ref() == Some(peers.local())),
-    };
-    Some((previous, term))
+    Previous {
+        epoch,
+        was_own: former_owner(vip, vips) == Some(peers.local()),
+    }
+}
+
+/// Whether this node has just been isolated, and leaves an orphan to a former owner that it has not heard again yet.
+pub(crate) fn awaits_former_owner(vip: IpAddr, vips: &Vips, peers: &Peers, isolation: &Isolation) -> bool {
+    former_owner(vip, vips).is_some_and(|node| !peers.is_live(node) && isolation.awaits(node))
+}
+
+fn was_never_owned(vip: IpAddr, claim: &ClaimInfo, vips: &Vips) -> bool {
+    claim.status_epoch == 0 && vips.highest_epoch(vip) == Epoch::NONE
+}
+
+fn former_owner(vip: IpAddr, vips: &Vips) -> Option<&NodeName> {
+    last_loss(vip, vips).and_then(|loss| loss.node.as_ref())
 }
 
 fn owner(vip: IpAddr, vips: &Vips) -> Option<&NodeName> {
-    Some(&vips.history(vip)?.owner()?.node)
+    let record = vips.history(vip).and_then(History::owner)?;
+    Some(&record.node)
 }
 
 fn last_loss(vip: IpAddr, vips: &Vips) -> Option<&Loss> {
     vips.history(vip).and_then(History::last_loss)
 }
+
+#[cfg(test)]
+mod tests;

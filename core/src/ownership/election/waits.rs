@@ -1,39 +1,47 @@
-//! Decides why a VIP waits or moves. `docs/contributing/election.md` has the table of reasons.
+//! Decides whether a VIP waits before it changes owner, and stores each VIP's current [`Wait`].
 //!
-//! [`Waits::takeover`] leaves an unowned VIP to its former owner, and [`Waits::handover`] keeps an owned one from a
-//! better node. Both compute the result from the current state, so a wait ends as soon as its reason does.
+//! Moving a VIP breaks its connections, unless it is *steered*: the datapath then carries them. A move is also useless
+//! if all the VIP's pods are on the node that has failed. So there are two kinds of wait:
+//!
+//! - [`unowned`]: the other nodes leave a VIP without an owner to its former owner, which may return soon.
+//! - [`owned`]: the owner keeps a VIP although another node ranks higher.
+//!
+//! A wait is decided again whenever its VIP is reconciled, so it can end before its deadline.
+//! `docs/contributing/election.md` has a table of the rules.
+
+pub(crate) mod owned;
+mod unowned;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use self::unowned::{FormerOwner, UnownedVip};
 use super::isolation::REJOIN_TIMEOUT;
 use crate::k8s::node::NodeName;
 use crate::ownership::candidates::Candidates;
+use crate::ownership::peers::Peer;
 use crate::ownership::timers::Timers;
 use crate::ownership::timing::Timing;
 use crate::ownership::vip::history::History;
-use crate::ownership::vip::owned::Owned;
-use crate::reason::{MoveReason, Reason};
+use crate::placement::eligibility::out_of_service;
+use crate::reason::Reason;
 use crate::time::Time;
 
-/// Outlasts a stall of 4 s, and moves a VIP within 5 s.
+/// How long a VIP waits for a silent speaker whose kernel answers. This outlasts a stall of 4 s, and still moves the
+/// VIP within 5 s.
 pub(crate) const STALL_GRACE: Duration = Duration::from_millis(4_500);
 
-/// Outlasts a pause of 3 s, and moves a VIP within 4 s.
+/// How long a VIP waits for a silent node that has paused before, as a VM does for a snapshot. This outlasts a pause
+/// of 3 s, and still moves the VIP within 4 s.
 pub(crate) const PAUSE_GRACE: Duration = Duration::from_millis(3_500);
 
-/// Outlasts the replacement of a speaker's pod, and moves a VIP within 10 s.
-const SPEAKER_RESTART: Duration = Duration::from_secs(8);
-
-/// Kubernetes gives up on a silent node sooner. A node that it still considers Ready may be reachable on another network.
+/// The longest wait for the node that has all of a VIP's pods. Kubernetes gives up on a silent node sooner. If it
+/// still considers the node Ready by then, the pods may be reachable over another network.
 pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
-/// A node whose own port opens can hear of new pods this much earlier than it hears their former node.
-const REDISCOVERY: Duration = Duration::from_millis(100);
-
-/// How long a last resort lets a speaker restart.
-const LAST_RESORT: Duration = Duration::from_secs(30);
+/// How long an excluded or drained node expects a speaker that has exited to restart.
+const LAST_RESORT_WAIT: Duration = Duration::from_secs(30);
 
 /// Why a VIP is not moving yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,46 +55,71 @@ pub struct Wait {
     pub until: Option<Time>,
 }
 
-/// The grace periods that a peer asks for, and the state of its node.
+/// The grace periods that a peer asks for, and what this speaker has observed of the peer's node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PeerState {
+    /// [`STALL_GRACE`] if the peer has the failover profile `auto`, and otherwise zero.
     pub(crate) stall: Duration,
+    /// [`PAUSE_GRACE`] if the peer has the profile `auto` and has paused before, and otherwise zero.
     pub(crate) pause: Duration,
-    /// Whether its speaker or kernel answers; `None` if the kernel is not probed.
+    /// Whether the peer's speaker or kernel answers; `None` if the speaker is down and the kernel is not probed.
     pub(crate) is_alive: Option<bool>,
-    /// Whether its pods answer this node although its kernel is silent on the LAN.
+    /// Whether the peer's pods answer this node although its kernel is silent on the LAN.
     pub(crate) has_reachable_pods: bool,
-    /// When its speaker last failed or left.
+    /// When the peer's speaker last failed or left.
     pub(crate) down_at: Time,
-    /// When it last answered after a silence.
+    /// When the peer's node last answered again after a silence.
     pub(crate) returned_at: Time,
 }
 
+/// Whether a peer's node is running, according to ARP or NDP probes of its kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kernel {
+    /// The kernel replies to probes, or the node's speaker is up.
+    Answers,
+    Silent,
+    NotProbed,
+}
+
 impl PeerState {
-    fn grace(self) -> (Reason, Duration) {
+    const fn kernel(self) -> Kernel {
         match self.is_alive {
-            Some(true) => (Reason::SpeakerAway, self.stall),
-            _ => (Reason::PausedBefore, self.pause),
+            Some(true) => Kernel::Answers,
+            Some(false) => Kernel::Silent,
+            None => Kernel::NotProbed,
         }
+    }
+
+    const fn asks_for_grace(self) -> bool {
+        !self.stall.is_zero()
     }
 }
 
+/// The last time that one of this node's links came up.
+#[derive(Clone, Copy, Debug, Default)]
+struct LinkUp {
+    at: Time,
+    /// Until when the links of other nodes may follow, if a switch has restarted.
+    peers_expected_until: Time,
+}
+
+/// The current waits, and the observations that only the wait rules need.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Waits {
-    /// When this speaker started, if its profile has grace periods.
-    started_at: Option<Time>,
+    /// When this speaker started, if it has the failover profile `auto`. No other profile asks for grace periods.
+    auto_since: Option<Time>,
     peers: BTreeMap<NodeName, PeerState>,
-    /// When a link last came up, and until when the ports of other nodes may follow.
-    link_up: (Time, Time),
+    link_up: LinkUp,
     current: BTreeMap<IpAddr, Wait>,
 }
 
 impl Waits {
+    /// Records, at startup, that this speaker has the profile `auto`.
     pub(crate) const fn enable_grace(&mut self, now: Time) {
-        self.started_at = Some(now);
+        self.auto_since = Some(now);
     }
 
-    /// Returns whether the state has changed.
+    /// Stores a peer's state. Returns whether it has changed.
     pub(crate) fn set_peer(&mut self, node: &NodeName, state: PeerState) -> bool {
         self.peers.insert(node.clone(), state) != Some(state)
     }
@@ -95,172 +128,128 @@ impl Waits {
         self.peers.retain(|node, _| is_known(node));
     }
 
+    /// Records that a local link has come up. The peers' links are expected within 3 s.
     pub(crate) fn note_link_up(&mut self, now: Time, timing: &Timing) {
-        self.link_up = (now, now + timing.cold_start);
+        self.link_up = LinkUp {
+            at: now,
+            peers_expected_until: now + timing.cold_start,
+        };
     }
 
-    /// A peer has appeared, so more ports may be opening.
+    /// Records that a peer has appeared, so more switch ports may be opening. The other peers are expected for at
+    /// least 1.5 s more, but for no longer than 4.5 s after the local link came up.
     pub(crate) fn note_peer_joined(&mut self, now: Time, timing: &Timing) {
-        let (at, until) = &mut self.link_up;
-        *until = (*until).max(now.min(*at + timing.cold_start) + REJOIN_TIMEOUT);
+        let link_up = &mut self.link_up;
+        let extended = now.min(link_up.at + timing.cold_start) + REJOIN_TIMEOUT;
+        link_up.peers_expected_until = link_up.peers_expected_until.max(extended);
     }
 
     pub(crate) const fn current(&self) -> &BTreeMap<IpAddr, Wait> {
         &self.current
     }
 
-    /// Stores a decision, and has the VIP reconciled at its deadline. Returns whether the VIP waits.
-    pub(crate) fn set(&mut self, now: Time, vip: IpAddr, wait: Option<Wait>, timers: &mut Timers) -> bool {
-        self.current.remove(&vip);
-        let wait = wait.filter(|wait| {
-            !wait
-                .until
-                .is_some_and(|at| timers.passed_or_requeue(now, at, vip))
-        });
-        wait.map(|wait| self.current.insert(vip, wait)).is_some()
+    pub(crate) fn is_waiting(&self, vip: IpAddr) -> bool {
+        self.current.contains_key(&vip)
     }
 
-    /// Until when the BGP routes of a failed peer stand.
+    /// Ends a VIP's wait, and returns it.
+    pub(crate) fn remove(&mut self, vip: IpAddr) -> Option<Wait> {
+        self.current.remove(&vip)
+    }
+
+    /// Stores a wait and has the VIP reconciled at its deadline. If the deadline has passed, the VIP does not wait.
+    pub(crate) fn set(&mut self, now: Time, vip: IpAddr, wait: Wait, timers: &mut Timers) {
+        if let Some(until) = wait.until {
+            if until <= now {
+                self.current.remove(&vip);
+                return;
+            }
+            timers.requeue_at(until, vip);
+        }
+        self.current.insert(vip, wait);
+    }
+
+    /// When the grace period of a failed peer ends. Until then, this node leaves the peer's BGP routes preferred.
     pub(crate) fn routes_until(&self, node: &NodeName) -> Option<Time> {
-        self.peers.get(node).map(|peer| peer.down_at + peer.grace().1)
+        let peer = self.peers.get(node)?;
+        let period = match peer.kernel() {
+            Kernel::Answers => peer.stall,
+            Kernel::Silent | Kernel::NotProbed => peer.pause,
+        };
+        Some(peer.down_at + period)
     }
 
-    /// Whether a last resort stays out of service for a peer whose speaker has left.
-    pub(crate) fn expects_restart(now: Time, peer: PeerState) -> bool {
-        peer.is_alive == Some(true) && now < peer.down_at + LAST_RESORT
+    /// Whether this speaker, at its exit, leaves a VIP to the next speaker on its node instead of handing it over. The
+    /// kernel keeps forwarding the VIP's connections meanwhile, whereas a move would break them.
+    pub(crate) fn keeps_across_restart(&self, vip: IpAddr, candidates: Candidates<'_>) -> bool {
+        self.auto_since.is_some()
+            && !candidates.is_steered(vip)
+            && candidates.belongs_on(vip, candidates.local())
     }
 
-    /// Whether this speaker, at its exit, leaves a VIP to the next one on its node.
-    pub(crate) fn keeps(&self, vip: IpAddr, view: Candidates<'_>) -> bool {
-        self.started_at.is_some() && !view.is_protected(vip) && view.belongs_on(vip, view.local())
-    }
-
-    /// The longest wait of an unowned VIP for its former owner.
-    pub(crate) fn takeover(
+    /// How long an unowned VIP waits for its former owner. The deadline may have passed already.
+    ///
+    /// `previous` is the wait that was in effect after the VIP was last reconciled.
+    pub(crate) fn for_unowned(
         &self,
         now: Time,
-        (vip, history): (IpAddr, Option<&History>),
-        view: Candidates<'_>,
+        vip: IpAddr,
+        history: Option<&History>,
+        previous: Option<&Wait>,
+        candidates: Candidates<'_>,
         timing: &Timing,
     ) -> Option<Wait> {
-        let loss = history
-            .and_then(History::last_loss)
-            .filter(|loss| loss.node.is_some());
-        let (node, since) = match loss {
-            Some(loss) => (loss.node.as_ref()?, history?.unowned_since()?),
-            // This speaker has started since.
-            None => {
-                let cluster = view.cluster_state();
-                let named = cluster.claims.get(&vip)?.status_owner.as_ref();
-                (named.filter(|node| cluster.is_ready(node))?, self.started_at?)
-            }
+        let former = FormerOwner::find(vip, history, previous, self.auto_since, candidates)?;
+        let unowned = UnownedVip {
+            now,
+            vip,
+            former,
+            peer: self.state_of(former, candidates),
+            is_steered: candidates.is_steered(vip),
+            link_up: self.link_up,
+            previous,
+            candidates,
         };
-        let (is_live, is_protected) = (view.peers().is_live(node), view.is_protected(vip));
-        let mut peer = self.peers.get(node).copied().unwrap_or_default();
-        // A peer whose periods may not have arrived counts as alive, and as having this speaker's profile.
-        if self.started_at.is_some() && peer.stall.is_zero() && (loss.is_none() || is_live) {
-            (peer.stall, peer.is_alive) = (STALL_GRACE, Some(true));
-        }
-        let was = |reason| loss.is_some_and(|loss| loss.reason == reason);
-        // A node whose cable was pulled reports a release when it returns.
-        let is_returning = self.current.contains_key(&vip) || view.peers().ready().all(|(it, _)| it != node);
-        let has_failed =
-            loss.is_none() || was(MoveReason::NodeDown) || was(MoveReason::Ineligible) && is_returning;
-        // No pod can start without the API server, which is probably down if the owner lost it too, or went with it.
-        let knows_pods =
-            view.pod_view().was_current_at(since) || view.peers().get(node).is_some_and(|it| it.lacked_api);
-        // In a rolling update, the next speaker can exit before this one has listed the pods.
-        let is_listing = view.pods().is_outdated() && !view.cluster_state().is_outdated;
-        let has_pods = !peer.stall.is_zero()
-            && !peer.has_reachable_pods
-            && (was(MoveReason::Leave) && !is_protected || has_failed && knows_pods)
-            && (view.belongs_on(vip, node) || was(MoveReason::Leave) && is_listing);
-        let current = self.current.get(&vip);
-        let last = current.filter(|it| it.reason == Reason::PodsNodeSilent);
-        let grace = if view.is_ruled_out(vip, node) {
-            None
-        } else if has_pods && peer.is_alive == Some(false) {
-            Some((Reason::PodsNodeSilent, LONGEST_WAIT))
-        } else if has_pods && (!is_protected || since < peer.returned_at) {
-            let silence = peer.returned_at.saturating_since(since);
-            Some((Reason::SpeakerAway, LONGEST_WAIT.min(silence + SPEAKER_RESTART)))
-        } else if peer.is_alive == Some(false) && since < now && (last.is_some() || current.is_none()) {
-            // A new pod has ended the wait, and that for a pause does not follow it.
-            None
-        } else {
-            Some(peer.grace()).filter(|(_, period)| has_failed && !is_protected && !period.is_zero())
-        };
-        // A speaker that is back in time may finish syncing.
-        let sync = timing.sync * u32::from(is_live);
-        // A restarting switch takes all links down, and brings them up one by one.
-        let may_be_unplugged =
-            since < self.link_up.0 && (was(MoveReason::NodeDown) || was(MoveReason::Ineligible));
-        let waits = [
-            grace.map(|(reason, period)| (reason, since + period + sync)),
-            may_be_unplugged.then_some((Reason::LinksReturning, self.link_up.1)),
-            last.and_then(|last| Some((last.reason, last.until?.min(now + REDISCOVERY)))),
-        ];
-        let (reason, until) = waits.into_iter().flatten().max_by_key(|(_, until)| *until)?;
-        (node != view.local()).then(|| Wait {
-            node: node.clone(),
-            reason,
-            until: Some(until),
-        })
+        unowned.wait(timing)
     }
 
-    /// The reason to move an owned VIP to a better candidate, and the wait before that.
-    pub(crate) fn handover(
-        now: Time,
-        vip: IpAddr,
-        (owned, history): (&mut Owned, &History),
-        view: Candidates<'_>,
-        timing: &Timing,
-    ) -> Option<(MoveReason, Wait)> {
-        let request = view.cluster_state().claims.get(&vip)?.move_to.as_ref();
-        let best = view
-            .preferred(vip)
-            .into_iter()
-            .max_by_key(|node| view.priority(vip, node));
-        let best = best.filter(|_| owned.offer().is_none());
-        let is_by_user =
-            best.is_some_and(|node| view.preference(vip, node) > view.preference(vip, view.local()));
-        let (is_protected, moves) = (view.is_protected(vip), history.moves());
-        let is_in_use = owned.usage.may_have_connections(now);
-        let stays = !is_by_user && (view.pods().is_outdated() || is_in_use && !is_protected);
-        let wanted = best.map(|node| match Some(node) == request {
-            true => MoveReason::Requested,
-            false => MoveReason::Preferred,
-        });
-        let (held_until, earliest) = owned.hold_down.update(|hold_down| {
-            hold_down.set_request(request, true);
-            (
-                hold_down.due_at(now, wanted.filter(|_| !stays), moves, timing),
-                hold_down.earliest(moves, timing),
-            )
-        });
-        let recovered_at = view.peers().get(best?)?.recovered_at();
-        // Pods that restart in a loop on two nodes would pass the VIP back and forth.
-        let may_flap = view.pods().on(vip, view.local()).is_some() && moves.has_recent(now, timing);
-        let follows_change = !is_by_user && !may_flap && now < view.pod_view().new_until(vip);
-        let until = held_until.map(|held_until| match follows_change {
-            true if is_protected => recovered_at,
-            // By the time the node has recovered, the VIP may be in use.
-            true => now,
-            false if is_by_user || is_in_use => held_until.max(recovered_at),
-            false => earliest.max(recovered_at),
-        });
-        let reason = if stays {
-            Reason::OpenConnections
-        } else {
-            Reason::HoldDown
-        };
-        Some((
-            wanted?,
-            Wait {
-                node: best?.clone(),
-                reason,
-                until,
-            },
-        ))
+    /// The state of a former owner. Its grace periods may not have arrived yet if either speaker has just started. A
+    /// speaker with the profile `auto` then assumes that the former owner has that profile too, and is alive.
+    fn state_of(&self, former: FormerOwner<'_>, candidates: Candidates<'_>) -> PeerState {
+        let mut peer = self.peers.get(former.node).copied().unwrap_or_default();
+        if self.auto_since.is_none() || peer.asks_for_grace() {
+            return peer;
+        }
+        if former.is_known_only_from_status() || candidates.peers().is_live(former.node) {
+            peer.stall = STALL_GRACE;
+            peer.is_alive = Some(true);
+        }
+        peer
     }
 }
+
+/// Whether this node is a last resort (excluded or drained) that stays out of service, because the speaker of `node`
+/// has exited and is probably restarting.
+pub(crate) fn last_resort_awaits_restart(
+    now: Time,
+    node: &NodeName,
+    state: PeerState,
+    candidates: Candidates<'_>,
+) -> bool {
+    let has_exited = candidates.peers().get(node).and_then(Peer::left_at).is_some();
+    if !has_exited || state.kernel() != Kernel::Answers {
+        return false;
+    }
+    if state.down_at + LAST_RESORT_WAIT <= now {
+        return false;
+    }
+    // Steered VIPs can move here and back without harm.
+    if candidates.is_fully_steered() {
+        return false;
+    }
+    let local = candidates.cluster_state().nodes.get(candidates.local());
+    local.and_then(out_of_service).is_some()
+}
+
+#[cfg(test)]
+mod tests;

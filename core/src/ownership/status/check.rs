@@ -28,7 +28,7 @@ impl Ownership {
     }
 
     pub(crate) fn is_protected(&self, vip: IpAddr) -> bool {
-        self.candidates(vip).is_protected(vip)
+        self.candidates(vip).is_steered(vip)
     }
 
     pub(crate) fn other_candidates(&self, vip: IpAddr) -> Vec<&NodeName> {

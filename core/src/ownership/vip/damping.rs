@@ -10,10 +10,9 @@ use crate::k8s::node::NodeName;
 use crate::ownership::sparse::Sparse;
 use crate::ownership::timers::Timers;
 use crate::ownership::timing::Timing;
-use crate::reason::MoveReason;
 use crate::time::Time;
 
-/// This many recent moves block optional ones.
+/// The number of recent moves that blocks further optional ones.
 const MAX_MOVES: usize = 4;
 /// Caps the backoff after a declined offer at about three hours.
 const MAX_DECLINE_DOUBLINGS: u32 = 10;
@@ -25,13 +24,15 @@ const MAX_RAISE_DOUBLINGS: u32 = 6;
 pub(crate) struct Moves {
     /// The latest owner, live or not.
     owner: Option<NodeName>,
-    /// Oldest first.
+    /// When the last [`MAX_MOVES`] moves happened, oldest first.
     times: Sparse<Vec<Time>>,
 }
 
 impl Moves {
+    /// Records the current owner, and counts a move if it differs from the last one.
     pub(super) fn note_owner(&mut self, now: Time, node: &NodeName) {
-        if self.owner.replace(node.clone()).is_some_and(|old| old != *node) {
+        let previous = self.owner.replace(node.clone());
+        if previous.is_some_and(|previous| previous != *node) {
             self.times.update(|times| {
                 if times.len() >= MAX_MOVES {
                     times.remove(0);
@@ -41,23 +42,25 @@ impl Moves {
         }
     }
 
-    /// When a move that has been wanted `since` may start.
-    fn allowed_at(&self, since: Time, timing: &Timing) -> Time {
+    /// When a hold-down that started at `since` ends. Each move in the three minutes before its start doubles it.
+    pub(crate) fn allowed_at(&self, since: Time, timing: &Timing) -> Time {
         let times = self.times.get().into_iter().flatten();
-        let recent = times.filter(|at| **at + timing.restless > since).count();
+        let recent = times.filter(|at| **at + timing.move_memory() > since).count();
         (since + timing.hold_down * (1 << recent)).max(self.blocked_until(timing))
     }
 
+    /// Whether the VIP has moved in the last three minutes.
     pub(crate) fn has_recent(&self, now: Time, timing: &Timing) -> bool {
         let mut times = self.times.get().into_iter().flatten();
-        times.any(|at| now < *at + timing.restless)
+        times.any(|at| now < *at + timing.move_memory())
     }
 
+    /// When the oldest of [`MAX_MOVES`] moves stops being recent; `Time::ZERO` if there were fewer moves.
     pub(crate) fn blocked_until(&self, timing: &Timing) -> Time {
         let times = self.times.get().filter(|times| times.len() >= MAX_MOVES);
         times
             .and_then(|times| times.first())
-            .map_or(Time::ZERO, |oldest| *oldest + timing.restless)
+            .map_or(Time::ZERO, |oldest| *oldest + timing.move_memory())
     }
 }
 
@@ -67,53 +70,60 @@ pub(crate) struct HoldDown {
     /// The node that the user requested.
     request: Option<NodeName>,
     /// The request was made after this node took the VIP.
-    is_new: bool,
-    /// Since when there has been a preferred candidate.
+    is_request_new: bool,
+    /// Since when a move to a better candidate has been possible without interruption.
     since: Option<Time>,
+    /// The number of offers that were refused or have expired.
     declines: u32,
-    not_before: Time,
+    retry_at: Time,
 }
 
 impl HoldDown {
+    /// The state for a VIP that this node has just taken. An existing request does not count as new.
+    pub(crate) fn new(request: Option<&NodeName>) -> Self {
+        Self {
+            request: request.cloned(),
+            ..Self::default()
+        }
+    }
+
     pub(crate) const fn request(&self) -> Option<&NodeName> {
         self.request.as_ref()
     }
 
+    pub(crate) const fn is_request_new(&self) -> bool {
+        self.is_request_new
+    }
+
+    pub(crate) const fn since(&self) -> Option<Time> {
+        self.since
+    }
+
+    /// When the backoff after a declined offer ends: 10 s after the first, doubling with each further one.
+    pub(crate) const fn retry_at(&self) -> Time {
+        self.retry_at
+    }
+
     /// Starts over if the requested node has changed.
-    pub(crate) fn set_request(&mut self, request: Option<&NodeName>, is_new: bool) {
+    pub(crate) fn set_request(&mut self, request: Option<&NodeName>) {
         if self.request.as_ref() != request {
-            *self = Self {
-                request: request.cloned(),
-                is_new: is_new && request.is_some(),
-                ..Self::default()
-            };
+            *self = Self::new(request);
+            self.is_request_new = request.is_some();
         }
     }
 
-    /// When the `wanted` move may start. `None` restarts the delay.
-    pub(crate) fn due_at(
-        &mut self,
-        now: Time,
-        wanted: Option<MoveReason>,
-        moves: &Moves,
-        timing: &Timing,
-    ) -> Option<Time> {
-        self.since = wanted.map(|_| self.since.unwrap_or(now));
-        let due = match wanted? {
-            MoveReason::Requested if self.is_new => now,
-            _ => moves.allowed_at(self.since?, timing),
-        };
-        Some(due.max(self.not_before))
+    /// Starts the hold-down, unless it is running already.
+    pub(crate) fn start_if_stopped(&mut self, now: Time) {
+        self.since.get_or_insert(now);
     }
 
-    /// When a move that needs no hold-down may start.
-    pub(crate) fn earliest(&self, moves: &Moves, timing: &Timing) -> Time {
-        moves.blocked_until(timing).max(self.not_before)
+    pub(crate) const fn stop(&mut self) {
+        self.since = None;
     }
 
     /// Backs off after a failed offer. The target has a different view, which may last.
     pub(crate) fn note_declined(&mut self, now: Time, timing: &Timing) {
-        self.not_before = now + timing.hold_down * (1 << self.declines.min(MAX_DECLINE_DOUBLINGS));
+        self.retry_at = now + timing.hold_down * (1 << self.declines.min(MAX_DECLINE_DOUBLINGS));
         self.declines += 1;
     }
 }
@@ -134,6 +144,8 @@ impl RaiseBackoff {
         self.outbid_since
     }
 
+    /// Returns whether the epoch may be raised now, and if so doubles the backoff. Otherwise requeues the VIP for the
+    /// end of the backoff.
     pub(crate) fn try_raise(&mut self, now: Time, vip: IpAddr, timers: &mut Timers) -> bool {
         let is_allowed = timers.passed_or_requeue(now, self.not_before, vip);
         if is_allowed {
@@ -146,7 +158,10 @@ impl RaiseBackoff {
 
     /// Starts over after a membership change. Returns whether there was anything to reset.
     pub(crate) fn reset(&mut self) -> bool {
-        (std::mem::take(&mut self.raises), self.outbid_since.take()) != (0, None)
+        let was_active = self.raises > 0 || self.outbid_since.is_some();
+        self.raises = 0;
+        self.outbid_since = None;
+        was_active
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) struct PendingOffer {
 impl Owned {
     pub(crate) fn new(term: Term, interfaces: SmallSet<IfIndex>, claim: &ClaimInfo, was_used: bool) -> Self {
         let mut hold_down = Sparse::<HoldDown>::default();
-        hold_down.update(|hold_down| hold_down.set_request(claim.move_to.as_ref(), false));
+        hold_down.update(|hold_down| *hold_down = HoldDown::new(claim.move_to.as_ref()));
         Self {
             term,
             interfaces,

@@ -1,0 +1,314 @@
+//! The rules by which a VIP without an owner waits for its former owner. Start reading at [`UnownedVip::wait`].
+//!
+//! For example, n1 owns a VIP, runs its only pod, and loses power. n2 could take the VIP at once, but would have no pod
+//! to forward to, and would break the connections that resume if n1 has only paused. So n2 waits for up to 60 s. When
+//! a pod becomes ready on another node, the wait ends 100 ms later, and the usual takeover follows.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::{Kernel, LONGEST_WAIT, LinkUp, PeerState, Wait};
+use crate::k8s::node::NodeName;
+use crate::ownership::candidates::Candidates;
+use crate::ownership::timing::Timing;
+use crate::ownership::vip::history::History;
+use crate::reason::{MoveReason, Reason};
+use crate::time::Time;
+
+/// How long a VIP waits for a new speaker on the node of its pods. This outlasts the replacement of a speaker's pod,
+/// and still moves the VIP within 10 s.
+const RESTART_GRACE: Duration = Duration::from_secs(8);
+
+/// How long the wait for a silent node outlasts its cause. See [`UnownedVip::rediscovery`].
+const REDISCOVERY_DELAY: Duration = Duration::from_millis(100);
+
+/// The node that last owned a VIP.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FormerOwner<'a> {
+    pub(super) node: &'a NodeName,
+    departure: Departure,
+    /// Since when this speaker has known the VIP to be unowned. Grace periods count from this time.
+    lost_at: Time,
+}
+
+/// How the former owner lost the VIP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Departure {
+    /// This speaker did not see the loss, usually because it started later. The claim's status names the node.
+    Unobserved,
+    /// The node's speaker timed out, or crashed and was replaced.
+    Down,
+    /// The node released the VIP as ineligible, but the VIP was waiting already or the node's speaker is not ready.
+    /// That is how a node looks when it returns after its cable was pulled.
+    Unplugged,
+    /// The node released the VIP as ineligible while its speaker was ready and in contact.
+    Ineligible,
+    /// The node's speaker shut down in an orderly way, as for an upgrade.
+    Exited,
+    /// The node released the VIP because it was drained or the claim was deleted.
+    Released,
+}
+
+impl Departure {
+    const fn is_failure(self) -> bool {
+        matches!(self, Self::Unobserved | Self::Down | Self::Unplugged)
+    }
+
+    const fn may_be_link_loss(self) -> bool {
+        matches!(self, Self::Down | Self::Unplugged | Self::Ineligible)
+    }
+}
+
+impl<'a> FormerOwner<'a> {
+    /// Identifies and classifies a VIP's former owner. `None` means that there is no node to wait for.
+    pub(super) fn find(
+        vip: IpAddr,
+        history: Option<&'a History>,
+        previous: Option<&Wait>,
+        auto_since: Option<Time>,
+        candidates: Candidates<'a>,
+    ) -> Option<Self> {
+        if let Some(history) = history
+            && let Some(loss) = history.last_loss()
+            && let Some(node) = &loss.node
+        {
+            let lost_at = history.unowned_since()?;
+            let departure = match loss.reason {
+                MoveReason::NodeDown => Departure::Down,
+                MoveReason::Ineligible if previous.is_some() || !candidates.peers().is_ready(node) => {
+                    Departure::Unplugged
+                }
+                MoveReason::Ineligible => Departure::Ineligible,
+                MoveReason::Leave => Departure::Exited,
+                _ => Departure::Released,
+            };
+            return Some(Self {
+                node,
+                departure,
+                lost_at,
+            });
+        }
+        Self::from_status(vip, auto_since, candidates)
+    }
+
+    /// The owner in the claim's status, if its Node is Ready. Only a speaker with the profile `auto` waits for such an
+    /// owner, and counts from its own start.
+    fn from_status(vip: IpAddr, auto_since: Option<Time>, candidates: Candidates<'a>) -> Option<Self> {
+        let started_at = auto_since?;
+        let cluster = candidates.cluster_state();
+        let claim = cluster.claims.get(&vip)?;
+        let node = claim.status_owner.as_ref()?;
+        if !cluster.is_ready(node) {
+            return None;
+        }
+        Some(Self {
+            node,
+            departure: Departure::Unobserved,
+            lost_at: started_at,
+        })
+    }
+
+    pub(super) fn is_known_only_from_status(self) -> bool {
+        self.departure == Departure::Unobserved
+    }
+}
+
+/// The result of a rule that applies.
+#[derive(Clone, Copy, Debug)]
+struct Delay {
+    reason: Reason,
+    until: Time,
+}
+
+/// The inputs of the rules for one VIP.
+#[derive(Debug)]
+pub(super) struct UnownedVip<'a> {
+    pub(super) now: Time,
+    pub(super) vip: IpAddr,
+    pub(super) former: FormerOwner<'a>,
+    /// The former owner's grace periods, and the state of its node.
+    pub(super) peer: PeerState,
+    /// The datapath carries the VIP's connections, so a move breaks none.
+    pub(super) is_steered: bool,
+    pub(super) link_up: LinkUp,
+    /// The wait that was in effect after the VIP was last reconciled.
+    pub(super) previous: Option<&'a Wait>,
+    pub(super) candidates: Candidates<'a>,
+}
+
+impl UnownedVip<'_> {
+    /// The longest of three independent waits. If several end together, the last one listed gives the reason.
+    pub(super) fn wait(&self, timing: &Timing) -> Option<Wait> {
+        // A node does not wait for itself.
+        if self.former.node == self.candidates.local() {
+            return None;
+        }
+        let delays = [
+            self.grace_period(timing),
+            self.links_returning(),
+            self.rediscovery(),
+        ];
+        let longest = delays.into_iter().flatten().max_by_key(|delay| delay.until)?;
+        Some(Wait {
+            node: self.former.node.clone(),
+            reason: longest.reason,
+            until: Some(longest.until),
+        })
+    }
+
+    /// The time that the former owner gets to return. A speaker that is live again gets 1 s more to finish syncing.
+    fn grace_period(&self, timing: &Timing) -> Option<Delay> {
+        let mut delay = self.first_grace_rule()?;
+        if self.candidates.peers().is_live(self.former.node) {
+            delay.until = delay.until + timing.sync;
+        }
+        Some(delay)
+    }
+
+    /// The result of the first rule that applies, even if its deadline has passed.
+    fn first_grace_rule(&self) -> Option<Delay> {
+        // The former owner's speaker is ready, but may not announce the VIP.
+        if self.candidates.is_ruled_out(self.vip, self.former.node) {
+            return None;
+        }
+        if self.needs_pods_node() {
+            if let Some(delay) = self.pods_node_silent() {
+                return Some(delay);
+            }
+            if let Some(delay) = self.speaker_restarting() {
+                return Some(delay);
+            }
+        }
+        // The remaining rules keep connections open through a short failure. The datapath does that without a wait.
+        if self.is_steered || !self.former.departure.is_failure() {
+            return None;
+        }
+        match self.peer.kernel() {
+            Kernel::Answers => self.speaker_stalled(),
+            Kernel::Silent | Kernel::NotProbed => self.paused_before(),
+        }
+    }
+
+    /// Whether the former owner is worth a long wait, because no other node has a pod that serves the VIP.
+    fn needs_pods_node(&self) -> bool {
+        if !self.peer.asks_for_grace() {
+            return false;
+        }
+        // A new owner could forward to the pods over another network.
+        if self.peer.has_reachable_pods {
+            return false;
+        }
+        let has_all_pods = || self.candidates.belongs_on(self.vip, self.former.node);
+        match self.former.departure {
+            Departure::Unobserved | Departure::Down | Departure::Unplugged => {
+                self.trusts_pod_list() && has_all_pods()
+            }
+            Departure::Exited if self.is_steered => false,
+            // In a rolling update, the next speaker can exit before this one has listed the pods.
+            Departure::Exited => has_all_pods() || self.candidates.is_listing_pods(),
+            Departure::Ineligible | Departure::Released => false,
+        }
+    }
+
+    /// Whether this speaker can rely on its list of pods, even if its watch is failing.
+    ///
+    /// No pod can start while the API server is down. That server is probably down if the watch worked until the
+    /// former owner failed, or if the former owner had lost its watches too.
+    fn trusts_pod_list(&self) -> bool {
+        if self.candidates.pod_view().was_current_at(self.former.lost_at) {
+            return true;
+        }
+        let former = self.candidates.peers().get(self.former.node);
+        former.is_some_and(|peer| peer.lacked_api)
+    }
+
+    /// The pods' node is silent, so no owner could serve the VIP, steered or not. Waits 60 s.
+    fn pods_node_silent(&self) -> Option<Delay> {
+        if self.peer.kernel() != Kernel::Silent {
+            return None;
+        }
+        Some(self.after_loss(Reason::PodsNodeSilent, LONGEST_WAIT))
+    }
+
+    /// The pods' node is not silent, and only lacks a speaker. Waits 8 s from the loss or, if the node has been silent
+    /// since, from its return. The total is at most 60 s.
+    ///
+    /// A steered VIP waits only if the node has been silent.
+    fn speaker_restarting(&self) -> Option<Delay> {
+        let silence = self.peer.returned_at.saturating_since(self.former.lost_at);
+        if self.is_steered && silence.is_zero() {
+            return None;
+        }
+        let period = LONGEST_WAIT.min(silence + RESTART_GRACE);
+        Some(self.after_loss(Reason::SpeakerAway, period))
+    }
+
+    /// The former owner's speaker has failed, but its kernel still forwards. Waits 4.5 s.
+    fn speaker_stalled(&self) -> Option<Delay> {
+        if !self.peer.asks_for_grace() {
+            return None;
+        }
+        Some(self.after_loss(Reason::SpeakerAway, self.peer.stall))
+    }
+
+    /// The former owner's node does not answer, but has returned from such a silence before. Waits 3.5 s.
+    fn paused_before(&self) -> Option<Delay> {
+        if self.peer.pause.is_zero() {
+            return None;
+        }
+        if self.peer.kernel() == Kernel::Silent && self.is_too_late_for_pause_grace() {
+            return None;
+        }
+        Some(self.after_loss(Reason::PausedBefore, self.peer.pause))
+    }
+
+    /// The wait for a pause starts at the moment of the loss, or continues another wait. It never follows the wait for
+    /// the pods' node: once another node has a pod, the VIP should move, even if the former owner has paused before.
+    fn is_too_late_for_pause_grace(&self) -> bool {
+        if self.now <= self.former.lost_at {
+            return false;
+        }
+        match self.previous {
+            Some(previous) => previous.reason == Reason::PodsNodeSilent,
+            None => true,
+        }
+    }
+
+    /// A local link came up after the loss. A restarting switch takes all links down and brings them up one by one, so
+    /// the former owner's link may be next. Waits 3 to 4.5 s from the link's return, with any profile, steered or not.
+    fn links_returning(&self) -> Option<Delay> {
+        if !self.former.departure.may_be_link_loss() {
+            return None;
+        }
+        if self.link_up.at <= self.former.lost_at {
+            return None;
+        }
+        Some(Delay {
+            reason: Reason::LinksReturning,
+            until: self.link_up.peers_expected_until,
+        })
+    }
+
+    /// Ends the wait for a silent node 100 ms after its cause, but never after its deadline.
+    ///
+    /// This node may have been the one that was cut off. When its port opens, it can learn of new pods slightly before
+    /// it hears the former owner, which still announces the VIP.
+    fn rediscovery(&self) -> Option<Delay> {
+        let previous = self.previous?;
+        if previous.reason != Reason::PodsNodeSilent {
+            return None;
+        }
+        let deadline = previous.until?;
+        Some(Delay {
+            reason: Reason::PodsNodeSilent,
+            until: deadline.min(self.now + REDISCOVERY_DELAY),
+        })
+    }
+
+    fn after_loss(&self, reason: Reason, period: Duration) -> Delay {
+        Delay {
+            reason,
+            until: self.former.lost_at + period,
+        }
+    }
+}
