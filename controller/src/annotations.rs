@@ -1,4 +1,6 @@
-//! Reports each annotation warning once, from the leader.
+//! Logs a warning and publishes an Event for each annotation that FerroLB ignores, such as a misspelled one.
+//!
+//! The watches of every replica collect the warnings. Only the leader reports them, once each.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +18,7 @@ use crate::events::{EventQueue, Report};
 /// The current warnings for the objects of one kind. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reporter {
+    /// A watch channel serves as the lock. Returning true from `send_if_modified` wakes [`Self::run`].
     objects: watch::Sender<BTreeMap<ObjectKey, Entry>>,
 }
 

@@ -79,30 +79,13 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 /// # Errors
 /// If startup fails in a way that retrying cannot fix, or a supervised task exits.
 pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
-    let CommandLine {
-        args,
-        watch_control_plane,
-        withdraw_endpoints,
-    } = command_line;
+    let args = command_line.args;
     let shutdown = shutdown::on_signals()?;
-    for class in args.repeated_classes() {
-        warn!(
-            event = "duplicate_class",
-            class, "Class is given more than once in --load-balancer-class"
-        );
-    }
+    warn_of_repeated_classes(&args);
     let listener = admin::bind(args.admin.admin_bind, "--admin-bind").await?;
     let client = client::connect(&args.client).await?;
     let identity = identity();
-    info!(
-        event = "starting",
-        version = VERSION,
-        identity,
-        namespace = args.client.namespace,
-        classes = args.load_balancer_classes.join(","),
-        handle_unset_class = args.handle_unset_class,
-        "Starting"
-    );
+    log_start(&args, &identity);
 
     let mut registry = Registry::with_prefix("ferrolb_controller");
     let watch_metrics = WatchMetrics::register(&mut registry);
@@ -136,21 +119,15 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
         events: &events,
     };
     watches.start(classes.clone(), datapath.leftovers.clone());
-    let pods = watch_control_plane.then(|| watch_pods(&mut supervisor, &client, &watch_metrics));
-    let bgp = watch_bgp(&mut supervisor, &client, &args, &watch_metrics);
-    let task = checks::watch(client.clone(), args.client.namespace.clone(), inputs.clone());
-    supervisor.spawn("watch of the address checks", forever(task));
-    let task = Rollouts::register(&mut registry).run(client.clone(), args.client.namespace.clone());
-    supervisor.spawn("watch of the rollouts", forever(task));
-    if !withdraw_endpoints.is_empty() {
-        let task = withdrawal::run(
-            client.clone(),
-            withdraw_endpoints,
-            watch_metrics.clone(),
-            events.clone(),
-        );
-        supervisor.spawn("endpoint withdrawal", forever(task));
-    }
+    let pods = if command_line.watch_control_plane {
+        Some(watch_pods(watches.supervisor, &client, &watch_metrics))
+    } else {
+        None
+    };
+    let bgp = watch_bgp(watches.supervisor, &client, &args, &watch_metrics);
+    watches.start_monitoring(&args.client.namespace, &mut registry);
+    watches.start_withdrawal(command_line.withdraw_endpoints);
+
     let keeper = Keeper {
         client: client.clone(),
         namespace: args.client.namespace.clone(),
@@ -177,7 +154,7 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     let reporter = UnannouncedReporter::new(client.clone(), announce_timeout);
     let follower = PrefixFollower::new(client.clone(), watch_metrics.clone());
     let reconciler_task = spawn_stoppable(&mut supervisor, "reconciler", |stop| {
-        forever(reconciler.run_with(Some((reporter, follower)), pods, Some(bgp), stop))
+        forever(reconciler.run_with(Some(reporter), Some(follower), pods, Some(bgp), stop))
     });
 
     supervisor.spawn("datapath conditions", forever(datapath.run()));
@@ -202,17 +179,43 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     supervisor.spawn("admin server", admin::serve(listener, pages));
 
     supervisor.run(&shutdown).await?;
+    stop_tasks(reconciler_task, lease_task, keeper_task).await;
+    info!(event = "stopped", "Stopped");
+    Ok(())
+}
+
+fn warn_of_repeated_classes(args: &Args) {
+    for class in args.repeated_classes() {
+        warn!(
+            event = "duplicate_class",
+            class, "Class is given more than once in --load-balancer-class"
+        );
+    }
+}
+
+fn log_start(args: &Args, identity: &str) {
+    info!(
+        event = "starting",
+        version = VERSION,
+        identity,
+        namespace = args.client.namespace,
+        classes = args.load_balancer_classes.join(","),
+        handle_unset_class = args.handle_unset_class,
+        "Starting"
+    );
+}
+
+/// Stops the reconciler and then releases the Lease, while the keeper of the gossip Secret stops in parallel.
+async fn stop_tasks(reconciler_task: StopHandle, lease_task: StopHandle, keeper_task: StopHandle) {
     let stop = async {
         reconciler_task.stop().await;
         lease_task.stop().await;
     };
     // The kubelet would kill a hung process anyway. The Lease then expires.
     let _ = timeout(SHUTDOWN_TIMEOUT, async { tokio::join!(keeper_task.stop(), stop) }).await;
-    info!(event = "stopped", "Stopped");
-    Ok(())
 }
 
-/// Starts the watches that allocation and readiness wait for.
+/// The dependencies that the watch tasks share.
 struct Watches<'a> {
     supervisor: &'a mut Supervisor,
     client: &'a Client,
@@ -224,6 +227,9 @@ struct Watches<'a> {
 }
 
 impl Watches<'_> {
+    /// Starts the watches that allocation and readiness wait for.
+    ///
+    /// Each watch reduces its objects with `project`, and sends the changes to the reconciler as an [`Update`].
     fn start(&mut self, classes: Classes, leftovers: Leftovers) {
         let watch = self.watch("list of Services").fields("spec.type=LoadBalancer");
         let reporter = self.reporter();
@@ -259,8 +265,8 @@ impl Watches<'_> {
             reporter.set(&object, check_keys(&object));
             CachedPool::new(&object)
         };
-        let partly = |object: &Unreadable| Some(CachedPool::unreadable(object));
-        let task = follow_partly(watch, project, partly, wrap, self.inputs.clone());
+        let project_unreadable = |object: &Unreadable| Some(CachedPool::unreadable(object));
+        let task = follow_partly(watch, project, project_unreadable, wrap, self.inputs.clone());
         self.supervisor.spawn("watch of AddressPools", forever(task));
 
         let watch = self.watch("list of AddressClaims").when_unknown(NOT_INSTALLED);
@@ -270,9 +276,32 @@ impl Watches<'_> {
             reporter.set(&object, check_keys(&object));
             CachedClaim::new(&object)
         };
-        let partly = |object: &Unreadable| Some(CachedClaim::unreadable(object));
-        let task = follow_partly(watch, project, partly, wrap, self.inputs.clone());
+        let project_unreadable = |object: &Unreadable| Some(CachedClaim::unreadable(object));
+        let task = follow_partly(watch, project, project_unreadable, wrap, self.inputs.clone());
         self.supervisor.spawn("watch of AddressClaims", forever(task));
+    }
+
+    /// Starts the watches that report failed address checks and unfinished rollouts.
+    fn start_monitoring(&mut self, namespace: &str, registry: &mut Registry) {
+        let task = checks::watch(self.client.clone(), namespace.to_owned(), self.inputs.clone());
+        self.supervisor
+            .spawn("watch of the address checks", forever(task));
+        let task = Rollouts::register(registry).run(self.client.clone(), namespace.to_owned());
+        self.supervisor.spawn("watch of the rollouts", forever(task));
+    }
+
+    /// Starts the task that marks a dead node's pods not ready, if it is enabled for any namespace.
+    fn start_withdrawal(&mut self, namespaces: Vec<String>) {
+        if namespaces.is_empty() {
+            return;
+        }
+        let task = withdrawal::run(
+            self.client.clone(),
+            namespaces,
+            self.metrics.clone(),
+            self.events.clone(),
+        );
+        self.supervisor.spawn("endpoint withdrawal", forever(task));
     }
 
     fn watch<K: Resource<DynamicType = ()>>(&self, prerequisite: &'static str) -> Watch<K> {
@@ -326,6 +355,7 @@ fn watch_bgp(
     changes
 }
 
+/// Starts leader election. If that is disabled, this replica always leads.
 fn leadership(
     args: &Args,
     client: &Client,
@@ -347,9 +377,10 @@ fn leadership(
 
 async fn keep_gossip_secret(keeper: Keeper, stop: Shutdown) -> anyhow::Result<()> {
     // A Secret that the user supplies is neither read nor written.
-    match keeper.name.is_empty() {
-        true => stop.requested().await,
-        false => keeper.run(stop).await?,
+    if keeper.name.is_empty() {
+        stop.requested().await;
+    } else {
+        keeper.run(stop).await?;
     }
     Ok(())
 }
@@ -380,6 +411,7 @@ where
     StopHandle { trigger, ended }
 }
 
+/// Serves `/debug/state` by asking the reconciler.
 fn state_source(questions: mpsc::Sender<StateRequest>) -> StateSource {
     Arc::new(move || {
         let questions = questions.clone();

@@ -173,7 +173,8 @@ fn class(text: &str) -> Result<String, String> {
 }
 
 fn namespace(text: &str) -> Result<String, &'static str> {
-    if text == ALL_NAMESPACES || is_domain(text) && is_name(text) && !text.contains('.') {
+    let is_dns_label = is_domain(text) && is_name(text) && !text.contains('.');
+    if text == ALL_NAMESPACES || is_dns_label {
         return Ok(text.to_owned());
     }
     Err("not a namespace: use at most 63 lowercase letters, digits and inner \"-\", or \"*\" for all")

@@ -43,7 +43,7 @@ pub(crate) enum BgpChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PodState {
     Ready,
-    /// Its container ran when its kubelet last reported.
+    /// The pod is not ready, but its container was running when the kubelet last reported.
     Unready,
     Stopped,
 }
@@ -55,19 +55,23 @@ pub(crate) struct Report {
     pub(crate) pod: Option<String>,
     /// The established sessions.
     pub(crate) sessions: Vec<BgpSession>,
-    /// Whether another session is down, for which a new speaker may stay unready.
+    /// Whether any configured session is down. A new speaker may stay unready for that reason alone.
     pub(crate) lacks_session: bool,
 }
 
 impl Report {
-    /// Whether its speaker works. A NodeState outlives its speaker, and only a pod can tell.
+    /// Whether the speaker that wrote this report still works. A NodeState outlives its speaker, so the state of
+    /// the speaker's pod decides. A speaker that runs outside a pod is assumed to work.
     pub(crate) fn is_live(&self, pods: &BTreeMap<&str, PodState>, is_node_ready: bool) -> bool {
-        self.pod.as_deref().is_none_or(|pod| match pods.get(pod) {
+        let Some(pod) = self.pod.as_deref() else {
+            return true;
+        };
+        match pods.get(pod) {
             Some(PodState::Ready) => true,
             // A speaker that stays unready for one session still serves the others.
             Some(PodState::Unready) => self.lacks_session && is_node_ready,
             Some(PodState::Stopped) | None => false,
-        })
+        }
     }
 }
 
@@ -84,20 +88,25 @@ impl BgpWatches {
     pub(crate) async fn run(self, sink: mpsc::Sender<BgpChange>) {
         let (sender, mut changes) = mpsc::channel(8);
         let kind = ApiResource::erase::<BGPPeer>(&());
-        let watch = self.custom(&kind).optional();
+        let watch = self.watch_custom_resource(&kind).optional();
         let forward = async {
-            let (mut peers, mut others) = (Index::<BTreeSet<IpAddr>>::new(), JoinSet::new());
+            let mut peers = Index::<BTreeSet<IpAddr>>::new();
+            let mut other_watches = JoinSet::new();
             while let Some(change) = changes.recv().await {
                 peers.absorb(change);
                 // An outage before the first list does not mean that there are no peers.
                 if !peers.is_listed() {
                     continue;
                 }
-                let addresses: BTreeSet<IpAddr> = peers.iter().flat_map(|(_, it)| it).copied().collect();
+                let addresses: BTreeSet<IpAddr> = peers
+                    .iter()
+                    .flat_map(|(_, addresses)| addresses)
+                    .copied()
+                    .collect();
                 if addresses.is_empty() {
-                    others.shutdown().await;
-                } else if others.is_empty() {
-                    self.spawn_others(&mut others, &sink);
+                    other_watches.shutdown().await;
+                } else if other_watches.is_empty() {
+                    self.spawn_other_watches(&mut other_watches, &sink);
                 }
                 // The reconciler stops first at shutdown.
                 let _ = sink.send(BgpChange::Peers(addresses)).await;
@@ -107,9 +116,10 @@ impl BgpWatches {
         tokio::join!(watching, forward);
     }
 
-    fn spawn_others(&self, tasks: &mut JoinSet<()>, sink: &mpsc::Sender<BgpChange>) {
+    /// Watches the BGPAdvertisements, the NodeStates and the speaker pods.
+    fn spawn_other_watches(&self, tasks: &mut JoinSet<()>, sink: &mpsc::Sender<BgpChange>) {
         let kind = ApiResource::erase::<BGPAdvertisement>(&());
-        let watch = self.custom(&kind).optional();
+        let watch = self.watch_custom_resource(&kind).optional();
         tasks.spawn(follow_dynamic(
             watch,
             kind,
@@ -119,7 +129,7 @@ impl BgpWatches {
         ));
 
         let kind = ApiResource::erase::<NodeState>(&());
-        let watch = self.custom(&kind);
+        let watch = self.watch_custom_resource(&kind);
         tasks.spawn(follow_dynamic(
             watch,
             kind,
@@ -140,7 +150,7 @@ impl BgpWatches {
         ));
     }
 
-    fn custom(&self, kind: &ApiResource) -> Watch<DynamicObject> {
+    fn watch_custom_resource(&self, kind: &ApiResource) -> Watch<DynamicObject> {
         let api = Api::all_with(self.client.clone(), kind);
         self.watch(api).when_unknown(NOT_INSTALLED)
     }
@@ -164,7 +174,8 @@ fn peer_addresses(object: &DynamicObject) -> BTreeSet<IpAddr> {
     convert::bgp::peer_addresses(&peer)
 }
 
-/// Ignores mistakes in other fields, because the speakers then keep the last valid version.
+/// Reads which pools and Services a BGPAdvertisement selects. Mistakes in its other fields are ignored, because
+/// the speakers then keep using the last valid version.
 fn scope(advertisement: &DynamicObject) -> Option<Advertisement> {
     let spec: BGPAdvertisementSpec = serde_json::from_value(advertisement.data.get("spec")?.clone()).ok()?;
     let mut scope = Advertisement::new(advertisement.metadata.name.as_deref()?);
@@ -174,6 +185,7 @@ fn scope(advertisement: &DynamicObject) -> Option<Advertisement> {
     Some(scope)
 }
 
+/// Reads a NodeState's BGP sessions and the name of its speaker's pod.
 pub(crate) fn report(state: &DynamicObject) -> Report {
     let sessions = items(state, "/bgp").filter_map(|session| serde_json::from_value(session.clone()).ok());
     let (sessions, down): (Vec<_>, Vec<_>) = sessions.partition(BgpSession::is_established);

@@ -1,4 +1,7 @@
-//! Watches the NodeStates for failed address checks and, after the first one, the speaker pods.
+//! Watches the NodeStates, in which speakers report the VIPs that fail their address check.
+//!
+//! A NodeState outlives its speaker, so the reconciler needs the speaker pods to tell whether a report is current.
+//! Their watch starts only at the first failure, which spares a healthy cluster the cost.
 
 pub(crate) mod failures;
 
@@ -19,7 +22,13 @@ use crate::reconciler::update::Update;
 pub(crate) async fn watch(client: Client, namespace: String, sink: mpsc::Sender<Update>) {
     let watch = |api| Watch::new(api, Readiness::new().guard("list"), &WatchMetrics::default());
     let has_failure = Notify::new();
-    let project = |state: &DynamicObject| NodeChecks::new(state).inspect(|_| has_failure.notify_one());
+    let project = |state: &DynamicObject| {
+        let checks = NodeChecks::new(state);
+        if checks.is_some() {
+            has_failure.notify_one();
+        }
+        checks
+    };
     let kind = ApiResource::erase::<NodeState>(&());
     let states = watch(Api::all_with(client.clone(), &kind)).optional();
     let states = follow_dynamic(states, kind, project, Update::Checks, sink.clone());

@@ -1,4 +1,8 @@
-//! Tells each Service which path its traffic takes, according to the proxy on the owner of each VIP.
+//! Writes each Service's Datapath condition, which says how its traffic reaches the pods.
+//!
+//! Every proxy reports in its Lease which *step* it uses for a Service: direct, masquerade or kube-proxy, from best
+//! to worst. The condition repeats the report of the proxy on the VIP's owner. This module runs the watches and the
+//! writes, and [`conditions`] decides what to write.
 
 mod conditions;
 mod explanation;
@@ -41,7 +45,8 @@ pub(crate) struct DatapathReporter {
     pub(crate) leftovers: Leftovers,
 }
 
-/// With the datapath disabled, the task watches nothing unless a Service still has the condition.
+/// Signals that a Service has a Datapath condition. With the datapath disabled, such a condition is left over from
+/// earlier, and the task starts only to remove it.
 #[derive(Clone, Default)]
 pub(crate) struct Leftovers(Arc<Notify>);
 
@@ -76,17 +81,20 @@ impl DatapathReporter {
     /// These watches affect neither readiness nor the metrics of the allocator's watches.
     fn watch(&self) -> mpsc::Receiver<Event> {
         let (sink, events) = mpsc::channel(64);
-        let (client, guard, metrics) = (
-            || self.client.clone(),
-            || Readiness::new().guard("list"),
-            WatchMetrics::default(),
-        );
+        let client = || self.client.clone();
+        let guard = || Readiness::new().guard("list");
+        let metrics = WatchMetrics::default();
         if self.is_enabled {
             let claims = Watch::new(Api::all(client()), guard(), &metrics);
             tokio::spawn(follow(claims, conditions::entry_of, Event::Claim, sink.clone()));
             let leases =
                 Watch::new(Api::namespaced(client(), &self.namespace), guard(), &metrics).labels(LEASE_LABEL);
-            tokio::spawn(follow(leases, conditions::heartbeat, Event::Lease, sink.clone()));
+            tokio::spawn(follow(
+                leases,
+                conditions::proxy_lease,
+                Event::Lease,
+                sink.clone(),
+            ));
         }
         let services = Watch::new(Api::all(client()), guard(), &metrics).fields("spec.type=LoadBalancer");
         tokio::spawn(follow(services, conditions::status, Event::Service, sink));
@@ -118,7 +126,12 @@ impl DatapathReporter {
             if let Err(error) = result.map_err(|error| ApiError::of(&error))
                 && !matches!(error.reason, Reason::Conflict | Reason::NotFound)
             {
-                warn!(event = "datapath_condition_write_failed", service = %key, error = error.sentence, "Failed to write the Datapath condition; retrying");
+                warn!(
+                    event = "datapath_condition_write_failed",
+                    service = %key,
+                    error = error.sentence,
+                    "Failed to write the Datapath condition; retrying"
+                );
             }
         }
     }

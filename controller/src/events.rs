@@ -18,7 +18,7 @@ use tracing::debug;
 use crate::metrics::add;
 use crate::patch::FIELD_MANAGER;
 
-/// Leaves headroom when 1,000 Services are allocated at once.
+/// The queue's capacity. It leaves headroom when 1,000 Services are allocated at once.
 const QUEUE: usize = 2048;
 
 /// Limits how long one write can block the queue.

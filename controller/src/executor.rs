@@ -106,6 +106,7 @@ impl Executor {
         }
     }
 
+    /// Finds the Services that are no longer of type LoadBalancer, but still have FerroLB's condition or annotation.
     async fn find_stale_services(&self) -> Result<Stored, Error> {
         let services: Api<Service> = Api::all(self.client.clone());
         let mut params = ListParams::default()
@@ -116,8 +117,8 @@ impl Executor {
             let page = timeout(CALL_TIMEOUT, services.list(&params)).await;
             let page = page.map_err(|elapsed| Error::Service(elapsed.into()))??;
             let projected = page.items.iter().map(|object| self.classes.project(object));
-            let left = projected.filter(request::Service::has_condition_or_annotation);
-            found.extend(left.map(|service| service.key));
+            let stale = projected.filter(request::Service::has_condition_or_annotation);
+            found.extend(stale.map(|service| service.key));
             match page.metadata.continue_.filter(|token| !token.is_empty()) {
                 Some(token) => params.continue_token = Some(token),
                 None => return Ok(Stored::Leftovers(found)),
@@ -201,6 +202,15 @@ impl Executor {
     }
 }
 
+/// Limits a request to [`CALL_TIMEOUT`], and classifies its error.
+pub(crate) async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
+    match timeout(CALL_TIMEOUT, request).await {
+        Ok(response) => response.map_err(|error| ApiError::of(&error)),
+        Err(_) => Err(ApiError::timed_out()),
+    }
+}
+
+/// Patch parameters that name the controller as the field manager.
 pub(crate) fn params() -> PatchParams {
     PatchParams {
         field_manager: Some(FIELD_MANAGER.to_owned()),

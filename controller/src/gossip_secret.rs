@@ -25,10 +25,10 @@ use crate::patch::FIELD_MANAGER;
 /// The name of the value in the Secret, and of the file in the speaker's pod.
 const KEY: &str = "key";
 
-/// Persistent errors need an administrator, so frequent retries do not help.
+/// The longest wait between attempts. Persistent errors need an administrator, so frequent retries do not help.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Covers the response body, which the client's own timeout does not.
+/// The timeout of one attempt. It covers the response body, which the client's own timeout does not.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Creates the Secret with a random key, retrying until it exists. Cancel safe.

@@ -115,11 +115,11 @@ impl Metrics {
     /// Takes one reason per unannounced address.
     pub(crate) fn unannounced(&self, reasons: &[Unannounced]) {
         for reason in Unannounced::ALL {
-            let count = reasons.iter().map(|other| i64::from(other == reason)).sum();
+            let count = reasons.iter().filter(|other| *other == reason).count();
             let reason = reason.as_str();
             self.unannounced
                 .get_or_create(&ReasonLabels { reason })
-                .set(count);
+                .set(i64::try_from(count).unwrap_or(i64::MAX));
         }
     }
 

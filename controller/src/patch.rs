@@ -2,7 +2,8 @@
 //! fields.
 //!
 //! A Service's annotations and finalizer are patched through `services/status`, so the controller needs no permission
-//! that could change a spec. The address record is part of the same patch, and costs no further write.
+//! that could change a spec. The same patch writes the *address record*, an annotation that remembers the Service's
+//! addresses.
 
 use ferrolb_core::allocator::{FinalizerEdit, PoolPatch, ServicePatch};
 use ferrolb_core::k8s::condition::Condition;
@@ -51,27 +52,10 @@ pub(crate) fn service_with(patch: &ServicePatch, renumbering: Option<&Condition>
         };
         status.insert("loadBalancer".to_owned(), json!({"ingress": entries}));
     }
-    let conditions = condition.as_ref().map_or_else(
-        || {
-            json!(
-                [
-                    ADDRESS_ASSIGNED,
-                    SERVICE_ANNOUNCED,
-                    datapath::CONDITION,
-                    SERVICE_RENUMBERED
-                ]
-                .map(|type_| json!({"$patch": "delete", "type": type_}))
-            )
-        },
-        |condition| {
-            let renumbered = renumbering.map(|it| api_condition(SERVICE_RENUMBERED, it));
-            let all = [api_condition(ADDRESS_ASSIGNED, condition)]
-                .into_iter()
-                .chain(renumbered);
-            all.map(|condition| json!(condition)).collect()
-        },
+    status.insert(
+        "conditions".to_owned(),
+        conditions(condition.as_ref(), renumbering),
     );
-    status.insert("conditions".to_owned(), conditions);
     let mut metadata = Map::from_iter([
         ("resourceVersion".to_owned(), resource_version.as_str().into()),
         ("annotations".to_owned(), annotations(patch)),
@@ -82,11 +66,33 @@ pub(crate) fn service_with(patch: &ServicePatch, renumbering: Option<&Condition>
         FinalizerEdit::Add => Some("finalizers"),
         FinalizerEdit::Remove => Some("$deleteFromPrimitiveList/finalizers"),
     };
-    metadata.extend(finalizers.map(|directive| (directive.to_owned(), json!([FINALIZER]))));
+    if let Some(directive) = finalizers {
+        metadata.insert(directive.to_owned(), json!([FINALIZER]));
+    }
     json!({"metadata": metadata, "status": status})
 }
 
-/// The address record outlasts the addresses, so that a pending Service can get them back.
+/// The patch of a Service's conditions. Without `assigned`, FerroLB no longer handles the Service, and removes all
+/// of its own conditions.
+fn conditions(assigned: Option<&Condition>, renumbering: Option<&Condition>) -> Value {
+    let Some(assigned) = assigned else {
+        let types = [
+            ADDRESS_ASSIGNED,
+            SERVICE_ANNOUNCED,
+            datapath::CONDITION,
+            SERVICE_RENUMBERED,
+        ];
+        return json!(types.map(|type_| json!({"$patch": "delete", "type": type_})));
+    };
+    let mut conditions = vec![json!(api_condition(ADDRESS_ASSIGNED, assigned))];
+    if let Some(renumbering) = renumbering {
+        conditions.push(json!(api_condition(SERVICE_RENUMBERED, renumbering)));
+    }
+    Value::Array(conditions)
+}
+
+/// The patch of a Service's annotations. A Service that loses its addresses keeps its address record, so that it can
+/// get them back. The record is removed only when FerroLB no longer handles the Service.
 fn annotations(patch: &ServicePatch) -> Value {
     let pool = patch.allocated_from.as_ref().map(ToString::to_string);
     match (&patch.condition, patch.ingress.as_deref()) {

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use ferrolb_core::allocator::{Allocator, Call, CallId, Event, KubernetesEvent, Options, Outcome};
 use ferrolb_core::k8s::condition::Condition;
+use ferrolb_core::resources::request::Eligibility;
 use ferrolb_core::time::{Now, Time, Timestamp};
 use ferrolb_runtime::clock;
 use ferrolb_runtime::index::Change;
@@ -113,8 +114,10 @@ struct Worker {
 struct Leader {
     term: Term,
     allocator: Allocator,
+    /// Whether the allocator has been told that the initial lists are complete.
     is_synced: bool,
     calls: JoinSet<(CallId, Outcome)>,
+    /// The name of each running call, for `/debug/state`.
     in_flight: BTreeMap<CallId, &'static str>,
     node_addresses: NodeAddressRecorder,
     source_rules: SourceRuleRecorder,
@@ -125,23 +128,27 @@ impl Reconciler {
     /// Runs until the watches exit, or until shutdown, which briefly waits for in-flight calls. Dropping the
     /// future cancels them and leaves their outcome unknown, as a crash would.
     pub async fn run(self, stop: Shutdown) {
-        self.run_with(None, None, None, stop).await;
+        self.run_with(None, None, None, None, stop).await;
     }
 }
 
 impl<I> Reconciler<I> {
-    /// Like [`Reconciler::run`], and as the leader reports unannounced addresses and follows prefixes. Excludes the
-    /// addresses of the control plane `pods` and of the `bgp` peers from allocation.
+    /// Like [`Reconciler::run`], with optional parts. While this replica leads, `reporter` reports unannounced
+    /// addresses and `follower` updates the pools' IPv6 prefixes. The addresses of the control plane `pods` and of
+    /// the `bgp` peers are excluded from allocation.
     pub(crate) async fn run_with(
         self,
-        writers: Option<(UnannouncedReporter, PrefixFollower)>,
+        mut reporter: Option<UnannouncedReporter>,
+        mut follower: Option<PrefixFollower>,
         mut pods: Option<mpsc::Receiver<PodChange>>,
         mut bgp: Option<mpsc::Receiver<BgpChange>>,
         stop: Shutdown,
     ) where
         I: Into<Update>,
     {
-        let (mut inbox, mut questions, mut leadership) = (self.inbox, self.questions, self.leadership);
+        let mut inbox = self.inbox;
+        let mut state_requests = self.questions;
+        let mut leadership = self.leadership;
         let mut worker = Worker {
             options: self.options,
             cache: Cache {
@@ -157,12 +164,13 @@ impl<I> Reconciler<I> {
             ignored_classes: IgnoredClasses::default(),
             gauges_due: None,
         };
-        let (mut reporter, mut follower) = writers.unzip();
         let mut batch = Vec::with_capacity(BATCH);
         worker.set_term(leadership.borrow_and_update().clone());
         loop {
             let wake = worker.start_calls();
-            if let Some((reporter, leader)) = reporter.as_mut().zip(worker.leader.as_ref()) {
+            if let Some(reporter) = &mut reporter
+                && let Some(leader) = &worker.leader
+            {
                 reporter.poll(&worker.cache, &leader.term, &worker.metrics, now());
             }
             if let Some(follower) = &mut follower {
@@ -186,11 +194,13 @@ impl<I> Reconciler<I> {
                     if count == 0 {
                         return;
                     }
-                    batch.drain(..).for_each(|input| worker.absorb(input.into()));
+                    for input in batch.drain(..) {
+                        worker.absorb(input.into());
+                    }
                 }
                 event = UnannouncedReporter::finished(reporter.as_mut()) => worker.report(event),
                 event = PrefixFollower::advance(follower.as_mut()) => worker.report(event),
-                Some(request) = questions.recv() => {
+                Some(request) = state_requests.recv() => {
                     // The admin client may have disconnected.
                     let _ = request.send(worker.state());
                 }
@@ -203,6 +213,7 @@ impl<I> Reconciler<I> {
 }
 
 impl Worker {
+    /// Starts a leadership term with a new allocator, or becomes a standby if `term` is `None`.
     fn set_term(&mut self, term: Option<Term>) {
         self.metrics.leading(term.is_some());
         self.metrics.per_service(ServiceSeries::default());
@@ -222,6 +233,7 @@ impl Worker {
         self.sync();
     }
 
+    /// Applies a change to the cache and, in the leader, to the allocator.
     fn absorb(&mut self, update: Update) {
         let is_list_of_claims = matches!(update, Update::Claim(Change::Reset { .. }));
         let events = self.cache.absorb(update);
@@ -230,8 +242,11 @@ impl Worker {
                 Event::PoolApplied(pool) => self.metrics.pool(pool),
                 Event::PoolDeleted(name) => self.metrics.remove_pool(name),
                 Event::ServiceApplied(service) => {
-                    if let Some(class) = self.cache.foreign_class(service) {
-                        self.ignored_classes.log_once(&service.key, class);
+                    if service.request.eligibility == Eligibility::ForeignClass
+                        && let Some(cached) = self.cache.service(&service.key)
+                    {
+                        self.ignored_classes
+                            .log_once(&service.key, cached.known.class.as_ref());
                     }
                 }
                 Event::ServiceDeleted(_)
@@ -289,10 +304,12 @@ impl Worker {
         if !self.cache.is_listed() {
             return;
         }
-        // A standby polls too, so that it has no wait left when it takes over.
+        // These two lists are optional, and polling starts their timeouts. A standby polls too, so that it need not
+        // wait when it becomes the leader.
         let time = now().time;
         let are_peers_listed = self.cache.bgp.poll_listed(time);
-        if self.control_plane.poll_listed(time)
+        let are_pods_listed = self.control_plane.poll_listed(time);
+        if are_pods_listed
             && are_peers_listed
             && let Some(leader) = &mut self.leader
             && !leader.is_synced
@@ -313,12 +330,12 @@ impl Worker {
     /// Starts the calls that are due, and returns how long the task may sleep.
     fn start_calls(&mut self) -> Duration {
         let now = now();
-        let idle = self.refresh_gauges(now.time.since_origin());
+        let until_refresh = self.refresh_gauges(now.time.since_origin());
         if self.cache.is_listed() {
             self.own_addresses.poll(&self.cache, now.time);
         }
         let Some(leader) = &mut self.leader else {
-            return idle;
+            return until_refresh;
         };
         if leader.is_synced && leader.term.is_certain() {
             leader
@@ -334,7 +351,7 @@ impl Worker {
                 }
             }
         }
-        let mut wake = idle;
+        let mut wake = until_refresh;
         while leader.calls.len() < MAX_IN_FLIGHT {
             if !leader.term.is_certain() {
                 wake = wake.min(LEASE_RECHECK);
@@ -344,7 +361,7 @@ impl Worker {
                 break;
             };
             let renumbering = leader.allocator.renumbering(&call, now);
-            leader.start(id, (call, renumbering), &self.executor, &self.metrics);
+            leader.start(id, call, renumbering, &self.executor, &self.metrics);
         }
         if let Some(at) = leader.allocator.poll_timeout()
             && leader.calls.len() < MAX_IN_FLIGHT
@@ -446,7 +463,8 @@ impl Leader {
     fn start(
         &mut self,
         id: CallId,
-        (call, renumbering): (Call, Option<Condition>),
+        call: Call,
+        renumbering: Option<Condition>,
         executor: &Executor,
         metrics: &Metrics,
     ) {

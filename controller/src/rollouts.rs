@@ -22,8 +22,10 @@ const COMPONENT: &str = "app.kubernetes.io/component";
 struct Pod {
     component: String,
     node: String,
+    /// The hash of the pod's template.
     revision: String,
-    /// That of the DaemonSet's template when the pod was created. A rollback repeats a revision, but no generation.
+    /// The generation of the DaemonSet's template when the pod was created. A rollback repeats an earlier revision
+    /// under a new generation.
     generation: String,
     is_terminating: bool,
 }
@@ -70,7 +72,8 @@ impl Rollouts {
         let kind = ApiResource::erase::<apps::v1::DaemonSet>(&());
         let daemon_sets = follow_dynamic(watch(&kind), kind, rollout, Update::DaemonSets, sink);
         let export = async {
-            let (mut pods, mut rollouts) = (Index::new(), Index::new());
+            let mut pods = Index::new();
+            let mut rollouts = Index::new();
             while let Some(update) = updates.recv().await {
                 match update {
                     Update::Pods(change) => drop(pods.absorb(change)),
@@ -81,7 +84,7 @@ impl Rollouts {
                 }
                 for component in ["controller", "speaker", "proxy"] {
                     let pods = pods.iter().map(|(_, pod)| pod);
-                    let count = pending(component, pods, rollouts.iter().flat_map(|(_, it)| it));
+                    let count = pending(component, pods, rollouts.iter().flat_map(|(_, rollout)| rollout));
                     let gauge = self.pending.get_or_create(&[("component", component)]);
                     gauge.set(count.try_into().unwrap_or(i64::MAX));
                 }
@@ -91,25 +94,27 @@ impl Rollouts {
     }
 }
 
+/// Counts the nodes that run an outdated pod of a DaemonSet. The controller is a Deployment, and counts as 1 while
+/// its pods have different revisions.
 fn pending<'a>(
     component: &str,
     pods: impl Iterator<Item = &'a Pod>,
     mut rollouts: impl Iterator<Item = &'a Rollout>,
 ) -> usize {
-    // The old pod of a node that is down stays in termination, and keeps the DaemonSet's own count from finishing.
+    // Terminating pods are ignored. On a node that is down they never go away, which is also why the DaemonSet's
+    // own count cannot be used.
     let pods = Vec::from_iter(pods.filter(|pod| pod.component == component && !pod.is_terminating));
     if component == "controller" {
-        return usize::from(BTreeSet::from_iter(pods.iter().map(|pod| &pod.revision)).len() > 1);
+        let revisions = BTreeSet::from_iter(pods.iter().map(|pod| &pod.revision));
+        return if revisions.len() > 1 { 1 } else { 0 };
     }
-    rollouts
-        .find(|it| it.component == component)
-        .map_or(0, |rollout| {
-            let newest = pods.iter().find(|pod| pod.generation == rollout.generation);
-            let outdated = pods
-                .iter()
-                .filter(|pod| newest.is_none_or(|it| it.revision != pod.revision));
-            BTreeSet::from_iter(outdated.map(|pod| &pod.node)).len()
-        })
+    let Some(rollout) = rollouts.find(|rollout| rollout.component == component) else {
+        return 0;
+    };
+    let updated = pods.iter().find(|pod| pod.generation == rollout.generation);
+    let target_revision = updated.map(|pod| &pod.revision);
+    let outdated = pods.iter().filter(|pod| Some(&pod.revision) != target_revision);
+    BTreeSet::from_iter(outdated.map(|pod| &pod.node)).len()
 }
 
 fn label(object: &DynamicObject, key: &str) -> String {
@@ -120,6 +125,7 @@ fn pod(pod: &DynamicObject) -> Pod {
     Pod {
         component: label(pod, COMPONENT),
         node: text(&pod.data, "/spec/nodeName").unwrap_or_default().to_owned(),
+        // A DaemonSet's pod has only the first label, and a Deployment's pod only the second.
         revision: label(pod, "controller-revision-hash") + &label(pod, "pod-template-hash"),
         generation: label(pod, "pod-template-generation"),
         // Evictions and node shutdowns leave a Deployment's finished pods behind.

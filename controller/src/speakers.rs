@@ -1,4 +1,4 @@
-//! Warns when the speaker DaemonSet has no pods, so that allocated addresses are not announced.
+//! Warns when the speaker DaemonSet has no pods, in which case no allocated address is announced.
 //!
 //! The usual cause is a Pod Security level that forbids host networking. Kubernetes reports that only in an
 //! Event on the DaemonSet, which is easy to miss when debugging a Service.
@@ -75,10 +75,12 @@ struct Missing {
 impl Speakers {
     /// Runs until dropped. A missing RBAC permission is only logged.
     pub async fn run(self) {
-        self.run_with(mpsc::channel(1).0, false).await;
+        let (unused_updates, _) = mpsc::channel(1);
+        self.run_with(unused_updates, false).await;
     }
 
     /// Like [`Self::run`], and tells the reconciler whether any speaker pod is ready.
+    /// With `is_expected`, a missing DaemonSet counts as an outage.
     pub(crate) async fn run_with(self, updates: mpsc::Sender<Update>, is_expected: bool) {
         let (sender, mut changes) = mpsc::channel(8);
         let kind = ApiResource::erase::<DaemonSet>(&());
@@ -176,9 +178,10 @@ impl Monitor {
     fn take_unreported(&mut self, now: Instant, is_leading: bool) -> Option<&Pods> {
         self.overdue(now)?;
         let missing = self.missing.as_mut()?;
-        if !is_leading || std::mem::replace(&mut missing.is_reported, true) {
+        if !is_leading || missing.is_reported {
             return None;
         }
+        missing.is_reported = true;
         Some(&missing.pods)
     }
 }
@@ -223,7 +226,10 @@ fn all_down(known: &mut Vec<Pods>, change: &Change<Pods>, is_expected: bool) -> 
         Change::Following(true) => {}
         Change::Following(false) => return None,
     }
-    Some((is_expected || !known.is_empty()) && known.iter().all(|pods| pods.ready == 0))
+    if known.is_empty() {
+        return Some(is_expected);
+    }
+    Some(known.iter().all(|pods| pods.ready == 0))
 }
 
 /// The DaemonSet that should have pods and has none, if there is one.

@@ -15,10 +15,10 @@ pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
 }
 
 pub(crate) fn condition<'a>(object: &'a DynamicObject, kind: &str) -> Option<&'a Value> {
-    items(object, "/status/conditions").find(|it| text(it, "/type") == Some(kind))
+    items(object, "/status/conditions").find(|condition| text(condition, "/type") == Some(kind))
 }
 
 /// Whether a condition has the status True.
 pub(crate) fn is_true(object: &DynamicObject, kind: &str) -> bool {
-    condition(object, kind).is_some_and(|it| text(it, "/status") == Some("True"))
+    condition(object, kind).is_some_and(|condition| text(condition, "/status") == Some("True"))
 }

@@ -1,5 +1,9 @@
 //! Marks a dead node's pods not ready before Kubernetes does, so that every proxy and ingress stops using them.
 //!
+//! For example, node n3 loses power. The speakers on n1 and n2 report it silent in their NodeStates. The controller
+//! then connects to all three kubelets every 100 ms. After 4 s in which only n1 and n2 answer, it marks n3's pods not
+//! ready, which *withdraws* them from their EndpointSlices. It restores them when n3 is back.
+//!
 //! [`detector`] decides which nodes are dead, [`endpoints`] which of their pods the Services can spare, and [`pods`]
 //! writes. This module runs the watches and the probes.
 //!
@@ -37,7 +41,7 @@ use self::pods::PodWriter;
 use crate::events::EventQueue;
 use crate::untyped::{is_true, items, text};
 
-/// A probe outlasts its round, so that a slow answer counts too.
+/// How long a probe waits for its TCP connection. This spans many rounds, so that a slow answer counts too.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 enum Update {
@@ -50,8 +54,9 @@ enum Update {
 struct Cluster {
     /// The peers that each speaker has lost.
     reports: Index<BTreeSet<String>>,
-    /// `None` unless the Node is Ready.
+    /// The address of each kubelet, or `None` if its Node is not Ready.
     kubelets: Index<Option<SocketAddr>>,
+    /// The `renewTime` of each kubelet's Lease. Only its changes matter.
     renewals: Index<Option<Value>>,
 }
 
@@ -94,7 +99,11 @@ pub(crate) async fn run(client: Client, namespaces: Vec<String>, metrics: WatchM
                             }
                         }
                         Action::Warn(node) => {
-                            warn!(event = "kubelets_unreachable", node, "Cannot confirm that the node is dead; let the controller reach the kubelet port of every node");
+                            warn!(
+                                event = "kubelets_unreachable",
+                                node,
+                                "Cannot confirm that the node is dead; let the controller reach the kubelet port of every node"
+                            );
                         }
                         Action::Restore(node) => writer.restore(&node).await,
                     }
@@ -126,10 +135,12 @@ impl Cluster {
         }
     }
 
-    /// A failing watch could hide a sign of life.
+    /// Whether all watches work. A failing watch could hide a sign of life.
     fn is_current(&self) -> bool {
         self.renewals.is_listed()
-            && !(self.reports.is_outdated() || self.kubelets.is_outdated() || self.renewals.is_outdated())
+            && !self.reports.is_outdated()
+            && !self.kubelets.is_outdated()
+            && !self.renewals.is_outdated()
     }
 
     fn kubelet(&self, node: &str) -> Option<SocketAddr> {
@@ -138,7 +149,7 @@ impl Cluster {
 }
 
 fn start_watches(client: &Client, metrics: &WatchMetrics, sink: mpsc::Sender<Update>) -> JoinSet<()> {
-    // Must not block readiness, because allocation does not need them.
+    // These watches must not block readiness, because allocation does not need them.
     let watch = |api| {
         Watch::new(
             api,
@@ -181,19 +192,24 @@ fn silent_peers(state: &DynamicObject) -> BTreeSet<String> {
 }
 
 fn ready_kubelet(node: &DynamicObject) -> Option<SocketAddr> {
-    let internal = items(node, "/status/addresses").find(|it| text(it, "/type") == Some("InternalIP"))?;
+    let internal =
+        items(node, "/status/addresses").find(|entry| text(entry, "/type") == Some("InternalIP"))?;
     let port = node
         .data
         .pointer("/status/daemonEndpoints/kubeletEndpoint/Port")?
         .as_u64()?;
-    let address = SocketAddr::new(text(internal, "/address")?.parse().ok()?, port.try_into().ok()?);
-    is_true(node, "Ready").then_some(address)
+    let port = u16::try_from(port).ok()?;
+    let ip = text(internal, "/address")?.parse().ok()?;
+    is_true(node, "Ready").then_some(SocketAddr::new(ip, port))
 }
 
-/// Returns the node with its answer, if any. Firewalls usually open the kubelet's port to pods, for metrics.
+/// Connects to a node's kubelet, and returns the node with its answer, if any. The probe uses this port because
+/// firewalls usually open it to pods, for metrics.
 async fn probe(kubelet: Option<SocketAddr>, node: String) -> Option<(String, Answer)> {
-    match timeout(PROBE_TIMEOUT, TcpStream::connect(kubelet?)).await.ok()? {
-        Ok(_) => Some((node, Answer::Accepted)),
-        Err(error) => (error.kind() == ErrorKind::ConnectionRefused).then_some((node, Answer::Refused)),
+    let kubelet = kubelet?;
+    match timeout(PROBE_TIMEOUT, TcpStream::connect(kubelet)).await {
+        Ok(Ok(_)) => Some((node, Answer::Accepted)),
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Some((node, Answer::Refused)),
+        Ok(Err(_)) | Err(_) => None,
     }
 }

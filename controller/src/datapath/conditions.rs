@@ -1,4 +1,7 @@
-//! Decides which Services need a different condition or an Event.
+//! Decides which Services need a different Datapath condition or an Event, without I/O.
+//!
+//! A Service's status names its VIPs, each VIP's claim names its owner, and the Lease of the owner's proxy says which
+//! path the Service's traffic takes. The resulting [`Verdict`] is the condition that the Service should have.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,13 +26,14 @@ use super::verdict::{Path, Verdict};
 use crate::events::Report;
 use crate::project::condition;
 
-/// Allows one missed renewal.
+/// How long after its last Lease renewal a proxy counts as not running. This allows for a missed renewal.
 const STALE_AFTER: Duration = RENEW_INTERVAL.saturating_mul(3);
 
+/// A change from one of the watches.
 pub(super) enum Event {
     Service(Change<Status>),
     Claim(Change<Option<Entry>>),
-    Lease(Change<Heartbeat>),
+    Lease(Change<ProxyLease>),
 }
 
 /// Where a VIP's traffic enters the cluster.
@@ -40,18 +44,31 @@ pub(super) enum Entry {
     AnyNode,
 }
 
+/// The part of a Service that the condition depends on.
 #[derive(PartialEq)]
 pub(super) struct Status {
     uid: Option<String>,
     version: Option<String>,
     /// Empty if FerroLB does not handle the Service, or reports it as unannounced. It then has no path.
     vips: Vec<IpAddr>,
+    /// The Datapath condition that the Service has now.
     written: Option<Box<Condition>>,
 }
 
-/// A proxy's state, and the resource version of its Lease.
 #[derive(PartialEq)]
-pub(super) struct Heartbeat(Option<Box<ProxyState>>, Option<String>);
+pub(super) struct ProxyLease {
+    /// `None` if the Lease has no readable report.
+    state: Option<Box<ProxyState>>,
+    /// Makes every renewal count as a change, even if the report is the same.
+    resource_version: Option<String>,
+}
+
+/// The last change of a proxy's Lease.
+struct Renewal {
+    lease: ObjectKey,
+    /// The time on this controller's clock, so that clock skew between nodes does not matter.
+    seen_at: Duration,
+}
 
 #[derive(Default)]
 pub(super) struct Conditions {
@@ -59,48 +76,52 @@ pub(super) struct Conditions {
     services: Index<Status>,
     histories: BTreeMap<ObjectKey, History>,
     claims: Index<Option<Entry>>,
-    leases: Index<Heartbeat>,
-    /// By Lease name, with the local time of its last change, so that no clocks are compared.
-    renewed: BTreeMap<String, (ObjectKey, Duration)>,
+    leases: Index<ProxyLease>,
+    /// The last renewal of each Lease, by the Lease's name.
+    renewals: BTreeMap<String, Renewal>,
 }
 
 pub(super) fn status(service: Service) -> Status {
-    let balancer = service
-        .status
-        .as_ref()
-        .and_then(|status| status.load_balancer.as_ref());
-    let has = |type_| condition(&service, type_).is_some();
-    let balancer = balancer.filter(|_| has(ADDRESS_ASSIGNED) && !has(SERVICE_ANNOUNCED));
-    let ingress = balancer
-        .into_iter()
-        .flat_map(|balancer| balancer.ingress.iter().flatten());
-    Status {
-        vips: ingress
+    let is_assigned = condition(&service, ADDRESS_ASSIGNED).is_some();
+    // A Service has the Announced condition only while one of its addresses is not announced.
+    let is_unannounced = condition(&service, SERVICE_ANNOUNCED).is_some();
+    let mut vips = Vec::new();
+    if is_assigned
+        && !is_unannounced
+        && let Some(status) = &service.status
+        && let Some(balancer) = &status.load_balancer
+    {
+        let ingress = balancer.ingress.iter().flatten();
+        vips = ingress
             .filter_map(|entry| entry.ip.as_ref()?.parse().ok())
-            .collect(),
+            .collect();
+    }
+    Status {
+        vips,
         written: condition(&service, CONDITION).cloned().map(Box::new),
         uid: service.metadata.uid,
         version: service.metadata.resource_version,
     }
 }
 
-pub(super) fn entry_of(claim: NamedClaim) -> Option<Entry> {
-    let holders = &claim.0.spec.holders;
+/// Returns `None` for a layer 2 VIP without an owner.
+pub(super) fn entry_of(NamedClaim(claim): NamedClaim) -> Option<Entry> {
+    let holders = &claim.spec.holders;
     if !holders.is_empty() && holders.iter().all(|holder| !lists_layer2(&holder.advertisements)) {
         return Some(Entry::AnyNode);
     }
-    let owner = claim.0.status?.owner?;
+    let owner = claim.status?.owner?;
     Some(Entry::Owner(Owner {
         node: owner.node,
         interfaces: owner.interfaces,
     }))
 }
 
-pub(super) fn heartbeat(lease: Lease) -> Heartbeat {
-    Heartbeat(
-        ProxyState::from_lease(&lease).map(Box::new),
-        lease.metadata.resource_version,
-    )
+pub(super) fn proxy_lease(lease: Lease) -> ProxyLease {
+    ProxyLease {
+        state: ProxyState::from_lease(&lease).map(Box::new),
+        resource_version: lease.metadata.resource_version,
+    }
 }
 
 impl Conditions {
@@ -115,17 +136,26 @@ impl Conditions {
         match event {
             Event::Service(change) => self.absorb_services(change),
             Event::Claim(change) => drop(self.claims.absorb(change)),
-            Event::Lease(change) => {
-                // Proxies cannot renew during an API server outage.
-                if self.leases.is_outdated() {
-                    self.renewed.values_mut().for_each(|(_, at)| *at = now);
-                }
-                for changed in self.leases.absorb(change) {
-                    self.renewed.insert(changed.key.name.clone(), (changed.key, now));
-                }
-                self.renewed.retain(|_, (key, _)| self.leases.get(key).is_some());
+            Event::Lease(change) => self.absorb_leases(change, now),
+        }
+    }
+
+    fn absorb_leases(&mut self, change: Change<ProxyLease>, now: Duration) {
+        // Proxies cannot renew during an API server outage, so their timeouts restart after it.
+        if self.leases.is_outdated() {
+            for renewal in self.renewals.values_mut() {
+                renewal.seen_at = now;
             }
         }
+        for changed in self.leases.absorb(change) {
+            let renewal = Renewal {
+                lease: changed.key,
+                seen_at: now,
+            };
+            self.renewals.insert(renewal.lease.name.clone(), renewal);
+        }
+        self.renewals
+            .retain(|_, renewal| self.leases.get(&renewal.lease).is_some());
     }
 
     fn absorb_services(&mut self, change: Change<Status>) {
@@ -145,8 +175,8 @@ impl Conditions {
     pub(super) fn take_events(&mut self, now: Duration) -> Vec<Report> {
         let mut events = Vec::new();
         for (key, status) in self.services.iter() {
-            let verdict = self.verdict(key, &status.vips, now);
-            if let Some(verdict) = verdict.filter(|verdict| verdict.is_written(status.written.as_deref()))
+            if let Some(verdict) = self.verdict(key, &status.vips, now)
+                && verdict.is_written(status.written.as_deref())
                 && let Some(history) = self.histories.get_mut(key)
                 && let Some(severity) = history.record(&verdict, now)
             {
@@ -168,14 +198,17 @@ impl Conditions {
         events
     }
 
-    /// Strategic-merge patches of `services/status`.
+    /// Strategic-merge patches of `services/status`, for the Services whose condition must change or be removed.
     pub(super) fn patches(&self, now: Duration, wall: Time) -> impl Iterator<Item = (&ObjectKey, Value)> {
         self.services.iter().filter_map(move |(key, status)| {
             let written = status.written.as_deref();
             let entry = if self.is_enabled && !status.vips.is_empty() {
-                json!(self.verdict(key, &status.vips, now)?.update(written, &wall)?)
+                let verdict = self.verdict(key, &status.vips, now)?;
+                let updated = verdict.update(written, &wall)?;
+                json!(updated)
             } else {
-                json!({"$patch": "delete", "type": written?.type_})
+                let obsolete = written?;
+                json!({"$patch": "delete", "type": obsolete.type_})
             };
             Some((
                 key,
@@ -184,48 +217,51 @@ impl Conditions {
         })
     }
 
-    /// The first VIP on the lowest step decides. `None` while an owner or the reports are unknown.
+    /// The verdict of the Service's first VIP with the worst path. `None` while an owner or the Leases are unknown.
     fn verdict(&self, service: &ObjectKey, vips: &[IpAddr], now: Duration) -> Option<Verdict> {
         if !self.leases.is_listed() || self.leases.is_outdated() {
             return None;
         }
-        let mut lowest: Option<Verdict> = None;
+        let mut worst: Option<Verdict> = None;
         for vip in vips {
-            let through = |owner: &Owner| {
-                self.proxy(&owner.node, now).map_or_else(
-                    || {
-                        Verdict::kube_proxy(
-                            Reason::ProxyNotRunning,
-                            &explanation::proxy_not_running(&owner.node),
-                        )
-                    },
-                    |proxy| proxy.verdict(owner, Family::of(*vip), &service.to_string()),
-                )
-            };
-            let verdict = match self.claims.get(&ObjectKey::cluster(claim_name(*vip)))?.as_ref()? {
-                Entry::Owner(owner) => through(owner),
-                Entry::AnyNode => {
-                    let verdicts = self.entry_nodes(now).map(|node| through(&node));
-                    verdicts.max_by_key(Verdict::path)?
-                }
-            };
+            let verdict = self.vip_verdict(service, *vip, now)?;
             if verdict.path() == Path::KubeProxy {
                 return Some(verdict);
             }
-            if lowest
-                .as_ref()
-                .is_none_or(|lowest| verdict.path() > lowest.path())
-            {
-                lowest = Some(verdict);
+            if worst.as_ref().is_none_or(|worst| verdict.path() > worst.path()) {
+                worst = Some(verdict);
             }
         }
-        lowest
+        worst
     }
 
-    /// The nodes whose proxies run. If none does, those that had one.
+    /// The verdict of the VIP's owner or, for a routed VIP, the worst verdict of any node.
+    fn vip_verdict(&self, service: &ObjectKey, vip: IpAddr, now: Duration) -> Option<Verdict> {
+        let through = |owner: &Owner| match self.proxy(&owner.node, now) {
+            Some(proxy) => proxy.verdict(owner, Family::of(vip), &service.to_string()),
+            None => Verdict::kube_proxy(
+                Reason::ProxyNotRunning,
+                &explanation::proxy_not_running(&owner.node),
+            ),
+        };
+        let entry = self.claims.get(&ObjectKey::cluster(claim_name(vip)))?;
+        match entry {
+            Some(Entry::Owner(owner)) => Some(through(owner)),
+            Some(Entry::AnyNode) => self
+                .entry_nodes(now)
+                .map(|node| through(&node))
+                .max_by_key(Verdict::path),
+            None => None,
+        }
+    }
+
+    /// The nodes with a running proxy. If there is none, returns all nodes that have a proxy's Lease.
     fn entry_nodes(&self, now: Duration) -> impl Iterator<Item = Owner> {
-        let prefix = lease_name("").len();
-        let nodes = self.renewed.keys().filter_map(move |name| name.get(prefix..));
+        let prefix_len = lease_name("").len();
+        let nodes = self
+            .renewals
+            .keys()
+            .filter_map(move |name| name.get(prefix_len..));
         let is_running = move |node: &str| self.proxy(node, now).is_some();
         let is_any_running = nodes.clone().any(is_running);
         nodes
@@ -236,12 +272,13 @@ impl Conditions {
             })
     }
 
+    /// The report of a node's proxy, unless the proxy has stopped renewing its Lease.
     fn proxy(&self, node: &str, now: Duration) -> Option<&ProxyState> {
-        let (key, _) = self
-            .renewed
-            .get(&lease_name(node))
-            .filter(|(_, at)| now < *at + STALE_AFTER)?;
-        self.leases.get(key)?.0.as_deref()
+        let renewal = self.renewals.get(&lease_name(node))?;
+        if now >= renewal.seen_at + STALE_AFTER {
+            return None;
+        }
+        self.leases.get(&renewal.lease)?.state.as_deref()
     }
 }
 
@@ -271,7 +308,7 @@ mod tests {
         };
         let report = Report::new(ipv4, FamilyReport::Unavailable(Fallback::NoNodeAddress));
         let lease = report.into_lease("n1", MicroTime(Timestamp::UNIX_EPOCH));
-        let objects = [(ObjectKey::of(&lease.metadata), heartbeat(lease))].into();
+        let objects = [(ObjectKey::of(&lease.metadata), proxy_lease(lease))].into();
         let mut conditions = Conditions::new(true);
         conditions.absorb(
             Event::Lease(Change::Reset {
@@ -318,7 +355,7 @@ mod tests {
         let mut lease =
             Report::new(report.clone(), report).into_lease(node, MicroTime(Timestamp::UNIX_EPOCH));
         Details::new(details.clone(), details).add_to(&mut lease);
-        let change = Change::Apply(ObjectKey::of(&lease.metadata), heartbeat(lease));
+        let change = Change::Apply(ObjectKey::of(&lease.metadata), proxy_lease(lease));
         conditions.absorb(Event::Lease(change), Duration::ZERO);
         let owner = Owner {
             node: node.into(),

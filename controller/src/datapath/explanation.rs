@@ -1,5 +1,7 @@
-//! Says what was found when a Service is off the direct path, and the likely cause. Each text completes "because". The
-//! fix comes from the reason table.
+//! The texts with which the Datapath condition explains why a Service's traffic is masqueraded or left to kube-proxy.
+//!
+//! Each text completes a sentence such as "kube-proxy handles new connections because ...". The caller appends the
+//! fix from the reason table. `owner` is the node that announces the VIP.
 
 use ferrolb_core::net::address::Family;
 use ferrolb_core::reason::Reason;
@@ -14,7 +16,9 @@ pub(super) fn proxy_not_running(owner: &str) -> String {
 }
 
 pub(super) fn step_down(step_down: &StepDown, owner: &str, family: Family) -> String {
-    let (owner, node, family) = (quote(owner), quote(&step_down.node), family.as_str());
+    let owner = quote(owner);
+    let node = quote(&step_down.node);
+    let family = family.as_str();
     match step_down.cause {
         Cause::Pinned => format!(
             "the annotation {ANNOTATION} pins the Service to the step {}",
@@ -67,7 +71,8 @@ pub(super) fn other_interface(owner: &str, announced: &str, steered: &[String]) 
 
 /// `is_total` is set if the owner's proxy steers no Service.
 pub(super) fn fallback(fallback: &Fallback, owner: &str, family: Family, is_total: bool) -> (Reason, String) {
-    let (owner, family) = (quote(owner), family.as_str());
+    let owner = quote(owner);
+    let family = family.as_str();
     match fallback {
         Fallback::Disabled => (
             Reason::Disabled,

@@ -1,4 +1,6 @@
-//! Decides which changes of a Service's path deserve an Event.
+//! Decides which changes of a Service's Datapath condition deserve an Event.
+//!
+//! An Event is due when the *step* (direct, masquerade or kube-proxy, from best to worst) or its cause changes.
 
 use std::time::Duration;
 
@@ -6,16 +8,17 @@ use ferrolb_core::reason::Reason;
 
 use super::verdict::{Path, Verdict};
 
-/// A proxy may still be starting after an installation, or after a VIP has moved to a node that just booted.
+/// How long a proxy may be missing without an Event. It may still be starting after an installation, or after a
+/// VIP has moved to a node that just booted.
 pub(super) const STARTUP: Duration = Duration::from_secs(60);
 
-/// These say nothing about obstacles, so the last step stays in effect.
+/// The reasons that say nothing about which step works. They cause no Event and leave the history as it is.
 const NEUTRAL: [Reason; 2] = [Reason::NoEndpoints, Reason::ReportTruncated];
 
-/// The user asked for these, so they are no warning.
+/// The causes that the user has configured. Their Events are not warnings.
 const CHOSEN: [Reason; 3] = [Reason::Disabled, Reason::Pinned, Reason::TopologyHints];
 
-/// The last step and cause of one Service. Standbys follow it too, so a new leader repeats no Event.
+/// The last step and cause of one Service. Standby replicas track it too, so a new leader repeats no Event.
 pub(super) struct History {
     reason: Reason,
     /// Unknown after a restart, until the next verdict.
@@ -43,13 +46,20 @@ impl History {
 
     /// Takes a verdict that is in the Service's status. Returns the type of the Event, if one is due.
     pub(super) fn record(&mut self, verdict: &Verdict, now: Duration) -> Option<Severity> {
-        let since = self.no_proxy_since.unwrap_or(now);
-        self.no_proxy_since = (verdict.reason == Reason::ProxyNotRunning).then_some(since);
-        if NEUTRAL.contains(&verdict.reason) || self.no_proxy_since.is_some_and(|at| now < at + STARTUP) {
+        if verdict.reason == Reason::ProxyNotRunning {
+            let since = *self.no_proxy_since.get_or_insert(now);
+            if now < since + STARTUP {
+                return None;
+            }
+        } else {
+            self.no_proxy_since = None;
+        }
+        if NEUTRAL.contains(&verdict.reason) {
             return None;
         }
-        let cause = self.cause.replace(verdict.cause);
-        if self.reason == verdict.reason && cause.is_none_or(|cause| cause == verdict.cause) {
+        let has_new_cause = self.cause.is_some_and(|cause| cause != verdict.cause);
+        self.cause = Some(verdict.cause);
+        if self.reason == verdict.reason && !has_new_cause {
             return None;
         }
         let is_step_up = verdict.path() < Path::of(self.reason);

@@ -1,4 +1,10 @@
-//! Reads one VIP's path from the Lease of its owner's proxy.
+//! Reads from a proxy's Lease how that proxy handles a Service's traffic.
+//!
+//! The Lease has two annotations, and either may be truncated if it would list too many Services:
+//!
+//! - The [`Report`] gives a [`Fallback`] for each Service that is left to kube-proxy. Older controllers reject
+//!   unknown variants, so the proxy writes `Disabled` or `ProxyUnreachable` as a placeholder for newer causes.
+//! - The [`Details`] give a [`StepDown`]: the step in use (masquerade or kube-proxy) and the precise cause.
 
 #[cfg(test)]
 mod tests;
@@ -23,7 +29,7 @@ pub(super) struct Owner {
 #[derive(PartialEq)]
 pub(super) struct ProxyState {
     report: Report,
-    /// Absent if the proxy is of a release without steps.
+    /// `None` if the proxy is too old to publish details.
     details: Option<Details>,
 }
 
@@ -49,10 +55,11 @@ impl ProxyState {
         if let Some(down) = step_down.filter(|down| down.step == Step::KubeProxy) {
             return at_step(down);
         }
-        let is_unlisted = step_down.is_none() && self.details.as_ref().is_some_and(Details::is_truncated);
+        let may_lack_details =
+            step_down.is_none() && self.details.as_ref().is_some_and(Details::is_truncated);
         match fallback {
-            // The entry may stand for a cause that did not fit into the details.
-            Some(Fallback::Disabled | Fallback::ProxyUnreachable(_)) if is_unlisted => {
+            // The fallback may be a placeholder for a cause that did not fit into the details.
+            Some(Fallback::Disabled | Fallback::ProxyUnreachable(_)) if may_lack_details => {
                 return Verdict::truncated();
             }
             Some(fallback) => return self.fallback(fallback, owner, family),
@@ -63,32 +70,34 @@ impl ProxyState {
         }
         match step_down {
             Some(down) => at_step(down),
-            None if is_unlisted || self.report.is_truncated() => Verdict::truncated(),
+            None if may_lack_details || self.report.is_truncated() => Verdict::truncated(),
             None => Verdict::direct(),
         }
     }
 
-    /// The step in the details, unless the report's entry is more specific.
+    /// The Service's entry in the details, unless its `fallback` in the report is more specific.
     fn step_down(&self, family: Family, service: &str, fallback: Option<&Fallback>) -> Option<&StepDown> {
         let details = self.details.as_ref()?.family(family);
         match fallback {
-            // For controllers that read no details, `ProxyUnreachable` stands for any obstacle.
-            // `UnsupportedProtocol` would claim that the other ports are steered.
+            // `ProxyUnreachable` is the placeholder for any firewall or routing problem. The message of
+            // `UnsupportedProtocol` says that the other ports are steered, which a step down may make untrue.
             None | Some(Fallback::ProxyUnreachable(_) | Fallback::UnsupportedProtocol(_)) => {
                 details.step_down(service)
             }
-            // This stands for a pin or for hints if the Service is listed. Otherwise the Service opted out.
+            // If the details list the Service, `Disabled` is the placeholder for a pinned step or for topology
+            // hints. Otherwise the Service has opted out.
             Some(Fallback::Disabled) => details.services.get(service),
             Some(_) => None,
         }
     }
 
+    /// Returns an explanation if the owner announces the VIP on an interface where the proxy does not steer.
     fn other_interface(&self, owner: &Owner, family: Family, primary: &String) -> Option<String> {
         // A proxy without details steers one interface.
-        let details = self.details.as_ref();
-        let steered = details.map_or(slice::from_ref(primary), |details| {
-            &details.family(family).interfaces
-        });
+        let steered = match &self.details {
+            Some(details) => &details.family(family).interfaces,
+            None => slice::from_ref(primary),
+        };
         let other = owner.interfaces.iter().find(|name| !steered.contains(name))?;
         Some(explanation::other_interface(&owner.node, other, steered))
     }

@@ -4,7 +4,7 @@ use ferrolb_core::reason::Reason;
 use ferrolb_crds::datapath::{CONDITION, Cause, Step};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-/// Where a Service's new connections go. Of a Service's VIPs, the one with the greatest path decides.
+/// Where a Service's new connections go, ordered from best to worst. A Service reports the worst path of its VIPs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Path {
     Direct,
@@ -32,6 +32,7 @@ impl Path {
     }
 }
 
+/// The Datapath condition that a Service should have.
 #[derive(Debug)]
 pub(super) struct Verdict {
     pub(super) reason: Reason,
@@ -84,6 +85,7 @@ impl Verdict {
         Path::of(self.reason)
     }
 
+    /// Whether the Service's current condition, `written`, already says the same.
     pub(super) fn is_written(&self, written: Option<&Condition>) -> bool {
         written.is_some_and(|written| {
             written.status == self.path().status()

@@ -12,6 +12,7 @@ use ferrolb_runtime::index::Change;
 use ferrolb_runtime::readiness::Readiness;
 use ferrolb_runtime::shutdown::Shutdown;
 use ferrolb_runtime::watch::{Watch, WatchMetrics, follow};
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::Api;
 use kube::{Client, Resource};
@@ -24,10 +25,11 @@ use crate::events::{EventQueue, Report};
 use crate::metrics::Metrics;
 use crate::speakers;
 
-/// Lets `kubectl replace --force`, or a deletion followed by `kubectl create`, supply another key.
+/// The wait before a deleted Secret is restored. It lets the user supply another key with
+/// `kubectl replace --force`, or with a deletion followed by `kubectl create`.
 const RESTORE_DELAY: Duration = Duration::from_secs(5);
 
-/// Lets a replica that knows the running speakers' keys go first.
+/// The wait before a new key is generated while speakers run. It lets a replica that knows their keys go first.
 const GENERATE_DELAY: Duration = Duration::from_secs(10);
 
 /// After this long without a list, the Secret is assumed to be missing. An older chart's Role allows only
@@ -128,7 +130,9 @@ impl Keeper {
         };
         observed.presence = match (found, observed.presence) {
             (Some(keys), _) => {
-                observed.keys = keys.or(observed.keys.take());
+                if keys.is_some() {
+                    observed.keys = keys;
+                }
                 Presence::Present
             }
             (None, Presence::Present) => {
@@ -175,7 +179,9 @@ impl Keeper {
             Replacement::First | Replacement::Different => random_secret()?.into_bytes(),
         };
         let created = create(self.client.clone(), &self.namespace, &self.name, keys).await;
-        if let Some((secret, (reason, message))) = created.zip(warning) {
+        if let Some(secret) = created
+            && let Some((reason, message)) = warning
+        {
             warn!(
                 event = "gossip_secret_replaced",
                 namespace = self.namespace,
@@ -215,6 +221,7 @@ impl Replacement {
 }
 
 fn key_file(secret: Secret) -> KeyFile {
-    let contents = secret.data?.remove(KEY)?.0;
+    let mut data = secret.data?;
+    let ByteString(contents) = data.remove(KEY)?;
     Keys::parse(&contents).is_ok().then_some(contents)
 }

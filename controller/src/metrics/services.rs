@@ -11,7 +11,7 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 use tokio::sync::watch;
 
-/// The names are shared with the reconciler's cache.
+/// The labels of one address of a Service. The names share their memory with the reconciler's cache.
 #[derive(Debug)]
 pub(crate) struct ServiceLabels {
     pub(crate) service: ServiceKey,
@@ -24,18 +24,20 @@ pub(crate) struct ServiceLabels {
 pub(crate) struct ServiceCondition {
     pub(crate) name: &'static str,
     pub(crate) reason: Reason,
-    /// Its last transition, in Unix seconds.
+    /// The time of the condition's last transition, in Unix seconds.
     pub(crate) since: i64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct ServiceSeries {
+    /// Each address, and whether it is announced.
     pub(crate) announced: Vec<(ServiceLabels, bool)>,
+    /// Each failed address check, with its reason.
     pub(crate) failed: Vec<(ServiceLabels, Reason)>,
     pub(crate) conditions: Vec<(ServiceKey, ServiceCondition)>,
 }
 
-/// Clones share the series.
+/// The Prometheus collector of the latest series. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ServiceMetrics(watch::Sender<ServiceSeries>);
 
@@ -88,7 +90,9 @@ impl ServiceLabels {
             ("address", address.as_str()),
             ("node", self.node.as_ref().map_or("", NodeName::as_str)),
         ];
-        labels.extend(reason.map(|it| ("reason", it.as_str())));
+        if let Some(reason) = reason {
+            labels.push(("reason", reason.as_str()));
+        }
         metric.encode_family(&labels)?.encode_gauge(&i64::from(value))
     }
 }

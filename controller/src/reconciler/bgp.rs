@@ -13,26 +13,29 @@ use ferrolb_runtime::index::{Index, ObjectKey};
 use super::list_wait::ListWait;
 use crate::bgp::{BgpChange, PodState, Report};
 
-/// The state of BGP for one IP family of a pool. Of several advertisements, the greatest counts.
+/// Whether BGP advertises one IP family of a pool. If several advertisements apply, the last variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Coverage {
     /// There is no peer, or no advertisement selects the pool.
     Uncovered,
     /// A list is pending or outdated.
     Unknown,
-    /// No working speaker has a session for it.
+    /// An advertisement selects the pool, but no working speaker has a session that carries it.
     Down,
-    /// A working speaker has a session for it.
+    /// A working speaker has an established session that carries an advertisement of the pool.
     Advertised,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct BgpCache {
+    /// The wait for the first list of BGPPeers.
     wait: ListWait,
+    /// The addresses of the routers and next hops. Empty if there is no BGPPeer.
     addresses: BTreeSet<IpAddr>,
     advertisements: Index<Option<Advertisement>>,
     /// The advertisements that select Services; `None` until that is known.
     selective: Option<ServiceSelectors>,
+    /// The BGP sessions of each node's speaker.
     reports: Index<Report>,
     pods: Index<PodState>,
 }
@@ -64,24 +67,34 @@ impl BgpCache {
     }
 
     fn advertisements(&self) -> impl Iterator<Item = &Advertisement> {
-        self.advertisements.iter().filter_map(|(_, it)| it.as_ref())
+        self.advertisements
+            .iter()
+            .filter_map(|(_, advertisement)| advertisement.as_ref())
     }
 
     pub(super) fn absorb(&mut self, change: BgpChange) {
         match change {
-            // The other watches have stopped, and list again for the next peer.
+            // Without a peer the other watches stop, so their objects are forgotten. A new peer restarts them.
             BgpChange::Peers(addresses) if addresses.is_empty() => {
                 *self = Self::default();
                 self.selective = Some(Vec::new());
             }
-            BgpChange::Peers(addresses) => (self.wait, self.addresses) = (ListWait::Over, addresses),
+            BgpChange::Peers(addresses) => {
+                self.wait = ListWait::Over;
+                self.addresses = addresses;
+            }
             BgpChange::Advertisements(change) => {
                 self.advertisements.absorb(change);
                 let selective = self
                     .advertisements()
-                    .filter(|it| !it.service_selectors.is_empty());
+                    .filter(|advertisement| !advertisement.service_selectors.is_empty());
                 let selective = selective
-                    .map(|it| (it.name.clone(), it.service_selectors.clone()))
+                    .map(|advertisement| {
+                        (
+                            advertisement.name.clone(),
+                            advertisement.service_selectors.clone(),
+                        )
+                    })
                     .collect();
                 self.selective = self.advertisements.is_listed().then_some(selective);
             }
@@ -92,11 +105,12 @@ impl BgpCache {
 
     /// Whether allocation may start. The first call starts the timeout.
     pub(super) fn poll_listed(&mut self, now: Time) -> bool {
-        // The watch logs its own failures.
-        self.wait.poll_expired(now) || self.wait.is_over()
+        // A timeout needs no warning here, because the watch logs its own failures.
+        self.wait.poll_expired(now);
+        self.wait.is_over()
     }
 
-    /// The coverage that the advertisements for which `applies` holds give to the family of `address`.
+    /// Whether BGP advertises the IP family of `address`, counting only the advertisements that `applies` accepts.
     pub(super) fn coverage(
         &self,
         applies: impl Fn(&Advertisement) -> bool,
@@ -109,8 +123,12 @@ impl BgpCache {
         if !is_current(&self.advertisements) {
             return Coverage::Unknown;
         }
-        let covering = self.advertisements().filter(|it| applies(it));
-        let covering: Vec<&str> = covering.map(|it| it.name.as_str()).collect();
+        let covering = self
+            .advertisements()
+            .filter(|advertisement| applies(advertisement));
+        let covering: Vec<&str> = covering
+            .map(|advertisement| advertisement.name.as_str())
+            .collect();
         if covering.is_empty() {
             return Coverage::Uncovered;
         }

@@ -6,7 +6,6 @@ use ferrolb_core::allocator::{Allocator, Event};
 use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::net::address::{claim_name, parse_claim_name};
-use ferrolb_core::resources::request::{Eligibility, Service};
 use ferrolb_core::time::Now;
 use ferrolb_runtime::index::{Change, Difference, Index, ObjectKey};
 
@@ -22,8 +21,10 @@ pub(super) struct Cache {
     pub(super) namespaces: Index<Labels>,
     pub(super) nodes: Index<CachedNode>,
     pub(super) pools: Index<CachedPool>,
+    /// `None` stands for a claim whose name is not an address.
     pub(super) claims: Index<Option<CachedClaim>>,
     pub(super) bgp: BgpCache,
+    /// The failed address checks of each node, if it has any.
     pub(super) checks: Index<Option<NodeChecks>>,
     /// Empty until an address check has failed.
     pub(super) speaker_pods: Index<PodState>,
@@ -61,22 +62,28 @@ impl Cache {
             .chain(replay(&self.services, service_event))
     }
 
-    /// Applies an event about the cached version of an object, with what [`Event`] has no field for.
+    /// Passes an event to the allocator, together with the cached data that [`Event`] has no field for: a Service's
+    /// hints, a claim's restore time or a pool's configuration.
     pub(super) fn apply(&self, allocator: &mut Allocator, event: Event, now: Now) {
         match event {
             Event::ServiceApplied(service) => {
-                let hints = self.service(&service.key).and_then(|it| it.hints.as_deref());
+                let hints = self
+                    .service(&service.key)
+                    .and_then(|cached| cached.hints.as_deref());
                 allocator.apply_hinted_service(service, hints.cloned().unwrap_or_default());
             }
             Event::ClaimApplied(claim) => {
-                match self.claim(claim.spec.address).and_then(|it| it.restored_at) {
+                match self
+                    .claim(claim.spec.address)
+                    .and_then(|cached| cached.restored_at)
+                {
                     Some(created) => allocator.apply_restored_claim(claim, created, now),
                     None => allocator.apply(Event::ClaimApplied(claim), now),
                 }
             }
             Event::PoolApplied(pool) => {
                 let cached = self.pools.get(&ObjectKey::cluster(pool.name.as_str()));
-                let config = cached.map(|it| it.config.clone()).unwrap_or_default();
+                let config = cached.map(|cached| cached.config.clone()).unwrap_or_default();
                 allocator.apply_configured_pool(pool, config, now);
             }
             event => allocator.apply(event, now),
@@ -90,13 +97,6 @@ impl Cache {
             && self.nodes.is_listed()
             && self.pools.is_listed()
             && self.claims.is_listed()
-    }
-
-    /// The Service's class, if the Service is ignored because of it.
-    pub(super) fn foreign_class(&self, service: &Service) -> Option<Option<&String>> {
-        let is_foreign = service.request.eligibility == Eligibility::ForeignClass;
-        let cached = self.service(&service.key).filter(|_| is_foreign)?;
-        Some(cached.known.class.as_ref())
     }
 
     pub(super) fn claim(&self, address: IpAddr) -> Option<&CachedClaim> {
@@ -121,31 +121,35 @@ fn replay<V: PartialEq>(index: &Index<V>, translate: Translate<V>) -> impl Itera
     objects.filter_map(move |(key, value)| translate(key, None, Some(value)))
 }
 
-fn service_event(key: &ObjectKey, _: Option<CachedService>, now: Option<&CachedService>) -> Option<Event> {
-    Some(match now {
+fn service_event(
+    key: &ObjectKey,
+    _: Option<CachedService>,
+    current: Option<&CachedService>,
+) -> Option<Event> {
+    Some(match current {
         Some(cached) => Event::ServiceApplied(cached.known.service.clone()),
         None => Event::ServiceDeleted(ServiceKey::new(key.namespace.clone(), key.name.clone())),
     })
 }
 
-fn namespace_event(key: &ObjectKey, _: Option<Labels>, now: Option<&Labels>) -> Option<Event> {
-    Some(match now {
+fn namespace_event(key: &ObjectKey, _: Option<Labels>, current: Option<&Labels>) -> Option<Event> {
+    Some(match current {
         Some(labels) => Event::NamespaceApplied(key.name.clone(), labels.clone()),
         None => Event::NamespaceDeleted(key.name.clone()),
     })
 }
 
 /// A change of readiness does not concern the allocator.
-fn node_event(key: &ObjectKey, before: Option<CachedNode>, now: Option<&CachedNode>) -> Option<Event> {
-    match now {
+fn node_event(key: &ObjectKey, before: Option<CachedNode>, current: Option<&CachedNode>) -> Option<Event> {
+    match current {
         Some(node) if before.is_some_and(|before| before.addresses == node.addresses) => None,
         Some(node) => Some(Event::NodeApplied(key.name.clone(), node.addresses.clone())),
         None => Some(Event::NodeDeleted(key.name.clone())),
     }
 }
 
-fn pool_event(key: &ObjectKey, _: Option<CachedPool>, now: Option<&CachedPool>) -> Option<Event> {
-    Some(match now {
+fn pool_event(key: &ObjectKey, _: Option<CachedPool>, current: Option<&CachedPool>) -> Option<Event> {
+    Some(match current {
         Some(cached) => Event::PoolApplied(cached.pool.clone()),
         None => Event::PoolDeleted(key.name.as_str().into()),
     })
@@ -154,9 +158,9 @@ fn pool_event(key: &ObjectKey, _: Option<CachedPool>, now: Option<&CachedPool>) 
 fn claim_event(
     key: &ObjectKey,
     before: Option<Option<CachedClaim>>,
-    now: Option<&Option<CachedClaim>>,
+    current: Option<&Option<CachedClaim>>,
 ) -> Option<Event> {
-    Some(match now {
+    Some(match current {
         Some(Some(cached)) => Event::ClaimApplied(cached.claim.clone()),
         Some(None) | None => Event::ClaimDeleted {
             address: parse_claim_name(&key.name)?,

@@ -1,22 +1,23 @@
-//! Annotates the claims whose holders treat clients by their source address. The address check needs to know that,
-//! and speakers cannot read Services.
+//! Annotates each claim with whether one of its Services has source ranges or session affinity.
+//!
+//! The speakers' address check needs to know that, and speakers cannot read Services.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ferrolb_core::time::Time;
 use ferrolb_crds::annotation::{HAS_SESSION_AFFINITY, HAS_SOURCE_RANGES};
-use ferrolb_runtime::error::{ApiError, Reason};
+use ferrolb_runtime::error::Reason;
 use ferrolb_runtime::lease::Term;
 use kube::api::Patch;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::cache::Cache;
 use super::source_rules::SourceRules;
-use crate::executor::{CALL_TIMEOUT, Executor, params};
+use crate::executor::{Executor, params, with_timeout};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
@@ -32,6 +33,7 @@ pub(super) struct SourceRuleRecorder {
 impl SourceRuleRecorder {
     /// Starts the writes that are due. The leader calls this at least once a second.
     pub(super) fn poll(&mut self, cache: &Cache, term: &Term, executor: &Executor, now: Time) {
+        // Reap the previous batch, if it has finished.
         self.writes.try_join_next();
         if now < self.due || !self.writes.is_empty() || cache.claims.is_outdated() {
             return;
@@ -44,47 +46,47 @@ impl SourceRuleRecorder {
     }
 }
 
-/// Merge patches, by the name of their claim.
+/// The name and the merge patch of each claim whose annotations are out of date, up to [`BATCH`].
 fn patches(cache: &Cache) -> Vec<(String, Value)> {
-    let services = cache
+    let rules_by_service: BTreeMap<_, _> = cache
         .services
         .iter()
-        .map(|(_, it)| (&it.known.service.key, it.source_rules));
-    let services = BTreeMap::from_iter(services.filter(|(_, rules)| *rules != SourceRules::default()));
-    let patches = cache.claims.iter().filter_map(|(key, cached)| {
-        let cached = cached.as_ref()?;
-        let rules = cached
-            .claim
-            .spec
-            .holders
-            .iter()
-            .filter_map(|it| services.get(&it.service));
-        let wanted = rules.copied().fold(SourceRules::default(), SourceRules::union);
-        (wanted != cached.source_rules).then(|| {
-            let annotations = json!({
-                HAS_SOURCE_RANGES: wanted.has_ranges.then_some("true"),
-                HAS_SESSION_AFFINITY: wanted.has_affinity.then_some("true"),
-            });
-            let version = cached.claim.resource_version.as_str();
-            (
-                key.name.clone(),
-                json!({"metadata": {"resourceVersion": version, "annotations": annotations}}),
-            )
-        })
-    });
-    patches.take(BATCH).collect()
+        .map(|(_, cached)| (&cached.known.service.key, cached.source_rules))
+        .filter(|(_, rules)| *rules != SourceRules::default())
+        .collect();
+    let mut patches = Vec::new();
+    for (key, cached) in cache.claims.iter() {
+        let Some(cached) = cached else { continue };
+        let holders = cached.claim.spec.holders.iter();
+        let wanted = holders
+            .filter_map(|holder| rules_by_service.get(&holder.service).copied())
+            .fold(SourceRules::default(), SourceRules::union);
+        if wanted == cached.source_rules {
+            continue;
+        }
+        let annotations = json!({
+            HAS_SOURCE_RANGES: wanted.has_ranges.then_some("true"),
+            HAS_SESSION_AFFINITY: wanted.has_affinity.then_some("true"),
+        });
+        let version = cached.claim.resource_version.as_str();
+        let patch = json!({"metadata": {"resourceVersion": version, "annotations": annotations}});
+        patches.push((key.name.clone(), patch));
+        if patches.len() == BATCH {
+            break;
+        }
+    }
+    patches
 }
 
 async fn send(executor: Executor, term: Term, patches: Vec<(String, Value)>) {
-    let (claims, params) = (executor.claims(), params());
+    let claims = executor.claims();
+    let params = params();
     for (claim, patch) in patches {
         if !term.is_certain() {
             return;
         }
-        let error = match timeout(CALL_TIMEOUT, claims.patch(&claim, &params, &Patch::Merge(patch))).await {
-            Ok(Ok(_)) => continue,
-            Ok(Err(error)) => ApiError::of(&error),
-            Err(_) => ApiError::timed_out(),
+        let Err(error) = with_timeout(claims.patch(&claim, &params, &Patch::Merge(patch))).await else {
+            continue;
         };
         if !matches!(error.reason, Reason::Conflict | Reason::NotFound) {
             warn!(

@@ -11,7 +11,7 @@ use tracing::info;
 
 use crate::project::{Classes, KnownService};
 
-/// Bounds memory and log output, because users can invent any number of classes. `/debug/state` lists all.
+/// The most classes that are logged, because users can invent any number of them. `/debug/state` lists all.
 const MAX_LOGGED: usize = 64;
 
 /// The ignored classes that have been logged. `None` stands for Services without a class.
@@ -47,9 +47,13 @@ pub(super) fn by_class<'a>(
     classes: &Classes,
     services: impl Iterator<Item = &'a KnownService>,
 ) -> Vec<Value> {
-    let handled = classes.handled.iter().map(|class| Some(class.as_str()));
-    let unset = classes.handle_unset.then_some(None);
-    let mut counts: BTreeMap<Option<&str>, usize> = handled.chain(unset).map(|class| (class, 0)).collect();
+    let mut counts = BTreeMap::<Option<&str>, usize>::new();
+    for class in &classes.handled {
+        counts.insert(Some(class.as_str()), 0);
+    }
+    if classes.handle_unset {
+        counts.insert(None, 0);
+    }
     for known in services {
         *counts.entry(known.class.as_deref()).or_default() += 1;
     }

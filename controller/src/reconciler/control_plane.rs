@@ -17,7 +17,7 @@ pub(crate) type PodChange = Change<Vec<IpAddr>>;
 /// Every control plane VIP seen so far.
 pub(super) struct ControlPlaneVips {
     addresses: BTreeSet<IpAddr>,
-    /// Older RBAC rules forbid the list.
+    /// The wait for the first list of pods. It can time out, because older RBAC rules forbid that list.
     wait: ListWait,
 }
 

@@ -1,11 +1,11 @@
-//! Limits how long allocation waits for a list that it can do without.
+//! Limits how long allocation waits at startup for the first list of an optional watch, such as the BGPPeers'.
 
 use std::time::Duration;
 
 use ferrolb_core::time::Time;
 
-/// Counts from the end of the required lists and exceeds the watch's retry delay, so that an API server outage at
-/// startup does not use it up.
+/// How long to wait for an optional list once the required lists are complete. It exceeds the watch's retry delay,
+/// so that the watch gets another attempt after an API server outage at startup.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The wait for the first list of a watch.

@@ -1,8 +1,13 @@
-//! Records in a pool's status which addresses are a Node's own, so that speakers still know after the Node changes or is deleted.
+//! Records in a pool's `status.nodeAddresses` which of its addresses belong to a Node.
 //!
-//! A record lasts while the pool lists the address. Recording is limited to pools of nothing but Node addresses:
-//! in a wider pool, a Node that has a VIP is a conflict, after which the VIP must work again. For the same reason,
-//! an address that was a VIP before a Node listed it is not recorded.
+//! A pool may consist of the nodes' own addresses. With the record, speakers still know such an address after its
+//! Node changes or is deleted. A record lasts for as long as the pool contains the address.
+//!
+//! A Node that takes an ordinary VIP is an address conflict, and the VIP must work again once that is resolved.
+//! Two cases are therefore not recorded:
+//!
+//! - The pool also has addresses of the same IP family that belong to no Node.
+//! - The address was already a VIP when a Node first listed it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,23 +17,23 @@ use ferrolb_core::net::address::Family;
 use ferrolb_core::net::address_set::AddressSet;
 use ferrolb_core::resources::pool::{Pool, PoolName};
 use ferrolb_core::time::Time;
-use ferrolb_runtime::error::{ApiError, Reason};
+use ferrolb_runtime::error::Reason;
 use kube::api::Patch;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::MAX_IN_FLIGHT;
 use super::cache::Cache;
 use super::update::CachedPool;
-use crate::executor::{CALL_TIMEOUT, Executor, params};
+use crate::executor::{Executor, params, with_timeout};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Tells the Nodes' own addresses from VIPs that Nodes list, as with `--node-external-ip`. That depends on which came
-/// first, so a standby tracks it too.
+/// Distinguishes the Nodes' own addresses from VIPs that a Node merely lists, as with k3s's `--node-external-ip`.
+/// The difference is whether the Node or the claim had the address first, so standby replicas track it too.
 #[derive(Default)]
 pub(super) struct OwnAddresses {
     due: Time,
@@ -43,24 +48,29 @@ impl OwnAddresses {
             return;
         }
         self.due = now + INTERVAL;
-        let mut listing = BTreeMap::<IpAddr, Vec<_>>::new();
+        let mut nodes_by_address = BTreeMap::<IpAddr, Vec<_>>::new();
         for (key, node) in cache.nodes.iter() {
             for address in &node.addresses {
-                listing.entry(*address).or_default().push((key, node));
+                nodes_by_address.entry(*address).or_default().push((key, node));
             }
         }
         let before = self.nodes.take();
-        let own = listing.into_iter().filter_map(|(address, nodes)| {
-            let is_internal = nodes.iter().any(|(_, it)| it.internal_ips.contains(&address));
+        let own = nodes_by_address.into_iter().filter_map(|(address, nodes)| {
+            let is_internal = nodes.iter().any(|(_, node)| node.internal_ips.contains(&address));
             // Nodes can share an ExternalIP, but a repeated InternalIP comes from a stale Node object.
-            let is_shared = nodes.len() > 1 && !is_internal;
-            // At startup the order is unknown, and only the address's type is evidence.
-            let was_own = before
-                .as_ref()
-                .map_or(is_internal, |it| it.contains_key(&address));
-            let is_own = !is_shared && (was_own || cache.claim(address).is_none());
+            if nodes.len() > 1 && !is_internal {
+                return None;
+            }
+            let was_own = match &before {
+                Some(before) => before.contains_key(&address),
+                // At startup it is unknown which came first, so only an InternalIP counts as the Node's own.
+                None => is_internal,
+            };
+            if !was_own && cache.claim(address).is_some() {
+                return None;
+            }
             let (key, _) = nodes.iter().max_by_key(|(_, node)| node.is_ready)?;
-            is_own.then(|| (address, key.name.clone()))
+            Some((address, key.name.clone()))
         });
         self.nodes = Some(own.collect());
     }
@@ -83,7 +93,7 @@ impl NodeAddressRecorder {
         let pools = cache
             .pools
             .iter()
-            .filter_map(|(_, it)| Some((&it.pool, changes(cache, own, it)?)));
+            .filter_map(|(_, cached)| changes(cache, own, cached).map(|changes| (&cached.pool, changes)));
         for (pool, changes) in pools.take(MAX_IN_FLIGHT) {
             let version = pool.resource_version.as_str();
             let patch =
@@ -94,30 +104,39 @@ impl NodeAddressRecorder {
     }
 }
 
-/// A merge patch of a pool's records.
+/// The changes that a pool's records need, if any. Each address maps to its Node, or to `None` for removal.
 fn changes<'a>(
     cache: &Cache,
     own: &'a OwnAddresses,
     pool: &CachedPool,
 ) -> Option<BTreeMap<IpAddr, Option<&'a String>>> {
-    let (addresses, records) = (pool_addresses(&pool.pool)?, &pool.node_addresses);
-    let listed = || cache.nodes.iter().flat_map(|(_, node)| &node.addresses);
-    let added = own.nodes.iter().flatten().filter(|&(address, node)| {
-        addresses.contains(*address)
-            && records.get(address) != Some(node)
-            && addresses.consists_of(Family::of(*address), listed().chain(records.keys()).copied())
-    });
-    let removed = records
-        .keys()
-        .filter(|it| !addresses.contains(**it))
-        .map(|it| (*it, None));
-    let changes = BTreeMap::from_iter(added.map(|(address, node)| (*address, Some(node))).chain(removed));
+    let addresses = pool_addresses(&pool.pool)?;
+    let records = &pool.node_addresses;
+    let has_only_node_addresses = |family| {
+        let listed = cache.nodes.iter().flat_map(|(_, node)| &node.addresses);
+        addresses.consists_of(family, listed.chain(records.keys()).copied())
+    };
+    let mut changes = BTreeMap::new();
+    for (&address, node) in own.nodes.iter().flatten() {
+        if addresses.contains(address)
+            && records.get(&address) != Some(node)
+            && has_only_node_addresses(Family::of(address))
+        {
+            changes.insert(address, Some(node));
+        }
+    }
+    for &address in records.keys() {
+        if !addresses.contains(address) {
+            changes.insert(address, None);
+        }
+    }
     (!changes.is_empty()).then_some(changes)
 }
 
 /// `None` if the pool is invalid or unreadable.
 fn pool_addresses(pool: &Pool) -> Option<AddressSet> {
-    let (spec, mut addresses) = (&pool.spec, AddressSet::default());
+    let spec = &pool.spec;
+    let mut addresses = AddressSet::default();
     for entry in &spec.addresses {
         addresses.insert(entry.parse().ok()?);
     }
@@ -129,15 +148,9 @@ fn pool_addresses(pool: &Pool) -> Option<AddressSet> {
 
 async fn send(executor: Executor, pool: PoolName, patch: Value) {
     let pools = executor.pools();
-    let error = match timeout(
-        CALL_TIMEOUT,
-        pools.patch_status(pool.as_str(), &params(), &Patch::Merge(patch)),
-    )
-    .await
-    {
-        Ok(Ok(_)) => return,
-        Ok(Err(error)) => ApiError::of(&error),
-        Err(_) => ApiError::timed_out(),
+    let patch = Patch::Merge(patch);
+    let Err(error) = with_timeout(pools.patch_status(pool.as_str(), &params(), &patch)).await else {
+        return;
     };
     if !matches!(error.reason, Reason::Conflict | Reason::NotFound) {
         warn!(

@@ -1,6 +1,10 @@
 //! Writes `status.prefix` of the pools with `followPrefix`, and watches the NodeStates while there are any.
 //!
-//! The allocator reads the prefix from the status, so it is stored before any Service moves.
+//! Such a pool moves its IPv6 addresses to the prefix that the router advertises. Speakers report the advertised
+//! prefixes in their NodeStates, [`choose`] finds those on which the nodes agree, and [`status::next`] derives the
+//! status. A new status is written only after it has stayed the same for a hold time.
+//!
+//! The allocator reads the prefix from the status, so the prefix is stored before any Service moves.
 
 mod status;
 
@@ -16,7 +20,7 @@ use ferrolb_core::time::Time;
 use ferrolb_crds::NodeState;
 use ferrolb_crds::node_state::Network;
 use ferrolb_crds::pool::{AddressPool, PrefixStatus};
-use ferrolb_runtime::error::{self, ApiError};
+use ferrolb_runtime::error;
 use ferrolb_runtime::index::{Change, Index};
 use ferrolb_runtime::parsed::Parsed;
 use ferrolb_runtime::readiness::Readiness;
@@ -26,13 +30,12 @@ use kube::api::{Api, ApiResource, DynamicObject, Patch};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 use tracing::warn;
 
 use super::Leader;
 use super::cache::Cache;
 use super::update::CachedPool;
-use crate::executor::{CALL_TIMEOUT, params};
+use crate::executor::{params, with_timeout};
 
 /// The minimum time between checks.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -40,18 +43,26 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The wait after a failed write.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// Active only in the leader.
+/// Keeps the pools' `status.prefix` up to date while this replica leads.
 pub(crate) struct PrefixFollower {
     client: Client,
     metrics: WatchMetrics,
     states: Option<NodeStates>,
-    /// The statuses that differ from the stored ones, and since when.
-    proposed: BTreeMap<PoolName, (Option<PrefixStatus>, Time)>,
+    proposals: BTreeMap<PoolName, Proposal>,
     due: Time,
     writes: JoinSet<Option<KubernetesEvent>>,
 }
 
+/// A status that differs from the stored one, and waits for its hold time to pass.
+struct Proposal {
+    /// `None` removes the status.
+    status: Option<PrefixStatus>,
+    since: Time,
+}
+
+/// The watch of the NodeStates, which stops when this is dropped.
 struct NodeStates {
+    /// Each node's interfaces, with the prefixes that routers advertise on them.
     links: Index<Vec<Link>>,
     changes: mpsc::Receiver<Change<Vec<Link>>>,
     _watch: JoinSet<()>,
@@ -63,7 +74,7 @@ impl PrefixFollower {
             client,
             metrics,
             states: None,
-            proposed: BTreeMap::new(),
+            proposals: BTreeMap::new(),
             due: Time::ZERO,
             writes: JoinSet::new(),
         }
@@ -73,17 +84,19 @@ impl PrefixFollower {
     pub(super) fn poll(&mut self, cache: &Cache, leader: Option<&Leader>, now: Time) {
         let Some(leader) = leader.filter(|leader| leader.is_synced) else {
             self.states = None;
-            self.proposed.clear();
-            return self.writes.abort_all();
+            self.proposals.clear();
+            self.writes.abort_all();
+            return;
         };
         if now < self.due || !self.writes.is_empty() || !leader.term.is_certain() {
             return;
         }
         self.due = now + INTERVAL;
-        let mut before = std::mem::take(&mut self.proposed);
+        let mut earlier_proposals = std::mem::take(&mut self.proposals);
+        // `PrefixMode::Written` means that `followPrefix` is off. Such a pool may still have a status to remove.
         let pools = cache.pools.iter().map(|(_, pool)| pool);
         let pools = Vec::from_iter(
-            pools.filter(|it| it.prefix.mode != PrefixMode::Written || it.prefix.status.is_some()),
+            pools.filter(|pool| pool.prefix.mode != PrefixMode::Written || pool.prefix.status.is_some()),
         );
         if pools.is_empty() {
             self.states = None;
@@ -102,21 +115,32 @@ impl PrefixFollower {
         }));
         for CachedPool { pool, prefix, .. } in pools {
             let stored = prefix.status.as_deref();
-            let agreed = || choose(pool, &prefix.layer2, leader.allocator.prefix(&pool.name), &nodes);
-            let (wanted, hold) = (prefix.mode != PrefixMode::Written)
-                .then(|| status::next(stored, agreed()))
-                .unzip();
+            let (wanted, hold) = if prefix.mode == PrefixMode::Written {
+                (None, status::HOLD)
+            } else {
+                let agreed = choose(pool, &prefix.layer2, leader.allocator.prefix(&pool.name), &nodes);
+                let (next, hold) = status::next(stored, agreed);
+                (Some(next), hold)
+            };
             if wanted.as_ref() == stored {
                 continue;
             }
-            let unchanged = before.remove(&pool.name).filter(|(status, _)| *status == wanted);
-            let since = unchanged.map_or(now, |(_, since)| since);
-            if since + hold.unwrap_or(status::HOLD) <= now {
+            let since = match earlier_proposals.remove(&pool.name) {
+                Some(earlier) if earlier.status == wanted => earlier.since,
+                _ => now,
+            };
+            if since + hold <= now {
                 let event = wanted.as_ref().and_then(|wanted| event(pool, stored, wanted));
                 self.writes
                     .spawn(send(self.client.clone(), pool.clone(), wanted.clone(), event));
             }
-            self.proposed.insert(pool.name.clone(), (wanted, since));
+            self.proposals.insert(
+                pool.name.clone(),
+                Proposal {
+                    status: wanted,
+                    since,
+                },
+            );
         }
     }
 
@@ -127,7 +151,8 @@ impl PrefixFollower {
         };
         let absorb = async {
             let states = states.as_mut()?;
-            Some(states.links.absorb(states.changes.recv().await?))
+            let change = states.changes.recv().await?;
+            Some(states.links.absorb(change))
         };
         tokio::select! {
             Some(_) = absorb => None,
@@ -139,7 +164,8 @@ impl PrefixFollower {
 
 impl NodeStates {
     fn watch(client: &Client, metrics: &WatchMetrics) -> Self {
-        let (kind, (sink, changes)) = (ApiResource::erase::<NodeState>(&()), mpsc::channel(8));
+        let kind = ApiResource::erase::<NodeState>(&());
+        let (sink, changes) = mpsc::channel(8);
         let guard = Readiness::new().guard("list of NodeStates");
         let watch = Watch::new(Api::all_with(client.clone(), &kind), guard, metrics);
         let mut task = JoinSet::new();
@@ -152,26 +178,30 @@ impl NodeStates {
     }
 }
 
-/// Reduces a NodeState. An interface without IPv6 hears no router, so it has no vote.
+/// Reads a NodeState's interfaces and their advertised prefixes. An interface without IPv6 receives no router
+/// advertisements, so it is left out, unless its addresses may be missing from a truncated report.
 fn ipv6_links(state: &DynamicObject) -> Vec<Link> {
     let network = state.data.get("network").cloned().unwrap_or_default();
     let network: Network = serde_json::from_value(network).unwrap_or_default();
     let parse = |texts: &[String]| texts.iter().filter_map(|text| Prefix::parse(text)).collect();
     let prefixes = network.interfaces.iter().map(|link| parse(&link.prefixes));
-    let links = network.links().0.into_iter().zip(prefixes);
-    links
+    let (interfaces, _) = network.links();
+    interfaces
+        .into_iter()
+        .zip(prefixes)
         .filter(|(link, _)| link.has_ipv6() || network.truncated)
         .collect()
 }
 
+/// The Event for a new status, if it has a problem or another prefix.
 fn event(pool: &Pool, before: Option<&PrefixStatus>, after: &PrefixStatus) -> Option<KubernetesEvent> {
     let (reason, message) = match &after.problem {
         Some(problem) => (Reason::PrefixNotFollowed, problem.clone()),
         None if before.is_some_and(|before| before.current == after.current) => return None,
-        None => (
-            Reason::PrefixChanged,
-            format!("The pool now uses {}", after.current.as_ref()?),
-        ),
+        None => {
+            let current = after.current.as_ref()?;
+            (Reason::PrefixChanged, format!("The pool now uses {current}"))
+        }
     };
     Some(KubernetesEvent {
         regarding: Regarding::Pool {
@@ -184,31 +214,31 @@ fn event(pool: &Pool, before: Option<&PrefixStatus>, after: &PrefixStatus) -> Op
     })
 }
 
-/// The version precondition keeps a deposed leader from restoring an old prefix.
+/// Writes a pool's `status.prefix`, and returns `event` on success. The resource version in the patch keeps a former
+/// leader from restoring an old prefix.
 async fn send(
     client: Client,
     pool: Pool,
     status: Option<PrefixStatus>,
     event: Option<KubernetesEvent>,
 ) -> Option<KubernetesEvent> {
-    let status = status.map(|it| {
-        let others = Some(it.others).filter(|others| !others.is_empty());
-        json!({"current": it.current, "previous": it.previous, "others": others, "problem": it.problem})
+    let status = status.map(|status| {
+        // A merge patch needs an explicit null to remove a field.
+        let others = (!status.others.is_empty()).then_some(status.others);
+        json!({
+            "current": status.current,
+            "previous": status.previous,
+            "others": others,
+            "problem": status.problem,
+        })
     });
     let patch = Patch::Merge(json!({
         "metadata": {"resourceVersion": pool.resource_version.as_str()},
         "status": {"prefix": status},
     }));
-    let (pools, params) = (Api::<Parsed<AddressPool>>::all(client), params());
-    let error = match timeout(
-        CALL_TIMEOUT,
-        pools.patch_status(pool.name.as_str(), &params, &patch),
-    )
-    .await
-    {
-        Ok(Ok(_)) => return event,
-        Ok(Err(error)) => ApiError::of(&error),
-        Err(_) => ApiError::timed_out(),
+    let pools = Api::<Parsed<AddressPool>>::all(client);
+    let Err(error) = with_timeout(pools.patch_status(pool.name.as_str(), &params(), &patch)).await else {
+        return event;
     };
     if !matches!(error.reason, error::Reason::Conflict | error::Reason::NotFound) {
         warn!(

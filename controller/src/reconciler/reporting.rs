@@ -69,7 +69,9 @@ fn reference(cache: &Cache, regarding: &Regarding) -> ObjectReference {
         },
         Regarding::Pool { name, uid } => ours("AddressPool", name.to_string(), Some(uid.as_str().to_owned())),
         Regarding::Claim { address } => {
-            let uid = cache.claim(*address).map(|it| it.claim.uid.as_str().to_owned());
+            let uid = cache
+                .claim(*address)
+                .map(|cached| cached.claim.uid.as_str().to_owned());
             ours("AddressClaim", claim_name(*address), uid)
         }
     }

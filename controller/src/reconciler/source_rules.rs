@@ -1,4 +1,4 @@
-//! Whether a Service treats clients by their source address.
+//! The settings with which a Service treats clients differently by source address: source ranges and session affinity.
 
 use ferrolb_crds::annotation::{HAS_SESSION_AFFINITY, HAS_SOURCE_RANGES};
 use k8s_openapi::api::core::v1::Service;
@@ -9,6 +9,7 @@ const RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SourceRules {
+    /// Whether the Service has a source range other than `/0`.
     pub(super) has_ranges: bool,
     pub(super) has_affinity: bool,
 }
@@ -18,23 +19,24 @@ impl SourceRules {
         let field = service
             .spec
             .iter()
-            .flat_map(|it| &it.load_balancer_source_ranges)
+            .flat_map(|spec| &spec.load_balancer_source_ranges)
             .flatten();
         let lists = field.chain(service.annotations().get(RANGES_ANNOTATION));
-        let mut ranges = lists.flat_map(|it| it.split(',')).map(str::trim);
-        let mut affinity = service.spec.iter().flat_map(|it| &it.session_affinity);
+        let mut ranges = lists.flat_map(|list| list.split(',')).map(str::trim);
+        let mut affinity = service.spec.iter().flat_map(|spec| &spec.session_affinity);
         Self {
-            has_ranges: ranges.any(|it| !it.is_empty() && !it.ends_with("/0")),
-            has_affinity: affinity.any(|it| it == "ClientIP"),
+            has_ranges: ranges.any(|range| !range.is_empty() && !range.ends_with("/0")),
+            has_affinity: affinity.any(|affinity| affinity == "ClientIP"),
         }
     }
 
+    /// Reads the annotations in which the controller has recorded the settings of a claim's Services.
     pub(super) fn of_claim(metadata: &ObjectMeta) -> Self {
         let has = |key| {
             metadata
                 .annotations
                 .iter()
-                .any(|all| all.get(key).is_some_and(|it| it == "true"))
+                .any(|all| all.get(key).is_some_and(|value| value == "true"))
         };
         Self {
             has_ranges: has(HAS_SOURCE_RANGES),

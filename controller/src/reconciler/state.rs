@@ -18,13 +18,19 @@ pub(super) fn page(
     calls: &[&'static str],
 ) -> Value {
     let services = cache.services.iter().map(|(_, cached)| &cached.known);
+    let pools = cache.pools.iter().map(|(_, cached)| pool_line(&cached.pool));
+    let claims = cache
+        .claims
+        .iter()
+        .filter_map(|(_, cached)| cached.as_ref())
+        .map(|cached| claim_line(&cached.claim));
     json!({
         "leading": allocator.is_some(),
         "listed": cache.is_listed(),
         "services": cache.services.len(),
         "classes": by_class(classes, services),
-        "pools": cache.pools.iter().map(|(_, it)| pool_line(&it.pool)).collect::<Vec<_>>(),
-        "claims": cache.claims.iter().filter_map(|(_, it)| Some(claim_line(&it.as_ref()?.claim))).collect::<Vec<_>>(),
+        "pools": pools.collect::<Vec<_>>(),
+        "claims": claims.collect::<Vec<_>>(),
         "controlPlaneVips": control_plane.addresses().collect::<Vec<_>>(),
         "bgpAddresses": cache.bgp.addresses(),
         "decisions": allocator.map(decisions),

@@ -12,20 +12,19 @@ use std::time::Duration;
 use ferrolb_core::allocator::KubernetesEvent;
 use ferrolb_core::time::{Now, Time};
 use ferrolb_crds::convert::claim::NamedClaim;
-use ferrolb_runtime::error::{ApiError, Reason};
+use ferrolb_runtime::error::Reason;
 use ferrolb_runtime::lease::Term;
 use ferrolb_runtime::parsed::Parsed;
 use k8s_openapi::api::core::v1::Service;
 use kube::Client;
 use kube::api::{Api, Patch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 use tracing::warn;
 
 use self::monitor::{Monitor, Write};
 pub(super) use self::view::View;
 use super::cache::Cache;
-use crate::executor::{CALL_TIMEOUT, params};
+use crate::executor::{params, with_timeout};
 use crate::metrics::Metrics;
 
 /// How often the claims are checked while there is nothing to write.
@@ -82,6 +81,7 @@ impl UnannouncedReporter {
     }
 }
 
+/// Sends a patch, and returns its Event on success.
 async fn send(client: Client, write: Write) -> Option<KubernetesEvent> {
     let Write { object, patch, event } = write;
     let request = async {
@@ -99,10 +99,8 @@ async fn send(client: Client, write: Write) -> Option<KubernetesEvent> {
                 .map(drop)
         }
     };
-    let error = match timeout(CALL_TIMEOUT, request).await {
-        Ok(Ok(())) => return event,
-        Ok(Err(error)) => ApiError::of(&error),
-        Err(_) => ApiError::timed_out(),
+    let Err(error) = with_timeout(request).await else {
+        return event;
     };
     if !matches!(error.reason, Reason::Conflict | Reason::NotFound) {
         warn!(

@@ -46,7 +46,7 @@ pub enum Input {
     Claim(Change<Option<Claim>>),
 }
 
-/// An [`Input`] with what its public types have no field for.
+/// The internal form of [`Input`], with more kinds and fields. `Input` is a released type, and cannot grow.
 pub(crate) enum Update {
     Service(Change<CachedService>),
     Namespace(Change<Labels>),
@@ -55,15 +55,18 @@ pub(crate) enum Update {
     Claim(Change<Option<CachedClaim>>),
     Checks(Change<Option<NodeChecks>>),
     SpeakerPod(Change<PodState>),
+    /// Whether no speaker pod is ready, or `None` if that is unknown.
     SpeakersDown(Option<bool>),
 }
 
-/// The optional parts are boxed, because most Services have neither.
+/// A Service. The optional parts are boxed, because most Services have neither.
 #[derive(Debug, PartialEq)]
 pub(crate) struct CachedService {
     pub(crate) known: KnownService,
     pub(super) hints: Option<Box<ServiceHints>>,
+    /// The `Announced` condition, which exists only while an address is not announced.
     pub(super) announced: Option<Box<Condition>>,
+    /// The conditions that are exported as metrics.
     pub(super) exported: Box<[ServiceCondition]>,
     pub(super) source_rules: SourceRules,
     /// The TCP ports that differ from their target.
@@ -75,7 +78,7 @@ pub(crate) struct CachedNode {
     pub(super) addresses: BTreeSet<IpAddr>,
     /// The addresses of type InternalIP.
     pub(super) internal_ips: Vec<IpAddr>,
-    /// The pods of a failed Node still look running.
+    /// The Node's Ready condition. It is needed because the pods of a failed Node still appear to run.
     pub(super) is_ready: bool,
     pub(super) labels: Labels,
 }
@@ -88,6 +91,7 @@ pub(crate) struct CachedPool {
     pub(super) labels: Labels,
     pub(super) is_advertised_externally: bool,
     pub(super) prefix: PoolPrefix,
+    /// The addresses that the pool's status records as a Node's own, each with that Node's name.
     pub(super) node_addresses: BTreeMap<IpAddr, String>,
 }
 
@@ -103,11 +107,11 @@ pub(super) struct PoolPrefix {
 pub(crate) struct CachedClaim {
     pub(super) claim: Claim,
     pub(super) restored_at: Option<Timestamp>,
-    /// `None` also if the name is not valid for a Node.
+    /// The node that announces the address. `None` if there is none, or its name is not valid for a Node.
     pub(super) owner: Option<NodeName>,
-    /// As annotated.
+    /// The settings that the claim's annotations record.
     pub(super) source_rules: SourceRules,
-    /// All of them, because a merge patch replaces the list.
+    /// All conditions, including those of other writers, because a merge patch replaces the whole list.
     pub(super) conditions: Vec<Condition>,
 }
 
@@ -117,8 +121,8 @@ impl CachedService {
         let hints = service::hints(object, &known.service);
         let announced = project::condition(object, SERVICE_ANNOUNCED);
         let ports = object.spec.iter().flat_map(|spec| &spec.ports).flatten();
-        let tcp = ports.filter(|it| it.protocol.as_deref().is_none_or(|name| name == "TCP"));
-        let targets = tcp.filter_map(|it| Some((it.port, it.target_port.clone()?)));
+        let tcp = ports.filter(|port| port.protocol.as_deref().is_none_or(|name| name == "TCP"));
+        let targets = tcp.filter_map(|port| Some((port.port, port.target_port.clone()?)));
         Self {
             known,
             hints: (!hints.is_empty()).then(|| Box::new(hints)),
@@ -132,7 +136,7 @@ impl CachedService {
     }
 
     pub(super) fn target_port(&self, port: i32) -> String {
-        match self.target_ports.iter().find(|(it, _)| *it == port) {
+        match self.target_ports.iter().find(|(number, _)| *number == port) {
             Some((_, IntOrString::Int(number))) => number.to_string(),
             Some((_, IntOrString::String(name))) => name.clone(),
             None => port.to_string(),
@@ -143,11 +147,14 @@ impl CachedService {
 impl CachedNode {
     pub(crate) fn new(object: &Node) -> Self {
         let info = node_info(object, NodeRules::default());
-        let listed = object.status.iter().flat_map(|it| it.addresses.iter().flatten());
-        let internal = listed.filter(|it| it.type_ == "InternalIP");
+        let listed = object
+            .status
+            .iter()
+            .flat_map(|status| status.addresses.iter().flatten());
+        let internal = listed.filter(|entry| entry.type_ == "InternalIP");
         Self {
             addresses: info.addresses,
-            internal_ips: internal.filter_map(|it| it.address.parse().ok()).collect(),
+            internal_ips: internal.filter_map(|entry| entry.address.parse().ok()).collect(),
             is_ready: info.ready,
             labels: info.labels,
         }
@@ -156,7 +163,8 @@ impl CachedNode {
 
 impl CachedPool {
     pub(crate) fn new(object: &AddressPool) -> Self {
-        let (pool, labels) = (object.to_core(), object.labels().clone());
+        let pool = object.to_core();
+        let labels = object.labels().clone();
         Self {
             node_addresses: object.node_addresses(),
             prefix: PoolPrefix {
@@ -198,12 +206,13 @@ impl CachedClaim {
         let owner = object
             .status
             .as_ref()
-            .and_then(|it| Some(it.owner.as_ref()?.node.as_str()));
+            .and_then(|status| status.owner.as_ref())
+            .map(|owner| owner.node.as_str());
         let is_valid = |name: &&str| {
             name.len() <= 253
                 && name
                     .chars()
-                    .all(|it| it.is_ascii_alphanumeric() || "-.".contains(it))
+                    .all(|c| c.is_ascii_alphanumeric() || "-.".contains(c))
         };
         Some(Self {
             claim: claim::claim(object)?,
@@ -265,29 +274,25 @@ impl From<Input> for Update {
     }
 }
 
+/// The conditions that say that a Service was renumbered or has fallen back to kube-proxy.
 fn exported_conditions(service: &Service) -> Box<[ServiceCondition]> {
-    let wanted = [
-        ("Renumbered", SERVICE_RENUMBERED, "True"),
-        ("Datapath", datapath::CONDITION, "False"),
-    ];
-    // A fault of the owner's proxy takes precedence in the condition, even if the Service has opted out.
-    let is_steered = service
-        .metadata
-        .annotations
-        .as_ref()
-        .is_none_or(datapath::is_enabled);
-    let wanted = wanted
-        .into_iter()
-        .filter(|(name, ..)| is_steered || *name != "Datapath");
-    let found = wanted.filter_map(|(name, type_, status)| {
-        let condition = project::condition(service, type_).filter(|it| it.status == status)?;
+    let find = |name, type_, status: &str| {
+        let condition = project::condition(service, type_).filter(|condition| condition.status == status)?;
         Some(ServiceCondition {
             name,
             reason: Reason::from_code(&condition.reason)?,
             since: condition.last_transition_time.0.as_second(),
         })
-    });
-    found.collect()
+    };
+    let mut exported = Vec::new();
+    exported.extend(find("Renumbered", SERVICE_RENUMBERED, "True"));
+    // The condition reports a fault of the owner's proxy even if the Service has opted out of the datapath.
+    // Such a Service must not raise an alert.
+    let annotations = service.metadata.annotations.as_ref();
+    if annotations.is_none_or(datapath::is_enabled) {
+        exported.extend(find("Datapath", datapath::CONDITION, "False"));
+    }
+    exported.into_boxed_slice()
 }
 
 fn map<V, W>(change: Change<V>, convert: impl Fn(V) -> W) -> Change<W> {
@@ -295,7 +300,10 @@ fn map<V, W>(change: Change<V>, convert: impl Fn(V) -> W) -> Change<W> {
         Change::Apply(key, value) => Change::Apply(key, convert(value)),
         Change::Delete(key) => Change::Delete(key),
         Change::Reset { objects, unreadable } => Change::Reset {
-            objects: objects.into_iter().map(|(key, it)| (key, convert(it))).collect(),
+            objects: objects
+                .into_iter()
+                .map(|(key, value)| (key, convert(value)))
+                .collect(),
             unreadable,
         },
         Change::Following(is_following) => Change::Following(is_following),

@@ -1,13 +1,14 @@
 //! Decides when a node is dead and when it is back, without I/O.
 //!
-//! A Ready node is a *suspect* while a majority of all speakers report it silent. They are its *witnesses*. It is dead
-//! after [`SILENT_ROUNDS`] rounds of probes without a sign of life:
+//! A Ready node is a *suspect* while a majority of all speakers report it silent. Those speakers are its *witnesses*.
+//! In each round, the controller probes the suspect and some witnesses by connecting to their kubelets. The suspect
+//! is dead, and its pods are *withdrawn* from their Services, after [`SILENT_ROUNDS`] rounds without a sign of life:
 //!
 //! | Sign of life | Rules out |
 //! |---|---|
 //! | It answers a probe | A pause, a failed speaker, blocked gossip |
 //! | Its speaker reports a witness silent | A partition in which it reaches the API server |
-//! | Its kubelet renews its Lease | The same without a speaker |
+//! | Its kubelet renews its Lease | Such a partition while its speaker is down too |
 //!
 //! A round counts only if two witnesses accept the same probe, so neither a firewall nor the controller's own isolation
 //! or stall looks like a death. A node is withdrawn once per suspicion, so the controller never fights its kubelet.
@@ -21,7 +22,8 @@ use ferrolb_core::time::Time;
 /// How often to call [`Detector::round`].
 pub(super) const ROUND: Duration = Duration::from_millis(100);
 
-/// The last probe leaves 4 s after the first, so a pause of that length is over.
+/// The number of silent rounds after which a suspect is dead. The last probe leaves 4 s after the first, so a node
+/// that pauses for up to 4 s answers it.
 const SILENT_ROUNDS: u32 = 41;
 
 /// The rounds before a failed withdrawal is repeated.
@@ -33,8 +35,11 @@ const ALIVE_FOR: Duration = Duration::from_secs(15);
 /// A renewal that arrives this early in a suspicion may have been sent before the failure.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 
-/// Two witnesses must accept, because one may be the controller's own node.
+/// How many witnesses must accept their probe for a round to count. One is too few, because it may be on the
+/// controller's own node.
 const ANSWERING_WITNESSES: usize = 2;
+
+/// The most witnesses that are probed for one suspect.
 const PROBED_WITNESSES: usize = 3;
 
 /// A node that has a NodeState.
@@ -48,16 +53,19 @@ pub(super) struct Member<'a> {
 pub(super) enum Action {
     /// Connect to the node, and call [`Detector::answered`] if it answers.
     Probe(String),
-    /// The witnesses of this suspect accept no probe, so its silence or refusal proves nothing.
+    /// Warn that too few witnesses of this suspect accept probes, so its silence or refusal proves nothing.
     Warn(String),
+    /// Mark the node's withdrawn pods ready again.
     Restore(String),
+    /// Mark the node's pods not ready.
     Withdraw(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Accepted,
-    /// By the node's kernel, or by a filter on the way: kube-router rejects what a NetworkPolicy denies.
+    /// The node's kernel refused the connection, or a filter on the way did: kube-router rejects what a
+    /// NetworkPolicy denies.
     Refused,
 }
 
@@ -71,14 +79,22 @@ pub(super) struct Detector {
 #[derive(Default)]
 struct Suspect {
     since: Time,
-    /// Empty once the majority is gone. Only a withdrawn node remains a suspect then.
+    /// The witnesses to probe. Empty if the node was withdrawn and no majority reports it silent any more.
     witnesses: Vec<String>,
+    /// Whether the suspect's speaker reports one of the witnesses silent, which is a sign of life.
     reports_a_witness: bool,
+    /// When the last sign of life expires.
     alive_until: Time,
-    /// `None` before the first probe.
+    /// The counted rounds since the suspect last answered. `None` before the first probe.
     silent_rounds: Option<u32>,
     /// Consecutive rounds that too few witnesses accepted.
     uncounted_rounds: u32,
+}
+
+#[derive(PartialEq, Eq)]
+enum Suspicion {
+    Continues,
+    Ends,
 }
 
 impl Detector {
@@ -97,7 +113,7 @@ impl Detector {
         let mut known = mem::take(&mut self.suspects);
         for (&node, member) in ready() {
             let mut voters = votes.get(node).cloned().unwrap_or_default();
-            // A suspect's own report may be stale.
+            // The votes of nodes that are themselves reported silent may be stale, and do not count.
             voters.retain(|voter| !votes.contains_key(voter));
             if !is_majority(&voters) {
                 voters.clear();
@@ -120,10 +136,8 @@ impl Detector {
 
     /// Records that a kubelet has renewed its Lease.
     pub(super) fn renewed(&mut self, now: Time, node: &str) {
-        if let Some(suspect) = self
-            .suspects
-            .get_mut(node)
-            .filter(|it| now >= it.since + IN_FLIGHT)
+        if let Some(suspect) = self.suspects.get_mut(node)
+            && now >= suspect.since + IN_FLIGHT
         {
             suspect.alive_until = now + ALIVE_FOR;
         }
@@ -136,49 +150,9 @@ impl Detector {
     /// Evaluates the last round of probes and starts the next.
     pub(super) fn round(&mut self, now: Time) -> BTreeSet<Action> {
         let answers = mem::take(&mut self.answers);
-        let accepts = |node: &String| answers.get(node) == Some(&Answer::Accepted);
         let mut actions = BTreeSet::new();
-        self.suspects.retain(|node, suspect| {
-            // An answer before the first probe is left over from an earlier suspicion.
-            let has_answered = suspect.silent_rounds.is_some() && answers.contains_key(node);
-            if suspect.witnesses.is_empty() {
-                // Either the node is back, or its witnesses have restarted.
-                let action = if has_answered {
-                    Action::Restore
-                } else {
-                    Action::Probe
-                };
-                actions.insert(action(node.clone()));
-                return !has_answered;
-            }
-            if suspect.is_withdrawn() {
-                return true;
-            }
-            let is_counted = suspect.witnesses.iter().filter(|it| accepts(it)).count() >= ANSWERING_WITNESSES;
-            if has_answered && (is_counted || accepts(node)) || suspect.reports_a_witness {
-                suspect.alive_until = now + ALIVE_FOR;
-            }
-            if now < suspect.alive_until {
-                (suspect.silent_rounds, suspect.uncounted_rounds) = (None, 0);
-                return true;
-            }
-            // A refusal that may be a filter's still interrupts the silence.
-            let silent_rounds = suspect.silent_rounds.filter(|_| !has_answered);
-            suspect.silent_rounds = Some(silent_rounds.map_or(0, |rounds| rounds + u32::from(is_counted)));
-            if is_counted {
-                suspect.uncounted_rounds = 0;
-            } else {
-                suspect.uncounted_rounds = suspect.uncounted_rounds.saturating_add(1);
-                actions
-                    .extend((suspect.uncounted_rounds == SILENT_ROUNDS).then(|| Action::Warn(node.clone())));
-            }
-            if suspect.is_withdrawn() {
-                actions.insert(Action::Withdraw(node.clone()));
-            } else {
-                actions.extend(suspect.witnesses.iter().chain([node]).cloned().map(Action::Probe));
-            }
-            true
-        });
+        self.suspects
+            .retain(|node, suspect| suspect.round(now, node, &answers, &mut actions) == Suspicion::Continues);
         actions
     }
 
@@ -200,6 +174,68 @@ impl Detector {
 }
 
 impl Suspect {
+    /// Evaluates the last round's `answers` for this suspect, whose name is `node`, and adds the next actions.
+    fn round(
+        &mut self,
+        now: Time,
+        node: &str,
+        answers: &BTreeMap<String, Answer>,
+        actions: &mut BTreeSet<Action>,
+    ) -> Suspicion {
+        // An answer before the first probe is left over from an earlier suspicion.
+        let has_answered = self.silent_rounds.is_some() && answers.contains_key(node);
+        if self.witnesses.is_empty() {
+            // Either the withdrawn node is back, or its witnesses have restarted. Only an answer tells which.
+            if has_answered {
+                actions.insert(Action::Restore(node.to_owned()));
+                return Suspicion::Ends;
+            }
+            actions.insert(Action::Probe(node.to_owned()));
+            return Suspicion::Continues;
+        }
+        if self.is_withdrawn() {
+            return Suspicion::Continues;
+        }
+
+        let accepts = |node: &str| answers.get(node) == Some(&Answer::Accepted);
+        let accepting_witnesses = self.witnesses.iter().filter(|witness| accepts(witness)).count();
+        let is_counted = accepting_witnesses >= ANSWERING_WITNESSES;
+        // A refusal is a sign of life only if the witnesses accept. Otherwise a filter may refuse every probe.
+        let answer_proves_life = has_answered && (is_counted || accepts(node));
+        if answer_proves_life || self.reports_a_witness {
+            self.alive_until = now + ALIVE_FOR;
+        }
+        if now < self.alive_until {
+            self.silent_rounds = None;
+            self.uncounted_rounds = 0;
+            return Suspicion::Continues;
+        }
+
+        self.silent_rounds = match self.silent_rounds {
+            None => Some(0),
+            // A refusal restarts the count, even though it may come from a filter.
+            Some(_) if has_answered => Some(0),
+            Some(rounds) if is_counted => Some(rounds + 1),
+            Some(rounds) => Some(rounds),
+        };
+        if is_counted {
+            self.uncounted_rounds = 0;
+        } else {
+            self.uncounted_rounds = self.uncounted_rounds.saturating_add(1);
+            if self.uncounted_rounds == SILENT_ROUNDS {
+                actions.insert(Action::Warn(node.to_owned()));
+            }
+        }
+
+        if self.is_withdrawn() {
+            actions.insert(Action::Withdraw(node.to_owned()));
+        } else {
+            actions.extend(self.witnesses.iter().cloned().map(Action::Probe));
+            actions.insert(Action::Probe(node.to_owned()));
+        }
+        Suspicion::Continues
+    }
+
     fn is_withdrawn(&self) -> bool {
         self.silent_rounds == Some(SILENT_ROUNDS)
     }

@@ -1,4 +1,7 @@
-//! Chooses the pods of a dead node that every Service can spare, without I/O.
+//! Chooses which pods of a dead node may be marked not ready, without I/O.
+//!
+//! A Service can spare a pod if each port that the pod serves has a *survivor*: a ready endpoint on a healthy node.
+//! A false alarm therefore never takes a Service's last endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +15,10 @@ use crate::untyped::{items, text};
 /// Collects the ready endpoints from Services and EndpointSlices, in any order.
 #[derive(Default)]
 pub(super) struct Endpoints {
-    /// By Service, address type and port name.
+    /// The ready endpoints, grouped by Service, address type and port name.
     backends: BTreeMap<(ObjectKey, String, String), Backends>,
-    /// With `internalTrafficPolicy: Local`, a node's endpoints are the last for its own clients.
+    /// The Services with `internalTrafficPolicy: Local`. They can spare no pod, because clients on its node cannot
+    /// use the survivors.
     node_local: BTreeSet<ObjectKey>,
 }
 
@@ -31,7 +35,7 @@ impl Endpoints {
         }
     }
 
-    /// An endpoint on one of the `suspects` is no survivor, because it may be withdrawn next.
+    /// Adds an EndpointSlice. `suspects` are the nodes that may be dead too, so their endpoints are not survivors.
     pub(super) fn add_slice(&mut self, slice: &DynamicObject, dead: &str, suspects: &BTreeSet<&str>) {
         let Some(service) = slice.labels().get("kubernetes.io/service-name") else {
             return;
@@ -45,10 +49,12 @@ impl Endpoints {
         {
             let group = (key(service), family.to_owned(), port.to_owned());
             let backends = self.backends.entry(group).or_default();
-            for endpoint in items(slice, "/endpoints").filter(|it| is_ready(it)) {
+            for endpoint in items(slice, "/endpoints").filter(|endpoint| is_ready(endpoint)) {
                 let node = text(endpoint, "/nodeName");
                 if node != Some(dead) {
-                    backends.has_survivor |= node.is_none_or(|node| !suspects.contains(node));
+                    if node.is_none_or(|node| !suspects.contains(node)) {
+                        backends.has_survivor = true;
+                    }
                 } else if text(endpoint, "/targetRef/kind") == Some("Pod") {
                     backends
                         .on_dead_node
@@ -58,20 +64,24 @@ impl Endpoints {
         }
     }
 
-    /// Readiness belongs to the pod, so one Service that needs a pod keeps it in all.
+    /// The dead node's pods that no Service needs. Marking a pod not ready removes it from all its Services, so
+    /// every one of them must be able to spare it.
     pub(super) fn spare_pods(self) -> BTreeSet<ObjectKey> {
-        let (mut spare, mut needed) = (BTreeSet::new(), BTreeSet::new());
+        let mut spare = BTreeSet::new();
+        let mut needed = BTreeSet::new();
         for ((service, ..), backends) in self.backends {
-            match backends.has_survivor && !self.node_local.contains(&service) {
-                true => spare.extend(backends.on_dead_node),
-                false => needed.extend(backends.on_dead_node),
+            if backends.has_survivor && !self.node_local.contains(&service) {
+                spare.extend(backends.on_dead_node);
+            } else {
+                needed.extend(backends.on_dead_node);
             }
         }
         &spare - &needed
     }
 }
 
-/// An absent condition is true. With `publishNotReadyAddresses`, only `serving` follows the pod.
+/// Whether an endpoint's pod is ready. An absent condition counts as true. `serving` is checked too, because
+/// `ready` is always true with `publishNotReadyAddresses`.
 fn is_ready(endpoint: &Value) -> bool {
     let holds = |pointer| endpoint.pointer(pointer) != Some(&Value::Bool(false));
     holds("/conditions/ready") && holds("/conditions/serving")

@@ -1,4 +1,4 @@
-//! Writes the Ready condition of a node's pods.
+//! Withdraws a dead node's pods from their Services by setting their Ready condition to False, and restores them.
 //!
 //! Endpoints are listed when a node dies instead of being watched, so they take no memory and are never stale.
 
@@ -16,24 +16,24 @@ use kube::api::{Api, ApiResource, DynamicObject, ListParams, Patch, PatchParams}
 use kube::{Client, Resource};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::endpoints::Endpoints;
 use crate::args::ALL_NAMESPACES;
 use crate::events::{EventQueue, Report};
-use crate::executor::CALL_TIMEOUT;
+use crate::executor::with_timeout;
 use crate::patch::FIELD_MANAGER;
 use crate::untyped::{condition, is_true, text};
 
 /// The reason of the condition and the Event. The chart's admission policy requires it.
 const REASON: &str = Reason::EndpointWithdrawn.as_str();
 
-/// With their backoff, they span about 3 s.
+/// The most attempts to write one pod. With backoff, they span about 3 s.
 const ATTEMPTS: usize = 6;
 const PAGE_SIZE: u32 = 250;
 
-/// Each request in flight needs a connection.
+/// The most pods that are written at once. Each request in flight needs a connection.
 const CONCURRENCY: usize = 16;
 
 pub(super) struct PodWriter {
@@ -48,6 +48,7 @@ pub(super) struct PodWriter {
 struct Write {
     pod: ObjectKey,
     node: String,
+    /// The readiness to set: false withdraws the pod, and true restores it.
     is_ready: bool,
 }
 
@@ -61,21 +62,23 @@ impl PodWriter {
         }
     }
 
+    /// Marks the node's pods not ready, if their Services have other endpoints outside the `suspects`.
+    ///
     /// Fails only before the first write. A pod that cannot be written is logged and left to Kubernetes.
     pub(super) async fn withdraw(&mut self, node: &str, suspects: &BTreeSet<&str>) -> Result<(), ApiError> {
         let mut endpoints = Endpoints::default();
-        let (services, slices) = (
-            ApiResource::erase::<Service>(&()),
-            ApiResource::erase::<EndpointSlice>(&()),
-        );
+        let services = ApiResource::erase::<Service>(&());
+        let slices = ApiResource::erase::<EndpointSlice>(&());
         for namespace in &self.namespaces {
-            self.list(&services, namespace, |it| endpoints.add_service(it))
+            self.list(&services, namespace, |service| endpoints.add_service(service))
                 .await?;
             match self
-                .list(&slices, namespace, |it| endpoints.add_slice(it, node, suspects))
+                .list(&slices, namespace, |slice| {
+                    endpoints.add_slice(slice, node, suspects);
+                })
                 .await
             {
-                // A deleted namespace has lost its Role.
+                // Deleting a namespace also deletes the controller's Role there. The other namespaces must still work.
                 Err(error) if error.reason == error::Reason::Forbidden => {
                     warn!(event = "endpoint_list_failed", node, %error, "Failed to list endpoints");
                 }
@@ -94,7 +97,8 @@ impl PodWriter {
         Ok(())
     }
 
-    /// The kubelet would do the same, but only once its watch has recovered from the outage.
+    /// Marks the node's withdrawn pods ready again. The kubelet would do so too, but only once its watch has
+    /// recovered from the outage.
     pub(super) async fn restore(&mut self, node: &str) {
         info!(
             event = "node_returned",
@@ -121,7 +125,7 @@ impl PodWriter {
         };
         let mut params = ListParams::default().limit(PAGE_SIZE);
         loop {
-            let page = call(api.list(&params)).await?;
+            let page = with_timeout(api.list(&params)).await?;
             page.items.iter().for_each(&mut visit);
             params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             if params.continue_token.is_none() {
@@ -149,7 +153,8 @@ impl PodWriter {
 
 impl Write {
     async fn run(self, client: Client, events: EventQueue) {
-        let (mut backoff, mut events) = (Backoff::new(), Some(events));
+        let mut backoff = Backoff::new();
+        let mut events = Some(events);
         for attempt in 1..=ATTEMPTS {
             match self.attempt(client.clone(), &mut events).await {
                 Ok(()) => return,
@@ -164,11 +169,12 @@ impl Write {
         }
     }
 
-    /// Takes `events` to report, so that a write has one Event at most.
+    /// Reads the pod and patches it if needed. Publishing the Event leaves `None` in `events`, so that a retry cannot
+    /// publish a second one.
     async fn attempt(&self, client: Client, events: &mut Option<EventQueue>) -> Result<(), ApiError> {
         let kind = ApiResource::erase::<Pod>(&());
         let api = Api::<DynamicObject>::namespaced_with(client, &self.pod.namespace, &kind);
-        let pod = call(api.get_status(&self.pod.name)).await?;
+        let pod = with_timeout(api.get_status(&self.pod.name)).await?;
         if !self.applies_to(&pod) {
             return Ok(());
         }
@@ -185,13 +191,15 @@ impl Write {
                 "lastTransitionTime": Time(clock::timestamp()),
             }]},
         }));
-        let result = call(api.patch_status(&self.pod.name, &PatchParams::apply(FIELD_MANAGER), &patch)).await;
-        // If a lost response hides a success, the next attempt finds nothing to report.
-        let may_be_written = result
-            .as_ref()
-            .err()
-            .is_none_or(|error| error.reason.is_outcome_unknown());
-        if let Some(message) = message.filter(|_| may_be_written)
+        let result =
+            with_timeout(api.patch_status(&self.pod.name, &PatchParams::apply(FIELD_MANAGER), &patch)).await;
+        // An unknown outcome gets the Event too: if the patch did succeed, the next attempt returns early.
+        let may_be_written = match &result {
+            Ok(_) => true,
+            Err(error) => error.reason.is_outcome_unknown(),
+        };
+        if may_be_written
+            && let Some(message) = message
             && let Some(events) = events.take()
         {
             events.report(Report {
@@ -204,20 +212,21 @@ impl Write {
         result.map(drop)
     }
 
-    /// Restores only a withdrawal that the kubelet has not overwritten.
+    /// Whether the pod is still on the node and needs this write.
     fn applies_to(&self, pod: &DynamicObject) -> bool {
-        let reason = condition(pod, "Ready").and_then(|it| text(it, "/reason"));
-        text(&pod.data, "/spec/nodeName") == Some(&self.node)
-            && is_true(pod, "Ready") != self.is_ready
-            && (!self.is_ready || reason == Some(REASON) && is_true(pod, "ContainersReady"))
+        if text(&pod.data, "/spec/nodeName") != Some(&self.node) {
+            return false;
+        }
+        if is_true(pod, "Ready") == self.is_ready {
+            return false;
+        }
+        if !self.is_ready {
+            return true;
+        }
+        // Restore only a withdrawal that the kubelet has not overwritten.
+        let reason = condition(pod, "Ready").and_then(|ready| text(ready, "/reason"));
+        reason == Some(REASON) && is_true(pod, "ContainersReady")
     }
-}
-
-async fn call<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
-    let response = timeout(CALL_TIMEOUT, request)
-        .await
-        .map_err(|_| ApiError::timed_out())?;
-    response.map_err(|error| ApiError::of(&error))
 }
 
 #[cfg(test)]

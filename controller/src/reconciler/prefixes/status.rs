@@ -1,56 +1,88 @@
 //! Derives a pool's next `status.prefix` from the stored one and the prefixes on which the nodes agree.
 //!
-//! The history is in the status, because a power cut restarts the controller together with the router.
+//! A pool should follow a renumbering quickly, but not move because its router restarts. Suppose that the pool uses
+//! prefix A, and F has long been advertised beside it, so that the status lists F in `others`:
+//!
+//! - If a new prefix B replaces A, the pool moves to B after [`HOLD`], and remembers A as `previous`.
+//! - If only F remains, the status reports a problem after [`HOLD`]. The pool falls back to F after [`LONG_HOLD`].
+//!
+//! This history is kept in the status, because a power cut restarts the controller together with the router.
 
 use std::time::Duration;
 
 use ferrolb_core::net::prefix::Prefix;
 use ferrolb_crds::pool::PrefixStatus;
 
-/// Speakers report once a second, so they disagree for that long.
+/// The usual hold time. Speakers report once a second, so they may disagree for that long after a change.
 pub(super) const HOLD: Duration = Duration::from_millis(1500);
 
-/// Longer than the speakers take to solicit the routers for a new pool.
+/// The hold time if a new pool finds no prefix. It gives the speakers time to solicit the routers.
 const FIRST_PROBLEM_HOLD: Duration = Duration::from_secs(10);
 
-/// Longer than a router takes to restart and get its prefix back.
+/// The hold time for changes that can wait. It is longer than a router takes to restart and get its prefix back.
 const LONG_HOLD: Duration = Duration::from_secs(600);
 
-/// The next status, and how long it must hold before it is written. `agreed` has the best prefix first.
+/// Returns the next status and its hold time: how long it must stay the same before it is written.
+///
+/// `agreed` has the prefixes on which the nodes agree, best first, or else the problem to report.
 pub(super) fn next(
     stored: Option<&PrefixStatus>,
     agreed: Result<Vec<Prefix>, String>,
 ) -> (PrefixStatus, Duration) {
     let mut status = stored.cloned().unwrap_or_default();
-    let problem = std::mem::replace(&mut status.problem, agreed.as_ref().err().cloned());
-    let mut agreed = Vec::from_iter(agreed.into_iter().flatten().map(|it| it.to_string()));
-    // A prefix that is advertised again was not replaced after all.
-    let rank = |prefix: &&String| {
-        (
-            status.previous.as_ref() != Some(prefix),
-            status.others.contains(prefix),
-        )
+    let stored_problem = status.problem.take();
+    let mut advertised = Vec::new();
+    match agreed {
+        Ok(prefixes) => advertised.extend(prefixes.iter().map(ToString::to_string)),
+        Err(problem) => status.problem = Some(problem),
+    }
+    let Some(best) = best_prefix(&status, &advertised).cloned() else {
+        let hold = if stored.is_some() {
+            HOLD
+        } else {
+            FIRST_PROBLEM_HOLD
+        };
+        return (status, hold);
     };
-    let Some(best) = agreed.iter().min_by_key(rank).cloned() else {
-        return (status, stored.map_or(FIRST_PROBLEM_HOLD, |_| HOLD));
-    };
-    // A working prefix is not left quickly: speakers before 0.7.0 can report a deprecated one as current for seconds.
-    let is_working = status.current.as_ref().is_some_and(|it| agreed.contains(it));
-    agreed.retain(|prefix| *prefix != best);
-    let (stays, is_fallback) = (
-        status.current.as_ref() == Some(&best),
-        status.others.contains(&best),
-    );
-    status.problem = is_fallback.then(|| format!("The pool's prefix is no longer advertised. Unless the router restores or replaces it within 10 minutes, the pool moves to {best}."));
-    let is_slow = is_working || is_fallback;
-    if is_slow && status.problem != problem {
+
+    let is_fallback = status.others.contains(&best);
+    if is_fallback {
+        status.problem = Some(format!(
+            "The pool's prefix is no longer advertised. Unless the router restores or replaces it within \
+             10 minutes, the pool moves to {best}."
+        ));
+    }
+    // The pool is slow to leave a prefix that still works, because speakers before 0.7.0 can report a deprecated
+    // prefix as current for seconds.
+    let is_current_advertised = status
+        .current
+        .as_ref()
+        .is_some_and(|current| advertised.contains(current));
+    let needs_long_hold = is_current_advertised || is_fallback;
+    if needs_long_hold && status.problem != stored_problem {
+        // Report or clear the problem first. A later call proposes the rest of the change.
         return (status, HOLD);
     }
-    if !stays {
-        status.previous = status.current.replace(best).filter(|left| !agreed.contains(left));
+
+    if status.current.as_ref() != Some(&best) {
+        let former = status.current.replace(best.clone());
+        status.previous = former.filter(|former| !advertised.contains(former));
     }
-    (status.others, status.problem) = (agreed, None);
-    (status, if is_slow { LONG_HOLD } else { HOLD })
+    advertised.retain(|prefix| *prefix != best);
+    status.others = advertised;
+    status.problem = None;
+    let hold = if needs_long_hold { LONG_HOLD } else { HOLD };
+    (status, hold)
+}
+
+/// Chooses the prefix that the pool should use. `advertised` has the best prefix first.
+fn best_prefix<'a>(status: &PrefixStatus, advertised: &'a [String]) -> Option<&'a String> {
+    // If the previous prefix is advertised again, it was not replaced after all.
+    let previous = advertised
+        .iter()
+        .find(|prefix| status.previous.as_ref() == Some(prefix));
+    let current_or_new = advertised.iter().find(|prefix| !status.others.contains(prefix));
+    previous.or(current_or_new).or(advertised.first())
 }
 
 #[cfg(test)]

@@ -1,4 +1,10 @@
-//! Decides which `Announced` conditions to write. No I/O.
+//! Decides which `Announced` conditions to write, without I/O.
+//!
+//! A claim or Service has this condition only while something is wrong. For example, a claim is allocated, and no
+//! speaker records an owner or a cause. The claim becomes a *suspect*, and after the timeout the monitor writes the
+//! reason `NoSpeaker` to it. Once the watch shows that condition, the monitor mirrors it to the claim's Services.
+//!
+//! A *stored* reason is the one that an object has in the API, and a *wanted* reason is the one that it should have.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -32,17 +38,25 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
-    /// Zero disables the reasons that the controller raises itself.
+    /// How long a claim is a suspect before it gets a condition. With zero, only the speakers' reasons are reported.
     timeout: Duration,
-    /// Claims that get a condition if nothing changes: the reason, and since when it applies.
-    suspects: BTreeMap<IpAddr, (Unannounced, Time)>,
+    suspects: BTreeMap<IpAddr, Suspect>,
     /// When speakers last reported on a claim that was waiting for them.
-    progress: Time,
+    speaker_progress_at: Time,
+    /// The last write to each object, for backoff.
     attempts: BTreeMap<ObjectKey, Attempt>,
+}
+
+/// A claim that gets a condition after the timeout, unless its reason changes first.
+#[derive(Clone, Copy, Debug)]
+struct Suspect {
+    reason: Unannounced,
+    since: Time,
 }
 
 #[derive(Debug)]
 struct Attempt {
+    /// The reason that was written, or `None` if the condition was removed.
     reason: Option<Unannounced>,
     backoff: Duration,
     retry_at: Time,
@@ -78,31 +92,44 @@ impl Monitor {
         *self = Self::new(self.timeout);
     }
 
+    /// Compares the stored conditions of all claims and Services with the wanted ones, and returns the due writes.
     pub(super) fn plan(&mut self, cache: &Cache, now: Now) -> Plan {
-        let (mut plan, view) = (Plan::default(), View::new(cache));
+        let mut plan = Plan::default();
+        let view = View::new(cache);
         let previous = std::mem::take(&mut self.suspects);
         self.attempts
             .retain(|_, attempt| now.time < attempt.retry_at + MAX_BACKOFF);
-        for (address, (reason, _)) in &previous {
-            if *reason == Unannounced::NoSpeaker && view.is_reported(*address) {
-                self.progress = now.time;
+        for (address, suspect) in &previous {
+            if suspect.reason == Unannounced::NoSpeaker && view.is_reported(*address) {
+                self.speaker_progress_at = now.time;
             }
         }
-        let marked = cache.services.iter().filter(|(_, it)| it.announced.is_some());
+        // Only the Services that have the condition or hold an unannounced address can need a write.
+        let marked = cache
+            .services
+            .iter()
+            .filter(|(_, cached)| cached.announced.is_some());
         let mut services: BTreeSet<ObjectKey> = marked.map(|(key, _)| key.clone()).collect();
         for (key, cached) in cache.claims.iter() {
             let Some(cached) = cached else { continue };
             let claim = &cached.claim;
             let stored = view.stored_reason(key);
             let mut wanted = view.current_reason(claim, stored);
-            if let Some(reason) = wanted.filter(|_| wanted != stored) {
-                let known = previous
-                    .get(&claim.spec.address)
-                    .filter(|(known, _)| *known == reason);
-                let since = known.map_or(now.time, |(_, since)| *since);
-                wanted = self.after_timeout(claim.spec.address, reason, since, now.time);
+            if wanted != stored
+                && let Some(reason) = wanted
+            {
+                let suspect = match previous.get(&claim.spec.address) {
+                    Some(known) if known.reason == reason => *known,
+                    _ => Suspect {
+                        reason,
+                        since: now.time,
+                    },
+                };
+                wanted = self.after_timeout(claim.spec.address, suspect, now.time);
             }
-            if let Some(reason) = wanted.filter(|_| view.is_served(claim, stored) != Some(true)) {
+            if let Some(reason) = wanted
+                && view.is_served(claim, stored) != Some(true)
+            {
                 plan.reasons.push(reason);
                 let holders = claim.spec.holders.iter().map(|holder| &holder.service);
                 services.extend(holders.map(|key| ObjectKey::namespaced(key.namespace(), key.name())));
@@ -121,7 +148,8 @@ impl Monitor {
                 plan.writes.push(write);
             }
         }
-        // Speakers could not report during an API outage either, so they get the full timeout afterwards.
+        // An outdated cache proves nothing. Speakers cannot report during an API server outage either, so they get
+        // the full timeout afterwards.
         if !cache.is_listed() || cache.claims.is_outdated() || cache.services.is_outdated() {
             self.reset();
             plan.writes.clear();
@@ -130,20 +158,15 @@ impl Monitor {
     }
 
     /// Records a suspect, and returns its reason once the timeout has passed.
-    fn after_timeout(
-        &mut self,
-        address: IpAddr,
-        reason: Unannounced,
-        since: Time,
-        now: Time,
-    ) -> Option<Unannounced> {
+    fn after_timeout(&mut self, address: IpAddr, suspect: Suspect, now: Time) -> Option<Unannounced> {
         if self.timeout.is_zero() {
             return None;
         }
-        self.suspects.insert(address, (reason, since));
+        self.suspects.insert(address, suspect);
+        let Suspect { reason, since } = suspect;
         let due = match reason {
             // Conflict probes are rate limited: speakers that are working through a queue are not missing.
-            Unannounced::NoSpeaker => since.max(self.progress) + self.timeout,
+            Unannounced::NoSpeaker => since.max(self.speaker_progress_at) + self.timeout,
             // The readiness probe has already taken several seconds to fail.
             Unannounced::NoSpeakerReady => since + self.timeout / 2,
             _ => since + self.timeout,
@@ -170,10 +193,14 @@ impl Monitor {
     }
 }
 
+/// The write that sets a claim's condition, or removes it if `reason` is `None`.
 fn claim_write(key: &ObjectKey, cached: &CachedClaim, reason: Option<Unannounced>, now: Now) -> Write {
-    let (claim, mut conditions) = (&cached.claim, cached.conditions.clone());
+    let claim = &cached.claim;
+    let mut conditions = cached.conditions.clone();
     conditions.retain(|condition| condition.type_ != ANNOUNCED);
-    conditions.extend(reason.map(|reason| condition(ANNOUNCED, reason, message(claim, reason), now)));
+    if let Some(reason) = reason {
+        conditions.push(condition(ANNOUNCED, reason, message(claim, reason), now));
+    }
     Write {
         object: key.clone(),
         patch: patch(&claim.resource_version, &json!(conditions)),
@@ -181,7 +208,7 @@ fn claim_write(key: &ObjectKey, cached: &CachedClaim, reason: Option<Unannounced
     }
 }
 
-/// The write that mirrors the claims' conditions to a Service, if one is needed.
+/// The write that mirrors the claims' conditions to a Service, if one is needed, with the reason that it sets.
 ///
 /// Only stored conditions count, so a lagging watch cannot cause an alarm. Their text is not copied: that would let one
 /// compromised node write into every namespace.
@@ -198,12 +225,17 @@ fn service_write(
         .iter()
         .any(|&(claim, stored)| view.is_served(claim, stored).is_none())
     {
+        // The BGP lists are incomplete, so leave the Service as it is.
         return None;
     }
+    // The claims that clients cannot reach, and whose stored reason still applies.
     let failures = claims.iter().filter_map(|&(claim, stored)| {
         let applies =
             view.current_reason(claim, stored) == stored && view.is_served(claim, stored) == Some(false);
-        applies.then_some((claim, stored?))
+        if !applies {
+            return None;
+        }
+        stored.map(|reason| (claim, reason))
     });
     let reason = failures.clone().map(|(_, reason)| reason).min();
     let stored = view.cache.services.get(key)?.announced.as_deref();
@@ -217,7 +249,9 @@ fn service_write(
         message: message.to_owned(),
     };
     let (entry, event) = if let Some(reason) = reason {
-        let texts: Vec<String> = failures.map(service_message).collect();
+        let texts: Vec<String> = failures
+            .map(|(claim, reason)| service_message(claim, reason))
+            .collect();
         let mut wanted = condition(SERVICE_ANNOUNCED, reason, texts.join(" "), now);
         if let Some(stored) = stored.filter(|stored| stored.status == wanted.status) {
             wanted.last_transition_time = stored.last_transition_time.clone();
@@ -231,9 +265,11 @@ fn service_write(
             is_new.then(|| event(&wanted.reason, &wanted.message)),
         )
     } else {
-        // While a claim is between two reasons, the Service has not recovered.
-        let mut unowned = claims.iter().filter(|(claim, _)| !claim.has_owner);
-        if stored.is_none() || unowned.any(|&(claim, reason)| view.is_served(claim, reason) == Some(false)) {
+        // An unserved claim may have lost one reason and not yet got the next. The Service has not recovered then.
+        let is_still_unserved = claims
+            .iter()
+            .any(|&(claim, reason)| !claim.has_owner && view.is_served(claim, reason) == Some(false));
+        if stored.is_none() || is_still_unserved {
             return None;
         }
         let event =
@@ -251,8 +287,9 @@ fn service_write(
     ))
 }
 
-fn service_message((claim, reason): (&Claim, Unannounced)) -> String {
-    let (message, name) = (message(claim, reason), claim_name(claim.spec.address));
+fn service_message(claim: &Claim, reason: Unannounced) -> String {
+    let message = message(claim, reason);
+    let name = claim_name(claim.spec.address);
     format!("{message} See `kubectl describe addressclaim {name}`.")
 }
 

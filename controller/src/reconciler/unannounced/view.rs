@@ -1,4 +1,7 @@
-//! Collects what the cache knows about a claim's address, for [`ferrolb_core::serving`].
+//! Answers from the cache whether clients can reach a claim's address, and why not.
+//!
+//! The rules are in [`ferrolb_core::serving`]; this module collects their inputs. The `stored` arguments are the
+//! reason of the `Announced` condition that the claim has now.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -15,14 +18,22 @@ use ferrolb_runtime::index::ObjectKey;
 use crate::reconciler::bgp::Coverage;
 use crate::reconciler::cache::Cache;
 
-/// The cluster at the time of one plan.
+/// The cache, with the BGP state of every pool computed once for all claims.
 pub(in crate::reconciler) struct View<'a> {
     pub(super) cache: &'a Cache,
-    /// By IP family, pool and advertisement, where `None` stands for all without Service selectors.
-    /// Omits what is uncovered.
-    coverage: BTreeMap<(Family, &'a str, Option<&'a str>), Coverage>,
+    /// Whether BGP advertises each scope. A scope without an entry is [`Coverage::Uncovered`].
+    coverage: BTreeMap<Scope<'a>, Coverage>,
     /// The pools that another program advertises.
     external: BTreeSet<&'a str>,
+}
+
+/// The addresses of a pool that share their BGP state.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Scope<'a> {
+    family: Family,
+    pool: &'a str,
+    /// The name of an advertisement with Service selectors, or `None` for all advertisements without any.
+    advertisement: Option<&'a str>,
 }
 
 impl<'a> View<'a> {
@@ -31,18 +42,27 @@ impl<'a> View<'a> {
         let is_node_ready = |node: &ObjectKey| cache.nodes.get(node).is_some_and(|node| node.is_ready);
         for (key, pool) in cache.pools.iter() {
             let labels = &pool.labels;
+            // Only the family of these addresses matters.
             for address in [
                 IpAddr::V4(Ipv4Addr::UNSPECIFIED),
                 IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             ] {
                 for name in cache.bgp.selective().map(Some).chain([None]) {
-                    let applies = |it: &Advertisement| {
-                        it.pools.includes(&key.name, labels)
-                            && name.map_or(it.service_selectors.is_empty(), |name| name == it.name)
+                    let applies = |advertisement: &Advertisement| {
+                        let is_in_scope = match name {
+                            Some(name) => advertisement.name == name,
+                            None => advertisement.service_selectors.is_empty(),
+                        };
+                        is_in_scope && advertisement.pools.includes(&key.name, labels)
                     };
                     let found = cache.bgp.coverage(applies, address, is_node_ready);
                     if found != Coverage::Uncovered {
-                        coverage.insert((Family::of(address), key.name.as_str(), name), found);
+                        let scope = Scope {
+                            family: Family::of(address),
+                            pool: &key.name,
+                            advertisement: name,
+                        };
+                        coverage.insert(scope, found);
                     }
                 }
             }
@@ -58,14 +78,17 @@ impl<'a> View<'a> {
         }
     }
 
+    /// The reason of the claim's `Announced` condition, unless that is absent or true.
     pub(in crate::reconciler) fn stored_reason(&self, claim: &ObjectKey) -> Option<Unannounced> {
-        let mut conditions = self.cache.claims.get(claim)?.as_ref()?.conditions.iter();
-        let found =
-            conditions.find(|condition| condition.type_ == ANNOUNCED && condition.status != "True")?;
+        let cached = self.cache.claims.get(claim)?.as_ref()?;
+        let found = cached
+            .conditions
+            .iter()
+            .find(|condition| condition.type_ == ANNOUNCED && condition.status != "True")?;
         Some(Unannounced::from_code(&found.reason))
     }
 
-    /// The state of a claim's address, regardless of the timeout. `None` if no Service should be reachable there.
+    /// The current state of a claim's address. `None` if no Service should be reachable there.
     fn verdict(&self, claim: &Claim, stored: Option<Unannounced>) -> Option<Verdict> {
         if claim.is_vacant() || claim.spec.state.is_some_and(|state| state != ClaimState::Held) {
             return None;
@@ -81,11 +104,16 @@ impl<'a> View<'a> {
             .is_some_and(|pool| self.external.contains(pool.as_str()));
         address.is_in_use = claim.is_in_use_elsewhere();
         address.reported = stored;
-        // The controller does not watch endpoints, so the node that is best placed stands for all.
+        // The controller does not watch endpoints, so it cannot judge single nodes. One imaginary node stands for
+        // all: it is the owner if any node is, and has a BGP session if any node has.
         let mut node = Node::default();
         node.is_owner = claim.has_owner;
-        node.has_session = (coverage != Coverage::Unknown).then_some(coverage == Coverage::Advertised);
-        // Any live speaker removes a dead owner, so the name can be stale only if all speakers are down.
+        node.has_session = match coverage {
+            Coverage::Unknown => None,
+            Coverage::Advertised => Some(true),
+            Coverage::Uncovered | Coverage::Down => Some(false),
+        };
+        // Any live speaker removes a dead owner from the claim, so the owner is stale only if all speakers are down.
         let was_down = stored == Some(Unannounced::NoSpeakerReady);
         let is_stale = claim.has_owner && self.cache.speakers_down.unwrap_or(was_down);
         node.outage = is_stale.then_some(Reason::SpeakerDown);
@@ -110,10 +138,8 @@ impl<'a> View<'a> {
     /// The claim of an address and its stored reason.
     pub(super) fn lookup(&self, address: IpAddr) -> Option<(&'a Claim, Option<Unannounced>)> {
         let key = ObjectKey::cluster(claim_name(address));
-        Some((
-            &self.cache.claims.get(&key)?.as_ref()?.claim,
-            self.stored_reason(&key),
-        ))
+        let cached = self.cache.claims.get(&key)?.as_ref()?;
+        Some((&cached.claim, self.stored_reason(&key)))
     }
 
     /// Whether a speaker has written an owner or a cause.
@@ -123,12 +149,22 @@ impl<'a> View<'a> {
         })
     }
 
+    /// The best coverage among the advertisements that select the claim's Services, and those that apply to all.
     fn coverage(&self, claim: &Claim) -> Coverage {
         let pool = claim.spec.pool.as_ref().map_or("", |pool| pool.as_str());
-        let listed = claim.spec.holders.iter().flat_map(|it| it.advertisements.iter());
-        let names = listed.map(|it| bgp_name(it)).chain([None]);
+        let listed = claim
+            .spec
+            .holders
+            .iter()
+            .flat_map(|holder| holder.advertisements.iter());
+        let names = listed.map(|entry| bgp_name(entry)).chain([None]);
         let family = Family::of(claim.spec.address);
-        let found = names.filter_map(|name| self.coverage.get(&(family, pool, name)).copied());
+        let scopes = names.map(|advertisement| Scope {
+            family,
+            pool,
+            advertisement,
+        });
+        let found = scopes.filter_map(|scope| self.coverage.get(&scope).copied());
         found.max().unwrap_or(Coverage::Uncovered)
     }
 }

@@ -77,7 +77,7 @@ impl Fixture {
             inputs,
             questions,
             end,
-            task: tokio::spawn(reconciler.run_with(None, pods, bgp, stop)),
+            task: tokio::spawn(reconciler.run_with(None, None, pods, bgp, stop)),
         }
     }
 
