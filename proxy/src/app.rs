@@ -1,4 +1,8 @@
-//! Startup and the event loop.
+//! The proxy's startup and event loop.
+//!
+//! The loop drives one [`Datapath`] per IP family. It feeds watch events into the [`Cluster`], does periodic work on
+//! every [`TICK`], and *syncs* after a change: it computes and installs the nftables rules, and updates the report in
+//! the proxy's Lease.
 
 mod args;
 mod lease;
@@ -29,10 +33,11 @@ use crate::health::TICK;
 use crate::health::peers::{Prober, Targets};
 use crate::kernel::{Kernel, ReplyRouting};
 
-/// After a sync, changes in the cluster wait so many times as long as it took. Changes of peers never wait.
+/// After a sync, cluster changes wait for its duration times this factor, which limits the time spent in syncs.
+/// A change of a peer's state never waits.
 const PAUSE_FACTOR: u32 = 4;
 
-/// A sync can be slow for reasons that do not recur, as when the kernel loads its modules.
+/// The longest such wait. A sync can be slow for reasons that do not recur, as when the kernel loads its modules.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs until a signal arrives. The rules stay in the kernel for the next process.
@@ -54,7 +59,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let mut registry = Registry::with_prefix("ferrolb_proxy");
     let metrics = Metrics::register(&mut registry);
     let (reports, reported) = watch::channel(None);
-    let (config, is_current) = (args.config(), watch::Sender::new(false));
+    let config = args.config();
+    let is_current = watch::Sender::new(false);
     let prober =
         Prober::start(args.probe_port, args.probe_interval(), config.grace).context("starting the prober")?;
     let datapath = |family| open_datapath(family, config.clone(), metrics.clone(), &prober);
@@ -75,8 +81,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         replies: [replies(Family::V4)?, replies(Family::V6)?],
         metrics: metrics.clone(),
         reports,
-        rules: readiness.guard("first sync"),
-        fallback: readiness.guard("fallback"),
+        rules_readiness: readiness.guard("first sync"),
+        fallback_readiness: readiness.guard("fallback"),
     };
     let mut supervisor = serve(&args, registry, readiness).await?;
     let leases = kube::Api::namespaced(client.clone(), &args.client.namespace);
@@ -85,13 +91,17 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         result = supervisor.run(&shutdown) => result?,
         result = proxy.run() => result?,
     }
-    leave_routes(&mut proxy.replies, client, &args.client.namespace).await?;
+    remove_routes_if_uninstalled(&mut proxy.replies, client, &args.client.namespace).await?;
     info!(event = "stopped", "Stopped");
     Ok(())
 }
 
-/// Unlike the steering rules, routes cannot expire.
-async fn leave_routes(replies: &mut [ReplyRouting], client: kube::Client, namespace: &str) -> Result<()> {
+/// Removes the routes to the pools' gateways at an uninstall. Unlike the steering rules, they do not expire.
+async fn remove_routes_if_uninstalled(
+    replies: &mut [ReplyRouting],
+    client: kube::Client,
+    namespace: &str,
+) -> Result<()> {
     if replies.iter().any(ReplyRouting::is_installed) {
         if is_uninstalled(client, namespace).await {
             return replies.iter_mut().try_for_each(ReplyRouting::remove);
@@ -143,22 +153,30 @@ struct Proxy<'a> {
     node: &'a str,
     events: mpsc::Receiver<Event>,
     cluster: Cluster,
+    /// Publishes whether the watches work, for the task that tests the API server while they fail.
     is_current: watch::Sender<bool>,
     prober: Prober,
+    /// The state machines of IPv4 and IPv6.
     datapaths: [Datapath<Kernel>; 2],
+    /// The routes to the pools' gateways, for IPv4 and IPv6.
     replies: [ReplyRouting; 2],
     metrics: Metrics,
+    /// The contents of the Lease, for the task that writes it.
     reports: watch::Sender<Option<State>>,
-    rules: Guard,
-    /// The kubelet's probe excludes this one, because a fault of the node must not hold up a rollout.
-    fallback: Guard,
+    /// The `/readyz` check that passes while the rules are up to date.
+    rules_readiness: Guard,
+    /// The `/readyz` check that fails if even kube-proxy cannot serve clients through this node. The kubelet's probe
+    /// excludes it, because a fault of the node must not hold up a rollout.
+    fallback_readiness: Guard,
 }
 
 impl Proxy<'_> {
     async fn run(&mut self) -> Result<()> {
         let mut maintenance = interval(TICK);
-        let (mut needs_sync, mut paused_until) = (false, Instant::now());
+        let mut needs_sync = false;
+        let mut paused_until = Instant::now();
         loop {
+            // The first two branches go on to the sync below.
             tokio::select! {
                 biased;
                 changed = self.prober.peers.changed() => changed.context("the prober exited")?,
@@ -177,10 +195,12 @@ impl Proxy<'_> {
             let started = Instant::now();
             self.sync();
             let pause = MAX_PAUSE.min(started.elapsed() * PAUSE_FACTOR);
-            (needs_sync, paused_until) = (false, Instant::now() + pause);
+            needs_sync = false;
+            paused_until = Instant::now() + pause;
         }
     }
 
+    /// Does the periodic work, and returns whether a sync is needed.
     fn maintain(&mut self) -> bool {
         let mut needs_sync = false;
         for ((datapath, replies), family) in self.datapaths.iter_mut().zip(&mut self.replies).zip(Family::ALL)
@@ -198,7 +218,8 @@ impl Proxy<'_> {
 
     /// Tells the prober, and through `/readyz` the speaker, whether this node can serve.
     fn publish_health(&self) {
-        let (cluster, datapaths) = (&self.cluster, || self.datapaths.iter());
+        let cluster = &self.cluster;
+        let datapaths = || self.datapaths.iter();
         self.prober.targets.send_replace(Targets {
             nodes: datapaths().flat_map(|datapath| datapath.peers(cluster)).collect(),
             heartbeats: datapaths()
@@ -209,12 +230,12 @@ impl Proxy<'_> {
         });
         self.is_current.send_replace(cluster.is_current());
         match datapaths().find_map(Datapath::fallback_fault) {
-            Some(reason) => self.fallback.missing(reason),
-            None => self.fallback.ready(),
+            Some(reason) => self.fallback_readiness.missing(reason),
+            None => self.fallback_readiness.ready(),
         }
         match datapaths().find_map(Datapath::unready) {
-            Some(reason) => self.rules.missing(reason),
-            None if self.reports.borrow().is_some() => self.rules.ready(),
+            Some(reason) => self.rules_readiness.missing(reason),
+            None if self.reports.borrow().is_some() => self.rules_readiness.ready(),
             None => {}
         }
     }
@@ -235,17 +256,31 @@ impl Proxy<'_> {
                 self.metrics.applied(elapsed);
             }
         }
-        if let [Some(mut ipv4), Some(mut ipv6)] = self.datapaths.each_ref().map(Datapath::report) {
-            [ipv4.1.unused_gateways, ipv6.1.unused_gateways] =
-                self.replies.each_ref().map(ReplyRouting::unused);
-            let state = State {
-                report: Report::new(ipv4.0, ipv6.0),
-                details: Details::new(ipv4.1, ipv6.1),
-                node_uid: self.cluster.node_uid(self.node).map(str::to_owned),
-            };
-            self.reports
-                .send_if_modified(|known| known.replace(state) != *known);
-        }
+        self.publish_report();
         self.publish_health();
+    }
+
+    /// Passes the reports on to the Lease, once both IP families have one.
+    fn publish_report(&self) {
+        let [
+            Some((ipv4_report, mut ipv4_details)),
+            Some((ipv6_report, mut ipv6_details)),
+        ] = self.datapaths.each_ref().map(Datapath::report)
+        else {
+            return;
+        };
+        let [ipv4_replies, ipv6_replies] = &self.replies;
+        ipv4_details.unused_gateways = ipv4_replies.unused();
+        ipv6_details.unused_gateways = ipv6_replies.unused();
+        let state = State {
+            report: Report::new(ipv4_report, ipv6_report),
+            details: Details::new(ipv4_details, ipv6_details),
+            node_uid: self.cluster.node_uid(self.node).map(str::to_owned),
+        };
+        self.reports.send_if_modified(|published| {
+            let has_changed = published.as_ref() != Some(&state);
+            *published = Some(state);
+            has_changed
+        });
     }
 }

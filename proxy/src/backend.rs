@@ -1,4 +1,11 @@
-//! What the datapath needs from the node. The kernel implements it, and the model does in tests.
+//! The interface between the datapath's state machine and the node's nftables, conntrack and sockets.
+//!
+//! The `kernel` module implements it for Linux, and the tests implement it with a model. Terms:
+//!
+//! - A *frontend* is a VIP with a protocol and a port, and a *flow* is one client's connection to it.
+//! - A *permit* is an expiring set element without which the rules do not steer. The proxy keeps renewing it, so the
+//!   rules survive a restart of the proxy, but stop after an uninstall.
+//! - A *notice* is a packet that tells a peer that a flow is on this node.
 
 mod notices;
 pub(crate) mod probe;
@@ -14,21 +21,22 @@ pub(crate) use self::notices::{Replay, Replays};
 use self::probe::{Probe, Results};
 use crate::steering::{Flow, Frontend, Host, Interface, Permit, Protocol, Steering, Subject};
 
-/// A pod on the same node answers a SYN within a millisecond, unless the node must resolve its address first.
+/// How long a local pod may take to answer a SYN. It needs under a millisecond, unless ARP or NDP comes first.
 pub(crate) const PROMPT_REPLY: Duration = Duration::from_millis(100);
 
 /// One IP family of one node.
 pub(crate) trait Backend {
+    /// Reads the node's interfaces and network settings.
     fn discover(&mut self) -> io::Result<Network>;
 
     /// Whether a previous process left rules for any Service.
     fn was_steering(&mut self) -> bool;
 
-    /// Starts to return the probes of other nodes and to record this node's. It affects no other traffic.
+    /// Installs the rules that return other nodes' probes and record this node's. They affect no other traffic.
     fn listen(&mut self, host: &Host) -> Result<()>;
 
-    /// Takes effect atomically, and returns whether it changed anything. After an error, the previous steering
-    /// stays in force until its permits expire.
+    /// Installs the steering rules atomically, and returns whether they changed. After an error, the previous rules
+    /// stay in force until their permits expire.
     fn apply(&mut self, steering: Steering<'_>) -> Result<bool>;
 
     /// Renews the permits. After an error, the next [`Self::apply`] installs everything again.
@@ -41,6 +49,7 @@ pub(crate) trait Backend {
     /// [`Self::listen`] and [`Self::apply`].
     fn verify(&mut self) -> bool;
 
+    /// Deletes the steering and probe rules.
     fn remove(&mut self) -> Result<()>;
 
     /// Leaves the rules in force until their permits expire.
@@ -48,7 +57,7 @@ pub(crate) trait Backend {
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError>;
 
-    /// `None` if some may be missing, because there was no room for them.
+    /// How far the recent probes got. `None` if results may be missing, because their set was full.
     fn results(&mut self) -> Option<Results>;
 
     fn has_route(&self, address: IpAddr) -> bool;
@@ -68,39 +77,48 @@ pub(crate) trait Backend {
     /// Whether any proxy's heartbeats say that its watches work.
     fn hears_current_proxy(&mut self) -> bool;
 
-    /// Whether segments of unknown connections have arrived lately while no peer answered.
+    /// Whether segments of unknown connections have arrived lately while no peer answered. Such *strays* show that
+    /// this node's own link works.
     fn has_strays(&mut self) -> bool;
 
     fn flow_state(&mut self, flow: Flow) -> FlowState;
 
-    /// Forgets flows in the background, so that their next packet is steered as a new flow's.
+    /// Deletes conntrack entries in the background, so that the next packet of each flow is steered as a new flow's.
     fn forget(&mut self, flows: Vec<Stale>);
 
     /// Starts to look for open flows of these frontends, in the background.
     fn scan(&mut self, frontends: BTreeSet<Frontend>);
 
-    /// The frontends that may have any, once that scan has ended.
+    /// The result of [`Self::scan`]: the frontends that may have open flows. `None` until the scan has ended.
     fn scanned(&mut self) -> Option<BTreeSet<Frontend>>;
 
-    /// Sends notices in the background. Those that come in meanwhile wait for the next call.
+    /// Sends notices in the background. If an earlier batch is still running, these wait for a later call.
     fn replay(&mut self, replays: Replays);
 }
 
 /// The node's network configuration.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Network {
-    /// Those with an address of the family.
+    /// The Ethernet interfaces that have an address of this IP family.
     pub(crate) interfaces: Vec<Interface>,
     /// The node's address on its default route.
     pub(crate) default_source: Option<IpAddr>,
-    /// The indexes of those whose packets the kernel does not route.
+    /// The indexes of the interfaces on which IP forwarding is off.
     pub(crate) not_forwarding: Vec<u32>,
-    /// The stable SLAAC addresses, each with whether it is still preferred.
-    pub(crate) slaac: Vec<(IpAddr, bool)>,
+    /// The SLAAC addresses, except temporary and tentative ones.
+    pub(crate) slaac: Vec<SlaacAddress>,
+    /// Whether `nf_conntrack_tcp_loose` is on.
     pub(crate) is_tracking_loose: bool,
     pub(crate) has_ipvs: bool,
     /// An interface of a network plugin that may take packets before netfilter.
     pub(crate) ebpf_interface: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SlaacAddress {
+    pub(crate) address: IpAddr,
+    /// False once the address is deprecated (RFC 4862).
+    pub(crate) is_preferred: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,31 +133,32 @@ pub(crate) enum SendError {
 /// A sample of the flows to this node's endpoints. Each is listed for two seconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Traffic {
-    /// No reply has left by an Ethernet interface for a second.
+    /// The flows for which no reply has left by an Ethernet interface within a second.
     pub(crate) unanswered: BTreeSet<Flow>,
-    /// The client repeated its SYN over a second ago.
+    /// The connections whose client repeated its SYN over a second ago.
     pub(crate) retried: BTreeSet<Flow>,
-    /// A SYN-ACK or the reply to a datagram has left for the client, or it is active although it alone is left to kube-proxy.
+    /// The clients to which a SYN-ACK or a UDP reply has left, and the active clients that have individually fallen
+    /// back to kube-proxy.
     pub(crate) served: BTreeSet<Subject>,
-    /// The client has repeated a SYN or sent a datagram, and the reply waits for ARP or NDP.
+    /// The clients that have repeated a SYN or sent a datagram, and whose reply waits for ARP or NDP.
     pub(crate) unresolved: BTreeSet<Subject>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FlowState {
-    /// The node dropped its packets, or has seen no reply.
+    /// The node has dropped the flow's packets, or has seen no reply.
     Unanswered,
     /// The endpoint has sent a SYN-ACK, and the client no ACK.
     HalfOpen,
     Answered,
 }
 
-/// Selects flows to forget.
+/// Selects the flows whose conntrack entries to delete.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stale {
     /// UDP sessions and unanswered SYNs of a removed endpoint. An established TCP connection ends by itself.
     Endpoint(Frontend, SocketAddr),
-    /// Those of every endpoint but these.
+    /// UDP sessions and unanswered SYNs of every endpoint except the listed ones.
     OtherEndpoints(Frontend, BTreeSet<SocketAddr>),
     /// The unanswered SYNs to a failing endpoint, whose retransmissions would go there too.
     Connecting(SocketAddr),
@@ -151,13 +170,14 @@ pub(crate) enum Stale {
     Unreplied(Frontend),
     /// A client's UDP sessions and unfinished handshakes.
     Client(Frontend, IpAddr),
-    /// Those of them that have never had a reply.
+    /// A client's flows that have never had a reply.
     UnansweredClient(Frontend, IpAddr),
     /// A UDP session or an unfinished handshake, unless it is masqueraded.
     Direct(Flow),
     /// A flow, if it is masqueraded.
     Masqueraded(Flow),
-    /// Closed TCP connections to a VIP. They would hide a later connection from the same port from a search.
+    /// Closed TCP connections to a VIP. When the nodes search for a later connection from the same client port, this
+    /// node would mistake it for its own.
     Closed(IpAddr),
 }
 
@@ -170,7 +190,7 @@ pub(crate) struct TrackedFlow {
     pub(crate) state: FlowState,
     pub(crate) is_masqueraded: bool,
     pub(crate) is_closed: bool,
-    /// It is more than a request and its reply.
+    /// Conntrack's `ASSURED` flag: the flow has had more than one request and its reply.
     pub(crate) is_assured: bool,
 }
 
@@ -179,15 +199,18 @@ impl TrackedFlow {
         self.endpoint != SocketAddr::new(self.flow.frontend.vip, self.flow.frontend.port)
     }
 
+    /// Whether any of the `stale` selectors matches this flow.
     pub(crate) fn is_among(&self, stale: &BTreeSet<Stale>) -> bool {
         let Flow { frontend, client } = self.flow;
-        let (is_udp, is_unreplied) = (
-            frontend.protocol == Protocol::Udp,
-            self.state == FlowState::Unanswered,
-        );
+        let is_udp = frontend.protocol == Protocol::Udp;
+        let is_unreplied = self.state == FlowState::Unanswered;
         let is_connecting = !is_udp && is_unreplied;
         let is_unfinished = is_udp || self.state != FlowState::Answered;
-        [
+        if (is_udp || is_connecting) && self.has_other_endpoint(stale) {
+            return true;
+        }
+        // Each selector that could name this flow, after the condition under which it does.
+        let selectors = [
             (is_udp || is_connecting, Stale::Endpoint(frontend, self.endpoint)),
             (is_connecting, Stale::Connecting(self.endpoint)),
             (is_connecting, Stale::Unanswered(frontend)),
@@ -201,17 +224,19 @@ impl TrackedFlow {
             (is_unfinished && !self.is_masqueraded, Stale::Direct(self.flow)),
             (self.is_masqueraded, Stale::Masqueraded(self.flow)),
             (self.is_closed, Stale::Closed(frontend.vip)),
-        ]
-        .iter()
-        .any(|(applies, flows)| *applies && stale.contains(flows))
-            || (is_udp || is_connecting) && self.has_other_endpoint(stale)
+        ];
+        selectors
+            .iter()
+            .any(|(applies, selector)| *applies && stale.contains(selector))
     }
 
+    /// Whether `stale` has a [`Stale::OtherEndpoints`] for this flow's frontend that does not list its endpoint.
     fn has_other_endpoint(&self, stale: &BTreeSet<Stale>) -> bool {
-        let first = stale
-            .range(Stale::OtherEndpoints(self.flow.frontend, BTreeSet::new())..)
-            .next();
-        self.is_translated()
-            && matches!(first, Some(Stale::OtherEndpoints(frontend, kept)) if *frontend == self.flow.frontend && !kept.contains(&self.endpoint))
+        // The empty set sorts first, so the frontend's selector is the next entry, if there is one.
+        let lower_bound = Stale::OtherEndpoints(self.flow.frontend, BTreeSet::new());
+        let Some(Stale::OtherEndpoints(frontend, listed)) = stale.range(lower_bound..).next() else {
+            return false;
+        };
+        *frontend == self.flow.frontend && self.is_translated() && !listed.contains(&self.endpoint)
     }
 }

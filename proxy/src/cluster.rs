@@ -1,4 +1,8 @@
-//! The cluster's state, and the Service ports that follow from it.
+//! The proxy's cache of the Kubernetes objects that it watches.
+//!
+//! [`watch`] delivers the changes, [`view`] reduces each object to the fields in use, and [`resolve`] joins them into
+//! the Service ports to steer. A *report* is what a proxy has published in its Lease, and a *holder* is a Service that
+//! a VIP is allocated to.
 
 pub(crate) mod older_proxies;
 mod resolve;
@@ -15,6 +19,7 @@ use std::net::IpAddr;
 use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::{FamilyDetails, lease_name};
 use ferrolb_runtime::index::{Change, Index, ObjectKey};
+use ipnet::IpNet;
 
 pub(crate) use self::resolve::{Resolved, Service};
 use crate::steering::gateways::Wanted;
@@ -27,7 +32,9 @@ pub(crate) enum Event {
     Report(Change<Option<view::Report>>),
     /// A pool's gateways.
     Pool(Change<Vec<IpAddr>>),
+    /// A BGPPeer's address.
     Router(Change<Option<IpAddr>>),
+    /// A BGPAdvertisement's aggregation lengths.
     Aggregation(Change<view::Aggregation>),
     /// Whether the API server answered a request, also with a refusal, while the watches failed.
     Answered(bool),
@@ -43,6 +50,7 @@ pub(crate) struct Cluster {
     pools: Index<Vec<IpAddr>>,
     routers: Index<Option<IpAddr>>,
     aggregations: Index<view::Aggregation>,
+    /// The latest [`Event::Answered`].
     has_answered: bool,
 }
 
@@ -51,42 +59,40 @@ pub(crate) struct Cluster {
 pub(crate) struct Member<'a> {
     pub(crate) name: &'a str,
     pub(crate) address: IpAddr,
-    /// What its proxy has published.
+    /// What the node's proxy has published in its Lease.
     pub(crate) details: Option<&'a FamilyDetails>,
+    /// The names of the peers that the node's proxy reports as unreachable.
     unreachable: Option<&'a BTreeSet<String>>,
 }
 
 impl Member<'_> {
-    /// Whether its default route leaves by a LAN that has this address.
+    /// Whether the node's default route leaves by a LAN that contains `address`.
     pub(crate) fn has_router_for(&self, address: IpAddr) -> bool {
-        let routed = self.details.filter(|it| it.has_default_route == Some(true));
-        routed.is_some_and(|it| {
-            it.addresses
-                .iter()
-                .any(|lan| lan.contains(&self.address) && lan.contains(&address))
-        })
+        let Some(details) = self.details else {
+            return false;
+        };
+        let is_shared_lan = |lan: &IpNet| lan.contains(&self.address) && lan.contains(&address);
+        details.has_default_route == Some(true) && details.addresses.iter().any(is_shared_lan)
     }
 
-    /// Whether its proxy last reported rules in force and no blocked path.
+    /// Whether the node's proxy last reported that it steers: it has rules on an interface, and no blocked path has
+    /// made all its Services fall back.
     pub(crate) fn reports_steering(&self) -> bool {
         self.details
             .is_some_and(|details| !details.interfaces.is_empty() && details.all.is_none())
     }
 
-    /// Whether its proxy last reported a peer as unreachable. A removed proxy leaves its Lease behind.
+    /// Whether the node's proxy last reported a peer as unreachable. The peer's own Lease cannot show that, because
+    /// a removed proxy leaves it behind.
     pub(crate) fn reports_unreachable(&self, peer: &str) -> bool {
         self.unreachable.is_some_and(|nodes| nodes.contains(peer))
     }
 
-    /// Its address in the subnet of a VIP.
+    /// The node's address in the subnet of a VIP.
     pub(crate) fn address_on(&self, vip: IpAddr) -> Option<IpAddr> {
-        Some(
-            self.details?
-                .addresses
-                .iter()
-                .find(|own| own.contains(&vip))?
-                .addr(),
-        )
+        let details = self.details?;
+        let subnet = details.addresses.iter().find(|own| own.contains(&vip));
+        subnet.map(IpNet::addr)
     }
 }
 
@@ -108,6 +114,7 @@ impl Cluster {
                 self.has_answered = has_answered;
                 false
             }
+            // Only the slices of LoadBalancer Services matter.
             Event::Slice(change) => self.slices.absorb(change).iter().any(|difference| {
                 let mut versions = difference.before.iter().chain(self.slices.get(&difference.key));
                 versions.any(|slice| self.services.get(&slice.service).is_some())
@@ -115,7 +122,8 @@ impl Cluster {
         }
     }
 
-    /// Rules from an incomplete state would break the connections that the previous process steered.
+    /// Whether the required lists are complete. Rules from an incomplete state would break the connections that the
+    /// previous process steered.
     pub(crate) fn is_listed(&self) -> bool {
         self.nodes.is_listed()
             && self.claims.is_listed()
@@ -123,12 +131,13 @@ impl Cluster {
             && self.slices.is_listed()
     }
 
+    /// Whether the required lists are complete and their watches work.
     pub(crate) fn is_current(&self) -> bool {
         self.is_listed()
-            && !(self.nodes.is_outdated()
-                || self.claims.is_outdated()
-                || self.services.is_outdated()
-                || self.slices.is_outdated())
+            && !self.nodes.is_outdated()
+            && !self.claims.is_outdated()
+            && !self.services.is_outdated()
+            && !self.slices.is_outdated()
     }
 
     /// Whether the watches fail although the API server is up, as with revoked credentials.
@@ -144,7 +153,7 @@ impl Cluster {
         self.nodes.get(&ObjectKey::cluster(name))?.uid.as_deref()
     }
 
-    /// The oldest first.
+    /// The nodes with an address of this family, oldest first. An address in a proxy's Lease overrides its Node's.
     pub(crate) fn members(&self, family: Family) -> Vec<Member<'_>> {
         let reports: BTreeMap<&str, _> = self
             .reports
@@ -160,11 +169,12 @@ impl Cluster {
                 .and_then(Option::as_ref);
             let details = report.map(|report| report.details.family(family));
             let published = details
-                .and_then(|it| it.node_address)
-                .filter(|it| Family::of(*it) == family);
+                .and_then(|details| details.node_address)
+                .filter(|address| Family::of(*address) == family);
+            let address = published.or(node.address(family))?;
             Some(Member {
                 name: &key.name,
-                address: published.or(node.address(family))?,
+                address,
                 details,
                 unreachable: report.map(|report| &report.unreachable),
             })
@@ -183,9 +193,12 @@ impl Cluster {
 
     /// The VIPs whose pool has a gateway of this family; `None` until that is known.
     pub(crate) fn gateways(&self, family: Family) -> Option<Vec<Wanted<'_>>> {
+        if !self.is_listed() || !self.pools.is_listed() {
+            return None;
+        }
         let mut wanted = Vec::new();
         for (key, gateways) in self.pools.iter() {
-            for &gateway in gateways.iter().filter(|it| Family::of(**it) == family) {
+            for &gateway in gateways.iter().filter(|gateway| Family::of(**gateway) == family) {
                 let nodes = self
                     .members(family)
                     .into_iter()
@@ -200,7 +213,7 @@ impl Cluster {
                 }));
             }
         }
-        (self.is_listed() && self.pools.is_listed()).then_some(wanted)
+        Some(wanted)
     }
 
     /// The name and UID of each Service with a VIP.

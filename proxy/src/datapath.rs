@@ -1,6 +1,16 @@
 //! The state machine of one IP family: decides what to steer, and keeps the back end in line with that.
 //!
-//! It reads no clock and opens no socket. Time is an argument, and every effect goes through [`Backend`].
+//! The event loop has two entry points. [`Datapath::tick`] runs the detectors and checks the installed rules. If
+//! anything has changed, [`Datapath::sync`] computes new rules, installs them, and updates the report for the Lease.
+//!
+//! For example, a tick finds that the node's firewall keeps clients from a Service's pods. Such a firewall or route is
+//! an *obstacle*. The next sync lowers the Service's *step* from direct to masquerade, or further to kube-proxy, and
+//! publishes the obstacle so that the peers follow.
+//!
+//! The *host* is this node with its interfaces, the *members* are all Nodes, and the *peers* are the other nodes.
+//! Rules steer only while their *permits* last, which the proxy keeps renewing.
+//!
+//! The state machine reads no clock and opens no socket. Time is an argument, and every effect goes through [`Backend`].
 
 mod decision;
 mod host;
@@ -50,10 +60,11 @@ pub(crate) struct Config {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Waiting for the lists, and then for the Leases since that time. The previous process's rules are kept in force.
-    Starting(Option<Duration>),
+    /// Waiting for the required lists, and then for the Leases. The previous process's rules are kept in force.
+    Starting { awaits_leases_since: Option<Duration> },
     /// Learning the state of all peers and paths. Until then, the previous process's rules stay in force.
     Warming,
+    /// This process installs its own rules.
     Steering,
 }
 
@@ -65,7 +76,7 @@ pub(crate) struct Datapath<B> {
     stage: Stage,
     /// Whether the back end has accepted the rules for probes.
     is_listening: bool,
-    /// Why the node gives up its VIPs although it steers.
+    /// Why even kube-proxy cannot serve clients through this node, which then gives up its VIPs.
     fallback_fault: Option<&'static str>,
     /// The peers as the liveness probes show them.
     peers: Peers,
@@ -91,7 +102,9 @@ impl<B: Backend> Datapath<B> {
             config,
             backend,
             metrics,
-            stage: Stage::Starting(None),
+            stage: Stage::Starting {
+                awaits_leases_since: None,
+            },
             is_listening: false,
             fallback_fault: None,
             peers: Peers::new(),
@@ -113,25 +126,34 @@ impl<B: Backend> Datapath<B> {
         Some((report, details))
     }
 
-    /// Why the node should own no VIP, if the datapath gives a reason after its first sync.
+    /// Why this node's rules are not up to date, if so. The proxy is then unready, and the node should own no VIP.
     pub(crate) fn unready(&self) -> Option<&'static str> {
         if self.health.standing() == Standing::Stale {
-            Some(BEHIND)
+            return Some(BEHIND);
+        }
+        if !self.is_listening || self.stage == Stage::Steering {
+            return None;
+        }
+        // Readiness covers both IP families. Warming up again after a new IPv6 prefix must not move the IPv4 VIPs.
+        let is_renumbered = self.node.substitute().is_some() && self.report.unavailable().is_some();
+        if is_renumbered {
+            return None;
+        }
+        Some("probing the peers")
+    }
+
+    /// Why even kube-proxy cannot serve clients through this node, if so. The node should then own no VIP.
+    pub(crate) fn fallback_fault(&self) -> Option<&'static str> {
+        if self.is_listening {
+            self.fallback_fault
         } else {
-            // A new IPv6 prefix must not move the IPv4 addresses.
-            let is_renumbered = self.node.substitute().is_some() && self.report.unavailable().is_some();
-            (self.is_listening && self.stage != Stage::Steering && !is_renumbered)
-                .then_some("probing the peers")
+            None
         }
     }
 
-    /// Why the node should own no VIP although this process works.
-    pub(crate) fn fallback_fault(&self) -> Option<&'static str> {
-        self.fallback_fault.filter(|_| self.is_listening)
-    }
-
-    /// This node's address, and what to send from it.
+    /// This node's address, and the heartbeat to send from it. `None` while the datapath is off.
     pub(crate) fn heartbeat(&self, cluster: &Cluster) -> Option<(IpAddr, Heartbeat)> {
+        let host = self.node.host()?;
         let is_serving = self.stage == Stage::Steering
             && self.health.standing() == Standing::Serving
             && self.report.unavailable().is_none();
@@ -140,7 +162,7 @@ impl<B: Backend> Datapath<B> {
             (true, false) => Heartbeat::Serving,
             (false, _) => Heartbeat::Standby,
         };
-        Some((self.node.host()?.address, heartbeat))
+        Some((host.address, heartbeat))
     }
 
     /// The nodes whose liveness to probe. Empty until the Leases are listed or [`REPORTS_TIMEOUT`] has passed.
@@ -152,7 +174,8 @@ impl<B: Backend> Datapath<B> {
         let (own, others): (Vec<_>, Vec<_>) = members.partition(|member| member.address == host.address);
         let target = |peer: Member<'_>| Target {
             source: host.address,
-            // Probes are also refused behind a router or an output filter.
+            // A peer that had rules and now refuses probes is taken to be booting. That holds only if both nodes
+            // were steering on one LAN, because probes are also refused behind a router or an output filter.
             had_rules: peer.reports_steering()
                 && own
                     .iter()
@@ -188,7 +211,10 @@ impl<B: Backend> Datapath<B> {
         }
         self.backend.forget(self.health.take_stale(now));
         needs_sync |= self.flows.tick(now, &mut self.backend);
-        let Some(host) = self.node.host().filter(|_| self.is_listening) else {
+        if !self.is_listening {
+            return needs_sync;
+        }
+        let Some(host) = self.node.host() else {
             return needs_sync;
         };
         let around = Environment {
@@ -207,12 +233,13 @@ impl<B: Backend> Datapath<B> {
         self.metrics.peers(self.family, &peers);
         self.peers = peers;
         if self.stage == Stage::Steering && !self.peers.values().any(|state| state.is_searched()) {
-            // The carrier may return before the next check.
-            self.follow_host(cluster);
+            // No peer answers, perhaps because this node has lost its carrier. Look now, because the carrier may
+            // return before the next check.
+            self.refresh_host(cluster);
         }
         let members = cluster.members(self.family);
         let hosting = cluster.hosting(self.family);
-        let Some(host) = self.warm_host(cluster, &members, &hosting) else {
+        let Some(host) = self.warm_up(cluster, &members, &hosting) else {
             self.metrics
                 .unsteered(self.family, cluster.count_services(self.family));
             return false;
@@ -222,6 +249,7 @@ impl<B: Backend> Datapath<B> {
             members: &members,
             peers: &self.peers,
         };
+        // From here on, the peers' states also reflect the path probes and this node's own link.
         let peers = self.health.states(around, self.flows.probed());
         let around = Environment {
             host: &host,
@@ -236,8 +264,10 @@ impl<B: Backend> Datapath<B> {
         self.flows
             .release_unreachable(&mut ports, &peers, decisions.isolated.as_ref());
         let mut routed = cluster.routed(&host, self.node.network().default_source);
-        // What blocks the packets between nodes would block those to the router.
-        routed.router.take_if(|_| decisions.isolated.is_some());
+        if decisions.isolated.is_some() {
+            // The filter that blocks steered packets between the nodes would also block those to the router.
+            routed.router = None;
+        }
         let delegates = delegates(&members, self.health.paths(), &decisions);
         let steering = Steering {
             routed: &routed,
@@ -248,15 +278,17 @@ impl<B: Backend> Datapath<B> {
             standing: self.health.standing(),
             ports: &ports,
         };
-        let applied = self.backend.apply(steering);
-        match &applied {
-            Ok(_) => self.follow_rules(now, steering, endpoints, &decisions),
+        match self.backend.apply(steering) {
+            Ok(has_changed) => {
+                self.follow_rules(now, steering, endpoints, &decisions);
+                has_changed
+            }
             Err(error) => {
                 self.metrics.unsteered(self.family, resolved.services.len());
-                self.rejected(error);
+                self.rejected(&error);
+                false
             }
         }
-        applied.unwrap_or(false)
     }
 
     fn update_fallback_fault(&mut self) {
@@ -273,7 +305,8 @@ impl<B: Backend> Datapath<B> {
         self.fallback_fault = reason;
     }
 
-    /// A missing default route counts only while a serving peer on the same LAN is known to have one.
+    /// Why this node cannot route clients' packets, if so. A missing default route counts only while a serving peer
+    /// on the same LAN is known to have one.
     fn routing_fault(&self, cluster: &Cluster) -> Option<RoutingFault> {
         if !self.node.forwards() {
             return Some(RoutingFault::ForwardingOff);
@@ -291,7 +324,7 @@ impl<B: Backend> Datapath<B> {
         lacks_route.then_some(RoutingFault::NoDefaultRoute)
     }
 
-    /// The ports to steer, with their steps and holders.
+    /// The ports to steer, each with its step and the nodes that may have its flows.
     fn decide<'c>(
         &mut self,
         cluster: &'c Cluster,
@@ -321,13 +354,17 @@ impl<B: Backend> Datapath<B> {
         (resolved, decisions)
     }
 
-    /// Takes over the obstacles that the previous process published. Returns whether it just did.
+    /// Leaves [`Stage::Starting`] once the Leases are listed or overdue, and restores the obstacles that the previous
+    /// process published. Returns whether the stage changed.
     fn start(&mut self, cluster: &Cluster, members: &[Member<'_>], now: Duration) -> bool {
-        let Stage::Starting(since) = &mut self.stage else {
+        let Stage::Starting { awaits_leases_since } = &mut self.stage else {
             return false;
         };
-        if !cluster.has_reports() && now < *since.get_or_insert(now) + REPORTS_TIMEOUT {
-            return false;
+        if !cluster.has_reports() {
+            let since = *awaits_leases_since.get_or_insert(now);
+            if now < since + REPORTS_TIMEOUT {
+                return false;
+            }
         }
         let own = members.iter().find(|member| member.name == self.config.node);
         if let Some(details) = own.and_then(|own| own.details) {
@@ -341,14 +378,14 @@ impl<B: Backend> Datapath<B> {
         true
     }
 
-    /// Follows the host, and repairs and renews the rules. Returns whether a sync is needed.
+    /// Checks the rules for damage, renews their permits, and rereads the interfaces. Returns whether a sync is needed.
     fn check(&mut self, cluster: &Cluster, now: Duration) -> bool {
         let family = self.family.as_str();
         let is_rejected = matches!(self.report.unavailable(), Some(Fallback::RulesRejected(_)));
-        let needs_sync = self
+        let needs_reload = self
             .upkeep
             .check(now, is_rejected, &mut self.backend, &self.metrics);
-        if needs_sync {
+        if needs_reload {
             self.flows.note_damage();
             self.listen();
         }
@@ -361,25 +398,32 @@ impl<B: Backend> Datapath<B> {
                 );
             }
         }
-        needs_sync | self.follow_host(cluster)
+        let has_host_changed = self.refresh_host(cluster);
+        needs_reload || has_host_changed
     }
 
+    /// Installs the rules for probes, unless the datapath is off.
     fn listen(&mut self) {
-        let result = self.node.host().map(|host| self.backend.listen(host));
-        self.is_listening = matches!(result, Some(Ok(())));
-        if let Some(Err(error)) = result {
-            self.rejected(&error);
+        self.is_listening = false;
+        let Some(host) = self.node.host() else { return };
+        match self.backend.listen(host) {
+            Ok(()) => self.is_listening = true,
+            Err(error) => self.rejected(&error),
         }
     }
 
-    /// The host, once everything that its rules depend on is known.
-    fn warm_host(
+    /// Advances to [`Stage::Steering`] once the existing flows, the peers' states and the paths to them are known.
+    /// Returns the host if rules may be installed.
+    fn warm_up(
         &mut self,
         cluster: &Cluster,
         members: &[Member<'_>],
         hosting: &BTreeSet<&str>,
     ) -> Option<Host> {
-        let host = self.node.host().cloned().filter(|_| self.is_listening)?;
+        if !self.is_listening {
+            return None;
+        }
+        let host = self.node.host()?.clone();
         self.flows.choose_probed(host.address, members, hosting);
         if self.stage == Stage::Warming {
             let peers = &self.peers;
@@ -418,11 +462,11 @@ impl<B: Backend> Datapath<B> {
         let handlings = decisions.services.iter().map(|decision| &decision.handling);
         self.metrics.services(self.family, handlings);
         self.report
-            .update((&self.node, steering.host), decisions, &self.health, &self.flows);
+            .update(&self.node, steering.host, decisions, &self.health, &self.flows);
     }
 
-    /// Follows the node's address, interfaces and carrier. Returns whether they changed.
-    fn follow_host(&mut self, cluster: &Cluster) -> bool {
+    /// Rereads the node's address, interfaces and carrier. Returns whether they changed.
+    fn refresh_host(&mut self, cluster: &Cluster) -> bool {
         let network = match self.backend.discover() {
             Ok(network) => network,
             Err(error) => {
@@ -432,18 +476,22 @@ impl<B: Backend> Datapath<B> {
         };
         let published = self.node.substitute();
         let has_changed = match self.node.update(&self.config, network, cluster, self.family) {
-            // The Lease, which is not listed yet, may have the address already.
-            Err(_) if matches!(self.stage, Stage::Starting(_)) && self.node.substitute().is_some() => false,
+            // The node's address differs from its Node's. The Lease may already say so, but is not listed yet.
+            Err(_) if matches!(self.stage, Stage::Starting { .. }) && self.node.substitute().is_some() => {
+                false
+            }
             Err(reason) => self.turn_off(reason),
             Ok(Change::Host) => {
                 self.listen();
                 true
             }
-            Ok(change) => change != Change::None,
+            Ok(Change::Addresses) => true,
+            Ok(Change::None) => false,
         };
         has_changed || published != self.node.substitute()
     }
 
+    /// Leaves this IP family to kube-proxy. Returns whether that changed the report.
     fn turn_off(&mut self, reason: Fallback) -> bool {
         self.is_listening = false;
         if self.stage == Stage::Steering {
@@ -459,8 +507,8 @@ impl<B: Backend> Datapath<B> {
             ?reason,
             "Leaving this IP family to kube-proxy"
         );
-        // Some network managers remove the address along with the carrier. kube-proxy would reset the steered connections
-        // when both return.
+        // Keep the rules if only the address is missing. Some network managers remove it along with the carrier, and
+        // kube-proxy would reset the steered connections when both return.
         if reason == Fallback::NoNodeAddress {
             self.backend.abandon();
         } else if let Err(error) = self.backend.remove() {
@@ -471,19 +519,26 @@ impl<B: Backend> Datapath<B> {
     }
 
     fn rejected(&mut self, error: &anyhow::Error) {
-        error!(event = "rules_rejected", family = self.family.as_str(), %error, "The kernel rejected the rules; the previous ones stay in force until their permits expire");
+        error!(
+            event = "rules_rejected",
+            family = self.family.as_str(),
+            %error,
+            "The kernel rejected the rules; the previous ones stay in force until their permits expire"
+        );
         self.metrics.rejected();
         let reason = Fallback::RulesRejected(error.to_string());
         self.report.set_unavailable(reason);
     }
 }
 
-/// The peers that probes have reached, and that steer. The rules check which of them are alive.
+/// The peers to which the rules may pass clients' packets while this proxy cannot serve. They have an open path to
+/// this node, and have not left all Services to kube-proxy. The rules check which of them are alive.
 fn delegates(members: &[Member<'_>], paths: &Paths, decisions: &Decisions) -> Vec<IpAddr> {
-    let is_open = |member: &&Member<'_>| {
-        decisions.isolated.is_none() && member.details.is_none_or(|details| details.all.is_none())
-    };
-    let open = members.iter().filter(is_open).map(|member| member.address);
-    let sorted = BTreeSet::from_iter(open.filter(|node| paths.is_open(*node)));
+    if decisions.isolated.is_some() {
+        return Vec::new();
+    }
+    let steers = |member: &&Member<'_>| member.details.is_none_or(|details| details.all.is_none());
+    let candidates = members.iter().filter(steers).map(|member| member.address);
+    let sorted = BTreeSet::from_iter(candidates.filter(|node| paths.is_open(*node)));
     sorted.into_iter().collect()
 }

@@ -1,4 +1,8 @@
 //! The Linux back end: nftables and conntrack over netlink, a raw socket, and the node's interfaces.
+//!
+//! [`Kernel`] implements [`Backend`], which documents the methods, for one IP family. Information flows both ways:
+//! the proxy installs rules, and the rules record probes, heartbeats and samples of traffic in nftables sets that the
+//! proxy reads. An *audit* compares a table with what the proxy installed, to detect changes by other programs.
 
 mod audit;
 mod changes;
@@ -44,30 +48,34 @@ use crate::steering::ids::node_id;
 use crate::steering::peers::{PeerState, Peers};
 use crate::steering::{Flow, Frontend, Host, Permit, Protocol, Steering, Subject, foreign_address};
 
-/// The pause between audits for each rule and element, so that they take a small share of the time.
+/// The pause between audits, per rule and set element. It keeps the audits of a large table to a small share of time.
 const AUDIT_PAUSE: Duration = Duration::from_micros(100);
 const MAX_AUDIT_PAUSE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Kernel {
     family: Family,
-    /// This node and how its kernel forwards, once it listens for probes.
-    node: Option<(Host, Forwarding)>,
+    /// This node, once the probe rules are installed.
+    host: Option<Host>,
+    /// The endpoints that probes have lately been sent to.
     targets: Targets,
     /// When [`Set::Results`] was last full.
     results_overflow: Option<Duration>,
+    /// The table that steers the clients' packets.
     steering: Table,
+    /// The table that returns and records probes.
     probes: Table,
+    /// The netdev table that lets forwarded IPv4 datagrams be fragmented.
     ingress: Table,
     conntrack: Conntrack,
     sender: Sender,
     qdiscs: Qdiscs,
     changes: Changes,
-    /// As last discovered.
+    /// The cached network configuration.
     network: Option<Network>,
     neighbors: rtnetlink::Socket,
     replayer: Replayer,
     audit_at: Duration,
-    /// A change interrupts an audit, which would otherwise delay the removal of a dead node.
+    /// The peers' states. A change interrupts an audit, which would otherwise delay the removal of a dead node.
     peers: watch::Receiver<Peers>,
 }
 
@@ -76,7 +84,7 @@ impl Kernel {
         let table = |role| Table::open(Scope::new(family, role));
         Ok(Self {
             family,
-            node: None,
+            host: None,
             targets: Targets::new(),
             results_overflow: None,
             steering: table(Role::Steering)?,
@@ -94,29 +102,33 @@ impl Kernel {
         })
     }
 
+    /// Installs the probe rules. If the kernel accepts their way of `forwarding`, the steering rules use it too.
     fn listen_with(&mut self, host: &Host, forwarding: Forwarding) -> Result<()> {
         self.probes.scope.forwarding = forwarding;
         self.probes
             .apply(plan::probes::ruleset(host, &self.targets.numbers()))?;
         self.steering.scope.forwarding = forwarding;
-        self.node = Some((host.clone(), forwarding));
+        self.host = Some(host.clone());
         Ok(())
     }
 
+    /// Updates the probe rules, if they are installed, after a change of `targets`.
     fn apply_targets(&mut self) -> Result<()> {
-        match self.node.as_ref().filter(|_| self.probes.is_applied()) {
-            Some((host, _)) => self
-                .probes
-                .apply(plan::probes::ruleset(host, &self.targets.numbers()))
-                .map(drop),
-            None => Ok(()),
+        if let Some(host) = &self.host
+            && self.probes.is_applied()
+        {
+            self.probes
+                .apply(plan::probes::ruleset(host, &self.targets.numbers()))?;
         }
+        Ok(())
     }
 
-    /// Only IPv4 has the Don't Fragment bit, and only a datagram can be too large for a pod.
+    /// Installs the rules that clear Don't Fragment in forwarded UDP datagrams, which may exceed a pod's MTU.
+    /// IPv6 has no such bit.
     fn apply_ingress(&mut self, steering: Steering<'_>) -> Result<()> {
         let ruleset = plan::ingress(steering.host, steering.ports);
-        if self.family == Family::V6 || ruleset.chains.is_empty() && !self.ingress.is_applied() {
+        let is_unused = ruleset.chains.is_empty() && !self.ingress.is_applied();
+        if self.family == Family::V6 || is_unused {
             return Ok(());
         }
         let links = steering.host.interfaces();
@@ -128,12 +140,13 @@ impl Kernel {
         self.ingress.apply(ruleset).map(drop)
     }
 
+    /// Whether packets to an on-link client are waiting for ARP or NDP.
     fn is_resolving(&self, client: IpAddr) -> bool {
-        let mut links = self.node.iter().flat_map(|(host, _)| host.interfaces());
+        let mut links = self.host.iter().flat_map(Host::interfaces);
         links.any(|link| link.subnet(client).is_some() && self.neighbors.is_resolving(link.index, client))
     }
 
-    /// Those that have been in the set for at least this long.
+    /// The flows that have been in `set` for at least `age`, judging by the time until they expire.
     fn flows(&self, set: Set, age: Duration) -> BTreeSet<Flow> {
         let keys = self
             .steering
@@ -151,9 +164,9 @@ impl Backend for Kernel {
         let has_changed =
             self.changes.take(clock::boottime()) || !self.peers.borrow().values().all(is_steady);
         self.qdiscs.check(has_changed);
-        let network = match self.network.take().filter(|_| !has_changed) {
-            Some(known) => host::refresh(self.family, known),
-            None => host::discover(self.family)?,
+        let network = match self.network.take() {
+            Some(known) if !has_changed => host::refresh(self.family, known),
+            _ => host::discover(self.family)?,
         };
         Ok(self.network.insert(network).clone())
     }
@@ -163,18 +176,22 @@ impl Backend for Kernel {
     }
 
     fn listen(&mut self, host: &Host) -> Result<()> {
-        if let Some((_, forwarding)) = self.node {
-            return self.listen_with(host, forwarding);
+        if self.host.is_some() {
+            return self.listen_with(host, self.steering.scope.forwarding);
         }
-        self.listen_with(host, Forwarding::Dup).or_else(|error| {
-            self.listen_with(host, Forwarding::Tee).map_err(|_| error)?;
-            info!(
-                event = "using_tee",
-                family = self.family.as_str(),
-                "The kernel lacks nft_dup; forwarding with xt_TEE"
-            );
-            Ok(())
-        })
+        // The first call finds out which way of forwarding the kernel supports.
+        let Err(dup_error) = self.listen_with(host, Forwarding::Dup) else {
+            return Ok(());
+        };
+        if self.listen_with(host, Forwarding::Tee).is_err() {
+            return Err(dup_error);
+        }
+        info!(
+            event = "using_tee",
+            family = self.family.as_str(),
+            "The kernel lacks nft_dup; forwarding with xt_TEE"
+        );
+        Ok(())
     }
 
     fn apply(&mut self, steering: Steering<'_>) -> Result<bool> {
@@ -188,8 +205,10 @@ impl Backend for Kernel {
 
     fn renew(&mut self) -> Result<()> {
         self.targets.age();
-        let trials = self.apply_targets();
-        self.steering.renew().and(trials)
+        // The permits are renewed even if the probe rules fail.
+        let probes_result = self.apply_targets();
+        self.steering.renew()?;
+        probes_result
     }
 
     fn renew_inherited(&mut self, permit: Permit) -> Result<()> {
@@ -198,7 +217,7 @@ impl Backend for Kernel {
 
     fn verify(&mut self) -> bool {
         let started = clock::boottime();
-        // A firewall's reload deletes the whole table, which is cheap to see.
+        // Between audits, only check that the table still exists. That is cheap, and catches a firewall's reload.
         if started < self.audit_at && !self.steering.keys(Set::Permit(Permit::Established)).is_empty() {
             return true;
         }
@@ -222,8 +241,8 @@ impl Backend for Kernel {
     }
 
     fn abandon(&mut self) {
-        // The heartbeats stop although the proxies run, so the rules must not keep all new flows on this node. Without
-        // rules, there is no set to flush.
+        // This node's rules will hear no more heartbeats, although the peers run. They would then keep every new
+        // flow of the frontends in `Set::Hosted` on this node. The flush fails harmlessly if there are no rules.
         let _ = self.steering.flush(Set::Hosted);
         for table in [&mut self.steering, &mut self.probes, &mut self.ingress] {
             table.abandon();
@@ -231,26 +250,28 @@ impl Backend for Kernel {
     }
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError> {
-        let node = self.node.as_ref().ok_or(SendError::Other)?.0.address;
-        // The probe itself would pass, because it has no timestamp.
+        let node = self.host.as_ref().ok_or(SendError::Other)?.address;
+        // `fq` drops forwarded packets because of their timestamps. A probe has none, and would wrongly succeed.
         if self.qdiscs.is_dropping() && probe.via != node {
             return Err(SendError::Filtered);
         }
-        let (target, is_new) = probe
-            .endpoint
-            .map_or((0, false), |endpoint| self.targets.touch(endpoint));
-        if is_new {
-            self.apply_targets().map_err(|_| SendError::Other)?;
+        let mut target = 0;
+        if let Some(endpoint) = probe.endpoint {
+            let is_new = !self.targets.contains(endpoint);
+            target = self.targets.touch(endpoint);
+            if is_new {
+                self.apply_targets().map_err(|_| SendError::Other)?;
+            }
         }
         self.sender.send(probe, node, target)
     }
 
     fn results(&mut self) -> Option<Results> {
         let keys = self.probes.keys(Set::Results);
-        // Expired elements are not listed, but take up room until the kernel collects them.
+        // Half the capacity counts as full: expired elements are not listed, but take up room until they are collected.
         if Set::Results
             .capacity()
-            .is_some_and(|most| keys.len() >= most as usize / 2)
+            .is_some_and(|capacity| keys.len() >= capacity as usize / 2)
         {
             self.results_overflow = Some(clock::boottime());
             return None;
@@ -263,6 +284,7 @@ impl Backend for Kernel {
     }
 
     fn overflows(&mut self) -> Vec<(String, bool)> {
+        // The rules record a full set by its position in `Set::BOUNDED`.
         let keys = self.steering.keys(Set::Overflows);
         let sets = Set::BOUNDED.into_iter().zip(0_u32..);
         let sets = sets.map(|(set, number)| (set, keys.contains(&number.to_ne_bytes().into())));
@@ -279,15 +301,18 @@ impl Backend for Kernel {
                 .filter_map(|key| set::subject(table_family(self.family), key)),
         );
         let retried = self.flows(Set::Retries, Duration::from_secs(1));
-        // A pod also repeats its SYN-ACK to a client that has vanished.
+        // Only clients that still send can count as unresolved. A SYN-ACK is no evidence of that, because a pod also
+        // repeats it to a client that has vanished.
         let udp = served
             .iter()
             .copied()
-            .filter(|it| it.frontend.protocol == Protocol::Udp);
+            .filter(|subject| subject.frontend.protocol == Protocol::Udp);
         let senders = udp.chain(retried.iter().copied().map(Subject::from));
         Traffic {
             unanswered: self.flows(Set::Attempts, Duration::from_secs(1)),
-            unresolved: senders.filter(|it| self.is_resolving(it.client)).collect(),
+            unresolved: senders
+                .filter(|subject| self.is_resolving(subject.client))
+                .collect(),
             retried,
             served,
         }
@@ -305,6 +330,7 @@ impl Backend for Kernel {
     }
 
     fn hears_current_proxy(&mut self) -> bool {
+        // The rules record such heartbeats under the ID of an address that no node has.
         let key = node_id(foreign_address(self.family)).to_ne_bytes();
         self.steering.keys(Set::Heartbeats).contains(&key.into())
     }

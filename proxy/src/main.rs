@@ -1,4 +1,4 @@
-//! `ferrolb-proxy`: steers each connection to the node of its pod, so that it survives the loss of any other.
+//! `ferrolb-proxy`: steers each connection to the node of its pod, so that it survives the loss of any other node.
 //!
 //! Each component imports only those below it.
 //!
@@ -7,7 +7,7 @@
 //! | `app` | Flags, the event loop and the Lease |
 //! | `kernel` | Implements `backend` with nftables, conntrack and raw sockets |
 //! | `rules` | Turns a `steering` into nftables rules |
-//! | `datapath` | The state machine of one IP family; chooses each Service's step |
+//! | `datapath` | The state machine of one IP family; chooses each Service's step: direct, masquerade or kube-proxy |
 //! | `flows` | Which nodes may have a port's flows, and which flows to announce or forget |
 //! | `health` | The detectors: peers, paths, clients and pods |
 //! | `cluster` | The watches, and the Service ports that follow from them |

@@ -13,7 +13,10 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+/// The shortest time between two writes.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The wait after a failed write. It is short, because the peers learn from the Lease which flows this node has.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The contents of the Lease.
@@ -42,8 +45,7 @@ impl State {
     }
 }
 
-/// Writes the report when it changes, and periodically. The peers wait for the retained ports, so a failed write is
-/// soon repeated.
+/// Writes the Lease whenever the report changes, and renews it periodically.
 pub(crate) async fn publish(
     leases: Api<Lease>,
     node: String,
@@ -67,9 +69,11 @@ pub(crate) async fn publish(
     }
 }
 
-/// With OwnerReferencesPermissionEnforcement, as on OpenShift, an existing Lease cannot get an owner.
+/// Applies the Lease, without its owner reference if that is forbidden. With OwnerReferencesPermissionEnforcement,
+/// as on OpenShift, the proxy cannot add an owner to an existing Lease.
 async fn write(leases: &Api<Lease>, mut lease: Lease) -> kube::Result<Lease> {
-    let (name, params) = (lease.name_any(), PatchParams::apply("ferrolb-proxy").force());
+    let name = lease.name_any();
+    let params = PatchParams::apply("ferrolb-proxy").force();
     match leases.patch(&name, &params, &Patch::Apply(&lease)).await {
         Err(error) if ApiError::of(&error).reason == Reason::Forbidden => {
             lease.metadata.owner_references = None;

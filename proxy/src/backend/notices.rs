@@ -1,7 +1,12 @@
-//! The notices that the proxy itself sends.
+//! Selects the flows and clients for which the proxy process sends notices.
 //!
-//! The rules announce a flow or a client only while it sends packets. When a port's nodes change, the proxy announces
-//! the silent ones too. It keeps announcing the UDP flows that last, because the server may keep those alive alone.
+//! A *notice* is a packet that tells a peer that a UDP flow is on this node, or that session affinity has *bound* a
+//! client to a pod here. The nftables rules send notices only while the client sends packets. For idle clients, the
+//! proxy *replays* them.
+//!
+//! For example, a UDP Service gets a pod on n3. n3 knows nothing of an idle flow on n1, and would take its next
+//! datagram as a new flow. n1 therefore replays the notices of all the port's flows. Later it sends periodic
+//! *reminders* for the long-lived flows, because the server alone may keep those alive.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -14,24 +19,29 @@ use crate::steering::{BINDING_PORT, Flow, Frontend, Protocol, ServicePort, Steer
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replays(pub(crate) BTreeMap<Frontend, Replay>);
 
+/// The notices to send for one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Replay {
+    /// The peers that receive the notices.
     audience: Vec<IpAddr>,
     flows: Flows,
+    /// The Service's ID in the rules.
     service: u32,
     /// The IDs of the pods on this node, if clients are bound to them.
     pods: Vec<u32>,
 }
 
+/// Which of a port's UDP flows to announce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flows {
     None,
+    /// The flows that have had more than one request and its reply.
     Lasting,
     All,
 }
 
 impl Replay {
-    /// What to repeat while nothing changes.
+    /// The reduced replay to repeat while the port's nodes stay the same. `None` if there are no flows to announce.
     pub(crate) fn reminder(&self) -> Option<Self> {
         (self.flows == Flows::All).then(|| Self {
             flows: Flows::Lasting,
@@ -43,7 +53,8 @@ impl Replay {
     /// `None` if there is nothing to announce, or no peer to tell.
     pub(crate) fn new(steering: Steering<'_>, port: &ServicePort) -> Option<Self> {
         let has_sessions = port.frontend.protocol == Protocol::Udp && !port.is_dns;
-        if port.is_fallback() || !has_sessions && port.affinity.is_none() {
+        let needs_notices = has_sessions || port.affinity.is_some();
+        if port.is_fallback() || !needs_notices {
             return None;
         }
         let audience = Vec::from_iter(
@@ -53,7 +64,8 @@ impl Replay {
                 .filter(|node| steering.is_live(*node)),
         );
         let has_bindings = |node| node == steering.host.address && port.affinity.is_some();
-        // The clients of a pod that is ready again may have moved. The peers' notices remove those bindings first.
+        // A pod that has just become ready again is left out. Its clients may have moved to other pods, and the
+        // peers' notices must first remove their outdated bindings here.
         let local = steering
             .usable(port)
             .into_iter()
@@ -70,37 +82,49 @@ impl Replay {
 }
 
 impl Replays {
-    /// A reminder replaces no other replay.
-    pub(crate) fn merge(&mut self, mut later: Self) {
-        later
-            .0
-            .retain(|frontend, replay| replay.flows != Flows::Lasting || !self.0.contains_key(frontend));
-        self.0.append(&mut later.0);
+    /// Adds `later` replays. Each replaces the pending replay of its port, unless it is only a reminder.
+    pub(crate) fn merge(&mut self, Self(later): Self) {
+        for (frontend, replay) in later {
+            let is_reminder = replay.flows == Flows::Lasting;
+            if is_reminder && self.0.contains_key(&frontend) {
+                continue;
+            }
+            self.0.insert(frontend, replay);
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub(crate) fn has_flows(&self) -> bool {
         self.0.values().any(|replay| replay.flows != Flows::None)
     }
 
-    /// Whether to announce a flow, unless a peer has announced it since.
+    /// Whether these replays cover a flow. The caller must still skip flows that a peer has announced since.
     pub(crate) fn includes(&self, entry: &TrackedFlow) -> bool {
         let flows = self
             .0
             .get(&entry.flow.frontend)
             .map_or(Flows::None, |replay| replay.flows);
-        entry.is_translated() && (flows == Flows::All || flows == Flows::Lasting && entry.is_assured)
+        match flows {
+            Flows::None => false,
+            Flows::Lasting => entry.is_translated() && entry.is_assured,
+            Flows::All => entry.is_translated(),
+        }
     }
 
     pub(crate) fn has_bindings(&self) -> bool {
         self.0.values().any(|replay| !replay.pods.is_empty())
     }
 
-    /// A flow for each binding.
+    /// Turns bindings, each a client's address and a pod's ID, into the made-up flows whose notices announce them.
     pub(crate) fn clients(
         &self,
         bindings: impl Iterator<Item = (IpAddr, u32)>,
     ) -> impl Iterator<Item = Flow> {
-        // One port of each Service will do, and a TCP port leaves no flow behind.
+        // Choose one frontend for each pod ID and Service ID, because a binding covers all ports of a Service.
+        // TCP ports sort first, and are preferable because their notices leave no flow behind.
         let mut ports = BTreeMap::<u32, BTreeMap<u32, Frontend>>::new();
         for (frontend, replay) in &self.0 {
             for pod in &replay.pods {

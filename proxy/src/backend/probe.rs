@@ -1,4 +1,9 @@
-//! Path probes: packets that look like a client's, which a peer sends back the way it forwards a client's.
+//! The packets with which a proxy tests whether clients' traffic would get through, and their results.
+//!
+//! A firewall may pass the nodes' own traffic and still drop steered packets, which have a client's source address.
+//! A probe therefore imitates a client. For example, n1 sends a SYN with a foreign source address to n2. n2's rules
+//! forward it back as they would a client's packet, and n1's rules record [`Checkpoint::Returned`] under its ID.
+//! A probe with an endpoint then continues to that local pod, and passes further checkpoints.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -6,7 +11,8 @@ use std::ops::Range;
 
 use crate::steering::Protocol;
 
-/// Below the ephemeral ports, so that a probe does not share a tuple with a client's connection.
+/// The probes' IDs, which are their source ports. They are below the ephemeral ports, so that a probe does not share
+/// a tuple with a client's connection.
 const IDS: Range<u16> = 1024..32_768;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,9 +22,9 @@ pub(crate) struct Probe {
     /// The port is the probe's ID.
     pub(crate) source: SocketAddr,
     pub(crate) destination: SocketAddr,
-    /// The peer that returns it, or this node if it goes straight to the prerouting hook.
+    /// The peer that returns the probe, or this node if the probe goes straight to the local prerouting hook.
     pub(crate) via: IpAddr,
-    /// The endpoint that it continues to, unless it only tests the path between the nodes.
+    /// The local endpoint that the probe continues to. `None` if it only tests the path between the nodes.
     pub(crate) endpoint: Option<SocketAddr>,
 }
 
@@ -31,22 +37,23 @@ pub(crate) enum ProbeKind {
     Ack = 0xfe21,
     /// A new flow that continues to an endpoint.
     Direct = 0xfe22,
-    /// The same, masqueraded.
+    /// A new flow that is masqueraded on its way to an endpoint.
     Masqueraded = 0xfe23,
-    /// Addressed to its sender. The peer's rules ignore it, so it returns only if the peer's firewall forwards it.
+    /// A probe that is addressed to its sender. The peer's rules ignore it, so it returns only if the peer's firewall
+    /// forwards it.
     Routed = 0xfe24,
 }
 
 /// Where a probe, or the reply to it, was seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Checkpoint {
-    /// It came back from the peer.
+    /// The probe came back from the peer.
     Returned,
-    /// So did the [`ProbeKind::Ack`] with the same ID.
+    /// The [`ProbeKind::Ack`] with the same ID came back too.
     AckReturned,
-    /// It passed the node's filters on the way to the endpoint.
+    /// The probe passed the node's filters on the way to the endpoint.
     Delivered,
-    /// The endpoint's reply passed them too.
+    /// The endpoint's reply passed the node's filters.
     Replied,
     /// The reply was about to leave by an Ethernet interface.
     Answered,

@@ -1,7 +1,12 @@
-//! Keeps connections open beside proxies of version 0.4, which have no flow tables.
+//! Compatibility with proxies of version 0.4, so that connections stay open during a rolling upgrade.
 //!
-//! Such a proxy searches the 32 oldest nodes for every flow that it does not track, with the phases that are still in
-//! use. It lists no retained ports, so it counts as a holder of all. Its copies of datagrams serve as notices.
+//! Current proxies record which node has each flow, and tell each other with packets called *notices*. A 0.4 proxy
+//! has no such flow tables, and differs as follows:
+//!
+//! - It finds a flow by passing the packet along the 32 oldest nodes, so it misses flows on newer nodes.
+//! - Its Lease does not say for which ports it still has flows, so its peers assume that it may for every port.
+//! - It sends copies of UDP datagrams, which serve as notices, but nothing about clients with session affinity.
+//! - It can leave only a whole Service to kube-proxy, and not a single client.
 
 use ferrolb_crds::datapath::FamilyDetails;
 
@@ -9,9 +14,10 @@ use super::Member;
 use crate::steering::Protocol;
 use crate::steering::peers::Peers;
 
+/// The number of nodes that a 0.4 proxy searches.
 const MAX_SEARCHED: usize = 32;
 
-/// Whether a peer runs an older proxy. That announces no clients, and cannot leave single ones to kube-proxy.
+/// Whether a peer that may have flows runs a 0.4 proxy.
 pub(crate) fn is_needed(members: &[Member<'_>], peers: &Peers) -> bool {
     let is_older = |details: &FamilyDetails| !details.interfaces.is_empty() && !details.has_flow_tables;
     members.iter().any(|member| {
@@ -30,7 +36,8 @@ pub(crate) fn max_nodes(members: &[Member<'_>], peers: &Peers) -> usize {
     }
 }
 
-/// An older proxy would deliver the copy of a TCP segment, and one without details that of a datagram too.
+/// Whether a peer understands notices of this protocol. A 0.4 proxy would deliver a TCP notice to a pod as an ordinary
+/// segment. An even older proxy, whose Lease has no details, would do so with a UDP notice too.
 pub(crate) fn takes_notices(member: &Member<'_>, protocol: Protocol) -> bool {
     member
         .details

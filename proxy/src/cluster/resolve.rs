@@ -1,4 +1,8 @@
 //! Joins claims, Services and EndpointSlices into the ports to steer.
+//!
+//! This also finds the Services that must be left to kube-proxy because of their own settings or endpoints, and gives
+//! the reason as a [`Fallback`]. Firewalls and routes are considered later, when the datapath chooses each port's
+//! [`Step`]: direct, masquerade or kube-proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +20,7 @@ use crate::steering::{Endpoint, Frontend, ServicePort};
 /// What to steer in one IP family.
 #[derive(Debug, Default)]
 pub(crate) struct Resolved<'a> {
-    /// All on the direct path, with the nodes of their endpoints as holders.
+    /// The ports of all Services. Each starts on the direct step, and expects flows only on its endpoints' nodes.
     pub(crate) ports: Vec<ServicePort>,
     pub(crate) services: Vec<Service<'a>>,
 }
@@ -27,12 +31,13 @@ pub(crate) struct Service<'a> {
     pub(crate) name: &'a ObjectKey,
     pub(crate) uid: &'a str,
     pub(crate) vip: IpAddr,
-    /// Its part of [`Resolved::ports`].
+    /// The indexes of the Service's ports in [`Resolved::ports`].
     pub(crate) ports: Range<usize>,
-    /// Why it cannot be steered on any network.
+    /// Why the Service cannot be steered, whatever the state of the network.
     pub(crate) fallback: Option<Fallback>,
-    /// The protocol of a port that is left out.
+    /// The protocol of a port that is not steered, because it is neither TCP nor UDP.
     pub(crate) other_protocol: Option<&'a str>,
+    /// The step that the Service's annotation forces.
     pub(crate) pin: Option<Step>,
     /// Whether kube-proxy would choose endpoints by topology.
     pub(crate) has_hints: bool,
@@ -41,7 +46,8 @@ pub(crate) struct Service<'a> {
 }
 
 impl Service<'_> {
-    /// This step, or the next lower one that the traffic policy allows.
+    /// The nearest step that the traffic policy allows. Policy Local must preserve the client's address, so it uses
+    /// kube-proxy in place of masquerading.
     pub(crate) fn nearest(&self, step: Step) -> Step {
         if self.is_local && step == Step::Masquerade {
             Step::KubeProxy
@@ -54,20 +60,27 @@ impl Service<'_> {
 impl Cluster {
     /// The names of the nodes with an endpoint of a Service that the datapath may steer.
     pub(crate) fn hosting(&self, family: Family) -> BTreeSet<&str> {
-        let is_enabled = |name: &&ObjectKey| self.services.get(name).is_some_and(|it| it.is_enabled);
-        let services = BTreeSet::from_iter(self.holders(family).map(|it| &it.service).filter(is_enabled));
+        let is_enabled =
+            |name: &&ObjectKey| self.services.get(name).is_some_and(|service| service.is_enabled);
+        let services = BTreeSet::from_iter(
+            self.holders(family)
+                .map(|holder| &holder.service)
+                .filter(is_enabled),
+        );
         let mut nodes = BTreeSet::new();
         for (_, slice) in self
             .slices
             .iter()
-            .filter(|(_, it)| services.contains(&it.service))
+            .filter(|(_, slice)| services.contains(&slice.service))
         {
             nodes.extend(slice.endpoints.iter().map(|pod| pod.node.as_str()));
         }
         nodes
     }
 
-    /// VIPs and ports come from claims only. A Service's status or spec alone cannot capture traffic.
+    /// Resolves the Services of the IP family of `host`, which is this node's address.
+    ///
+    /// VIPs and ports come from claims only, so that a Service's status or spec alone cannot capture traffic.
     pub(crate) fn resolve(&self, host: IpAddr, members: &[Member<'_>], peers: &Peers) -> Resolved<'_> {
         let resolver = Resolver::new(self, host, members, peers);
         let mut resolved = Resolved::default();
@@ -79,9 +92,12 @@ impl Cluster {
             };
             let (ports, fallback) = resolver.ports(holder, service, self.is_multipath(holder));
             let first = resolved.ports.len();
-            resolved
-                .ports
-                .extend(ports.into_iter().filter(|port| taken.insert(port.frontend)));
+            for port in ports {
+                // If two Services have the same port of a VIP, the first one gets it.
+                if taken.insert(port.frontend) {
+                    resolved.ports.push(port);
+                }
+            }
             resolved.services.push(Service {
                 name: &holder.service,
                 uid: &holder.uid,
@@ -102,7 +118,9 @@ struct Resolver<'a> {
     family: Family,
     /// Every node, with its address or the reason why it takes no connections.
     nodes: BTreeMap<&'a str, Result<IpAddr, Fallback>>,
+    /// The address of each node that has one, whether or not it takes connections.
     addresses: BTreeMap<&'a str, IpAddr>,
+    /// The EndpointSlices of each Service.
     slices: BTreeMap<&'a ObjectKey, Vec<&'a view::Slice>>,
 }
 
@@ -140,6 +158,7 @@ impl<'a> Resolver<'a> {
         self.slices.get(service).into_iter().flatten().copied()
     }
 
+    /// A Service's ports on one VIP, and the first reason to leave the Service to kube-proxy, if any.
     fn ports(
         &self,
         holder: &view::Holder,
@@ -150,12 +169,13 @@ impl<'a> Resolver<'a> {
             return (Vec::new(), Some(Fallback::Disabled));
         }
         let mut fallback = service.sources.clone().err().map(Fallback::InvalidSourceRange);
-        let helper = service
-            .ports
-            .iter()
-            .find_map(view::Port::helper)
-            .filter(|_| service.pin.is_none());
-        fallback = fallback.or(helper.map(|name| Fallback::UnsupportedProtocol(name.to_owned())));
+        // A port that may need a conntrack helper is steered only if the user has pinned a step.
+        if fallback.is_none()
+            && service.pin.is_none()
+            && let Some(helper) = service.ports.iter().find_map(view::Port::helper)
+        {
+            fallback = Some(Fallback::UnsupportedProtocol(helper.to_owned()));
+        }
         let owner = holder
             .owner
             .as_ref()
@@ -190,17 +210,17 @@ impl<'a> Resolver<'a> {
                 endpoints,
             });
         }
-        let has_none = ports.iter().all(|port| port.endpoints.is_empty());
-        let idle = || {
-            service
-                .other_protocol
-                .clone()
-                .map_or(Fallback::NoEndpoints, Fallback::UnsupportedProtocol)
-        };
-        (ports, fallback.or_else(|| has_none.then(idle)))
+        if fallback.is_none() && ports.iter().all(|port| port.endpoints.is_empty()) {
+            fallback = Some(match &service.other_protocol {
+                Some(protocol) => Fallback::UnsupportedProtocol(protocol.clone()),
+                None => Fallback::NoEndpoints,
+            });
+        }
+        (ports, fallback)
     }
 
-    /// The endpoints that can be steered to. A ready one that cannot sets `fallback`.
+    /// The endpoints that connections can be steered to. If a ready endpoint is not among them, this stores the
+    /// reason in `fallback`, unless that already has one.
     fn endpoints(
         &self,
         service: &ObjectKey,
@@ -217,7 +237,8 @@ impl<'a> Resolver<'a> {
                 .iter()
                 .filter(|endpoint| Family::of(endpoint.address) == self.family)
             {
-                let (address, is_ready) = (SocketAddr::new(endpoint.address, target), endpoint.is_ready);
+                let address = SocketAddr::new(endpoint.address, target);
+                let is_ready = endpoint.is_ready;
                 match self.nodes.get(endpoint.node.as_str()) {
                     Some(&Ok(node)) => endpoints.push(Endpoint {
                         address,

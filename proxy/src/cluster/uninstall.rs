@@ -1,4 +1,4 @@
-//! Tells an uninstall from a restart, when the proxy is told to exit.
+//! Finds out whether the exiting proxy is being uninstalled or only restarted.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use tokio::time::timeout;
 
 const DAEMON_SET: &str = "ferrolb-proxy";
 
-/// Well within the pod's grace period.
+/// The timeout of the request, well within the pod's termination grace period.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An uninstall also deletes the proxy's account and permissions, in any order.
+/// Whether the proxy's DaemonSet is gone or being deleted. A denied request counts too, because an uninstall may
+/// delete the proxy's ServiceAccount and permissions first.
 pub(crate) async fn is_uninstalled(client: Client, namespace: &str) -> bool {
     let kind = ApiResource::erase::<DaemonSet>(&());
     let daemon_sets = Api::<DynamicObject>::namespaced_with(client, namespace, &kind);

@@ -21,7 +21,7 @@ use kube::api::DynamicObject;
 
 use crate::steering::Protocol;
 
-/// Kubernetes' default.
+/// Kubernetes' default timeout of session affinity.
 const AFFINITY_SECONDS: u32 = 10_800;
 
 #[derive(PartialEq)]
@@ -29,7 +29,7 @@ pub(crate) struct Node {
     pub(super) uid: Option<String>,
     /// Seconds since the Unix epoch.
     pub(super) created: i64,
-    /// Internal ones first.
+    /// The Node's addresses, with the InternalIPs first.
     addresses: Vec<IpAddr>,
 }
 
@@ -46,18 +46,25 @@ pub(crate) struct Holder {
 }
 
 /// A BGPAdvertisement's prefix lengths for IPv4 and IPv6.
-pub(crate) type Aggregation = (Option<u8>, Option<u8>);
+#[derive(PartialEq)]
+pub(crate) struct Aggregation {
+    pub(super) ipv4: Option<u8>,
+    pub(super) ipv6: Option<u8>,
+}
 
 #[derive(PartialEq)]
 pub(crate) struct Service {
     pub(super) uid: String,
+    /// False if the Service's annotation opts out of the datapath.
     pub(super) is_enabled: bool,
+    /// The step that the Service's annotation forces: direct, masquerade or kube-proxy.
     pub(super) pin: Option<Step>,
     /// `externalTrafficPolicy: Local`.
     pub(super) is_local: bool,
     pub(super) ports: Box<[Port]>,
     /// The protocol of a port that is neither TCP nor UDP.
     pub(super) other_protocol: Option<String>,
+    /// The timeout of ClientIP session affinity, if the Service has it.
     pub(super) affinity: Option<Duration>,
     /// The source ranges, or the first invalid one.
     pub(super) sources: Result<Vec<IpNet>, String>,
@@ -90,7 +97,7 @@ pub(super) struct Endpoint {
 #[derive(PartialEq)]
 pub(crate) struct Report {
     pub(super) details: Box<Details>,
-    /// The nodes for whose pods it left a Service to kube-proxy.
+    /// The nodes that the proxy cannot steer to, so that it has left their pods' Services to kube-proxy.
     pub(super) unreachable: BTreeSet<String>,
 }
 
@@ -126,7 +133,8 @@ impl Port {
             && (self.number == 53 || matches!(&*self.name, "dns" | "dns-udp" | "udp-dns"))
     }
 
-    /// The name of its protocol, if that needs a conntrack helper. The helper must run where the related flows enter.
+    /// The port's application protocol, if that needs a conntrack helper. Such a helper works only on the node where
+    /// the related flows enter the cluster.
     pub(super) const fn helper(&self) -> Option<&'static str> {
         match (self.protocol, self.number) {
             (Protocol::Tcp, 21) => Some("FTP"),
@@ -171,7 +179,7 @@ pub(crate) fn report(lease: Lease) -> Option<Report> {
     let details = Details::from_lease(&lease)?;
     let [ipv4, ipv6] = Family::ALL.map(|family| {
         let mut details = details.family(family).clone();
-        // These follow from the rest. Dropping them saves memory and syncs.
+        // Each proxy derives the Services' steps itself. Dropping a peer's saves memory and syncs.
         details.services.clear();
         details
     });
@@ -186,10 +194,13 @@ pub(crate) fn holders(claim: AddressClaim) -> Vec<Holder> {
     let Some((vip, info)) = claim_info(&claim) else {
         return Vec::new();
     };
-    let port = |port: &ClaimPort| match port.protocol {
-        ClaimProtocol::Tcp => Some((Protocol::Tcp, port.port.try_into().ok()?)),
-        ClaimProtocol::Udp => Some((Protocol::Udp, port.port.try_into().ok()?)),
-        ClaimProtocol::Sctp => None,
+    let port = |port: &ClaimPort| {
+        let number = u16::try_from(port.port).ok()?;
+        match port.protocol {
+            ClaimProtocol::Tcp => Some((Protocol::Tcp, number)),
+            ClaimProtocol::Udp => Some((Protocol::Udp, number)),
+            ClaimProtocol::Sctp => None,
+        }
     };
     let holder = |holder: ClaimHolder| Holder {
         vip,
@@ -216,14 +227,21 @@ pub(crate) fn aggregation(advertisement: &DynamicObject) -> Aggregation {
             .try_into()
             .ok()
     };
-    (length("aggregationLength"), length("aggregationLengthV6"))
+    Aggregation {
+        ipv4: length("aggregationLength"),
+        ipv6: length("aggregationLengthV6"),
+    }
 }
 
 pub(crate) fn service(service: core::Service) -> Service {
     let is_enabled = datapath::is_enabled(service.annotations());
-    let pin = Step::pinned(service.annotations());
+    let mut pin = Step::pinned(service.annotations());
     let spec = service.spec.unwrap_or_default();
     let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
+    // Policy Local must preserve the client's address.
+    if is_local && pin == Some(Step::Masquerade) {
+        pin = None;
+    }
     let ports = spec.ports.unwrap_or_default();
     let timeout = spec
         .session_affinity_config
@@ -233,7 +251,7 @@ pub(crate) fn service(service: core::Service) -> Service {
     Service {
         uid: service.metadata.uid.unwrap_or_default(),
         is_enabled,
-        pin: pin.filter(|step| !(is_local && *step == Step::Masquerade)),
+        pin,
         is_local,
         other_protocol: ports
             .iter()

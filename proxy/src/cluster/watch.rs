@@ -17,13 +17,14 @@ use tokio::time::sleep;
 
 use super::{Event, view};
 
-/// When the queue is full, backpressure leaves further events with the API server.
+/// The capacity of the event queue. When it is full, backpressure leaves further events with the API server.
 const QUEUE: usize = 256;
 
 /// The interval between requests that test the API server while the watches fail.
 const TEST_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The watches end when the receiver is dropped. The caller keeps `is_current` up to date.
+/// Starts the watches, which end when the returned receiver is dropped. The caller reports in `is_current` whether
+/// they work.
 pub(crate) fn start(
     client: &Client,
     namespace: &str,
@@ -94,7 +95,10 @@ pub(crate) fn start(
     events
 }
 
-/// Tells an outage, which leaves kube-proxy as outdated as this proxy, from a fault of this proxy's access.
+/// While the watches fail, tests whether the API server still answers, and sends the result as [`Event::Answered`].
+///
+/// In an outage, kube-proxy's state is as outdated as this proxy's. If only this proxy has lost its access,
+/// kube-proxy's state is better.
 async fn test_api_server(
     slices: Api<Parsed<EndpointSlice>>,
     mut is_current: watch::Receiver<bool>,
@@ -102,17 +106,27 @@ async fn test_api_server(
 ) {
     let mut has_answered = false;
     while sink.send(Event::Answered(has_answered)).await.is_ok() {
+        // Sleep until the watches fail. After a positive result, keep going until it has been reset.
         if !has_answered && is_current.wait_for(|is_current| !is_current).await.is_err() {
             return;
         }
         sleep(TEST_INTERVAL).await;
-        has_answered = !*is_current.borrow()
-            && match slices.list(&ListParams::default().limit(1)).await {
-                Ok(_) => true,
-                Err(error) => matches!(
-                    ApiError::of(&error).reason,
-                    Reason::Unauthorized | Reason::Forbidden
-                ),
-            };
+        let watches_work = *is_current.borrow();
+        has_answered = if watches_work {
+            false
+        } else {
+            api_server_answers(&slices).await
+        };
+    }
+}
+
+/// Whether the API server answers a request, if only by denying it.
+async fn api_server_answers(slices: &Api<Parsed<EndpointSlice>>) -> bool {
+    match slices.list(&ListParams::default().limit(1)).await {
+        Ok(_) => true,
+        Err(error) => matches!(
+            ApiError::of(&error).reason,
+            Reason::Unauthorized | Reason::Forbidden
+        ),
     }
 }

@@ -1,4 +1,7 @@
 //! What the datapath has decided about each Service. The Lease and the metrics are derived from this.
+//!
+//! New connections take one of three *steps*: direct, masquerade or kube-proxy. A Service is *lowered* from the direct
+//! step by an *obstacle*, such as a firewall or a route, or by an annotation that *pins* its step.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +13,9 @@ use crate::steering::{Frontend, Lowered};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Handling {
     Direct,
-    /// The Service or its endpoints rule steering out.
+    /// The Service's settings or endpoints rule steering out, so kube-proxy handles it.
     Unsteerable(Fallback),
+    /// An obstacle, a pin or topology hints decide the step.
     Lowered(Lowered),
 }
 
@@ -20,14 +24,15 @@ pub(crate) struct Decision {
     /// `namespace/name`.
     pub(crate) service: String,
     pub(crate) handling: Handling,
-    /// The protocol of a port that is left out.
+    /// The protocol of a port that is not steered, because it is neither TCP nor UDP.
     pub(crate) other_protocol: Option<String>,
-    /// What keeps all clients from this node's pods.
+    /// The obstacle between all clients and the Service's pods on this node, if any.
     pub(crate) obstacle: Option<Obstacle>,
-    /// What this node knows about single clients.
+    /// What this node has found about individual clients, such as those that need a lower step.
     pub(crate) clients: Option<Clients>,
 }
 
+/// The decisions about all Services of one IP family.
 #[derive(Default)]
 pub(crate) struct Decisions {
     /// Why this node exchanges steered traffic with no peer. That affects all Services.
@@ -35,7 +40,8 @@ pub(crate) struct Decisions {
     pub(crate) services: Vec<Decision>,
     /// The frontends that an obstacle or a pin keeps below the direct path.
     pub(crate) lowered: BTreeSet<(Frontend, Step)>,
-    /// The frontends that are masqueraded only while kube-proxy would use a failed pod.
+    /// The frontends that are normally left to kube-proxy, but are masqueraded for as long as kube-proxy would send
+    /// connections to a failed pod.
     pub(crate) taken_back: BTreeSet<Frontend>,
 }
 

@@ -1,4 +1,7 @@
-//! Derives this node's part in the datapath from its network configuration.
+//! Derives from the node's network configuration the [`Host`]: the address and interfaces that the rules use.
+//!
+//! The *primary* interface has the node's address, and carries the traffic between nodes. *Secondary* interfaces are
+//! others on which traffic for a VIP can arrive. If there is no usable host, the datapath is *off* for this IP family.
 
 use std::mem;
 use std::net::IpAddr;
@@ -13,7 +16,7 @@ use crate::cluster::{Cluster, Member};
 use crate::health::default_route::{DefaultRoute, Handshakes};
 use crate::steering::{Host, Interface};
 
-/// The most addresses that a node publishes.
+/// The most addresses that a node publishes in its Lease.
 const MAX_ADDRESSES: usize = 16;
 
 #[derive(Default)]
@@ -22,16 +25,19 @@ pub(super) struct LocalNode {
     /// The latest host, also while the datapath is off.
     host: Option<Host>,
     is_on: bool,
-    /// The address to publish in place of the Node's. It takes effect through the Lease, here as on the peers.
+    /// The address to use in place of the one that the Node lists, as after an IPv6 renumbering. It is published in
+    /// the Lease, and every node, including this one, starts to use it when its watch delivers that Lease.
     substitute: Option<IpAddr>,
     default_route: DefaultRoute,
 }
 
+/// What an update has changed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
     None,
-    /// Only the published addresses or the default route.
+    /// Only the published addresses or the default route changed.
     Addresses,
+    /// The [`Host`] changed, or the datapath has just turned on.
     Host,
 }
 
@@ -49,6 +55,7 @@ impl LocalNode {
         self.substitute
     }
 
+    /// False if IP forwarding is off on the primary interface.
     pub(super) fn forwards(&self) -> bool {
         self.host()
             .is_none_or(|host| !self.network.not_forwarding.contains(&host.primary.index))
@@ -57,15 +64,19 @@ impl LocalNode {
     /// `None` if the datapath is off, or the route leaves by another interface than the primary one.
     pub(super) fn has_default_route(&self) -> Option<bool> {
         let primary = &self.host()?.primary;
-        let source = self.network.default_source;
-        source.map_or(Some(false), |source| primary.subnet(source).map(|_| true))
+        match self.network.default_source {
+            None => Some(false),
+            Some(source) if primary.subnet(source).is_some() => Some(true),
+            Some(_) => None,
+        }
     }
 
+    /// Whether stalled handshakes suggest that replies by the default route do not reach the clients.
     pub(super) fn doubts_default_route(&self) -> bool {
         self.is_on && self.default_route.is_in_doubt()
     }
 
-    /// Takes effect with the next update.
+    /// Records how the clients' handshakes fare. The host reflects that after the next [`Self::update`].
     pub(super) fn observe(&mut self, handshakes: Handshakes) {
         self.default_route.observe(handshakes);
     }
@@ -74,7 +85,7 @@ impl LocalNode {
         addresses(host, &self.network)
     }
 
-    /// The error is why the datapath is off.
+    /// Derives the host from a new reading of the network. The error says why the datapath is off.
     pub(super) fn update(
         &mut self,
         config: &Config,
@@ -86,9 +97,10 @@ impl LocalNode {
         let members = cluster.members(family);
         let own = members.iter().find(|member| member.name == config.node);
         let listed = cluster.listed_address(&config.node, family);
-        let link = self.host.as_ref().map(|host| host.primary.index);
-        let chosen = node_address::choose(&network, [own.map(|own| own.address), listed], link, has_vip);
-        self.substitute = chosen.filter(|_| chosen != listed);
+        let last_link = self.host.as_ref().map(|host| host.primary.index);
+        let in_use = own.map(|own| own.address);
+        let chosen = node_address::choose(&network, in_use, listed, last_link, has_vip);
+        self.substitute = if chosen == listed { None } else { chosen };
         let found = describe(config, &network, &members, has_vip);
         let before = mem::replace(&mut self.network, network);
         let was_on = mem::replace(&mut self.is_on, found.is_ok());
@@ -99,7 +111,9 @@ impl LocalNode {
         }
         let has_moved = addresses(&host, &before) != self.addresses(&host)
             || before.default_source != self.network.default_source;
-        Ok(if self.host.replace(host) != self.host || !was_on {
+        let is_new_host = !was_on || self.host.as_ref() != Some(&host);
+        self.host = Some(host);
+        Ok(if is_new_host {
             Change::Host
         } else if has_moved {
             Change::Addresses
@@ -109,7 +123,7 @@ impl LocalNode {
     }
 }
 
-/// The error is why this node cannot steer. `has_vip` tells whether a VIP matches a condition.
+/// Builds the host, or returns why this node cannot steer. `has_vip` tells whether any VIP matches a predicate.
 fn describe(
     config: &Config,
     network: &Network,
@@ -118,22 +132,27 @@ fn describe(
 ) -> Result<Host, Fallback> {
     let own = members.iter().find(|member| member.name == config.node);
     let own = own.ok_or(Fallback::NoNodeAddress)?;
-    // Only a peer's probes can show that packets reach netfilter.
-    if let (Some(name), [_]) = (&network.ebpf_interface, members) {
+    // An eBPF datapath may take packets before netfilter. Only a peer's probes can rule that out, and a single
+    // node has no peer.
+    if let Some(name) = &network.ebpf_interface
+        && members.len() == 1
+    {
         return Err(Fallback::EbpfDatapath(name.clone()));
     }
     let has_address = |link: &&Interface| link.addresses.iter().any(|net| net.addr() == own.address);
     let primary = network.interfaces.iter().find(has_address);
     let primary = primary.ok_or(Fallback::NoNodeAddress)?;
-    // Linux answers ARP for the node's address on every interface, so peers may send to a second one on the same LAN.
-    let is_needed = |link: &&Interface| {
-        link.index != primary.index
-            && link.addresses.iter().any(is_subnet)
-            && (link.subnet(own.address).is_some()
-                || has_vip(&|vip| link.subnet(vip).is_some() && primary.subnet(vip).is_none()))
+    let is_secondary = |link: &&Interface| {
+        if link.index == primary.index || !link.addresses.iter().any(is_subnet) {
+            return false;
+        }
+        // Linux answers ARP for the node's address on every interface, so peers may send to a second interface on
+        // the same LAN.
+        let is_on_primary_lan = link.subnet(own.address).is_some();
+        is_on_primary_lan || has_vip(&|vip| link.subnet(vip).is_some() && primary.subnet(vip).is_none())
     };
     let is_exit = |link: &&Interface| link.index == primary.index || link.addresses.iter().any(is_subnet);
-    let secondary = Vec::from_iter(network.interfaces.iter().filter(is_needed).cloned());
+    let secondary = Vec::from_iter(network.interfaces.iter().filter(is_secondary).cloned());
     let is_on_link = |address: &IpAddr| {
         secondary
             .iter()
@@ -165,7 +184,7 @@ fn describe(
     })
 }
 
-/// The steered interfaces of `before` that have no address now.
+/// The indexes of the former secondary interfaces that have no address now, as some lose it with their carrier.
 fn away(before: &Host, network: &Network) -> Vec<u32> {
     let steered = before
         .secondary
@@ -176,8 +195,8 @@ fn away(before: &Host, network: &Network) -> Vec<u32> {
     steered.copied().filter(is_away).collect()
 }
 
-/// One address in each of the node's subnets, those of the steered interfaces first. The primary interface's others
-/// follow, because the speaker may check VIPs from any of them.
+/// The addresses to publish in the Lease: one in each of the node's subnets, starting with the steered interfaces.
+/// The primary interface's other addresses follow, because the speaker may check VIPs from any of them.
 fn addresses(host: &Host, network: &Network) -> Vec<IpNet> {
     let links = host.interfaces().chain(&network.interfaces);
     let mut addresses: Vec<IpNet> = Vec::new();
@@ -198,6 +217,7 @@ fn addresses(host: &Host, network: &Network) -> Vec<IpNet> {
     addresses
 }
 
+/// False for a /32 or /128 address.
 fn is_subnet(address: &IpNet) -> bool {
     address.prefix_len() < address.max_prefix_len()
 }

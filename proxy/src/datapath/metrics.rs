@@ -23,7 +23,8 @@ type Labels = [(&'static str, String); 4];
 pub(crate) struct Metrics {
     services: Labeled<2, Gauge>,
     stepped_down: family::Family<Labels, Gauge>,
-    /// The series that this handle has set. Each family's datapath has its own handle.
+    /// The series of `stepped_down` that this clone has set, so that it can remove obsolete ones. Each IP family has
+    /// its own clone.
     stepped_down_series: Vec<Labels>,
     peers: Labeled<2, Gauge>,
     set_full: family::Family<[(&'static str, String); 2], Gauge>,
@@ -78,8 +79,10 @@ impl Metrics {
         metrics
     }
 
+    /// Counts the Services on each step (direct, masquerade or kube-proxy), and by why they left the direct one.
     pub(crate) fn services<'a>(&mut self, family: Family, handlings: impl Iterator<Item = &'a Handling>) {
-        let (mut steps, mut causes) = (BTreeMap::<Step, usize>::new(), BTreeMap::<&Lowered, usize>::new());
+        let mut steps = BTreeMap::<Step, usize>::new();
+        let mut causes = BTreeMap::<&Lowered, usize>::new();
         for handling in handlings {
             *steps.entry(handling.step()).or_default() += 1;
             if let Handling::Lowered(lowered) = handling
@@ -124,7 +127,7 @@ impl Metrics {
         self.stepped_down_series = series;
     }
 
-    /// No Service of the family is steered.
+    /// Records that all Services of the family are left to kube-proxy.
     pub(crate) fn unsteered(&mut self, family: Family, services: usize) {
         self.set_services(family, &[(Step::KubeProxy, services)].into(), &BTreeMap::new());
     }
@@ -141,8 +144,8 @@ impl Metrics {
     /// Returns whether the set has just become full.
     pub(crate) fn set_full(&self, family: Family, set: &str, is_full: bool) -> bool {
         let labels = [("family", family.as_str().to_owned()), ("set", set.to_owned())];
-        let was_full = self.set_full.get_or_create(&labels).set(is_full.into()) > 0;
-        is_full && !was_full
+        let previous = self.set_full.get_or_create(&labels).set(is_full.into());
+        is_full && previous == 0
     }
 
     pub(crate) fn applied(&self, elapsed: Duration) {

@@ -1,49 +1,96 @@
 //! Chooses the address at which the peers reach this node.
 //!
-//! After a change of the IPv6 prefix, the Node may list its old address for good, or none.
+//! This is normally the address that the Node lists. After a change of the IPv6 prefix, however, the Node may keep
+//! listing its old address, or list none. The proxy then chooses one of the interface's new SLAAC addresses.
+//!
+//! A change can break connections, so an address stays until it is gone, or is deprecated and the VIPs have moved.
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
 use crate::backend::Network;
-use crate::steering::Interface;
 
-/// `known` are the address in use and the Node's, and `link` is the interface that last had one. A change can break
-/// connections, so an address stays until it is gone, or is deprecated and the VIPs have moved.
+/// An address that an interface has.
+#[derive(Clone, Copy)]
+struct Assigned {
+    /// The interface's index.
+    link: u32,
+    net: IpNet,
+}
+
+/// Chooses the node's address.
+///
+/// `in_use` is the address that the peers use now, and `listed` is the Node's. `last_link` is the index of the interface
+/// that last had the node's address. `has_vip` tells whether any VIP matches a predicate.
 pub(super) fn choose(
     network: &Network,
-    known: [Option<IpAddr>; 2],
-    link: Option<u32>,
+    in_use: Option<IpAddr>,
+    listed: Option<IpAddr>,
+    last_link: Option<u32>,
     has_vip: impl Fn(&dyn Fn(IpAddr) -> bool) -> bool,
 ) -> Option<IpAddr> {
-    let locate = |address: IpAddr| -> Option<(&Interface, &IpNet)> {
-        let mut links = network.interfaces.iter();
-        links.find_map(|link| Some((link, link.addresses.iter().find(|net| net.addr() == address)?)))
-    };
-    let mut present = known.into_iter().flatten().filter_map(locate);
-    let deprecated = present.clone().next();
-    if let Some((_, net)) = present.find(|(_, net)| !network.slaac.contains(&(net.addr(), false))) {
-        return Some(net.addr());
+    let mut deprecated = None;
+    for address in [in_use, listed].into_iter().flatten() {
+        let Some(assigned) = locate(network, address) else {
+            continue;
+        };
+        if !is_deprecated(network, address) {
+            return Some(address);
+        }
+        deprecated = deprecated.or(Some(assigned));
     }
-    let uplink = || Some(locate(network.default_source?)?.0.index);
-    let link = deprecated.map(|(link, _)| link.index).or(link).or_else(uplink);
-    let preferred = network.slaac.iter().filter(|(_, is_preferred)| *is_preferred);
-    let preferred = preferred
-        .filter_map(|(address, _)| locate(*address))
-        .filter(|(it, _)| Some(it.index) == link);
-    let best = preferred
-        .chain(deprecated)
-        .min_by_key(|(_, net)| !has_vip(&|vip| net.contains(&vip)));
-    let [in_use, _] = known;
-    best.filter(|_| has_vip(&|_| true))
-        .map(|(_, net)| net.addr())
-        .or(in_use)
+    // Without any VIP of this IP family, the node needs no new address.
+    if !has_vip(&|_| true) {
+        return in_use;
+    }
+
+    // The new address must be on the interface of the old one, or else on that of the default route.
+    let link = deprecated
+        .map(|old| old.link)
+        .or(last_link)
+        .or_else(|| default_route_link(network));
+    let mut candidates = network
+        .slaac
+        .iter()
+        .filter(|slaac| slaac.is_preferred)
+        .filter_map(|slaac| locate(network, slaac.address))
+        .filter(|assigned| Some(assigned.link) == link)
+        .chain(deprecated);
+    let in_vip_subnet = candidates
+        .clone()
+        .find(|assigned| has_vip(&|vip| assigned.net.contains(&vip)));
+    let best = in_vip_subnet.or_else(|| candidates.next());
+    best.map(|assigned| assigned.net.addr()).or(in_use)
+}
+
+fn locate(network: &Network, address: IpAddr) -> Option<Assigned> {
+    network.interfaces.iter().find_map(|link| {
+        let net = *link.addresses.iter().find(|net| net.addr() == address)?;
+        Some(Assigned {
+            link: link.index,
+            net,
+        })
+    })
+}
+
+fn is_deprecated(network: &Network, address: IpAddr) -> bool {
+    network
+        .slaac
+        .iter()
+        .any(|slaac| slaac.address == address && !slaac.is_preferred)
+}
+
+fn default_route_link(network: &Network) -> Option<u32> {
+    let source = network.default_source?;
+    locate(network, source).map(|assigned| assigned.link)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backend::SlaacAddress;
+    use crate::steering::Interface;
 
     fn ip(prefix: char) -> IpAddr {
         format!("2001:db8:{prefix}::1").parse().unwrap()
@@ -72,12 +119,20 @@ mod tests {
             };
             let network = Network {
                 interfaces: vec![link],
-                slaac: own.chars().map(|it| (ip(it), it.is_lowercase())).collect(),
+                slaac: own
+                    .chars()
+                    .map(|prefix| SlaacAddress {
+                        address: ip(prefix),
+                        is_preferred: prefix.is_lowercase(),
+                    })
+                    .collect(),
                 default_source: own.chars().last().map(ip),
                 ..Network::default()
             };
-            let known = [0, 1].map(|index| known.chars().nth(index).map(ip));
-            let chosen = choose(&network, known, None, |matches| vips.chars().map(ip).any(matches));
+            let [in_use, listed] = [0, 1].map(|index| known.chars().nth(index).map(ip));
+            let chosen = choose(&network, in_use, listed, None, |matches| {
+                vips.chars().map(ip).any(matches)
+            });
             assert_eq!(chosen, expected.map(ip), "{case}");
         }
     }

@@ -1,4 +1,8 @@
-//! One IP family's part of the Lease. Its changes are logged.
+//! Builds one IP family's part of the proxy's Lease from the datapath's decisions, and logs its changes.
+//!
+//! The Lease has two formats. [`FamilyReport`] lists the Services that are left to kube-proxy, with a fixed set of
+//! reasons that older controllers understand. [`FamilyDetails`] has each Service's *step* (direct, masquerade or
+//! kube-proxy) with its precise cause, and what the peers need to know about this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +16,7 @@ use crate::flows::Flows;
 use crate::health::Health;
 use crate::steering::{Host, Lowered};
 
-/// Empty until the first sync.
+/// The latest report in both formats. Empty until the first sync.
 #[derive(Default)]
 pub(super) struct Report(Option<(FamilyReport, FamilyDetails)>);
 
@@ -21,6 +25,7 @@ impl Report {
         self.0.clone()
     }
 
+    /// Why the whole IP family is left to kube-proxy, if it is.
     pub(super) const fn unavailable(&self) -> Option<&Fallback> {
         match &self.0 {
             Some((FamilyReport::Unavailable(reason), _)) => Some(reason),
@@ -34,7 +39,8 @@ impl Report {
 
     pub(super) fn update(
         &mut self,
-        (node, host): (&LocalNode, &Host),
+        node: &LocalNode,
+        host: &Host,
         decisions: &Decisions,
         health: &Health,
         flows: &Flows,
@@ -47,6 +53,7 @@ impl Report {
         details.has_default_route = node.has_default_route();
         let cause = details.all.as_ref().map(|all| all.cause);
         let report = match &node.network().ebpf_interface {
+            // To the probes, an eBPF program that takes their packets looks like a source address filter.
             Some(name) if cause == Some(Cause::SourceFilter) => {
                 FamilyReport::Unavailable(Fallback::EbpfDatapath(name.clone()))
             }
@@ -59,7 +66,12 @@ impl Report {
         log_steps(Family::of(host.address), &before, &details);
         for endpoint in details.failing.symmetric_difference(&before.failing) {
             let is_failing = details.failing.contains(endpoint);
-            info!(event = "endpoint_changed", %endpoint, is_failing, "An endpoint stopped or resumed taking connections");
+            info!(
+                event = "endpoint_changed",
+                %endpoint,
+                is_failing,
+                "An endpoint stopped or resumed taking connections"
+            );
         }
         self.0 = Some((report, details));
     }
@@ -67,7 +79,9 @@ impl Report {
 
 /// The decisions in the Lease's two formats: the report's fallbacks, which older controllers read, and the details.
 fn describe(decisions: &Decisions) -> (BTreeMap<String, Fallback>, FamilyDetails) {
-    let (mut fallbacks, mut details) = (BTreeMap::new(), FamilyDetails::default());
+    let mut fallbacks = BTreeMap::new();
+    let mut details = FamilyDetails::default();
+    // These flags advertise features that older proxies lack.
     details.has_flow_tables = true;
     details.skips_checks = true;
     details.all = decisions.isolated.as_ref().map(step_down);
@@ -75,22 +89,23 @@ fn describe(decisions: &Decisions) -> (BTreeMap<String, Fallback>, FamilyDetails
         let name = || decision.service.clone();
         let fallback = match &decision.handling {
             Handling::Unsteerable(fallback) => Some(fallback.clone()),
-            // The closed list has no reasons for these, so the nearest ones stand in.
-            Handling::Lowered(lowered) if lowered.step == Step::KubeProxy => Some(
-                lowered
-                    .node
-                    .clone()
-                    .map_or(Fallback::Disabled, Fallback::ProxyUnreachable),
-            ),
+            // `Fallback` cannot gain variants, so the nearest ones stand in for the cause in the details.
+            Handling::Lowered(lowered) if lowered.step == Step::KubeProxy => match &lowered.node {
+                Some(node) => Some(Fallback::ProxyUnreachable(node.clone())),
+                None => Some(Fallback::Disabled),
+            },
             _ => decision.other_protocol.clone().map(Fallback::UnsupportedProtocol),
         };
-        fallbacks.extend(fallback.map(|fallback| (name(), fallback)));
-        details
-            .obstacles
-            .extend(decision.obstacle.map(|obstacle| (name(), obstacle)));
-        details
-            .clients
-            .extend(decision.clients.clone().map(|clients| (name(), clients)));
+        if let Some(fallback) = fallback {
+            fallbacks.insert(name(), fallback);
+        }
+        if let Some(obstacle) = decision.obstacle {
+            details.obstacles.insert(name(), obstacle);
+        }
+        if let Some(clients) = &decision.clients {
+            details.clients.insert(name(), clients.clone());
+        }
+        // `details.all` already covers the Services that only this node's isolation affects.
         if let Handling::Lowered(lowered) = &decision.handling
             && Some(lowered) != decisions.isolated.as_ref()
         {

@@ -1,7 +1,15 @@
-//! Chooses the step of each Service.
+//! Chooses the *step* by which each Service's new connections reach its pods: direct, masquerade or kube-proxy.
 //!
-//! kube-proxy keeps using a failed pod until Kubernetes removes its endpoint. Meanwhile, a Service that an obstacle has
-//! left to kube-proxy is masqueraded to the pods that the datapath can still reach.
+//! Direct is the best step. These *lower* a Service to a later one, which compares as greater:
+//!
+//! - A *pin*: the Service's annotation forces a step.
+//! - A *blocked path*: steered packets do not pass between this node and a pod's node. A node that exchanges them
+//!   with no peer is *isolated*.
+//! - An *obstacle*: a firewall or route on a pod's node blocks clients. That node publishes the finding in its Lease.
+//!   A *general* obstacle lowers the whole Service, and any other lowers only the affected clients.
+//!
+//! For example, a Service has pods on n1 and n2, and n2's forward policy drops all clients' packets. n2 publishes that
+//! masquerading works. Both nodes then masquerade the Service, so that all its pods see the same kind of address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,8 +37,11 @@ pub(super) struct Knowledge<'a> {
     pub(super) clients: &'a ClientMonitor,
 }
 
-/// What the live nodes with a Service's pods have found, this one included.
-type Findings<'a> = [(&'a Member<'a>, Published<'a>)];
+/// What a live node with a Service's pods has found about their clients. This node has such an entry too.
+struct NodeFindings<'a> {
+    member: &'a Member<'a>,
+    published: Published<'a>,
+}
 
 impl Knowledge<'_> {
     /// Marks the failing endpoints, and sets the step of every port and client.
@@ -58,37 +69,45 @@ impl Knowledge<'_> {
         decisions
     }
 
+    /// Sets the steps of one Service's ports and clients, and returns what to report about the Service.
     fn decide_service(&self, service: &Service<'_>, ports: &mut [ServicePort]) -> Decision {
-        let (name, hosting) = (service.name.to_string(), self.hosting(ports));
+        let name = service.name.to_string();
+        let hosting = self.hosting(ports);
         let is_own = |member: &&Member<'_>| member.address == self.host.address;
-        let finding = self
-            .clients
-            .finding(service.uid)
-            .filter(|_| hosting.iter().any(is_own));
+        let finding = if hosting.iter().any(is_own) {
+            self.clients.finding(service.uid)
+        } else {
+            None
+        };
         let clients = findings::describe(service.uid, finding, self.clients.offer(service.uid));
         let is_general = finding.is_some_and(|finding| {
             let needs_peers = service.nearest(finding.fault.0) == Step::KubeProxy;
-            finding.extent == Some(Extent::All)
-                || needs_peers && older_proxies::is_needed(self.members, self.peers)
+            // Only the node where a packet enters can leave it to kube-proxy, and an older proxy cannot do that for
+            // a single client.
+            let needs_whole_service = needs_peers && older_proxies::is_needed(self.members, self.peers);
+            finding.extent == Some(Extent::All) || needs_whole_service
         });
+        let obstacle = clients.as_ref().and_then(|clients| clients.obstacle);
         let own = Published {
-            general: clients
-                .as_ref()
-                .and_then(|all| all.obstacle)
-                .filter(|_| is_general),
+            general: if is_general { obstacle } else { None },
             clients: clients.as_ref(),
         };
-        let found = hosting
-            .iter()
-            .filter_map(|member| match self.state(member.address) {
-                _ if is_own(member) => Some((*member, own)),
-                Some(state) if !state.is_silent() => {
-                    let published = member.details.map(|all| Published::read(all, &name, service.uid));
-                    Some((*member, published.unwrap_or_default()))
-                }
-                _ => None,
-            });
-        let found = Vec::from_iter(found);
+        let mut found = Vec::new();
+        for &member in &hosting {
+            if is_own(&member) {
+                found.push(NodeFindings {
+                    member,
+                    published: own,
+                });
+            } else if self.state(member.address).is_some_and(|state| !state.is_silent()) {
+                let published = match member.details {
+                    Some(details) => Published::read(details, &name, service.uid),
+                    None => Published::default(),
+                };
+                found.push(NodeFindings { member, published });
+            }
+        }
+
         let handling = self.handling(service, &hosting, &found);
         for port in ports.iter_mut() {
             port.step = handling.step();
@@ -98,29 +117,44 @@ impl Knowledge<'_> {
         for port in ports.iter_mut() {
             port.searches_blocked = self.searches_blocked(service, port);
         }
-        let handling = match (self.only_gone_proxy(&hosting), handling) {
-            // The flows are still steered, because that node may pass its own to this one.
-            (Some(gone), handling) if handling.step() != Step::KubeProxy => Handling::Unsteerable(gone),
-            (_, Handling::Direct) => for_known_clients.map_or(Handling::Direct, Handling::Lowered),
-            (_, Handling::Unsteerable(Fallback::ProxyUnreachable(node))) if !self.is_member(&node) => {
-                Handling::Lowered(Lowered::new(Step::KubeProxy, Cause::NoNodeAddress, Some(&node)))
-            }
-            (_, handling) => handling,
-        };
         Decision {
             service: name,
-            handling,
+            handling: self.reported_handling(handling, for_known_clients, &hosting),
             other_protocol: service.other_protocol.map(str::to_owned),
             obstacle: own.general,
             clients,
         }
     }
 
+    /// Adjusts a Service's handling for the Lease, so that it describes what clients get. The rules are not affected.
+    /// `for_known_clients` is the result of [`Self::lower_clients`].
+    fn reported_handling(
+        &self,
+        handling: Handling,
+        for_known_clients: Option<Lowered>,
+        hosting: &[&Member<'_>],
+    ) -> Handling {
+        if handling.step() != Step::KubeProxy
+            && let Some(gone) = self.only_gone_proxy(hosting)
+        {
+            // The ports stay steered, because the node without a proxy may pass its own flows to this node.
+            return Handling::Unsteerable(gone);
+        }
+        match handling {
+            Handling::Direct => for_known_clients.map_or(Handling::Direct, Handling::Lowered),
+            Handling::Unsteerable(Fallback::ProxyUnreachable(node)) if !self.is_member(&node) => {
+                Handling::Lowered(Lowered::new(Step::KubeProxy, Cause::NoNodeAddress, Some(&node)))
+            }
+            handling => handling,
+        }
+    }
+
+    /// Marks the endpoints whose own node has found that their pod has exited.
     fn mark_failing(&self, ports: &mut [ServicePort]) {
         let reported = self
             .members
             .iter()
-            .filter_map(|member| Some((member.address, &member.details?.failing)));
+            .filter_map(|member| member.details.map(|details| (member.address, &details.failing)));
         let own = self.clients.failing();
         let failing = BTreeMap::from_iter(reported.chain([(self.host.address, &own)]));
         for endpoint in ports.iter_mut().flat_map(|port| &mut port.endpoints) {
@@ -130,11 +164,17 @@ impl Knowledge<'_> {
         }
     }
 
-    fn handling(&self, service: &Service<'_>, hosting: &[&Member<'_>], found: &Findings<'_>) -> Handling {
+    /// Chooses the step of the Service as a whole.
+    fn handling(
+        &self,
+        service: &Service<'_>,
+        hosting: &[&Member<'_>],
+        found: &[NodeFindings<'_>],
+    ) -> Handling {
         let isolated = self.partition.isolated.as_ref();
         let fallback = service.fallback.clone();
         let fallback = fallback.or_else(|| self.unverified(service, hosting));
-        // An output filter also hides the peers' answers.
+        // An output filter that isolates this node also makes its peers look unreachable. Report the isolation then.
         let is_isolated = isolated.is_some() && service.pin.is_none();
         let is_symptom = |reason: &Fallback| is_isolated && matches!(reason, Fallback::ProxyUnreachable(_));
         if let Some(fallback) = fallback.filter(|reason| !is_symptom(reason)) {
@@ -152,41 +192,53 @@ impl Knowledge<'_> {
                     .filter_map(|member| self.partition.blocked.get(&member.address));
                 let obstacles = found
                     .iter()
-                    .filter_map(|(member, it)| self.obstacle(service, member, *it));
+                    .filter_map(|findings| self.obstacle(service, findings));
                 blocked.cloned().chain(obstacles).max()
             }
         };
         lowered.map_or(Handling::Direct, Handling::Lowered)
     }
 
-    /// What keeps all clients from the pods on one node.
-    fn obstacle(&self, service: &Service<'_>, member: &Member<'_>, found: Published<'_>) -> Option<Lowered> {
-        let off_segment = self.off_segment(service.vip, member);
-        off_segment.or_else(|| Some(lowered_by(found.general?, service, member)))
+    /// The step that all clients need to reach the pods on one node, unless the direct step works.
+    fn obstacle(&self, service: &Service<'_>, findings: &NodeFindings<'_>) -> Option<Lowered> {
+        if let Some(lowered) = self.off_segment(service.vip, findings.member) {
+            return Some(lowered);
+        }
+        let obstacle = findings.published.general?;
+        Some(lowered_by(obstacle, service, findings.member))
     }
 
-    /// Gives single clients their steps. Returns the step to report if no client is known to take another.
+    /// Sets the steps of the individual clients that meet an obstacle. If a node serves none of its known clients
+    /// directly, returns their step, which is then reported for the whole Service.
     fn lower_clients(
         &self,
         service: &Service<'_>,
         ports: &mut [ServicePort],
-        found: &Findings<'_>,
+        found: &[NodeFindings<'_>],
     ) -> Option<Lowered> {
-        let (mut steps, mut reported) = (BTreeMap::new(), None);
-        for (member, published) in found.iter().filter(|_| service.pin.is_none()) {
+        if service.pin.is_some() {
+            return None;
+        }
+        let mut steps = BTreeMap::new();
+        let mut reported = None;
+        for NodeFindings { member, published } in found {
             let Some(clients) = published.clients else {
                 continue;
             };
             for (client, step) in &clients.steps {
-                // Only the pod's node masquerades, and each finds out for itself whether it must.
+                // A peer's finding matters here only if it needs kube-proxy. Masquerading happens on the pod's node,
+                // and each node finds out for itself whether it must.
                 let step = service.nearest(*step);
                 if step == Step::KubeProxy || member.address == self.host.address {
                     let known = steps.entry(*client).or_insert(step);
                     *known = step.max(*known);
                 }
             }
-            let obstacle = clients.obstacle.filter(|_| clients.spares_none);
-            reported = reported.max(obstacle.map(|obstacle| lowered_by(obstacle, service, member)));
+            if clients.spares_none
+                && let Some(obstacle) = clients.obstacle
+            {
+                reported = reported.max(Some(lowered_by(obstacle, service, member)));
+            }
         }
         for port in ports {
             port.lowered_clients.clone_from(&steps);
@@ -194,33 +246,41 @@ impl Knowledge<'_> {
         reported
     }
 
-    /// Whether flows may live on behind a blocked path. A TCP connection may work although the probes fail.
+    /// Whether to keep looking for the port's established flows on nodes behind a blocked path.
     fn searches_blocked(&self, service: &Service<'_>, port: &ServicePort) -> bool {
         let mut blocked = port
             .endpoints
             .iter()
             .filter_map(|pod| self.partition.blocked.get(&pod.node));
         blocked.any(|blocked| {
+            if service.pin.is_some() {
+                return true;
+            }
+            // An established TCP connection may work although the probes fail.
             let may_pass = port.frontend.protocol == Protocol::Tcp || paths::passes_udp(blocked.cause);
-            service.pin.is_some() || port.step == Step::KubeProxy && may_pass
+            port.step == Step::KubeProxy && may_pass
         })
     }
 
-    /// Why a peer cannot serve a VIP on a second network.
+    /// For a VIP in the subnet of a secondary interface: why a peer cannot serve it there, if so.
     fn off_segment(&self, vip: IpAddr, member: &Member<'_>) -> Option<Lowered> {
-        self.host
-            .segment(vip)
-            .filter(|_| member.address != self.host.address)?;
+        if self.host.segment(vip).is_none() || member.address == self.host.address {
+            return None;
+        }
         let cause = match member.address_on(vip) {
             Some(via) => self.paths.blocked(via)?.cause,
             None => Cause::NotOnSegment,
         };
         let own = self.members.iter().find(|own| own.address == self.host.address);
-        let node = own.filter(|_| paths::is_local(cause)).unwrap_or(member);
+        let node = match own {
+            Some(own) if paths::is_local(cause) => own,
+            _ => member,
+        };
         Some(Lowered::new(Step::KubeProxy, cause, Some(node.name)))
     }
 
-    /// A second network is not used until its path to the nodes with endpoints has been probed.
+    /// For a VIP in the subnet of a secondary interface: falls back until the path through that subnet to each node
+    /// with endpoints has been probed.
     fn unverified(&self, service: &Service<'_>, hosting: &[&Member<'_>]) -> Option<Fallback> {
         self.host.segment(service.vip)?;
         let member = hosting.iter().find(|member| {
@@ -230,80 +290,100 @@ impl Knowledge<'_> {
         Some(Fallback::ProxyUnreachable(member.name.to_owned()))
     }
 
-    /// Names the node whose kube-proxy gets the new flows, because its proxy is gone and no other node can serve.
+    /// Returns a fallback if the only nodes that can serve have lost their proxy. kube-proxy there gets the new flows.
     fn only_gone_proxy(&self, hosting: &[&Member<'_>]) -> Option<Fallback> {
-        let priority = |member: &&&Member<'_>| match self.state(member.address) {
+        let priority = |member: &Member<'_>| match self.state(member.address) {
             Some(state) => state.priority(),
             None => Some(Priority::Up),
         };
-        let best = hosting.iter().max_by_key(priority);
-        let gone = best.filter(|member| priority(member) == Some(Priority::Expired))?;
-        Some(Fallback::ProxyUnreachable(gone.name.to_owned()))
+        let best = hosting.iter().max_by_key(|member| priority(member))?;
+        if priority(best) != Some(Priority::Expired) {
+            return None;
+        }
+        Some(Fallback::ProxyUnreachable(best.name.to_owned()))
     }
 
-    /// Whether kube-proxy would send connections to a pod that may not serve. Under policy Local it uses only this node.
+    /// Whether kube-proxy would send connections to a pod whose node may have failed.
     fn has_failed_pod(&self, service: &Service<'_>, ports: &[ServicePort]) -> bool {
-        // A proxy's restart must not move clients that kube-proxy has bound to their pods.
+        // Under policy Local, kube-proxy uses only this node's pods.
+        if service.is_local {
+            return false;
+        }
         let has_affinity = ports.iter().any(|port| port.affinity.is_some());
-        let is_in_doubt = |state: PeerState| {
-            state.is_silent() || state == PeerState::Expired || state == PeerState::Standby && !has_affinity
+        let is_in_doubt = |state: PeerState| match state {
+            PeerState::Expired => true,
+            // The peer's proxy may only be restarting, which must not move clients with session affinity.
+            PeerState::Standby => !has_affinity,
+            _ => state.is_silent(),
         };
         let mut endpoints = ports.iter().flat_map(|port| &port.endpoints);
-        !service.is_local
-            && endpoints.any(|pod| pod.is_ready && self.state(pod.node).is_some_and(is_in_doubt))
+        endpoints.any(|pod| pod.is_ready && self.state(pod.node).is_some_and(is_in_doubt))
     }
 
-    /// Takes a Service back from kube-proxy while it has a failed pod, and another that the datapath can reach.
+    /// Takes a Service back from kube-proxy while it has a failed pod, and masquerades it to the reachable pods.
+    /// kube-proxy would keep using the failed pod until Kubernetes removes its endpoint.
     fn bypass_failed_pods(
         &self,
         service: &Service<'_>,
         handling: &Handling,
         ports: &mut [ServicePort],
-        found: &Findings<'_>,
+        found: &[NodeFindings<'_>],
     ) {
         let is_isolated = self.partition.isolated.is_some();
-        let is_forced = match handling {
+        let may_take_back = match handling {
             Handling::Direct => false,
+            // These reasons come from the Service's own settings, which rule out masquerading too.
             Handling::Unsteerable(reason) => !matches!(
                 reason,
                 Fallback::Disabled | Fallback::InvalidSourceRange(_) | Fallback::UnsupportedProtocol(_)
             ),
-            // A local cause also hides whether the peers are alive.
+            // A cause on this node, such as an output filter, also hides whether the peers are alive.
             Handling::Lowered(Lowered { step, cause, .. }) => {
                 *step == Step::KubeProxy && !paths::is_local(*cause)
             }
         };
-        if !is_forced || service.pin.is_some() || !self.has_failed_pod(service, ports) {
+        if !may_take_back || service.pin.is_some() || !self.has_failed_pod(service, ports) {
             return;
         }
-        let is_reachable = |(member, published): &&(&Member<'_>, Published<'_>)| {
-            let obstacle = self.obstacle(service, member, *published);
-            let is_open = !is_isolated && !self.partition.blocked.contains_key(&member.address);
-            (member.address == self.host.address
-                || is_open && self.state(member.address) == Some(PeerState::Up))
-                && obstacle.is_none_or(|obstacle| obstacle.step < Step::KubeProxy)
-        };
-        let reachable = Vec::from_iter(
-            found
-                .iter()
-                .filter(is_reachable)
-                .map(|(member, _)| member.address),
-        );
-        // Affinity needs notices, which would cross the blocked path.
-        for port in ports
-            .iter_mut()
-            .filter(|port| !is_isolated || port.affinity.is_none())
-        {
-            if port.endpoints.iter().any(|pod| reachable.contains(&pod.node)) {
-                port.step = Step::Masquerade;
-                port.lowered_clients.clear();
-                port.endpoints
-                    .retain(|pod| !is_isolated || reachable.contains(&pod.node));
-                for pod in &mut port.endpoints {
-                    pod.is_failing |= !reachable.contains(&pod.node);
+        let reachable: Vec<IpAddr> = found
+            .iter()
+            .filter(|findings| self.can_masquerade_to(service, findings))
+            .map(|findings| findings.member.address)
+            .collect();
+        for port in ports {
+            // Session affinity needs the nodes to exchange notices about their clients, which isolation prevents.
+            if is_isolated && port.affinity.is_some() {
+                continue;
+            }
+            if !port.endpoints.iter().any(|pod| reachable.contains(&pod.node)) {
+                continue;
+            }
+            port.step = Step::Masquerade;
+            port.lowered_clients.clear();
+            if is_isolated {
+                port.endpoints.retain(|pod| reachable.contains(&pod.node));
+            }
+            for pod in &mut port.endpoints {
+                if !reachable.contains(&pod.node) {
+                    pod.is_failing = true;
                 }
             }
         }
+    }
+
+    /// Whether masqueraded connections would reach the Service's pods on one node.
+    fn can_masquerade_to(&self, service: &Service<'_>, findings: &NodeFindings<'_>) -> bool {
+        let obstacle = self.obstacle(service, findings);
+        if obstacle.is_some_and(|obstacle| obstacle.step >= Step::KubeProxy) {
+            return false;
+        }
+        let node = findings.member.address;
+        if node == self.host.address {
+            return true;
+        }
+        self.partition.isolated.is_none()
+            && !self.partition.blocked.contains_key(&node)
+            && self.state(node) == Some(PeerState::Up)
     }
 
     /// Whether a Node has an address of this family.
@@ -326,13 +406,15 @@ impl Knowledge<'_> {
     }
 }
 
+/// The step and cause that follow from an obstacle on the node `member`.
 fn lowered_by(obstacle: Obstacle, service: &Service<'_>, member: &Member<'_>) -> Lowered {
-    // A trial cannot tell a reply without a route from one that the pod sends elsewhere.
+    // The probes cannot tell a reply without a route from one that is filtered or that the pod sends elsewhere.
+    // If the node has no route to the client, report that as the cause.
     let is_unrouted = obstacle.step == Step::KubeProxy
         && matches!(obstacle.cause, Cause::PodRoute | Cause::ForwardFilter)
         && member
             .details
-            .is_some_and(|it| it.has_default_route == Some(false))
+            .is_some_and(|details| details.has_default_route == Some(false))
         && member.address_on(obstacle.client).is_none();
     let cause = if is_unrouted {
         Cause::NoDefaultRoute

@@ -1,4 +1,7 @@
-//! Keeps installed rules in force: checks them for damage, and renews their permits.
+//! Keeps the installed rules in force: checks whether another program has changed them, and renews their permits.
+//!
+//! A *permit* is an expiring set element without which the rules do not steer. There is one for new flows, and a
+//! longer one for established connections.
 
 use std::time::Duration;
 
@@ -9,7 +12,7 @@ use super::metrics::Metrics;
 use crate::backend::Backend;
 use crate::steering::{Permit, Standing};
 
-/// The interval between looks at the interfaces, the rules and the traffic.
+/// The interval between checks of the interfaces, the rules and the traffic.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval between permit renewals, and between retries of rejected rules.
@@ -34,7 +37,8 @@ impl Upkeep {
         now >= self.check_at
     }
 
-    /// Returns whether the rules must be installed again. `is_rejected` tells whether the kernel rejected the latest.
+    /// Verifies the rules, and renews their permits if due. Returns whether the rules must be installed again.
+    /// `is_rejected` says that the kernel rejected the latest rules, which are then retried at each renewal.
     pub(super) fn check(
         &mut self,
         now: Duration,
@@ -64,7 +68,10 @@ impl Upkeep {
         needs_reload
     }
 
-    /// Without lists, the previous process's rules are the best available: unlike kube-proxy's, they avoid dead nodes.
+    /// Renews the permits of the previous process's rules while this process cannot list the cluster's objects.
+    /// Those rules are the best available, because unlike kube-proxy's they avoid dead nodes.
+    ///
+    /// `has_steered` says whether such rules existed at startup.
     pub(super) fn renew_inherited(
         &mut self,
         now: Duration,
@@ -84,10 +91,17 @@ impl Upkeep {
             );
         }
         for permit in Permit::ALL {
-            if (permit == Permit::Established || standing != Standing::Stale)
-                && let Err(error) = backend.renew_inherited(permit)
-            {
-                warn!(event = "update_rejected", family = self.family.as_str(), %error, "Failed to renew the permits of the previous process's rules");
+            // Once the rules have missed the cluster's changes for too long, kube-proxy should get the new flows.
+            if permit == Permit::New && standing == Standing::Stale {
+                continue;
+            }
+            if let Err(error) = backend.renew_inherited(permit) {
+                warn!(
+                    event = "update_rejected",
+                    family = self.family.as_str(),
+                    %error,
+                    "Failed to renew the permits of the previous process's rules"
+                );
             }
         }
     }

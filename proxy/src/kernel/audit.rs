@@ -1,4 +1,7 @@
-//! Compares a table in the kernel with the ruleset that the proxy installed.
+//! Compares an nftables table with the ruleset that the proxy installed, to detect changes by other programs.
+//!
+//! The sets that the proxy fills are compared element by element. Rules are only counted, because a rule that another
+//! program has added or edited lacks the marker [`OWN_RULE`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,34 +24,46 @@ pub(super) struct Audit<'a> {
     pub(super) scope: &'a Scope,
 }
 
+pub(super) enum Outcome {
+    Intact,
+    Damaged,
+    Interrupted,
+}
+
 impl Audit<'_> {
-    /// `None` if `should_stop` has ended the audit. It is asked after each set.
-    pub(super) fn matches(
-        &self,
-        ruleset: &Ruleset,
-        should_stop: impl Fn() -> bool,
-    ) -> io::Result<Option<bool>> {
+    /// Compares the table with `ruleset`. `should_stop` is called after each set, and can interrupt the audit.
+    pub(super) fn compare(&self, ruleset: &Ruleset, should_stop: impl Fn() -> bool) -> io::Result<Outcome> {
         for set in self.scope.role.sets().iter().filter(|set| set.is_planned()) {
             let planned = ruleset.elements(*set).iter();
             let planned = planned.filter_map(|(key, value)| entry(set::element(key, value)));
             if self.elements(*set)? != planned.collect() {
-                return Ok(Some(false));
+                return Ok(Outcome::Damaged);
             }
             if should_stop() {
-                return Ok(None);
+                return Ok(Outcome::Interrupted);
             }
         }
-        let drops = |policy: &Option<u32>| *policy == Some(libc::NF_DROP as u32);
-        Ok(Some(
-            self.has_only_own_rules(ruleset.chains.values().map(Vec::len).sum())?
-                && !self.chains()?.values().any(drops)
-                && !self.is_dormant()?,
-        ))
+        let rule_count = ruleset.chains.values().map(Vec::len).sum();
+        if !self.has_only_own_rules(rule_count)? {
+            return Ok(Outcome::Damaged);
+        }
+        let policies = self.chains()?;
+        if policies
+            .values()
+            .any(|policy| *policy == Some(libc::NF_DROP as u32))
+        {
+            return Ok(Outcome::Damaged);
+        }
+        if self.is_dormant()? {
+            return Ok(Outcome::Damaged);
+        }
+        Ok(Outcome::Intact)
     }
 
     /// The name of each chain, with its policy if it has a hook.
     pub(super) fn chains(&self) -> io::Result<BTreeMap<String, Option<u32>>> {
-        let (mut chains, table) = (BTreeMap::new(), ChainAttribute::Table(self.scope.table()));
+        let mut chains = BTreeMap::new();
+        let table = ChainAttribute::Table(self.scope.table());
         let dump = NfTables(Message::GetChain(ChainMessage {
             attributes: Vec::new(),
         }));
@@ -56,7 +71,8 @@ impl Audit<'_> {
             if let NfTables(Message::NewChain(chain)) = reply
                 && chain.attributes.contains(&table)
             {
-                let (mut name, mut policy) = (None, None);
+                let mut name = None;
+                let mut policy = None;
                 for attribute in chain.attributes {
                     match attribute {
                         ChainAttribute::Name(found) => name = Some(found),
@@ -64,7 +80,9 @@ impl Audit<'_> {
                         _ => {}
                     }
                 }
-                chains.extend(name.map(|name| (name, policy)));
+                if let Some(name) = name {
+                    chains.insert(name, policy);
+                }
             }
         })?;
         Ok(chains)
@@ -79,10 +97,13 @@ impl Audit<'_> {
     }
 
     fn has_only_own_rules(&self, expected: usize) -> io::Result<bool> {
-        let (mut all, mut own) = (0, 0);
+        let mut all = 0;
+        let mut own = 0;
         self.socket.user_data(self.scope.rules(Vec::new()), |mark| {
             all += 1;
-            own += usize::from(mark == OWN_RULE);
+            if mark == OWN_RULE {
+                own += 1;
+            }
         })?;
         Ok(all == expected && own == expected)
     }
@@ -103,7 +124,8 @@ impl Audit<'_> {
 
 /// An element's key and value.
 fn entry(attributes: Vec<SetElementAttribute>) -> Option<(Vec<u8>, Option<DataAttribute>)> {
-    let (mut key, mut value) = (None, None);
+    let mut key = None;
+    let mut value = None;
     for attribute in attributes {
         match attribute {
             SetElementAttribute::Key(DataAttribute::Value(found)) => key = Some(found),
@@ -111,5 +133,5 @@ fn entry(attributes: Vec<SetElementAttribute>) -> Option<(Vec<u8>, Option<DataAt
             _ => {}
         }
     }
-    Some((key?, value))
+    key.map(|key| (key, value))
 }

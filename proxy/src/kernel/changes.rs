@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use netlink_sys::protocols::NETLINK_ROUTE;
 
+/// The rtnetlink multicast groups whose notifications count as a change.
 const GROUPS: [u32; 10] = [
     libc::RTNLGRP_LINK,
     libc::RTNLGRP_TC,
@@ -18,10 +19,11 @@ const GROUPS: [u32; 10] = [
     libc::RTNLGRP_IPV6_NETCONF,
 ];
 
-/// For changes that the kernel reports late or never.
+/// After this long, a change is assumed anyway, because the kernel reports some changes late or never.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// More than the socket's buffer holds. It bounds the work while routes keep changing.
+/// The most notifications that one call reads, which bounds the work while routes keep changing. It is more than the
+/// socket's buffer holds.
 const MAX_NOTIFICATIONS: usize = 1024;
 
 pub(super) struct Changes {
@@ -45,11 +47,14 @@ impl Changes {
 
     /// Whether anything may have changed since the last call. An overflow of the socket counts as a change.
     pub(super) fn take(&mut self, now: Duration) -> bool {
-        let is_queued = |_: &usize| {
-            let received = self.socket.recv(&mut [0].as_mut_slice(), 0);
-            !received.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-        };
-        let has_changed = (0..MAX_NOTIFICATIONS).take_while(is_queued).count() > 0 || now >= self.refresh_at;
+        let mut has_changed = now >= self.refresh_at;
+        for _ in 0..MAX_NOTIFICATIONS {
+            // The contents do not matter, and reading one byte discards the whole datagram.
+            match self.socket.recv(&mut [0].as_mut_slice(), 0) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Ok(_) | Err(_) => has_changed = true,
+            }
+        }
         if has_changed {
             self.refresh_at = now + REFRESH_INTERVAL;
         }

@@ -1,4 +1,5 @@
-//! Encodes commands as netlink messages. Each names one of FerroLB's tables, so none can affect another.
+//! Encodes nftables commands as netlink messages. Every message names one of FerroLB's tables, so it cannot affect
+//! another program's rules.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +19,16 @@ use super::{set, statement, table_family};
 use crate::rules::diff::Command;
 use crate::rules::{Chain, Forwarding, Key, Role, Set, Value};
 
-/// Marks the proxy's rules. It is an attribute of a type that `nft` does not know, so saved or edited rules lack it.
+/// The user data that marks the proxy's rules: a type, a length and a value. `nft` does not know the type, so a rule
+/// that it has restored or edited lacks the marker.
 pub(super) const OWN_RULE: [u8; 3] = [0xfe, 1, 1];
 
 /// The table that commands apply to.
 pub(super) struct Scope {
     pub(super) family: Family,
+    /// Which of the proxy's tables this is.
     pub(super) role: Role,
+    /// Whether rules forward packets with `dup` or with TEE.
     pub(super) forwarding: Forwarding,
     /// The names of the interfaces of [`Chain::Ingress`], by index.
     pub(super) devices: BTreeMap<u32, String>,
@@ -42,7 +46,7 @@ impl Scope {
 
     /// Returns the message and its flags.
     pub(super) fn encode(&self, command: &Command<'_>) -> (NetfilterMessageInner, u16) {
-        let of = |chain: &Chain| RuleAttribute::Chain(chain.to_string());
+        let in_chain = |chain: &Chain| RuleAttribute::Chain(chain.to_string());
         let (message, flags) = match command {
             Command::AddTable => (Message::NewTable(self.table_message()), NLM_F_CREATE),
             Command::DeleteTable => (Message::DeleteTable(self.table_message()), 0),
@@ -70,12 +74,12 @@ impl Scope {
                 Message::NewChain(self.chain(name.to_string(), self.hook(*name))),
                 NLM_F_CREATE,
             ),
-            Command::FlushChain(chain) => (Message::DeleteRule(self.rules(vec![of(chain)])), 0),
+            Command::FlushChain(chain) => (Message::DeleteRule(self.rules(vec![in_chain(chain)])), 0),
             Command::DeleteChain(name) => (Message::DeleteChain(self.chain(name.clone(), Vec::new())), 0),
             Command::AddRule(chain, rule) => {
                 let expressions = statement::compile(table_family(self.family), self.forwarding, rule);
                 let rule = self.rules(vec![
-                    of(chain),
+                    in_chain(chain),
                     expressions,
                     RuleAttribute::UserData(OWN_RULE.into()),
                 ]);
@@ -89,7 +93,7 @@ impl Scope {
         self.role.table().to_owned()
     }
 
-    /// The empty flags wake a dormant table.
+    /// A message that names the table. Its empty flags reactivate a table that was made dormant.
     pub(super) fn table_message(&self) -> TableMessage {
         TableMessage {
             attributes: vec![
@@ -129,6 +133,8 @@ impl Scope {
         ChainMessage { attributes }
     }
 
+    /// The type, hook, priority and policy of a base chain. Empty for a regular chain.
+    ///
     /// Conntrack runs at priority -200, kube-proxy's filters at -110, its DNAT at -100, IPVS at -99 and -98,
     /// firewalls near 0, and source NAT at 100.
     fn hook(&self, chain: Chain) -> Vec<ChainAttribute> {

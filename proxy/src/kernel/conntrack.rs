@@ -25,8 +25,10 @@ const SYN_RECV: u8 = 2;
 pub(super) struct Conntrack {
     family: Family,
     socket: Socket,
+    /// The selectors of the flows that the next deletion removes.
     stale: BTreeSet<Stale>,
-    running: Option<JoinHandle<()>>,
+    deletion: Option<JoinHandle<()>>,
+    /// The result of the latest [`Self::scan`].
     scan: Option<oneshot::Receiver<BTreeSet<Frontend>>>,
 }
 
@@ -36,7 +38,7 @@ impl Conntrack {
             family,
             socket: Socket::open(table_family(family).into())?,
             stale: BTreeSet::new(),
-            running: None,
+            deletion: None,
             scan: None,
         })
     }
@@ -53,39 +55,47 @@ impl Conntrack {
         found.as_ref().map_or(FlowState::Unanswered, state)
     }
 
+    /// Starts to find out in the background which of the frontends (VIP, protocol and port) have open flows.
     pub(super) fn scan(&mut self, frontends: BTreeSet<Frontend>) {
-        let (family, (result, scan)) = (self.family, oneshot::channel());
-        self.scan = Some(scan);
-        spawn_blocking(move || result.send(with_flows(family, &frontends).unwrap_or(frontends)));
+        let family = self.family;
+        let (sender, receiver) = oneshot::channel();
+        self.scan = Some(receiver);
+        spawn_blocking(move || {
+            // If the dump fails, any of the frontends may have flows.
+            let found = with_flows(family, &frontends).unwrap_or(frontends);
+            sender.send(found)
+        });
     }
 
     pub(super) fn scanned(&mut self) -> Option<BTreeSet<Frontend>> {
         self.scan.as_mut()?.try_recv().ok()
     }
 
-    /// Works in the background, because a dump of a large table is slow. Flows that come in meanwhile wait for
-    /// the next call.
+    /// Deletes the selected flows in the background, because a dump of a large table is slow. If a deletion is still
+    /// running, these flows wait for a later call.
     pub(super) fn forget(&mut self, flows: Vec<Stale>) {
         self.stale.extend(flows);
-        if self.stale.is_empty() || self.running.as_ref().is_some_and(|task| !task.is_finished()) {
+        if self.stale.is_empty() || self.deletion.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
         }
-        let (family, stale) = (self.family, mem::take(&mut self.stale));
-        self.running = Some(spawn_blocking(move || {
-            if let Err(error) = delete(table_family(family), |entry| {
-                tracked(entry).is_some_and(|flow| flow.is_among(&stale))
-            }) {
+        let family = self.family;
+        let stale = mem::take(&mut self.stale);
+        self.deletion = Some(spawn_blocking(move || {
+            let is_stale = |entry: &Entry| tracked(entry).is_some_and(|flow| flow.is_among(&stale));
+            if let Err(error) = delete(table_family(family), is_stale) {
                 warn!(event = "conntrack_cleanup_failed", %error, "Failed to delete stale conntrack entries");
             }
         }));
     }
 }
 
-/// Those of the frontends that have an open flow.
+/// Returns the `frontends` that have an open flow.
 fn with_flows(family: Family, frontends: &BTreeSet<Frontend>) -> io::Result<BTreeSet<Frontend>> {
     let mut found = BTreeSet::new();
     each_flow(family, |entry| {
-        found.extend(frontends.get(&entry.flow.frontend).filter(|_| !entry.is_closed));
+        if !entry.is_closed && frontends.contains(&entry.flow.frontend) {
+            found.insert(entry.flow.frontend);
+        }
     })?;
     Ok(found)
 }
@@ -103,8 +113,10 @@ pub(super) fn each_flow(family: Family, mut visit: impl FnMut(TrackedFlow)) -> i
 }
 
 fn state(entry: &Entry) -> FlowState {
+    if !entry.status.contains(Status::SeenReply) {
+        return FlowState::Unanswered;
+    }
     match entry.tcp_state {
-        _ if !entry.status.contains(Status::SeenReply) => FlowState::Unanswered,
         Some(SYN_RECV) => FlowState::HalfOpen,
         _ => FlowState::Answered,
     }

@@ -11,16 +11,16 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 
-use crate::backend::Network;
+use crate::backend::{Network, SlaacAddress};
 use crate::steering::{Interface, foreign_address};
 
-/// Created by Cilium, and by Calico in eBPF mode.
+/// The interfaces that reveal Cilium, and Calico in eBPF mode.
 const EBPF_INTERFACES: [&str; 2] = ["cilium_host", "bpfin.cali"];
 
-/// Exists once the module is loaded.
+/// A file that exists once the IPVS module is loaded.
 const IPVS: &str = "/proc/net/ip_vs";
 
-/// Has the flags, which `getifaddrs` omits.
+/// The list of IPv6 addresses with their flags, which `getifaddrs` omits.
 const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 
 const TCP_LOOSE: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_loose";
@@ -49,13 +49,17 @@ pub(super) fn discover(family: Family) -> io::Result<Network> {
     }
     let mut names = entries.iter().map(|entry| &entry.interface_name);
     let interfaces = Vec::from_iter(interfaces.into_values().filter(|link| !link.addresses.is_empty()));
-    let is_off = |link: &&Interface| {
+    let is_forwarding_off = |link: &&Interface| {
         let is_subnet = |net: &IpNet| net.prefix_len() < net.max_prefix_len();
         link.addresses.iter().any(is_subnet)
             && forwarding::disabled_by(family == Family::V6, &link.name).is_some()
     };
     let network = Network {
-        not_forwarding: interfaces.iter().filter(is_off).map(|link| link.index).collect(),
+        not_forwarding: interfaces
+            .iter()
+            .filter(is_forwarding_off)
+            .map(|link| link.index)
+            .collect(),
         interfaces,
         slaac: match family {
             Family::V4 => Vec::new(),
@@ -73,7 +77,7 @@ pub(super) fn discover(family: Family) -> io::Result<Network> {
     Ok(refresh(family, network))
 }
 
-/// Reads what can change without a notification. That includes the expiry of an IPv6 route.
+/// Rereads what can change without a netlink notification. That includes the default route, which can expire in IPv6.
 pub(super) fn refresh(family: Family, known: Network) -> Network {
     Network {
         default_source: source_for(foreign_address(family)).ok(),
@@ -83,22 +87,27 @@ pub(super) fn refresh(family: Family, known: Network) -> Network {
     }
 }
 
-/// The columns are the address, interface index, prefix length, scope and flags.
-fn slaac(line: &str) -> Option<(IpAddr, bool)> {
-    let mut columns = line
-        .split_whitespace()
-        .map(|it| u128::from_str_radix(it, 16).ok());
-    let (address, length, flags) = (columns.next()??, columns.nth(1)??, columns.nth(1)?? as u32);
-    let is_stable = flags & (libc::IFA_F_PERMANENT | libc::IFA_F_TEMPORARY | libc::IFA_F_TENTATIVE) == 0;
-    (length == 64 && is_stable).then(|| {
-        (
-            Ipv6Addr::from_bits(address).into(),
-            flags & libc::IFA_F_DEPRECATED == 0,
-        )
+/// Parses a line of [`IPV6_ADDRESSES`]. Returns `None` unless it is a stable SLAAC address.
+fn slaac(line: &str) -> Option<SlaacAddress> {
+    // The columns are the address, interface index, prefix length, scope and flags, all in hexadecimal.
+    let column = |index| {
+        let text = line.split_whitespace().nth(index)?;
+        u128::from_str_radix(text, 16).ok()
+    };
+    let address = Ipv6Addr::from_bits(column(0)?);
+    let prefix_length = column(2)?;
+    let flags = column(4)? as u32;
+    let excluded_flags = libc::IFA_F_PERMANENT | libc::IFA_F_TEMPORARY | libc::IFA_F_TENTATIVE;
+    if prefix_length != 64 || flags & excluded_flags != 0 {
+        return None;
+    }
+    Some(SlaacAddress {
+        address: address.into(),
+        is_preferred: flags & libc::IFA_F_DEPRECATED == 0,
     })
 }
 
-/// Connecting a UDP socket looks the route up, and sends nothing.
+/// The source address of the route to `destination`. Connecting a UDP socket looks the route up, and sends nothing.
 fn source_for(destination: IpAddr) -> io::Result<IpAddr> {
     let socket = UdpSocket::bind(if destination.is_ipv4() {
         "0.0.0.0:0"
@@ -109,7 +118,8 @@ fn source_for(destination: IpAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// A blackhole route, as Calico has for the addresses of a node's former pods, gives `EINVAL`.
+/// Whether the node has a usable route to `destination`. `EINVAL` comes from a blackhole route, as Calico has for the
+/// addresses of a node's former pods.
 pub(super) fn has_route(destination: IpAddr) -> bool {
     let error = source_for(destination)
         .err()
@@ -121,14 +131,17 @@ fn is_ethernet(flags: InterfaceFlags) -> bool {
     flags.contains(InterfaceFlags::IFF_BROADCAST) && !flags.contains(InterfaceFlags::IFF_NOARP)
 }
 
+/// An entry's IP address with its prefix length, unless it is an IPv6 link-local address.
 fn subnet(entry: &InterfaceAddress) -> Option<IpNet> {
-    match ip(entry.address?)? {
-        IpAddr::V6(address) if address.is_unicast_link_local() => None,
-        address => IpNet::with_netmask(address, ip(entry.netmask?)?).ok(),
+    let address = entry.address.and_then(ip)?;
+    if matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()) {
+        return None;
     }
+    let netmask = entry.netmask.and_then(ip)?;
+    IpNet::with_netmask(address, netmask).ok()
 }
 
 fn ip(address: SockaddrStorage) -> Option<IpAddr> {
     let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
-    v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+    v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
 }

@@ -1,6 +1,8 @@
 //! Encodes path probes and notices, and sends them on a raw socket.
 //!
-//! The fields that rules read have the same offsets in a TCP header and in a UDP header with its payload.
+//! A *probe* imitates a client's packet to test whether it gets through. A *notice* tells a peer that a flow is on
+//! this node. The nftables rules recognize both by their TTL, which encodes a [`Phase`], and read further values from
+//! TCP header fields. A UDP packet has those values at the same offsets, in its payload.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -29,10 +31,11 @@ pub(super) const SENDER_OFFSET: u32 = 8;
 /// The position of the [`ProbeKind`]: TCP's window.
 pub(super) const KIND_OFFSET: u32 = 14;
 
-/// The position of the number of a trial's endpoint: TCP's urgent pointer.
+/// The position of the number that tells the rules which endpoint a probe goes to: TCP's urgent pointer.
 pub(super) const TARGET_OFFSET: u32 = 18;
 
 pub(super) struct Sender {
+    /// The raw IP socket. Opening it fails without the capability NET_RAW.
     raw: io::Result<Socket>,
     /// A packet socket that receives nothing, and the address of the loopback interface.
     loopback: Option<(Socket, LinkAddr)>,
@@ -54,13 +57,16 @@ impl Sender {
         }
     }
 
+    /// Sends a probe. `node` is this node's address, and `target` is the number of the probe's endpoint, if it has one.
     pub(super) fn send(&self, probe: &Probe, node: IpAddr, target: u16) -> Result<(), SendError> {
         if probe.via == node {
+            // No peer is involved, so the probe starts as if one had just returned it.
             return self.inject(&encode(probe, node, Phase::Returned, target), node);
         }
         self.send_via(&encode(probe, node, Phase::Probe, target), probe.via)
     }
 
+    /// Sends a notice about a flow to a peer.
     pub(super) fn notify(&self, Flow { frontend, client }: Flow, peer: IpAddr) -> Result<(), SendError> {
         let packet = Packet {
             source: client,
@@ -75,7 +81,7 @@ impl Sender {
         self.send_via(&packet.encode(), peer)
     }
 
-    /// With a header of our own, the kernel takes the socket address as the next hop.
+    /// Sends a packet through `peer`. The packet has its own IP header, so the socket address is only the next hop.
     fn send_via(&self, packet: &[u8], peer: IpAddr) -> Result<(), SendError> {
         let socket = self.raw.as_ref().map_err(|_| SendError::Forbidden)?;
         match socket.send_to(packet, &SocketAddr::new(peer, 0).into()) {
@@ -85,7 +91,8 @@ impl Sender {
         }
     }
 
-    /// A frame on the loopback interface skips the output hook, and is routed like one from outside.
+    /// Feeds a packet into this node's own network stack. A frame on the loopback interface skips the output hook,
+    /// and is routed like one from outside.
     fn inject(&self, packet: &[u8], node: IpAddr) -> Result<(), SendError> {
         let (socket, address) = self.loopback.as_ref().ok_or(SendError::Forbidden)?;
         let ether_type = if node.is_ipv4() {
@@ -93,6 +100,7 @@ impl Sender {
         } else {
             libc::ETH_P_IPV6
         } as u16;
+        // Both MAC addresses are zero.
         let frame = [&[0; 12], ether_type.to_be_bytes().as_slice(), packet].concat();
         let sent = sendto(socket.as_raw_fd(), &frame, address, MsgFlags::empty());
         sent.map(drop).map_err(|_| SendError::Other)

@@ -1,7 +1,8 @@
-//! Notices an `fq` queueing discipline that drops the packets that this node forwards.
+//! Detects an `fq` queueing discipline that drops the packets that this node forwards.
 //!
-//! `dup` and TEE keep a packet's receive timestamp, which `fq` takes for a departure time beyond its horizon. Packets have
-//! one only while some socket on the host asks for timestamps, so the evidence is the discipline's counter of such drops.
+//! The rules forward with `dup` or TEE, which keep a packet's receive timestamp. `fq` takes that for a departure time
+//! beyond its horizon, and drops the packet. Packets have a timestamp only while some socket on the host asks for
+//! them, so the mere presence of `fq` proves nothing. The evidence is its `horizon_drops` counter.
 
 use std::io;
 
@@ -30,12 +31,14 @@ impl Qdiscs {
         })
     }
 
-    /// Stays true until the discipline is replaced, because timestamps come and go.
+    /// Whether an `fq` has ever dropped such a packet. This stays true until the discipline is replaced, because the
+    /// drops can resume at any time.
     pub(super) const fn is_dropping(&self) -> bool {
         self.is_dropping
     }
 
-    /// Looks at all interfaces, because that of the node may be a bridge, a bond or a VLAN above the one with the queue.
+    /// Reads the counters of all interfaces, because the node's own may be a bridge, bond or VLAN above the one with
+    /// the queue. `may_have_changed` says whether an `fq` may have been added since the last call.
     pub(super) fn check(&mut self, may_have_changed: bool) {
         if !may_have_changed && !self.has_fq {
             return;
@@ -45,12 +48,12 @@ impl Qdiscs {
             .socket
             .request(libc::RTM_GETQDISC, NLM_F_DUMP, &header)
             .unwrap_or_default();
-        let drops = |bytes: &[u8]| has_horizon_drops(bytes.get(header.len()..)?);
+        let drops = |bytes: &[u8]| bytes.get(header.len()..).and_then(has_horizon_drops);
         self.has_fq = qdiscs.iter().any(|bytes| drops(bytes).is_some());
         let found = qdiscs.iter().find(|bytes| drops(bytes) == Some(true));
-        if let Some(Ok(header)) = found
-            .filter(|_| !self.is_dropping)
-            .map(|bytes| TcHeader::parse(bytes))
+        if !self.is_dropping
+            && let Some(bytes) = found
+            && let Ok(header) = TcHeader::parse(bytes)
         {
             let interface = if_indextoname(header.index.cast_unsigned()).unwrap_or_default();
             warn!(
@@ -63,13 +66,18 @@ impl Qdiscs {
     }
 }
 
-/// `None` for another discipline than `fq`.
+/// Whether a discipline's `horizon_drops` counter is above zero. `None` unless it is an `fq` with that counter.
 fn has_horizon_drops(attributes: &[u8]) -> Option<bool> {
     let find = |kind| {
         NlasIterator::new(attributes)
             .map_while(Result::ok)
-            .find(|it| it.kind() == kind)
+            .find(|attribute| attribute.kind() == kind)
     };
-    find(libc::TCA_KIND).filter(|kind| kind.value() == b"fq\0")?;
-    Some(find(libc::TCA_XSTATS)?.value().get(HORIZON_DROPS)? != [0; 8])
+    let kind = find(libc::TCA_KIND)?;
+    if kind.value() != b"fq\0" {
+        return None;
+    }
+    let statistics = find(libc::TCA_XSTATS)?;
+    let counter = statistics.value().get(HORIZON_DROPS)?;
+    Some(counter != [0; 8])
 }

@@ -1,4 +1,7 @@
-//! Installs the marks and routes for the pools' gateways of one IP family. They stay in force across a restart.
+//! Routes the replies from a pool's VIPs through that pool's gateway, for one IP family.
+//!
+//! An nftables table marks the replies, and policy routing sends marked packets to the gateway. Both stay in force
+//! across a restart of the proxy.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,15 +27,14 @@ pub(crate) struct ReplyRouting {
     socket: rtnetlink::Socket,
     /// Whether this process or an earlier one has left anything in the kernel.
     is_installed: bool,
+    /// A message for each gateway that this node cannot use.
     unused: BTreeSet<String>,
 }
 
 impl ReplyRouting {
     pub(crate) fn open(family: Family) -> io::Result<Self> {
-        let (table, socket) = (
-            Table::open(Scope::new(family, Role::Replies))?,
-            rtnetlink::Socket::open()?,
-        );
+        let table = Table::open(Scope::new(family, Role::Replies))?;
+        let socket = rtnetlink::Socket::open()?;
         let routing = Routing::inherit(&socket, family);
         Ok(Self {
             gateways: Gateways::default(),
@@ -58,15 +60,16 @@ impl ReplyRouting {
         self.routing.repair_inherited(&self.socket);
     }
 
-    /// Returns whether [`Self::unused`] changed. Without a host, as while the node lacks its address, the routes stay.
+    /// Installs the routing for the `wanted` gateways, and returns whether [`Self::unused`] changed. Without a `host`,
+    /// as while the node lacks its address, the routes stay as they are.
     pub(crate) fn update(&mut self, now: Duration, host: Option<&Host>, wanted: &[Wanted<'_>]) -> bool {
-        let describe = |problem: &str| wanted.first().map(|it| it.describe(problem));
+        // A problem that affects all gateways is reported for the first one only.
+        let describe = |problem: &str| wanted.first().map(|first| first.describe(problem));
         let mut unused = BTreeSet::new();
         if let Some(host) = host {
-            let exits;
-            (exits, unused) = self.gateways.decide(now, host, wanted, |link, address| {
-                self.socket.resolve(link, address)
-            });
+            let resolve = |link, address| self.socket.resolve(link, address);
+            let (exits, unusable) = self.gateways.decide(now, host, wanted, resolve);
+            unused = unusable;
             if let Err(error) = self.install(host, &exits) {
                 unused.extend(describe(&format!("was rejected by the kernel: {error:#}")));
             }
@@ -79,7 +82,9 @@ impl ReplyRouting {
                 gateway, "Replies follow the node's own routes instead of a pool's gateway"
             );
         }
-        std::mem::replace(&mut self.unused, unused) != self.unused
+        let has_changed = unused != self.unused;
+        self.unused = unused;
+        has_changed
     }
 
     fn install(&mut self, host: &Host, exits: &Exits<'_>) -> Result<()> {
@@ -91,6 +96,7 @@ impl ReplyRouting {
         self.routing
             .apply(&self.socket, &entries)
             .context("policy routing")?;
+        // If another program has changed the table, this makes `apply` reload it.
         self.table.detect_damage();
         self.table.apply(replies::ruleset(host, exits)).map(drop)
     }

@@ -1,4 +1,8 @@
-//! Keeps FerroLB's routes and routing rules equal to a plan. They are those with its protocol number.
+//! Keeps FerroLB's policy routing equal to a planned set of [`Entry`] values.
+//!
+//! The routes and `ip rule` entries send marked replies through a pool's gateway. They carry [`PROTOCOL`], by which
+//! any later process recognizes them. The plan can also ask for *source marks* on an interface: the sysctl
+//! `src_valid_mark`, which makes a strict reverse path filter take the packet's mark into account.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fs, io};
@@ -17,33 +21,40 @@ use crate::rules::plan::replies::Entry;
 
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(251);
 
-/// The rules' priorities, ahead of those of VPNs and of the main table.
+/// The priorities of the routing rules, ahead of those of VPNs and of the main table. A `LOOKUP` rule selects a
+/// gateway's table by the packet's mark, and a `SKIP` rule jumps over the lookups to `END`.
 const SKIP: u32 = 790;
 const LOOKUP: u32 = 791;
 const END: u32 = 792;
 
-/// A rule without effect records that FerroLB turned `src_valid_mark` on, so that any later process can turn it off.
+/// The priority of a no-op rule that records that FerroLB turned `src_valid_mark` on for an interface, so that a later
+/// process can turn it off.
 const SOURCE_MARKS: u32 = 793;
 
+/// A route or a routing rule, in its netlink form.
 enum Message {
     Route(RouteMessage),
     Rule(RuleMessage),
 }
 
+/// Whether an interface has a strict reverse path filter.
 pub(super) fn is_strict(link: &str) -> bool {
     setting(link, "rp_filter").max(setting("all", "rp_filter")) == 1
 }
 
-/// The policy routing of one IP family. Network managers and a link that goes down remove its entries.
+/// The policy routing of one IP family. It needs regular repair, because network managers remove foreign entries,
+/// and a link that goes down loses its routes.
 pub(super) struct Routing {
     family: AddressFamily,
     /// What the previous process left, until this one has a plan.
     inherited: Vec<Message>,
-    /// The interfaces on which FerroLB turned `src_valid_mark` on. The rules that record it can be removed too.
+    /// The interfaces on which FerroLB turned `src_valid_mark` on. They are also kept here, because another program
+    /// may delete the [`SOURCE_MARKS`] rules.
     marked_links: BTreeSet<String>,
 }
 
 impl Routing {
+    /// Adopts the entries that a previous process left in the kernel.
     pub(super) fn inherit(socket: &Socket, family: Family) -> Self {
         let family = address_family(family);
         let mut inherited = list(socket, family).unwrap_or_default();
@@ -54,10 +65,11 @@ impl Routing {
                 Message::Rule(rule) => rule.header.flags = RuleFlags::empty(),
             }
         }
-        // A gateway's route needs the one to its subnet.
-        inherited.sort_by_key(
-            |it| !matches!(it, Message::Route(route) if route.header.destination_prefix_length > 0),
-        );
+        // Subnet routes go first, because the kernel accepts a route via a gateway only if it can reach the gateway.
+        inherited.sort_by_key(|message| match message {
+            Message::Route(route) if route.header.destination_prefix_length > 0 => 0,
+            _ => 1,
+        });
         Self {
             family,
             marked_links: inherited.iter().filter_map(Message::marked_link).collect(),
@@ -69,11 +81,12 @@ impl Routing {
         !self.inherited.is_empty()
     }
 
+    /// Restores the inherited entries that have disappeared.
     pub(super) fn repair_inherited(&self, socket: &Socket) {
         if self.has_inherited()
             && let Ok(present) = list(socket, self.family)
         {
-            let is_missing = |wanted: &&Message| !present.iter().any(|it| it.includes(wanted));
+            let is_missing = |wanted: &&Message| !present.iter().any(|message| message.includes(wanted));
             for message in self.inherited.iter().filter(is_missing) {
                 // A route fails while its link is down, and the next call tries again.
                 let _ = message.add(socket);
@@ -81,7 +94,7 @@ impl Routing {
         }
     }
 
-    /// Adds what is missing, and deletes the rest.
+    /// Adds the missing `entries`, and deletes all others of FerroLB.
     pub(super) fn apply(&mut self, socket: &Socket, entries: &BTreeSet<Entry>) -> io::Result<()> {
         self.inherited.clear();
         for link in self.marked_links.clone() {
@@ -98,22 +111,23 @@ impl Routing {
                 .map(|entry| (entry, Message::new(self.family, entry))),
         );
         for present in list(socket, self.family)? {
-            if missing
+            let matches = missing
                 .extract_if(.., |_, wanted| present.includes(wanted))
-                .count()
-                == 0
-            {
+                .count();
+            if matches == 0 {
                 present.delete(socket)?;
             }
         }
         for entry in entries {
             let needs_marks = match entry {
                 Entry::SourceMarks(link) if !has_source_marks(link) => Some(link),
-                // Another program turned it on.
+                // Another program turned `src_valid_mark` on, so FerroLB must not record it as its own.
                 Entry::SourceMarks(link) if !self.marked_links.contains(link) => continue,
                 _ => None,
             };
-            missing.get(entry).map_or(Ok(()), |message| message.add(socket))?;
+            if let Some(message) = missing.get(entry) {
+                message.add(socket)?;
+            }
             if let Some(link) = needs_marks {
                 socket.set_source_marks(link, true)?;
                 self.marked_links.insert(link.clone());
@@ -123,22 +137,23 @@ impl Routing {
     }
 }
 
-/// The routes come first, because a rule is harmless without them.
+/// Lists FerroLB's entries in the kernel. The routes come first, because a rule is harmless without them.
 fn list(socket: &Socket, family: AddressFamily) -> io::Result<Vec<Message>> {
-    let (mut route, mut rule) = (RouteMessage::default(), RuleMessage::default());
-    (
-        route.header.address_family,
-        route.header.protocol,
-        rule.header.family,
-    ) = (family, PROTOCOL, family);
+    let mut route = RouteMessage::default();
+    route.header.address_family = family;
+    route.header.protocol = PROTOCOL;
     let routes = socket.request(libc::RTM_GETROUTE, NLM_F_DUMP, &encode(&route))?;
     let routes = routes.iter().flat_map(|bytes| RouteMessage::parse(bytes));
     // Without IPv6, the kernel lists the other families instead.
-    let routes = routes.filter(|it| (it.header.address_family, it.header.protocol) == (family, PROTOCOL));
+    let routes =
+        routes.filter(|route| route.header.address_family == family && route.header.protocol == PROTOCOL);
+
+    let mut rule = RuleMessage::default();
+    rule.header.family = family;
     let rules = socket.request(libc::RTM_GETRULE, NLM_F_DUMP, &encode(&rule))?;
     let rules = rules.iter().flat_map(|bytes| RuleMessage::parse(bytes));
-    let rules = rules.filter(|it| {
-        it.header.family == family && it.attributes.contains(&RuleAttribute::Protocol(PROTOCOL))
+    let rules = rules.filter(|rule| {
+        rule.header.family == family && rule.attributes.contains(&RuleAttribute::Protocol(PROTOCOL))
     });
     Ok(routes
         .map(Message::Route)
@@ -150,30 +165,35 @@ impl Message {
     fn new(family: AddressFamily, entry: &Entry) -> Self {
         use RuleAttribute::{FwMark, FwMask, Goto, Iifname, Priority, Protocol, Table};
 
-        let route = |(table, link), subnet: Option<IpNet>, target| {
+        let route = |table, link, subnet: Option<IpNet>, target| {
             let mut route = RouteMessage::default();
             let header = &mut route.header;
-            (header.address_family, header.protocol, header.kind) = (family, PROTOCOL, RouteType::Unicast);
+            header.address_family = family;
+            header.protocol = PROTOCOL;
+            header.kind = RouteType::Unicast;
             if let Some(subnet) = subnet {
-                (header.destination_prefix_length, header.scope) = (subnet.prefix_len(), RouteScope::Link);
+                header.destination_prefix_length = subnet.prefix_len();
+                header.scope = RouteScope::Link;
             }
             route.attributes = vec![RouteAttribute::Table(table), RouteAttribute::Oif(link), target];
             Self::Route(route)
         };
         let rule = |priority, action, attributes: &[RuleAttribute]| {
             let mut rule = RuleMessage::default();
-            (rule.header.family, rule.header.action) = (family, action);
+            rule.header.family = family;
+            rule.header.action = action;
             rule.attributes = [&[Priority(priority), Protocol(PROTOCOL)], attributes].concat();
             Self::Rule(rule)
         };
         match entry.clone() {
             Entry::OnLink { table, link, subnet } => route(
-                (table, link),
+                table,
+                link,
                 Some(subnet),
                 RouteAttribute::Destination(subnet.addr().into()),
             ),
             Entry::Default { table, link, gateway } => {
-                route((table, link), None, RouteAttribute::Gateway(gateway.into()))
+                route(table, link, None, RouteAttribute::Gateway(gateway.into()))
             }
             Entry::End => rule(END, RuleAction::Nop, &[]),
             Entry::Skip { link, mark, mask } => rule(
@@ -190,16 +210,20 @@ impl Message {
         }
     }
 
-    /// The kernel adds attributes with their defaults.
+    /// Whether this entry from the kernel matches `wanted`. It may have further attributes, which the kernel adds.
     fn includes(&self, wanted: &Self) -> bool {
         match (self, wanted) {
             (Self::Route(own), Self::Route(wanted)) => {
                 own.header.destination_prefix_length == wanted.header.destination_prefix_length
-                    && wanted.attributes.iter().all(|it| own.attributes.contains(it))
+                    && wanted
+                        .attributes
+                        .iter()
+                        .all(|attribute| own.attributes.contains(attribute))
             }
-            (Self::Rule(own), Self::Rule(wanted)) => {
-                wanted.attributes.iter().all(|it| own.attributes.contains(it))
-            }
+            (Self::Rule(own), Self::Rule(wanted)) => wanted
+                .attributes
+                .iter()
+                .all(|attribute| own.attributes.contains(attribute)),
             _ => false,
         }
     }
@@ -237,7 +261,7 @@ fn has_source_marks(link: &str) -> bool {
     setting(link, "src_valid_mark") != 0
 }
 
-/// 0 for an interface that is gone.
+/// Reads an interface's IPv4 sysctl. Returns 0 if the interface is gone.
 fn setting(link: &str, name: &str) -> u32 {
     let text = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{link}/{name}"));
     text.ok()

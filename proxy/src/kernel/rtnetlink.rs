@@ -31,13 +31,15 @@ impl Socket {
         Ok(Self(socket))
     }
 
-    /// Returns the payloads of the replies.
+    /// Sends a request, and returns the payloads of the replies.
     pub(super) fn request(&self, kind: u16, flags: u16, payload: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         let mut header = NetlinkHeader::default();
-        (header.message_type, header.flags) = (kind, NLM_F_REQUEST | flags);
+        header.message_type = kind;
+        header.flags = NLM_F_REQUEST | flags;
         header.length = (header.buffer_len() + payload.len()) as u32;
         self.0.send(&[&encode(&header), payload].concat(), 0)?;
-        let (mut replies, mut datagram) = (Vec::new(), Vec::with_capacity(RECEIVE_BYTES));
+        let mut replies = Vec::new();
+        let mut datagram = Vec::with_capacity(RECEIVE_BYTES);
         loop {
             datagram.clear();
             match self.0.recv(&mut datagram, 0) {
@@ -60,7 +62,8 @@ impl Socket {
         }
     }
 
-    /// Whether the kernel has a neighbor's MAC address. Makes it resolve or confirm the address, as a packet would.
+    /// Returns whether the kernel has a neighbor's MAC address. If the entry is missing or stale, this also triggers
+    /// ARP or NDP, as a packet to the neighbor would.
     pub(super) fn resolve(&self, link: u32, address: IpAddr) -> bool {
         use NeighbourState::{Failed, Incomplete, Stale};
 
@@ -75,7 +78,8 @@ impl Socket {
         is_resolved
     }
 
-    /// Whether packets wait for a neighbor's MAC address. A failed entry proves less, because it outlasts its route.
+    /// Whether packets are waiting for a neighbor's MAC address. The state FAILED does not count, because such an
+    /// entry remains after the route has changed.
     pub(super) fn is_resolving(&self, link: u32, address: IpAddr) -> bool {
         self.neighbor_state(&neighbor(link, address)) == NeighbourState::Incomplete
     }
@@ -90,16 +94,17 @@ impl Socket {
         header.map_or(NeighbourState::Failed, |header| header.state)
     }
 
-    /// Sets `src_valid_mark`. A container's `/proc/sys` is read-only, and the library cannot encode a zero.
+    /// Sets an interface's sysctl `src_valid_mark` by netlink, because a container's `/proc/sys` is read-only.
+    /// The attributes are encoded here, because `netlink_packet_route` cannot encode the value zero.
     pub(super) fn set_source_marks(&self, link: &str, is_on: bool) -> io::Result<()> {
-        let attribute = |value: Vec<u8>, kind: u16| encode(&DefaultNla::new(kind, value));
-        let value = attribute(u32::from(is_on).to_ne_bytes().into(), IPV4_DEVCONF_SRC_VMARK);
-        let nests =
-            [IFLA_INET_CONF, libc::AF_INET as u16, libc::IFLA_AF_SPEC].map(|kind| kind | NLA_F_NESTED);
+        let attribute = |kind: u16, value: Vec<u8>| encode(&DefaultNla::new(kind, value));
+        let setting = attribute(IPV4_DEVCONF_SRC_VMARK, u32::from(is_on).to_ne_bytes().into());
+        let settings = attribute(IFLA_INET_CONF | NLA_F_NESTED, setting);
+        let ipv4 = attribute(libc::AF_INET as u16 | NLA_F_NESTED, settings);
         let parts = [
             encode(&LinkHeader::default()),
-            attribute(format!("{link}\0").into(), libc::IFLA_IFNAME),
-            nests.into_iter().fold(value, attribute),
+            attribute(libc::IFLA_IFNAME, format!("{link}\0").into()),
+            attribute(libc::IFLA_AF_SPEC | NLA_F_NESTED, ipv4),
         ];
         self.request(libc::RTM_SETLINK, 0, &parts.concat()).map(drop)
     }

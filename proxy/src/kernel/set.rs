@@ -1,4 +1,10 @@
-//! Encodes set declarations and elements, and decodes the elements that rules add.
+//! The binary layout of the nftables sets: encodes declarations and elements, and decodes the elements that rules add.
+//!
+//! [`Set`] says what each set is for. A key concatenates packet fields, each padded to four bytes. A *frontend* is a
+//! VIP, a protocol and a port. Two parts of a key do not come from the packet's headers:
+//!
+//! - `Field::Number` is one of `count` numbers from `first`, chosen at random. With a count of 1, it is a constant.
+//! - `Operand::Priority` is the packet's priority, which the rules use as a variable for the ID of a selected node.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -13,7 +19,7 @@ use crate::rules::{Action, Key, Set, Value};
 use crate::steering::ids::node_id;
 use crate::steering::{Flow, Frontend, Protocol, Subject};
 
-/// The key of the client that a packet replies to.
+/// The fields of a reply that form its client's key in [`Set::Served`].
 pub(super) const SERVED_FIELDS: [Field; 4] = [
     Field::Destination,
     Field::Source,
@@ -21,7 +27,7 @@ pub(super) const SERVED_FIELDS: [Field; 4] = [
     Field::SourcePort,
 ];
 
-/// The key of the flow that a packet replies to.
+/// The fields of a reply that form its flow's key, in which the client comes first.
 pub(super) const REPLY_FIELDS: [Field; 5] = [
     Field::Destination,
     Field::DestinationPort,
@@ -30,16 +36,24 @@ pub(super) const REPLY_FIELDS: [Field; 5] = [
     Field::SourcePort,
 ];
 
-/// A probe's ID is its source port, and so the destination port of a reply.
+/// The key in [`Set::Results`]: a probe's ID and a checkpoint. The ID is the probe's source port, and so the
+/// destination port of its reply.
 pub(super) const fn result_fields(checkpoint: Checkpoint) -> [Field; 2] {
     let id = match checkpoint {
         Checkpoint::Replied | Checkpoint::Answered | Checkpoint::Refused => Field::DestinationPort,
         Checkpoint::Returned | Checkpoint::AckReturned | Checkpoint::Delivered => Field::SourcePort,
     };
-    let first = checkpoint as u32;
-    [id, Field::Number { first, count: 1 }]
+    [id, constant(checkpoint as u32)]
 }
 
+const fn constant(value: u32) -> Field {
+    Field::Number {
+        first: value,
+        count: 1,
+    }
+}
+
+/// The key in [`Set::Endpoints`]: the packet's frontend, and a random one of its `count` local endpoints.
 pub(super) const fn slot_fields(count: u32) -> [Field; 4] {
     [
         Field::Destination,
@@ -49,10 +63,12 @@ pub(super) const fn slot_fields(count: u32) -> [Field; 4] {
     ]
 }
 
-pub(super) const fn binding_fields(id: u32) -> [Field; 2] {
-    [Field::Source, Field::Number { first: id, count: 1 }]
+/// The key in [`Set::Bindings`]: a client with session affinity, and the ID of its pod.
+pub(super) const fn binding_fields(pod: u32) -> [Field; 2] {
+    [Field::Source, constant(pod)]
 }
 
+/// The key in [`Set::Clients`]: two 32-bit hashes of the client's address, with seeds derived from the Service's ID.
 pub(super) const fn client_key(service: u32) -> [Operand; 2] {
     [
         digest(&[Field::Source], service),
@@ -69,16 +85,18 @@ const fn digest(fields: &'static [Field], seed: u32) -> Operand {
     }
 }
 
+/// The key of a node in [`Set::Heartbeats`].
 pub(super) fn heartbeat_fields(node: IpAddr) -> [Field; 1] {
-    let first = node_id(node);
-    [Field::Number { first, count: 1 }]
+    [constant(node_id(node))]
 }
 
+/// The key of a full set in [`Set::Overflows`]: its position in [`Set::BOUNDED`].
 pub(super) fn overflow_fields(set: Set) -> [Field; 1] {
-    let first = Set::BOUNDED.iter().take_while(|other| **other != set).count() as u32;
-    [Field::Number { first, count: 1 }]
+    let position = Set::BOUNDED.iter().take_while(|other| **other != set).count();
+    [constant(position as u32)]
 }
 
+/// The parts of a set's key. Where a key depends on an argument, the value here is a placeholder that gives the type.
 pub(super) fn key(set: Set) -> Vec<Operand> {
     const FRONTEND: &[Field] = &[Field::Destination, Field::Protocol, Field::DestinationPort];
     match set {
@@ -101,7 +119,7 @@ pub(super) fn key(set: Set) -> Vec<Operand> {
         | Set::Audiences
         | Set::Pickers => Operand::all(FRONTEND),
         Set::Holders | Set::Bindable => [Operand::all(FRONTEND), vec![Operand::Priority]].concat(),
-        Set::Heartbeats | Set::Overflows => Operand::all(&[Field::Number { first: 0, count: 1 }]),
+        Set::Heartbeats | Set::Overflows => Operand::all(&[constant(0)]),
         Set::Endpoints => Operand::all(&slot_fields(1)),
         Set::Bindings => Operand::all(&binding_fields(0)),
         Set::Clients => client_key(0).into(),
@@ -125,10 +143,12 @@ pub(super) fn key(set: Set) -> Vec<Operand> {
     }
 }
 
+/// The attributes that create a set or map.
 pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
     let value = match set {
         Set::Endpoints => Operand::all(&[Field::Destination, Field::DestinationPort]),
-        _ => Vec::from_iter(set.has_nodes().then_some(Operand::Priority)),
+        _ if set.has_nodes() => vec![Operand::Priority],
+        _ => Vec::new(),
     };
     let has_actions = matches!(
         set,
@@ -144,19 +164,20 @@ pub(super) fn declaration(family: Family, set: Set) -> Vec<SetAttribute> {
     );
     let mut flags = SetFlags::empty();
     flags.set(SetFlags::Map, has_actions || !value.is_empty());
+    // The proxy fills a planned set. The rules fill the others, with elements that expire.
     flags.set(SetFlags::Timeout, set.timeout().is_some() || !set.is_planned());
     flags.set(SetFlags::Eval, !set.is_planned());
     let mut attributes = set_types::declaration_with_value(family, set.to_string(), &key(set), &value);
     attributes.push(SetAttribute::Flags(flags));
-    attributes.extend(has_actions.then_some(SetAttribute::DataType(libc::NFT_DATA_VERDICT)));
-    attributes.extend(
-        set.capacity()
-            .map(|most| SetAttribute::Description(vec![SetDescription::Size(most)])),
-    );
-    attributes.extend(
-        set.timeout()
-            .map(|timeout| SetAttribute::Timeout(timeout.as_millis() as u64)),
-    );
+    if has_actions {
+        attributes.push(SetAttribute::DataType(libc::NFT_DATA_VERDICT));
+    }
+    if let Some(capacity) = set.capacity() {
+        attributes.push(SetAttribute::Description(vec![SetDescription::Size(capacity)]));
+    }
+    if let Some(timeout) = set.timeout() {
+        attributes.push(SetAttribute::Timeout(timeout.as_millis() as u64));
+    }
     attributes
 }
 
@@ -184,9 +205,11 @@ pub(super) fn element(key: &Key, value: &Value) -> Vec<SetElementAttribute> {
         .collect()
 }
 
-/// Decodes a key of [`Set::Bindings`].
+/// Decodes a key of [`Set::Bindings`] into the client's address and the pod's ID.
 pub(super) fn binding(family: Family, key: &[u8]) -> Option<(IpAddr, u32)> {
-    Some((family.address(key)?, u32::from_ne_bytes(*key.last_chunk()?)))
+    let client = family.address(key)?;
+    let pod = u32::from_ne_bytes(*key.last_chunk()?);
+    Some((client, pod))
 }
 
 /// Decodes a key of a set of flows.
@@ -219,21 +242,21 @@ fn parse_frontend(family: Family, bytes: &[u8]) -> Option<Frontend> {
     })
 }
 
-/// Decodes a key of [`Set::Results`].
+/// Decodes a key of [`Set::Results`] into the probe's ID and the checkpoint.
 pub(super) fn result(key: &[u8]) -> Option<(u16, Checkpoint)> {
     let number = u32::from_ne_bytes(*key.last_chunk()?);
-    Some((
-        port(key)?,
-        Checkpoint::ALL
-            .into_iter()
-            .find(|known| *known as u32 == number)?,
-    ))
+    let checkpoint = Checkpoint::ALL
+        .into_iter()
+        .find(|known| *known as u32 == number)?;
+    let id = port(key)?;
+    Some((id, checkpoint))
 }
 
 fn port(bytes: &[u8]) -> Option<u16> {
     bytes.first_chunk().copied().map(u16::from_be_bytes)
 }
 
+/// Encodes an action as an nftables verdict.
 pub(super) fn action(action: Action) -> DataAttribute {
     let (code, chain) = match action {
         Action::Accept => (nftables::Verdict::Other(libc::NF_ACCEPT as u32), None),

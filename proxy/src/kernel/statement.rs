@@ -1,4 +1,11 @@
-//! Compiles statements to nftables expressions.
+//! Compiles the datapath's rules to nftables expressions. [`Statement`] documents what each statement means.
+//!
+//! A [`Program`] builds one rule for the kernel's register machine: `load` and `constant` fill registers, and the next
+//! call, such as `compare`, `lookup` or `store`, uses them. A failed comparison ends the rule. For example,
+//! `Statement::FromVip` loads the source address and looks it up, which `nft` prints as `ip saddr @vips`.
+//!
+//! nftables has no variables, so the rules keep the ID of the *selected node* in the packet's priority. Expressions
+//! that the netlink library lacks are built from numbered attributes, which a comment names as in `nf_tables.h`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Range, RangeInclusive};
@@ -31,19 +38,20 @@ const PROBE_TARGET: Field = Field::transport(TARGET_OFFSET, 2);
 const DONT_FRAGMENT: u16 = 0x4000;
 const UDP_CHECKSUM_OFFSET: u32 = 6;
 
-/// The same in every network namespace.
+/// The index of the loopback interface, which is the same in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
 
-/// `TC_PRIO_INTERACTIVE`, which the probes have too.
+/// The packet priority `TC_PRIO_INTERACTIVE`, which the liveness probes have too.
 const CONTROL_PRIORITY: u32 = 6;
 
+/// Conntrack's status bits `IPS_CONFIRMED` and `IPS_DST_NAT`.
 const STATUS_CONFIRMED: u32 = 1 << 3;
 const STATUS_DNAT: u32 = 1 << 5;
 
-/// Must be the same on all nodes.
+/// The seed of the hash that assigns flows to nodes. It must be the same on all nodes.
 const HASH_SEED: u32 = 0xfe22_01b0;
 
-/// Maps common ports to unlikely ones.
+/// The XOR mask that scrambles a destination port and restores it. It maps common ports to unlikely ones.
 const PORT_TOGGLE: u16 = 0xf5a3;
 
 const SAMPLES_PER_SECOND: u64 = 200;
@@ -53,7 +61,6 @@ pub(super) fn compile(family: Family, forwarding: Forwarding, rule: &Rule) -> Ru
     rule.iter().fold(Program::new(family), step).finish()
 }
 
-#[expect(clippy::too_many_lines, reason = "one line per statement")]
 fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Program {
     let discard = || set::action(Action::Drop);
     match *statement {
@@ -165,7 +172,7 @@ fn tcp(rule: Program, flags: TcpFlags) -> Program {
     }
 }
 
-/// The speaker's segments have the window 1, and the resets of its kernel have 0.
+/// Matches a speaker's address check. The speaker's segments have the window 1, and its kernel's resets have 0.
 fn address_check(rule: Program) -> Program {
     tcp(rule, TcpFlags::SynOrReset)
         .load(&[TCP_WINDOW])
@@ -185,14 +192,17 @@ fn out_of_window(rule: Program) -> Program {
         .compare(Equal, &[0])
 }
 
+/// Matches a path probe whose kind is in `first..=last`.
 fn path_probe(rule: Program, first: u16, last: u16) -> Program {
     rule.within(PROBE_KIND, &first.to_be_bytes(), &last.to_be_bytes())
 }
 
+/// Matches the SYN-ACK or reset that acknowledges a probe's fixed sequence number.
 fn probe_reply(rule: Program) -> Program {
     tcp(rule, TcpFlags::SynOrReset).equals(Field::TCP_ACKNOWLEDGMENT, &(SEQUENCE + 1).to_be_bytes())
 }
 
+/// Matches at most [`SAMPLES_PER_SECOND`] packets per second.
 fn sample(rule: Program) -> Program {
     // NFTA_LIMIT_RATE, _UNIT
     let attributes = [(1, SAMPLES_PER_SECOND), (2, 1)];
@@ -208,6 +218,7 @@ fn toggle_port(rule: Program) -> Program {
         .store(Field::DestinationPort, Vec::new())
 }
 
+/// Matches a packet in the reply direction of a connection with this mark.
 fn replies_to(rule: Program, mark: u32) -> Program {
     rule.load_operands(&[Operand::ConntrackMark])
         .bitwise(&MARK_MASK.to_ne_bytes(), &[0; 4])
@@ -240,6 +251,7 @@ fn set_mark(rule: Program, mark: u32, mask: u32) -> Program {
         .then(Expressions::Meta(store))
 }
 
+/// Clears Don't Fragment in an IPv4 datagram for a VIP, if its TTL shows that a peer has forwarded it.
 fn allow_fragments(rule: Program) -> Program {
     let ttls = Phase::FORWARDED;
     rule.equals(Field::EtherType, &(libc::ETH_P_IP as u16).to_be_bytes())
@@ -251,6 +263,7 @@ fn allow_fragments(rule: Program) -> Program {
         .store(Field::Fragmentation, checksum(IPV4_CHECKSUM_OFFSET))
 }
 
+/// Matches Destination Unreachable and, for IPv6, Packet Too Big.
 fn icmp_error(rule: Program) -> Program {
     match rule.family() {
         Family::V4 => rule
@@ -262,6 +275,8 @@ fn icmp_error(rule: Program) -> Program {
     }
 }
 
+/// Matches a liveness probe or heartbeat to `address` whose payload byte is in `first..=last`. The TTL 255 proves that
+/// no router has forwarded it.
 fn probe(rule: Program, address: SocketAddr, first: u8, last: u8) -> Program {
     rule.equals(Field::Ttl, &[u8::MAX])
         .equals(Field::Destination, &octets(address.ip()))
@@ -274,6 +289,7 @@ fn heartbeat_key(rule: Program, node: IpAddr) -> Program {
     rule.load(&set::heartbeat_fields(node))
 }
 
+/// Turns a UDP datagram to `address` into its reply, by swapping its addresses and ports.
 fn reflect(rule: Program, address: SocketAddr) -> Program {
     rule.load(&[Field::Source])
         .store_address(Field::Destination)
@@ -303,15 +319,17 @@ fn ttl_outside(rule: Program, range: &RangeInclusive<u8>) -> Program {
     rule.then(expression("range", attributes))
 }
 
+/// Matches if the flow's hash, modulo `parts`, is in `range`.
 fn share(rule: Program, hash: FlowHash, range: &Range<u32>, parts: u32) -> Program {
     if *range == (0..parts) {
         return rule;
     }
-    let fields: &[Field] = match hash.includes_port {
-        true => &[Field::Source, Field::SourcePort],
-        false => &[Field::Source],
+    let fields: &[Field] = if hash.includes_port {
+        &[Field::Source, Field::SourcePort]
+    } else {
+        &[Field::Source]
     };
-    let (first, seed) = (register(0).into(), HASH_SEED + u32::from(hash.seed));
+    let seed = HASH_SEED + u32::from(hash.seed);
     let rule = rule.load_operands(&[Operand::Hash {
         fields,
         seed,
@@ -320,10 +338,12 @@ fn share(rule: Program, hash: FlowHash, range: &Range<u32>, parts: u32) -> Progr
     if range.len() == 1 {
         return rule.compare(Equal, &range.start.to_ne_bytes());
     }
+    // The kernel compares bytewise, so a range needs the hash in network byte order.
+    let hash_register = register(0).into();
     // NFTA_BYTEORDER_SREG, _DREG, _OP, _LEN, _SIZE
     let attributes = [
-        (1, first),
-        (2, first),
+        (1, hash_register),
+        (2, hash_register),
         (3, libc::NFT_BYTEORDER_HTON as u32),
         (4, 4),
         (5, 4),
@@ -341,7 +361,8 @@ fn select(rule: Program) -> Program {
     ]))
 }
 
-/// Only a packet from an Ethernet interface has a MAC address.
+/// Ends the rule if the packet cannot have a key in `set`. The key of [`Set::Senders`] is a MAC address, which only a
+/// packet from an Ethernet interface has.
 fn require_key(rule: Program, set: Set) -> Program {
     if set != Set::Senders {
         return rule;
@@ -352,18 +373,22 @@ fn require_key(rule: Program, set: Set) -> Program {
         .compare(Equal, &libc::ARPHRD_ETHER.to_ne_bytes())
 }
 
+/// Updates or deletes the entry that maps the packet's client to the selected node, for the Service with this `id`.
 fn client(rule: Program, id: u32, operation: u32, timeout: Option<Duration>) -> Program {
     let key = set::client_key(id);
     rule.change_map(Set::Clients, (&key, Operand::Priority), operation, timeout)
 }
 
+/// Binds the packet's client to the pod with this `id`, for session affinity.
 fn binding(rule: Program, id: u32, timeout: Duration) -> Program {
     rule.load(&set::binding_fields(id))
         .change(Set::Bindings, UPDATE, Some(timeout))
 }
 
+/// Adds, updates or deletes the packet's key in a set. In a map of nodes, the value is the selected node.
 fn keyed(rule: Program, set: Set, operation: u32, timeout: Option<Duration>) -> Program {
-    let (rule, key) = (require_key(rule, set), set::key(set));
+    let rule = require_key(rule, set);
+    let key = set::key(set);
     if set.has_nodes() {
         rule.change_map(set, (&key, Operand::Priority), operation, timeout)
     } else {

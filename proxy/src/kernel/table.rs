@@ -1,19 +1,25 @@
-//! One of FerroLB's nftables tables.
+//! One of FerroLB's nftables tables: installs rulesets, reads sets, and detects *damage* by other programs.
+//!
+//! The steering rules work only while their *permits* last. These are expiring set elements, one per interface, that
+//! the proxy keeps renewing.
+//!
+//! Detecting damage takes an *audit*, which reads the whole table. The kernel counts all nftables transactions in a
+//! *generation* number, so the audit is skipped while only the proxy's own renewals have advanced that number.
 
 #[cfg(test)]
 mod tests;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::io;
 use std::time::Duration;
-use std::{io, mem};
 
 use anyhow::{Result, anyhow};
 use ferrolb_runtime::netfilter::{Failure, Socket};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use tracing::warn;
 
-use super::audit::Audit;
+use super::audit::{Audit, Outcome};
 use super::command::Scope;
 use crate::rules::diff::{self, Command};
 use crate::rules::{Elements, Key, Role, Ruleset, Set, Value};
@@ -23,19 +29,19 @@ use crate::steering::Permit;
 const RETIRED_SETS: [&str; 2] = ["buckets", "entries"];
 
 thread_local! {
-    /// The transactions that only renewed permits, and so call for no audit. All tables in a thread's network
-    /// namespace share one generation.
+    /// The number of transactions that only renewed permits. The tables share this count, because they share the
+    /// generation of their thread's network namespace.
     static RENEWALS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Dropping it leaves the rules in force until their permits expire.
+/// A handle to a table. Dropping it leaves the rules in force until their permits expire.
 pub(super) struct Table {
     pub(super) scope: Scope,
     socket: Socket,
-    /// `None` if the kernel's state is unknown.
+    /// The installed ruleset, or `None` if the kernel's state is unknown.
     applied: Option<Ruleset>,
-    /// The generation of the kernel's rules at the last check. Every change to any table increases it, except a renewal.
-    checked: Option<u32>,
+    /// The generation at the last audit, minus [`RENEWALS`].
+    audited_generation: Option<u32>,
 }
 
 impl Table {
@@ -49,7 +55,7 @@ impl Table {
             },
             scope,
             applied: None,
-            checked: None,
+            audited_generation: None,
         })
     }
 
@@ -61,10 +67,12 @@ impl Table {
                 self.applied = Some(old);
                 return Ok(false);
             }
-            Some(old) => self.commit(&diff::update(&old, &new)).or_else(|error| {
-                warn!(event = "update_rejected", %error, "Incremental update failed; reloading the table");
-                self.reload(&new)
-            })?,
+            Some(old) => {
+                if let Err(error) = self.commit(&diff::update(&old, &new)) {
+                    warn!(event = "update_rejected", %error, "Incremental update failed; reloading the table");
+                    self.reload(&new)?;
+                }
+            }
             None => self.reload(&new)?,
         }
         self.applied = Some(new);
@@ -76,16 +84,23 @@ impl Table {
         let Some(applied) = &self.applied else {
             return Ok(());
         };
-        let next = self.socket.generation().map(|it| it.wrapping_add(1));
-        self.commit(&diff::renew(applied))
-            .inspect_err(|_| self.abandon())?;
+        let next = self
+            .socket
+            .generation()
+            .map(|generation| generation.wrapping_add(1));
+        if let Err(error) = self.commit(&diff::renew(applied)) {
+            self.abandon();
+            return Err(error);
+        }
+        // Count the renewal only if it advanced the generation by exactly one.
         if self.socket.generation() == next {
             RENEWALS.set(RENEWALS.get().wrapping_add(1));
         }
         Ok(())
     }
 
-    /// Grants a permit on the interfaces for which another process's longest permit is still in force.
+    /// Renews a permit of the previous process's rules. It covers the interfaces that still have
+    /// [`Permit::Established`], which lasts longest.
     pub(super) fn renew_inherited(&self, permit: Permit) -> Result<()> {
         let set = Set::Permit(permit);
         let indexes = self
@@ -113,24 +128,21 @@ impl Table {
         !self.chains().is_empty()
     }
 
-    /// The number of rules and planned elements.
+    /// The number of rules and set elements that the proxy has installed.
     pub(super) fn size(&self) -> u32 {
-        self.applied.as_ref().map_or(0, |applied| {
-            let elements = applied.sets.values().map(Elements::len);
-            applied
-                .chains
-                .values()
-                .map(Vec::len)
-                .chain(elements)
-                .sum::<usize>() as u32
-        })
+        let Some(applied) = &self.applied else {
+            return 0;
+        };
+        let rules: usize = applied.chains.values().map(Vec::len).sum();
+        let elements: usize = applied.sets.values().map(Elements::len).sum();
+        (rules + elements) as u32
     }
 
     pub(super) fn flush(&self, set: Set) -> Result<()> {
         self.commit(&[Command::FlushSet(set)])
     }
 
-    /// The keys in a set. One that is missing has none.
+    /// The keys in a set. Empty if the set does not exist.
     pub(super) fn keys(&self, set: Set) -> Vec<Vec<u8>> {
         self.keys_expiring(set, Duration::MAX)
     }
@@ -142,6 +154,7 @@ impl Table {
 
     pub(super) fn delete(&mut self) -> Result<()> {
         self.applied = None;
+        // Adding the table first makes the deletion succeed even if it does not exist.
         self.commit(&[Command::AddTable, Command::DeleteTable])
     }
 
@@ -151,19 +164,25 @@ impl Table {
         self.detect_damage_until(|| false)
     }
 
-    /// The same, but returns false once `should_stop` is true. The next call then starts over.
+    /// Like [`Self::detect_damage`], but returns false once `should_stop` is true. The next call then starts over.
     pub(super) fn detect_damage_until(&mut self, should_stop: impl Fn() -> bool) -> bool {
         let Some(applied) = &self.applied else {
             return false;
         };
-        let generation = self.socket.generation().map(|it| it.wrapping_sub(RENEWALS.get()));
-        if generation.is_some() && mem::replace(&mut self.checked, generation) == generation {
-            return false;
+        let generation = self
+            .socket
+            .generation()
+            .map(|generation| generation.wrapping_sub(RENEWALS.get()));
+        if generation.is_some() {
+            if generation == self.audited_generation {
+                return false;
+            }
+            self.audited_generation = generation;
         }
-        match self.audit().matches(applied, should_stop) {
-            Ok(Some(true)) => {}
-            Ok(None) => self.checked = None,
-            Ok(Some(false)) | Err(_) => self.applied = None,
+        match self.audit().compare(applied, should_stop) {
+            Ok(Outcome::Intact) => {}
+            Ok(Outcome::Interrupted) => self.audited_generation = None,
+            Ok(Outcome::Damaged) | Err(_) => self.applied = None,
         }
         self.applied.is_none()
     }
@@ -175,6 +194,7 @@ impl Table {
         }
     }
 
+    /// Replaces all rules, and keeps the set elements that traffic has added. If that fails, recreates the table.
     fn reload(&self, new: &Ruleset) -> Result<()> {
         self.commit(&diff::reload(self.scope.role, self.chains(), new))
             .or_else(|_| self.commit(&diff::recreate(self.scope.role, new)))?;
@@ -185,7 +205,8 @@ impl Table {
         Ok(())
     }
 
-    /// A failed dump at worst leaves empty chains behind, and the batch that follows reports the cause.
+    /// The names of the table's chains, or none if the dump fails. A reload then at worst leaves empty chains behind,
+    /// and its own error reports the cause.
     fn chains(&self) -> BTreeSet<String> {
         self.audit().chains().unwrap_or_default().into_keys().collect()
     }

@@ -1,16 +1,26 @@
-//! Numbers the endpoints of recent trials, so that a probe can name its endpoint to the rules.
+//! Numbers the local endpoints that the proxy has lately probed.
+//!
+//! A probe that imitates a client is addressed to a VIP, but must reach one particular pod. It therefore carries the
+//! number of that endpoint, and a rule for each number does the DNAT. Unused numbers expire, along with their rules.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
-/// For how many permit renewals an endpoint's rules outlast its last trial. A pod repeats its SYN-ACK for a minute.
-const RENEWALS: u32 = 8;
+/// For how many calls of [`Targets::age`] an endpoint keeps its number after its last probe. They must span the
+/// minute for which a pod repeats its SYN-ACK.
+const LIFETIME: u32 = 8;
 
 pub(super) struct Targets {
-    /// Each endpoint's number and remaining renewals.
-    known: BTreeMap<SocketAddr, (u16, u32)>,
+    known: BTreeMap<SocketAddr, Target>,
+    /// The number that was assigned last.
     last: u16,
+}
+
+struct Target {
+    number: u16,
+    /// The calls of [`Targets::age`] until this entry expires.
+    remaining: u32,
 }
 
 impl Targets {
@@ -22,31 +32,45 @@ impl Targets {
         }
     }
 
-    /// Returns the endpoint's number, and whether it is new.
-    pub(super) fn touch(&mut self, endpoint: SocketAddr) -> (u16, bool) {
-        let known = self.known.get(&endpoint).map(|(number, _)| *number);
-        let number = known.unwrap_or_else(|| {
-            let mut numbers = (1..=u16::MAX).map(|step| self.last.wrapping_add(step));
-            let free = numbers.find(|number| self.known.values().all(|(used, _)| used != number));
-            self.last = free.unwrap_or_default();
-            self.last
-        });
-        self.known.insert(endpoint, (number, RENEWALS));
-        (number, known.is_none())
+    pub(super) fn contains(&self, endpoint: SocketAddr) -> bool {
+        self.known.contains_key(&endpoint)
     }
 
-    /// Call this at every permit renewal.
+    /// Returns the endpoint's number, assigning one if needed, and restarts its lifetime.
+    pub(super) fn touch(&mut self, endpoint: SocketAddr) -> u16 {
+        let number = match self.known.get(&endpoint) {
+            Some(target) => target.number,
+            None => self.next_free_number(),
+        };
+        self.known.insert(
+            endpoint,
+            Target {
+                number,
+                remaining: LIFETIME,
+            },
+        );
+        number
+    }
+
+    fn next_free_number(&mut self) -> u16 {
+        let mut numbers = (1..=u16::MAX).map(|step| self.last.wrapping_add(step));
+        let free = numbers.find(|number| self.known.values().all(|target| target.number != *number));
+        self.last = free.unwrap_or_default();
+        self.last
+    }
+
+    /// Expires unused entries. The back end calls this whenever it renews the rules' permits, every 10 s.
     pub(super) fn age(&mut self) {
-        self.known.retain(|_, (_, renewals)| {
-            *renewals -= 1;
-            *renewals > 0
+        self.known.retain(|_, target| {
+            target.remaining -= 1;
+            target.remaining > 0
         });
     }
 
     pub(super) fn numbers(&self) -> BTreeMap<SocketAddr, u16> {
         let known = self.known.iter();
         known
-            .map(|(endpoint, (number, _))| (*endpoint, *number))
+            .map(|(endpoint, target)| (*endpoint, target.number))
             .collect()
     }
 }

@@ -263,7 +263,10 @@ fn repairs_damage_and_leaves_other_tables_alone() {
         "delete table ip ferrolb; add table ip ferrolb; add set ip ferrolb vips { type ether_addr; }",
     ] {
         assert!(!table.detect_damage());
-        assert!(table.checked.is_some(), "an unchanged table is not read again");
+        assert!(
+            table.audited_generation.is_some(),
+            "an unchanged table is not read again"
+        );
         shell(&format!("nft '{damage}'"));
         assert!(table.detect_damage(), "{damage}");
         assert!(table.apply(usual(Family::V4)).unwrap());
