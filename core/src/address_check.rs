@@ -1,25 +1,40 @@
 //! Checks each VIP as a client uses it: a peer resolves it, and sends TCP SYNs through its owner.
-//! `docs/address-check.md` describes what users see.
 //!
-//! Each speaker judges only its own node, from the probes that its peers send. A node that fails tells its peers,
-//! ranks lower for that VIP, and keeps checking itself after the VIP has moved.
+//! An owner can look healthy in gossip while a hypervisor filters its ARP replies, or its service proxy forwards nothing.
+//! Each speaker therefore asks a peer, the *prober*, to try its VIPs, and judges its own node by the outcomes. A *check*
+//! is one stage of one VIP: resolving it, or connecting to it. Checks run in *rounds* of 1.5 s, and each is due once per
+//! *cycle* of 30 s.
+//!
+//! For example, n1 owns a VIP and has lost its kube-proxy rules:
+//!
+//! 1. n1 asks n2 to send SYNs for the VIP to n1's MAC address. n2 reports that none was answered.
+//! 2. n1 repeats the check in every round, and has n2 send the same SYNs through n3. Those are accepted.
+//! 3. After eight such rounds, n1's verdict is `NotForwarded`. It tells its peers and ranks last, so the VIP moves.
+//! 4. n1 still checks itself once per cycle, and ranks normally again when the check passes.
+//!
+//! `docs/address-check.md` describes what users see, and `docs/contributing/address-check.md` lists the rules.
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | `rounds` | Which checks run when |
+//! | `rounds`, `pacing` | Which checks run when |
+//! | `probe_set` | Which probes a check sends in a round |
+//! | `batch`, `wire` | Requesting the probes from peers, and collecting their outcomes |
+//! | `evidence` | What the outcomes of one round show |
 //! | `case` | When the rounds of a check amount to a verdict |
-//! | `trial` | The probes of one round, and what they show |
 //! | `prober`, `stand_ins` | Sending and answering probes |
 //! | `silent_nodes` | Whether the pods of a silent node are reachable |
 
+mod batch;
 mod case;
 pub mod coverage;
 pub mod diagnosis;
+mod evidence;
+mod pacing;
+mod probe_set;
 mod prober;
 mod rounds;
 mod silent_nodes;
 mod stand_ins;
-mod trial;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -43,20 +58,21 @@ use crate::wire::ethernet::EthernetFrame;
 /// The SYNs come from this port and those above it, which Linux does not use as ephemeral ports.
 pub const FIRST_PORT: u16 = 0xf000;
 
-/// Where a pod without TCP ports is probed while its node is silent. Only there does a refusal count as its answer.
+/// The port at which a pod without TCP ports is probed while its node is silent. Only on this port does a refused
+/// connection count as an answer.
 pub const DISCARD_PORT: u16 = 9;
 
 /// How often each VIP is checked.
 const CYCLE: Duration = Duration::from_secs(30);
 
-/// A little longer than a probe can take.
+/// The length of a round, which is a little longer than a probe with all its retransmissions.
 const ROUND: Duration = Duration::from_millis(1_500);
 
 /// The rounds for which a live peer's failure stands unless the peer repeats it.
-const REPORT_LIFETIME: u8 = 7;
+const REPORT_LIFETIME_ROUNDS: u8 = 7;
 
-/// The upper half of all sequence numbers of a speaker with this seed. A socket filter can select the answers by it, so
-/// that TCP segments from a client can neither forge them nor crowd them out.
+/// The upper 16 bits of every TCP sequence number of a speaker with this seed. A socket filter can select the answers by
+/// this tag, so that a client's segments can neither forge answers nor crowd them out.
 pub const fn sequence_tag(seed: u64) -> u16 {
     seed as u16
 }
@@ -75,9 +91,13 @@ pub struct Finding {
 
 impl Finding {
     const fn new(reason: Reason) -> Self {
+        Self::on_port(reason, None)
+    }
+
+    const fn on_port(reason: Reason, port: Option<u16>) -> Self {
         Self {
             reason,
-            port: None,
+            port,
             passes_through: None,
         }
     }
@@ -89,7 +109,7 @@ impl Finding {
 pub struct WrongReply {
     pub(crate) vip: IpAddr,
     pub(crate) prober: NodeName,
-    /// The other host.
+    /// The other host that replied, if any did.
     pub mac: Option<MacAddress>,
 }
 
@@ -102,9 +122,10 @@ pub(crate) struct AddressCheck {
     prober: Prober,
     stand_ins: StandIns,
     silent_nodes: SilentNodes,
-    /// The checks that fail through each peer, with their age in rounds. They outlast its speaker.
+    /// The checks that fail through each peer, with the rounds since the peer last reported them. They do not age while
+    /// the peer's speaker is down, so they survive its restart.
     reported: BTreeMap<NodeName, BTreeMap<Check, u8>>,
-    has_news: bool,
+    failures_may_have_changed: bool,
     messages: VecDeque<(NodeName, Message)>,
     wrong_replies: Vec<WrongReply>,
 }
@@ -119,7 +140,7 @@ impl AddressCheck {
             stand_ins: StandIns::default(),
             silent_nodes: SilentNodes::default(),
             reported: BTreeMap::new(),
-            has_news: false,
+            failures_may_have_changed: false,
             messages: VecDeque::new(),
             wrong_replies: Vec::new(),
         }
@@ -168,22 +189,25 @@ impl AddressCheck {
         self.wrong_replies.pop()
     }
 
-    /// The nodes that fail for each VIP, if they may have changed. Call it after [`Self::poll_wrong_reply`].
+    /// The nodes that fail the check of each VIP, if they may have changed. Call it after [`Self::poll_wrong_reply`].
     pub(crate) fn poll_failures(&mut self, local: &NodeName) -> Option<BTreeMap<IpAddr, BTreeSet<NodeName>>> {
-        std::mem::take(&mut self.has_news).then(|| {
-            let reported = self
-                .reported
-                .iter()
-                .flat_map(|(node, it)| it.keys().map(move |check| (node, *check)));
-            let mut failures = BTreeMap::<_, BTreeSet<_>>::new();
-            for (node, check) in reported.chain(self.rounds.failed().map(|check| (local, check))) {
-                failures.entry(check.vip).or_default().insert(node.clone());
+        if !self.failures_may_have_changed {
+            return None;
+        }
+        self.failures_may_have_changed = false;
+        let mut failures = BTreeMap::<_, BTreeSet<_>>::new();
+        for (peer, checks) in &self.reported {
+            for check in checks.keys() {
+                failures.entry(check.vip).or_default().insert(peer.clone());
             }
-            failures
-        })
+        }
+        for check in self.rounds.failed() {
+            failures.entry(check.vip).or_default().insert(local.clone());
+        }
+        Some(failures)
     }
 
-    /// This node has neither answered nor listened for a while.
+    /// Discards the current round after the process has not run for a while, because it may have missed frames.
     pub(crate) fn handle_stall(&mut self) {
         self.rounds.cancel();
         self.prober.clear();
@@ -197,10 +221,15 @@ impl AddressCheck {
         self.prober.handle_frame(frame, ownership);
     }
 
+    /// Answers a prober's ARP or NDP request, if this node was asked to stand in for the VIP's owner.
     pub(crate) fn handle_request(&mut self, link: IfIndex, frame: &EthernetFrame<'_>, ownership: &Ownership) {
-        let interface = ownership.announcing_links().find(|it| it.index == link);
-        let reply = interface.and_then(|it| self.stand_ins.answer(it, frame));
-        self.prober.resolutions.extend(reply.map(|reply| (link, reply)));
+        if let Some(interface) = ownership
+            .announcing_links()
+            .find(|interface| interface.index == link)
+            && let Some(reply) = self.stand_ins.answer(interface, frame)
+        {
+            self.prober.resolutions.push_back((link, reply));
+        }
     }
 
     pub(crate) fn handle_message(
@@ -219,23 +248,39 @@ impl AddressCheck {
                     self.stand_ins.add(now, link, vip, prober);
                 }
             }
-            Message::Failed { node, checks } if node == *from => {
-                let reported = self.reported.entry(node).or_default();
-                for check in checks {
-                    self.has_news |= reported.insert(check, 0).is_none();
-                }
-            }
-            // Later, this speaker knows better than its peers.
             Message::Failed { node, checks } => {
-                if node == *ownership.node() && now < self.started_at + ROUND * REPORT_LIFETIME.into() {
-                    checks.into_iter().for_each(|check| self.rounds.restore(check));
-                    self.has_news = true;
+                if node == *from {
+                    self.record_peer_failures(node, checks);
+                } else if node == *ownership.node() {
+                    self.restore_own_failures(now, checks);
                 }
             }
         }
     }
 
-    /// Call it at [`Self::poll_timeout`].
+    fn record_peer_failures(&mut self, peer: NodeName, checks: Vec<Check>) {
+        let ages = self.reported.entry(peer).or_default();
+        for check in checks {
+            let is_new = ages.insert(check, 0).is_none();
+            if is_new {
+                self.failures_may_have_changed = true;
+            }
+        }
+    }
+
+    /// Adopts the failures that a peer remembers about this node, but only just after a restart. Later on, a failure that
+    /// this speaker does not know is one that it has cleared.
+    fn restore_own_failures(&mut self, now: Time, checks: Vec<Check>) {
+        if now >= self.started_at + ROUND * REPORT_LIFETIME_ROUNDS.into() {
+            return;
+        }
+        for check in checks {
+            self.rounds.restore(check);
+        }
+        self.failures_may_have_changed = true;
+    }
+
+    /// Starts the next round and sends the probes, as far as they are due. Call it at [`Self::poll_timeout`].
     pub(crate) fn advance(&mut self, now: Time, ownership: &Ownership) {
         self.stand_ins.expire(now);
         if self.next_round <= now {
@@ -254,43 +299,48 @@ impl AddressCheck {
         self.send(now, outcomes, ownership);
     }
 
+    /// Queues the messages for peers, and handles those for this node at once.
     fn send(&mut self, now: Time, messages: Vec<(NodeName, Message)>, ownership: &Ownership) {
         for (to, message) in messages {
-            match to == *ownership.node() {
-                true => self.handle_message(now, &to, message, ownership),
-                false => self.messages.push_back((to, message)),
+            if to == *ownership.node() {
+                self.handle_message(now, &to, message, ownership);
+            } else {
+                self.messages.push_back((to, message));
             }
         }
     }
 
-    /// Repeats this node's failures, and reminds a peer of those that it has stopped repeating.
+    /// Repeats this node's failures to each live peer, and ages the peer's own. A peer that has stopped repeating a
+    /// failure is reminded of it until it expires, in case the peer has restarted.
     fn exchange_failures(&mut self, ownership: &Ownership) {
-        let mut send = |to: &NodeName, node: &NodeName, checks: &[Check]| {
-            for checks in checks.chunks(PER_MESSAGE).map(<[Check]>::to_vec) {
-                self.messages.push_back((
-                    to.clone(),
-                    Message::Failed {
-                        node: node.clone(),
-                        checks,
-                    },
-                ));
+        let mut send = |to: &NodeName, failing_node: &NodeName, checks: &[Check]| {
+            for chunk in checks.chunks(PER_MESSAGE) {
+                let message = Message::Failed {
+                    node: failing_node.clone(),
+                    checks: chunk.to_vec(),
+                };
+                self.messages.push_back((to.clone(), message));
             }
         };
-        let own = Vec::from_iter(self.rounds.failed());
+        let own_failures = Vec::from_iter(self.rounds.failed());
         for (peer, _) in ownership.peer_interfaces() {
-            send(peer, ownership.node(), &own);
-            if let Some(reported) = self.reported.get_mut(peer) {
-                send(
-                    peer,
-                    peer,
-                    &Vec::from_iter(reported.iter().filter(|it| *it.1 > 0).map(|it| *it.0)),
-                );
-                reported.values_mut().for_each(|age| *age += 1);
-                reported.retain(|_, age| *age < REPORT_LIFETIME);
+            send(peer, ownership.node(), &own_failures);
+            let Some(ages) = self.reported.get_mut(peer) else {
+                continue;
+            };
+            let mut unrepeated = Vec::new();
+            for (check, age) in ages.iter_mut() {
+                if *age > 0 {
+                    unrepeated.push(*check);
+                }
+                *age += 1;
             }
+            send(peer, peer, &unrepeated);
+            ages.retain(|_, age| *age < REPORT_LIFETIME_ROUNDS);
         }
+        let is_known = |peer: &NodeName| ownership.macs_of(peer).is_some();
         self.reported
-            .retain(|node, it| !it.is_empty() && ownership.macs_of(node).is_some());
-        self.has_news = true;
+            .retain(|peer, ages| !ages.is_empty() && is_known(peer));
+        self.failures_may_have_changed = true;
     }
 }

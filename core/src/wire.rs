@@ -15,6 +15,7 @@ pub mod gossip;
 pub mod icmpv6;
 pub mod ipv6;
 pub mod ndp;
+pub(crate) mod neighbor;
 pub(crate) mod sum;
 pub mod tcp;
 

@@ -1,224 +1,428 @@
-//! Turns the rounds of one failing check into a verdict.
+//! Turns the rounds of one failing check into a verdict about this node.
+//!
+//! A *case* opens with the first round in which a check does not pass, and closes when the check passes again. A check
+//! normally runs once per *cycle* (30 s). While its evidence differs from the verdict, the case is under *review*, and
+//! the check runs in every *round* (1.5 s).
+//!
+//! For example, a test fails (`Suspect`), which opens a case and starts a review. The next eight rounds each find
+//! `NotForwarded`, so the state becomes `Failed` and the review ends. The first later cycle that passes closes the case.
 
 use super::Finding;
-use super::trial::Evidence;
+use super::evidence::Evidence;
 use crate::reason::Reason;
 
-/// The rounds that must agree. Their 12 s outlast the delay of a service proxy after a change.
-const AGREEMENT: u8 = 8;
+/// The rounds that must find the same reason for a verdict. Their 12 s outlast a service proxy's delay after a change.
+const ROUNDS_TO_CONFIRM: u8 = 8;
 
-/// The rounds after which a check is inconclusive, each with another peer. As many end a fault that a sample can miss.
-const DOUBT: u8 = 3;
+/// The inconclusive rounds after which a case without a verdict becomes inconclusive. Each round uses the next prober.
+const ROUNDS_UNTIL_INCONCLUSIVE: u8 = 3;
 
-/// The rounds after which missing or changing evidence is inconclusive too.
-const PATIENCE: u8 = 3 * AGREEMENT;
+/// The consecutive passes that close the case of a fault that may affect only some pods.
+const PASSES_TO_CLEAR_PARTIAL_FAULT: u8 = 3;
 
-/// An inconclusive check skips twice as many cycles each time, up to half an hour's.
-const MAX_BACKOFF: u8 = 63;
+/// The rounds after which a review gives up, because the evidence is missing or keeps changing.
+const MAX_REVIEW_ROUNDS: u8 = 3 * ROUNDS_TO_CONFIRM;
 
-/// For so many cycles a node stays failed while it cannot be checked, as during a drain or while no pod is ready.
-const MAX_DORMANCY: u8 = 20;
+/// The most cycles that an inconclusive check skips, which take about half an hour.
+const MAX_SKIPPED_CYCLES: u8 = 63;
+
+/// The consecutive cycles after which a failure is dropped because the check cannot run.
+const MAX_SUSPENDED_CYCLES: u8 = 20;
+
+/// The consecutive inconclusive rechecks after which a failure is dropped.
+const MAX_INCONCLUSIVE_RECHECKS: u8 = 20;
 
 /// A check that has not passed.
 #[derive(Debug, Default)]
 pub(super) struct Case {
-    verdict: Option<Finding>,
-    /// Present while the evidence differs from the verdict, and each round repeats the check.
+    state: State,
+    /// Present while the evidence differs from the verdict. The old verdict applies until the review replaces it.
     review: Option<Review>,
-    turn: usize,
-    version: u64,
-    backoff: u8,
-    skipped: u8,
-    dormancy: u8,
-    /// The consecutive cycles in which the recheck of a failed node was inconclusive.
-    doubts: u8,
-    /// A port that works, and is still checked while the others back off.
+    /// Selects the peer that probes. It advances after each round with missing or inconclusive evidence.
+    prober_index: usize,
+    /// A hash of the VIP's ports and pods when the case last resumed.
+    target_hash: u64,
+    /// A port that passed the last test. It is still tested while the rest of the check backs off.
     pub(super) open_port: Option<u16>,
 }
 
+/// The verdict of a case.
+#[derive(Debug, Default)]
+enum State {
+    /// There is no verdict yet.
+    #[default]
+    Confirming,
+    /// `Unanswered` or `NotForwarded`: the finding is reported, and the VIP moves away from this node.
+    Failed(Failure),
+    /// The check has failed, and has been unable to run for `cycles`. The VIP stays away, but nothing is reported.
+    Suspended { failure: Failure, cycles: u8 },
+    /// `PartlyForwarded` or `PortClosed`: the finding is reported, and the VIP stays.
+    Degraded(Finding),
+    /// `CheckInconclusive`: the finding is reported, the VIP stays, and the check runs less and less often.
+    Inconclusive { finding: Finding, backoff: Backoff },
+}
+
+#[derive(Clone, Debug)]
+struct Failure {
+    finding: Finding,
+    /// The consecutive rechecks that could neither confirm nor clear the failure.
+    inconclusive_rechecks: u8,
+}
+
+/// The evidence that has been collected for a new verdict.
 #[derive(Debug, Default)]
 struct Review {
+    /// The reason that was found last.
     reason: Option<Reason>,
+    /// How often `reason` was found since any other reason. A round that finds no reason leaves the streak as it is.
     streak: u8,
+    /// The rounds that did not pass.
     rounds: u8,
-    passes: u8,
-    has_failed: bool,
+    consecutive_passes: u8,
+    /// Whether the test has failed in any round, as opposed to its outcome being missing.
+    has_test_failed: bool,
+}
+
+/// How many cycles an inconclusive check skips between two full runs.
+#[derive(Clone, Copy, Debug, Default)]
+struct Backoff {
+    cycles_to_skip: u8,
+    /// The cycles skipped since the last full run, including the current cycle.
+    skipped: u8,
+}
+
+/// What the caller must do with a case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(super) enum Disposition {
+    Keep,
+    /// Drop the case with its verdict. The check counts as passing again.
+    Close,
+}
+
+/// How much of a check runs in a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    Full,
+    /// The check is backing off. Only [`Case::open_port`] is tested, if there is one.
+    OpenPortOnly,
 }
 
 impl Case {
+    /// Opens a case whose verdict is already known.
     pub(super) fn decided(verdict: Finding) -> Self {
         Self {
-            verdict: Some(verdict),
+            state: State::with_verdict(verdict),
             ..Self::default()
         }
     }
 
-    /// The verdict, unless it cannot be checked at present.
-    pub(super) fn finding(&self) -> Option<&Finding> {
-        self.verdict.as_ref().filter(|_| self.dormancy == 0)
+    /// The finding to report to users.
+    pub(super) const fn finding(&self) -> Option<&Finding> {
+        match &self.state {
+            State::Confirming | State::Suspended { .. } => None,
+            State::Failed(failure) => Some(&failure.finding),
+            State::Degraded(finding) | State::Inconclusive { finding, .. } => Some(finding),
+        }
     }
 
-    fn reason(&self) -> Option<Reason> {
-        self.verdict.as_ref().map(|it| it.reason)
+    /// The reason of the current verdict.
+    const fn reason(&self) -> Option<Reason> {
+        match &self.state {
+            State::Confirming => None,
+            State::Failed(failure) | State::Suspended { failure, .. } => Some(failure.finding.reason),
+            State::Degraded(finding) | State::Inconclusive { finding, .. } => Some(finding.reason),
+        }
     }
 
-    /// Whether the VIP must stay away from this node.
-    pub(super) fn disqualifies(&self) -> bool {
-        matches!(self.reason(), Some(Reason::Unanswered | Reason::NotForwarded))
+    /// Whether this node may own the VIP only as a last resort.
+    pub(super) const fn disqualifies(&self) -> bool {
+        matches!(self.state, State::Failed(_) | State::Suspended { .. })
     }
 
-    /// While the check should run in each round, how many it has had.
-    pub(super) fn urgency(&self) -> Option<u8> {
+    /// How many rounds of the current review did not pass; `None` unless the case is under review.
+    pub(super) fn review_rounds(&self) -> Option<u8> {
         self.review.as_ref().map(|review| review.rounds)
     }
 
-    /// Whether the test has failed, and has no verdict yet.
-    fn is_suspect(&self) -> bool {
-        self.verdict.is_none() && self.review.as_ref().is_some_and(|review| review.has_failed)
-    }
-
-    /// A failed resolution is only retested, which keeps the rate of broadcasts low.
-    pub(super) fn needs_control(&self) -> bool {
-        self.reason()
-            .map_or(self.is_suspect(), |reason| reason != Reason::Unanswered)
-    }
-
-    pub(super) const fn turn(&self) -> usize {
-        self.turn
-    }
-
-    /// Records that the check cannot run. Returns whether to keep the case.
-    pub(super) fn suspend(&mut self) -> bool {
-        (self.review, self.dormancy) = (None, self.dormancy + 1);
-        self.disqualifies() && self.dormancy < MAX_DORMANCY
-    }
-
-    /// Records that the check can run, with this version of its pods. Returns false while it backs off.
-    pub(super) fn resume(&mut self, version: u64) -> bool {
-        if std::mem::replace(&mut self.version, version) != version {
-            self.backoff = 0;
-            self.review.iter_mut().for_each(|review| review.streak = 0);
+    /// Whether the next round needs the probes that explain a failure, besides the test.
+    pub(super) fn needs_comparison(&self) -> bool {
+        match self.reason() {
+            None => self.review.as_ref().is_some_and(|review| review.has_test_failed),
+            // A confirmed failure to resolve is only retested, which keeps the rate of broadcasts low.
+            Some(Reason::Unanswered) => false,
+            Some(_) => true,
         }
-        let is_due = self.review.is_some() || self.skipped >= self.backoff;
-        (self.dormancy, self.skipped) = (0, if is_due { 0 } else { self.skipped + 1 });
-        is_due
     }
 
-    /// Returns whether to keep the case. One failure suffices if the link `is_filtered` for another VIP.
-    pub(super) fn record(&mut self, evidence: Evidence, is_filtered: bool) -> bool {
-        let has_failed = evidence != Evidence::Missing;
-        let is_resting = self.review.is_none() && self.reason() == Some(Reason::CheckInconclusive);
-        let found = match evidence {
-            Evidence::Lossy if self.verdict.is_none() => return false,
-            Evidence::Passed | Evidence::Lossy => return self.skipped > 0 || self.record_pass(),
-            Evidence::Found(found) => Some(found),
-            Evidence::Suspect if self.reason() == Some(Reason::Unanswered) => return true,
-            Evidence::Suspect | Evidence::Missing => None,
+    pub(super) const fn prober_index(&self) -> usize {
+        self.prober_index
+    }
+
+    /// Records that the check is due but cannot run, as during a drain or while no pod is ready. Only a failure
+    /// survives that, so that the VIP does not return to a node that is probably still broken.
+    pub(super) fn suspend(&mut self) -> Disposition {
+        let (failure, cycles) = match &self.state {
+            State::Failed(failure) => (failure.clone(), 1),
+            State::Suspended { failure, cycles } => (failure.clone(), cycles + 1),
+            State::Confirming | State::Degraded(_) | State::Inconclusive { .. } => return Disposition::Close,
         };
-        let reason = found.as_ref().map(|it| it.reason);
-        let is_doubtful = reason == Some(Reason::CheckInconclusive);
-        self.turn += usize::from(is_doubtful || !has_failed);
-        if !has_failed && (is_resting || self.reason() == Some(Reason::Unanswered)) {
-            return true;
+        if cycles >= MAX_SUSPENDED_CYCLES {
+            return Disposition::Close;
         }
-        let mut review = self.review.take().unwrap_or_default();
-        self.doubts = (self.doubts + 1) * u8::from(is_doubtful && self.disqualifies());
-        if self.doubts > 0 {
-            return self.doubts < MAX_DORMANCY;
+        self.state = State::Suspended { failure, cycles };
+        self.review = None;
+        Disposition::Keep
+    }
+
+    /// Records that the check is due and can run, and returns how much of it should. Call it before each round.
+    pub(super) fn resume(&mut self, target_hash: u64) -> Scope {
+        if let State::Suspended { failure, .. } = &self.state {
+            self.state = State::Failed(failure.clone());
         }
-        (review.rounds, review.passes) = (review.rounds + 1, 0);
-        review.has_failed |= has_failed;
-        if reason.is_some() {
-            review.streak = 1 + review.streak * u8::from(review.reason == reason);
-            review.reason = reason;
+        if target_hash != self.target_hash {
+            self.target_hash = target_hash;
+            self.handle_target_change();
         }
-        let needed = match reason {
-            Some(Reason::Unanswered) if is_filtered => 1,
-            Some(Reason::CheckInconclusive) if self.verdict.is_none() => DOUBT,
-            _ => AGREEMENT,
+        let State::Inconclusive { backoff, .. } = &mut self.state else {
+            return Scope::Full;
         };
-        if reason.is_some() && reason == self.reason() {
-            self.back_off(is_doubtful);
-            // Another prober or sample would change the other details, and each change costs a write.
-            if reason == Some(Reason::PortClosed) || self.verdict.as_ref().is_some_and(|it| it.port.is_none())
-            {
-                self.verdict = found;
+        if self.review.is_none() && backoff.skipped < backoff.cycles_to_skip {
+            backoff.skipped += 1;
+            return Scope::OpenPortOnly;
+        }
+        backoff.skipped = 0;
+        Scope::Full
+    }
+
+    /// New pods or ports end the backoff, because they may have fixed the fault. They also restart the streak, because
+    /// the service proxies need time to apply them.
+    const fn handle_target_change(&mut self) {
+        if let State::Inconclusive { backoff, .. } = &mut self.state {
+            backoff.cycles_to_skip = 0;
+        }
+        if let Some(review) = &mut self.review {
+            review.streak = 0;
+        }
+    }
+
+    /// Records the evidence of one round. `is_network_filtered` says that a VIP of the same link and IP family already
+    /// has the verdict `Unanswered` on this node.
+    pub(super) fn record(&mut self, evidence: Evidence, is_network_filtered: bool) -> Disposition {
+        match evidence {
+            Evidence::Passed => self.record_pass(),
+            Evidence::Lossy => self.record_packet_loss(),
+            Evidence::Missing => {
+                self.record_missing_outcome();
+                Disposition::Keep
             }
-        } else if reason.is_some() && review.streak >= needed {
-            (self.verdict, self.backoff) = (found, 0);
-        } else if review.rounds < PATIENCE {
-            self.review = Some(review);
-        } else if !self.disqualifies() {
-            self.verdict = Some(Finding::new(Reason::CheckInconclusive));
-            self.back_off(review.has_failed);
+            Evidence::Suspect => {
+                self.record_unexplained_failure();
+                Disposition::Keep
+            }
+            Evidence::Found(finding) if finding.reason == Reason::CheckInconclusive => {
+                self.record_inconclusive(finding)
+            }
+            Evidence::Found(finding) => {
+                let rounds_needed = rounds_to_confirm(finding.reason, is_network_filtered);
+                self.record_finding(finding, rounds_needed);
+                Disposition::Keep
+            }
         }
-        true
     }
 
-    /// The connections of one round can miss the pod at fault.
-    fn record_pass(&mut self) -> bool {
-        let verdict = self.reason();
+    /// A pass closes the case, unless the round may have missed the fault.
+    fn record_pass(&mut self) -> Disposition {
+        if let State::Inconclusive { backoff, .. } = &self.state
+            && backoff.skipped > 0
+        {
+            // This round tested only the port that was known to work.
+            return Disposition::Keep;
+        }
+        if !self.is_partial_fault() {
+            return Disposition::Close;
+        }
         let review = self.review.get_or_insert_default();
-        review.passes += 1;
-        matches!(
-            verdict.or(review.reason),
-            Some(Reason::PartlyForwarded | Reason::PortClosed)
-        ) && review.passes < DOUBT
+        review.consecutive_passes += 1;
+        if review.consecutive_passes >= PASSES_TO_CLEAR_PARTIAL_FAULT {
+            return Disposition::Close;
+        }
+        Disposition::Keep
     }
 
-    fn back_off(&mut self, is_blocked: bool) {
-        self.backoff = MAX_BACKOFF.min(2 * self.backoff + 1) * u8::from(is_blocked);
+    /// Whether the fault may affect only some pods, which the connections of one round can miss by chance.
+    fn is_partial_fault(&self) -> bool {
+        let reason = match self.state {
+            State::Confirming => self.review.as_ref().and_then(|review| review.reason),
+            _ => self.reason(),
+        };
+        matches!(reason, Some(Reason::PartlyForwarded | Reason::PortClosed))
+    }
+
+    /// Packet loss explains the failures of a case that has no verdict yet. After a verdict, it counts as a pass.
+    fn record_packet_loss(&mut self) -> Disposition {
+        if matches!(self.state, State::Confirming) {
+            return Disposition::Close;
+        }
+        self.record_pass()
+    }
+
+    /// A prober did not reply, so the next peer probes. Most cases retry in the next round.
+    fn record_missing_outcome(&mut self) {
+        self.prober_index += 1;
+        let can_wait_for_next_cycle = match self.reason() {
+            Some(Reason::Unanswered) => true,
+            Some(Reason::CheckInconclusive) => self.review.is_none(),
+            _ => false,
+        };
+        if can_wait_for_next_cycle {
+            return;
+        }
+        self.count_review_round();
+        self.end_review_if_exhausted();
+    }
+
+    /// A failed test without a reason starts or continues a review, whose next round looks for the reason.
+    fn record_unexplained_failure(&mut self) {
+        if self.reason() == Some(Reason::Unanswered) {
+            // This verdict is rechecked without a comparison, so a failed test agrees with it.
+            return;
+        }
+        let review = self.count_review_round();
+        review.has_test_failed = true;
+        self.end_review_if_exhausted();
+    }
+
+    /// After an inconclusive round the next peer probes, because the prober may be at fault. Such rounds never replace
+    /// a failure with another verdict, but enough of them close its case.
+    fn record_inconclusive(&mut self, finding: Finding) -> Disposition {
+        self.prober_index += 1;
+        match &mut self.state {
+            State::Failed(failure) | State::Suspended { failure, .. } => {
+                self.review = None;
+                failure.inconclusive_rechecks += 1;
+                if failure.inconclusive_rechecks >= MAX_INCONCLUSIVE_RECHECKS {
+                    return Disposition::Close;
+                }
+            }
+            State::Confirming => self.record_finding(finding, ROUNDS_UNTIL_INCONCLUSIVE),
+            State::Degraded(_) | State::Inconclusive { .. } => {
+                self.record_finding(finding, ROUNDS_TO_CONFIRM);
+            }
+        }
+        Disposition::Keep
+    }
+
+    /// A finding that differs from the verdict replaces it once `rounds_needed` rounds agree.
+    fn record_finding(&mut self, finding: Finding, rounds_needed: u8) {
+        if self.reason() == Some(finding.reason) {
+            self.renew_verdict(finding);
+            return;
+        }
+        let review = self.count_review_round();
+        review.has_test_failed = true;
+        if review.reason == Some(finding.reason) {
+            review.streak += 1;
+        } else {
+            review.reason = Some(finding.reason);
+            review.streak = 1;
+        }
+        if review.streak >= rounds_needed {
+            self.state = State::with_verdict(finding);
+            self.review = None;
+            return;
+        }
+        self.end_review_if_exhausted();
+    }
+
+    /// A finding with the verdict's own reason ends any review, and makes an inconclusive check back off further.
+    fn renew_verdict(&mut self, latest: Finding) {
+        self.review = None;
+        match &mut self.state {
+            State::Confirming => {}
+            State::Failed(failure) | State::Suspended { failure, .. } => {
+                failure.inconclusive_rechecks = 0;
+                update_details(&mut failure.finding, latest);
+            }
+            State::Degraded(finding) => update_details(finding, latest),
+            State::Inconclusive { finding, backoff } => {
+                backoff.increase();
+                update_details(finding, latest);
+            }
+        }
+    }
+
+    /// Counts a round that did not pass, and starts a review if there is none.
+    fn count_review_round(&mut self) -> &mut Review {
+        if let State::Failed(failure) = &mut self.state {
+            failure.inconclusive_rechecks = 0;
+        }
+        let review = self.review.get_or_insert_default();
+        review.rounds += 1;
+        review.consecutive_passes = 0;
+        review
+    }
+
+    /// Ends a review that has not reached a verdict in time. A failure stands, and any other case becomes inconclusive.
+    fn end_review_if_exhausted(&mut self) {
+        let Some(review) = self.review.take_if(|review| review.rounds >= MAX_REVIEW_ROUNDS) else {
+            return;
+        };
+        let mut backoff = match self.state {
+            State::Failed(_) | State::Suspended { .. } => return,
+            State::Inconclusive { backoff, .. } => backoff,
+            State::Confirming | State::Degraded(_) => Backoff::default(),
+        };
+        if review.has_test_failed {
+            backoff.increase();
+        } else {
+            // Only outcomes were missing, so nothing suggests that the probes are blocked.
+            backoff.cycles_to_skip = 0;
+        }
+        let finding = Finding::new(Reason::CheckInconclusive);
+        self.state = State::Inconclusive { finding, backoff };
+    }
+}
+
+impl State {
+    fn with_verdict(finding: Finding) -> Self {
+        match finding.reason {
+            Reason::Unanswered | Reason::NotForwarded => Self::Failed(Failure {
+                finding,
+                inconclusive_rechecks: 0,
+            }),
+            Reason::CheckInconclusive => Self::Inconclusive {
+                finding,
+                backoff: Backoff::default(),
+            },
+            _ => Self::Degraded(finding),
+        }
+    }
+}
+
+impl Backoff {
+    /// Doubles the interval between full runs: the check skips 1 cycle, then 3, then 7, and so on.
+    fn increase(&mut self) {
+        self.cycles_to_skip = MAX_SKIPPED_CYCLES.min(2 * self.cycles_to_skip + 1);
+    }
+}
+
+/// How many rounds must find a fault before it becomes the verdict.
+fn rounds_to_confirm(reason: Reason, is_network_filtered: bool) -> u8 {
+    if reason == Reason::Unanswered && is_network_filtered {
+        // Another VIP has already shown that this node's ARP or NDP replies are filtered.
+        return 1;
+    }
+    ROUNDS_TO_CONFIRM
+}
+
+/// Adopts the latest port and node only for a closed port, or if the verdict names no port. Other details vary with
+/// the prober and the sampled pods, and each change would cost a write to the API server.
+fn update_details(verdict: &mut Finding, latest: Finding) {
+    if verdict.reason == Reason::PortClosed || verdict.port.is_none() {
+        *verdict = latest;
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Plays one round per letter. `None` if the case has ended.
-    fn play(rounds: &str) -> Option<Case> {
-        let mut case = Case::default();
-        let found = |reason| Evidence::Found(Finding::new(reason));
-        for letter in rounds.chars() {
-            let evidence = match letter {
-                '+' => Evidence::Passed,
-                'L' => Evidence::Lossy,
-                '-' => Evidence::Suspect,
-                'N' => found(Reason::NotForwarded),
-                'P' => found(Reason::PartlyForwarded),
-                'U' | 'u' => found(Reason::Unanswered),
-                '?' => found(Reason::CheckInconclusive),
-                _ => Evidence::Missing,
-            };
-            case.resume(0);
-            case.record(evidence, letter == 'u').then_some(())?;
-        }
-        Some(case)
-    }
-
-    #[test]
-    fn a_verdict_needs_agreement_and_ends_with_its_evidence() {
-        for (rounds, expected) in [
-            ("-NNNNNNN", "open"),
-            ("-NNNN..NNNN", "NotForwarded"),
-            ("-NNNN?NNNN", "open"),
-            ("-NNNNNNNN+", "ended"),
-            ("-NNNNNNNN???????????????????", "NotForwarded"),
-            ("-NNNNNNNN????????????????????", "ended"),
-            ("-PPPP++PPPP++", "PartlyForwarded"),
-            ("-PPPPPPPP+++", "ended"),
-            ("-PPPPPPPL", "ended"),
-            ("-U", "open"),
-            ("-u-.-", "Unanswered"),
-            ("-???", "CheckInconclusive"),
-            ("........................", "CheckInconclusive"),
-            // During the backoff, only the open port passes or fails.
-            ("-????+", "CheckInconclusive"),
-            ("-????-NNNNNNNN", "NotForwarded"),
-            ("-????++", "ended"),
-        ] {
-            let result = play(rounds).map_or("ended", |it| it.reason().map_or("open", Reason::as_str));
-            assert_eq!(result, expected, "{rounds}");
-        }
-    }
-}
+mod tests;

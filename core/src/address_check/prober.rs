@@ -1,7 +1,11 @@
-//! Runs the probes that a speaker asks for, and returns their outcomes. It draws no conclusions.
+//! Runs the probes that a speaker requests for its address check, and reports their outcomes without judging them.
+//!
+//! A probe either resolves an address by ARP or NDP, or sends TCP SYNs for it to the MAC address of the node under test.
+//! For example, n1 requests two connections to a VIP's port 80. This node sends both SYNs to n1, and gets one SYN-ACK,
+//! which it answers with a reset. It repeats the other SYN four times, and then reports `[Accepted, Silent]`.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -14,42 +18,49 @@ use crate::net::interface::{IfIndex, Interface, MacAddress};
 use crate::ownership::Ownership;
 use crate::time::Time;
 use crate::wire::Frame;
-use crate::wire::arp::{self, ArpPacket, Operation};
-use crate::wire::ethernet::{ETHER_TYPE_ARP, EthernetFrame};
-use crate::wire::ndp::{self, NdpMessage};
+use crate::wire::ethernet::EthernetFrame;
+use crate::wire::neighbor::{self, Reply};
 use crate::wire::tcp::{ACK, RST, SYN, Segment};
 
-/// Packet loss rarely explains so many unanswered SYNs.
-const TRIES: u8 = 5;
-const INTERVAL: Duration = Duration::from_millis(250);
+/// How often an unanswered SYN is sent. Packet loss rarely explains five in a row.
+const MAX_TRIES: u8 = 5;
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Further requests are dropped, and their senders ask another peer.
+/// The most requests that run at once. A further request is dropped, and its sender then asks another peer.
 const MAX_REQUESTS: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Prober {
     rng: StdRng,
+    /// The upper 16 bits of every sequence number.
     tag: u16,
-    port: u16,
+    last_source_port: u16,
     requests: Vec<Request>,
+    /// The ARP and NDP frames to send.
     pub(super) resolutions: VecDeque<(IfIndex, Frame)>,
+    /// The TCP frames to send.
     pub(super) segments: VecDeque<(IfIndex, Vec<u8>)>,
 }
 
+/// The probes of one message, which are retransmitted and reported together.
 #[derive(Debug)]
 struct Request {
     from: NodeName,
+    /// The requester's number for the first probe.
     first: u32,
     runs: Vec<Run>,
+    /// How many transmissions have been due so far.
     tries: u8,
     due: Time,
 }
 
+/// One running probe.
 #[derive(Debug)]
 struct Run {
     probe: Probe,
-    mac: MacAddress,
-    source: Option<IpAddr>,
+    source_mac: MacAddress,
+    source_ip: Option<IpAddr>,
+    /// One SYN per connection, in the order of the outcome's answers.
     syns: Vec<Segment>,
     outcome: Outcome,
 }
@@ -58,7 +69,7 @@ impl Prober {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         Self {
-            port: rng.random(),
+            last_source_port: rng.random(),
             rng,
             tag: sequence_tag(seed),
             requests: Vec::new(),
@@ -67,17 +78,18 @@ impl Prober {
         }
     }
 
+    /// Accepts a request, unless it names an unknown link or too many requests are running.
     pub(super) fn start(&mut self, from: &NodeName, first: u32, probes: Vec<Probe>, links: &[Interface]) {
-        let runs = probes
-            .into_iter()
-            .take(PER_MESSAGE)
-            .map(|probe| self.prepare(probe, links));
-        if let Some(runs) = runs.collect::<Option<_>>()
-            && self.requests.len() < MAX_REQUESTS
-        {
-            let from = from.clone();
+        let mut runs = Vec::new();
+        for probe in probes.into_iter().take(PER_MESSAGE) {
+            let Some(link) = links.iter().find(|link| link.index == probe.link) else {
+                return;
+            };
+            runs.push(self.prepare(probe, link));
+        }
+        if self.requests.len() < MAX_REQUESTS {
             self.requests.push(Request {
-                from,
+                from: from.clone(),
                 first,
                 runs,
                 tries: 0,
@@ -86,38 +98,45 @@ impl Prober {
         }
     }
 
-    fn prepare(&mut self, probe: Probe, links: &[Interface]) -> Option<Run> {
-        let link = links.iter().find(|link| link.index == probe.link)?;
-        let source = source_address(link, probe.address);
+    fn prepare(&mut self, probe: Probe, link: &Interface) -> Run {
+        let source_ip = source_address(link, probe.address);
         let ports = probe
             .ports
             .iter()
             .flat_map(|port| std::iter::repeat_n(*port, probe.per_port.into()));
-        let syns = Vec::from_iter(ports.take(MAX_CONNECTIONS).filter_map(|port| {
-            self.port = self.port.wrapping_add(1) | FIRST_PORT;
-            Some(Segment {
-                source: (source?, self.port).into(),
+        let mut syns = Vec::new();
+        for port in ports.take(MAX_CONNECTIONS) {
+            // The source ports wrap around from 0xffff to `FIRST_PORT`.
+            self.last_source_port = self.last_source_port.wrapping_add(1) | FIRST_PORT;
+            let Some(source_ip) = source_ip else {
+                continue;
+            };
+            syns.push(Segment {
+                source: (source_ip, self.last_source_port).into(),
                 destination: (probe.address, port).into(),
                 sequence: u32::from(self.tag) << 16 | self.rng.random_range(0..0xffff_u32),
                 acknowledgment: 0,
                 flags: SYN,
-            })
-        }));
-        let answers = match syns.len() {
-            0 if !probe.ports.is_empty() => vec![Answer::Unknown],
-            count => vec![Answer::Silent; count.max(1)],
+            });
+        }
+        let answers = if probe.is_resolution() {
+            vec![Answer::Silent]
+        } else if syns.is_empty() {
+            vec![Answer::Unknown]
+        } else {
+            vec![Answer::Silent; syns.len()]
         };
         let outcome = Outcome {
             answers,
             ..Outcome::default()
         };
-        Some(Run {
+        Run {
             probe,
-            mac: link.mac,
-            source,
+            source_mac: link.mac,
+            source_ip,
             syns,
             outcome,
-        })
+        }
     }
 
     /// Abandons all probes, because their answers may have been missed.
@@ -132,169 +151,199 @@ impl Prober {
     /// The addresses that are being resolved, and the node that should answer for each.
     pub(super) fn resolving(&self) -> impl Iterator<Item = (IpAddr, MacAddress)> {
         let runs = self.requests.iter().flat_map(|request| &request.runs);
-        runs.filter(|run| run.probe.ports.is_empty())
+        runs.filter(|run| run.probe.is_resolution())
             .map(|run| (run.probe.address, run.probe.via))
     }
 
-    /// Sends what is due, and returns the finished requests.
+    /// Queues the frames that are due, and returns the replies to the requests that have finished.
     pub(super) fn advance(&mut self, now: Time, ownership: &Ownership) -> Vec<(NodeName, Message)> {
-        let is_over =
-            |it: &mut Request| it.due <= now && (it.tries == TRIES || !it.runs.iter().any(Run::is_open));
-        let finished = Vec::from_iter(self.requests.extract_if(.., is_over).map(|it| {
-            let outcomes = it.runs.into_iter().map(|run| run.outcome).collect();
-            (
-                it.from,
-                Message::Outcomes {
-                    first: it.first,
-                    outcomes,
-                },
-            )
-        }));
-        let mut asked = BTreeSet::new();
-        for request in self.requests.iter_mut().filter(|request| request.due <= now) {
-            for run in request.runs.iter_mut().filter(|run| run.is_open()) {
-                let Probe {
-                    link, address, via, ..
-                } = run.probe;
-                // Switches limit the rate of ARP packets.
-                if run.probe.ports.is_empty()
-                    && request.tries.is_multiple_of(2)
-                    && asked.insert((link, address))
-                {
-                    let is_vip = ownership.cluster_state().claims.contains_key(&address)
-                        && ownership.cluster_state().node_with_address(address).is_none();
-                    self.resolutions
-                        .push_back((link, run.resolution(is_vip && request.tries == 0)));
-                }
-                let open = run
-                    .syns
-                    .iter()
-                    .zip(&run.outcome.answers)
-                    .filter(|(_, it)| **it == Answer::Silent);
-                if request.tries == 1 {
-                    run.outcome.retried = open.clone().count() as u8;
-                }
-                self.segments
-                    .extend(open.filter_map(|(syn, _)| Some((link, syn.frame(run.mac, via)?))));
-            }
-            (request.tries, request.due) = (request.tries + 1, now + INTERVAL);
-        }
-        finished
+        let finished = self.requests.extract_if(.., |request| request.is_finished(now));
+        let replies = finished.map(Request::into_reply).collect();
+        self.transmit(now, ownership);
+        replies
     }
 
-    pub(super) fn handle_frame(&mut self, frame: &EthernetFrame<'_>, ownership: &Ownership) {
-        if let Some(segment) = Segment::parse(frame) {
-            for run in self.requests.iter_mut().flat_map(|request| &mut request.runs) {
-                self.segments
-                    .extend(run.handle_segment(frame.source, &segment, ownership));
-            }
-        } else if let Some((address, mac, may_be_proxy)) = parse_reply(frame) {
-            let runs = self.requests.iter_mut().flat_map(|request| &mut request.runs);
-            for run in runs.filter(|run| run.probe.address == address && run.probe.ports.is_empty()) {
-                if ownership
-                    .node_with_mac(mac)
-                    .is_some_and(|it| Some(it) == ownership.node_with_mac(run.probe.via))
-                {
-                    run.outcome.answers.fill(Answer::Accepted);
-                } else if !may_be_proxy {
-                    run.outcome.other = Some(mac);
+    fn transmit(&mut self, now: Time, ownership: &Ownership) {
+        let mut resolved = BTreeSet::new();
+        for request in self.requests.iter_mut().filter(|request| request.due <= now) {
+            for run in request.runs.iter_mut().filter(|run| run.awaits_answer()) {
+                let link = run.probe.link;
+                if run.probe.is_resolution() {
+                    // Switches limit the rate of ARP, so skip every other try, and ask for each address only once.
+                    if request.tries.is_multiple_of(2) && resolved.insert((link, run.probe.address)) {
+                        self.resolutions
+                            .push_back((link, run.resolution(request.tries, ownership)));
+                    }
+                    continue;
                 }
+                if request.tries == 1 {
+                    run.outcome.retried = run.unanswered_syns().count() as u8;
+                }
+                for syn in run.unanswered_syns() {
+                    self.segments.extend(run.outgoing(syn));
+                }
+            }
+            request.tries += 1;
+            request.due = now + RETRY_INTERVAL;
+        }
+    }
+
+    /// Handles a frame that may answer a probe.
+    pub(super) fn handle_frame(&mut self, frame: &EthernetFrame<'_>, ownership: &Ownership) {
+        let runs = self.requests.iter_mut().flat_map(|request| &mut request.runs);
+        if let Some(segment) = Segment::parse(frame) {
+            for run in runs {
+                if let Some(reset) = run.handle_segment(frame.source, &segment, ownership) {
+                    self.segments.extend(run.outgoing(&reset));
+                }
+            }
+        } else if frame.destination.is_unicast()
+            && let Some(reply) = Reply::parse_payload(frame)
+        {
+            for run in runs {
+                run.handle_reply(reply, ownership);
             }
         }
     }
 }
 
+impl Request {
+    fn is_finished(&self, now: Time) -> bool {
+        if now < self.due {
+            return false;
+        }
+        self.tries == MAX_TRIES || !self.runs.iter().any(Run::awaits_answer)
+    }
+
+    fn into_reply(self) -> (NodeName, Message) {
+        let reply = Message::Outcomes {
+            first: self.first,
+            outcomes: self.runs.into_iter().map(|run| run.outcome).collect(),
+        };
+        (self.from, reply)
+    }
+}
+
 impl Run {
-    fn is_open(&self) -> bool {
+    fn awaits_answer(&self) -> bool {
         self.outcome.answers.contains(&Answer::Silent)
     }
 
-    /// Proxy ARP ignores a request from 0.0.0.0, so that shows who has the address. A hypervisor's IP filter may drop it.
-    fn resolution(&self, is_anonymous: bool) -> Frame {
-        match (self.probe.address, self.source.filter(|_| !is_anonymous)) {
-            (IpAddr::V6(address), _) => ndp::resolution(self.mac, address),
-            (IpAddr::V4(address), Some(IpAddr::V4(own))) => {
-                arp::request((own, self.mac), (address, MacAddress::BROADCAST))
-            }
-            (IpAddr::V4(address), _) => arp::probe(self.mac, address),
+    fn unanswered_syns(&self) -> impl Iterator<Item = &Segment> {
+        let connections = self.syns.iter().zip(&self.outcome.answers);
+        connections
+            .filter(|(_, answer)| **answer == Answer::Silent)
+            .map(|(syn, _)| syn)
+    }
+
+    /// Wraps a segment in a frame for the node under test, and names the link to send it on.
+    fn outgoing(&self, segment: &Segment) -> Option<(IfIndex, Vec<u8>)> {
+        let frame = segment.frame(self.source_mac, self.probe.via)?;
+        Some((self.probe.link, frame))
+    }
+
+    /// The ARP or NDP request to send after `tries` earlier transmissions.
+    ///
+    /// The first ARP request for a VIP comes from 0.0.0.0. Proxy ARP ignores it, so any reply is from a host that really
+    /// has the address. Later requests come from this node's address, because a hypervisor's IP filter may drop the first.
+    fn resolution(&self, tries: u8, ownership: &Ownership) -> Frame {
+        let target = self.probe.address;
+        let cluster = ownership.cluster_state();
+        let is_vip = cluster.claims.contains_key(&target) && cluster.node_with_address(target).is_none();
+        let sender_ip = if is_vip && tries == 0 {
+            None
+        } else {
+            self.source_ip
+        };
+        let request = neighbor::Request {
+            sender_mac: self.source_mac,
+            sender_ip,
+            target,
+            unicast_to: None,
+        };
+        request.frame()
+    }
+
+    /// Records an ARP or NDP reply. Any MAC address of the node under test passes.
+    fn handle_reply(&mut self, reply: Reply, ownership: &Ownership) {
+        if !self.probe.is_resolution() || self.probe.address != reply.address {
+            return;
+        }
+        let replying_node = ownership.node_with_mac(reply.advertised_mac);
+        if replying_node.is_some() && replying_node == ownership.node_with_mac(self.probe.via) {
+            self.outcome.answers.fill(Answer::Accepted);
+        } else if !reply.may_be_proxy_arp {
+            self.outcome.other = Some(reply.advertised_mac);
         }
     }
 
-    /// Records a connection's first answer, and returns the reset for a SYN-ACK.
+    /// Records a connection's first answer. Returns the reset to send if the segment is a SYN-ACK.
     fn handle_segment(
         &mut self,
         from: MacAddress,
         segment: &Segment,
         ownership: &Ownership,
-    ) -> Option<(IfIndex, Vec<u8>)> {
-        let is_answer = |syn: &Segment| {
-            (segment.source, segment.destination) == (syn.destination, syn.source)
-                && segment.acknowledgment == syn.sequence + 1
-        };
-        let is_returned = |syn: &Segment| (segment.source, segment.sequence) == (syn.source, syn.sequence);
-        let mut connections = self.syns.iter().zip(&mut self.outcome.answers);
+    ) -> Option<Segment> {
+        let connections = self.syns.iter().zip(&mut self.outcome.answers);
+        let mut unanswered = connections.filter(|(_, answer)| **answer == Answer::Silent);
         let (syn, answer) =
-            connections.find(|(syn, it)| **it == Answer::Silent && (is_answer(syn) || is_returned(syn)))?;
-        // A node that has no rule for a VIP routes the SYN on to the owner, which may be this node.
-        let owner = ownership
+            unanswered.find(|(syn, _)| is_answer_to(segment, syn) || is_copy_of(segment, syn))?;
+
+        // A tested node that has no rule for the VIP routes the SYN on to the VIP's owner. That is a failure, so the
+        // connection stays `Silent` whatever the owner does with the SYN.
+        let tested_node = ownership.node_with_mac(self.probe.via);
+        let other_owner = ownership
             .owner_of(self.probe.address)
-            .filter(|it| Some(*it) != ownership.node_with_mac(self.probe.via));
-        if is_returned(syn) {
-            // With direct server return, a pod on this node cannot answer this node's own address.
-            if owner != Some(ownership.node()) || segment.destination != syn.destination {
+            .filter(|owner| Some(*owner) != tested_node);
+
+        if is_copy_of(segment, syn) {
+            let was_routed_to_owner =
+                other_owner == Some(ownership.node()) && segment.destination == syn.destination;
+            if !was_routed_to_owner {
+                // The SYN was forwarded to a pod on this node. With direct server return, that pod cannot answer this
+                // node's own address.
                 *answer = Answer::Unknown;
             }
             return None;
         }
-        let is_accepted = segment.flags & (SYN | ACK | RST) == SYN | ACK;
-        if (is_accepted || segment.flags & RST != 0)
-            && owner.is_none_or(|it| Some(it) != ownership.node_with_mac(from))
-        {
-            *answer = if is_accepted {
-                Answer::Accepted
-            } else {
-                Answer::Refused
-            };
+
+        let is_syn_ack = segment.flags & (SYN | ACK | RST) == SYN | ACK;
+        let is_from_other_owner = other_owner.is_some() && other_owner == ownership.node_with_mac(from);
+        if !is_from_other_owner {
+            if is_syn_ack {
+                *answer = Answer::Accepted;
+            } else if segment.flags & RST != 0 {
+                *answer = Answer::Refused;
+            }
         }
-        let reset = Segment {
+        if !is_syn_ack {
+            return None;
+        }
+        Some(Segment {
             sequence: syn.sequence + 1,
             flags: RST,
             ..*syn
-        };
-        is_accepted.then_some((self.probe.link, reset.frame(self.mac, self.probe.via)?))
+        })
     }
 }
 
-/// A routable address of the link, preferably in the destination's subnet.
+fn is_answer_to(segment: &Segment, syn: &Segment) -> bool {
+    segment.source == syn.destination
+        && segment.destination == syn.source
+        && segment.acknowledgment == syn.sequence + 1
+}
+
+/// Whether a received segment is this node's own SYN, possibly with a translated destination.
+fn is_copy_of(segment: &Segment, syn: &Segment) -> bool {
+    segment.source == syn.source && segment.sequence == syn.sequence
+}
+
+/// A routable address of the link, preferably in the destination's subnet, and then with the shortest prefix.
 fn source_address(link: &Interface, destination: IpAddr) -> Option<IpAddr> {
     let usable = link.addresses.iter().filter(|own| match own.addr() {
         IpAddr::V4(_) => destination.is_ipv4(),
         IpAddr::V6(own) => destination.is_ipv6() && !own.is_unicast_link_local(),
     });
-    Some(
-        usable
-            .min_by_key(|own| (!own.contains(&destination), own.prefix_len()))?
-            .addr(),
-    )
-}
-
-/// The addresses in a unicast ARP reply or neighbor advertisement, and whether proxy ARP may have sent it.
-fn parse_reply(frame: &EthernetFrame<'_>) -> Option<(IpAddr, MacAddress, bool)> {
-    if !frame.destination.is_unicast() {
-        None
-    } else if frame.ether_type == ETHER_TYPE_ARP {
-        let reply = ArpPacket::parse(frame.payload)
-            .ok()
-            .filter(|it| it.operation == Operation::Reply)?;
-        let is_anonymous = [Ipv4Addr::UNSPECIFIED, reply.sender_ip].contains(&reply.target_ip);
-        Some((reply.sender_ip.into(), reply.sender_mac, !is_anonymous))
-    } else if let NdpMessage::Advertisement(reply) = NdpMessage::parse(frame.payload).ok()? {
-        Some((
-            reply.target.into(),
-            reply.target_mac.unwrap_or(frame.source),
-            false,
-        ))
-    } else {
-        None
-    }
+    let best = usable.min_by_key(|own| (!own.contains(&destination), own.prefix_len()))?;
+    Some(best.addr())
 }

@@ -1,52 +1,54 @@
-//! Decides which checks of this node run in each round, and collects their results.
+//! Decides which of this node's checks run in each round, and records their results.
+//!
+//! A *check* is one stage of one VIP: resolving it, or connecting to it. A check that does not pass has a [`Case`].
+//! Every 1.5 s, [`Rounds::finish`] judges the last round and [`Rounds::start`] starts the next. A round first repeats the
+//! checks whose cases are under review, and then adds the VIPs that are due for their routine check.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::ops::Bound::{self, Excluded, Unbounded};
+use std::ops::Bound::Unbounded;
 
-use super::case::Case;
-use super::trial::{Evidence, Network, Subject, Task, Trial};
-use super::wire::{Check, Message, Outcome, PER_MESSAGE, Stage};
-use super::{CYCLE, Finding, ROUND, WrongReply};
+use super::batch::Batch;
+use super::case::{Case, Disposition, Scope};
+use super::evidence::{self, Evidence};
+use super::pacing::{self, ReviewBudget, Rotation};
+use super::probe_set::{Network, ProbeSet, RunnableCheck};
+use super::wire::{Check, Message, Outcome, Stage};
+use super::{Finding, WrongReply};
 use crate::k8s::node::NodeName;
+use crate::net::interface::MacAddress;
 use crate::ownership::Ownership;
 use crate::reason::Reason;
-
-/// The VIPs that the whole cluster starts to check in a round. With more than 100, the cycle grows.
-const VIPS_PER_ROUND: usize = 5;
-
-/// The connections per round with which this node's failures are repeated.
-const REPEATED_CONNECTIONS: usize = 512;
 
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     cases: BTreeMap<Check, Case>,
-    /// The last VIP whose turn has come.
-    cursor: Option<IpAddr>,
-    /// Grows by the number of VIPs in each round. A turn costs the number of rounds in a cycle.
-    credit: usize,
-    trials: BTreeMap<Check, Trial>,
-    /// The probes of this round, which are numbered from `first`.
-    tasks: Vec<(Task, Option<Outcome>)>,
-    first: u32,
+    rotation: Rotation,
+    /// The checks of the current round.
+    running: BTreeMap<Check, ProbeSet>,
+    /// The probes of the running checks, and their outcomes.
+    batch: Batch,
 }
 
 impl Rounds {
-    /// The verdict about each VIP: a failure if there is one, and otherwise that of the first stage.
+    /// One finding per VIP. If both stages have one, `Resolve` wins, unless only `Connect` is conclusive.
     pub(super) fn findings(&self) -> BTreeMap<IpAddr, &Finding> {
-        let mut all = Vec::from_iter(
-            self.cases
-                .iter()
-                .rev()
-                .filter_map(|(check, case)| Some((check.vip, case.finding()?))),
-        );
-        all.sort_by_key(|(_, finding)| finding.reason != Reason::CheckInconclusive);
         let mut findings = BTreeMap::new();
-        findings.extend(all);
+        // A VIP's `Resolve` check sorts before its `Connect` check.
+        for (check, case) in &self.cases {
+            let Some(finding) = case.finding() else {
+                continue;
+            };
+            let chosen = findings.entry(check.vip).or_insert(finding);
+            if chosen.reason == Reason::CheckInconclusive && finding.reason != Reason::CheckInconclusive {
+                *chosen = finding;
+            }
+        }
         findings
     }
 
+    /// The checks whose verdict keeps their VIP away from this node.
     pub(super) fn failed(&self) -> impl Iterator<Item = Check> {
         self.cases
             .iter()
@@ -54,7 +56,7 @@ impl Rounds {
             .map(|(check, _)| *check)
     }
 
-    /// Adopts a failure that an earlier speaker on this node found.
+    /// Adopts a failure that an earlier speaker on this node found, unless the check already has a case.
     pub(super) fn restore(&mut self, check: Check) {
         let reason = match check.stage {
             Stage::Resolve => Reason::Unanswered,
@@ -66,197 +68,295 @@ impl Rounds {
     }
 
     pub(super) fn handle_outcomes(&mut self, from: &NodeName, first: u32, outcomes: Vec<Outcome>) {
-        let tasks = self
-            .tasks
-            .iter_mut()
-            .skip(first.wrapping_sub(self.first) as usize);
-        for ((_, slot), outcome) in tasks.zip(outcomes).filter(|((task, _), _)| task.0 == *from) {
-            *slot = Some(outcome);
+        self.batch.handle_outcomes(from, first, outcomes);
+    }
+
+    /// Discards the current round without judging it.
+    pub(super) fn cancel(&mut self) {
+        self.running.clear();
+    }
+
+    /// Starts a round, and returns the requests to send.
+    pub(super) fn start(&mut self, ownership: &Ownership) -> Vec<(NodeName, Message)> {
+        self.start_reviews(ownership);
+        self.start_routine_checks(ownership);
+        self.batch.start(self.running.values().flat_map(ProbeSet::tasks));
+
+        // The stand-ins are told first, so that they are ready when the probes arrive.
+        let mut requests = Vec::new();
+        for probes in self.running.values_mut() {
+            requests.append(&mut probes.stand_in_requests);
+        }
+        self.batch.append_requests(&mut requests);
+        requests
+    }
+
+    /// Repeats the checks that are under review, as far as the budget allows.
+    fn start_reviews(&mut self, ownership: &Ownership) {
+        let mut budget = ReviewBudget::new(self.filtered_networks(ownership));
+        for check in self.checks_under_review() {
+            let is_admitted = match network_of(check, ownership) {
+                Some(network) if check.stage == Stage::Resolve => budget.admit_resolution(network),
+                _ => budget.has_connections_left(),
+            };
+            if is_admitted && let Some(probes) = self.prepare(check, ownership) {
+                budget.spend_connections(probes.connections());
+                self.running.insert(check, probes);
+            }
         }
     }
 
-    /// Discards the current round.
-    pub(super) fn cancel(&mut self) {
-        self.trials.clear();
+    /// The checks under review. The longest review comes first, so that it ends even if the budget is short.
+    fn checks_under_review(&self) -> Vec<Check> {
+        let mut reviews = Vec::new();
+        for (check, case) in &self.cases {
+            if let Some(rounds) = case.review_rounds() {
+                reviews.push((Reverse(rounds), *check));
+            }
+        }
+        reviews.sort_unstable();
+        reviews.into_iter().map(|(_, check)| check).collect()
     }
 
-    /// Judges the last round.
+    /// Checks the VIPs that are due: both stages of an owned VIP, and otherwise only the stages that have a case.
+    fn start_routine_checks(&mut self, ownership: &Ownership) {
+        for vip in self.next_vips(ownership) {
+            let is_owned = ownership.plan().announcements.contains_key(&vip);
+            for stage in [Stage::Resolve, Stage::Connect] {
+                let check = Check { vip, stage };
+                let is_wanted = is_owned || self.cases.contains_key(&check);
+                if !is_wanted || self.running.contains_key(&check) {
+                    continue;
+                }
+                if let Some(probes) = self.prepare(check, ownership) {
+                    self.running.insert(check, probes);
+                }
+            }
+        }
+    }
+
+    /// Advances the rotation, which covers the VIPs that this node owns and those that failed here and moved away.
+    fn next_vips(&mut self, ownership: &Ownership) -> Vec<IpAddr> {
+        let owned = &ownership.plan().announcements;
+        let failed = self.failed().map(|check| check.vip);
+        let moved = BTreeSet::from_iter(failed.filter(|vip| !owned.contains_key(vip)));
+        let first_from = |start| {
+            let first_owned = owned.range((start, Unbounded)).next().map(|(vip, _)| *vip);
+            let first_moved = moved.range((start, Unbounded)).next().copied();
+            first_owned.into_iter().chain(first_moved).min()
+        };
+        let claims = ownership.cluster_state().claims.len();
+        let rounds = pacing::rounds_per_cycle(claims, ownership.conflict_lifetime());
+        self.rotation
+            .next_vips(owned.len() + moved.len(), rounds, first_from)
+    }
+
+    /// Suspends or resumes the case of a check that is due, and returns its probes; `None` if it sends none this time.
+    fn prepare(&mut self, check: Check, ownership: &Ownership) -> Option<ProbeSet> {
+        let Some(runnable) = RunnableCheck::new(check, ownership) else {
+            self.suspend(check);
+            return None;
+        };
+        let Some(case) = self.cases.get_mut(&check) else {
+            // A check that has been passing needs only the test, from the first prober.
+            let probes = runnable.probes(0, false, ownership);
+            if probes.is_none() {
+                self.report_lack_of_probers(check, ownership);
+            }
+            return probes;
+        };
+        match case.resume(runnable.target_hash()) {
+            Scope::Full => runnable.probes(case.prober_index(), case.needs_comparison(), ownership),
+            Scope::OpenPortOnly => {
+                let open_port = case.open_port?;
+                let mut probes = runnable.probes(case.prober_index(), false, ownership)?;
+                probes.test.probe.ports = vec![open_port];
+                Some(probes)
+            }
+        }
+    }
+
+    fn suspend(&mut self, check: Check) {
+        let Some(case) = self.cases.get_mut(&check) else {
+            return;
+        };
+        if case.suspend() == Disposition::Close {
+            self.cases.remove(&check);
+        }
+    }
+
+    /// Makes a check inconclusive because no peer is on its VIP's network.
+    fn report_lack_of_probers(&mut self, check: Check, ownership: &Ownership) {
+        let speakers = ownership.speakers().count();
+        if speakers < 2 || is_control_plane_vip(check.vip, ownership) {
+            return;
+        }
+        if speakers < ownership.cluster_state().nodes.len() {
+            // A prober may only be down for a while, which is not worth a write to the API server.
+            return;
+        }
+        self.cases
+            .insert(check, Case::decided(Finding::new(Reason::CheckInconclusive)));
+    }
+
+    /// Judges the current round. Returns the VIPs that did not resolve, or for which another host answered.
     pub(super) fn finish(&mut self, ownership: &Ownership) -> Vec<WrongReply> {
-        let outcome = |task: &Task| self.tasks.iter().find(|(it, _)| it == task)?.1.as_ref();
-        let (mut wrong, filtered) = (Vec::new(), self.filtered(ownership));
-        for (check @ Check { vip, stage }, trial) in std::mem::take(&mut self.trials) {
-            let evidence = trial.judge(outcome);
-            let mac = outcome(trial.test())
-                .and_then(|it| it.other)
-                .filter(|_| !trial.is_compared());
-            // The control plane VIP is only reported. Nodes are its clients, so none may stand in for it.
-            let is_unanswered = if ownership.has_stance(vip) {
+        let filtered = self.filtered_networks(ownership);
+        let mut wrong_replies = Vec::new();
+        for (check, probes) in std::mem::take(&mut self.running) {
+            let evidence = evidence::judge(&probes, &self.batch);
+            let is_unanswered = if is_control_plane_vip(check.vip, ownership) {
+                // This VIP gets no case, so a failed test is reported at once and moves nothing. A comparison would need
+                // a stand-in, whose reply would mislead the prober: nodes are clients of this VIP.
                 evidence == Evidence::Suspect
             } else {
-                let mut case = self.cases.remove(&check).unwrap_or_default();
-                if let Some(test) = outcome(trial.test()) {
-                    case.open_port = trial.open_port(test);
-                }
-                let is_filtered = filtered.iter().any(|it| Some(*it) == network(check, ownership));
-                case.record(evidence, is_filtered)
-                    && self.cases.entry(check).or_insert(case).disqualifies()
-                    && stage == Stage::Resolve
+                let is_network_filtered = !filtered.is_empty()
+                    && network_of(check, ownership).is_some_and(|network| filtered.contains(&network));
+                self.record(check, &probes, evidence, is_network_filtered);
+                check.stage == Stage::Resolve && self.cases.get(&check).is_some_and(Case::disqualifies)
             };
-            if mac.is_some() || is_unanswered {
-                wrong.push(WrongReply {
-                    vip,
-                    prober: trial.test().0.clone(),
-                    mac,
+            let other_host = self.other_host(&probes);
+            if is_unanswered || other_host.is_some() {
+                wrong_replies.push(WrongReply {
+                    vip: check.vip,
+                    prober: probes.test.prober,
+                    mac: other_host,
                 });
             }
         }
-        self.cases
-            .retain(|Check { vip, .. }, case| match case.disqualifies() {
-                true => ownership.cluster_state().claims.contains_key(vip),
-                false => ownership.plan().announcements.contains_key(vip),
-            });
-        wrong
+        self.close_obsolete_cases(ownership);
+        wrong_replies
     }
 
-    /// The networks on which some VIP is known not to resolve.
-    fn filtered(&self, ownership: &Ownership) -> BTreeSet<Network> {
+    /// Passes a round's evidence to the check's case, which it opens or closes as needed.
+    fn record(&mut self, check: Check, probes: &ProbeSet, evidence: Evidence, is_network_filtered: bool) {
+        let mut case = self.cases.remove(&check).unwrap_or_default();
+        if let Some(outcome) = self.batch.outcome(&probes.test) {
+            case.open_port = evidence::open_port(&probes.test.probe, outcome);
+        }
+        if case.record(evidence, is_network_filtered) == Disposition::Keep {
+            self.cases.insert(check, case);
+        }
+    }
+
+    /// A host other than this node that answered the test's ARP or NDP request.
+    fn other_host(&self, probes: &ProbeSet) -> Option<MacAddress> {
+        if probes.comparison.is_some() {
+            // The control's node was asked to answer too.
+            return None;
+        }
+        self.batch.outcome(&probes.test)?.other
+    }
+
+    /// A failure matters for as long as its VIP exists. Any other case matters only while this node announces the VIP.
+    fn close_obsolete_cases(&mut self, ownership: &Ownership) {
+        self.cases.retain(|check, case| {
+            if case.disqualifies() {
+                ownership.cluster_state().claims.contains_key(&check.vip)
+            } else {
+                ownership.plan().announcements.contains_key(&check.vip)
+            }
+        });
+    }
+
+    /// The networks on which some VIP is known not to resolve to this node.
+    fn filtered_networks(&self, ownership: &Ownership) -> BTreeSet<Network> {
         let unanswered = self.failed().filter(|check| check.stage == Stage::Resolve);
-        unanswered.filter_map(|check| network(check, ownership)).collect()
-    }
-
-    /// Starts a round, and returns its requests.
-    pub(super) fn start(&mut self, ownership: &Ownership) -> Vec<(NodeName, Message)> {
-        let mut urgent = Vec::from_iter(
-            self.cases
-                .iter()
-                .filter_map(|(check, case)| Some((Reverse(case.urgency()?), *check))),
-        );
-        urgent.sort_unstable();
-        let (mut connections, mut resolutions, filtered) = (0, BTreeMap::new(), self.filtered(ownership));
-        for (_, check) in urgent {
-            let has_room = match network(check, ownership).filter(|_| check.stage == Stage::Resolve) {
-                // Resolutions are broadcast, so one VIP goes first. If it fails, the others need only one round.
-                Some(network) => {
-                    let count: &mut usize = resolutions.entry(network).or_default();
-                    *count += 1;
-                    *count == 1 || filtered.contains(&network) && *count <= VIPS_PER_ROUND
-                }
-                None => connections < REPEATED_CONNECTIONS,
-            };
-            if has_room {
-                connections += self.add(check, ownership).unwrap_or(0);
-            }
-        }
-        for vip in self.next_vips(ownership) {
-            for check in [Stage::Resolve, Stage::Connect].map(|stage| Check { vip, stage }) {
-                let is_wanted =
-                    ownership.plan().announcements.contains_key(&vip) || self.cases.contains_key(&check);
-                if is_wanted && !self.trials.contains_key(&check) {
-                    self.add(check, ownership);
-                }
-            }
-        }
-        self.requests()
-    }
-
-    /// The owned and failed VIPs whose turn it is.
-    fn next_vips(&mut self, ownership: &Ownership) -> Vec<IpAddr> {
-        let owned = &ownership.plan().announcements;
-        let away = BTreeSet::from_iter(
-            self.failed()
-                .map(|it| it.vip)
-                .filter(|vip| !owned.contains_key(vip)),
-        );
-        // A conflict must not expire between two checks.
-        let shortest = CYCLE
-            .min(ownership.conflict_lifetime() / 3)
-            .div_duration_f32(ROUND) as usize;
-        let rounds = shortest
-            .max(ownership.cluster_state().claims.len().div_ceil(VIPS_PER_ROUND))
-            .max(1);
-        let after = |start: Bound<IpAddr>| {
-            let own = owned.range((start, Unbounded)).next().map(|(vip, _)| vip);
-            own.into_iter()
-                .chain(away.range((start, Unbounded)).next())
-                .min()
-                .copied()
-        };
-        self.credit += owned.len() + away.len();
-        let count = VIPS_PER_ROUND.min(self.credit / rounds);
-        self.credit %= rounds;
-        Vec::from_iter((0..count).filter_map(|_| {
-            self.cursor = self
-                .cursor
-                .and_then(|last| after(Excluded(last)))
-                .or_else(|| after(Unbounded));
-            self.cursor
-        }))
-    }
-
-    /// Adds a check to this round if it can and should run, and returns its connections.
-    fn add(&mut self, check: Check, ownership: &Ownership) -> Option<usize> {
-        let Some(subject) = Subject::of(check, ownership) else {
-            if !self.cases.get_mut(&check)?.suspend() {
-                self.cases.remove(&check);
-            }
-            return None;
-        };
-        let trial = if let Some(case) = self.cases.get_mut(&check) {
-            match case.resume(subject.version()) {
-                true => subject.trial(case.turn(), case.needs_control(), ownership)?,
-                false => subject
-                    .trial(case.turn(), false, ownership)?
-                    .limited_to(case.open_port?),
-            }
-        } else if let Some(trial) = subject.trial(0, false, ownership) {
-            trial
-        } else {
-            // No peer is on the network. While some are down, that is not worth a write.
-            let (speakers, nodes) = (
-                ownership.speakers().count(),
-                ownership.cluster_state().nodes.len(),
-            );
-            if speakers >= nodes.max(2) && !ownership.has_stance(check.vip) {
-                self.cases
-                    .insert(check, Case::decided(Finding::new(Reason::CheckInconclusive)));
-            }
-            return None;
-        };
-        Some(self.trials.entry(check).or_insert(trial).connections())
-    }
-
-    fn requests(&mut self) -> Vec<(NodeName, Message)> {
-        self.first = self.first.wrapping_add(self.tasks.len() as u32);
-        self.tasks.clear();
-        for task in self.trials.values().flat_map(Trial::tasks) {
-            if self.tasks.iter().all(|(it, _)| it != task) {
-                self.tasks.push((task.clone(), None));
-            }
-        }
-        self.tasks.sort_by(|(a, _), (b, _)| a.0.cmp(&b.0));
-        let mut requests = Vec::from_iter(
-            self.trials
-                .values_mut()
-                .flat_map(|trial| trial.stand_ins.drain(..)),
-        );
-        let mut first = self.first;
-        for tasks in self
-            .tasks
-            .chunk_by(|(a, _), (b, _)| a.0 == b.0)
-            .flat_map(|it| it.chunks(PER_MESSAGE))
-        {
-            let probes = tasks.iter().map(|((_, probe), _)| probe.clone()).collect();
-            requests.extend(
-                tasks
-                    .first()
-                    .map(|((node, _), _)| (node.clone(), Message::Probes { first, probes })),
-            );
-            first = first.wrapping_add(tasks.len() as u32);
-        }
-        requests
+        unanswered
+            .filter_map(|check| network_of(check, ownership))
+            .collect()
     }
 }
 
-fn network(check: Check, ownership: &Ownership) -> Option<Network> {
-    Subject::of(check, ownership).map(Subject::network)
+/// The network on which a check runs; `None` while it cannot run.
+fn network_of(check: Check, ownership: &Ownership) -> Option<Network> {
+    RunnableCheck::new(check, ownership).map(RunnableCheck::network)
+}
+
+/// The control plane VIP is recognized by its stance, which is the driver's own decision whether to own a VIP.
+fn is_control_plane_vip(vip: IpAddr, ownership: &Ownership) -> bool {
+    ownership.has_stance(vip)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::k8s::node::Boot;
+    use crate::ownership::{Config, Timing};
+    use crate::simulator::fixtures::{mk_cluster, mk_node, mk_vip};
+    use crate::time::Time;
+
+    fn check(vip: u8, stage: Stage) -> Check {
+        Check {
+            vip: mk_vip(vip),
+            stage,
+        }
+    }
+
+    fn decided(reason: Reason) -> Case {
+        Case::decided(Finding::new(reason))
+    }
+
+    /// The only node of a cluster with the VIPs 0 and 1. It announces neither.
+    fn lone_node() -> Ownership {
+        let config = Config {
+            node: mk_node(0),
+            boot: Boot(1),
+            timing: Timing::default(),
+        };
+        let mut ownership = Ownership::new(config, Time::ZERO);
+        let cluster = mk_cluster((0..1).map(mk_node), (0..2).map(mk_vip));
+        ownership.handle_cluster_state(Time::ZERO, cluster.into());
+        ownership
+    }
+
+    #[test]
+    fn the_first_conclusive_stage_is_reported() {
+        for (resolve, expected) in [
+            (Reason::Unanswered, Reason::Unanswered),
+            (Reason::CheckInconclusive, Reason::PortClosed),
+        ] {
+            let mut rounds = Rounds::default();
+            rounds.cases.insert(check(0, Stage::Resolve), decided(resolve));
+            rounds
+                .cases
+                .insert(check(0, Stage::Connect), decided(Reason::PortClosed));
+            assert_eq!(rounds.findings()[&mk_vip(0)].reason, expected);
+        }
+    }
+
+    #[test]
+    fn the_longest_review_goes_first() {
+        let mut rounds = Rounds::default();
+        for vip in [0, 1, 1] {
+            let case = rounds.cases.entry(check(vip, Stage::Connect)).or_default();
+            assert_eq!(case.record(Evidence::Suspect, false), Disposition::Keep);
+        }
+        assert_eq!(
+            rounds.checks_under_review(),
+            [1, 0].map(|vip| check(vip, Stage::Connect))
+        );
+    }
+
+    #[test]
+    fn only_the_failure_of_an_existing_vip_outlasts_its_move() {
+        let mut rounds = Rounds::default();
+        rounds.restore(check(0, Stage::Connect));
+        rounds
+            .cases
+            .insert(check(1, Stage::Connect), decided(Reason::PortClosed));
+        rounds.restore(check(2, Stage::Connect));
+        rounds.close_obsolete_cases(&lone_node());
+        assert_eq!(
+            Vec::from_iter(rounds.cases.into_keys()),
+            [check(0, Stage::Connect)]
+        );
+    }
+
+    #[test]
+    fn a_lone_node_does_not_report_its_lack_of_probers() {
+        let mut rounds = Rounds::default();
+        rounds.report_lack_of_probers(check(0, Stage::Resolve), &lone_node());
+        assert!(rounds.findings().is_empty());
+    }
 }

@@ -1,6 +1,8 @@
 //! Finds out whether this node still reaches the pods of a node that is silent on the LAN, as over a second network.
 //!
-//! No peer may be left to ask, so these SYNs go through this node's own IP stack.
+//! A VIP whose pods are all on a silent node waits for that node, because a takeover would normally serve nobody. If the
+//! pods answer, the wait is pointless. This node therefore sends them a SYN in each round of the address check. The SYNs
+//! go through its own IP stack, because no peer may be left to send them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,57 +12,66 @@ use crate::k8s::node::NodeName;
 use crate::ownership::Ownership;
 use crate::reason::Reason;
 
-/// The pods that are tried per node and round. A NetworkPolicy may hide some.
-const PODS: usize = 8;
+/// The most pods that are probed per node and round. One is not enough, because a NetworkPolicy may hide it.
+const MAX_PODS: usize = 8;
 
-/// The pods of a node that returns may answer just before its kernel does, so one round is not enough.
-const ANSWERS: u8 = 2;
+/// The consecutive rounds in which a pod must answer. One is not enough, because the pods of a node that returns may
+/// answer just before its kernel does.
+const ROUNDS_TO_CONFIRM: u8 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct SilentNodes {
     nodes: BTreeMap<NodeName, Node>,
+    /// The pods to which the driver has yet to send a SYN.
     pub(super) probes: Vec<SocketAddr>,
 }
 
 #[derive(Debug, Default)]
 struct Node {
-    tried: Vec<SocketAddr>,
+    /// The pods that are probed in this round. The first answer empties the list.
+    awaited: Vec<SocketAddr>,
     /// The consecutive rounds in which a pod has answered.
-    answers: u8,
+    answered_rounds: u8,
 }
 
 impl SilentNodes {
+    /// Probes one pod of each VIP that waits for a silent node.
     pub(super) fn start_round(&mut self, ownership: &Ownership) {
+        // Forget the nodes that are back, and restart the count of those whose pods did not answer.
         self.nodes
-            .retain(|name, node| node.tried.is_empty() && !ownership.is_live(name));
+            .retain(|name, node| node.awaited.is_empty() && !ownership.is_live(name));
         let waits = ownership
             .waits()
             .iter()
             .filter(|(_, wait)| wait.reason == Reason::PodsNodeSilent);
         for (vip, wait) in waits {
-            let mut pods = ownership.pods().target(*vip).into_iter().flat_map(|it| &it.pods);
-            if let Some(pod) = pods.find(|pod| pod.node == wait.node) {
-                let tried = &mut self.nodes.entry(wait.node.clone()).or_default().tried;
-                tried.push((pod.address, pod.ports.first().copied().unwrap_or(DISCARD_PORT)).into());
-                tried.truncate(PODS);
+            if let Some(target) = ownership.pods().target(*vip)
+                && let Some(pod) = target.pods.iter().find(|pod| pod.node == wait.node)
+            {
+                let port = pod.ports.first().copied().unwrap_or(DISCARD_PORT);
+                let awaited = &mut self.nodes.entry(wait.node.clone()).or_default().awaited;
+                awaited.push(SocketAddr::new(pod.address, port));
+                awaited.truncate(MAX_PODS);
             }
         }
         self.probes = self
             .nodes
             .values()
-            .flat_map(|node| &node.tried)
+            .flat_map(|node| &node.awaited)
             .copied()
             .collect();
     }
 
     pub(super) fn note_answer(&mut self, pod: SocketAddr) {
-        for node in self.nodes.values_mut().filter(|node| node.tried.contains(&pod)) {
-            node.tried.clear();
-            node.answers = node.answers.saturating_add(1);
+        for node in self.nodes.values_mut().filter(|node| node.awaited.contains(&pod)) {
+            node.awaited.clear();
+            node.answered_rounds = node.answered_rounds.saturating_add(1);
         }
     }
 
     pub(super) fn reaches(&self, node: &NodeName) -> bool {
-        self.nodes.get(node).is_some_and(|node| node.answers >= ANSWERS)
+        self.nodes
+            .get(node)
+            .is_some_and(|node| node.answered_rounds >= ROUNDS_TO_CONFIRM)
     }
 }

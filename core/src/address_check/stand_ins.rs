@@ -1,7 +1,8 @@
-//! Answers a prober's ARP or NDP requests for a VIP that this node does not own.
+//! Answers ARP or NDP requests for a VIP that this node does not own, so that the address check can test this node.
 //!
-//! Filters treat each address differently, so nothing else shows whether this node could announce it. Only the prober
-//! gets the reply, and only while the VIP fails to resolve through some node.
+//! A hypervisor or switch may filter each address differently, so only a reply for the VIP itself shows whether this node
+//! could announce it. This node *stands in* for the owner for one round at a time, when a speaker that fails its check
+//! asks for that. It replies only to the node that runs the probe, the *prober*, so no client is misled.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,44 +15,67 @@ use crate::wire::arp::{self, ArpPacket, Operation};
 use crate::wire::ethernet::{ETHER_TYPE_ARP, EthernetFrame};
 use crate::wire::ndp::{self, NdpMessage};
 
-/// Until when each prober is answered.
 #[derive(Debug, Default)]
-pub(super) struct StandIns(BTreeMap<(IfIndex, IpAddr, MacAddress), Time>);
+pub(super) struct StandIns {
+    expires_at: BTreeMap<StandIn, Time>,
+}
+
+/// Permission to answer one prober's requests for one VIP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct StandIn {
+    link: IfIndex,
+    vip: IpAddr,
+    prober: MacAddress,
+}
 
 impl StandIns {
     pub(super) fn add(&mut self, now: Time, link: IfIndex, vip: IpAddr, prober: MacAddress) {
-        self.0.insert((link, vip, prober), now + ROUND);
+        self.expires_at.insert(StandIn { link, vip, prober }, now + ROUND);
     }
 
     pub(super) fn expire(&mut self, now: Time) {
-        self.0.retain(|_, until| now < *until);
+        self.expires_at.retain(|_, expires_at| now < *expires_at);
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = (IfIndex, IpAddr)> {
-        self.0.keys().map(|&(link, vip, _)| (link, vip))
+        self.expires_at
+            .keys()
+            .map(|stand_in| (stand_in.link, stand_in.vip))
     }
 
+    /// The reply to a frame, if it is a request that this node should answer.
     pub(super) fn answer(&self, link: &Interface, frame: &EthernetFrame<'_>) -> Option<Frame> {
-        let (vip, prober, reply) = if frame.ether_type == ETHER_TYPE_ARP {
-            let it = ArpPacket::parse(frame.payload).ok()?;
-            let is_request = it.operation == Operation::Request && it.sender_ip != it.target_ip;
-            is_request.then(|| {
-                (
-                    it.target_ip.into(),
-                    it.sender_mac,
-                    arp::reply(link.mac, it.target_ip, &it),
-                )
-            })?
-        } else if let NdpMessage::Solicitation(it) = NdpMessage::parse(frame.payload).ok()? {
-            let prober = it.source_mac?;
-            (
-                it.target.into(),
-                prober,
-                ndp::solicited(link.mac, it.target, it.source, prober),
-            )
+        if frame.ether_type == ETHER_TYPE_ARP {
+            self.answer_arp(link, frame.payload)
         } else {
+            self.answer_ndp(link, frame.payload)
+        }
+    }
+
+    fn answer_arp(&self, link: &Interface, payload: &[u8]) -> Option<Frame> {
+        let packet = ArpPacket::parse(payload).ok()?;
+        let is_gratuitous = packet.sender_ip == packet.target_ip;
+        if packet.operation != Operation::Request || is_gratuitous {
+            return None;
+        }
+        if !self.contains(link.index, packet.target_ip.into(), packet.sender_mac) {
+            return None;
+        }
+        Some(arp::reply(link.mac, packet.target_ip, &packet))
+    }
+
+    fn answer_ndp(&self, link: &Interface, payload: &[u8]) -> Option<Frame> {
+        let Ok(NdpMessage::Solicitation(request)) = NdpMessage::parse(payload) else {
             return None;
         };
-        self.0.contains_key(&(link.index, vip, prober)).then_some(reply)
+        let prober = request.source_mac?;
+        if !self.contains(link.index, request.target.into(), prober) {
+            return None;
+        }
+        Some(ndp::solicited(link.mac, request.target, request.source, prober))
+    }
+
+    fn contains(&self, link: IfIndex, vip: IpAddr, prober: MacAddress) -> bool {
+        self.expires_at.contains_key(&StandIn { link, vip, prober })
     }
 }

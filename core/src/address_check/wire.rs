@@ -1,4 +1,6 @@
-//! The gossip extension of the address check. Every message is repeated or superseded in the next round.
+//! The gossip messages of the address check, with which a speaker asks a peer (the *prober*) to try its VIPs.
+//!
+//! No message is acknowledged, because each is repeated or superseded in the next round.
 
 use std::net::IpAddr;
 
@@ -7,6 +9,7 @@ use crate::k8s::node::NodeName;
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::ownership::Extension;
 
+/// The ID of this gossip extension. See `docs/contributing/gossip.md`.
 pub(crate) const EXTENSION: u32 = 4;
 
 /// The probes, outcomes or checks that fit in a message.
@@ -18,25 +21,18 @@ pub(super) const MAX_CONNECTIONS: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
     /// Asks the receiver to run probes, which are numbered from `first`.
-    Probes {
-        first: u32,
-        probes: Vec<Probe>,
-    },
-    Outcomes {
-        first: u32,
-        outcomes: Vec<Outcome>,
-    },
+    Probes { first: u32, probes: Vec<Probe> },
+    /// Answers `Probes` with one outcome per probe, in the same order.
+    Outcomes { first: u32, outcomes: Vec<Outcome> },
     /// Asks the receiver to answer one host's requests for a VIP for one round, although it is not the owner.
     StandIn {
         vip: IpAddr,
         link: IfIndex,
         prober: MacAddress,
     },
-    /// The checks that fail through a node. That is the sender, or a receiver that may have restarted.
-    Failed {
-        node: NodeName,
-        checks: Vec<Check>,
-    },
+    /// The checks that fail through `node`. A speaker reports its own failures, or reminds a receiver that may have
+    /// restarted of the receiver's.
+    Failed { node: NodeName, checks: Vec<Check> },
 }
 
 /// One stage of one VIP's check.
@@ -48,7 +44,9 @@ pub(crate) struct Check {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
+    /// ARP or NDP must resolve the VIP to the node.
     Resolve,
+    /// TCP SYNs that are sent to the VIP through the node must be accepted.
     Connect,
 }
 
@@ -58,14 +56,17 @@ pub(crate) struct Probe {
     /// The prober's link.
     pub(super) link: IfIndex,
     pub(super) address: IpAddr,
+    /// The MAC address of the node that should answer or forward.
     pub(super) via: MacAddress,
     pub(super) ports: Vec<u16>,
+    /// The number of connections to each port.
     pub(super) per_port: u8,
 }
 
+/// What the prober observed for one probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outcome {
-    /// One for a resolution, or one per connection, port by port.
+    /// One answer for a resolution, or one per connection, port by port.
     pub(super) answers: Vec<Answer>,
     /// How many connections had no answer to their first SYN.
     pub(super) retried: u8,
@@ -75,8 +76,11 @@ pub(crate) struct Outcome {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
+    /// Nothing came back.
     Silent,
+    /// A SYN-ACK, or an ARP or NDP reply from the expected node.
     Accepted,
+    /// A TCP reset.
     Refused,
     /// The prober has no address to send from, or its own SYN came back to it.
     Unknown,
@@ -94,6 +98,13 @@ wire_types! {
     struct ProbeData for Probe { link: u32, address: IpAddr, via: [u8; 6], ports: Vec<u16>, per_port: u8 }
     struct OutcomeData for Outcome { answers: Vec<AnswerData>, retried: u8, other: Option<[u8; 6]> }
     enum AnswerData for Answer { Silent, Accepted, Refused, Unknown }
+}
+
+impl Probe {
+    /// Whether the probe is an ARP or NDP request, rather than TCP connections.
+    pub(super) const fn is_resolution(&self) -> bool {
+        self.ports.is_empty()
+    }
 }
 
 impl Message {

@@ -417,8 +417,7 @@ fn a_peers_check_does_not_hide_a_clients_request() {
     let mut responder = mk_responder();
     for (host, is_reported) in [(1, true), (1, false), (2, true), (3, false)] {
         let mac = MacAddress([2, 0, 0, 0, 9, host]);
-        let request =
-            crate::wire::arp::request(([192, 0, 2, host].into(), mac), (VIP4, MacAddress::BROADCAST));
+        let request = crate::wire::arp::request(mac, [192, 0, 2, host].into(), VIP4, MacAddress::BROADCAST);
         responder.handle_frame(request.as_bytes(), BROADCAST);
         assert_eq!(responder.poll_asked(), is_reported.then_some((VIP4.into(), mac)));
     }

@@ -16,13 +16,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use self::kernel::KernelProbe;
-pub(super) use self::kernel::{Target, parse_reply};
+pub(super) use self::kernel::Target;
 use crate::k8s::node::{Boot, NodeName};
 use crate::membership::{Departure, Membership};
 use crate::net::interface::IfIndex;
 use crate::ownership::{LONGEST_WAIT, Ownership, PAUSE_GRACE, PeerState, STALL_GRACE};
 use crate::time::Time;
 use crate::wire::Frame;
+use crate::wire::neighbor::Reply;
 
 /// How long after its last pause a node gets the longer wait.
 pub const PAUSE_MEMORY: Duration = Duration::from_secs(28 * 24 * 3_600);
@@ -251,14 +252,21 @@ impl Grace {
 
     /// Handles a received ARP or NDP frame.
     pub(super) fn handle_frame(&mut self, frame: &[u8], ownership: &Ownership) {
-        let Some((mac, address)) = parse_reply(frame) else {
+        let Some(reply) = Reply::parse(frame) else {
             return;
         };
         for (node, peer) in &mut self.peers {
-            if let Some(probe) = peer.probe.as_mut().filter(|probe| probe.address() == address)
-                // A peer that exited while this speaker started may have sent no profile.
-                && (probe.mac() == mac || ownership.macs_of(node).is_some_and(|macs| macs.contains(&mac)))
-            {
+            let Some(probe) = &mut peer.probe else {
+                continue;
+            };
+            if probe.address() != reply.address {
+                continue;
+            }
+            // The probed MAC counts too, because a peer that exited while this speaker started may have published none.
+            let is_published = ownership
+                .macs_of(node)
+                .is_some_and(|macs| macs.contains(&reply.source_mac));
+            if is_published || probe.mac() == reply.source_mac {
                 probe.note_reply();
             }
         }

@@ -1,18 +1,31 @@
-//! Finds the second networks that this node cannot reach, although their links have a carrier.
+//! Finds the links of this node that have a carrier but do not reach their network, as when a switch port lacks a VLAN.
 //!
-//! Each speaker resolves a few hosts on such a network, its witnesses. One that hears no router asks its peers for their
-//! witnesses, and tries those. It is cut off if a better witness than its own keeps answering a peer and not itself.
+//! Gossip tests only the main LAN. On each *second network*, which has VIPs but carries no gossip, a speaker therefore
+//! resolves a few hosts by ARP or NDP in every round. The best host that answers is its *reference host*: a router, or
+//! else a client, or else a peer. For example, n1's port lacks a VLAN:
+//!
+//! 1. No router answers n1, so it asks its peers for their reference hosts. n2 names the router.
+//! 2. n1 probes that router. After five rounds in which it answers n2 but not n1, n1 declares its own link *cut off*.
+//! 3. n1 repeats that verdict to its peers for as long as it holds, and ranks last for the network's VIPs.
+//!
 //! Silence alone proves nothing, so a restarting router or isolated ports move no VIP.
+//! `docs/contributing/reachability.md` lists the rules.
 //!
-//! Only the node itself reaches that verdict, and repeats it to its peers for as long as it holds.
-//!
-//! `misplacement` finds a link on the main LAN, `split` one on another VLAN, and `routes` the nodes without a default route.
+//! | Module | Responsibility |
+//! |---|---|
+//! | `networks` | Which networks are checked |
+//! | `link` | Which hosts are probed on one network |
+//! | `verdict` | A link misses the hosts that answer its peers |
+//! | `misplacement` | A link is on the main LAN by mistake |
+//! | `split` | A link is on the wrong VLAN |
+//! | `routes` | A node lacks a default route |
 
 mod link;
 mod misplacement;
 mod networks;
 mod routes;
 mod split;
+mod verdict;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +35,7 @@ use std::time::Duration;
 use self::link::Link;
 pub use self::networks::Gateways;
 use self::routes::MissingRoutes;
-use self::wire::Witness;
+use self::wire::ReferenceHost;
 pub(super) use self::wire::{EXTENSION, ROUTES_EXTENSION, Report, RouteReport};
 use crate::k8s::node::NodeName;
 use crate::net::address::Family;
@@ -37,7 +50,7 @@ const ROUND: Duration = Duration::from_millis(400);
 /// How long a peer's verdict stands without being repeated.
 const VERDICT_LIFETIME: Duration = Duration::from_secs(3);
 
-/// The peers that are asked per network and round.
+/// The most peers that are asked for their reference host, per network and round.
 const FANOUT: usize = 6;
 
 /// A check that needs the node's IP stack.
@@ -64,97 +77,117 @@ pub(super) struct Reachability {
     gateways: Gateways,
     links: BTreeMap<IfIndex, Link>,
     /// Whether `links` follows the current cluster state.
-    is_current: bool,
+    are_links_current: bool,
     round: usize,
     next_round: Time,
-    /// The links from which peers are cut off, and when that expires.
-    verdicts: BTreeMap<(NodeName, IfIndex), Time>,
+    /// The links that peers have declared cut off, and when each verdict expires.
+    peer_verdicts: BTreeMap<(NodeName, IfIndex), Time>,
     routes: MissingRoutes,
+    /// The frames that the driver has yet to send.
     probes: Vec<(IfIndex, Frame)>,
+    /// The unsent report for each peer.
     reports: BTreeMap<NodeName, Report>,
+    /// The checks that the driver has yet to start.
     checks: Vec<RouteCheck>,
-    /// The next report to all peers.
-    passed: RouteReport,
+    /// The route checks that have passed since the last report to all peers.
+    next_route_report: RouteReport,
+    /// The unsent route report for each peer, encoded.
     route_reports: Vec<(NodeName, Vec<u8>)>,
 }
 
 impl Reachability {
     pub(super) fn set_gateways(&mut self, gateways: Gateways) {
-        (self.gateways, self.is_current) = (gateways, false);
+        self.gateways = gateways;
+        self.are_links_current = false;
     }
 
     pub(super) const fn note_cluster_change(&mut self) {
-        self.is_current = false;
+        self.are_links_current = false;
     }
 
     /// Runs a round if one is due, and passes all verdicts to the election.
     pub(super) fn advance(&mut self, now: Time, ownership: &mut Ownership) {
         if self.next_round <= now {
             self.next_round = now + ROUND;
-            self.follow_networks(ownership);
+            self.update_links(ownership);
             self.run_round(now, ownership);
             self.report_routes(now, ownership);
             self.routes.update(now, ownership);
-            self.checks.extend(
-                self.routes
-                    .unlisted(ownership.node())
-                    .map(RouteCheck::DefaultRoute),
-            );
+            let unlisted = self.routes.unlisted(ownership.node());
+            self.checks.extend(unlisted.map(RouteCheck::DefaultRoute));
         }
-        self.verdicts.retain(|_, until| now < *until);
+        self.peer_verdicts.retain(|_, until| now < *until);
         let own = self.cut_off().map(|link| (ownership.node().clone(), link));
-        let all = own.chain(self.verdicts.keys().cloned()).collect();
+        let all = own.chain(self.peer_verdicts.keys().cloned()).collect();
         ownership.set_cut_off(now, all, self.routes.confirmed());
     }
 
-    fn follow_networks(&mut self, ownership: &Ownership) {
-        if !std::mem::replace(&mut self.is_current, true) {
-            let networks = networks::find(ownership, &self.gateways);
-            self.links.retain(|index, _| networks.contains_key(index));
-            for (index, network) in networks {
-                match self.links.get_mut(&index) {
-                    Some(link) => link.network = network,
-                    None => _ = self.links.insert(index, Link::new(network)),
-                }
+    /// Adds and removes links after a change of the cluster state or the gateways.
+    fn update_links(&mut self, ownership: &Ownership) {
+        if self.are_links_current {
+            return;
+        }
+        self.are_links_current = true;
+        let networks = networks::find(ownership, &self.gateways);
+        self.links.retain(|index, _| networks.contains_key(index));
+        for (index, network) in networks {
+            if let Some(link) = self.links.get_mut(&index) {
+                link.network = network;
+            } else {
+                self.links.insert(index, Link::new(network));
             }
         }
     }
 
+    /// Judges the last round on each link, and queues the probes and reports of the next.
     fn run_round(&mut self, now: Time, ownership: &Ownership) {
         self.round = self.round.wrapping_add(1);
         self.probes.clear();
         self.checks.clear();
-        for (index, link) in &mut self.links {
+        for (&index, link) in &mut self.links {
             let peers = link.network.peers(ownership);
-            let ipv4 = link.network.vips.iter().copied().find(IpAddr::is_ipv4);
-            let next_peer = peers
-                .iter()
-                .find_map(|(peer, _)| networks::peer_link(ownership, peer, ipv4?));
+            // The test for the wrong VLAN concerns only IPv4.
+            let ipv4_vip = link.network.vips.iter().copied().find(IpAddr::is_ipv4);
+            let next_peer = ipv4_vip.and_then(|vip| {
+                peers
+                    .iter()
+                    .find_map(|(peer, _)| networks::peer_link(ownership, peer, vip))
+            });
             link.end_round(now, next_peer);
             if peers.is_empty() {
+                // There is no node to compare with, or to take the VIPs.
                 continue;
             }
+
             self.checks.extend(link.router_check());
-            self.passed.proven.extend(ipv4.filter(|_| link.split.is_proven()));
-            let probes = link.start_round(peers.iter().flat_map(|(_, own)| own).copied().collect());
-            self.probes
-                .extend(probes.into_iter().map(|frame| (*index, frame)));
-            if let Some(vip) = link.network.vips.first().filter(|_| link.is_in_doubt()) {
-                let first = self.round.wrapping_mul(FANOUT) % peers.len();
-                for (peer, _) in peers.iter().cycle().skip(first).take(FANOUT.min(peers.len())) {
-                    self.reports.entry((*peer).clone()).or_default().asks.push(*vip);
+            if link.split.is_proven() {
+                self.next_route_report.proven.extend(ipv4_vip);
+            }
+            let peer_addresses = peers.iter().flat_map(|(_, addresses)| addresses);
+            for frame in link.start_round(peer_addresses.copied().collect()) {
+                self.probes.push((index, frame));
+            }
+
+            if link.needs_control()
+                && let Some(&vip) = link.network.vips.first()
+            {
+                for &(peer, _) in peers_to_ask(&peers, self.round) {
+                    self.reports.entry(peer.clone()).or_default().asks.push(vip);
                 }
             }
-            for (peer, _) in ownership.peer_interfaces().filter(|_| link.is_cut_off()) {
-                self.reports.entry(peer.clone()).or_default().cut_off.push(*index);
+            if link.is_cut_off() {
+                for (peer, _) in ownership.peer_interfaces() {
+                    self.reports.entry(peer.clone()).or_default().cut_off.push(index);
+                }
             }
         }
     }
 
+    /// Tells all peers which route checks have passed, if any has.
     fn report_routes(&mut self, now: Time, ownership: &Ownership) {
-        let report = std::mem::take(&mut self.passed);
+        let report = std::mem::take(&mut self.next_route_report);
         if report != RouteReport::default() {
-            self.routes.note_routed(now, ownership.node(), &report.routed);
+            self.routes.note_correction(now, ownership.node(), &report.routed);
             let peers = ownership.peer_interfaces();
             self.route_reports = peers.map(|(peer, _)| (peer.clone(), report.encode())).collect();
         }
@@ -167,10 +200,9 @@ impl Reachability {
         report: &RouteReport,
         ownership: &Ownership,
     ) {
-        self.routes.note_routed(now, from, &report.routed);
+        self.routes.note_correction(now, from, &report.routed);
         for vip in &report.proven {
-            if let Some(link) =
-                networks::link_of(ownership, *vip).and_then(|it| self.links.get_mut(&it.index))
+            if let Some(link) = self.link_of(*vip, ownership)
                 && let Some(peer) = networks::peer_link(ownership, from, *vip)
             {
                 link.split.note_proven(peer);
@@ -184,16 +216,17 @@ impl Reachability {
 
     pub(super) fn pass_check(&mut self, check: RouteCheck) {
         match check {
-            RouteCheck::DefaultRoute(family) => self.passed.routed.push(family),
+            RouteCheck::DefaultRoute(family) => self.next_route_report.routed.push(family),
             RouteCheck::Pod(_) => {}
             RouteCheck::Router { link, .. } => {
-                self.links
-                    .entry(link)
-                    .and_modify(|link| link.split.note_router_reply());
+                if let Some(link) = self.links.get_mut(&link) {
+                    link.split.note_router_reply();
+                }
             }
         }
     }
 
+    /// Records a peer's verdicts and reference hosts, and answers its questions.
     pub(super) fn handle_report(
         &mut self,
         now: Time,
@@ -202,42 +235,52 @@ impl Reachability {
         ownership: &Ownership,
     ) {
         for link in report.cut_off {
-            self.verdicts.insert((from.clone(), link), now + VERDICT_LIFETIME);
+            self.peer_verdicts
+                .insert((from.clone(), link), now + VERDICT_LIFETIME);
         }
-        let link_of = |vip| Some(networks::link_of(ownership, vip)?.index);
-        for Witness { vip, address } in report.witnesses {
-            if let Some(link) = link_of(vip).and_then(|index| self.links.get_mut(&index)) {
+        for ReferenceHost { vip, address } in report.reference_hosts {
+            if let Some(link) = self.link_of(vip, ownership) {
                 link.note_control(address, networks::peer_link(ownership, from, vip));
             }
         }
-        let answer = |vip| {
-            let address = self
-                .links
-                .get(&link_of(vip)?)
-                .filter(|link| !link.is_cut_off())?
-                .witness()?;
-            Some(Witness { vip, address })
-        };
-        let witnesses = Vec::from_iter(report.asks.into_iter().filter_map(answer));
-        if !witnesses.is_empty() {
-            self.reports.entry(from.clone()).or_default().witnesses = witnesses;
+        let mut answers = Vec::new();
+        for vip in report.asks {
+            if let Some(link) = self.link_of(vip, ownership)
+                && !link.is_cut_off()
+                && let Some(address) = link.reference_address()
+            {
+                answers.push(ReferenceHost { vip, address });
+            }
+        }
+        if !answers.is_empty() {
+            self.reports.entry(from.clone()).or_default().reference_hosts = answers;
         }
     }
 
+    /// The link to a VIP's network, if that is a second network.
+    fn link_of(&mut self, vip: IpAddr, ownership: &Ownership) -> Option<&mut Link> {
+        let interface = networks::link_of(ownership, vip)?;
+        self.links.get_mut(&interface.index)
+    }
+
+    /// Handles an ARP or NDP frame that arrived on the link `index`.
     pub(super) fn handle_frame(&mut self, index: IfIndex, frame: &[u8], ownership: &Ownership) {
         if let Some(link) = self.links.get_mut(&index) {
             link.handle_frame(frame, ownership);
-        } else {
-            self.links
-                .values_mut()
-                .for_each(|link| link.handle_echo(index, frame));
+            return;
+        }
+        // A frame on the main link may come from a second link that is on the main LAN by mistake.
+        for link in self.links.values_mut() {
+            link.handle_echo(index, frame);
         }
     }
 
-    /// The links from which this node is cut off.
+    /// This node's links that are cut off.
     pub(super) fn cut_off(&self) -> impl Iterator<Item = IfIndex> {
-        let links = self.links.iter();
-        links.filter_map(|(index, link)| link.is_cut_off().then_some(*index))
+        self.links
+            .iter()
+            .filter(|(_, link)| link.is_cut_off())
+            .map(|(index, _)| *index)
     }
 
     pub(super) const fn missing_routes(&self) -> &BTreeSet<(NodeName, Family)> {
@@ -254,14 +297,21 @@ impl Reachability {
     }
 
     pub(super) fn poll_report(&mut self) -> Option<(NodeName, Vec<u8>)> {
-        let report = self
-            .reports
-            .pop_first()
-            .map(|(peer, report)| (peer, report.encode()));
-        report.or_else(|| self.route_reports.pop())
+        if let Some((peer, report)) = self.reports.pop_first() {
+            return Some((peer, report.encode()));
+        }
+        self.route_reports.pop()
     }
 
+    /// When the next round is due. With nothing to probe or confirm, rounds run only when something else wakes the speaker.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        (!self.links.is_empty() || !self.routes.is_empty()).then_some(self.next_round)
+        let has_work = !self.links.is_empty() || self.routes.has_unlisted();
+        has_work.then_some(self.next_round)
     }
+}
+
+/// Up to [`FANOUT`] of `peers`, which must not be empty. Each round continues where the last one stopped.
+fn peers_to_ask<T>(peers: &[T], round: usize) -> impl Iterator<Item = &T> {
+    let first = round.wrapping_mul(FANOUT) % peers.len();
+    peers.iter().cycle().skip(first).take(FANOUT.min(peers.len()))
 }

@@ -166,15 +166,12 @@ pub fn probe(mac: MacAddress, vip: Ipv4Addr) -> Frame {
 
 /// An ARP probe sent to a single host.
 pub fn question(mac: MacAddress, vip: Ipv4Addr, to: MacAddress) -> Frame {
-    request((Ipv4Addr::UNSPECIFIED, mac), (vip, to))
+    request(mac, Ipv4Addr::UNSPECIFIED, vip, to)
 }
 
-/// A request to a single host. Unlike a probe, it is no conflict to a host that is checking the target address (RFC 5227
-/// section 2.1.1).
-pub(crate) fn request(
-    (sender_ip, mac): (Ipv4Addr, MacAddress),
-    (target_ip, to): (Ipv4Addr, MacAddress),
-) -> Frame {
+/// A request in a frame from `mac` to `to`. With a sender address it is not a probe, so a host that is itself probing
+/// the target address sees no conflict (RFC 5227 section 2.1.1).
+pub(crate) fn request(mac: MacAddress, sender_ip: Ipv4Addr, target_ip: Ipv4Addr, to: MacAddress) -> Frame {
     ArpPacket {
         operation: Operation::Request,
         sender_mac: mac,

@@ -1,4 +1,6 @@
-//! Asks a peer's kernel for the node's own address, by unicast ARP or NDP. It answers even if the speaker does not.
+//! Tests whether a peer's node is running, by resolving the node's own address with unicast ARP or NDP.
+//!
+//! The kernel answers even if the speaker does not, which tells a stalled or restarting speaker from a silent node.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -7,19 +9,18 @@ use crate::net::interface::{IfIndex, MacAddress};
 use crate::ownership::Ownership;
 use crate::time::Time;
 use crate::wire::Frame;
-use crate::wire::arp::{self, ArpPacket, Operation};
-use crate::wire::ethernet::{ETHER_TYPE_ARP, ETHER_TYPE_IPV6, EthernetFrame};
-use crate::wire::ndp::{self, NdpMessage};
+use crate::wire::neighbor::Request;
 
+/// The most addresses that a node offers its peers for probing.
 const MAX_TARGETS: usize = 8;
 
-/// Three probes fit into the 50 ms before a suspected peer is marked down.
-const FIRST_INTERVAL: Duration = Duration::from_millis(17);
+/// The interval between probes of a suspected peer that has not replied. Three fit into the 50 ms before it is marked down.
+const URGENT_INTERVAL: Duration = Duration::from_millis(17);
 
-/// The interval after that.
+/// The shortest interval between all other probes.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// In a large group, each peer adds this to the interval, because switches limit the rate of the node's replies.
+/// In a large cluster, the interval is this much per peer: all peers probe the node, and switches limit its rate of ARP.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(25);
 
 /// A kernel has fallen silent after this many unanswered probes in a row.
@@ -33,7 +34,8 @@ pub(in crate::speaker) struct Target {
 }
 
 impl Target {
-    /// This node's addresses on announcing links: IPv4 first, and then those of the Node, which are the most stable.
+    /// This node's addresses on announcing links, IPv4 first. Within a family, the addresses that the Node object lists
+    /// come first, because they are the most stable.
     pub(super) fn of_node(ownership: &Ownership) -> Vec<Self> {
         let node = ownership.cluster_state().nodes.get(ownership.node());
         let mut targets = Vec::new();
@@ -55,7 +57,9 @@ pub(super) struct KernelProbe {
     target: Target,
     link: IfIndex,
     request: Frame,
+    /// When the probing began.
     since: Time,
+    /// When the next probe is due.
     next: Time,
     has_replied: bool,
     /// Probes since the last reply.
@@ -65,25 +69,29 @@ pub(super) struct KernelProbe {
 impl KernelProbe {
     /// Probes the first target that is on a subnet of this node; `None` if there is none.
     pub(super) fn new(now: Time, targets: &[Target], ownership: &Ownership) -> Option<Self> {
-        let (&Target { address, mac }, link, own) = targets.iter().find_map(|target| {
-            ownership.announcing_links().find_map(|link| {
-                let own = link.addresses.iter().find(|own| own.contains(&target.address))?;
-                Some((target, link, own.addr()))
-            })
-        })?;
-        Some(Self {
-            target: Target { address, mac },
-            link: link.index,
-            request: match (own, address) {
-                (IpAddr::V4(own), IpAddr::V4(address)) => arp::request((own, link.mac), (address, mac)),
-                (_, IpAddr::V6(address)) => ndp::question(link.mac, address, mac),
-                (IpAddr::V6(_), IpAddr::V4(_)) => return None,
-            },
-            since: now,
-            next: now,
-            has_replied: false,
-            unanswered: 0,
-        })
+        for &target in targets {
+            for link in ownership.announcing_links() {
+                let Some(own) = link.addresses.iter().find(|own| own.contains(&target.address)) else {
+                    continue;
+                };
+                let request = Request {
+                    sender_mac: link.mac,
+                    sender_ip: Some(own.addr()),
+                    target: target.address,
+                    unicast_to: Some(target.mac),
+                };
+                return Some(Self {
+                    target,
+                    link: link.index,
+                    request: request.frame(),
+                    since: now,
+                    next: now,
+                    has_replied: false,
+                    unanswered: 0,
+                });
+            }
+        }
+        None
     }
 
     pub(super) const fn address(&self) -> IpAddr {
@@ -108,37 +116,21 @@ impl KernelProbe {
     }
 
     pub(super) const fn note_reply(&mut self) {
-        (self.has_replied, self.unanswered) = (true, 0);
+        self.has_replied = true;
+        self.unanswered = 0;
     }
 
-    /// The frame to send, if one is due. `is_urgent` while the peer is about to be marked down.
+    /// The frame to send, if one is due. `is_urgent` says that the peer is about to be marked down.
     pub(super) fn poll(&mut self, now: Time, is_urgent: bool, peers: usize) -> Option<(IfIndex, Frame)> {
         if now < self.next {
             return None;
         }
         if is_urgent && !self.has_replied {
-            self.next = now + FIRST_INTERVAL;
+            self.next = now + URGENT_INTERVAL;
         } else {
             self.next = now + INTERVAL.max(INTERVAL_PER_PEER * u32::try_from(peers).unwrap_or(u32::MAX));
         }
         self.unanswered = self.unanswered.saturating_add(1);
         Some((self.link, self.request))
     }
-}
-
-/// The source MAC address of an ARP reply or neighbor advertisement, and the address that it resolves.
-pub(in crate::speaker) fn parse_reply(frame: &[u8]) -> Option<(MacAddress, IpAddr)> {
-    let frame = EthernetFrame::parse(frame).ok()?;
-    let address = match frame.ether_type {
-        ETHER_TYPE_ARP => {
-            let packet = ArpPacket::parse(frame.payload).ok()?;
-            (packet.operation == Operation::Reply).then_some(packet.sender_ip.into())
-        }
-        ETHER_TYPE_IPV6 => match NdpMessage::parse(frame.payload).ok()? {
-            NdpMessage::Advertisement(advertisement) => Some(advertisement.target.into()),
-            NdpMessage::Solicitation(_) => None,
-        },
-        _ => None,
-    };
-    Some((frame.source, address?))
 }

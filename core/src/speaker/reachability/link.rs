@@ -1,76 +1,77 @@
-//! Probes the witnesses on one network, and compares the result with the peers'.
+//! Probes the hosts on one second network (a network that has VIPs but carries no gossip) by ARP or NDP.
+//!
+//! The best host that answered in the last round is this node's *reference host*. The best reference host that a peer
+//! has reported is the *control*: it is known to be up, so it should answer this node too. Each round probes the
+//! reference host, a better control, and any other known host that would be better.
+//!
+//! Three detectors use the replies, and each can declare the link cut off: [`Verdict`] if the control does not answer,
+//! [`Misplacement`] if the link is on the main LAN, and [`Split`] if it is on another VLAN.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
-
-use ipnet::IpNet;
+use std::net::IpAddr;
 
 use super::RouteCheck;
-use super::misplacement::{Misplacement, PeerLink};
-use super::networks::Network;
+use super::misplacement::Misplacement;
+use super::networks::{Network, PeerLink};
 use super::split::Split;
+use super::verdict::{HostKind, Verdict};
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::ownership::Ownership;
-use crate::speaker::grace::parse_reply;
 use crate::time::Time;
 use crate::wire::Frame;
-use crate::wire::arp::{self, ArpPacket};
+use crate::wire::arp::ArpPacket;
 use crate::wire::ethernet::{ETHER_TYPE_ARP, EthernetFrame};
-use crate::wire::ndp::{self, NdpMessage};
+use crate::wire::ndp::NdpMessage;
+use crate::wire::neighbor::{Reply, Request};
 
-/// The rounds that must fail before the link counts as cut off, and that must pass before it no longer does.
-const CONFIRMATIONS: u8 = 5;
+/// The rounds without a reply after which a client is forgotten, and the probes of any other host back off.
+const ROUNDS_UNTIL_BACKOFF: u32 = 3;
 
-/// A verdict outlasts a router's restart, during which no peer can confirm it.
-const LIFETIME: Duration = Duration::from_secs(300);
+/// The rounds between two probes of a host that does not reply. Switches limit the rate of ARP.
+const BACKOFF_ROUNDS: u32 = 20;
 
-/// After so many misses, a host is probed only once in [`BACKOFF`] rounds. Switches limit the rate of ARP.
-const RETRIES: u32 = 3;
-const BACKOFF: u32 = 20;
-
-/// How many addresses of peers are probed, and how many other hosts.
+/// The most peer addresses that are tried as reference hosts.
 const MAX_PEERS: usize = 4;
-const MAX_HOSTS: usize = 2;
 
-/// How much a witness proves. Virtual machines hear each other even if their hypervisor's uplink lacks the VLAN.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
-    Peer,
-    Host,
-    Router,
-}
+/// The most overheard clients that are tried as reference hosts.
+const MAX_CLIENTS: usize = 2;
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Target {
-    /// Set by a reply in the current round.
-    mac: Option<MacAddress>,
-    /// The rounds since its last reply.
-    misses: u32,
-    has_answered: bool,
-    is_probed: bool,
-}
-
+/// This node's link to a second network.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) network: Network,
+    /// The peers' addresses on the network, starting with the peer that follows this node by name.
     peers: Vec<IpAddr>,
+    /// The hosts whose reply counts in the current round.
     targets: BTreeMap<IpAddr, Target>,
-    /// The best host that answered in the last round.
-    witness: Option<(Kind, IpAddr)>,
-    /// The rounds since there was one.
-    silence: usize,
-    /// The best witness that a peer has named in the current round.
-    control: Option<(Kind, IpAddr)>,
-    /// That of the last round, if it was better than this node's.
-    last_control: Option<IpAddr>,
-    /// The rounds that contradict `verdict`.
-    streak: u8,
-    /// The best that this node has heard while it was cut off, and when the verdict expires. Anything better ends it.
-    verdict: Option<(Option<Kind>, Time)>,
+    reference_host: Option<Host>,
+    rounds_without_reference_host: usize,
+    /// The best reference host that a peer has reported in the current round.
+    reported_control: Option<Host>,
+    /// The control that was reported in the last round, if it was better than this node's reference host.
+    control_to_probe: Option<IpAddr>,
+    verdict: Verdict,
     misplacement: Misplacement,
     pub(super) split: Split,
+}
+
+/// A host on the network. A better kind sorts higher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Host {
+    kind: HostKind,
+    address: IpAddr,
+}
+
+/// The probes of one host.
+#[derive(Clone, Copy, Debug, Default)]
+struct Target {
+    /// The source of the host's reply in the current round.
+    reply_mac: Option<MacAddress>,
+    rounds_without_reply: u32,
+    has_ever_replied: bool,
+    /// Whether the current round has sent the host a probe.
+    is_probed: bool,
 }
 
 impl Link {
@@ -79,32 +80,45 @@ impl Link {
             network,
             peers: Vec::new(),
             targets: BTreeMap::new(),
-            witness: None,
-            silence: 0,
-            control: None,
-            last_control: None,
-            streak: 0,
-            verdict: None,
+            reference_host: None,
+            rounds_without_reference_host: 0,
+            reported_control: None,
+            control_to_probe: None,
+            verdict: Verdict::REACHABLE,
             misplacement: Misplacement::default(),
             split: Split::default(),
         }
     }
 
     pub(super) fn is_cut_off(&self) -> bool {
-        self.verdict.is_some() || self.misplacement.is_confirmed() || self.split.is_confirmed()
+        self.verdict.is_cut_off() || self.misplacement.is_confirmed() || self.split.is_confirmed()
     }
 
-    /// Whether a peer could have a better witness.
-    pub(super) fn is_in_doubt(&self) -> bool {
-        self.witness.is_none_or(|(kind, _)| kind < Kind::Router) || self.misplacement.is_suspected()
+    /// Whether to ask the peers for their reference hosts: no router answers, or its answer may come from the main LAN.
+    pub(super) fn needs_control(&self) -> bool {
+        self.reference_kind() != Some(HostKind::Router) || self.misplacement.is_suspected()
     }
 
-    pub(super) fn witness(&self) -> Option<IpAddr> {
-        self.witness.map(|(_, address)| address)
+    pub(super) fn reference_address(&self) -> Option<IpAddr> {
+        self.reference_host.map(|host| host.address)
     }
 
+    fn reference_kind(&self) -> Option<HostKind> {
+        self.reference_host.map(|host| host.kind)
+    }
+
+    fn is_better_than_reference(&self, kind: HostKind) -> bool {
+        self.reference_host.is_none_or(|reference| kind > reference.kind)
+    }
+
+    /// The addresses whose ARP and NDP frames the socket's filter must let through.
     pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let vips = self.network.vips.iter().filter(|_| self.is_in_doubt());
+        // Requests for the VIPs reveal clients, which can serve as reference hosts.
+        let vips: &[IpAddr] = if self.needs_control() {
+            &self.network.vips
+        } else {
+            &[]
+        };
         let peer = self.misplacement.awaited().map(|peer| peer.address);
         self.targets
             .keys()
@@ -114,7 +128,7 @@ impl Link {
             .chain(self.split.addresses())
     }
 
-    /// Handles a frame that arrived on another link.
+    /// Handles a frame that arrived on another link. It may be the echo that this link has sent to the main link.
     pub(super) fn handle_echo(&mut self, index: IfIndex, frame: &[u8]) {
         if let Ok(frame) = EthernetFrame::parse(frame)
             && frame.source == self.network.interface.mac
@@ -124,205 +138,338 @@ impl Link {
         }
     }
 
-    /// Records the witness of the peer with this link.
-    pub(super) fn note_control(&mut self, address: IpAddr, peer: Option<PeerLink>) {
-        if let Some(peer) = peer.filter(|_| self.kind(address) > Kind::Peer) {
-            self.misplacement.note_working(peer);
+    /// Records that a peer has reported `address` as its reference host. `reporter` is that peer's link, if it is known.
+    pub(super) fn note_control(&mut self, address: IpAddr, reporter: Option<PeerLink>) {
+        let control = self.host(address);
+        if control.kind != HostKind::Peer
+            && let Some(reporter) = reporter
+        {
+            self.misplacement.note_working(reporter);
         }
         if !self.is_own(address) {
-            self.control = self.control.max(Some((self.kind(address), address)));
+            self.reported_control = self.reported_control.max(Some(control));
         }
     }
 
-    /// A reply counts for its sender. A request for a VIP only suggests its sender as a witness.
+    /// Records a reply to a probe. A client's request for a VIP does not count as one, but gets that client probed.
     pub(super) fn handle_frame(&mut self, frame: &[u8], ownership: &Ownership) {
-        if let Some((mac, address)) = parse_reply(frame) {
-            self.misplacement.note_reply(mac, address);
-            self.split.note_reply(mac, address);
-            self.targets
-                .entry(address)
-                .and_modify(|target| target.mac = Some(mac));
-        } else if let Some(sender) = parse_client(frame, ownership)
-            && self
-                .targets
-                .keys()
-                .filter(|it| self.kind(**it) == Kind::Host)
-                .count()
-                < MAX_HOSTS
+        if let Some(reply) = Reply::parse(frame) {
+            self.misplacement.note_reply(reply.source_mac, reply.address);
+            self.split.note_reply(reply.source_mac, reply.address);
+            if let Some(target) = self.targets.get_mut(&reply.address) {
+                target.reply_mac = Some(reply.source_mac);
+            }
+        } else if let Some(client) = parse_client(frame, ownership)
+            && self.clients().count() < MAX_CLIENTS
         {
-            self.targets.entry(sender).or_default();
+            self.targets.entry(client).or_default();
         }
     }
 
+    /// Judges the replies of the current round. `next_peer` is the IPv4 link of the peer that follows this node by name.
     pub(super) fn end_round(&mut self, now: Time, next_peer: Option<PeerLink>) {
         self.misplacement.end_round();
-        let answered = self.targets.iter().filter(|(_, target)| target.mac.is_some());
-        // Each node prefers its next peer, so that no peer has to answer all the others.
-        let position = |address: &IpAddr| Reverse(self.peers.iter().position(|peer| peer == address));
-        self.witness = answered
-            .map(|(address, _)| (self.kind(*address), *address))
-            .max_by_key(|(kind, address)| (*kind, position(address)));
-        self.silence = self.witness.map_or(self.silence.saturating_add(1), |_| 0);
-        let heard = self.witness.map(|(kind, _)| kind);
-        let can_query = heard == Some(Kind::Router) && self.router_path().is_some();
-        self.split.end_round(next_peer.filter(|_| can_query));
-        let better = self.control.take().filter(|(kind, _)| Some(*kind) > heard);
-        self.last_control = better.map(|(_, address)| address);
-        let was_probed =
-            |(_, address): &(Kind, IpAddr)| self.targets.get(address).is_some_and(|it| it.is_probed);
-        let best = heard.max(self.verdict.and_then(|(best, _)| best));
-        let missed = better.filter(was_probed).map(|_| (best, now + LIFETIME));
-        self.streak = match (self.verdict, missed) {
-            (None, Some(_)) => self.streak + 1,
-            (Some((before, _)), None) if heard > before => self.streak + 1,
-            // A peer's answer may have been lost.
-            (None, None) if heard.is_none() => self.streak.saturating_sub(1),
-            _ => 0,
-        };
-        if self.streak >= CONFIRMATIONS || self.verdict.is_some_and(|(_, until)| until <= now) {
-            (self.verdict, self.streak) = (missed, 0);
-        } else if self.verdict.is_some() {
-            self.verdict = missed.or(self.verdict);
+
+        self.reference_host = self.best_replying_host();
+        if self.reference_host.is_some() {
+            self.rounds_without_reference_host = 0;
+        } else {
+            self.rounds_without_reference_host = self.rounds_without_reference_host.saturating_add(1);
         }
+        let heard = self.reference_kind();
+
+        let can_query_router = heard == Some(HostKind::Router) && self.router_query().is_some();
+        self.split
+            .end_round(if can_query_router { next_peer } else { None });
+
+        self.control_to_probe = match self.reported_control.take() {
+            Some(control) if self.is_better_than_reference(control.kind) => Some(control.address),
+            _ => None,
+        };
+        self.verdict = if self.has_missed_control() {
+            self.verdict.after_miss(now, heard)
+        } else {
+            self.verdict.after_round_without_miss(now, heard)
+        };
     }
 
-    /// Probes the witness, and the hosts that would be better. `peers` are the peers' addresses on this network.
+    /// The best kind of host wins. Among peers, each node prefers the next one, so that no peer has to answer all others.
+    fn best_replying_host(&self) -> Option<Host> {
+        let peer_position = |host: &Host| self.peers.iter().position(|peer| *peer == host.address);
+        self.targets
+            .iter()
+            .filter(|(_, target)| target.reply_mac.is_some())
+            .map(|(address, _)| self.host(*address))
+            .max_by_key(|host| (host.kind, Reverse(peer_position(host))))
+    }
+
+    /// Whether a better control was probed in this round. Had it replied, it would be no better than the reference host.
+    fn has_missed_control(&self) -> bool {
+        let Some(control) = self.control_to_probe else {
+            return false;
+        };
+        self.targets.get(&control).is_some_and(|target| target.is_probed)
+    }
+
+    /// Starts a round, and returns its probes. `peers` are the peers' addresses on this network.
     pub(super) fn start_round(&mut self, peers: Vec<IpAddr>) -> Vec<Frame> {
         self.peers = peers;
-        let mut old = std::mem::take(&mut self.targets);
-        let hosts = old
-            .iter()
-            .filter(|(_, target)| target.misses < RETRIES || target.mac.is_some());
-        let hosts = hosts
-            .map(|(address, _)| *address)
-            .filter(|it| self.kind(*it) == Kind::Host);
-        let known = self
-            .network
-            .routers
-            .iter()
-            .chain(self.peers.iter().take(self.silence.min(MAX_PEERS)));
-        let heard = self.witness.map(|(kind, _)| kind);
-        let better = known
-            .copied()
-            .chain(hosts)
-            .filter(|it| Some(self.kind(*it)) > heard && !self.is_own(*it));
         let mut frames = self.misplacement_probes();
-        for address in Vec::from_iter(better.chain(self.witness()).chain(self.last_control)) {
+        frames.extend(
+            self.split
+                .probes()
+                .map(|peer| self.request(peer.address, Some(peer.mac))),
+        );
+
+        let addresses = self.next_targets();
+        let previous_targets = std::mem::take(&mut self.targets);
+        for address in addresses {
             if self.targets.contains_key(&address) {
                 continue;
             }
-            let before = old.remove(&address).unwrap_or_default();
-            let (mac, has_answered) = (before.mac, before.has_answered || before.mac.is_some());
-            let misses = mac.map_or(before.misses.wrapping_add(1), |_| 0);
-            // A router that restarts must be a witness again soon after it is back.
-            let is_awaited = has_answered && self.kind(address) == Kind::Router && misses.is_multiple_of(2);
-            let is_control = self.last_control == Some(address);
-            let is_probed = is_control || is_awaited || misses <= RETRIES || misses.is_multiple_of(BACKOFF);
-            // Loss on a busy link must not add up to a verdict.
-            let copies = usize::from(is_probed) + usize::from(is_control && !self.is_cut_off());
-            frames.extend(std::iter::repeat_n(self.request(address, mac), copies));
-            self.targets.insert(
-                address,
-                Target {
-                    mac: None,
-                    misses,
-                    has_answered,
-                    is_probed,
-                },
-            );
+            let previous = previous_targets.get(&address).copied().unwrap_or_default();
+            let is_control = self.control_to_probe == Some(address);
+            let mut target = previous.in_next_round();
+            target.is_probed = is_control || target.is_probe_due(self.kind(address));
+            if target.is_probed {
+                frames.push(self.request(address, previous.reply_mac));
+            }
+            if is_control && !self.is_cut_off() {
+                // A second copy keeps packet loss on a busy link from adding up to a verdict.
+                frames.push(self.request(address, previous.reply_mac));
+            }
+            self.targets.insert(address, target);
         }
         frames
     }
 
-    pub(super) fn router_check(&self) -> Option<RouteCheck> {
-        let (from, to) = self.router_path().filter(|_| self.split.is_query_due())?;
-        Some(RouteCheck::Router {
-            link: self.network.interface.index,
-            from,
-            to,
-        })
-    }
-
-    /// This node's IPv4 address and the router's.
-    fn router_path(&self) -> Option<(IpAddr, IpAddr)> {
-        let known = self.network.routers.iter().copied().filter(IpAddr::is_ipv4);
-        let router = known.min_by_key(|it| Some(*it) != self.witness())?;
-        let own = self
-            .network
-            .interface
-            .addresses
-            .iter()
-            .find(|own| own.contains(&router))?;
-        Some((own.addr(), router))
-    }
-
-    /// The echo asks for a probed address, so that it passes the socket's filter.
-    fn misplacement_probes(&self) -> Vec<Frame> {
-        let subject = self.witness().or(self.network.routers.first().copied());
-        let main = self.network.main.filter(|_| self.misplacement.is_echo_due());
-        let echo = subject.zip(main.map(|(_, mac)| mac));
-        let peer = self.misplacement.awaited().map(|peer| (peer.address, peer.mac));
-        let probes = [echo, peer, peer.filter(|_| !self.is_cut_off())]
-            .into_iter()
-            .chain(
-                self.split
-                    .probes()
-                    .map(|peer| peer.map(|it| (it.address, it.mac))),
-            )
-            .flatten();
-        probes
-            .map(|(address, mac)| self.request(address, Some(mac)))
+    /// The known hosts that would be better than the reference host, then that host, and then the control.
+    fn next_targets(&self) -> Vec<IpAddr> {
+        // Each round in which nothing answers tries one more peer.
+        let peer_count = self.rounds_without_reference_host.min(MAX_PEERS);
+        let peers = self.peers.iter().take(peer_count);
+        let clients = self
+            .clients()
+            .filter(|(_, target)| !target.is_unresponsive())
+            .map(|(address, _)| address);
+        let known = self.network.routers.iter().chain(peers).chain(clients).copied();
+        let better = known
+            .filter(|address| self.is_better_than_reference(self.kind(*address)) && !self.is_own(*address));
+        better
+            .chain(self.reference_address())
+            .chain(self.control_to_probe)
             .collect()
     }
 
-    fn request(&self, address: IpAddr, to: Option<MacAddress>) -> Frame {
-        let link = &self.network.interface;
-        match (address, to) {
-            (IpAddr::V6(address), Some(to)) => ndp::question(link.mac, address, to),
-            (IpAddr::V6(address), None) => ndp::resolution(link.mac, address),
-            (IpAddr::V4(address), _) => {
-                let own = link.addresses.iter().find_map(|own| match own {
-                    IpNet::V4(own) if own.contains(&address) => Some(own.addr()),
-                    _ => None,
-                });
-                let sender = (own.unwrap_or(Ipv4Addr::UNSPECIFIED), link.mac);
-                arp::request(sender, (address, to.unwrap_or(MacAddress::BROADCAST)))
+    /// The echo to this node's main link, and the probes of the peer that [`Misplacement`] awaits.
+    fn misplacement_probes(&self) -> Vec<Frame> {
+        let mut frames = Vec::new();
+        // The echo asks for an address that is probed anyway, so that it passes the socket's filter.
+        let probed_address = self.reference_address().or(self.network.routers.first().copied());
+        if self.misplacement.is_echo_due()
+            && let Some((_, main_mac)) = self.network.main
+            && let Some(address) = probed_address
+        {
+            frames.push(self.request(address, Some(main_mac)));
+        }
+        if let Some(peer) = self.misplacement.awaited() {
+            let request = self.request(peer.address, Some(peer.mac));
+            frames.push(request);
+            if !self.is_cut_off() {
+                // A second copy guards against packet loss.
+                frames.push(request);
             }
+        }
+        frames
+    }
+
+    /// The IP query of the router, if [`Split`] needs one in this round.
+    pub(super) fn router_check(&self) -> Option<RouteCheck> {
+        if !self.split.is_query_due() {
+            return None;
+        }
+        self.router_query()
+    }
+
+    /// A query of an IPv4 router, preferably the one that answers. `None` unless this node has an address in its subnet.
+    fn router_query(&self) -> Option<RouteCheck> {
+        let routers = || self.network.routers.iter().copied().filter(IpAddr::is_ipv4);
+        let answering = routers().find(|router| Some(*router) == self.reference_address());
+        let router = answering.or_else(|| routers().next())?;
+        let from = self.own_address_in_subnet_of(router)?;
+        Some(RouteCheck::Router {
+            link: self.network.interface.index,
+            from,
+            to: router,
+        })
+    }
+
+    fn request(&self, target: IpAddr, unicast_to: Option<MacAddress>) -> Frame {
+        let request = Request {
+            sender_mac: self.network.interface.mac,
+            sender_ip: self.own_address_in_subnet_of(target),
+            target,
+            unicast_to,
+        };
+        request.frame()
+    }
+
+    fn clients(&self) -> impl Iterator<Item = (&IpAddr, &Target)> {
+        self.targets
+            .iter()
+            .filter(|(address, _)| self.kind(**address) == HostKind::Client)
+    }
+
+    fn host(&self, address: IpAddr) -> Host {
+        Host {
+            kind: self.kind(address),
+            address,
         }
     }
 
-    fn kind(&self, address: IpAddr) -> Kind {
+    fn kind(&self, address: IpAddr) -> HostKind {
         if self.peers.contains(&address) {
-            Kind::Peer
+            HostKind::Peer
         } else if self.network.routers.contains(&address) {
-            Kind::Router
+            HostKind::Router
         } else {
-            Kind::Host
+            HostKind::Client
         }
+    }
+
+    fn own_address_in_subnet_of(&self, host: IpAddr) -> Option<IpAddr> {
+        let addresses = &self.network.interface.addresses;
+        let own = addresses.iter().find(|own| own.contains(&host))?;
+        Some(own.addr())
     }
 
     fn is_own(&self, address: IpAddr) -> bool {
-        self.network
-            .interface
-            .addresses
-            .iter()
-            .any(|own| own.addr() == address)
+        let addresses = &self.network.interface.addresses;
+        addresses.iter().any(|own| own.addr() == address)
     }
 }
 
-/// The address of a host outside the cluster that resolves a VIP.
+impl Target {
+    fn in_next_round(self) -> Self {
+        if self.reply_mac.is_some() {
+            return Self {
+                has_ever_replied: true,
+                ..Self::default()
+            };
+        }
+        Self {
+            rounds_without_reply: self.rounds_without_reply.wrapping_add(1),
+            is_probed: false,
+            ..self
+        }
+    }
+
+    fn is_probe_due(self, kind: HostKind) -> bool {
+        if self.rounds_without_reply <= ROUNDS_UNTIL_BACKOFF {
+            return true;
+        }
+        if kind == HostKind::Router && self.has_ever_replied {
+            // A router that restarts must become the reference host again soon after it is back.
+            return self.rounds_without_reply.is_multiple_of(2);
+        }
+        self.rounds_without_reply.is_multiple_of(BACKOFF_ROUNDS)
+    }
+
+    const fn is_unresponsive(self) -> bool {
+        self.reply_mac.is_none() && self.rounds_without_reply >= ROUNDS_UNTIL_BACKOFF
+    }
+}
+
+/// The sender's address, if the frame is a request for a VIP from a host outside the cluster.
 fn parse_client(frame: &[u8], ownership: &Ownership) -> Option<IpAddr> {
     let frame = EthernetFrame::parse(frame).ok()?;
     let (sender, target): (IpAddr, IpAddr) = if frame.ether_type == ETHER_TYPE_ARP {
         let packet = ArpPacket::parse(frame.payload).ok()?;
         (packet.sender_ip.into(), packet.target_ip.into())
-    } else if let NdpMessage::Solicitation(request) = NdpMessage::parse(frame.payload).ok()? {
+    } else if let Ok(NdpMessage::Solicitation(request)) = NdpMessage::parse(frame.payload) {
         (request.source.into(), request.target.into())
     } else {
         return None;
     };
     let is_vip = |address| ownership.cluster_state().claims.contains_key(&address);
-    let mut links = ownership.peer_interfaces().flat_map(|(_, links)| links);
-    let is_client = !sender.is_unspecified() && !is_vip(sender) && links.all(|link| link.mac != frame.source);
-    (is_vip(target) && is_client).then_some(sender)
+    if !is_vip(target) || sender.is_unspecified() || is_vip(sender) {
+        return None;
+    }
+    let mut peer_links = ownership.peer_interfaces().flat_map(|(_, links)| links);
+    if peer_links.any(|link| link.mac == frame.source) {
+        return None;
+    }
+    Some(sender)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::simulator::fixtures::mk_interface;
+
+    const ROUTER: IpAddr = host(254);
+
+    const fn host(number: u8) -> IpAddr {
+        IpAddr::V4(Ipv4Addr::new(192, 0, 2, number))
+    }
+
+    fn link() -> Link {
+        Link::new(Network {
+            interface: mk_interface(0),
+            main: None,
+            vips: Vec::new(),
+            routers: [ROUTER].into(),
+        })
+    }
+
+    /// Runs a round with the peers 2 and 3.
+    fn round(link: &mut Link, replying: &[IpAddr]) {
+        link.start_round(vec![host(2), host(3)]);
+        for address in replying {
+            link.targets.get_mut(address).unwrap().reply_mac = Some(MacAddress([2; 6]));
+        }
+        link.end_round(Time::ZERO, None);
+    }
+
+    #[test]
+    fn each_silent_round_tries_another_peer_and_the_best_reply_wins() {
+        let mut link = link();
+        round(&mut link, &[]);
+        assert_eq!(link.next_targets(), [ROUTER, host(2)]);
+        round(&mut link, &[]);
+        round(&mut link, &[host(2), host(3)]);
+        assert_eq!(link.reference_address(), Some(host(2)));
+        assert!(link.needs_control());
+        round(&mut link, &[host(2), ROUTER]);
+        assert_eq!(link.next_targets(), [ROUTER]);
+        assert!(!link.needs_control());
+    }
+
+    #[test]
+    fn a_control_is_missed_only_once_it_has_been_probed() {
+        let mut link = link();
+        for is_missed in [false, true] {
+            link.note_control(host(50), None);
+            round(&mut link, &[]);
+            assert_eq!(link.has_missed_control(), is_missed);
+        }
+    }
+
+    #[test]
+    fn probes_back_off_less_for_a_router_that_has_replied() {
+        let due_rounds = |has_ever_replied| {
+            Vec::from_iter((1..=20).filter(|&rounds_without_reply| {
+                let target = Target {
+                    rounds_without_reply,
+                    has_ever_replied,
+                    ..Target::default()
+                };
+                target.is_probe_due(HostKind::Router)
+            }))
+        };
+        assert_eq!(due_rounds(false), [1, 2, 3, 20]);
+        assert_eq!(due_rounds(true)[..6], [1, 2, 3, 4, 6, 8]);
+    }
 }

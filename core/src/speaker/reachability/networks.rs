@@ -1,11 +1,12 @@
-//! Lists the networks that have a VIP and do not carry this node's gossip.
+//! Lists this node's *second networks*, which have a VIP but do not carry its gossip, with their routers and peers.
+//!
+//! The *main link* is the one on the subnet of the node's InternalIP. Gossip already shows whether that link works.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-use super::misplacement::PeerLink;
 use crate::k8s::node::NodeName;
 use crate::net::address::Family;
 use crate::net::interface::{IfIndex, Interface, Links, MacAddress};
@@ -14,12 +15,13 @@ use crate::ownership::Ownership;
 use crate::placement::candidate::network_link;
 use crate::placement::interfaces::contains;
 
-/// A report about so many networks fits in one message.
+/// The most networks that are checked. A report about all of them fits in one message.
 pub(super) const MAX_NETWORKS: usize = 16;
 
-/// Clients are overheard when they resolve one of so many VIPs.
+/// The most VIPs per network whose ARP and NDP requests are overheard to discover clients.
 const MAX_VIPS: usize = 32;
 
+/// The most router addresses that are probed per network.
 const MAX_ROUTERS: usize = 4;
 
 /// The `spec.gateways` of each pool that has any.
@@ -28,30 +30,56 @@ pub type Gateways = BTreeMap<String, Vec<IpAddr>>;
 #[derive(Debug)]
 pub(super) struct Network {
     pub(super) interface: Interface,
-    /// This node's main link, unless the interface is a VLAN of it, with the same MAC address.
+    /// The index and MAC address of the main link. `None` if `interface` has the same MAC address, as its VLANs do.
     pub(super) main: Option<(IfIndex, MacAddress)>,
-    /// The first stands for the network in reports.
+    /// The network's VIPs. The first VIP identifies the network in reports to peers.
     pub(super) vips: Vec<IpAddr>,
     /// The pools' gateways, or else the addresses that routers usually have.
     pub(super) routers: BTreeSet<IpAddr>,
 }
 
+/// A peer's link to a second network.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PeerLink {
+    pub(super) address: IpAddr,
+    pub(super) mac: MacAddress,
+    /// Whether the link has the MAC address of the peer's main link, as a tagged VLAN on that link does.
+    pub(super) is_tagged: bool,
+}
+
 impl Network {
-    /// The live peers with a link to this network, and their addresses on it. Those after this node come first.
+    fn new(link: &Interface, main_link: Option<&Interface>) -> Self {
+        let separate_main_link = main_link.filter(|main| main.mac != link.mac);
+        Self {
+            interface: link.clone(),
+            main: separate_main_link.map(|main| (main.index, main.mac)),
+            vips: Vec::new(),
+            routers: BTreeSet::new(),
+        }
+    }
+
+    /// The live peers with a link to this network, and their addresses on it. They are ordered by name, starting after
+    /// this node and wrapping around.
     pub(super) fn peers<'a>(&self, ownership: &'a Ownership) -> Vec<(&'a NodeName, Vec<IpAddr>)> {
-        let describe = |(node, usable): (&'a NodeName, &[Interface])| {
-            let (links, mut vips) = (Links { usable, away: &[] }, self.vips.iter());
-            let link = vips.find_map(|vip| network_link(ownership.cluster_state(), *vip, links))?;
-            Some((node, own_addresses(link).collect()))
-        };
-        let mut peers = Vec::from_iter(ownership.peer_interfaces().filter_map(describe));
+        let cluster = ownership.cluster_state();
+        let mut peers = Vec::new();
+        for (node, usable) in ownership.peer_interfaces() {
+            let links = Links { usable, away: &[] };
+            if let Some(link) = self
+                .vips
+                .iter()
+                .find_map(|vip| network_link(cluster, *vip, links))
+            {
+                peers.push((node, host_addresses(link).collect()));
+            }
+        }
         peers.sort_by_key(|(node, _)| *node < ownership.node());
         peers
     }
 }
 
-/// A peer publishes its addresses as host prefixes.
-fn own_addresses(link: &Interface) -> impl Iterator<Item = IpAddr> {
+/// A peer's own addresses on a link. The peer publishes them as host prefixes, beside the link's subnets.
+fn host_addresses(link: &Interface) -> impl Iterator<Item = IpAddr> {
     let hosts = link
         .addresses
         .iter()
@@ -59,77 +87,78 @@ fn own_addresses(link: &Interface) -> impl Iterator<Item = IpAddr> {
     hosts.map(IpNet::addr)
 }
 
+/// A live peer's link to a VIP's network, if the peer has an address of the VIP's family there.
 pub(super) fn peer_link(ownership: &Ownership, peer: &NodeName, vip: IpAddr) -> Option<PeerLink> {
     let cluster = ownership.cluster_state();
     let (_, usable) = ownership.peer_interfaces().find(|(node, _)| *node == peer)?;
     let link = network_link(cluster, vip, Links { usable, away: &[] })?;
     let node_ip = cluster.internal_ip(peer)?;
+    let address = host_addresses(link).find(|address| Family::of(*address) == Family::of(vip))?;
+    let is_tagged = usable
+        .iter()
+        .any(|other| other.mac == link.mac && contains(other, node_ip));
     Some(PeerLink {
-        address: own_addresses(link).find(|it| Family::of(*it) == Family::of(vip))?,
+        address,
         mac: link.mac,
-        is_tagged: usable
-            .iter()
-            .any(|it| it.mac == link.mac && contains(it, node_ip)),
+        is_tagged,
     })
 }
 
+/// This node's link to a VIP's network.
 pub(super) fn link_of(ownership: &Ownership, vip: IpAddr) -> Option<&Interface> {
     let cluster = ownership.cluster_state();
     network_link(cluster, vip, cluster.links())
 }
 
+/// This node's second networks, by the index of its link to each.
 pub(super) fn find(ownership: &Ownership, gateways: &Gateways) -> BTreeMap<IfIndex, Network> {
-    let (cluster, mut networks) = (ownership.cluster_state(), BTreeMap::new());
-    let node_ip = cluster.internal_ip(ownership.node());
-    let Some(node_ip) = node_ip.filter(|_| ownership.announcing_links().count() > 1) else {
+    let cluster = ownership.cluster_state();
+    let mut networks = BTreeMap::new();
+    let Some(node_ip) = cluster.internal_ip(ownership.node()) else {
         return networks;
     };
-    let main = Vec::from_iter(
-        ownership
-            .announcing_links()
-            .filter(|link| contains(link, node_ip)),
-    );
-    for (vip, claim) in &cluster.claims {
-        if !main.iter().any(|link| contains(link, *vip))
-            && !ownership.has_stance(*vip)
-            && let Some(link) = link_of(ownership, *vip).filter(|link| !contains(link, node_ip))
-            && (networks.len() < MAX_NETWORKS || networks.contains_key(&link.index))
-        {
-            let network = networks.entry(link.index).or_insert_with(|| Network {
-                interface: link.clone(),
-                main: main
-                    .first()
-                    .map(|it| (it.index, it.mac))
-                    .filter(|(_, mac)| *mac != link.mac),
-                vips: Vec::new(),
-                routers: BTreeSet::new(),
-            });
-            network
-                .vips
-                .extend((network.vips.len() < MAX_VIPS).then_some(*vip));
-            let named = gateways.get(&claim.pool).into_iter().flatten();
-            network
-                .routers
-                .extend(named.filter(|it| Family::of(**it) == Family::of(*vip)));
-        }
+    if ownership.announcing_links().count() <= 1 {
+        return networks;
     }
-    for Network {
-        interface, routers, ..
-    } in networks.values_mut()
-    {
-        if routers.is_empty() {
-            routers.extend(
-                subnet::of_lans(&interface.addresses)
-                    .flat_map(usual_routers)
-                    .flatten(),
-            );
+    let is_main = |link: &&Interface| contains(link, node_ip);
+    let main_links = Vec::from_iter(ownership.announcing_links().filter(is_main));
+    for (&vip, claim) in &cluster.claims {
+        // Skip the VIPs on the main LAN, and the control plane VIP, which alone has a stance.
+        if main_links.iter().any(|link| contains(link, vip)) || ownership.has_stance(vip) {
+            continue;
         }
-        let hosts = routers.iter().filter(|it| !cluster.claims.contains_key(it));
-        *routers = hosts.copied().take(MAX_ROUTERS).collect();
+        let Some(link) = link_of(ownership, vip).filter(|link| !is_main(link)) else {
+            continue;
+        };
+        if networks.len() >= MAX_NETWORKS && !networks.contains_key(&link.index) {
+            continue;
+        }
+        let network = networks
+            .entry(link.index)
+            .or_insert_with(|| Network::new(link, main_links.first().copied()));
+        if network.vips.len() < MAX_VIPS {
+            network.vips.push(vip);
+        }
+        let pool_gateways = gateways.get(&claim.pool).into_iter().flatten();
+        network
+            .routers
+            .extend(pool_gateways.filter(|gateway| Family::of(**gateway) == Family::of(vip)));
+    }
+    for network in networks.values_mut() {
+        if network.routers.is_empty() {
+            let subnets = subnet::of_lans(&network.interface.addresses);
+            network.routers.extend(subnets.flat_map(usual_routers).flatten());
+        }
+        let non_vips = network
+            .routers
+            .iter()
+            .filter(|router| !cluster.claims.contains_key(router));
+        network.routers = non_vips.copied().take(MAX_ROUTERS).collect();
     }
     networks
 }
 
+/// Guesses a subnet's router: its first or last host with IPv4, and its `::1` or `fe80::1` with IPv6.
 fn usual_routers(subnet: IpNet) -> [Option<IpAddr>; 2] {
     match subnet {
         IpNet::V4(_) => [subnet.hosts().next(), subnet.hosts().next_back()],

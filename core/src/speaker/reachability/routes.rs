@@ -1,6 +1,11 @@
-//! Finds the nodes that lack a default route that their peers have. Every speaker derives that from the gossiped interfaces.
+//! Finds the nodes that lack a default route that their peers have. Such a node cannot reply to clients on other networks.
 //!
-//! Those show only plain default routes by Ethernet. A node that seems to lack one asks its kernel, and corrects its peers.
+//! Every speaker derives the same result from the gossiped interfaces. Those list only plain default routes over Ethernet,
+//! so a node whose route is *unlisted* asks its kernel. If it has a route after all, as through a tunnel, it sends its
+//! peers a *correction*.
+//!
+//! For example, if only n1 of three nodes loses its route, that is confirmed after 2 s, and n1 ranks last. If all three
+//! lose it, the router is blamed, and a node that is slow to get its route back has five minutes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,106 +17,178 @@ use crate::ownership::Ownership;
 use crate::placement::default_route;
 use crate::time::Time;
 
-/// When a router restarts, the nodes lose their routes at slightly different times.
+/// How long no further route must go missing before any is confirmed. When a router restarts, the nodes lose their routes
+/// at slightly different times.
 const DEBOUNCE: Duration = Duration::from_secs(2);
 
 /// How long a router may take to restart, and to give every node its route back.
-const REBOOT: Duration = Duration::from_secs(300);
+const ROUTER_RESTART: Duration = Duration::from_secs(300);
 
-/// How long a correction stands. The debounce follows, so several may be lost.
-const ROUTED_LIFETIME: Duration = Duration::from_secs(1);
+/// How long a correction stands. [`DEBOUNCE`] starts only afterwards, so several corrections in a row may be lost.
+const CORRECTION_LIFETIME: Duration = Duration::from_secs(1);
+
+/// The default route of one node in one IP family.
+type Route = (NodeName, Family);
 
 #[derive(Debug, Default)]
 pub(super) struct MissingRoutes {
-    /// The routes that the gossiped interfaces lack.
-    unlisted: BTreeSet<(NodeName, Family)>,
-    /// Those that the nodes report having in another form, and when that expires.
-    routed: BTreeMap<(NodeName, Family), Time>,
-    /// Until when the lack of each route is blamed on the router. `None` once it is confirmed as the node's own fault.
-    excused: BTreeMap<(NodeName, Family), Option<Time>>,
-    found: BTreeSet<(NodeName, Family)>,
-    found_at: Time,
-    confirmed: BTreeSet<(NodeName, Family)>,
+    /// The routes that a node's gossiped interfaces lack, although another node on its LAN has one.
+    unlisted: BTreeSet<Route>,
+    /// When the correction for each route expires.
+    corrected_until: BTreeMap<Route, Time>,
+    /// The unlisted routes that have no correction.
+    missing: BTreeSet<Route>,
+    /// When a route was last added to `missing`.
+    last_loss_at: Time,
+    /// The missing routes that count against their nodes.
+    confirmed: BTreeSet<Route>,
+    /// Has no entry for a route that was never listed, until its absence is blamed on the router or the node.
+    blame: BTreeMap<Route, Blame>,
+}
+
+/// The cause to which the absence of a route is attributed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Blame {
+    /// The route is listed, or nothing has been decided since it last was.
+    Undecided,
+    /// The router seems to be restarting, so the node is excused until this time.
+    Router { until: Time },
+    /// The node is at fault. No later router outage excuses it, until its route is listed again.
+    Node,
+}
+
+/// How many nodes have and lack the default route of one family.
+#[derive(Clone, Copy, Debug)]
+struct Tally {
+    family: Family,
+    with_route: usize,
+    /// The nodes without a route for which the router could be to blame.
+    lost: usize,
+    /// No node has a route, and this speaker has finished its startup, so it knows all nodes.
+    is_total_outage: bool,
 }
 
 impl MissingRoutes {
-    /// Nodes that lose their routes together are confirmed together, so that none hands its VIPs to another.
     pub(super) fn update(&mut self, now: Time, ownership: &Ownership) {
-        self.unlisted = find(ownership);
-        self.routed.retain(|_, until| now < *until);
-        let mut found = self.unlisted.clone();
-        found.retain(|it| !self.routed.contains_key(it));
-        if !found.is_subset(&self.found) {
-            self.found_at = now;
-        }
-        self.confirmed.retain(|it| found.contains(it));
-        self.found = found;
-        self.excused
+        self.set_unlisted(now, find_unlisted(ownership));
+        self.blame
             .retain(|(node, _), _| ownership.cluster_state().nodes.contains_key(node));
         for family in Family::ALL {
-            self.excuse(now, family, ownership);
+            self.excuse_router_outage(now, family, ownership);
         }
-        for key in self.found.iter().filter(|_| self.found_at + DEBOUNCE <= now) {
-            if self.excused.get(key) <= Some(&Some(now)) {
-                self.excused.insert(key.clone(), None);
-                self.confirmed.insert(key.clone());
-            }
-        }
+        self.confirm_missing(now);
     }
 
-    /// Blames the router if all nodes lose their routes. With IPv6 half suffice, because the others may have static ones.
-    fn excuse(&mut self, now: Time, family: Family, ownership: &Ownership) {
-        let (mut routed, mut lost) = (0, Vec::new());
+    fn set_unlisted(&mut self, now: Time, unlisted: BTreeSet<Route>) {
+        self.unlisted = unlisted;
+        self.corrected_until.retain(|_, until| now < *until);
+        let mut missing = self.unlisted.clone();
+        missing.retain(|route| !self.corrected_until.contains_key(route));
+        if !missing.is_subset(&self.missing) {
+            self.last_loss_at = now;
+        }
+        self.confirmed.retain(|route| missing.contains(route));
+        self.missing = missing;
+    }
+
+    /// Blames the router for the routes of a family, if enough nodes have lost theirs.
+    fn excuse_router_outage(&mut self, now: Time, family: Family, ownership: &Ownership) {
+        let mut with_route = 0;
+        let mut lost = Vec::new();
         for (node, links) in nodes(ownership).filter(|(_, links)| !links.is_empty()) {
             if links.iter().any(|link| link.default_routes.contains(&family)) {
-                routed += 1;
-                self.excused.insert((node.clone(), family), Some(Time::ZERO));
+                with_route += 1;
+                self.blame.insert((node.clone(), family), Blame::Undecided);
             } else {
                 lost.push((node.clone(), family));
             }
         }
-        // A node that was never seen with its route counts only while it has peers, and none has one.
-        let is_total = routed == 0 && ownership.is_synced();
-        let is_shared = is_total && lost.len() > 1;
-        lost.retain(|key| self.excused.get(key).map_or(is_shared, Option::is_some));
-        // One node of two is weak evidence, which matters only if a move would break connections.
-        let is_enough = lost.len() > 1 || family == Family::V6 && !ownership.is_fully_protected();
-        if is_enough && (is_total || family == Family::V6 && lost.len() >= routed) {
-            lost.retain(|key| is_total || self.excused.get(key) == Some(&Some(Time::ZERO)));
-            self.excused
-                .extend(lost.into_iter().map(|key| (key, Some(now + REBOOT))));
+        let is_total_outage = with_route == 0 && ownership.is_synced();
+        let affects_several_nodes = lost.len() > 1;
+        lost.retain(|route| match self.blame.get(route) {
+            Some(Blame::Undecided | Blame::Router { .. }) => true,
+            Some(Blame::Node) => false,
+            // A node that was never seen with its route counts only if it has peers, and none has a route either.
+            None => is_total_outage && affects_several_nodes,
+        });
+        let tally = Tally {
+            family,
+            with_route,
+            lost: lost.len(),
+            is_total_outage,
+        };
+        if lost.is_empty() || !tally.suggests_router_outage(ownership.is_fully_protected()) {
+            return;
+        }
+        for route in lost {
+            // A total outage extends the excuse for as long as it lasts. A partial outage excuses each loss only once.
+            if is_total_outage || self.blame.get(&route) == Some(&Blame::Undecided) {
+                let until = now + ROUTER_RESTART;
+                self.blame.insert(route, Blame::Router { until });
+            }
         }
     }
 
-    pub(super) fn note_routed(&mut self, now: Time, node: &NodeName, families: &[Family]) {
+    /// Nodes that lose their routes together are confirmed together, so that none hands its VIPs to another.
+    fn confirm_missing(&mut self, now: Time) {
+        if now < self.last_loss_at + DEBOUNCE {
+            return;
+        }
+        for route in &self.missing {
+            let is_excused = matches!(self.blame.get(route), Some(Blame::Router { until }) if now < *until);
+            if !is_excused {
+                self.blame.insert(route.clone(), Blame::Node);
+                self.confirmed.insert(route.clone());
+            }
+        }
+    }
+
+    /// Records that a node's kernel has default routes that its interfaces do not list.
+    pub(super) fn note_correction(&mut self, now: Time, node: &NodeName, families: &[Family]) {
         for family in families {
-            self.routed.insert((node.clone(), *family), now + ROUTED_LIFETIME);
+            self.corrected_until
+                .insert((node.clone(), *family), now + CORRECTION_LIFETIME);
         }
     }
 
-    /// The families in which a node's interfaces lack the route.
+    /// The families in which a node's route is unlisted.
     pub(super) fn unlisted(&self, node: &NodeName) -> impl Iterator<Item = Family> {
         self.unlisted
             .iter()
-            .filter_map(move |(name, family)| (name == node).then_some(*family))
+            .filter(move |(name, _)| name == node)
+            .map(|(_, family)| *family)
     }
 
-    pub(super) const fn confirmed(&self) -> &BTreeSet<(NodeName, Family)> {
+    pub(super) const fn confirmed(&self) -> &BTreeSet<Route> {
         &self.confirmed
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.unlisted.is_empty()
+    pub(super) fn has_unlisted(&self) -> bool {
+        !self.unlisted.is_empty()
     }
 }
 
+impl Tally {
+    /// `is_fully_steered` says that the datapath steers every Service, so that moving a VIP breaks no connection.
+    const fn suggests_router_outage(self, is_fully_steered: bool) -> bool {
+        match self.family {
+            Family::V4 => self.is_total_outage && self.lost > 1,
+            // A single node is weak evidence, which is worth heeding only if a move would break connections.
+            Family::V6 if self.lost <= 1 && is_fully_steered => false,
+            // Half of the nodes suffice, because the others may have static routes.
+            Family::V6 => self.lost >= self.with_route,
+        }
+    }
+}
+
+/// The gossiped interfaces of the live peers and of this node.
 fn nodes(ownership: &Ownership) -> impl Iterator<Item = (&NodeName, &[Interface])> {
     ownership
         .peer_interfaces()
         .chain([(ownership.node(), ownership.published_links())])
 }
 
-fn find(ownership: &Ownership) -> BTreeSet<(NodeName, Family)> {
+fn find_unlisted(ownership: &Ownership) -> BTreeSet<Route> {
     let mut found = BTreeSet::new();
     for family in Family::ALL {
         let links = nodes(ownership).flat_map(|(_, links)| links);
@@ -121,4 +198,59 @@ fn find(ownership: &Ownership) -> BTreeSet<(NodeName, Family)> {
         found.extend(lacking.map(|(node, _)| (node.clone(), family)));
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn route(node: &str) -> Route {
+        (node.into(), Family::V4)
+    }
+
+    /// How many routes are confirmed after a round in which these nodes list none.
+    fn confirmed_at(routes: &mut MissingRoutes, seconds: u64, unlisted: &[&str]) -> usize {
+        let now = Time::from_millis(seconds * 1_000);
+        routes.set_unlisted(now, unlisted.iter().copied().map(route).collect());
+        routes.confirm_missing(now);
+        routes.confirmed().len()
+    }
+
+    #[test]
+    fn routes_are_confirmed_together_two_seconds_after_the_last_loss() {
+        let routes = &mut MissingRoutes::default();
+        assert_eq!(confirmed_at(routes, 10, &["n1"]), 0);
+        assert_eq!(confirmed_at(routes, 12, &["n1", "n2"]), 0);
+        assert_eq!(confirmed_at(routes, 14, &["n1", "n2"]), 2);
+        assert_eq!(confirmed_at(routes, 15, &["n2"]), 1);
+    }
+
+    #[test]
+    fn a_router_outage_delays_the_verdict_and_a_correction_ends_it() {
+        let routes = &mut MissingRoutes::default();
+        let until = Time::ZERO + ROUTER_RESTART;
+        routes.blame.insert(route("n1"), Blame::Router { until });
+        assert_eq!(confirmed_at(routes, 10, &["n1"]), 0);
+        assert_eq!(confirmed_at(routes, 299, &["n1"]), 0);
+        assert_eq!(confirmed_at(routes, 300, &["n1"]), 1);
+        routes.note_correction(until, &"n1".into(), &[Family::V4]);
+        assert_eq!(confirmed_at(routes, 300, &["n1"]), 0);
+    }
+
+    #[test]
+    fn the_router_is_blamed_for_all_ipv4_routes_or_half_of_the_ipv6_routes() {
+        let tally = |family, lost, with_route| Tally {
+            family,
+            with_route,
+            lost,
+            is_total_outage: with_route == 0,
+        };
+        assert!(tally(Family::V4, 2, 0).suggests_router_outage(true));
+        assert!(!tally(Family::V4, 2, 1).suggests_router_outage(false));
+        assert!(!tally(Family::V4, 1, 0).suggests_router_outage(false));
+        assert!(tally(Family::V6, 2, 2).suggests_router_outage(true));
+        assert!(!tally(Family::V6, 2, 3).suggests_router_outage(false));
+        assert!(tally(Family::V6, 1, 1).suggests_router_outage(false));
+        assert!(!tally(Family::V6, 1, 1).suggests_router_outage(true));
+    }
 }

@@ -1,96 +1,207 @@
 //! Finds a link that is on another VLAN than its peers' links, although the router answers ARP there.
 //!
-//! Each node resolves its next peer. If that fails, the network may be split, and the node queries the router over IP. The
-//! router routes its reply, so only the right VLAN gets it. A node with a reply tells its peers. A peer is on the wrong side
-//! if it reaches neither that node nor the router. NDP is per link, so IPv6 needs none of this.
+//! A Linux router answers ARP for all its addresses on every VLAN, but routes an IP reply only to the right one. NDP is
+//! per link, so IPv6 does not have this problem. For example, n2's port is on the wrong VLAN:
+//!
+//! 1. Each node resolves the next peer by name. n1 gets no reply from n2, so the network may be *split*.
+//! 2. n1 queries the router over IP. The reply *proves* that n1 is on the right VLAN, and n1 tells its peers.
+//! 3. n2 then probes n1 and queries the router. After four rounds without a reply from either, its link is cut off.
 
 use std::net::IpAddr;
 
-use super::misplacement::PeerLink;
+use super::networks::PeerLink;
 use crate::net::interface::MacAddress;
 
-/// These count rounds. Linux limits ICMP errors to one a second.
-const INTERVAL: u8 = 3;
-const CONFIRMATIONS: u8 = 4;
+/// The rounds between two routine probes of a peer, and between two queries of a router that replies. That reply may be
+/// an ICMP error, which Linux limits to one a second.
+const INTERVAL_ROUNDS: u8 = 3;
+
+/// The rounds in which neither a proven peer nor the router replies, before the link counts as on the wrong VLAN.
+const MISSES_TO_CONFIRM: u8 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Split {
-    /// The next peer is probed when this is 0.
+    /// Counts the rounds modulo [`INTERVAL_ROUNDS`]. Routine probes are sent when it is 0.
     phase: u8,
     next_peer: Option<PeerLink>,
-    has_peer_answered: bool,
+    /// Whether the next peer has replied in the current round.
+    has_next_peer_replied: bool,
+    /// Whether the next peer ignored its last routine probe.
     is_split: bool,
-    /// For how many more rounds the router's last reply counts.
-    proof: u8,
-    /// A peer that has reported a reply from the router in this round.
-    reported: Option<PeerLink>,
-    /// That of an earlier round, until it or the router answers.
-    awaited: Option<PeerLink>,
-    misses: u8,
+    /// For how many more rounds the router's last IP reply proves this node's VLAN.
+    proof_rounds_left: u8,
+    /// A peer that has reported in the current round that it is proven.
+    proven_peer: Option<PeerLink>,
+    state: State,
+}
+
+/// The evidence that this node is the one on the wrong VLAN.
+#[derive(Clone, Copy, Debug)]
+enum State {
+    /// There is no proven peer to compare with. Its report may have been lost, so earlier misses fade one per round.
+    Idle { misses: u8 },
+    /// The current round probes a proven peer and the router.
+    Testing { peer: PeerLink, misses: u8 },
+    /// The link is cut off until this proven peer or the router replies.
+    WrongVlan { peer: PeerLink },
 }
 
 impl Split {
     pub(super) const fn is_confirmed(&self) -> bool {
-        self.misses == CONFIRMATIONS
+        matches!(self.state, State::WrongVlan { .. })
     }
 
     /// Whether this node is on the right side of a split.
     pub(super) const fn is_proven(&self) -> bool {
-        self.is_split && self.proof > 0
+        self.is_split && self.proof_rounds_left > 0
     }
 
+    /// Whether to query the router over IP in this round.
     pub(super) const fn is_query_due(&self) -> bool {
-        self.is_split && self.proof <= 1 || self.awaited.is_some()
+        let needs_new_proof = self.is_split && self.proof_rounds_left <= 1;
+        needs_new_proof || self.state.awaited().is_some()
     }
 
-    /// The peers to probe in this round. Loss on a busy link must not add up to a verdict.
-    pub(super) fn probes(&self) -> [Option<PeerLink>; 3] {
-        let periodic = |peer: Option<PeerLink>| peer.filter(|_| self.phase == 0);
-        match self.is_confirmed() {
-            true => [periodic(self.awaited), None, None],
-            false => [periodic(self.next_peer), self.awaited, self.awaited],
-        }
+    /// The peers to probe in this round, once per frame.
+    pub(super) fn probes(&self) -> impl Iterator<Item = PeerLink> {
+        let routine = match self.state {
+            _ if self.phase != 0 => None,
+            State::WrongVlan { peer } => Some(peer),
+            State::Idle { .. } | State::Testing { .. } => self.next_peer,
+        };
+        let tested = match self.state {
+            State::Testing { peer, .. } => Some(peer),
+            State::Idle { .. } | State::WrongVlan { .. } => None,
+        };
+        // A second copy keeps packet loss on a busy link from adding up to a verdict.
+        [routine, tested, tested].into_iter().flatten()
     }
 
+    /// The addresses of the peers whose replies count.
     pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.next_peer
-            .iter()
-            .chain(&self.awaited)
-            .map(|peer| peer.address)
+        let peers = self.next_peer.into_iter().chain(self.state.awaited());
+        peers.map(|peer| peer.address)
     }
 
     pub(super) const fn note_proven(&mut self, peer: PeerLink) {
-        self.reported = Some(peer);
+        self.proven_peer = Some(peer);
     }
 
-    pub(super) const fn note_router_reply(&mut self) {
-        (self.proof, self.awaited, self.misses) = (INTERVAL + 1, None, 0);
+    /// Records the router's reply to an IP query.
+    pub(super) fn note_router_reply(&mut self) {
+        self.proof_rounds_left = INTERVAL_ROUNDS + 1;
+        self.state = State::default();
     }
 
+    /// Records an ARP reply.
     pub(super) fn note_reply(&mut self, mac: MacAddress, address: IpAddr) {
         let is_sender = |peer: PeerLink| peer.address == address && peer.mac == mac;
-        self.has_peer_answered |= self.next_peer.is_some_and(is_sender);
-        if self.awaited.is_some_and(is_sender) {
-            (self.awaited, self.misses) = (None, 0);
+        if self.next_peer.is_some_and(is_sender) {
+            self.has_next_peer_replied = true;
+        }
+        if self.state.awaited().is_some_and(is_sender) {
+            self.state = State::default();
         }
     }
 
-    /// `next_peer` is `None` unless the router answers ARP. A verdict outlasts a router's restart.
+    /// Judges the current round. The caller passes no `next_peer` while the router does not answer ARP. That stops new
+    /// tests, but a verdict stands, so that it outlasts a router's restart.
     pub(super) fn end_round(&mut self, next_peer: Option<PeerLink>) {
-        let has_answered = std::mem::take(&mut self.has_peer_answered);
         if self.phase == 0 {
-            self.is_split = self.next_peer.is_some() && !has_answered;
+            self.is_split = self.next_peer.is_some() && !self.has_next_peer_replied;
         }
-        (self.phase, self.next_peer) = ((self.phase + 1) % INTERVAL, next_peer);
-        self.proof = self.proof.saturating_sub(1);
-        self.misses = match self.awaited {
-            Some(_) => CONFIRMATIONS.min(self.misses + 1),
-            None => self.misses.saturating_sub(1),
+        self.has_next_peer_replied = false;
+        self.phase = (self.phase + 1) % INTERVAL_ROUNDS;
+        self.next_peer = next_peer;
+        self.proof_rounds_left = self.proof_rounds_left.saturating_sub(1);
+
+        let proven_peer = self.proven_peer.take();
+        let needs_test = next_peer.is_some() && self.proof_rounds_left == 0;
+        let peer_to_test = if needs_test { proven_peer } else { None };
+        self.state = self.state.in_next_round(peer_to_test);
+    }
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self::Idle { misses: 0 }
+    }
+}
+
+impl State {
+    /// The proven peer whose reply would clear this node.
+    const fn awaited(self) -> Option<PeerLink> {
+        match self {
+            Self::Idle { .. } => None,
+            Self::Testing { peer, .. } | Self::WrongVlan { peer } => Some(peer),
+        }
+    }
+
+    /// A reply resets the state at once, so a round that ends in `Testing` is a miss.
+    fn in_next_round(self, peer_to_test: Option<PeerLink>) -> Self {
+        let misses = match self {
+            Self::Idle { misses } => misses.saturating_sub(1),
+            Self::Testing { misses, .. } if misses + 1 < MISSES_TO_CONFIRM => misses + 1,
+            Self::Testing { peer, .. } | Self::WrongVlan { peer } => {
+                return Self::WrongVlan {
+                    peer: peer_to_test.unwrap_or(peer),
+                };
+            }
         };
-        let reported = self
-            .reported
-            .take()
-            .filter(|_| next_peer.is_some() && self.proof == 0);
-        self.awaited = reported.or(self.awaited.filter(|_| self.is_confirmed()));
+        match peer_to_test {
+            Some(peer) => Self::Testing { peer, misses },
+            None => Self::Idle { misses },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: PeerLink = PeerLink {
+        address: IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2)),
+        mac: MacAddress([2; 6]),
+        is_tagged: false,
+    };
+
+    fn after_misses(misses: usize) -> Split {
+        let mut split = Split::default();
+        for _ in 0..=misses {
+            split.note_proven(PEER);
+            split.end_round(Some(PEER));
+        }
+        split
+    }
+
+    #[test]
+    fn a_silent_next_peer_leads_to_a_query_whose_reply_proves_the_vlan() {
+        let mut split = Split::default();
+        for _ in 0..4 {
+            assert!(!split.is_query_due());
+            split.end_round(Some(PEER));
+        }
+        assert!(split.is_query_due() && !split.is_proven());
+        split.note_router_reply();
+        assert!(split.is_proven() && !split.is_query_due());
+    }
+
+    #[test]
+    fn four_misses_of_a_proven_peer_confirm_the_wrong_vlan() {
+        assert!(!after_misses(3).is_confirmed());
+        assert!(after_misses(4).is_confirmed());
+    }
+
+    #[test]
+    fn only_a_reply_from_the_peer_or_the_router_ends_the_verdict() {
+        let mut split = after_misses(4);
+        split.end_round(None);
+        assert!(split.is_confirmed());
+        split.note_reply(PEER.mac, PEER.address);
+        assert!(!split.is_confirmed());
+
+        let mut split = after_misses(4);
+        split.note_router_reply();
+        assert!(!split.is_confirmed());
     }
 }

@@ -1,4 +1,7 @@
-//! Gossip extensions 2 and 3. See `docs/contributing/gossip.md`.
+//! The gossip messages with which speakers compare their links to second networks, and their default routes.
+//!
+//! They are extensions 2 and 3 of `docs/contributing/gossip.md`. Link indexes differ between nodes, so a message
+//! identifies a network by one of its VIPs.
 
 use std::net::IpAddr;
 
@@ -11,19 +14,20 @@ use crate::ownership::Extension;
 pub(in crate::speaker) const EXTENSION: u32 = 2;
 pub(in crate::speaker) const ROUTES_EXTENSION: u32 = 3;
 
-/// A network is named by any of its VIPs.
+/// Questions, answers and verdicts about second networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::speaker) struct Report {
-    /// The networks for which the sender wants the receiver's witness.
+    /// The networks for which the sender wants the receiver's reference host.
     pub(super) asks: Vec<IpAddr>,
-    pub(super) witnesses: Vec<Witness>,
+    /// The answers to the receiver's `asks`.
+    pub(super) reference_hosts: Vec<ReferenceHost>,
     /// The sender's links that do not reach their network.
     pub(super) cut_off: Vec<IfIndex>,
 }
 
 /// A host on a VIP's network that has answered the sender's last round of probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Witness {
+pub(super) struct ReferenceHost {
     pub(super) vip: IpAddr,
     pub(super) address: IpAddr,
 }
@@ -31,16 +35,17 @@ pub(super) struct Witness {
 /// The route checks that the sender has passed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::speaker) struct RouteReport {
-    /// The networks on which the sender misses a peer, and gets routed replies from the router.
+    /// The networks on which the sender cannot resolve a peer, but is proven to be on the right VLAN, because the
+    /// router's IP replies reach it.
     pub(super) proven: Vec<IpAddr>,
-    /// The families for which it has a default route that its interfaces do not show.
+    /// The families in which the sender has a default route that its gossiped interfaces do not list.
     pub(super) routed: Vec<Family>,
 }
 
 wire_types! {
     struct RouteData for RouteReport { proven: Vec<IpAddr>, routed: Vec<codec::Family> }
-    struct Data for Report { asks: Vec<IpAddr>, witnesses: Vec<WitnessData>, cut_off: Vec<u32> }
-    struct WitnessData for Witness { vip: IpAddr, address: IpAddr }
+    struct Data for Report { asks: Vec<IpAddr>, reference_hosts: Vec<ReferenceHostData>, cut_off: Vec<u32> }
+    struct ReferenceHostData for ReferenceHost { vip: IpAddr, address: IpAddr }
 }
 
 impl Report {
@@ -57,11 +62,12 @@ impl Report {
 
 impl RouteReport {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (id, data) = (
-            ROUTES_EXTENSION,
-            &append(Vec::new(), &RouteData::from_internal(self)),
-        );
-        Extension { id, data }.encode()
+        let data = &append(Vec::new(), &RouteData::from_internal(self));
+        Extension {
+            id: ROUTES_EXTENSION,
+            data,
+        }
+        .encode()
     }
 
     /// Decodes the extension's data.
@@ -73,13 +79,13 @@ impl RouteReport {
 #[cfg(test)]
 mod tests {
     use super::super::networks::MAX_NETWORKS;
-    use super::{Extension, Family, IfIndex, Report, RouteReport, Witness};
+    use super::{Extension, Family, IfIndex, ReferenceHost, Report, RouteReport};
 
     fn report(vip: &str, address: &str, link: u32, networks: usize) -> Report {
         let (vip, address) = (vip.parse().unwrap(), address.parse().unwrap());
         Report {
             asks: vec![vip; networks],
-            witnesses: vec![Witness { vip, address }; networks],
+            reference_hosts: vec![ReferenceHost { vip, address }; networks],
             cut_off: vec![IfIndex(link); networks],
         }
     }

@@ -1,0 +1,72 @@
+//! Numbers the probes of one round, packs them into requests to the probers, and collects their outcomes.
+
+use super::probe_set::Task;
+use super::wire::{Answer, Message, Outcome, PER_MESSAGE};
+use crate::k8s::node::NodeName;
+
+/// The probes of all checks of the current round.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    /// Sorted by prober, so that the probes of one request have consecutive numbers.
+    entries: Vec<Entry>,
+    /// The number of the first entry. Numbers continue across rounds, so that a late outcome matches no entry.
+    first_number: u32,
+}
+
+#[derive(Debug)]
+struct Entry {
+    task: Task,
+    outcome: Option<Outcome>,
+}
+
+impl Batch {
+    /// Replaces the last round's probes. A probe that several checks need is sent only once.
+    pub(super) fn start<'a>(&mut self, tasks: impl Iterator<Item = &'a Task>) {
+        self.first_number = self.first_number.wrapping_add(self.entries.len() as u32);
+        self.entries.clear();
+        for task in tasks {
+            if self.entries.iter().all(|entry| entry.task != *task) {
+                self.entries.push(Entry {
+                    task: task.clone(),
+                    outcome: None,
+                });
+            }
+        }
+        self.entries.sort_by(|a, b| a.task.prober.cmp(&b.task.prober));
+    }
+
+    /// Appends the messages that ask each prober to run its probes.
+    pub(super) fn append_requests(&self, requests: &mut Vec<(NodeName, Message)>) {
+        let mut first = self.first_number;
+        for same_prober in self.entries.chunk_by(|a, b| a.task.prober == b.task.prober) {
+            for entries in same_prober.chunks(PER_MESSAGE) {
+                let probes = entries.iter().map(|entry| entry.task.probe.clone()).collect();
+                if let Some(entry) = entries.first() {
+                    requests.push((entry.task.prober.clone(), Message::Probes { first, probes }));
+                }
+                first = first.wrapping_add(entries.len() as u32);
+            }
+        }
+    }
+
+    /// Stores the outcomes of the probes numbered from `first`, provided that `from` was asked to run them.
+    pub(super) fn handle_outcomes(&mut self, from: &NodeName, first: u32, outcomes: Vec<Outcome>) {
+        let offset = first.wrapping_sub(self.first_number) as usize;
+        for (entry, outcome) in self.entries.iter_mut().skip(offset).zip(outcomes) {
+            if entry.task.prober == *from {
+                entry.outcome = Some(outcome);
+            }
+        }
+    }
+
+    /// The outcome of a probe; `None` until its prober has replied.
+    pub(super) fn outcome(&self, task: &Task) -> Option<&Outcome> {
+        let entry = self.entries.iter().find(|entry| entry.task == *task)?;
+        entry.outcome.as_ref()
+    }
+
+    /// The answers that a probe got; empty until its prober has replied.
+    pub(super) fn answers(&self, task: &Task) -> &[Answer] {
+        self.outcome(task).map_or(&[], |outcome| &outcome.answers)
+    }
+}

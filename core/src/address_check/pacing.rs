@@ -1,0 +1,147 @@
+//! Limits the traffic of the address check.
+//!
+//! The check works in *rounds* of 1.5 s. [`Rotation`] spreads the routine checks over the rounds of a *cycle*, in which
+//! each VIP is checked once. [`ReviewBudget`] limits the checks that repeat in every round because they await a verdict.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::ops::Bound::{self, Excluded, Unbounded};
+use std::time::Duration;
+
+use super::probe_set::Network;
+use super::{CYCLE, ROUND};
+
+/// The VIPs that the whole cluster starts to check in a round. With more than 100 VIPs, the cycle grows instead.
+const VIPS_PER_ROUND: usize = 5;
+
+/// The connections per round after which this node repeats no further check.
+const MAX_REVIEW_CONNECTIONS: usize = 512;
+
+/// The length of a cycle in rounds, for a cluster with `claims` VIPs.
+pub(super) fn rounds_per_cycle(claims: usize, conflict_lifetime: Duration) -> usize {
+    // The record of a conflicting host must not expire between two checks.
+    let shortest_cycle = CYCLE.min(conflict_lifetime / 3);
+    let fewest_rounds = shortest_cycle.div_duration_f32(ROUND) as usize;
+    fewest_rounds.max(claims.div_ceil(VIPS_PER_ROUND)).max(1)
+}
+
+/// Goes through this node's VIPs in address order, once per cycle.
+#[derive(Debug, Default)]
+pub(super) struct Rotation {
+    /// The VIP that was due last.
+    cursor: Option<IpAddr>,
+    /// The remainder of dividing the VIPs by the rounds of a cycle, which carries over to the next round.
+    remainder: usize,
+}
+
+impl Rotation {
+    /// The VIPs that are due in this round, out of `vip_count`. `first_from` looks up the lowest VIP from a lower bound.
+    pub(super) fn next_vips(
+        &mut self,
+        vip_count: usize,
+        rounds_per_cycle: usize,
+        first_from: impl Fn(Bound<IpAddr>) -> Option<IpAddr>,
+    ) -> Vec<IpAddr> {
+        let total = self.remainder + vip_count;
+        let due_count = VIPS_PER_ROUND.min(total / rounds_per_cycle);
+        self.remainder = total % rounds_per_cycle;
+
+        let mut due = Vec::new();
+        for _ in 0..due_count {
+            let next = self.cursor.and_then(|last| first_from(Excluded(last)));
+            self.cursor = next.or_else(|| first_from(Unbounded));
+            due.extend(self.cursor);
+        }
+        due
+    }
+}
+
+/// The traffic that repeated checks may cause in one round.
+#[derive(Debug)]
+pub(super) struct ReviewBudget {
+    /// The networks on which some VIP is known not to resolve to this node.
+    filtered: BTreeSet<Network>,
+    resolutions: BTreeMap<Network, usize>,
+    connections: usize,
+}
+
+impl ReviewBudget {
+    pub(super) const fn new(filtered: BTreeSet<Network>) -> Self {
+        Self {
+            filtered,
+            resolutions: BTreeMap::new(),
+            connections: 0,
+        }
+    }
+
+    /// Counts an ARP or NDP resolution, and returns whether it may run.
+    ///
+    /// Resolutions are broadcast, so only one VIP per network is repeated at first. Once its failure is confirmed, the
+    /// other VIPs need only one round each, and several may run together.
+    pub(super) fn admit_resolution(&mut self, network: Network) -> bool {
+        let limit = if self.filtered.contains(&network) {
+            VIPS_PER_ROUND
+        } else {
+            1
+        };
+        let count = self.resolutions.entry(network).or_default();
+        *count += 1;
+        *count <= limit
+    }
+
+    pub(super) const fn has_connections_left(&self) -> bool {
+        self.connections < MAX_REVIEW_CONNECTIONS
+    }
+
+    pub(super) const fn spend_connections(&mut self, connections: usize) {
+        self.connections += connections;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::address::Family;
+    use crate::net::interface::IfIndex;
+    use crate::simulator::fixtures::mk_vip;
+
+    #[test]
+    fn the_cycle_grows_beyond_100_vips_and_shrinks_for_short_lived_conflicts() {
+        assert_eq!(rounds_per_cycle(100, Duration::from_secs(900)), 20);
+        assert_eq!(rounds_per_cycle(1_000, Duration::from_secs(900)), 200);
+        assert_eq!(rounds_per_cycle(1, Duration::from_secs(9)), 2);
+    }
+
+    #[test]
+    fn each_vip_is_due_once_per_cycle() {
+        let vips = BTreeSet::from([0, 1, 2].map(mk_vip));
+        let mut rotation = Rotation::default();
+        let mut due = Vec::new();
+        for _ in 0..40 {
+            due.extend(rotation.next_vips(3, 20, |start| vips.range((start, Unbounded)).next().copied()));
+        }
+        assert_eq!(due, [0, 1, 2, 0, 1, 2].map(mk_vip));
+    }
+
+    #[test]
+    fn a_network_repeats_one_resolution_until_it_is_known_to_be_filtered() {
+        let [filtered, other] = Family::ALL.map(|family| Network {
+            link: IfIndex(2),
+            family,
+        });
+        let mut budget = ReviewBudget::new([filtered].into());
+        for count in 1..=6 {
+            assert_eq!(budget.admit_resolution(other), count == 1);
+            assert_eq!(budget.admit_resolution(filtered), count <= 5);
+        }
+    }
+
+    #[test]
+    fn reviews_stop_at_512_connections() {
+        let mut budget = ReviewBudget::new(BTreeSet::new());
+        budget.spend_connections(511);
+        assert!(budget.has_connections_left());
+        budget.spend_connections(1);
+        assert!(!budget.has_connections_left());
+    }
+}

@@ -1,0 +1,133 @@
+//! Decides whether a link is cut off, by comparing the hosts that answer this node with those that answer its peers.
+//!
+//! A node's *reference host* is the best host that answered its ARP or NDP probes in the last round. A round is a *miss*
+//! if a peer has a better reference host, and that host ignored this node's probe.
+
+use std::time::Duration;
+
+use crate::time::Time;
+
+/// The misses after which a link is cut off, and the consecutive better rounds after which it no longer is.
+const ROUNDS_TO_CONFIRM: u8 = 5;
+
+/// How long a link stays cut off after its last miss. This outlasts a router's restart, during which no peer has a
+/// better reference host either.
+const CUT_OFF_LIFETIME: Duration = Duration::from_secs(300);
+
+/// The kinds of reference host, ordered by how much their reply proves. `None`, for no reply, sorts below all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum HostKind {
+    /// Another node. Virtual machines hear each other even if their hypervisor's uplink lacks the VLAN.
+    Peer,
+    /// A host that is neither a node nor a known router.
+    Client,
+    Router,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Reachable {
+        misses: u8,
+    },
+    CutOff {
+        /// The best kind of host that has answered in a miss. Only a better kind shows that the link has recovered.
+        baseline: Option<HostKind>,
+        /// The consecutive rounds in which a host above the baseline has answered.
+        better_rounds: u8,
+        expires_at: Time,
+    },
+}
+
+impl Verdict {
+    pub(super) const REACHABLE: Self = Self::Reachable { misses: 0 };
+
+    pub(super) const fn is_cut_off(self) -> bool {
+        matches!(self, Self::CutOff { .. })
+    }
+
+    /// The verdict after a miss. `heard` is the kind of this node's own reference host.
+    pub(super) fn after_miss(self, now: Time, heard: Option<HostKind>) -> Self {
+        let baseline = match self {
+            Self::Reachable { misses } if misses + 1 < ROUNDS_TO_CONFIRM => {
+                return Self::Reachable { misses: misses + 1 };
+            }
+            Self::Reachable { .. } => heard,
+            Self::CutOff { baseline, .. } => baseline.max(heard),
+        };
+        Self::CutOff {
+            baseline,
+            better_rounds: 0,
+            expires_at: now + CUT_OFF_LIFETIME,
+        }
+    }
+
+    /// The verdict after any other round. `heard` is the kind of this node's own reference host.
+    pub(super) fn after_round_without_miss(self, now: Time, heard: Option<HostKind>) -> Self {
+        match self {
+            // Still nothing answers. The peers' reports may merely have been lost, so the count does not restart.
+            Self::Reachable { misses } if heard.is_none() => Self::Reachable {
+                misses: misses.saturating_sub(1),
+            },
+            Self::Reachable { .. } => Self::REACHABLE,
+            Self::CutOff {
+                baseline,
+                better_rounds,
+                expires_at,
+            } => {
+                let better_rounds = if heard > baseline { better_rounds + 1 } else { 0 };
+                if better_rounds >= ROUNDS_TO_CONFIRM || expires_at <= now {
+                    return Self::REACHABLE;
+                }
+                Self::CutOff {
+                    baseline,
+                    better_rounds,
+                    expires_at,
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `M` is a miss in which a peer answers. Without a miss, `p` hears a peer, `r` the router and `.` nothing.
+    fn play(rounds: &str) -> Verdict {
+        rounds
+            .chars()
+            .fold(Verdict::REACHABLE, |verdict, letter| match letter {
+                'M' => verdict.after_miss(Time::ZERO, Some(HostKind::Peer)),
+                'p' => verdict.after_round_without_miss(Time::ZERO, Some(HostKind::Peer)),
+                'r' => verdict.after_round_without_miss(Time::ZERO, Some(HostKind::Router)),
+                _ => verdict.after_round_without_miss(Time::ZERO, None),
+            })
+    }
+
+    #[test]
+    fn five_misses_cut_a_link_off() {
+        assert!(!play("MMMM").is_cut_off());
+        assert!(play("MMMMM").is_cut_off());
+    }
+
+    #[test]
+    fn silence_takes_back_one_miss_and_a_reply_all() {
+        assert_eq!(play("MMMM."), play("MMM"));
+        assert_eq!(play("MMMMp"), Verdict::REACHABLE);
+    }
+
+    #[test]
+    fn recovery_needs_five_consecutive_rounds_with_a_better_host() {
+        assert!(play("MMMMMppppp").is_cut_off());
+        assert!(play("MMMMMrrrr.rrrr").is_cut_off());
+        assert!(!play("MMMMMrrrrr").is_cut_off());
+    }
+
+    #[test]
+    fn a_verdict_expires_unless_a_miss_renews_it() {
+        let later = Time::ZERO + CUT_OFF_LIFETIME;
+        assert!(!play("MMMMM").after_round_without_miss(later, None).is_cut_off());
+        let renewed = play("MMMMM").after_miss(later, None);
+        assert!(renewed.after_round_without_miss(later, None).is_cut_off());
+    }
+}
