@@ -127,6 +127,7 @@ pub struct Ownership {
     planner: Planner,
     timers: Timers,
     outbox: Outbox,
+    /// Reconciliation has stopped after a full batch, and continues at the next timeout.
     is_interrupted: bool,
 }
 
@@ -157,10 +158,12 @@ impl Ownership {
         }
     }
 
+    /// Makes this node accept an offer for a requested move even if it does not know the request itself.
     pub(crate) const fn trust_requested_moves(&mut self) {
         self.handovers.trust_requests();
     }
 
+    /// Replaces this node's own decisions about the control plane VIPs: whether to keep, yield or never take each.
     pub(crate) fn set_stances(&mut self, now: Time, stances: Stances) {
         if self.cluster.stances != stances && !self.lifecycle.has_left() {
             self.vips
@@ -179,9 +182,8 @@ impl Ownership {
         links: BTreeSet<(NodeName, IfIndex)>,
         routes: &BTreeSet<(NodeName, Family)>,
     ) {
-        if (self.cluster.cut_off != links || self.cluster.missing_routes != *routes)
-            && !self.lifecycle.has_left()
-        {
+        let has_changed = self.cluster.cut_off != links || self.cluster.missing_routes != *routes;
+        if has_changed && !self.lifecycle.has_left() {
             self.cluster.cut_off = links;
             self.cluster.missing_routes.clone_from(routes);
             self.vips.requeue(self.cluster.state().claims.keys().copied());
@@ -229,14 +231,18 @@ impl Ownership {
         if self.lifecycle.has_left() {
             return;
         }
-        let (node, change) = match event {
-            MemberEvent::Up { node, boot } if self.admit(now, node, *boot) => {
-                (node, self.peers.mark_up(now, node))
+        match event {
+            MemberEvent::Up { node, boot } => {
+                if self.admit(now, node, *boot) {
+                    let change = self.peers.mark_up(now, node);
+                    self.on_liveness(now, node, change);
+                }
             }
-            MemberEvent::Up { node, .. } => (node, None),
-            MemberEvent::Down { node, boot } => (node, self.peers.mark_down(node, *boot)),
-        };
-        self.on_liveness(now, node, change);
+            MemberEvent::Down { node, boot } => {
+                let change = self.peers.mark_down(node, *boot);
+                self.on_liveness(now, node, change);
+            }
+        }
         self.reconcile(now);
     }
 
@@ -262,6 +268,7 @@ impl Ownership {
             Message::Have(have) => self.replicator.receive_request(now, from, have, outbox),
             Message::Profile(profile) => self.on_profile(now, from, profile),
             Message::Changes(changes) => self.on_changes(now, from, &changes),
+            // In these released names, "floors" are the highest known epochs, and "facts" are the cluster state.
             Message::FloorsWanted { after } => {
                 epochs::serve(from, after, &self.vips, self.replicator.table(), outbox);
             }
@@ -301,8 +308,9 @@ impl Ownership {
         if self.lifecycle.has_left() {
             return;
         }
-        if self.cluster.set_local(cluster) {
-            // A link came up, so this node may have been isolated and must sync again. It keeps announcing its VIPs:
+        let has_link_come_up = self.cluster.set_local(cluster);
+        if has_link_come_up {
+            // This node may have been isolated and must sync again. It keeps announcing its VIPs:
             // peers took them only if the outage was long, and their records will show it.
             self.isolation.note_link_up();
             self.waits.note_link_up(now, self.timers.timing());
@@ -319,10 +327,13 @@ impl Ownership {
 
     /// Replaces the pods behind the VIPs. Call [`Self::handle_cluster_state`] next, which acts on both.
     pub(crate) fn set_pods(&mut self, now: Time, pods: Arc<Pods>) {
-        let may_be_missed = self.cluster.pods.advance(now);
+        self.cluster.pods.advance(now);
+        let may_have_missed_changes = self.cluster.pods.is_catching_up(now);
         for vip in self.cluster.pods.replace(now, pods) {
             if let Some(owned) = self.vips.owned_mut(vip) {
-                owned.usage.update(now, vip, &self.cluster.pods, may_be_missed);
+                owned
+                    .usage
+                    .update(now, vip, &self.cluster.pods, may_have_missed_changes);
             }
             self.vips.requeue([vip]);
             self.takeovers.invalidate_ranking();
@@ -350,7 +361,7 @@ impl Ownership {
         }
         match seen {
             Some(host) => {
-                self.vips.track_owned(vip);
+                self.vips.requeue_if_owned(vip);
                 self.update_conflicts(now, vip, |conflicts, context| {
                     conflicts.observe(context, link, host)
                 });
@@ -373,14 +384,17 @@ impl Ownership {
     /// Handles a datagram that failed to decrypt. If it comes from another Node, this speaker may have the wrong key or
     /// version. It then prolongs its startup while it has no peer and claims name other owners.
     pub fn handle_unreadable_gossip(&mut self, now: Time, address: IpAddr) {
-        let (cluster, local) = (self.cluster.state(), self.peers.local());
-        let mut others = cluster.nodes.iter().filter(|(name, _)| *name != local);
+        if self.is_synced() || !self.peers.is_alone() {
+            return;
+        }
+        let cluster = self.cluster.state();
+        let local = self.peers.local();
+        let is_from_other_node = cluster
+            .nodes
+            .iter()
+            .any(|(name, node)| name != local && node.internal_ip == Some(address));
         let mut owners = cluster.claims.values().flat_map(|claim| &claim.status_owner);
-        if !self.is_synced()
-            && self.peers.is_alone()
-            && others.any(|(_, node)| node.internal_ip == Some(address))
-            && owners.any(|owner| owner != local)
-        {
+        if is_from_other_node && owners.any(|owner| owner != local) {
             self.lifecycle.extend_startup(now, &mut self.timers);
         }
     }
@@ -407,12 +421,13 @@ impl Ownership {
         }
     }
 
-    /// Keeps VIPs on their nodes while speakers restart.
+    /// Selects the failover profile `auto`, which keeps VIPs on their nodes while speakers restart.
     pub(crate) const fn enable_grace(&mut self, now: Time) {
         self.waits.enable_grace(now);
     }
 
-    /// Handles a peer's current state. Call it in every turn, and before the peer is reported down.
+    /// Handles a peer's grace periods and the state of its kernel. Call it whenever the speaker runs, and before the peer
+    /// is reported down.
     pub(crate) fn handle_peer_state(&mut self, now: Time, node: &NodeName, state: PeerState) {
         let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle);
         if waits::last_resort_awaits_restart(now, node, state, candidates) {
@@ -496,8 +511,10 @@ impl Ownership {
 // Timers.
 impl Ownership {
     fn deadline(&self, timer: Timer) -> Option<Time> {
+        if self.lifecycle.has_left() && timer != Timer::Leave {
+            return None;
+        }
         match timer {
-            _ if self.lifecycle.has_left() && timer != Timer::Leave => None,
             Timer::Batch => self.is_interrupted.then_some(Time::ZERO),
             Timer::Vip => self.timers.next_vip(),
             // Per-peer deadlines change with almost every message, so they are computed rather than stored.
@@ -509,7 +526,8 @@ impl Ownership {
     }
 
     fn on_timer(&mut self, now: Time, timer: Timer) {
-        let (timers, outbox) = (&mut self.timers, &mut self.outbox);
+        let timers = &mut self.timers;
+        let outbox = &mut self.outbox;
         let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle);
         match timer {
             Timer::Batch => self.is_interrupted = false,
@@ -537,8 +555,8 @@ impl Ownership {
                     let winner = self.vips.winner(vip, &self.peers, self.isolation.demoted(vip));
                     winner.filter(|record| record.node != *self.peers.local())
                 };
-                let repeats = self.epoch_sync.correct_owners(&self.vips, remote_owner, outbox);
-                timers.set(timer, repeats.then_some(now + timers.timing().ask));
+                self.epoch_sync
+                    .correct_owners(now, &self.vips, remote_owner, timers, outbox);
             }
             Timer::Purge => self.purge(now),
             Timer::Demand => {
@@ -571,8 +589,10 @@ impl Ownership {
         }
     }
 
+    /// Asks a peer for its cluster state, or returns to the local state if no peer has a better one.
     fn request_cluster_state(&mut self, now: Time) {
-        let (used_snapshot, timers) = (self.transfer.source().is_some(), &mut self.timers);
+        let used_snapshot = self.transfer.source().is_some();
+        let timers = &mut self.timers;
         let local = self
             .transfer
             .select_server(now, &self.cluster, &self.peers, timers);
@@ -584,7 +604,8 @@ impl Ownership {
     }
 
     fn purge(&mut self, now: Time) {
-        let (cluster, timing) = (self.cluster.state(), self.timers.timing());
+        let cluster = self.cluster.state();
+        let timing = self.timers.timing();
         for vip in self.vips.purge(now, cluster, timing.memory) {
             self.replicator.forget_record(vip);
             self.takeovers.forget_taken(vip);
@@ -605,6 +626,7 @@ impl Ownership {
         if !self.peers.accepts(node, boot) {
             return false;
         }
+        // The only Node of a cluster had no peer to be isolated from.
         if self.cluster_state().nodes.len() != 1 {
             self.end_isolation(now, node, boot);
         }
@@ -615,16 +637,7 @@ impl Ownership {
 
     /// Adjusts this node's records if the contact ends an isolation. Must run before the peer is sent the table.
     fn end_isolation(&mut self, now: Time, node: &NodeName, boot: Boot) {
-        let peers_before = self.peers.live().count();
-        let contact = Contact {
-            node,
-            peers_before,
-            peers: peers_before + usize::from(!self.is_live(node)),
-            has_restarted: self
-                .peers
-                .get(node)
-                .is_none_or(|peer| peer.received().boot != boot),
-        };
+        let contact = Contact::new(node, boot, &self.peers);
         let owned = self.vips.all_owned().iter().copied();
         match self.isolation.note_contact(now, &mut self.timers, contact, owned) {
             Verdict::Republish(vips) => {
@@ -644,7 +657,10 @@ impl Ownership {
     fn on_liveness(&mut self, now: Time, node: &NodeName, change: Option<Liveness>) {
         match change {
             None => return,
-            Some(Liveness::Routable) => return self.connect(now, node),
+            Some(Liveness::Routable) => {
+                self.connect(now, node);
+                return;
+            }
             Some(Liveness::Joined) => {
                 self.connect(now, node);
                 self.waits.note_peer_joined(now, self.timers.timing());
@@ -668,6 +684,7 @@ impl Ownership {
         }
     }
 
+    /// Records that a peer has lost all its VIPs. If `is_incomplete`, its last changes to `records` have not arrived.
     fn disconnect(&mut self, node: &NodeName, records: &Replica, reason: MoveReason, is_incomplete: bool) {
         self.replicator.disconnect(node);
         self.epoch_sync.disconnect(node);
@@ -691,13 +708,18 @@ impl Ownership {
         }
         self.replicator
             .receive_ack(now, from, digest.have, &mut self.outbox);
+        // Gossip from the peer works, so any split brain with it can end.
         self.vips.requeue(self.planner.yielded_to(from));
     }
 
     fn on_profile(&mut self, now: Time, from: &NodeName, profile: Profile) {
         self.replicator.queue_digest(from);
-        let (is_ready, peer) = (profile.stage == Stage::Ready, self.peers.get_mut(from));
-        if !peer.is_some_and(|peer| peer.receive_profile(now, profile)) {
+        let Some(peer) = self.peers.get_mut(from) else {
+            return;
+        };
+        let is_ready = profile.stage == Stage::Ready;
+        let is_newer = peer.receive_profile(now, profile);
+        if !is_newer {
             return;
         }
         self.on_candidates_change(now);
@@ -744,7 +766,8 @@ impl Ownership {
 
     /// Handles the end of a round of ARP or NDP probes for an owned VIP.
     fn on_probe_finished(&mut self, now: Time, vip: IpAddr, link: IfIndex) {
-        let Some(owned) = self.vips.track_owned(vip) else {
+        self.vips.requeue_if_owned(vip);
+        let Some(owned) = self.vips.owned_mut(vip) else {
             return;
         };
         let Some(silent) = owned
@@ -810,6 +833,7 @@ impl Ownership {
         self.vips.requeue_owned_if(|vip| candidates.may_prefer_peer(vip));
     }
 
+    /// Switches to new cluster state. `used_snapshot` is whether the previous state came from a peer.
     fn adopt(&mut self, now: Time, cluster: Arc<ClusterState>, used_snapshot: bool) {
         if used_snapshot && self.transfer.source().is_none() {
             // Owned VIPs record only the claim versions that come from local watches.
@@ -820,7 +844,8 @@ impl Ownership {
     }
 
     fn on_cluster_change(&mut self, now: Time, old: &ClusterState) {
-        let (new, affects_all) = (self.cluster.state(), self.cluster.affects_all_vips(old));
+        let new = self.cluster.state();
+        let affects_all = self.cluster.affects_all_vips(old);
         if affects_all {
             self.takeovers.invalidate_ranking();
         }
@@ -837,8 +862,10 @@ impl Ownership {
         self.update_profile();
     }
 
+    /// Publishes what peers need to rank this node: its stage, interfaces and health.
     fn update_profile(&mut self) {
-        let (cluster, old) = (self.cluster.state(), self.replicator.profile());
+        let cluster = self.cluster.state();
+        let old = self.replicator.profile();
         let profile = Profile {
             version: old.version,
             stage: self.lifecycle.stage(cluster.complete),
@@ -847,7 +874,7 @@ impl Ownership {
             is_proxy_unhealthy: cluster.is_proxy_unhealthy,
         };
         if profile.follows_api && !old.follows_api {
-            // Tombstones expire only while watches work.
+            // The tombstones of deleted claims expire only while watches work, so their timeout starts now.
             let deleted = cluster
                 .claims
                 .iter()

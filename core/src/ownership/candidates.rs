@@ -3,6 +3,10 @@
 //! [`crate::placement::candidate`] decides whether one node is eligible. This module compares the eligible nodes and keeps the
 //! best: those on the VIP's subnet, then those that reach it, then those that pass the address check, then those with a
 //! healthy proxy, then those with a default route, then those whose Node is Ready.
+//!
+//! A node that loses this comparison of *fitness* is no candidate, and hands over the VIPs that it owns. The remaining
+//! candidates are ordered by their [priority](Candidates::priority). A "ready peer" is a speaker that has finished its
+//! startup, whereas "Ready" is the condition of a Kubernetes Node.
 
 use std::net::IpAddr;
 
@@ -18,7 +22,7 @@ use crate::k8s::service::TrafficPolicy;
 use crate::net::address::Family;
 use crate::net::interface::{IfIndex, Links};
 use crate::placement::candidate::{EligibilityRules, network_link};
-use crate::placement::cluster_state::ClusterState;
+use crate::placement::cluster_state::{ClaimInfo, ClusterState};
 use crate::placement::interfaces::allowed_on_node;
 use crate::placement::pods::{PodState, Pods};
 use crate::placement::rank::{Load, Preference, Rank};
@@ -146,8 +150,8 @@ impl<'a> Candidates<'a> {
         self.lifecycle.is_current()
     }
 
-    /// Whether a VIP [depends on](Pods::depends_on) a node that the configuration allows, and likes no less than the
-    /// best candidate. The node's speaker need not be live.
+    /// Whether a VIP belongs on a node, even while that node's speaker is down: the node has a pod and no pod elsewhere
+    /// serves, the configuration allows the node, and the user prefers no candidate to it.
     pub(crate) fn belongs_on(self, vip: IpAddr, node: &NodeName) -> bool {
         let is_no_better = |other| self.preference(vip, other) <= self.preference(vip, node);
         self.pods().depends_on(vip, node)
@@ -161,7 +165,7 @@ impl<'a> Candidates<'a> {
             .peers
             .get(node)
             .and_then(|peer| peer.profile_in(Stage::Ready));
-        profile.is_some_and(|it| self.rules().interfaces_of(vip, node, it.links()).is_err())
+        profile.is_some_and(|profile| self.rules().interfaces_of(vip, node, profile.links()).is_err())
     }
 
     pub(crate) const fn pod_view(self) -> &'a PodView {
@@ -171,24 +175,44 @@ impl<'a> Candidates<'a> {
     /// The interfaces on which this node would announce a VIP, or why it is not a candidate.
     pub(crate) fn local_interfaces(self, vip: IpAddr) -> Result<SmallSet<IfIndex>, Withheld> {
         let interfaces = self.local_eligibility(vip)?;
-        let own = self.local_fitness(vip);
-        let fitter = (own < BEST).then(|| self.eligible_peers(vip, &[Stage::Ready], Some(own)));
-        let shortfall = match fitter.into_iter().flatten().map(|(_, fitness)| fitness).max() {
-            None => self.defers_to_ready_peer(vip).then_some(Shortfall::NotReady),
-            Some(it) if (it.is_on_link, it.is_connected) > (own.is_on_link, own.is_connected) => {
-                Some(Shortfall::Network)
-            }
-            Some(it) if it.passes_check != own.passes_check => Some(Shortfall::Check),
-            Some(_) if self.is_owner && self.stance(vip) == Some(Stance::Keep) => None,
-            Some(it) if it.is_proxy_healthy == own.is_proxy_healthy => Some(Shortfall::DefaultRoute),
-            Some(_) => Some(Shortfall::Proxy),
-        };
-        match shortfall {
+        match self.local_shortfall(vip) {
             None => Ok(interfaces),
             Some(Shortfall::Network | Shortfall::DefaultRoute) => Err(Withheld::NoInterface),
             Some(Shortfall::Check | Shortfall::Proxy) => Err(Withheld::ProxyUnhealthy),
             Some(Shortfall::NotReady) => Err(Withheld::NodeNotReady),
         }
+    }
+
+    /// Why this node is no candidate although it is eligible; `None` if it is a candidate.
+    fn local_shortfall(self, vip: IpAddr) -> Option<Shortfall> {
+        let own = self.local_fitness(vip);
+        let Some(best) = self.best_fitness_above(vip, own) else {
+            return self.defers_to_ready_peer(vip).then_some(Shortfall::NotReady);
+        };
+        // The peer is better in the first field that differs.
+        if best.is_on_link != own.is_on_link || best.is_connected != own.is_connected {
+            return Some(Shortfall::Network);
+        }
+        if best.passes_check != own.passes_check {
+            return Some(Shortfall::Check);
+        }
+        // The control plane VIP has its own policy for when an unhealthy owner yields.
+        if self.is_owner && self.stance(vip) == Some(Stance::Keep) {
+            return None;
+        }
+        if best.is_proxy_healthy != own.is_proxy_healthy {
+            return Some(Shortfall::Proxy);
+        }
+        Some(Shortfall::DefaultRoute)
+    }
+
+    /// The fitness of the fittest ready and eligible peer, if it exceeds `own`.
+    fn best_fitness_above(self, vip: IpAddr, own: Fitness) -> Option<Fitness> {
+        if own == BEST {
+            return None;
+        }
+        let fitter = self.eligible_peers(vip, &[Stage::Ready], Some(own));
+        fitter.map(|(_, fitness)| fitness).max()
     }
 
     /// Whether a peer that becomes ready could displace this node as a candidate.
@@ -233,10 +257,12 @@ impl<'a> Candidates<'a> {
         nodes
     }
 
+    /// This node's own decision about a control plane VIP; `None` for any other VIP.
     fn stance(self, vip: IpAddr) -> Option<Stance> {
         self.view.stances.get(&vip).copied()
     }
 
+    /// The interfaces on which this node may announce a VIP, without any comparison to its peers.
     pub(crate) fn local_eligibility(self, vip: IpAddr) -> Result<SmallSet<IfIndex>, Withheld> {
         if self.is_draining() {
             return Err(Withheld::Draining);
@@ -267,35 +293,45 @@ impl<'a> Candidates<'a> {
             .is_none_or(|nodes| !nodes.contains(node))
     }
 
-    /// The control plane VIP is exempt, because its main clients are the nodes.
+    /// See [`Fitness::is_routed`].
     fn is_routed(self, vip: IpAddr, node: &NodeName) -> bool {
-        let mut missing = self.view.missing_routes.iter();
-        !missing.any(|(name, family)| name == node && *family == Family::of(vip))
-            || self.stance(vip).is_some()
+        let lacks_route = self
+            .view
+            .missing_routes
+            .iter()
+            .any(|(name, family)| name == node && *family == Family::of(vip));
+        // The control plane VIP needs no default route, because its main clients are the nodes.
+        !lacks_route || self.stance(vip).is_some()
     }
 
     fn is_connected(self, vip: IpAddr, node: &NodeName, links: Links<'_>) -> bool {
-        let is_used =
-            |index| network_link(self.cluster_state(), vip, links).is_some_and(|it| it.index == index);
+        let is_vip_link =
+            |index| network_link(self.cluster_state(), vip, links).is_some_and(|link| link.index == index);
         !self
             .view
             .cut_off
             .iter()
-            .any(|(name, index)| name == node && is_used(*index))
+            .any(|(name, index)| name == node && is_vip_link(*index))
     }
 
     /// The candidates among this node and the peers in the given stages.
     fn fittest(self, vip: IpAddr, stages: &'static [Stage]) -> Vec<&'a NodeName> {
-        let own = self.local_eligibility(vip).ok();
-        let own = own.map(|_| (self.local(), self.local_fitness(vip)));
+        let own = match self.local_eligibility(vip) {
+            Ok(_) => Some((self.local(), self.local_fitness(vip))),
+            Err(_) => None,
+        };
         let eligible: Vec<_> = self.eligible_peers(vip, stages, None).chain(own).collect();
         let best = eligible.iter().map(|(_, fitness)| *fitness).max();
         let fittest = eligible.into_iter().filter(|(_, fitness)| Some(*fitness) == best);
         let mut nodes: Vec<_> = fittest.map(|(node, _)| node).collect();
+        // NotReady Nodes are candidates only if no equally fit Node is Ready.
         if nodes.iter().any(|node| self.cluster_state().is_ready(node)) {
-            nodes.retain(|node| match *node == self.local() {
-                true => !self.defers_to_ready_peer(vip),
-                false => self.cluster_state().is_ready(node),
+            nodes.retain(|node| {
+                if *node == self.local() {
+                    !self.defers_to_ready_peer(vip)
+                } else {
+                    self.cluster_state().is_ready(node)
+                }
             });
         }
         nodes
@@ -320,6 +356,7 @@ impl<'a> Candidates<'a> {
             })
     }
 
+    /// The eligible peers in the given stages, with their fitness. `fitter_than` leaves out all that do not exceed it.
     fn eligible_peers(
         self,
         vip: IpAddr,
@@ -342,14 +379,17 @@ impl<'a> Candidates<'a> {
                 is_routed: self.is_routed(vip, node),
             };
             let is_eligible = || match rules.interfaces_given(host, vip, node, links) {
-                // The peer may have other interface patterns than this node.
+                // Each node has its own interface patterns for the control plane VIP, so assume the default ones.
                 Err(Withheld::NoInterface) if self.stance(vip).is_some() => {
                     !allowed_on_node(&[], vip, links, None).is_empty()
                 }
                 result => result.is_ok(),
             };
             // The cheap test comes first, because most nodes are equally fit.
-            (Some(fitness) > fitter_than && is_eligible()).then_some((node, fitness))
+            if fitter_than.is_some_and(|threshold| fitness <= threshold) {
+                return None;
+            }
+            is_eligible().then_some((node, fitness))
         })
     }
 }
@@ -361,8 +401,11 @@ pub(crate) struct Ranker<'a> {
     stages: &'static [Stage],
     /// The subnets of all live speakers.
     subnets: Vec<IpNet>,
+    /// The VIP that was ranked last.
     previous: Option<IpAddr>,
+    /// The candidates for `previous`.
     nodes: Vec<&'a NodeName>,
+    /// Whether the user prefers any node for `previous`.
     has_preferences: bool,
 }
 
@@ -379,9 +422,11 @@ impl<'a> Ranker<'a> {
         let mut subnets: Vec<_> = subnets.chain(&cluster.away).map(IpNet::trunc).collect();
         subnets.sort_unstable();
         subnets.dedup();
-        let stages: &[_] = match candidates.lifecycle.has_just_synced(now) {
-            true => &[Stage::Ready, Stage::Syncing],
-            false => &[Stage::Ready],
+        // Speakers that start together finish syncing at slightly different times, and all should get their share.
+        let stages: &[_] = if candidates.lifecycle.has_just_synced(now) {
+            &[Stage::Ready, Stage::Syncing]
+        } else {
+            &[Stage::Ready]
         };
         Self {
             candidates,
@@ -400,35 +445,45 @@ impl<'a> Ranker<'a> {
             self.nodes = self.candidates.fittest(vip, self.stages);
             self.has_preferences = self.candidates.rules().has_preferences(vip);
         }
-        let preference = |node: &NodeName| match self.has_preferences {
-            true => self.candidates.priority(vip, node),
-            false => (Preference::default(), self.candidates.pods().on(vip, node)),
+        let priority = |node: &NodeName| {
+            if self.has_preferences {
+                self.candidates.priority(vip, node)
+            } else {
+                (Preference::default(), self.candidates.pods().on(vip, node))
+            }
         };
-        load.rank_by(vip, &self.nodes, self.candidates.local(), preference)
+        load.rank_by(vip, &self.nodes, self.candidates.local(), priority)
     }
 
     /// Whether two VIPs are in the same subnets and their claims put the same requirements on a node.
     fn are_equivalent(&self, a: IpAddr, b: IpAddr) -> bool {
         let cluster = self.candidates.cluster_state();
-        let (Some(claim), Some(next)) = (cluster.claims.get(&a), cluster.claims.get(&b)) else {
+        let (Some(claim_a), Some(claim_b)) = (cluster.claims.get(&a), cluster.claims.get(&b)) else {
             return false;
         };
         let failed = &self.candidates.view.failed_checks;
         Family::of(a) == Family::of(b)
             && failed.get(&a) == failed.get(&b)
-            && claim.pool == next.pool
+            && have_same_requirements(claim_a, claim_b)
             && cluster.node_with_address(a) == cluster.node_with_address(b)
-            && claim.move_to.is_none()
-            && next.move_to.is_none()
-            && claim.holders.len() == next.holders.len()
-            && claim.holders.iter().zip(&next.holders).all(|(a, b)| {
-                a.traffic_policy == TrafficPolicy::Cluster
-                    && b.traffic_policy == TrafficPolicy::Cluster
-                    && a.advertisements == b.advertisements
-            })
             && self
                 .subnets
                 .iter()
                 .all(|net| net.contains(&a) == net.contains(&b))
     }
+}
+
+/// Whether two claims allow and prefer the same nodes. A requested node or policy Local makes a claim unique.
+fn have_same_requirements(a: &ClaimInfo, b: &ClaimInfo) -> bool {
+    if a.move_to.is_some() || b.move_to.is_some() {
+        return false;
+    }
+    if a.pool != b.pool || a.holders.len() != b.holders.len() {
+        return false;
+    }
+    a.holders.iter().zip(&b.holders).all(|(a, b)| {
+        a.traffic_policy == TrafficPolicy::Cluster
+            && b.traffic_policy == TrafficPolicy::Cluster
+            && a.advertisements == b.advertisements
+    })
 }

@@ -7,6 +7,9 @@
 //! | Is a node | `split_brain` |
 //! | Is outside the cluster | `defense` |
 //! | Is seen only by a peer | `checks` |
+//!
+//! For example, a printer has the address of a new VIP. It replies to the owner's probe, so the VIP is not announced. If
+//! the printer appears only later, the owner keeps the VIP and *defends* it with a gratuitous ARP, at most every 10 s.
 
 pub(crate) mod checks;
 mod defense;
@@ -56,13 +59,15 @@ pub(crate) struct Context<'a> {
 /// The owner's next step.
 #[derive(Debug)]
 pub(crate) enum Reaction {
-    /// Gossip from the competitor worked until now. A digest shows whether it has just been cut.
+    /// Ask the peers for a digest. Gossip from the competing node worked until now, and may have just been cut.
     RequestDigests,
     /// Announce again, to win back clients and make a competitor yield.
     Announce,
-    /// Send one defense.
+    /// Send one gratuitous ARP or unsolicited NA.
     Defend,
+    /// Report that this node has stopped answering on a link, in favor of the given node.
     YieldTo(NodeName),
+    /// Announce again on a link that was yielded to the given node, and report that.
     ResumeFrom(NodeName, MoveReason),
 }
 
@@ -76,7 +81,7 @@ impl Conflicts {
         }
     }
 
-    /// The VIP is not announced while it is being probed.
+    /// Whether the initial probe is running. The VIP is not announced meanwhile.
     pub(crate) const fn is_probing(&self) -> bool {
         self.probe.is_some()
     }
@@ -92,13 +97,16 @@ impl Conflicts {
     pub(crate) fn host(&self) -> Option<MacAddress> {
         match &self.probe {
             Some(probe) => probe.host(),
-            None => self.defense.get()?.host(),
+            None => self.defense.get().and_then(Defense::host),
         }
     }
 
     /// The links yielded in a split brain, if any.
     pub(crate) fn yielded(&self) -> Option<&BTreeMap<IfIndex, NodeName>> {
-        Some(self.split_brain.get()?.yielded()).filter(|links| !links.is_empty())
+        self.split_brain
+            .get()
+            .map(SplitBrain::yielded)
+            .filter(|links| !links.is_empty())
     }
 
     /// Whether [`Self::review`] has anything to do.
@@ -121,7 +129,8 @@ impl Conflicts {
             None
         } else if let Some(node) = context.peers.with_mac(mac).cloned().or(host.node) {
             let seen = Competitor { link, node, answers };
-            self.split_brain.update(|it| it.observe(context, seen))
+            self.split_brain
+                .update(|split_brain| split_brain.observe(context, seen))
         } else {
             self.defend_against(context, mac)
         }
@@ -139,7 +148,8 @@ impl Conflicts {
         }
     }
 
-    /// Ends a round of probes on a link. Returns the node to which the link was yielded, which has not replied.
+    /// Ends a round of probes on a link. If the link is yielded in a split brain, the end of a round means that the winner
+    /// no longer replies, and that node is returned.
     pub(crate) fn end_round(
         &mut self,
         vip: IpAddr,
@@ -150,39 +160,48 @@ impl Conflicts {
         if let Some(probe) = &mut self.probe {
             probe.end_round(link, probe::configured_on(vip, cluster, peers));
         }
-        self.yielded()?.get(&link).cloned()
+        let yielded = self.yielded()?;
+        yielded.get(&link).cloned()
     }
 
     /// Returns true, once, when the probe allows the VIP to be announced.
     pub(crate) fn try_finish_probe(&mut self, claim: &ClaimInfo, interfaces: &SmallSet<IfIndex>) -> bool {
-        self.probe
-            .take_if(|probe| probe.try_finish(claim, interfaces))
-            .is_some()
+        let Some(probe) = &mut self.probe else {
+            return false;
+        };
+        let is_finished = probe.try_finish(claim, interfaces);
+        if is_finished {
+            self.probe = None;
+        }
+        is_finished
     }
 
     /// Stops yielding a link to a node that no longer answers there.
     pub(crate) fn resume(&mut self, link: IfIndex, silent: &NodeName) -> Option<Reaction> {
-        self.split_brain.update(|it| it.resume(link, silent))
+        self.split_brain
+            .update(|split_brain| split_brain.resume(link, silent))
     }
 
     /// Acts on the deadlines that have passed, and on gossip that has returned.
     pub(crate) fn review(&mut self, context: &mut Context<'_>) -> Vec<Reaction> {
-        let reactions = self.split_brain.update(|it| it.review(context));
-        let rate_limited = reactions.into_iter().filter_map(|reaction| match reaction {
-            Reaction::Defend => self.defend(context),
-            other => Some(other),
-        });
-        let mut reactions: Vec<_> = rate_limited.collect();
-        let (now, vip, lifetime) = (context.now, context.vip, context.host_lifetime());
+        let mut reactions = Vec::new();
+        for reaction in self.split_brain.update(|split_brain| split_brain.review(context)) {
+            match reaction {
+                // All defenses share one rate limit.
+                Reaction::Defend => reactions.extend(self.defend(context)),
+                other => reactions.push(other),
+            }
+        }
+        let lifetime = context.host_lifetime();
         self.defense
-            .update(|it| it.expire_host(now, vip, lifetime, context.timers));
+            .update(|defense| defense.expire_host(context.now, context.vip, lifetime, context.timers));
         reactions.extend(self.poll_defense(context));
         reactions
     }
 
     fn defend_against(&mut self, context: &mut Context<'_>, mac: MacAddress) -> Option<Reaction> {
         self.defense
-            .update(|it| it.note_host(context.now, mac, context.host_lifetime()));
+            .update(|defense| defense.note_host(context.now, mac, context.host_lifetime()));
         self.defend(context)
     }
 
@@ -194,7 +213,7 @@ impl Conflicts {
 
     fn poll_defense(&mut self, context: &mut Context<'_>) -> Option<Reaction> {
         self.defense
-            .update(|it| it.poll(context.now, context.vip, context.timers))
+            .update(|defense| defense.poll(context.now, context.vip, context.timers))
             .then_some(Reaction::Defend)
     }
 }

@@ -49,8 +49,8 @@ pub fn check(bytes: &[u8]) {
     let Some((first, bytes)) = bytes.split_first() else {
         return;
     };
-    let [following, told] = &*INITIAL_STATES;
-    let mut machine = if first % 2 == 0 { following } else { told }.clone();
+    let [with_api, without_api] = &*INITIAL_STATES;
+    let mut machine = if first % 2 == 0 { with_api } else { without_api }.clone();
     let mut now = START;
     for step in fuzz_input::read(bytes) {
         match step {
@@ -63,7 +63,8 @@ pub fn check(bytes: &[u8]) {
             }
             Step::Up { of, boot } => machine.handle_member(now, &up(of, boot)),
             Step::Down { of, boot } => {
-                let (node, boot) = (name(of), Boot(boot.into()));
+                let node = name(of);
+                let boot = Boot(boot.into());
                 machine.handle_member(now, &MemberEvent::Down { node, boot });
             }
             Step::Pass(millis) => {
@@ -72,7 +73,7 @@ pub fn check(bytes: &[u8]) {
                 now = end;
             }
         }
-        look(&mut machine);
+        check_outputs(&mut machine);
     }
 }
 
@@ -90,12 +91,12 @@ fn pass(machine: &mut Ownership, mut now: Time, end: Time) {
     while let Some(due) = machine.poll_timeout().filter(|due| *due <= end) {
         now = now.max(due);
         machine.handle_timeout(now);
-        look(machine);
+        check_outputs(machine);
     }
 }
 
 /// Checks that messages fit in a datagram and that only VIPs with a claim are announced.
-fn look(machine: &mut Ownership) {
+fn check_outputs(machine: &mut Ownership) {
     for message in sent(machine) {
         let length = message.encode().len();
         assert!(length <= MAX_MESSAGE, "{length} bytes: {message:?}");
@@ -114,7 +115,8 @@ fn name(number: u8) -> NodeName {
 }
 
 fn up(of: u8, boot: u8) -> MemberEvent {
-    let (node, boot) = (name(of), Boot(boot.into()));
+    let node = name(of);
+    let boot = Boot(boot.into());
     MemberEvent::Up { node, boot }
 }
 

@@ -18,10 +18,11 @@ use crate::k8s::node::NodeName;
 use crate::placement::table::Version;
 use crate::time::Time;
 
-/// `Leave` is not acknowledged. At 5% loss, one peer in 8,000 misses all copies and relies on membership.
+/// How often `Leave` is sent, because it is not acknowledged. At 5% loss, one peer in 8,000 misses all copies and relies
+/// on membership.
 const LEAVE_COPIES: u8 = 3;
 
-/// The three phases are independent: a speaker can stall or be told to exit while it starts.
+/// The progress of startup, stall and exit. They are independent: a speaker can stall or be told to exit while it starts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lifecycle {
     startup: Startup,
@@ -31,13 +32,14 @@ pub(crate) struct Lifecycle {
 
 #[derive(Clone, Debug, Default)]
 struct Startup {
-    /// Starts with complete cluster state, because peers cannot be found before the Nodes are known.
+    /// The end of the 3 s wait for all speakers. It is set once the cluster state is complete, because peers cannot be
+    /// found before the Nodes are known.
     cold_deadline: Option<Time>,
-    /// Starts with the first ready peer.
+    /// The end of the 1 s wait for the peers' records. It is set when the first ready peer is found.
     warm_deadline: Option<Time>,
     /// Unreadable gossip does not extend the wait after this time.
     extensible_until: Option<Time>,
-    /// Set once synced. Until this time, peers that are still syncing are expected to finish too.
+    /// `None` until startup has finished. Before this time, peers that are still syncing are expected to finish too.
     grace_until: Option<Time>,
 }
 
@@ -45,9 +47,8 @@ struct Startup {
 enum Stall {
     /// Reading the messages that queued up, which may be outdated.
     ReadingBacklog,
-    AwaitingDigests {
-        since: Time,
-    },
+    /// Waiting for each live peer to send a digest after `since`, which shows whether it has taken any VIP.
+    AwaitingDigests { since: Time },
 }
 
 #[derive(Clone, Debug)]
@@ -61,6 +62,7 @@ impl Lifecycle {
         self.startup.grace_until.is_some()
     }
 
+    /// Whether startup finished less than 1 s ago.
     pub(crate) fn has_just_synced(&self, now: Time) -> bool {
         self.startup.grace_until.is_some_and(|until| now < until)
     }
@@ -87,8 +89,12 @@ impl Lifecycle {
         matches!(self.exit, Some(Exit::Left { .. }))
     }
 
+    /// Whether the last copy of `Leave` was sent, so that the process can exit.
     pub(crate) const fn is_drained(&self) -> bool {
-        matches!(&self.exit, Some(Exit::Left { peers, copies_sent }) if *copies_sent >= LEAVE_COPIES || peers.is_empty())
+        match &self.exit {
+            Some(Exit::Left { peers, copies_sent }) => *copies_sent >= LEAVE_COPIES || peers.is_empty(),
+            Some(Exit::Draining) | None => false,
+        }
     }
 
     pub(crate) const fn stage(&self, has_cluster_state: bool) -> Stage {
@@ -105,7 +111,8 @@ impl Lifecycle {
 
     /// Starts or shortens the wait for peers. Call it during startup, once cluster state is complete.
     pub(crate) fn await_peers(&mut self, now: Time, peers: &Peers, timers: &mut Timers) {
-        let (startup, timing) = (&mut self.startup, timers.timing());
+        let startup = &mut self.startup;
+        let timing = timers.timing();
         startup.cold_deadline.get_or_insert(now + timing.cold_start);
         if peers.ready().next().is_some() {
             startup.warm_deadline.get_or_insert(now + timing.sync);
@@ -138,6 +145,7 @@ impl Lifecycle {
         timers.set(Timer::Startup, startup.deadline());
     }
 
+    /// Repeats the startup wait, because a link has come up and this node may have missed records.
     pub(crate) fn resync(&mut self, timers: &mut Timers) {
         self.startup = Startup::default();
         timers.set(Timer::Startup, None);

@@ -2,6 +2,9 @@
 //!
 //! A peer is live while membership reports it up, or if it was heard recently and after membership last reported it
 //! down. A peer that left stays down until it restarts. Its published state is dropped when it stops being live.
+//!
+//! A peer's *profile* has its stage and interfaces, and its *records* say which VIPs it owns. A *digest* is a periodic
+//! message with the latest versions of both, from which this node learns whether its copy is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,11 +20,11 @@ use crate::placement::record::Record;
 use crate::placement::table::{Changes, Entry, Replica, Version};
 use crate::time::Time;
 
-/// Peers per round of periodic digests. A large cluster would otherwise be kept busy by digests alone.
+/// How many peers get a digest in each periodic round. A large cluster would otherwise be kept busy by digests alone.
 pub(crate) const DIGEST_FANOUT: usize = 16;
 
-/// A little more than Linux's interval between ARP or NDP retransmissions. For this long after a node's link returns,
-/// its kernel may still wait for a request that was lost, and then drops the packets that it queued for that neighbor.
+/// How long after its link returns a node may be unable to reach a neighbor. Its kernel may still wait for the reply to
+/// a lost ARP or NDP request, and then drops the packets that it queued. Linux retransmits after 1 s.
 const NEIGHBOR_RETRANSMISSION: Duration = Duration::from_millis(1_200);
 
 /// A membership event about a peer.
@@ -48,23 +51,21 @@ pub enum MemberEvent {
 /// A change in a peer's liveness.
 #[derive(Debug)]
 pub(crate) enum Liveness {
+    /// The peer was down or unknown, and is now live.
     Joined,
     /// Membership now knows a peer that was only heard so far. Earlier messages to it may have had no route.
     Routable,
     /// The peer failed or restarted while it had these records.
     Failed(Replica),
     /// The peer exited. If `is_incomplete`, its last changes to `records` have not arrived.
-    Left {
-        records: Replica,
-        is_incomplete: bool,
-    },
+    Left { records: Replica, is_incomplete: bool },
 }
 
 /// The other speakers, live or not.
 #[derive(Clone, Debug)]
 pub(crate) struct Peers {
     local: NodeName,
-    /// [`Timing::heard`].
+    /// How long a message keeps a peer live: [`Timing::heard`].
     timeout: Duration,
     by_name: BTreeMap<NodeName, Peer>,
 }
@@ -74,9 +75,9 @@ pub(crate) struct Peers {
 pub(crate) struct Peer {
     boot: Boot,
     presence: Presence,
-    /// Kept while the peer is down and across its restarts.
+    /// The MAC addresses in the peer's last profile. They are kept while it is down and across its restarts.
     macs: BTreeSet<MacAddress>,
-    /// Its watches were failing when it last said so. Also kept while it is down.
+    /// The peer's last profile said that its API watches were failing. This is kept while the peer is down.
     pub(crate) lacked_api: bool,
     published: Published,
     /// The peer gets no rebalancing offer before this time, because it did not accept the last one.
@@ -90,7 +91,9 @@ enum Presence {
     Down,
     /// Live only because of a message received at this time.
     Heard(Time),
+    /// Membership reports the peer up.
     Up,
+    /// The peer's `Leave` arrived at this time.
     Left(Time),
 }
 
@@ -101,10 +104,13 @@ struct Published {
     records: Replica,
     /// The highest table version that the peer has mentioned.
     advertised: Option<Version>,
+    /// When the peer's last digest arrived.
     digest_at: Option<Time>,
     /// Since when `records` is not known to be complete.
     behind_since: Option<Time>,
+    /// `records` has been complete at least once.
     was_synced: bool,
+    /// When the peer last took a VIP, or else when it became ready.
     progress_at: Option<Time>,
 }
 
@@ -141,7 +147,7 @@ impl Peers {
 
     pub(crate) fn profiles(&self) -> impl Iterator<Item = (&NodeName, &Profile)> {
         self.live()
-            .filter_map(|(node, peer)| Some((node, peer.profile()?)))
+            .filter_map(|(node, peer)| peer.profile().map(|profile| (node, profile)))
     }
 
     /// The live peers in stage `Ready`.
@@ -170,11 +176,14 @@ impl Peers {
             .find_map(|(node, peer)| peer.macs.contains(&mac).then_some(node))
     }
 
+    /// A peer's record for a VIP, if the peer considers itself the owner.
     pub(crate) fn record(&self, node: &NodeName, vip: IpAddr) -> Option<Record> {
-        let entry = self.get(node)?.published.records.get(vip)?;
+        let peer = self.get(node)?;
+        let entry = peer.published.records.get(vip)?;
+        let slot = entry.standing.slot()?;
         Some(Record {
             epoch: entry.epoch,
-            slot: entry.standing.slot()?,
+            slot,
             node: node.clone(),
         })
     }
@@ -192,7 +201,8 @@ impl Peers {
     /// When the next wait for a live peer's missing records ends; `None` if there is nothing to wait for.
     pub(crate) fn awaits_records_until(&self, now: Time, timing: &Timing) -> Option<Time> {
         self.live()
-            .filter_map(|(_, peer)| Some(peer.published.behind_since? + timing.sync))
+            .filter_map(|(_, peer)| peer.published.behind_since)
+            .map(|since| since + timing.sync)
             .filter(|until| *until > now)
             .min()
     }
@@ -207,10 +217,16 @@ impl Peers {
         self.timeout * u32::try_from(rounds).unwrap_or(u32::MAX)
     }
 
-    /// False for this node, and for an instance that has left or been replaced.
+    /// Whether input from an instance of a speaker counts. It does not if the instance has left or been replaced.
     pub(crate) fn accepts(&self, node: &NodeName, boot: Boot) -> bool {
-        let is_current = |peer: &Peer| peer.boot < boot || peer.boot == boot && peer.left_at().is_none();
-        *node != self.local && self.get(node).is_none_or(is_current)
+        if *node == self.local {
+            return false;
+        }
+        match self.get(node) {
+            None => true,
+            Some(peer) if peer.boot == boot => peer.left_at().is_none(),
+            Some(peer) => peer.boot < boot,
+        }
     }
 
     /// Registers an [accepted](Self::accepts) instance. An instance that it replaces has failed.
@@ -219,33 +235,42 @@ impl Peers {
             .by_name
             .entry(node.clone())
             .or_insert_with(|| Peer::new(boot));
-        (peer.boot < boot).then(|| {
-            let old = std::mem::replace(peer, Peer::new(boot));
-            peer.macs = old.macs;
-            Liveness::Failed(old.published.records)
-        })
+        if boot <= peer.boot {
+            return None;
+        }
+        let old = std::mem::replace(peer, Peer::new(boot));
+        peer.macs = old.macs;
+        Some(Liveness::Failed(old.published.records))
     }
 
     pub(crate) fn mark_up(&mut self, now: Time, node: &NodeName) -> Option<Liveness> {
         let peer = self.get_mut(node)?;
-        let routable = peer.only_heard_at().map(|_| Liveness::Routable);
-        peer.connect(now, Presence::Up).or(routable)
+        if peer.only_heard_at().is_some() {
+            peer.presence = Presence::Up;
+            return Some(Liveness::Routable);
+        }
+        peer.connect(now, Presence::Up)
     }
 
     pub(crate) fn mark_heard(&mut self, now: Time, node: &NodeName) -> Option<Liveness> {
-        let peer = self.get_mut(node).filter(|peer| peer.presence != Presence::Up)?;
+        let peer = self.get_mut(node)?;
+        if peer.presence == Presence::Up {
+            return None;
+        }
         peer.connect(now, Presence::Heard(now))
     }
 
     pub(crate) fn mark_down(&mut self, node: &NodeName, boot: Boot) -> Option<Liveness> {
-        let peer = self
-            .get_mut(node)
-            .filter(|peer| peer.boot <= boot && peer.is_live())?;
+        let peer = self.get_mut(node)?;
+        if boot < peer.boot || !peer.is_live() {
+            return None;
+        }
         Some(Liveness::Failed(peer.disconnect(Presence::Down)))
     }
 
     pub(crate) fn mark_left(&mut self, now: Time, node: &NodeName, table: Version) -> Option<Liveness> {
-        let records = self.get_mut(node)?.disconnect(Presence::Left(now));
+        let peer = self.get_mut(node)?;
+        let records = peer.disconnect(Presence::Left(now));
         let is_incomplete = records.version() < table;
         Some(Liveness::Left {
             records,
@@ -260,8 +285,10 @@ impl Peers {
         Some((node.clone(), Liveness::Failed(peer.disconnect(Presence::Down))))
     }
 
+    /// When [`Self::pop_expired`] has its next result.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        Some(self.by_name.values().filter_map(Peer::only_heard_at).min()? + self.timeout)
+        let oldest = self.by_name.values().filter_map(Peer::only_heard_at).min()?;
+        Some(oldest + self.timeout)
     }
 
     /// Treats every peer's records as incomplete until it advertises its version again.
@@ -295,16 +322,21 @@ impl Peer {
     }
 
     fn connect(&mut self, now: Time, presence: Presence) -> Option<Liveness> {
-        (std::mem::replace(&mut self.presence, presence) == Presence::Down).then(|| {
-            self.published.behind_since = Some(now);
-            self.recovered_at = Some(
-                self.recovered_at
-                    .map_or(Time::ZERO, |_| now + NEIGHBOR_RETRANSMISSION),
-            );
-            Liveness::Joined
-        })
+        let was_down = self.presence == Presence::Down;
+        self.presence = presence;
+        if !was_down {
+            return None;
+        }
+        self.published.behind_since = Some(now);
+        self.recovered_at = match self.recovered_at {
+            // The first contact with an instance follows no outage.
+            None => Some(Time::ZERO),
+            Some(_) => Some(now + NEIGHBOR_RETRANSMISSION),
+        };
+        Some(Liveness::Joined)
     }
 
+    /// Drops the peer's published state, and returns the records that it had.
     fn disconnect(&mut self, presence: Presence) -> Replica {
         self.presence = presence;
         std::mem::take(&mut self.published).records
@@ -393,22 +425,22 @@ impl Peer {
 
     /// Stores a profile. Returns whether it was newer than the stored one.
     pub(crate) fn receive_profile(&mut self, now: Time, profile: Profile) -> bool {
-        let is_newer = profile.version > self.received().profile;
-        if is_newer {
-            self.lacked_api = !profile.follows_api;
-            self.macs = profile.interfaces.iter().flat_map(Interface::macs).collect();
-            if profile.stage == Stage::Ready {
-                self.published.progress_at.get_or_insert(now);
-            }
-            if self
-                .profile()
-                .is_some_and(|old| old.interfaces.len() < profile.interfaces.len())
-            {
-                self.recovered_at = Some(now + NEIGHBOR_RETRANSMISSION);
-            }
-            self.published.profile = Some(profile);
+        if profile.version <= self.received().profile {
+            return false;
         }
-        is_newer
+        self.lacked_api = !profile.follows_api;
+        self.macs = profile.interfaces.iter().flat_map(Interface::macs).collect();
+        if profile.stage == Stage::Ready {
+            self.published.progress_at.get_or_insert(now);
+        }
+        let has_new_link = self
+            .profile()
+            .is_some_and(|old| old.interfaces.len() < profile.interfaces.len());
+        if has_new_link {
+            self.recovered_at = Some(now + NEIGHBOR_RETRANSMISSION);
+        }
+        self.published.profile = Some(profile);
+        true
     }
 
     /// Applies changes and returns the entries that were new.
@@ -428,6 +460,7 @@ impl Peer {
 }
 
 impl Published {
+    /// Records that the peer has mentioned a version of its table, and whether the local copy has reached it.
     fn advertise(&mut self, now: Time, table: Version) {
         self.advertised = self.advertised.max(Some(table));
         if self.advertised <= Some(self.records.version()) {

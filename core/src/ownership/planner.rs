@@ -21,9 +21,10 @@ use crate::reason::Withheld;
 use crate::responder::plan::{Announcement, Plan};
 use crate::time::Time;
 
-/// This is long because a client with ongoing traffic need not resolve the VIP again (RFC 4861 section 7.3.1).
+/// How long a VIP stays in demand after a client resolved it. This is long because a client with ongoing traffic need
+/// not resolve the VIP again (RFC 4861 section 7.3.1).
 const DEMAND_LIFETIME: Duration = Duration::from_secs(3_600);
-/// `InDemand` messages per peer and round. Sending thousands at once would delay heartbeats.
+/// The maximum number of `InDemand` messages per peer and round. Sending thousands at once would delay heartbeats.
 const DEMAND_MESSAGES: usize = 4;
 
 /// The plan and its inputs.
@@ -32,6 +33,7 @@ pub(crate) struct Planner {
     /// Shared with the driver and copied on write.
     plan: Arc<Plan>,
     revision: u64,
+    /// The number of announcement bursts requested so far, which gives each a unique ID.
     bursts: u64,
     demand_seen_at: BTreeMap<IpAddr, Time>,
     /// Where the last round of `InDemand` ended.
@@ -152,6 +154,7 @@ impl Planner {
         }
     }
 
+    /// The VIPs that this node stopped announcing because it did not know the current owners.
     pub(crate) fn silenced_by_stall(&self) -> Vec<IpAddr> {
         self.plan
             .silenced
@@ -160,6 +163,7 @@ impl Planner {
             .collect()
     }
 
+    /// The VIPs for which this node has yielded a link to `node` in a split brain.
     pub(crate) fn yielded_to(&self, node: &NodeName) -> impl Iterator<Item = IpAddr> {
         self.plan
             .yielded

@@ -5,6 +5,11 @@
 //!
 //! Periodic digests repair what the pushes missed, so one every 400 ms is enough between peers that are in sync. Any
 //! other peer is asked for a digest every 80 ms and replies at once.
+//!
+//! The *profile* has a speaker's stage and interfaces, and the *table* has its records. Both are versioned. A *digest*
+//! lists the sender's own versions, and those that it has received from the recipient. For example, n1 takes a VIP and
+//! pushes table version 8, but all copies are lost. n1's next digest mentions version 8, n2 replies `Have` with version
+//! 7, and n1 sends the change again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -24,7 +29,8 @@ use crate::time::Time;
 /// shorter than the retransmission interval.
 const WINDOW: usize = 16;
 
-/// Retransmissions before falling back to digest requests. They take 300 ms, by which time a dead peer is marked down.
+/// How often a push is retransmitted before falling back to digest requests. That takes 300 ms, by which time a dead
+/// peer is marked down.
 const MAX_RESENDS: u32 = 20;
 
 /// This node's published state, and how much of it each live peer has.
@@ -33,25 +39,27 @@ pub(crate) struct Replicator {
     source: Source,
     /// The profile and table versions last pushed to all peers.
     flushed: (Version, Version),
-    /// Exactly one per live peer.
+    /// Exactly one session per live peer, so this map can be zipped with [`Peers::live`].
     sessions: BTreeMap<NodeName, Session>,
     /// Where the last round of digests ended, if there are too many peers for one round.
     digest_cursor: Option<NodeName>,
     /// Every peer is asked until it has sent a digest after this time.
     digests_wanted_after: Time,
-    /// Built when polled, so that a batch of input gets one up-to-date reply.
+    /// The replies to send. Each message is built when polled, so that a batch of input gets one up-to-date reply.
     replies: BTreeSet<(NodeName, Reply)>,
 }
 
+/// The state that this node publishes.
 #[derive(Clone, Debug)]
 struct Source {
     boot: Boot,
     profile: Profile,
     table: Table,
-    /// [`Timing::resend`].
+    /// The retransmission interval: [`Timing::resend`].
     resend: Duration,
 }
 
+/// How much of this node's state one peer has been sent, and has acknowledged.
 #[derive(Clone, Debug, Default)]
 struct Session {
     acked_profile: Version,
@@ -59,7 +67,7 @@ struct Session {
     sent_table: Version,
     /// The last version of each unacknowledged `Changes`.
     in_flight: VecDeque<Version>,
-    /// `None`: nothing is retransmitted until the peer asks.
+    /// When to retransmit. With `None`, nothing is retransmitted until the peer asks.
     resend_at: Option<Time>,
     /// Retransmissions since the last progress.
     resends: u32,
@@ -134,7 +142,7 @@ impl Replicator {
         session.resends = 0;
         // The peer acknowledges the push with a digest.
         session.asked_at = now;
-        session.push(now, node, &self.source, outbox);
+        session.push(now, node, &self.source, &mut self.replies, outbox);
         self.queue_digest(node);
     }
 
@@ -153,9 +161,8 @@ impl Replicator {
 
     /// Requests the versions that a digest advertises beyond those `received`.
     pub(crate) fn request_missing(&mut self, now: Time, from: &NodeName, digest: Digest, received: Have) {
-        if (received.table < digest.table || received.profile < digest.profile)
-            && let Some(session) = self.sessions.get_mut(from)
-        {
+        let is_behind = received.table < digest.table || received.profile < digest.profile;
+        if is_behind && let Some(session) = self.sessions.get_mut(from) {
             session.asked_at = now;
             self.replies.insert((from.clone(), Reply::Have));
         }
@@ -169,12 +176,13 @@ impl Replicator {
         self.receive_ack(now, from, have, outbox);
     }
 
+    /// Handles the versions that a peer has of this node's state, and sends what it still lacks.
     pub(crate) fn receive_ack(&mut self, now: Time, from: &NodeName, have: Have, outbox: &mut Outbox) {
-        let Some(session) = self
-            .sessions
-            .get_mut(from)
-            .filter(|_| have.boot == self.source.boot)
-        else {
+        // Versions of this node's previous instance say nothing about the current one.
+        if have.boot != self.source.boot {
+            return;
+        }
+        let Some(session) = self.sessions.get_mut(from) else {
             return;
         };
         session.acknowledge(have, &self.source);
@@ -184,7 +192,7 @@ impl Replicator {
             session.fill_window(from, &self.source.table, outbox);
         } else {
             session.rewind();
-            self.replies.extend(session.push(now, from, &self.source, outbox));
+            session.push(now, from, &self.source, &mut self.replies, outbox);
         }
     }
 
@@ -194,7 +202,7 @@ impl Replicator {
             self.flushed = self.source.versions();
             for (node, session) in &mut self.sessions {
                 session.resends = 0;
-                self.replies.extend(session.push(now, node, &self.source, outbox));
+                session.push(now, node, &self.source, &mut self.replies, outbox);
             }
         }
     }
@@ -205,7 +213,7 @@ impl Replicator {
                 session.rewind();
                 session.resends += 1;
                 if session.resends <= MAX_RESENDS {
-                    self.replies.extend(session.push(now, node, &self.source, outbox));
+                    session.push(now, node, &self.source, &mut self.replies, outbox);
                 }
             }
         }
@@ -238,6 +246,7 @@ impl Replicator {
         }
     }
 
+    /// The recipients of the next periodic digests: all live peers or, in a large cluster, the next 16 in name order.
     fn next_round(&mut self) -> Vec<NodeName> {
         let mut nodes: Vec<_> = self.sessions.keys().cloned().collect();
         if nodes.len() > DIGEST_FANOUT {
@@ -263,14 +272,17 @@ impl Replicator {
     }
 
     pub(crate) fn poll_reply(&mut self, peers: &Peers) -> Option<Effect> {
-        std::iter::from_fn(|| self.replies.pop_first()).find_map(|(to, reply)| {
-            let peer = peers.get(&to)?;
+        while let Some((to, reply)) = self.replies.pop_first() {
+            let Some(peer) = peers.get(&to) else {
+                continue;
+            };
             let message = match reply {
                 Reply::Digest => Message::Digest(self.source.digest_for(peer)),
                 Reply::Have => Message::Have(peer.received()),
             };
-            Some(Effect::Send { to, message })
-        })
+            return Some(Effect::Send { to, message });
+        }
+        None
     }
 }
 
@@ -308,21 +320,24 @@ impl Session {
         self.resend_at = None;
     }
 
-    /// Sends the state that the peer lacks. If that exceeds the window, returns a digest to queue: it stops the peer
+    /// Sends the state that the peer lacks. If that exceeds the window, also queues a digest, which stops the peer
     /// from taking VIPs whose records are still to come.
     fn push(
         &mut self,
         now: Time,
         to: &NodeName,
         source: &Source,
+        replies: &mut BTreeSet<(NodeName, Reply)>,
         outbox: &mut Outbox,
-    ) -> Option<(NodeName, Reply)> {
+    ) {
         self.resend_at.get_or_insert(now + source.resend);
         if self.acked_profile < source.profile.version {
             outbox.send(to, Message::Profile(source.profile.clone()));
         }
         self.fill_window(to, &source.table, outbox);
-        (self.sent_table < source.table.version()).then(|| (to.clone(), Reply::Digest))
+        if self.sent_table < source.table.version() {
+            replies.insert((to.clone(), Reply::Digest));
+        }
     }
 
     fn fill_window(&mut self, to: &NodeName, table: &Table, outbox: &mut Outbox) {
@@ -346,7 +361,9 @@ impl Session {
         if !is_received || has_given_up {
             return Some(earliest);
         }
-        // In a large cluster, its periodic digest may come too late to keep it live.
-        Some(earliest.max(peer.only_heard_at()? + timing.digest * 3 / 2))
+        // A peer that membership does not list is live only while it is heard. In a large cluster, its periodic digest
+        // may come too late for that.
+        let heard_at = peer.only_heard_at()?;
+        Some(earliest.max(heard_at + timing.digest * 3 / 2))
     }
 }

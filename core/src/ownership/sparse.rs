@@ -10,6 +10,7 @@ impl<T: Default + PartialEq> Sparse<T> {
         self.0.as_deref()
     }
 
+    /// Passes the value to a closure, and stores it afterwards unless it equals the default.
     pub(crate) fn update<R>(&mut self, update: impl FnOnce(&mut T) -> R) -> R {
         let mut value = self.0.take().map_or_else(T::default, |boxed| *boxed);
         let result = update(&mut value);

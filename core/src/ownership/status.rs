@@ -125,8 +125,12 @@ impl Ownership {
             return Vec::new();
         }
         // A peer can be ranked only once it has the cluster state.
-        let is_known =
-            |peer: &Peer| peer.is_synced() && peer.profile().is_some_and(|it| it.stage != Stage::Starting);
+        let is_known = |peer: &Peer| {
+            peer.is_synced()
+                && peer
+                    .profile()
+                    .is_some_and(|profile| profile.stage != Stage::Starting)
+        };
         let ready = self.cluster_state().nodes.iter().filter(|(_, node)| node.ready);
         let awaited: BTreeSet<_> = ready
             .map(|(name, _)| name)
@@ -160,7 +164,8 @@ impl Ownership {
         self.transfer.source()
     }
 
-    /// The links on which a VIP may be announced or, without any VIP, all links except those of containers.
+    /// The links on which any VIP may be announced. Without VIPs, this is the link of the node's address or, while that
+    /// is unknown, all links except those of containers.
     ///
     /// Gossip over Ethernet uses only these: a peer that is reachable elsewhere may be unreachable for clients.
     pub fn segments(&self) -> &BTreeSet<IfIndex> {
@@ -171,7 +176,7 @@ impl Ownership {
     pub(crate) fn announcing_links(&self) -> impl Iterator<Item = &Interface> {
         let published = &self.replicator.profile().interfaces;
         let links = self.cluster_state().interfaces.iter();
-        links.filter(|link| published.iter().any(|it| it.index == link.index))
+        links.filter(|link| published.iter().any(|known| known.index == link.index))
     }
 
     /// This node's links as its peers know them.
@@ -184,6 +189,7 @@ impl Ownership {
         self.cluster.steering.steers_all()
     }
 
+    /// Whether this node has its own stance on a VIP, which is the case only for a control plane VIP.
     pub(crate) fn has_stance(&self, vip: IpAddr) -> bool {
         self.cluster.stances.contains_key(&vip)
     }
@@ -201,7 +207,8 @@ impl Ownership {
     pub fn peer_vips(&self) -> impl Iterator<Item = (&NodeName, IpAddr)> {
         self.peers.live_names().flat_map(move |node| {
             let vips = self.cluster_state().claims.keys();
-            vips.filter_map(move |vip| self.peers.record(node, *vip).map(|_| (node, *vip)))
+            vips.filter(move |vip| self.peers.record(node, **vip).is_some())
+                .map(move |vip| (node, *vip))
         })
     }
 
@@ -258,17 +265,18 @@ impl Ownership {
 
     /// Why this Node is out of service, if it still owns a VIP that no other Node can serve.
     pub fn last_resort(&self) -> Option<Withheld> {
-        let withheld = out_of_service(self.cluster_state().nodes.get(self.peers.local())?)?;
+        let node = self.cluster_state().nodes.get(self.peers.local())?;
+        let withheld = out_of_service(node)?;
         let is_candidate = |vip: &IpAddr| self.candidates(*vip).local_interfaces(*vip).is_ok();
         self.vips.all_owned().iter().any(is_candidate).then_some(withheld)
     }
 
-    /// The VIPs that this speaker leaves to their former owner, or keeps from a better node.
+    /// The unowned VIPs that wait for their former owner, and the owned ones that wait before moving to a better node.
     pub const fn waits(&self) -> &BTreeMap<IpAddr, Wait> {
         self.waits.current()
     }
 
-    /// Until when the BGP routes of a failed peer stand.
+    /// When the grace period of a failed peer ends. Until then, this node leaves the peer's BGP routes preferred.
     pub(crate) fn routes_until(&self, node: &NodeName) -> Option<Time> {
         self.waits.routes_until(node)
     }
@@ -361,8 +369,8 @@ impl Ownership {
     fn owner_status(&self, vip: IpAddr, owned: &Owned) -> Option<DesiredStatus> {
         let host = owned.conflicts.host();
         if owned.conflicts.is_probing() {
-            return (host.is_some() || owned.conflicts.is_probe_clear(&owned.interfaces))
-                .then_some(DesiredStatus::Try { host });
+            let has_result = host.is_some() || owned.conflicts.is_probe_clear(&owned.interfaces);
+            return has_result.then_some(DesiredStatus::Try { host });
         }
         let claim = self.cluster_state().claims.get(&vip);
         if owned.is_suppressed() || claim.is_some_and(|claim| owned.is_outbid(claim, &self.peers)) {

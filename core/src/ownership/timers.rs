@@ -28,11 +28,11 @@ timers! {
     SilentPeer,
     /// A deadline of one VIP has passed.
     Vip,
-    /// A deleted pool or a fresh endpoint expires.
+    /// A deleted pool's advertisements expire, or the proxy has had time to learn a new endpoint.
     Grace,
     /// A Node's readiness becomes stable.
     Readiness,
-    /// A speaker that has gone stops counting as a substitute.
+    /// A speaker that has gone stops keeping excluded and drained nodes out of service.
     Substitutes,
     /// Send the periodic digests.
     Digest,
@@ -70,6 +70,7 @@ timers! {
 #[derive(Clone, Debug)]
 pub(crate) struct Timers {
     timing: Timing,
+    /// The deadline of each [`Timer`], indexed by its variant.
     named: [Option<Time>; Timer::ALL.len()],
     /// When to reconcile a VIP again. Never canceled, because an extra pass is harmless.
     vips: BTreeSet<(Time, IpAddr)>,
@@ -89,7 +90,7 @@ impl Timers {
     }
 
     pub(crate) fn get(&self, timer: Timer) -> Option<Time> {
-        *self.named.get(timer as usize)?
+        self.named.get(timer as usize).copied().flatten()
     }
 
     /// Replaces a timer's deadline; `None` stops the timer.
@@ -103,6 +104,7 @@ impl Timers {
         self.set(timer, self.get(timer).unwrap_or(at));
     }
 
+    /// Has a VIP reconciled again at the given time.
     pub(crate) fn requeue_at(&mut self, at: Time, vip: IpAddr) {
         self.vips.insert((at, vip));
     }
@@ -116,7 +118,10 @@ impl Timers {
     }
 
     pub(crate) fn pop_due_vip(&mut self, now: Time) -> Option<IpAddr> {
-        self.vips.first().filter(|(at, _)| *at <= now)?;
+        let at = self.next_vip()?;
+        if now < at {
+            return None;
+        }
         self.vips.pop_first().map(|(_, vip)| vip)
     }
 

@@ -1,4 +1,7 @@
 //! The intervals and timeouts of the election.
+//!
+//! A *digest* is the message with which speakers compare their versions of each other's records. An *offer* asks a peer
+//! to take over a VIP. Durations that only one rule uses are constants beside that rule.
 
 use std::time::Duration;
 
@@ -20,7 +23,7 @@ pub struct Timing {
     pub slot: Duration,
     /// Added to `slot` for each unowned VIP, because a candidate that takes thousands reports them late.
     pub slot_per_orphan: Duration,
-    /// How long an owner waits for the target of an offer, unless the user has requested the move.
+    /// How long an owner waits for the target of an offer. A requested node, or one with a better pod, gets longer.
     pub offer: Duration,
     /// How long a message keeps a peer live that membership does not list as up: more than two digest intervals. It
     /// never delays a failure that membership detects.
@@ -29,11 +32,11 @@ pub struct Timing {
     pub sync: Duration,
     /// How long a cold start waits for the speakers of Ready nodes.
     pub cold_start: Duration,
-    /// The maximum startup wait while the owners' gossip cannot be decrypted.
+    /// The maximum startup wait while the owners' gossip cannot be decrypted, as with a wrong key.
     pub estranged: Duration,
     /// How long another candidate must be preferred before a VIP moves to it.
     pub hold_down: Duration,
-    /// How long a move delays later optional moves.
+    /// How long a move of a VIP counts as recent. Recent moves delay optional ones, which damps flapping.
     pub restless: Duration,
     /// The minimum interval between epoch increases.
     pub raise: Duration,
@@ -42,11 +45,12 @@ pub struct Timing {
     pub cut_off: Duration,
     /// The minimum interval between defenses against another host: `DEFEND_INTERVAL` of RFC 5227.
     pub defense: Duration,
-    /// The interval between reports of the VIPs in demand. A quiet conflicting host is forgotten after 30.
+    /// The interval between reports of the VIPs that clients have resolved. A conflicting host is forgotten after it has
+    /// been quiet for at least 30 of these intervals.
     pub check: Duration,
     /// How long a VIP is unowned before a dead owner is cleared from its claim's status.
     pub abandon: Duration,
-    /// How long an owner that restored its cleared status is assumed to be alive.
+    /// How long an owner that gossip does not reach counts as alive after it has restored its name in a claim's status.
     pub defended: Duration,
     /// The maximum time for handovers at exit.
     pub drain: Duration,

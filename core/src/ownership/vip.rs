@@ -28,7 +28,7 @@ use crate::time::Time;
 /// All known VIPs. An entry outlives its claim by an hour.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Vips {
-    /// Boxed, because B-tree nodes are about half empty.
+    /// The values are boxed to save memory, because B-tree nodes are about half empty.
     entries: BTreeMap<IpAddr, Box<Vip>>,
     // Indexes by role, maintained by `set_role`.
     owned: BTreeSet<IpAddr>,
@@ -47,10 +47,10 @@ struct Vip {
 /// This node's role for a VIP.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Role {
-    /// A live peer owns the VIP, or it has no valid claim.
+    /// A live peer owns the VIP, or it waits for its former owner, or it has no valid claim.
     #[default]
     Standby,
-    /// The VIP has a claim and no live owner.
+    /// The VIP has a claim and no live owner, and is about to be taken over.
     Orphan(Box<Orphan>),
     /// This node owns the VIP.
     Owned(Box<Owned>),
@@ -71,6 +71,7 @@ pub(crate) struct Orphan {
 /// This node's position in the takeover order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Turn {
+    /// The number of candidates that rank before this node, up to a limit of 8.
     pub(crate) slot: u8,
     /// When this node became a candidate.
     pub(crate) since: Time,
@@ -95,11 +96,11 @@ impl Vips {
     }
 
     pub(crate) fn history(&self, vip: IpAddr) -> Option<&History> {
-        Some(&self.entries.get(&vip)?.history)
+        self.entries.get(&vip).map(|entry| &entry.history)
     }
 
     pub(crate) fn history_mut(&mut self, vip: IpAddr) -> Option<&mut History> {
-        Some(&mut self.entries.get_mut(&vip)?.history)
+        self.entries.get_mut(&vip).map(|entry| &mut entry.history)
     }
 
     /// A VIP's history, to record an input. Creates it if the VIP is unknown, and marks the VIP dirty.
@@ -111,14 +112,9 @@ impl Vips {
     /// Merges a peer's highest epoch, and marks the VIP dirty if that is news.
     pub(crate) fn merge_highest_epoch(&mut self, highest: &HighestEpoch) {
         let is_new = !self.contains(highest.vip);
-        if self
-            .entries
-            .entry(highest.vip)
-            .or_default()
-            .history
-            .merge_highest_epoch(highest)
-            || is_new
-        {
+        let entry = self.entries.entry(highest.vip).or_default();
+        let has_risen = entry.history.merge_highest_epoch(highest);
+        if has_risen || is_new {
             self.dirty.insert(highest.vip);
         }
     }
@@ -126,6 +122,12 @@ impl Vips {
     /// Marks VIPs dirty because something else changed: cluster state, a peer or this speaker's stage.
     pub(crate) fn requeue(&mut self, vips: impl IntoIterator<Item = IpAddr>) {
         self.dirty.extend(vips);
+    }
+
+    pub(crate) fn requeue_if_owned(&mut self, vip: IpAddr) {
+        if self.is_owned(vip) {
+            self.dirty.insert(vip);
+        }
     }
 
     pub(crate) fn requeue_owned(&mut self) {
@@ -147,9 +149,13 @@ impl Vips {
         }
     }
 
-    /// Records that a peer joined or left. Any claim's status may name it.
+    /// Records that a peer joined or left. That resets the backoff for raising epochs, and may change the desired status
+    /// of any claim that names the peer.
     pub(crate) fn note_membership_change(&mut self) {
-        self.update_owned(|owned| owned.raise_backoff.update(RaiseBackoff::reset).then_some(()));
+        self.update_owned(|owned| {
+            let was_reset = owned.raise_backoff.update(RaiseBackoff::reset);
+            was_reset.then_some(())
+        });
         self.revision += 1;
     }
 
@@ -186,7 +192,9 @@ impl Vips {
         if let Role::Owned(owned) = &mut entry.role {
             has_changed |= owned.update_status();
         }
-        self.revision += u64::from(has_changed);
+        if has_changed {
+            self.revision += 1;
+        }
     }
 
     /// Grows when a desired claim status may have changed in a way that the plan does not show.
@@ -203,7 +211,7 @@ impl Vips {
         self.history(vip).is_some_and(|history| history.is_deleted(claim))
     }
 
-    /// The greatest record of any live speaker. `demoted` overrides this node's epoch and slot.
+    /// The greatest record of any live speaker. After an isolation, `demoted` replaces this node's epoch and slot.
     pub(crate) fn winner(&self, vip: IpAddr, peers: &Peers, demoted: Option<(Epoch, u8)>) -> Option<Record> {
         let entry = self.entries.get(&vip)?;
         let own = match &entry.role {
@@ -237,12 +245,6 @@ impl Vips {
         }
     }
 
-    /// An owned VIP, to record an input. Marks it dirty.
-    pub(crate) fn track_owned(&mut self, vip: IpAddr) -> Option<&mut Owned> {
-        self.dirty.extend(self.owned.get(&vip));
-        self.owned_mut(vip)
-    }
-
     pub(crate) fn owned_mut(&mut self, vip: IpAddr) -> Option<&mut Owned> {
         self.owned_with_history(vip).map(|(owned, _)| owned)
     }
@@ -260,12 +262,16 @@ impl Vips {
         &mut self,
         mut update: impl FnMut(&mut Owned) -> Option<T>,
     ) -> Vec<(IpAddr, T)> {
-        let visit = |&vip: &IpAddr| match &mut self.entries.get_mut(&vip)?.role {
-            Role::Owned(owned) => Some((vip, update(owned)?)),
-            _ => None,
-        };
-        let results: Vec<_> = self.owned.iter().filter_map(visit).collect();
-        self.dirty.extend(results.iter().map(|(vip, _)| vip));
+        let mut results = Vec::new();
+        for &vip in &self.owned {
+            if let Some(entry) = self.entries.get_mut(&vip)
+                && let Role::Owned(owned) = &mut entry.role
+                && let Some(result) = update(owned)
+            {
+                self.dirty.insert(vip);
+                results.push((vip, result));
+            }
+        }
         results
     }
 
@@ -285,36 +291,42 @@ impl Vips {
 
     /// Changes the role and drops all state of the previous one.
     pub(crate) fn set_role(&mut self, vip: IpAddr, role: Role) {
-        self.revision += u64::from(self.owned.remove(&vip) || matches!(role, Role::Owned(_)));
+        let was_owned = self.owned.remove(&vip);
+        if was_owned || matches!(role, Role::Owned(_)) {
+            self.revision += 1;
+        }
         self.orphans.remove(&vip);
         match role {
             Role::Standby => {}
-            Role::Orphan(_) => self.orphans.extend([vip]),
-            Role::Owned(_) => self.owned.extend([vip]),
+            Role::Orphan(_) => {
+                self.orphans.insert(vip);
+            }
+            Role::Owned(_) => {
+                self.owned.insert(vip);
+            }
         }
         self.entries.entry(vip).or_default().role = role;
     }
 
     /// Drops a VIP without owner or claim if too many are known. Returns whether it did.
     pub(crate) fn evict_if_full(&mut self, vip: IpAddr, cluster: &ClusterState) -> bool {
-        let evicts = self.len() > MOST_VIPS
-            && !cluster.claims.contains_key(&vip)
-            && !self.is_owned(vip)
-            && !self.history(vip).is_some_and(History::has_peer_records);
-        if evicts {
-            self.entries.remove(&vip);
-            self.orphans.remove(&vip);
+        if self.len() <= MOST_VIPS || cluster.claims.contains_key(&vip) {
+            return false;
         }
-        evicts
+        if self.is_owned(vip) || self.history(vip).is_some_and(History::has_peer_records) {
+            return false;
+        }
+        self.entries.remove(&vip);
+        self.orphans.remove(&vip);
+        true
     }
 
     /// Drops and returns the VIPs that have had no claim for `retention`.
     pub(crate) fn purge(&mut self, now: Time, cluster: &ClusterState, retention: Duration) -> Vec<IpAddr> {
         let expired = self.entries.extract_if(.., |vip, entry| {
-            entry
-                .history
-                .expire(now, cluster.claims.contains_key(vip), retention)
-                && matches!(entry.role, Role::Standby)
+            let has_claim = cluster.claims.contains_key(vip);
+            let is_expired = entry.history.expire(now, has_claim, retention);
+            is_expired && matches!(entry.role, Role::Standby)
         });
         expired.map(|(vip, _)| vip).collect()
     }

@@ -1,4 +1,7 @@
-//! Holds the pods behind the VIPs, and knows when this speaker may have missed changes of them.
+//! Holds the pods behind the VIPs, and tracks which of their changes are new.
+//!
+//! A VIP may follow a pod that has just appeared, because that pod has no connections yet. After a stall or a failure of
+//! the watch, however, a change that arrives now may have happened long ago, and does not count as new.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,10 +11,10 @@ use std::time::Duration;
 use crate::placement::pods::Pods;
 use crate::time::Time;
 
-/// How long a change of the pods counts as new. The speakers' watches differ by less.
+/// How long a change of the pods counts as new. All speakers normally see a change within this time.
 pub(crate) const POD_CHANGE: Duration = Duration::from_secs(1);
 
-/// A speaker that has not run for this long has stalled, because digests are more frequent.
+/// The gap between two runs of this speaker that indicates a stall. Its digest timer wakes it more often.
 const STALL: Duration = Duration::from_secs(1);
 
 /// How long a watch takes to deliver its backlog.
@@ -22,7 +25,9 @@ pub(crate) struct PodView {
     pods: Arc<Pods>,
     /// When this speaker last ran with a working watch.
     watched_at: Time,
+    /// Until when the watch may still be delivering old changes.
     behind_until: Time,
+    /// Until when the last change of each VIP's pods counts as new.
     new_until: BTreeMap<IpAddr, Time>,
 }
 
@@ -31,13 +36,15 @@ impl PodView {
         &self.pods
     }
 
-    /// Returns the VIPs whose pods have changed.
+    /// Stores the current pods. Returns the VIPs whose pods have changed.
     pub(crate) fn replace(&mut self, now: Time, pods: Arc<Pods>) -> Vec<IpAddr> {
         let changed = Vec::from_iter(pods.difference(&self.pods));
         self.pods = pods;
         self.new_until.retain(|_, until| now < *until);
-        let fresh = changed.iter().filter(|_| self.behind_until <= now);
-        self.new_until.extend(fresh.map(|vip| (*vip, now + POD_CHANGE)));
+        if !self.is_catching_up(now) {
+            self.new_until
+                .extend(changed.iter().map(|vip| (*vip, now + POD_CHANGE)));
+        }
         changed
     }
 
@@ -46,17 +53,22 @@ impl PodView {
         self.new_until.get(&vip).copied().unwrap_or_default()
     }
 
-    /// Records that this speaker runs. Returns whether a change that it learns of now can be of any age.
-    pub(crate) fn advance(&mut self, now: Time) -> bool {
+    /// Records that this speaker is running, and detects whether it has stalled or its watch is failing.
+    pub(crate) fn advance(&mut self, now: Time) {
         if self.pods.is_outdated() || self.watched_at + STALL < now {
             self.behind_until = now + CATCH_UP;
         }
         if !self.pods.is_outdated() {
             self.watched_at = now;
         }
+    }
+
+    /// Whether a change that this speaker learns of now can be of any age.
+    pub(crate) fn is_catching_up(&self, now: Time) -> bool {
         now < self.behind_until
     }
 
+    /// Whether the watch works now, or still worked at the given time.
     pub(crate) fn was_current_at(&self, at: Time) -> bool {
         !self.pods.is_outdated() || at <= self.watched_at
     }

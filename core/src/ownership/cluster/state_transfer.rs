@@ -9,6 +9,10 @@
 //! | Failing | Local, until a peer with working watches has different state |
 //!
 //! If no speaker has working watches, the last snapshot stays in use unless the local claim watch still delivers.
+//!
+//! For example, n2 restarts while the API server is down. After 50 ms without its own lists, it downloads n1's snapshot
+//! and joins the election. It polls n1 every 2 s, and drops the snapshot when its own watches work. In the released
+//! message names, *facts* are the cluster state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a snapshot is preferred to local state that lacks only endpoints. Every starting speaker gets a snapshot,
 /// so without a limit none would return to its watches while EndpointSlices cannot be listed.
 const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Unanswered requests before switching to another peer. They take about 1 s.
+/// How many requests may go unanswered before another peer is tried. They take about 1 s.
 const MAX_RETRIES: u32 = 10;
 
 /// The client and server of state transfer.
@@ -45,13 +49,32 @@ pub(crate) struct StateTransfer {
     download: Download,
     /// Requests since the last received part.
     retries: u32,
-    /// The peer whose snapshot is in use, and the local state when it arrived.
-    source: Option<(NodeName, Arc<ClusterState>)>,
+    /// The origin of the snapshot in use; `None` while local state is in use.
+    source: Option<Source>,
+    /// When [`ENDPOINTS_TIMEOUT`] ends, while the local watches work but have not listed the endpoints.
     endpoints_deadline: Option<Time>,
     /// The sender of a snapshot that failed to decode, until the driver polls it.
     unreadable: Option<NodeName>,
     /// The snapshot that is being served to peers.
     cache: Option<Snapshot>,
+}
+
+#[derive(Clone, Debug)]
+struct Source {
+    peer: NodeName,
+    /// The local state when the snapshot arrived, to tell whether the local claim watch has delivered anything since.
+    local_at_arrival: Arc<ClusterState>,
+}
+
+/// How suitable a peer is as the server. Field order is priority.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Suitability {
+    is_responsive: bool,
+    is_sending: bool,
+    follows_api: bool,
+    is_current_server: bool,
+    /// A hash of both node names, which spreads the clients over the peers.
+    hash: [u8; 32],
 }
 
 impl StateTransfer {
@@ -66,7 +89,7 @@ impl StateTransfer {
 
     /// The peer whose snapshot is in use; `None` while local state is.
     pub(crate) fn source(&self) -> Option<&NodeName> {
-        self.source.as_ref().map(|(node, _)| node)
+        self.source.as_ref().map(|source| &source.peer)
     }
 
     pub(crate) const fn take_unreadable(&mut self) -> Option<NodeName> {
@@ -82,7 +105,8 @@ impl StateTransfer {
     ) -> Option<Arc<ClusterState>> {
         let local = view.local();
         if local.complete && local.is_outdated && self.source.is_none() {
-            // If the outage is cluster-wide, every profile shows it by then.
+            // The local watches have begun to fail. Wait before choosing a peer: if the outage is cluster-wide, every
+            // peer's profile will show that by then.
             timers.set_if_stopped(Timer::StateTransfer, now + POLL_INTERVAL);
             self.is_idle = false;
             return Some(Arc::clone(local));
@@ -94,16 +118,23 @@ impl StateTransfer {
             self.stop(timers);
             return Some(Arc::clone(local));
         }
-        let deadline = self.endpoints_deadline.unwrap_or(now + ENDPOINTS_TIMEOUT);
-        self.endpoints_deadline = is_watching.then_some(deadline);
-        view.adopted()
-            .complete
-            .then(|| with_node_state(view.adopted().clone(), local))
+        if is_watching {
+            self.endpoints_deadline.get_or_insert(now + ENDPOINTS_TIMEOUT);
+        } else {
+            self.endpoints_deadline = None;
+        }
+        if !view.adopted().complete {
+            return None;
+        }
+        // The snapshot stays in use, with this node's new interfaces and health.
+        Some(with_node_state(view.adopted().clone(), local))
     }
 
     fn stop(&mut self, timers: &mut Timers) {
         self.is_idle = true;
-        (self.server, self.source, self.endpoints_deadline) = (None, None, None);
+        self.server = None;
+        self.source = None;
+        self.endpoints_deadline = None;
         timers.set(Timer::StateTransfer, None);
     }
 
@@ -125,18 +156,28 @@ impl StateTransfer {
         let server = self.best_server(peers, local);
         if self.server != server {
             let has_state = server.is_some() && view.adopted().complete;
-            self.download = Download::new(has_state.then(|| Snapshot::new(view.adopted()).revision()));
-            (self.server, self.retries) = (server, 0);
+            let known_revision = has_state.then(|| Snapshot::new(view.adopted()).revision());
+            self.download = Download::new(known_revision);
+            self.server = server;
+            self.retries = 0;
         }
-        let may_fall_back = self.server.is_none() && local.complete && local.are_endpoints_listed;
-        // If claims have changed locally, only the watch of another kind is failing.
-        self.source
-            .take_if(|(_, before)| may_fall_back && local.claims != before.claims)?;
-        Some(Arc::clone(local))
+        if self.server.is_none() && self.is_newer_than_snapshot(local) {
+            self.source = None;
+            return Some(Arc::clone(local));
+        }
+        None
     }
 
-    /// Prefers a peer with working watches, and requires one to replace complete local state. The current peer is
-    /// kept while it replies. A hash spreads clients over the peers.
+    /// Whether the local state is complete, and its claims have changed since the snapshot in use arrived. The claim
+    /// watch then works, and only the watch of another kind is failing.
+    fn is_newer_than_snapshot(&self, local: &ClusterState) -> bool {
+        let Some(source) = &self.source else {
+            return false;
+        };
+        local.complete && local.are_endpoints_listed && local.claims != source.local_at_arrival.claims
+    }
+
+    /// The peer to download from. Only a peer with working watches may replace complete local state.
     fn best_server(&self, peers: &Peers, local: &ClusterState) -> Option<NodeName> {
         let (node, _) = peers
             .profiles()
@@ -149,10 +190,13 @@ impl StateTransfer {
                 let hash = Sha256::new()
                     .chain_update(peers.local().as_str())
                     .chain_update(node.as_str());
-                (
-                    [!is_silent, is_sending, profile.follows_api, is_current],
-                    hash.finalize(),
-                )
+                Suitability {
+                    is_responsive: !is_silent,
+                    is_sending,
+                    follows_api: profile.follows_api,
+                    is_current_server: is_current,
+                    hash: hash.finalize().into(),
+                }
             })?;
         Some(node.clone())
     }
@@ -181,7 +225,8 @@ impl StateTransfer {
     /// Stores a part from the selected peer. Returns the state to adopt once the snapshot is complete.
     pub(crate) fn receive(&mut self, part: StatePart, view: &ClusterView) -> Option<Arc<ClusterState>> {
         self.retries = 0;
-        let Ok(cluster) = self.download.receive(part)? else {
+        let decoded = self.download.receive(part)?;
+        let Ok(cluster) = decoded else {
             self.unreadable.clone_from(&self.server);
             return None;
         };
@@ -189,7 +234,11 @@ impl StateTransfer {
         if !cluster.are_endpoints_listed && view.adopted().are_endpoints_listed {
             return None;
         }
-        self.source = Some((self.server.clone()?, Arc::clone(view.local())));
+        let peer = self.server.clone()?;
+        self.source = Some(Source {
+            peer,
+            local_at_arrival: Arc::clone(view.local()),
+        });
         Some(with_node_state(cluster, view.local()))
     }
 

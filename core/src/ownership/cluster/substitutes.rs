@@ -1,4 +1,5 @@
-//! Tracks the speakers that keep excluded and drained nodes out of service.
+//! Tracks the *substitutes*: the speakers that could own a VIP in place of an excluded or drained node. Such a node is a
+//! *last resort*, and owns a VIP only if no substitute can.
 //!
 //! A speaker still counts for a while after it has gone. Otherwise an excluded node, such as a kubeadm control plane,
 //! would take every VIP when it is briefly isolated.
@@ -10,14 +11,15 @@ use crate::k8s::node::NodeName;
 use crate::ownership::timers::{Timer, Timers};
 use crate::time::Time;
 
-/// With the second that membership may need to notice a failure, a last resort serves within 5 s.
+/// How long a speaker still counts after it has gone. Membership may need another second to detect a failure, so a last
+/// resort serves within 5 s.
 const LINGER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Substitutes {
-    /// Whether each node's service proxy is healthy.
+    /// The substitutes, and whether the service proxy on each one's node is healthy.
     speakers: BTreeMap<NodeName, bool>,
-    /// When each of them that has gone stops counting.
+    /// When each substitute that has gone stops counting.
     until: BTreeMap<NodeName, Time>,
 }
 
@@ -26,14 +28,15 @@ impl Substitutes {
         &self.speakers
     }
 
-    /// Starts the time over for a speaker that has gone and still counts.
+    /// Lets a speaker that has gone, and still counts, count for another [`LINGER`] from now.
     pub(crate) fn extend(&mut self, now: Time, node: &NodeName) {
         if let Some(until) = self.until.get_mut(node) {
             *until = now + LINGER;
         }
     }
 
-    /// Takes the speakers that are ready now. Returns whether [`Self::speakers`] changed.
+    /// Replaces the substitutes with the speakers that are `ready` now, plus those that have only just gone. Returns
+    /// whether [`Self::speakers`] changed.
     pub(crate) fn update(
         &mut self,
         now: Time,
@@ -49,6 +52,8 @@ impl Substitutes {
             }
         }
         timers.set(Timer::Substitutes, self.until.values().min().copied());
-        std::mem::replace(&mut self.speakers, ready) != self.speakers
+        let has_changed = self.speakers != ready;
+        self.speakers = ready;
+        has_changed
     }
 }

@@ -23,24 +23,34 @@ use crate::placement::protection::Protection;
 use crate::placement::stance::Stances;
 use crate::time::Time;
 
+/// How long an owner ignores a change of a Node's readiness. This exceeds the 10 s between a kubelet's heartbeats.
+///
 /// Nodes that fail or recover together are reported several seconds apart. Acting on each report would move every VIP
-/// to the node that is reported NotReady last, or Ready first. This exceeds the 10 s between a kubelet's heartbeats.
+/// to the node that is reported NotReady last, or Ready first.
 const READINESS_DEBOUNCE: Duration = Duration::from_secs(12);
 
 /// This speaker's view of the cluster and of its own interfaces.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterView {
     node: NodeName,
+    /// The state from this node's own watches and kernel.
     local: Arc<ClusterState>,
+    /// The state in use: `local`, or a peer's snapshot.
     adopted: Arc<ClusterState>,
+    /// `adopted`, with the deleted pools restored and the fresh endpoints marked.
     effective: Arc<ClusterState>,
+    /// The advertisements of each recently deleted pool, and when they expire.
     deleted_pools: BTreeMap<String, (Vec<Advertisement>, Time)>,
     fresh: FreshEndpoints<Time>,
+    /// The Nodes whose readiness has changed recently, and when their debounce ends.
     unstable_until: BTreeMap<NodeName, Time>,
+    /// The cached result of [`Self::segments`].
     segments: OnceLock<BTreeSet<IfIndex>>,
     pub(crate) pods: PodView,
+    /// The Services whose connections the datapath carries.
     pub(crate) steering: Arc<Protection>,
     pub(crate) substitutes: Substitutes,
+    /// This node's own decisions about the control plane VIPs.
     pub(crate) stances: Stances,
     /// The links, of this node and its peers, that have a carrier but do not reach their network.
     pub(crate) cut_off: BTreeSet<(NodeName, IfIndex)>,
@@ -132,6 +142,7 @@ impl ClusterView {
         self.rebuild(timers)
     }
 
+    /// Computes [`Self::state`] again, and returns the previous one.
     fn rebuild(&mut self, timers: &mut Timers) -> Arc<ClusterState> {
         let mut cluster = Arc::clone(&self.adopted);
         for (pool, (advertisements, _)) in &self.deleted_pools {
@@ -198,31 +209,47 @@ impl ClusterView {
         })
     }
 
-    /// The links on which a VIP may be announced, or without any VIP that of the node's address. Computed on first use.
+    /// The links on which any VIP may be announced. Without VIPs, this is the link of the node's own address.
     pub(crate) fn segments(&self) -> &BTreeSet<IfIndex> {
-        self.segments.get_or_init(|| {
-            let (cluster, links) = (self.state(), self.local.links());
-            let node_ip = cluster.internal_ip(&self.node);
-            let Some(first) = cluster.claims.keys().next() else {
-                // With BGP alone, a second link must not hide the loss of the node's own network.
-                if let Some(own) = node_ip.filter(|_| cluster.complete) {
-                    return allowed_on_node(&[], own, links, node_ip).into_iter().collect();
-                }
-                let default = links.usable.iter().filter(|link| admits_link(&[], link, node_ip));
-                return default.map(|link| link.index).collect();
-            };
-            let default = cluster
-                .claims
-                .keys()
-                .flat_map(|vip| allowed_on_node(&[], *vip, links, node_ip));
-            // A pattern selects the same links for every VIP, except links without IPv6. IPv4 VIPs sort first.
-            let configured = cluster
-                .pools
-                .values()
-                .flatten()
-                .filter(|advertisement| !advertisement.interfaces.is_empty())
-                .flat_map(|advertisement| allowed_on_node(&advertisement.interfaces, *first, links, node_ip));
-            default.chain(configured).collect()
-        })
+        self.segments
+            .get_or_init(|| match self.state().claims.keys().next() {
+                Some(first_vip) => self.segments_of_vips(*first_vip),
+                None => self.segments_without_vips(),
+            })
+    }
+
+    fn segments_of_vips(&self, first_vip: IpAddr) -> BTreeSet<IfIndex> {
+        let cluster = self.state();
+        let links = self.local.links();
+        let node_ip = cluster.internal_ip(&self.node);
+        // An empty list of interface patterns selects the default links.
+        let default = cluster
+            .claims
+            .keys()
+            .flat_map(|vip| allowed_on_node(&[], *vip, links, node_ip));
+        // A pattern selects the same links for every VIP, except that an IPv6 VIP skips links without IPv6. IPv4 VIPs sort
+        // first, so the first VIP covers all the others.
+        let configured = cluster
+            .pools
+            .values()
+            .flatten()
+            .filter(|advertisement| !advertisement.interfaces.is_empty())
+            .flat_map(|advertisement| allowed_on_node(&advertisement.interfaces, first_vip, links, node_ip));
+        default.chain(configured).collect()
+    }
+
+    fn segments_without_vips(&self) -> BTreeSet<IfIndex> {
+        let cluster = self.state();
+        let links = self.local.links();
+        let node_ip = cluster.internal_ip(&self.node);
+        // With BGP alone, gossip over a second link must not hide the loss of the node's own network.
+        if cluster.complete
+            && let Some(own) = node_ip
+        {
+            return allowed_on_node(&[], own, links, node_ip).into_iter().collect();
+        }
+        // The VIPs or the node's address are not known yet, so any link that the default admits may be needed.
+        let default = links.usable.iter().filter(|link| admits_link(&[], link, node_ip));
+        default.map(|link| link.index).collect()
     }
 }

@@ -11,6 +11,13 @@ use crate::ownership::timing::Timing;
 use crate::ownership::wire::message::Checked;
 use crate::reason::Unconfirmed;
 
+/// How many VIPs a speaker of version 0.6 or older checks per [`Timing::check`] interval.
+const CHECKS_PER_INTERVAL: usize = 50;
+/// The minimum number of intervals between two checks of one VIP by a speaker of version 0.6 or older.
+const MIN_INTERVALS_PER_CHECK: u32 = 10;
+/// For how many checks of its VIP a conflicting host is remembered. Two of them may be lost.
+const CHECKS_TO_FORGET: u32 = 3;
+
 /// The host outside the cluster that replied to a failed check, if any.
 pub(super) fn foreign_host(checked: &Checked, peers: &Peers) -> Option<MacAddress> {
     checked
@@ -27,8 +34,11 @@ pub(crate) fn classify(checked: &Checked, peers: &Peers) -> Unconfirmed {
     }
 }
 
-/// How long a quiet conflicting host is remembered. Some hosts are seen only by checks, two of which may be lost. Speakers
-/// up to version 0.6 check 50 VIPs per interval, and each at most once in ten.
-pub(crate) fn host_lifetime(total: usize, timing: &Timing) -> Duration {
-    timing.check * u32::try_from(total / 50).unwrap_or(u32::MAX).max(10) * 3
+/// How long a quiet conflicting host is remembered. Some hosts are seen only by checks, so this spans several checks by
+/// the slowest speaker.
+pub(crate) fn host_lifetime(known_vips: usize, timing: &Timing) -> Duration {
+    let intervals_per_check = u32::try_from(known_vips / CHECKS_PER_INTERVAL)
+        .unwrap_or(u32::MAX)
+        .max(MIN_INTERVALS_PER_CHECK);
+    timing.check * intervals_per_check * CHECKS_TO_FORGET
 }

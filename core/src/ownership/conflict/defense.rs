@@ -1,4 +1,4 @@
-//! Defends an announced VIP against another host, at most once every 10 s.
+//! Defends an announced VIP against another host with a gratuitous ARP or unsolicited NA, at most once every 10 s.
 //!
 //! RFC 5227 section 2.4 lets a host that must keep its address defend it indefinitely.
 
@@ -22,6 +22,7 @@ pub(crate) struct Defense {
 struct ForeignHost {
     mac: MacAddress,
     seen_at: Time,
+    /// When to check whether the host has gone quiet. This lags behind `seen_at`, so that not every packet adds a timer.
     review_at: Time,
 }
 
@@ -45,12 +46,15 @@ impl Defense {
 
     /// Forgets a host that has been quiet for `lifetime`.
     pub(crate) fn expire_host(&mut self, now: Time, vip: IpAddr, lifetime: Duration, timers: &mut Timers) {
-        self.host.take_if(|host| {
-            if host.review_at <= now {
-                host.review_at = host.seen_at + lifetime;
-            }
-            timers.passed_or_requeue(now, host.review_at, vip)
-        });
+        let Some(host) = &mut self.host else {
+            return;
+        };
+        if host.review_at <= now {
+            host.review_at = host.seen_at + lifetime;
+        }
+        if timers.passed_or_requeue(now, host.review_at, vip) {
+            self.host = None;
+        }
     }
 
     /// Requests a defense. One that comes too soon is postponed rather than dropped, because the other host has

@@ -16,7 +16,7 @@ use crate::ownership::peers::Peers;
 use crate::placement::cluster_state::{ClaimInfo, ClusterState};
 use crate::util::small::SmallSet;
 
-/// Bounds the memory that spoofed replies can use. There is rarely more than one host.
+/// How many replies a round stores, which bounds the memory that spoofed ones can use. There is rarely more than one.
 const MAX_HOSTS: usize = 8;
 
 /// The results of probing one VIP.
@@ -30,8 +30,14 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
+    /// Whether a new owner must probe. `was_used` is whether gossip has shown the VIP announced under this claim.
     pub(crate) const fn is_needed(claim: &ClaimInfo, was_used: bool) -> bool {
-        claim.holders.is_empty() || claim.detects_conflicts && claim.status_epoch == 0 && !was_used
+        // A claim without Services exists only so that probing continues.
+        if claim.holders.is_empty() {
+            return true;
+        }
+        let is_new = claim.status_epoch == 0 && !was_used;
+        claim.detects_conflicts && is_new
     }
 
     /// One of the hosts that use the address.
@@ -52,7 +58,7 @@ impl Probe {
         self.host.get_or_insert(mac);
     }
 
-    /// Ends a round on one link, given [`configured_on`].
+    /// Ends a round of probes on one link. The result of [`configured_on`] counts as one more reply.
     pub(crate) fn end_round(&mut self, link: IfIndex, configured_on: Option<MacAddress>) {
         let replies = self.replies.extract_if(.., |(on, _)| *on == link);
         let hosts: BTreeSet<_> = replies.map(|(_, mac)| mac).chain(configured_on).collect();
@@ -61,6 +67,7 @@ impl Probe {
             return;
         };
         self.clear.remove(&link);
+        // The reported host stays the same while it replies, so that the claim's status does not flap.
         if self.host.is_none_or(|host| !hosts.contains(&host)) {
             self.host = Some(*first);
         }
@@ -91,7 +98,8 @@ pub(crate) fn is_conflict(
 /// A speaker's interface on which the VIP is configured, for example by keepalived or kube-vip. Probes cannot find it:
 /// the local kernel does not receive them, and replies from other nodes are ignored.
 pub(crate) fn configured_on(vip: IpAddr, cluster: &ClusterState, peers: &Peers) -> Option<MacAddress> {
-    // Clears a conflict that was recorded before the pool was recognized as this node's own address.
+    // The pool deliberately uses this node's own address. Reporting no host also clears a conflict that was recorded
+    // before the controller recognized that.
     if cluster
         .claims
         .get(&vip)

@@ -5,6 +5,9 @@
 //! but ignores probes is never yielded to: it cannot hear clients either, as on a unidirectional fiber.
 //!
 //! A Node without a speaker that announces the VIP looks like such an owner, and may be yielded to.
+//!
+//! For example, a firewall drops all gossip, and both n1 and n2 take a VIP. Each sees the other's gratuitous ARP, probes
+//! the VIP, and gets a reply. n2 has the higher hash of VIP and node name, so it stops answering on that link.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,6 +35,7 @@ pub(crate) struct SplitBrain {
 #[derive(Clone, Debug, PartialEq)]
 struct Suspect {
     since: Time,
+    /// Whether the node has replied to a probe.
     answers: bool,
 }
 
@@ -50,6 +54,8 @@ impl SplitBrain {
         &self.yielded
     }
 
+    /// Handles a packet in which another node uses the VIP. If that node replies to probes and sends no gossip, the split
+    /// brain is resolved at once. Otherwise the node becomes a suspect until [`Self::review`].
     pub(crate) fn observe(&mut self, context: &mut Context<'_>, seen: Competitor) -> Option<Reaction> {
         let Context { now, vip, peers, .. } = *context;
         let peer = peers.get(&seen.node);
@@ -60,7 +66,8 @@ impl SplitBrain {
             return None;
         }
         let has_gossip = peer.is_some_and(|peer| peer.is_current(now, peers.digest_lifetime()));
-        let (key, answers) = ((seen.link, seen.node.clone()), seen.answers);
+        let key = (seen.link, seen.node.clone());
+        let answers = seen.answers;
         if answers && !has_gossip {
             self.suspects.remove(&key);
             return self.resolve(vip, seen, peers.local());
@@ -84,32 +91,41 @@ impl SplitBrain {
             .suspects
             .extract_if(.., |_, suspect| suspect.since + timeout <= now);
         for ((link, node), Suspect { since, answers }) in due.collect::<Vec<_>>() {
-            reactions.extend(match peers.get(&node) {
+            let reaction = match peers.get(&node) {
+                // The packet was one of the last from a speaker that has since exited.
                 Some(peer) if peer.left_at().is_some_and(|at| at >= since) => None,
-                // Its speaker would have yielded by now, so its kernel or another program is answering.
+                // Gossip works, so the speakers have agreed on one owner. Any reply came from the peer's kernel or from
+                // another program.
                 Some(peer) if peer.sent_digest_after(since) => answers.then_some(Reaction::Defend),
                 _ => self.resolve(vip, Competitor { link, node, answers }, peers.local()),
-            });
+            };
+            reactions.extend(reaction);
         }
         // A node is yielded to after `timeout` of silence, so only a more recent digest counts.
         let has_gossip = |node: &NodeName| peers.get(node).is_some_and(|peer| peer.is_current(now, timeout));
-        let healed = self.yielded.extract_if(.., |_, node| has_gossip(node)).min();
-        reactions.extend(healed.map(|(_, node)| Reaction::ResumeFrom(node, MoveReason::Healed)));
+        let healed: Vec<_> = self.yielded.extract_if(.., |_, node| has_gossip(node)).collect();
+        // One reaction announces on all links.
+        if let Some((_, node)) = healed.into_iter().next() {
+            reactions.push(Reaction::ResumeFrom(node, MoveReason::Healed));
+        }
         reactions
     }
 
     /// Stops yielding a link to a node that no longer answers there.
     pub(crate) fn resume(&mut self, link: IfIndex, silent: &NodeName) -> Option<Reaction> {
-        let (_, node) = self
-            .yielded
-            .extract_if(link..=link, |_, node| node == silent)
-            .next()?;
+        if self.yielded.get(&link) != Some(silent) {
+            return None;
+        }
+        let node = self.yielded.remove(&link)?;
         Some(Reaction::ResumeFrom(node, MoveReason::NodeDown))
     }
 
+    /// Yields the link to a competitor that replies to probes and has the lower hash, and otherwise announces again.
+    /// There is no reaction if the link was yielded already.
     fn resolve(&mut self, vip: IpAddr, other: Competitor, local: &NodeName) -> Option<Reaction> {
         let was_answering = !self.yielded.contains_key(&other.link);
-        let [ours, theirs] = [local, &other.node].map(|node| (rank::hash(vip, node), node));
+        let ours = (rank::hash(vip, local), local);
+        let theirs = (rank::hash(vip, &other.node), &other.node);
         if other.answers && theirs < ours {
             self.yielded.insert(other.link, other.node.clone());
             was_answering.then_some(Reaction::YieldTo(other.node))

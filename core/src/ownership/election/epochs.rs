@@ -2,6 +2,9 @@
 //!
 //! A starting speaker downloads these epochs from every live peer. After that, they travel with the records. An owner
 //! is told every 80 ms that a peer knows a higher epoch, until it raises its own.
+//!
+//! For example, n1 releases a VIP at epoch 7, so no owner's record has that epoch. n3 starts, downloads the 7 from n2,
+//! and takes the VIP at epoch 8. In the released message names, a *floor* is such a highest known epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,7 +24,7 @@ use crate::placement::record::{Epoch, Record};
 use crate::placement::table::Table;
 use crate::time::Time;
 
-/// Pages per request. They fit in any socket buffer.
+/// How many pages one request gets. That many fit in any socket buffer.
 const WINDOW: usize = 16;
 
 /// The exchange of highest epochs with peers.
@@ -33,6 +36,7 @@ pub(crate) struct EpochSync {
     lagging: BTreeSet<IpAddr>,
 }
 
+/// The progress of downloading one peer's highest epochs, in address order.
 #[derive(Clone, Debug, Default)]
 struct Download {
     /// The last address received.
@@ -101,36 +105,42 @@ impl EpochSync {
             .min()
     }
 
-    /// Schedules a correction. It is delayed because the record with the higher epoch may be about to arrive.
+    /// Records that a VIP's owner is below the highest known epoch, and schedules a message that tells it so. The message
+    /// is delayed because a record with the higher epoch may be about to arrive.
     pub(crate) fn note_lagging(&mut self, now: Time, vip: IpAddr, timers: &mut Timers) {
         self.lagging.insert(vip);
         timers.set_if_stopped(Timer::HigherEpochs, now + timers.timing().ask);
     }
 
-    /// Sends each lagging owner one message of higher epochs. Returns whether any owner still lags.
+    /// Sends each lagging owner one message of higher epochs, and schedules a repetition while any owner lags.
     pub(crate) fn correct_owners(
         &mut self,
+        now: Time,
         vips: &Vips,
         remote_owner: impl Fn(IpAddr) -> Option<Record>,
+        timers: &mut Timers,
         outbox: &mut Outbox,
-    ) -> bool {
+    ) {
         let mut by_owner: BTreeMap<NodeName, Vec<HighestEpoch>> = BTreeMap::new();
-        self.lagging
-            .retain(|&vip| match (remote_owner(vip), vips.history(vip)) {
-                (Some(owner), Some(history)) if owner.epoch < history.highest_epoch() => {
-                    by_owner
-                        .entry(owner.node)
-                        .or_default()
-                        .push(history.to_message(vip));
-                    true
-                }
-                _ => false,
-            });
+        for vip in std::mem::take(&mut self.lagging) {
+            if let Some(owner) = remote_owner(vip)
+                && let Some(history) = vips.history(vip)
+                && owner.epoch < history.highest_epoch()
+            {
+                self.lagging.insert(vip);
+                by_owner
+                    .entry(owner.node)
+                    .or_default()
+                    .push(history.to_message(vip));
+            }
+        }
         for (owner, epochs) in by_owner {
             let epochs = fill_message(&mut epochs.into_iter().peekable(), HighestEpoch::wire_size);
             outbox.send(&owner, Message::HigherFloors(epochs));
         }
-        !self.lagging.is_empty()
+        if !self.lagging.is_empty() {
+            timers.set(Timer::HigherEpochs, now + timers.timing().ask);
+        }
     }
 }
 
@@ -140,9 +150,15 @@ impl Download {
         outbox.send(from, Message::FloorsWanted { after: self.after });
     }
 
+    /// When to send the next request. The first is due at once.
     fn retry_at(&self, timing: &Timing) -> Option<Time> {
-        let at = self.requested_at.map(|at| at + timing.backoff(self.retries));
-        (!self.is_done).then_some(at.unwrap_or(Time::ZERO))
+        if self.is_done {
+            return None;
+        }
+        match self.requested_at {
+            Some(at) => Some(at + timing.backoff(self.retries)),
+            None => Some(Time::ZERO),
+        }
     }
 }
 

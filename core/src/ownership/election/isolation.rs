@@ -1,20 +1,25 @@
-//! Makes a node that was isolated lose to owners that kept serving, and to former owners if all were isolated.
+//! Makes a node that was isolated lose its VIPs to the owners that kept serving.
 //!
 //! A node that hears no peer cannot tell a blocked switch port from dead peers, so it takes over at a higher epoch
-//! either way. It decides which it was when it hears a peer again, before it sends its table. If it was isolated, it
-//! temporarily demotes the records that it created alone. Peers compare records as usual, so they need no new data.
+//! either way. It decides which it was when it hears a peer again, before it sends its records. If it was isolated, it
+//! *rejoins*: for a short time, it *demotes* the records that it created alone, by publishing them at their previous
+//! epoch and with a slot that loses every tie. Peers compare records as usual.
 //!
-//! Two nodes cannot tell which of them was isolated. Each raises its epochs instead, by more if it has better evidence.
+//! For example, n1 owns a VIP at epoch 4. n3's port is blocked, so n3 loses both n1 and n2, and takes the VIP at epoch 5.
+//! When the port opens, n3 publishes epoch 4 and slot 10, loses to n1, and the VIP stays where its clients are.
 //!
 //! A node concludes that it was isolated if no client resolved a VIP meanwhile, and it either lost several peers at
-//! once, or started or regained its link after it last heard one. If both sides of a partition have several nodes, the
-//! last takeover wins.
+//! once, or started or regained its link after it last heard one. If all nodes were isolated, former owners win. If
+//! both sides of a partition have several nodes, the last takeover wins.
+//!
+//! In a cluster of two, neither node can tell which was isolated. Each *bids* instead: it raises its epochs, and by more
+//! if it has better evidence that it should be the owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::k8s::node::NodeName;
+use crate::k8s::node::{Boot, NodeName};
 use crate::ownership::peers::Peers;
 use crate::ownership::timers::{Timer, Timers};
 use crate::ownership::timing::Timing;
@@ -23,8 +28,11 @@ use crate::placement::record::{Epoch, LAST_SLOT};
 use crate::placement::table::RecordState;
 use crate::time::Time;
 
-/// Loses to every regular record of the same epoch. Only the former owner uses it; other nodes use the next slot.
+/// The slot of a former owner's demoted record. It loses to every regular record of the same epoch.
 const DEMOTED_SLOT: u8 = LAST_SLOT + 1;
+
+/// The slot of any other node's demoted record. It also loses to the former owner's.
+const DEMOTED_SUCCESSOR_SLOT: u8 = DEMOTED_SLOT + 1;
 
 /// The epochs that the former owner adds when two nodes meet again. The peer's takeover added one.
 const FORMER_OWNER_BID: u64 = 2;
@@ -32,17 +40,19 @@ const FORMER_OWNER_BID: u64 = 2;
 /// The epochs that a node adds if it served clients meanwhile. This beats a former owner that did not.
 const SERVING_BID: u64 = 2 * FORMER_OWNER_BID;
 
-/// A silence that packet loss rarely explains: three digests in a row are missing.
+/// The silence after which the only peer counts as lost. Packet loss rarely explains three missing digests in a row.
 const CUT_OFF_AFTER: Duration = Duration::from_millis(1_400);
 
-/// When a port opens, a client's request can arrive this much earlier than the first gossip.
+/// How long before a contact a client's request must have arrived to prove that this node was not isolated. When a
+/// port opens, requests can arrive earlier than the first gossip.
 const GOSSIP_DELAY: Duration = Duration::from_secs(2);
 
 /// How long records stay demoted after the latest peer appeared, if some Node is still missing. Membership finds a
 /// reachable peer within a second.
 pub(super) const REJOIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How long of that time other nodes' VIPs go unanswered. It is shorter, because their owners may be dead.
+/// How long a rejoining node does not answer for the VIPs that it took from peers. This is shorter than
+/// [`REJOIN_TIMEOUT`], because those peers may be dead.
 const WITHHOLD_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// Tracks what happened since this node last heard a peer.
@@ -51,9 +61,10 @@ pub(crate) struct Isolation {
     last_contact: Time,
     /// The number of live peers at the last contact.
     peers: usize,
+    /// A local link came up, or this speaker started, since the last contact.
     link_came_up: bool,
-    /// A peer failed while the others were silent too. They still count as live, and get new records as soon as the
-    /// port opens, so those are demoted from the start.
+    /// A peer failed while the others were silent too. The others still count as live, and would get this node's new
+    /// records as soon as the port opens, so the records are demoted from the start.
     is_suspected: bool,
     /// The first client request received without a live peer.
     served_at: Option<Time>,
@@ -61,12 +72,72 @@ pub(crate) struct Isolation {
     stalled_until: Time,
     /// VIPs whose epoch this node raised since the last contact.
     raised: BTreeMap<IpAddr, Previous>,
-    /// When the latest peer appeared, while this node still waits for its peers' records.
-    rejoining_since: Option<Time>,
-    /// The peers heard during the current rejoin.
-    met: BTreeSet<NodeName>,
-    /// The rejoin is in its first phase, in which the ports of former owners may be about to open.
-    expects_owners: bool,
+    rejoin: Option<Rejoin>,
+}
+
+/// The time after an isolation, during which this node's new records are demoted.
+#[derive(Clone, Debug)]
+struct Rejoin {
+    /// When the latest peer appeared.
+    since: Time,
+    phase: Phase,
+}
+
+#[derive(Clone, Debug)]
+enum Phase {
+    /// The ports of former owners may be about to open. This node does not answer for the VIPs that it took from peers,
+    /// and takes no more from a peer that it has not `met` again.
+    ExpectingOwners { met: BTreeSet<NodeName> },
+    /// This node answers for all its VIPs, but still loses them to any regular record that arrives.
+    AwaitingRecords,
+}
+
+impl Rejoin {
+    fn phase_ends_at(&self) -> Time {
+        match self.phase {
+            Phase::ExpectingOwners { .. } => self.since + WITHHOLD_TIMEOUT,
+            Phase::AwaitingRecords => self.since + REJOIN_TIMEOUT,
+        }
+    }
+}
+
+/// What this node observed between two contacts with any peer.
+#[derive(Debug)]
+struct Gap {
+    /// The number of live peers when the gap began.
+    peers_at_start: usize,
+    /// No peer was live at the end, or none was heard for 850 ms.
+    was_alone: bool,
+    /// No peer was live at the end, or none was heard for [`CUT_OFF_AFTER`] while this process ran.
+    was_cut_off: bool,
+    /// This node published demoted records, because it suspected an isolation.
+    has_demoted: bool,
+    /// A client resolved one of this node's VIPs.
+    has_served: bool,
+    link_came_up: bool,
+}
+
+impl Gap {
+    /// Whether a time without peers was more likely this node's fault than theirs.
+    const fn indicates_isolation(&self) -> bool {
+        if self.has_served {
+            return false;
+        }
+        self.link_came_up || self.peers_at_start > 1
+    }
+
+    /// By how much this node raises a VIP's epoch when it meets its only peer again. `raised` is the VIP's previous
+    /// ownership, if this node took the VIP or raised its epoch during the gap.
+    fn bid(&self, raised: Option<&Previous>) -> u64 {
+        let mut increase = 0;
+        if raised.is_none_or(|previous| previous.was_own) {
+            increase += FORMER_OWNER_BID;
+        }
+        if self.has_served {
+            increase += SERVING_BID;
+        }
+        increase
+    }
 }
 
 /// What a contact with a peer says about the time before it.
@@ -76,8 +147,8 @@ pub(crate) enum Verdict {
     Neutral,
     /// The demotion of this node's records for these VIPs starts or ends.
     Republish(Vec<IpAddr>),
-    /// This node lost its only peer, which may have taken its VIPs. It raises the epoch of each of these VIPs by so
-    /// much, and the peer does the same.
+    /// This node had lost its only peer, which may have taken its VIPs. Each entry is a VIP and the amount by which to
+    /// raise its epoch. The peer bids too.
     Outbid(Vec<(IpAddr, u64)>),
 }
 
@@ -92,12 +163,25 @@ pub(crate) struct Previous {
 /// A message or membership event from a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Contact<'a> {
-    pub(crate) node: &'a NodeName,
-    /// The number of live peers before and after it.
-    pub(crate) peers_before: usize,
-    pub(crate) peers: usize,
+    node: &'a NodeName,
+    /// The number of live peers before the contact.
+    peers_before: usize,
+    /// The peer was live already.
+    was_live: bool,
     /// The peer's instance is new to this node.
-    pub(crate) has_restarted: bool,
+    has_restarted: bool,
+}
+
+impl<'a> Contact<'a> {
+    /// Describes a contact that `peers` has not recorded yet.
+    pub(crate) fn new(node: &'a NodeName, boot: Boot, peers: &Peers) -> Self {
+        Self {
+            node,
+            peers_before: peers.live().count(),
+            was_live: peers.is_live(node),
+            has_restarted: peers.get(node).is_none_or(|peer| peer.received().boot != boot),
+        }
+    }
 }
 
 impl Isolation {
@@ -106,6 +190,7 @@ impl Isolation {
         self.link_came_up = true;
     }
 
+    /// Records that a peer timed out while no other was heard. That suggests an isolation only if there are other peers.
     pub(crate) const fn suspect(&mut self) {
         self.is_suspected = self.peers > 1;
     }
@@ -127,12 +212,12 @@ impl Isolation {
 
     /// Records that this node claims a VIP at a higher epoch without an offer from its owner.
     pub(crate) fn note_raise(&mut self, vip: IpAddr, previous: Previous) {
-        if self.rejoining_since.is_none() {
+        if !self.is_rejoining() {
             self.raised.entry(vip).or_insert(previous);
         }
     }
 
-    /// Records a contact with a peer.
+    /// Records a contact with a peer, and judges the time since the previous contact. `owned` lists this node's VIPs.
     pub(crate) fn note_contact(
         &mut self,
         now: Time,
@@ -140,63 +225,101 @@ impl Isolation {
         contact: Contact<'_>,
         owned: impl ExactSizeIterator<Item = IpAddr>,
     ) -> Verdict {
-        // Membership takes seconds to mark peers down that own nothing, so silence counts too.
-        let was_alone = contact.peers_before == 0 || self.last_contact + timers.timing().heard <= now;
-        let was_cut_off =
-            contact.peers_before == 0 || self.last_contact.max(self.stalled_until) + CUT_OFF_AFTER <= now;
-        let has_served = self.served_at.take().is_some_and(|at| at + GOSSIP_DELAY <= now);
-        let link_came_up = std::mem::take(&mut self.link_came_up);
-        let was_suspected = std::mem::take(&mut self.is_suspected) && !self.raised.is_empty();
-        let lost_peers = std::mem::replace(&mut self.peers, contact.peers);
-        self.last_contact = now;
-        if self.is_rejoining() {
-            self.met.insert(contact.node.clone());
-            if contact.peers > contact.peers_before {
-                self.await_peers(now, timers);
+        let gap = self.end_gap(now, contact, timers.timing());
+        if let Some(rejoin) = &mut self.rejoin {
+            if let Phase::ExpectingOwners { met } = &mut rejoin.phase {
+                met.insert(contact.node.clone());
+            }
+            if !contact.was_live {
+                rejoin.since = now;
+                timers.set(Timer::Rejoin, rejoin.phase_ends_at());
             }
             return Verdict::Neutral;
         }
         let raised = std::mem::take(&mut self.raised);
-        if !was_alone && !was_suspected || owned.len() == 0 {
-            Verdict::Neutral
-        } else if !has_served && (link_came_up || lost_peers > 1) {
-            // A peer that has restarted was really down, so this node was probably the only survivor.
-            self.expects_owners = was_alone && !contact.has_restarted;
-            self.await_peers(now, timers);
-            self.met = BTreeSet::from([contact.node.clone()]);
-            self.raised = owned.filter_map(|vip| Some((vip, *raised.get(&vip)?))).collect();
-            Verdict::Republish(self.raised.keys().copied().collect())
-        } else if lost_peers == 1 && was_cut_off && !contact.has_restarted {
-            let bid = |vip| {
-                let was_own = raised.get(&vip).is_none_or(|previous| previous.was_own);
-                let epochs = u64::from(was_own) * FORMER_OWNER_BID + u64::from(has_served) * SERVING_BID;
-                (epochs > 0).then_some((vip, epochs))
-            };
-            Verdict::Outbid(owned.filter_map(bid).collect())
-        } else if was_suspected {
-            Verdict::Republish(raised.into_keys().collect())
-        } else {
-            Verdict::Neutral
+        let had_lost_peers = gap.was_alone || gap.has_demoted;
+        if !had_lost_peers || owned.len() == 0 {
+            return Verdict::Neutral;
         }
+        if gap.indicates_isolation() {
+            self.start_rejoin(now, &gap, contact, timers);
+            self.raised = owned
+                .filter_map(|vip| raised.get(&vip).map(|previous| (vip, *previous)))
+                .collect();
+            return Verdict::Republish(self.raised.keys().copied().collect());
+        }
+        if gap.peers_at_start == 1 && gap.was_cut_off && !contact.has_restarted {
+            let bids = owned.map(|vip| (vip, gap.bid(raised.get(&vip))));
+            return Verdict::Outbid(bids.filter(|(_, increase)| *increase > 0).collect());
+        }
+        if gap.has_demoted {
+            // The suspicion was wrong, so the records get their real epochs.
+            return Verdict::Republish(raised.into_keys().collect());
+        }
+        Verdict::Neutral
+    }
+
+    /// Returns the observations since the last contact, and starts collecting new ones.
+    fn end_gap(&mut self, now: Time, contact: Contact<'_>, timing: &Timing) -> Gap {
+        let had_no_peer = contact.peers_before == 0;
+        let listening_since = self.last_contact.max(self.stalled_until);
+        let gap = Gap {
+            peers_at_start: self.peers,
+            // Membership takes seconds to mark peers down that own nothing, so silence counts too.
+            was_alone: had_no_peer || self.last_contact + timing.heard <= now,
+            was_cut_off: had_no_peer || listening_since + CUT_OFF_AFTER <= now,
+            has_demoted: self.is_suspected && !self.raised.is_empty(),
+            has_served: self.served_at.is_some_and(|at| at + GOSSIP_DELAY <= now),
+            link_came_up: self.link_came_up,
+        };
+        self.last_contact = now;
+        self.served_at = None;
+        self.link_came_up = false;
+        self.is_suspected = false;
+        self.peers = contact.peers_before;
+        if !contact.was_live {
+            self.peers += 1;
+        }
+        gap
+    }
+
+    fn start_rejoin(&mut self, now: Time, gap: &Gap, contact: Contact<'_>, timers: &mut Timers) {
+        // A peer that has restarted was really down, so this node was probably the only survivor.
+        let phase = if gap.was_alone && !contact.has_restarted {
+            Phase::ExpectingOwners {
+                met: BTreeSet::from([contact.node.clone()]),
+            }
+        } else {
+            Phase::AwaitingRecords
+        };
+        let rejoin = Rejoin { since: now, phase };
+        timers.set(Timer::Rejoin, rejoin.phase_ends_at());
+        self.rejoin = Some(rejoin);
     }
 
     /// The epoch and slot that replace this node's own for a VIP, while its record is demoted.
     pub(crate) fn demoted(&self, vip: IpAddr) -> Option<(Epoch, u8)> {
-        let previous = self
-            .raised
-            .get(&vip)
-            .filter(|_| self.is_rejoining() || self.is_suspected)?;
-        Some((previous.epoch, DEMOTED_SLOT + u8::from(!previous.was_own)))
+        if !self.is_rejoining() && !self.is_suspected {
+            return None;
+        }
+        let previous = self.raised.get(&vip)?;
+        let slot = if previous.was_own {
+            DEMOTED_SLOT
+        } else {
+            DEMOTED_SUCCESSOR_SLOT
+        };
+        Some((previous.epoch, slot))
     }
 
     /// Whether this node must not answer for a VIP, because the port of its former owner may be about to open.
     pub(crate) fn is_withheld(&self, vip: IpAddr) -> bool {
-        self.expects_owners && self.raised.get(&vip).is_some_and(|previous| !previous.was_own)
+        matches!(self.phase(), Some(Phase::ExpectingOwners { .. }))
+            && self.raised.get(&vip).is_some_and(|previous| !previous.was_own)
     }
 
     /// Whether this node must not take the VIPs that a peer lost, because its port may be about to open.
     pub(crate) fn awaits(&self, peer: &NodeName) -> bool {
-        self.expects_owners && !self.met.contains(peer)
+        matches!(self.phase(), Some(Phase::ExpectingOwners { met }) if !met.contains(peer))
     }
 
     /// The table entry to publish for a VIP. Giving the VIP up ends its demotion.
@@ -213,17 +336,11 @@ impl Isolation {
     }
 
     pub(crate) const fn is_rejoining(&self) -> bool {
-        self.rejoining_since.is_some()
+        self.rejoin.is_some()
     }
 
-    fn await_peers(&mut self, now: Time, timers: &mut Timers) {
-        self.rejoining_since = Some(now);
-        let timeout = if self.expects_owners {
-            WITHHOLD_TIMEOUT
-        } else {
-            REJOIN_TIMEOUT
-        };
-        timers.set(Timer::Rejoin, now + timeout);
+    fn phase(&self) -> Option<&Phase> {
+        self.rejoin.as_ref().map(|rejoin| &rejoin.phase)
     }
 
     /// Whether this node is rejoining, and every Node has had the chance to contest its VIPs.
@@ -234,23 +351,23 @@ impl Isolation {
         peers: &Peers,
         timing: &Timing,
     ) -> bool {
-        self.rejoining_since.is_some_and(|since| {
+        self.rejoin.as_ref().is_some_and(|rejoin| {
             cluster.nodes.keys().all(|node| peers.is_live(node))
-                && peers.all_sent_digest_after(since)
+                && peers.all_sent_digest_after(rejoin.since)
                 && peers.awaits_records_until(now, timing).is_none()
         })
     }
 
-    /// Stops withholding VIPs. Also ends their demotion if all records have arrived or the rejoin has timed out.
-    /// Returns the uncontested VIPs.
+    /// Stops expecting former owners. Ends the whole rejoin if all records have arrived or it has timed out. Returns the
+    /// demoted VIPs that no peer has contested, whose records must be published again.
     pub(crate) fn end_phase(&mut self, now: Time, has_all_records: bool, timers: &mut Timers) -> Vec<IpAddr> {
-        self.expects_owners = false;
-        self.rejoining_since
-            .take_if(|since| has_all_records || *since + REJOIN_TIMEOUT <= now);
-        timers.set(
-            Timer::Rejoin,
-            self.rejoining_since.map(|since| since + REJOIN_TIMEOUT),
-        );
+        if let Some(rejoin) = &mut self.rejoin {
+            rejoin.phase = Phase::AwaitingRecords;
+            if has_all_records || rejoin.phase_ends_at() <= now {
+                self.rejoin = None;
+            }
+        }
+        timers.set(Timer::Rejoin, self.rejoin.as_ref().map(Rejoin::phase_ends_at));
         self.raised.keys().copied().collect()
     }
 }

@@ -1,4 +1,4 @@
-//! What the address check needs to know of the election.
+//! Read-only queries for the address check (`crate::address_check`), in which peers connect to a VIP as a client would.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +15,8 @@ impl Ownership {
     }
 
     pub(crate) fn owner_of(&self, vip: IpAddr) -> Option<&NodeName> {
-        Some(&self.vips.history(vip)?.owner()?.node)
+        let history = self.vips.history(vip)?;
+        history.owner().map(|record| &record.node)
     }
 
     pub(crate) fn node_with_mac(&self, mac: MacAddress) -> Option<&NodeName> {
@@ -31,46 +32,59 @@ impl Ownership {
         self.candidates(vip).is_steered(vip)
     }
 
+    /// The peers that could take a VIP.
     pub(crate) fn other_candidates(&self, vip: IpAddr) -> Vec<&NodeName> {
         self.candidates(vip).others(vip)
     }
 
+    /// How long the election remembers a conflicting host that has gone quiet.
     pub(crate) fn conflict_lifetime(&self) -> Duration {
         conflict::checks::host_lifetime(self.vips.len(), self.timers.timing())
     }
 
-    /// The link on which this node announces a VIP, or could. A node's own address cannot move, and is not checked.
+    /// The link on which this node announces a VIP, or could announce it. A link in the VIP's subnet is preferred.
     pub(crate) fn checked_link(&self, vip: IpAddr) -> Option<&Interface> {
         let eligible = self.candidates(vip).local_eligibility(vip).ok()?;
-        let used = self
-            .plan()
-            .announcements
-            .get(&vip)
-            .map_or(&eligible, |it| &it.interfaces);
+        // A node's own address cannot move, and is not checked.
+        if self.cluster_state().node_with_address(vip).is_some() {
+            return None;
+        }
+        let used = match self.plan().announcements.get(&vip) {
+            Some(announcement) => &announcement.interfaces,
+            None => &eligible,
+        };
         let links = self.announcing_links().filter(|link| used.contains(&link.index));
-        let link = links.min_by_key(|link| !interfaces::contains(link, vip));
-        link.filter(|_| self.cluster_state().node_with_address(vip).is_none())
+        links.min_by_key(|link| !interfaces::contains(link, vip))
     }
 
-    /// The peers on a VIP's network, with their links. Those without a pod come first, being most like a client.
+    /// The peers on a VIP's network, each with the link that shares the most subnets with this node's link `own`. Peers
+    /// without a pod of the VIP come first, because they are most like a client.
     pub(crate) fn check_peers(&self, vip: IpAddr, own: &Interface) -> Vec<(&NodeName, &Interface)> {
         let rules = self.candidates(vip).rules();
-        let mut peers = Vec::from_iter(self.peers.ready().filter_map(|(node, profile)| {
-            let usable = rules.interfaces_of(vip, node, profile.links());
-            let usable = usable.unwrap_or_else(|_| rules.observes_on(vip, node, profile.links()));
-            let shared = |link: &&Interface| {
-                own.addresses
-                    .iter()
-                    .filter(|it| interfaces::contains(link, it.addr()))
-                    .count()
-            };
+        let mut peers = Vec::new();
+        for (node, profile) in self.peers.ready() {
+            // A peer that may not announce the VIP can still check it.
+            let usable = rules
+                .interfaces_of(vip, node, profile.links())
+                .unwrap_or_else(|_| rules.observes_on(vip, node, profile.links()));
             let links = profile
                 .interfaces
                 .iter()
                 .filter(|link| usable.contains(&link.index));
-            Some((node, links.rev().max_by_key(shared)?))
-        }));
+            // Reversing makes the first link win a tie.
+            if let Some(link) = links.rev().max_by_key(|link| count_on_link(own, link)) {
+                peers.push((node, link));
+            }
+        }
         peers.sort_by_cached_key(|(node, _)| (self.pods().on(vip, node).is_some(), rank::hash(vip, node)));
         peers
     }
+}
+
+/// How many addresses of `own` are in the subnets of a peer's `link`.
+fn count_on_link(own: &Interface, link: &Interface) -> usize {
+    own.addresses
+        .iter()
+        .filter(|address| interfaces::contains(link, address.addr()))
+        .count()
 }

@@ -1,7 +1,7 @@
 //! Explains why no node can announce a VIP. Reads [`Ownership`] and has no effect on it.
 //!
-//! A dead owner must first be cleared from the claim's status. If it dies while gossip is partitioned, the diagnosis
-//! can therefore be ten minutes late.
+//! A VIP is diagnosed only while its claim's status names no owner. An owner that was alive behind a gossip partition
+//! stays in the status for up to ten minutes after it dies, so the diagnosis can be that late.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::k8s::condition::Condition;
 use crate::k8s::node::NodeName;
 use crate::net::interface::Links;
-use crate::ownership::{Ownership, Stage};
+use crate::ownership::{Ownership, Profile, Stage};
 use crate::reason::{Unannounced, Withheld};
 use crate::time::{Now, Time};
 use crate::util::quote::quote;
@@ -19,7 +19,7 @@ use crate::util::quote::quote;
 /// How long a VIP has no owner before it is diagnosed, and how often the diagnosis is refreshed.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Pairs of VIP and node evaluated per update, so that heartbeats are not delayed.
+/// How many pairs of VIP and node one update evaluates, so that heartbeats are not delayed.
 const BUDGET: usize = 1024;
 
 /// Maximum length of a list in a message.
@@ -35,14 +35,17 @@ pub struct Diagnoses {
 
 #[derive(Debug)]
 struct Entry {
+    /// When the VIP is next diagnosed.
     due: Time,
+    /// `None` before the first diagnosis, and while the VIP has a candidate.
     condition: Option<Arc<Condition>>,
 }
 
 impl Diagnoses {
-    /// Call after ownership or cluster state changed, and at [`Self::poll_timeout`].
+    /// Refreshes the diagnoses that are due. Call it after ownership or cluster state changed, and at [`Self::poll_timeout`].
     pub fn update(&mut self, ownership: &Ownership, now: Now) {
-        let mut previous = std::mem::take(self).unowned;
+        let mut previous = std::mem::take(&mut self.unowned);
+        self.next_due = None;
         if !is_reporter(ownership) {
             return;
         }
@@ -79,10 +82,11 @@ impl Diagnoses {
     pub fn conditions(&self) -> impl Iterator<Item = (IpAddr, &Arc<Condition>)> {
         self.unowned
             .iter()
-            .filter_map(|(vip, entry)| Some((*vip, entry.condition.as_ref()?)))
+            .filter_map(|(vip, entry)| entry.condition.as_ref().map(|condition| (*vip, condition)))
     }
 }
 
+/// Whether this speaker has the lowest name among the ready speakers with API access.
 pub(super) fn is_reporter(ownership: &Ownership) -> bool {
     let Ownership { peers, lifecycle, .. } = ownership;
     lifecycle.is_current()
@@ -93,18 +97,19 @@ pub(super) fn is_reporter(ownership: &Ownership) -> bool {
             .all(|(node, profile)| !profile.follows_api || peers.local() < node)
 }
 
-/// `None` if the VIP has a candidate.
+/// The condition that lists why each node cannot announce a VIP; `None` if some node can.
 fn diagnose(ownership: &Ownership, vip: IpAddr) -> Option<Condition> {
     let cluster = ownership.cluster_state();
-    let pool = &cluster.claims.get(&vip)?.pool;
-    let mut nodes: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    let claim = cluster.claims.get(&vip)?;
+    let pool = &claim.pool;
+    let mut nodes_by_cause: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for node in cluster.nodes.keys() {
-        nodes
-            .entry(obstacle(ownership, vip, node)?)
-            .or_default()
-            .insert(node.as_str());
+        // One eligible node is enough to leave the VIP without a diagnosis.
+        let cause = why_ineligible(ownership, vip, node)?;
+        nodes_by_cause.entry(cause).or_default().insert(node.as_str());
     }
-    let (reason, _) = *nodes.keys().next()?;
+    // The order of `Unannounced` decides which cause becomes the condition's reason.
+    let (reason, _) = *nodes_by_cause.keys().next()?;
     let mut message = reason.message(vip, pool);
     let entries = cluster.pools.get(pool).into_iter().flatten();
     let patterns: BTreeSet<_> = entries
@@ -114,17 +119,25 @@ fn diagnose(ownership: &Ownership, vip: IpAddr) -> Option<Condition> {
     if reason == Unannounced::NoInterface && !patterns.is_empty() {
         message += &format!(" Configured interfaces: {}.", list(&patterns));
     }
-    for ((_, code), names) in &nodes {
+    for ((_, code), names) in &nodes_by_cause {
         message += &format!(" {code} on {}.", list(names));
     }
     Some(Condition::new(false, reason.as_str(), message))
 }
 
 /// Why a node is not a candidate: the reason for the condition, and the node's own reason code.
-fn obstacle(ownership: &Ownership, vip: IpAddr, node: &NodeName) -> Option<(Unannounced, &'static str)> {
-    let links = match ownership.peers.get(node) {
-        _ if node == ownership.peers.local() => Some(ownership.cluster_state().links()),
-        peer => peer.and_then(|peer| Some(peer.profile_in(Stage::Ready)?.links())),
+fn why_ineligible(
+    ownership: &Ownership,
+    vip: IpAddr,
+    node: &NodeName,
+) -> Option<(Unannounced, &'static str)> {
+    // A peer's links are known only while its speaker is ready.
+    let links = if node == ownership.peers.local() {
+        Some(ownership.cluster_state().links())
+    } else {
+        let peer = ownership.peers.get(node);
+        peer.and_then(|peer| peer.profile_in(Stage::Ready))
+            .map(Profile::links)
     };
     let unknown = Links {
         usable: &[],

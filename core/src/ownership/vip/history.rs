@@ -16,8 +16,8 @@ use crate::reason::MoveReason;
 use crate::time::Time;
 use crate::util::small::SmallSet;
 
-/// A silent watch restarts after about a minute. A deleted claim that is still visible after this time must be a new
-/// one, on an API server whose resource versions went backward in a restore.
+/// How long working watches may show a deleted claim before this speaker believes them. A silent watch restarts after
+/// about a minute, so such a claim must be a new one, on an API server whose resource versions went backward in a restore.
 const TOMBSTONE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The part of a VIP's state that is independent of this node's role.
@@ -33,6 +33,7 @@ pub(crate) struct History {
     moves: Moves,
     vacancy: Sparse<Vacancy>,
     tombstone: Sparse<Tombstone>,
+    /// Since when the VIP has had no claim.
     unclaimed_since: Sparse<Option<Time>>,
 }
 
@@ -47,12 +48,15 @@ pub(crate) struct Loss {
     pub(crate) may_be_superseded: bool,
 }
 
-/// Decides when to clear a dead owner from the claim's status.
+/// The time in which a VIP has no live owner. It decides when to clear a dead owner from the claim's status.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Vacancy {
     since: Option<Time>,
+    /// The vacancy has lasted for 1 s.
     is_abandoned: bool,
+    /// The status has named an owner during the vacancy.
     was_named: bool,
+    /// That owner was then removed from the status of the abandoned VIP.
     was_cleared: bool,
     /// An owner that restores a cleared status is alive behind a gossip partition. It is left alone until this time.
     restored_until: Option<Time>,
@@ -84,7 +88,7 @@ impl History {
 
     /// Since when this speaker has known no owner. During a wait, the VIP becomes an orphan only later.
     pub(crate) fn unowned_since(&self) -> Option<Time> {
-        *self.unowned_since.get()?
+        self.unowned_since.get().copied().flatten()
     }
 
     /// Restarts the time after which a dead owner is cleared from the claim's status.
@@ -147,7 +151,8 @@ impl History {
             RecordState::Released { reason, .. } => self.note_loss(peer, epoch, reason),
             RecordState::Silent => {
                 self.publishers.remove(peer);
-                // The entry does not name the winner. If its record never arrives, the winner is down.
+                // The peer has yielded to a winner that the entry does not name. If the winner's record never arrives,
+                // that node is down.
                 if self.last_loss.as_ref().is_none_or(|last| last.epoch < epoch) {
                     self.last_loss = Some(Loss {
                         epoch,
@@ -173,18 +178,22 @@ impl History {
         }
     }
 
-    /// Records that a node may have handed the VIP over before it left.
+    /// Records that a node may have handed the VIP over before it left, so that a successor's record may be on its way.
     pub(crate) fn suspect_handover(&mut self, node: &NodeName) {
-        if let Some(loss) = &mut self.last_loss {
-            loss.may_be_superseded |= loss.node.as_ref() == Some(node);
+        if let Some(loss) = &mut self.last_loss
+            && loss.node.as_ref() == Some(node)
+        {
+            loss.may_be_superseded = true;
         }
     }
 
     /// Records the winning record. Returns whether it changed.
     pub(crate) fn set_owner(&mut self, now: Time, owner: Record) -> bool {
-        (self.vacancy, self.unowned_since) = Default::default();
+        self.vacancy = Sparse::default();
+        self.unowned_since = Sparse::default();
         self.moves.note_owner(now, &owner.node);
-        self.owner.replace(owner) != self.owner
+        let previous = self.owner.replace(owner);
+        previous != self.owner
     }
 
     /// Records that there is no live owner. Returns whether the desired claim status may have changed.
@@ -195,13 +204,15 @@ impl History {
         claim: Option<&ClaimInfo>,
         timers: &mut Timers,
     ) -> bool {
-        self.was_used &= claim.is_some();
-        let is_named = claim.map(|claim| claim.status_owner.is_some());
+        if claim.is_none() {
+            self.was_used = false;
+        }
         let has_changed = self
             .vacancy
-            .update(|vacancy| vacancy.advance(now, vip, is_named, timers));
+            .update(|vacancy| vacancy.advance(now, vip, claim, timers));
         self.unowned_since.update(|since| *since = since.or(Some(now)));
-        self.owner.take().is_some() || has_changed
+        let had_owner = self.owner.take().is_some();
+        had_owner || has_changed
     }
 
     /// Whether the owner in the claim's status should be cleared.
@@ -211,10 +222,12 @@ impl History {
             .is_some_and(|vacancy| vacancy.is_abandoned && vacancy.restored_until.is_none())
     }
 
+    /// Records that an owner saw the claim deleted after this version. Version 0 means no deletion.
     fn note_deleted(&mut self, version: u64) {
         self.tombstone.update(|tombstone| {
             if version > tombstone.version {
-                (tombstone.version, tombstone.contradicted_since) = (version, None);
+                tombstone.version = version;
+                tombstone.contradicted_since = None;
             }
         });
     }
@@ -226,7 +239,8 @@ impl History {
             .is_some_and(|tombstone| claim.version <= tombstone.version)
     }
 
-    /// Drops a tombstone that the `watched` claim has contradicted for long enough. Returns whether it did.
+    /// Drops a tombstone that has been contradicted for [`TOMBSTONE_TIMEOUT`], and returns whether it did. `watched` is
+    /// the claim, if this node's own watches work and show it.
     pub(crate) fn expire_tombstone(
         &mut self,
         now: Time,
@@ -240,8 +254,10 @@ impl History {
                 is_contradicted.then(|| tombstone.contradicted_since.unwrap_or(now));
             tombstone.contradicted_since
         });
-        let is_expired =
-            since.is_some_and(|since| timers.passed_or_requeue(now, since + TOMBSTONE_TIMEOUT, vip));
+        let Some(since) = since else {
+            return false;
+        };
+        let is_expired = timers.passed_or_requeue(now, since + TOMBSTONE_TIMEOUT, vip);
         if is_expired {
             self.tombstone = Sparse::default();
         }
@@ -251,28 +267,41 @@ impl History {
     /// Tracks how long the claim has been missing. Returns whether the VIP can be forgotten.
     pub(super) fn expire(&mut self, now: Time, has_claim: bool, retention: Duration) -> bool {
         self.unclaimed_since.update(|since| {
-            *since = (!has_claim).then(|| since.unwrap_or(now));
-            self.publishers.is_empty() && since.is_some_and(|since| since + retention <= now)
+            if has_claim {
+                *since = None;
+                return false;
+            }
+            let since = *since.get_or_insert(now);
+            self.publishers.is_empty() && since + retention <= now
         })
     }
 }
 
 impl Vacancy {
-    /// `is_named` is whether the status names an owner, or `None` without a claim. Returns whether the result changed.
-    fn advance(&mut self, now: Time, vip: IpAddr, is_named: Option<bool>, timers: &mut Timers) -> bool {
+    /// Follows the time and the claim's status. Returns whether [`History::is_abandoned`] may have changed.
+    fn advance(&mut self, now: Time, vip: IpAddr, claim: Option<&ClaimInfo>, timers: &mut Timers) -> bool {
         let before = (self.is_abandoned, self.restored_until);
-        let abandoned_at = *self.since.get_or_insert(now) + timers.timing().abandon;
-        self.is_abandoned = timers.passed_or_requeue(now, abandoned_at, vip);
-        if is_named == Some(false) {
+        let since = *self.since.get_or_insert(now);
+        self.is_abandoned = timers.passed_or_requeue(now, since + timers.timing().abandon, vip);
+
+        let is_named = claim.is_some_and(|claim| claim.status_owner.is_some());
+        let is_clear = claim.is_some_and(|claim| claim.status_owner.is_none());
+        if is_clear {
             self.was_cleared = self.is_abandoned && self.was_named;
             self.restored_until = None;
-        } else if self.restored_until.take_if(|until| *until <= now).is_some() {
-            (self.was_named, self.was_cleared) = (false, false);
-        } else if self.was_cleared && is_named == Some(true) {
+        } else if self.restored_until.is_some_and(|until| until <= now) {
+            // The owner behind the partition may have died since, so its status is cleared once more.
+            self.restored_until = None;
+            self.was_named = false;
+            self.was_cleared = false;
+        } else if self.was_cleared && is_named {
+            // An owner that this node cannot hear has restored the status.
             let until = *self.restored_until.get_or_insert(now + timers.timing().defended);
             timers.requeue_at(until, vip);
         }
-        self.was_named |= is_named == Some(true);
+        if is_named {
+            self.was_named = true;
+        }
         before != (self.is_abandoned, self.restored_until)
     }
 }

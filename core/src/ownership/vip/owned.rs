@@ -22,8 +22,10 @@ use crate::util::small::SmallSet;
 #[derive(Clone, Debug)]
 pub(crate) struct Term {
     pub(crate) epoch: Epoch,
+    /// This node's position in the takeover order. Of two records with the same epoch, the lower slot wins.
     pub(crate) slot: u8,
     pub(crate) reason: MoveReason,
+    /// The former owner, if known.
     pub(crate) from: Option<NodeName>,
 }
 
@@ -31,8 +33,9 @@ pub(crate) struct Term {
 #[derive(Clone, Debug)]
 pub(crate) struct Owned {
     pub(crate) term: Term,
-    /// Empty only while the VIP is being offered because its interfaces disappeared.
+    /// The interfaces to announce on. The set is empty only while the VIP is on offer because they disappeared.
     pub(crate) interfaces: SmallSet<IfIndex>,
+    /// Counters that make the announcer send gratuitous ARP or unsolicited NA packets when they change.
     pub(crate) trigger: AnnounceTrigger,
     /// The claim's latest version from this node's own watches.
     pub(crate) claim_version: u64,
@@ -43,9 +46,9 @@ pub(crate) struct Owned {
     pub(crate) declined_by: Sparse<BTreeSet<NodeName>>,
     pub(crate) hold_down: Sparse<HoldDown>,
     pub(crate) raise_backoff: Sparse<RaiseBackoff>,
-    /// The lesser records that this node has already responded to.
+    /// The peers' competing records that lose to this node's, and to which it has already responded.
     refuted: Sparse<Vec<(NodeName, Epoch)>>,
-    /// As of the last reconciliation.
+    /// The status inputs at the last reconciliation, to detect a change.
     status: Status,
 }
 
@@ -53,6 +56,7 @@ pub(crate) struct Owned {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Status {
     epoch: Epoch,
+    /// Another host that uses the VIP.
     host: Option<MacAddress>,
     is_probe_clear: bool,
 }
@@ -73,10 +77,11 @@ pub(crate) struct PendingOffer {
     pub(crate) epoch: Epoch,
     pub(crate) reason: MoveReason,
     pub(crate) since: Time,
+    /// When the offer is next sent.
     pub(crate) send_at: Time,
     pub(crate) deadline: Time,
-    /// Set only by a timer, because the driver reads its sockets before it runs timers. Other input can overtake a
-    /// queued acceptance.
+    /// The deadline has passed. Only a timer sets this, because the driver reads its sockets before it runs timers.
+    /// Other input could overtake an acceptance that has already arrived.
     pub(crate) is_expired: bool,
 }
 
@@ -100,11 +105,13 @@ impl Owned {
         }
     }
 
+    /// The state to publish. The record is tentative while this node probes whether another host uses the VIP.
     pub(crate) const fn record_state(&self) -> RecordState {
         let slot = self.term.slot;
-        match self.conflicts.is_probing() {
-            true => RecordState::Tentative { slot },
-            false => RecordState::Held { slot },
+        if self.conflicts.is_probing() {
+            RecordState::Tentative { slot }
+        } else {
+            RecordState::Held { slot }
         }
     }
 
@@ -115,11 +122,16 @@ impl Owned {
             host: self.conflicts.host(),
             is_probe_clear: self.conflicts.is_probe_clear(&self.interfaces),
         };
-        std::mem::replace(&mut self.status, status) != status
+        let has_changed = self.status != status;
+        self.status = status;
+        has_changed
     }
 
     /// The interfaces on which this node answers.
     pub(crate) fn answering(&self) -> SmallSet<IfIndex> {
+        if self.conflicts.is_probing() {
+            return SmallSet::default();
+        }
         let is_yielded = |link| {
             self.conflicts
                 .yielded()
@@ -127,7 +139,7 @@ impl Owned {
         };
         self.interfaces
             .iter()
-            .filter(|link| !self.conflicts.is_probing() && !is_yielded(*link))
+            .filter(|link| !is_yielded(*link))
             .copied()
             .collect()
     }
@@ -156,7 +168,7 @@ impl Owned {
         }
     }
 
-    /// The pending offer, if it was made to this node at this epoch.
+    /// The pending offer, if it was made to `node` at `epoch`.
     pub(crate) fn offer_to(&self, node: &NodeName, epoch: Epoch) -> Option<&PendingOffer> {
         self.offer()
             .filter(|offer| offer.target == *node && offer.epoch == epoch)
@@ -164,31 +176,37 @@ impl Owned {
 
     /// Marks the pending offer as expired if its deadline has passed.
     pub(crate) fn expire_offer(&mut self, now: Time) {
-        if let Handover::Offered(offer) = &mut self.handover {
-            offer.is_expired |= offer.deadline <= now;
+        if let Handover::Offered(offer) = &mut self.handover
+            && offer.deadline <= now
+        {
+            offer.is_expired = true;
         }
     }
 
     /// Moves to a higher epoch, which voids a pending offer.
     pub(crate) fn raise_epoch(&mut self, epoch: Epoch) {
-        (self.term.epoch, self.term.slot) = (epoch, 0);
+        self.term.epoch = epoch;
+        self.term.slot = 0;
         if self.offer().is_some() {
             self.handover = Handover::None;
         }
     }
 
-    /// Stores the peers' lesser records. If they have changed, returns the peers whose record is new.
+    /// Stores the peers' competing records, which lose to this node's. Returns `None` if they are unchanged, and otherwise
+    /// the peers whose record is new. That list is empty if records have only disappeared.
     pub(crate) fn note_lesser_records(
         &mut self,
         records: impl Iterator<Item = Record>,
     ) -> Option<Vec<NodeName>> {
         self.refuted.update(|refuted| {
-            let old = std::mem::replace(
-                refuted,
-                records.map(|record| (record.node, record.epoch)).collect(),
-            );
-            let new = refuted.iter().filter(|record| !old.contains(record));
-            (old != *refuted).then(|| new.map(|(node, _)| node.clone()).collect())
+            let current: Vec<_> = records.map(|record| (record.node, record.epoch)).collect();
+            if current == *refuted {
+                return None;
+            }
+            let new = current.iter().filter(|record| !refuted.contains(record));
+            let nodes = new.map(|(node, _)| node.clone()).collect();
+            *refuted = current;
+            Some(nodes)
         })
     }
 }

@@ -12,39 +12,66 @@ use crate::placement::pods::Pod;
 use crate::time::Time;
 
 /// How long a pod counts after it left the slices without terminating. It may have lost its label, or have been killed.
-const UNLISTED: Duration = Duration::from_secs(3_600);
+const UNLISTED_LIFETIME: Duration = Duration::from_secs(3_600);
 
-/// The use of an owned VIP.
+/// The pods that may have connections to an owned VIP.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
-    /// The pods that may have served, and when each that is no longer listed stops counting.
-    pods: Vec<(Pod, Option<Time>)>,
-    /// A pod without a readiness probe serves as soon as it is listed, so the VIP may follow it until this time.
+    pods: Vec<UsedPod>,
+    /// The listed pods count as unused until this time, 1 s after the first began to serve. A pod without a readiness
+    /// probe serves as soon as it is listed, so the VIP could otherwise never follow it.
     new_until: Time,
 }
 
+#[derive(Clone, Debug)]
+struct UsedPod {
+    pod: Pod,
+    /// When the pod stops counting; `None` while an EndpointSlice lists it.
+    expires_at: Option<Time>,
+}
+
 impl Usage {
-    /// Follows a change of the pods. If earlier ones `may_be_missed`, any pod may have served for any time.
-    pub(crate) fn update(&mut self, now: Time, vip: IpAddr, view: &PodView, may_be_missed: bool) {
-        let (old, listed) = (std::mem::take(&mut self.pods), || view.pods().of(vip));
-        let served = BTreeSet::from_iter(old.iter().map(|(pod, _)| (pod.id, pod.address)));
+    /// Follows a change of the pods. With `assume_served`, every listed pod counts at once, even an unready one,
+    /// because the caller does not know the pods' past.
+    pub(crate) fn update(&mut self, now: Time, vip: IpAddr, view: &PodView, assume_served: bool) {
+        let previous = std::mem::take(&mut self.pods);
+        let served: BTreeSet<_> = previous
+            .iter()
+            .map(|used| (used.pod.id, used.pod.address))
+            .collect();
         let has_served = |pod: &Pod| served.contains(&(pod.id, pod.address));
-        let ids = BTreeSet::from_iter(listed().map(|pod| pod.id));
-        let unlisted = old
-            .into_iter()
-            .filter(|(pod, _)| !pod.is_terminating && !ids.contains(&pod.id));
-        let unlisted = unlisted.map(|(pod, until)| (pod, until.or(Some(now + UNLISTED))));
-        let used = listed().filter(|pod| may_be_missed || pod.is_used || has_served(pod));
-        self.pods.extend(used.map(|pod| (pod.clone(), None)));
-        self.pods.extend(unlisted.filter(|(_, until)| Some(now) < *until));
+
+        for pod in view.pods().of(vip) {
+            if assume_served || pod.is_used || has_served(pod) {
+                self.pods.push(UsedPod {
+                    pod: pod.clone(),
+                    expires_at: None,
+                });
+            }
+        }
+
+        // A pod that has left the slices without terminating may still be running.
+        let listed_ids: BTreeSet<_> = view.pods().of(vip).map(|pod| pod.id).collect();
+        for mut used in previous {
+            if used.pod.is_terminating || listed_ids.contains(&used.pod.id) {
+                continue;
+            }
+            let expires_at = *used.expires_at.get_or_insert(now + UNLISTED_LIFETIME);
+            if now < expires_at {
+                self.pods.push(used);
+            }
+        }
         self.pods.shrink_to_fit();
-        if !may_be_missed && !listed().any(has_served) {
+
+        if !assume_served && !view.pods().of(vip).any(has_served) {
             self.new_until = view.new_until(vip);
         }
     }
 
     pub(crate) fn may_have_connections(&self, now: Time) -> bool {
-        let mut ends = self.pods.iter().map(|(_, until)| until);
-        ends.any(|until| until.map_or(self.new_until <= now, |until| now < until))
+        self.pods.iter().any(|used| match used.expires_at {
+            Some(expires_at) => now < expires_at,
+            None => self.new_until <= now,
+        })
     }
 }

@@ -18,12 +18,14 @@ pub(crate) fn encode(cluster: &ClusterState) -> Vec<u8> {
 /// Decodes an intact checkpoint. The state is marked as outdated, and has no interfaces.
 pub fn decode_checkpoint(bytes: &[u8]) -> Option<ClusterState> {
     let ((checksum, length), rest) = postcard::take_from_bytes::<(u64, usize)>(bytes).ok()?;
-    let intact = rest
-        .get(..length)
-        .filter(|snapshot| first_eight(Sha256::digest(snapshot)) == checksum)?;
+    let encoded = rest.get(..length)?;
+    if first_eight(Sha256::digest(encoded)) != checksum {
+        return None;
+    }
+    let cluster = snapshot::decode(encoded).ok()?;
     Some(ClusterState {
         is_outdated: true,
-        ..snapshot::decode(intact).ok()?
+        ..cluster
     })
 }
 

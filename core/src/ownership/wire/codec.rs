@@ -1,4 +1,7 @@
 //! Version 1 wire format of ownership messages. Frozen: see `docs/contributing/gossip.md`.
+//!
+//! In `wire_types!`, `struct A for B` declares the postcard layout `A`, and its conversions from and to the internal type
+//! `B`, which documents the fields. The order of fields and variants here determines the bytes.
 
 use std::net::IpAddr;
 

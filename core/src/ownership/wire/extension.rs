@@ -24,7 +24,8 @@ impl<'a> Extension<'a> {
 
     /// Decodes an extension with any ID; `None` if the bytes are something else.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let (id, data) = postcard::take_from_bytes(bytes.strip_prefix(&[KIND])?).ok()?;
+        let body = bytes.strip_prefix(&[KIND])?;
+        let (id, data) = postcard::take_from_bytes(body).ok()?;
         Some(Self { id, data })
     }
 }

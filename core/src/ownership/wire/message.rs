@@ -2,6 +2,9 @@
 //!
 //! Each fits in one datagram and is useful on its own, because any may be lost, duplicated or reordered. The
 //! encrypted envelope identifies the sender and its instance. `codec.rs` defines the wire format.
+//!
+//! A speaker's *table* holds its records: the VIPs that it owns or has given up. Some released names use older terms:
+//! *floors* are the highest known epochs, and *facts* are the cluster state.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -104,11 +107,11 @@ pub struct Profile {
     pub version: Version,
     /// The lifecycle stage.
     pub stage: Stage,
-    /// Its own watches work, including EndpointSlices if it needs them.
+    /// The speaker's own API watches work, including EndpointSlices if it needs them.
     pub follows_api: bool,
-    /// Its service proxy fails the health check.
+    /// The node's service proxy fails the health check.
     pub is_proxy_unhealthy: bool,
-    /// As many of its usable interfaces as fit. The speaker itself uses all of them.
+    /// As many of the node's usable interfaces as fit in a message. The speaker itself uses all of them.
     pub interfaces: Vec<Interface>,
 }
 
@@ -221,44 +224,59 @@ impl Profile {
         interfaces: impl IntoIterator<Item = &'a Interface>,
         announcing: impl FnOnce() -> &'b BTreeSet<IfIndex>,
     ) -> Vec<Interface> {
-        let has_room = |subnet: &&IpNet| subnet.prefix_len() < subnet.max_prefix_len();
-        let whole: Vec<_> = interfaces.into_iter().collect();
-        let interfaces = whole.iter().copied().map(|interface| {
-            let addresses = interface.addresses.iter();
-            let mut subnets: BTreeSet<_> = addresses.clone().filter(has_room).map(IpNet::trunc).collect();
-            let is_v6 = |subnet: &IpNet| subnet.addr().is_ipv6();
-            if !subnets.iter().any(is_v6) {
-                // Signals that the interface has IPv6.
-                subnets.extend(addresses.copied().find(is_v6));
-            }
-            Interface {
-                addresses: subnets.into_iter().collect(),
-                ..interface.clone()
-            }
-        });
-        let mut published: Vec<_> = interfaces.collect();
+        let originals: Vec<_> = interfaces.into_iter().collect();
+        let mut published: Vec<_> = originals.iter().copied().map(with_subnets_only).collect();
         published.sort_by_key(|interface| interface.index);
         if published.iter().map(wire_size).sum::<usize>() > BUDGET {
             let announcing = announcing();
             published.sort_by_key(|interface| !announcing.contains(&interface.index));
-            let mut left = BUDGET;
-            published.retain(|interface| {
-                let rest = left.checked_sub(wire_size(interface));
-                left = rest.unwrap_or(left);
-                rest.is_some()
-            });
+            keep_within_budget(&mut published);
         }
-        add_own_addresses(&mut published, &whole);
+        add_own_addresses(&mut published, &originals);
         published
     }
 }
 
-/// Adds as many addresses as fit, as host prefixes.
-fn add_own_addresses(published: &mut [Interface], whole: &[&Interface]) {
+/// A copy of an interface whose addresses are replaced by their subnets. Host prefixes (/32 and /128) are left out.
+fn with_subnets_only(interface: &Interface) -> Interface {
+    let mut subnets: BTreeSet<_> = interface
+        .addresses
+        .iter()
+        .filter(|address| address.prefix_len() < address.max_prefix_len())
+        .map(IpNet::trunc)
+        .collect();
+    let is_v6 = |subnet: &IpNet| subnet.addr().is_ipv6();
+    if !subnets.iter().any(is_v6) {
+        // One host prefix is kept to tell the peers that the interface has IPv6.
+        subnets.extend(interface.addresses.iter().copied().find(is_v6));
+    }
+    Interface {
+        addresses: subnets.into_iter().collect(),
+        ..interface.clone()
+    }
+}
+
+/// Drops each interface that does not fit in a message together with the ones kept before it.
+fn keep_within_budget(interfaces: &mut Vec<Interface>) {
+    let mut remaining = BUDGET;
+    interfaces.retain(|interface| {
+        let size = wire_size(interface);
+        if size > remaining {
+            return false;
+        }
+        remaining -= size;
+        true
+    });
+}
+
+/// Adds as many of the original interfaces' addresses as fit, as host prefixes.
+fn add_own_addresses(published: &mut [Interface], originals: &[&Interface]) {
     let mut size: usize = published.iter().map(wire_size).sum();
     for interface in published {
-        let same = whole.iter().filter(|whole| whole.index == interface.index);
-        let own = same.flat_map(|whole| &whole.addresses).map(IpNet::addr);
+        let same = originals
+            .iter()
+            .filter(|original| original.index == interface.index);
+        let own = same.flat_map(|original| &original.addresses).map(IpNet::addr);
         for address in own.filter(|address| !is_link_local(*address)) {
             size += address_size(address) + 1;
             if size > BUDGET {
@@ -272,7 +290,8 @@ fn add_own_addresses(published: &mut [Interface], whole: &[&Interface]) {
 /// An upper bound of an interface's size on the wire.
 fn wire_size(interface: &Interface) -> usize {
     let subnets = interface.addresses.iter();
-    // Index 5, per MAC 6, per subnet its address and prefix length 1, per route 1, lengths 4.
+    // The fixed 15 bytes are the index (5), the MAC address (6) and four lengths. Each port adds a MAC address, each
+    // subnet its address and a prefix length, and each default route one byte.
     15 + interface.name.len()
         + 6 * interface.port_macs.len()
         + subnets
@@ -307,7 +326,7 @@ impl HighestEpoch {
     }
 }
 
-/// How many offers fit into one message: address 17, epoch 10, reason 1.
+/// How many offers fit into one message. Each takes up to 28 bytes: 17 for the address, 10 for the epoch, 1 for the reason.
 pub(crate) const OFFERS_PER_MESSAGE: usize = BUDGET / 28;
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! Splits a snapshot of cluster state into datagrams and reassembles it.
+//!
+//! A snapshot's *revision* is the hash of its bytes. A client requests a window of 16 parts at a time. Once it has all of
+//! them, it polls by asking for part 0 with its revision, and gets an empty reply while that revision is current.
 
 use sha2::{Digest, Sha256};
 
@@ -7,9 +10,9 @@ use super::snapshot;
 use crate::placement::cluster_state::ClusterState;
 use crate::placement::rank::first_eight;
 
-/// Parts per request. They fit in any socket buffer.
+/// How many parts one request gets. That many fit in any socket buffer.
 const WINDOW: u32 = 16;
-/// More than a snapshot of 100,000 claims needs.
+/// The largest number of parts that a download accepts. A snapshot of 100,000 claims needs fewer.
 const MAX_PARTS: u32 = 10_000;
 
 /// Encoded cluster state.
@@ -28,7 +31,7 @@ pub(crate) struct Download {
     revision: Option<u64>,
     /// The last request got a reply.
     is_answered: bool,
-    /// Empty unless parts are expected.
+    /// One entry per part, which is `None` until the part arrives. The list is empty between downloads.
     parts: Vec<Option<Vec<u8>>>,
     /// The first part that has not been requested.
     next: u32,
@@ -53,6 +56,7 @@ impl Snapshot {
         self.is_current = false;
     }
 
+    /// Whether this snapshot may serve a request. An outdated one only lets downloads in progress finish.
     pub(crate) fn can_answer(&self, wanted: StateRequest) -> bool {
         self.is_current || self.is_continued_by(wanted)
     }
@@ -70,28 +74,28 @@ impl Snapshot {
         } else {
             0
         };
-        let has_revision = first == 0 && wanted.revision == Some(self.revision);
-        let asked = if has_revision {
-            0..0
-        } else {
-            first..first.saturating_add(WINDOW)
-        };
-        let build = |part, parts, bytes: &[u8]| StatePart {
-            revision: self.revision,
-            part,
-            parts,
-            bytes: bytes.to_vec(),
-        };
         let chunks = self.bytes.chunks(BUDGET);
         let parts = u32::try_from(chunks.len()).unwrap_or(u32::MAX);
-        let chunks = (0..parts)
-            .zip(chunks)
-            .filter(|(number, _)| asked.contains(number));
-        let mut reply: Vec<_> = chunks.map(|(part, chunk)| build(part, parts, chunk)).collect();
-        if reply.is_empty() {
-            reply.push(build(first, 0, &[]));
+        let is_up_to_date = first == 0 && wanted.revision == Some(self.revision);
+        if is_up_to_date || first >= parts {
+            return vec![StatePart {
+                revision: self.revision,
+                part: first,
+                parts: 0,
+                bytes: Vec::new(),
+            }];
         }
-        reply
+        let window = first..first.saturating_add(WINDOW);
+        (0..parts)
+            .zip(chunks)
+            .filter(|(part, _)| window.contains(part))
+            .map(|(part, chunk)| StatePart {
+                revision: self.revision,
+                part,
+                parts,
+                bytes: chunk.to_vec(),
+            })
+            .collect()
     }
 }
 
@@ -124,15 +128,19 @@ impl Download {
     /// Requests the next window once half of the current one has arrived.
     pub(crate) fn request_ahead(&mut self, part: u32) -> Option<StateRequest> {
         let next = self.missing(self.next)?;
-        (self.next <= part.saturating_add(WINDOW / 2)).then(|| self.request_from(next))
+        if part.saturating_add(WINDOW / 2) < self.next {
+            return None;
+        }
+        Some(self.request_from(next))
     }
 
     fn request_from(&mut self, part: u32) -> StateRequest {
-        (self.next, self.is_answered) = (part + WINDOW, false);
-        // A revision in a request for part 0 means that the sender has all of it.
-        let has_revision = part > 0 || self.parts.is_empty();
+        self.next = part + WINDOW;
+        self.is_answered = false;
+        // A request for part 0 that names a revision is a poll, and would get an empty reply.
+        let lacks_first_part = part == 0 && !self.parts.is_empty();
         StateRequest {
-            revision: self.revision.filter(|_| has_revision),
+            revision: if lacks_first_part { None } else { self.revision },
             part,
         }
     }
@@ -153,7 +161,8 @@ impl Download {
             self.revision = Some(revision);
             self.parts = vec![None; usize::try_from(parts).unwrap_or(0)];
         }
-        let place = self.parts.get_mut(usize::try_from(part).ok()?)?;
+        let index = usize::try_from(part).ok()?;
+        let place = self.parts.get_mut(index)?;
         *place = Some(bytes);
         if self.parts.contains(&None) {
             return None;

@@ -1,5 +1,7 @@
-//! Version 1 wire format of the API state snapshot that `ClusterState` messages carry: a map from VIP to
+//! Version 1 wire format of the API state snapshot that `Facts` messages carry: a map from VIP to
 //! [`Claim`], then a [`Cluster`]. Frozen: see `docs/contributing/gossip.md`.
+//!
+//! In `wire_types!`, `struct A for B` declares the postcard layout `A`, and its conversions from and to the internal type `B`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -105,13 +107,15 @@ pub(super) fn encode(cluster: &ClusterState) -> Vec<u8> {
 pub(super) fn decode(bytes: &[u8]) -> postcard::Result<ClusterState> {
     let input = &mut postcard::Deserializer::from_bytes(bytes);
     let mut claims = BTreeMap::new();
-    for _ in 0..usize::deserialize(&mut *input)? {
+    let claim_count = usize::deserialize(&mut *input)?;
+    for _ in 0..claim_count {
         let (vip, claim) = <(IpAddr, Claim)>::deserialize(&mut *input)?;
         claims.insert(vip, claim.into_internal().into());
     }
+    let cluster = Cluster::deserialize(input)?;
     Ok(ClusterState {
         claims,
-        ..Cluster::deserialize(input)?.into_internal()
+        ..cluster.into_internal()
     })
 }
 
