@@ -23,6 +23,7 @@
 //! | `case` | When the rounds of a check amount to a verdict |
 //! | `prober`, `stand_ins` | Sending and answering probes |
 //! | `silent_nodes` | Whether the pods of a silent node are reachable |
+//! | [`coverage`], [`diagnosis`] | What is skipped and what a verdict means, also for the controller and the plugin |
 
 mod batch;
 mod case;

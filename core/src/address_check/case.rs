@@ -8,6 +8,7 @@
 //! `NotForwarded`, so the state becomes `Failed` and the review ends. The first later cycle that passes closes the case.
 
 use super::Finding;
+use super::diagnosis::avoids_node;
 use super::evidence::Evidence;
 use crate::reason::Reason;
 
@@ -387,7 +388,7 @@ impl Case {
 impl State {
     fn with_verdict(finding: Finding) -> Self {
         match finding.reason {
-            Reason::Unanswered | Reason::NotForwarded => Self::Failed(Failure {
+            reason if avoids_node(reason) => Self::Failed(Failure {
                 finding,
                 inconclusive_rechecks: 0,
             }),

@@ -14,6 +14,7 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 
+use super::coverage::why_tcp_is_skipped;
 use super::wire::{Check, MAX_CONNECTIONS, Message, Probe, Stage};
 use crate::k8s::node::NodeName;
 use crate::net::address::Family;
@@ -207,11 +208,10 @@ impl<'a> RunnableCheck<'a> {
 /// The ports and pods behind a VIP, if every connection to them should succeed.
 fn connect_target(vip: IpAddr, ownership: &Ownership) -> Option<&CheckTarget> {
     let target = ownership.pods().target(vip)?;
-    if target.ports.is_empty() || ownership.pods().is_outdated() {
+    if ownership.pods().is_outdated() {
         return None;
     }
-    // Kubernetes lists the pods of a failed node for almost a minute.
-    if target.pods.iter().any(|pod| ownership.has_gone(&pod.node)) {
+    if why_tcp_is_skipped(target, |node| ownership.has_gone(node)).is_some() {
         return None;
     }
     Some(target)
