@@ -1,27 +1,94 @@
-//! The speaker protocol without I/O: connects [`Membership`] to [`Ownership`] and orders their work.
+//! The speaker protocol without I/O: decides, together with the other nodes, which VIPs this node announces.
+//!
+//! A [`Speaker`] connects these components and orders their work. The result is its [`Plan`], which lists the VIPs and
+//! interfaces on which to answer ARP and NDP.
+//!
+//! | Component | Responsibility |
+//! |---|---|
+//! | [`Membership`] | Encrypts gossip, and detects failed peers |
+//! | [`Ownership`] | Elects the owner of each VIP |
+//! | `peer_monitor` | Probes an absent peer's kernel, and makes routers avoid its BGP routes |
+//! | `reachability` | Finds links that do not reach their network, and missing default routes |
+//! | [`crate::address_check`] | Has peers try each VIP as a client would |
+//!
+//! # Turns
 //!
 //! The speaker binary, the simulator and the traffic benchmark all drive a [`Speaker`]. After any input, when a
 //! socket is readable, and at [`Speaker::poll_timeout`], the driver runs a *turn*: it calls [`Speaker::begin_turn`]
 //! and executes each [`Output`] of [`Speaker::poll_output`] until there is none. A turn has a fixed order:
 //!
 //! 1. Read the sockets, so that a queued reply does not count as a timeout.
-//! 2. Fire membership timers, then those of the grace periods, then ownership timers.
+//! 2. Fire membership timers, then advance the last three components above, then fire ownership timers.
 //! 3. Start heartbeats if the plan has its first VIP, so that peers watch an owner before it answers.
 //! 4. Apply the plan.
 //! 5. Send ownership messages. The old owner stops answering when it receives the new record, so a handover
 //!    would have a gap if this came before step 4.
+//!
+//! # Example
+//!
+//! Two speakers find each other over a simulated network. With [cluster state](Speaker::handle_inputs), they would go on
+//! to elect owners, and emit their plans in [`Output::Apply`].
+//!
+//! ```
+//! use std::collections::VecDeque;
+//! use std::net::SocketAddr;
+//!
+//! use ferrolb_core::k8s::node::Boot;
+//! use ferrolb_core::membership::{Config, FailoverProfile, Keys, Peer};
+//! use ferrolb_core::speaker::{Event, Output, Speaker};
+//! use ferrolb_core::time::Time;
+//!
+//! let addresses = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 7979)));
+//! let mut speakers = [0, 1].map(|index| {
+//!     let config = Config {
+//!         name: ["n1", "n2"][index].into(),
+//!         boot: Boot(1),
+//!         advertise: addresses[index],
+//!         keys: Keys::parse(&[b'k'; 32]).unwrap(),
+//!         profile: FailoverProfile::Fast,
+//!         seed: index as u64,
+//!     };
+//!     Speaker::new(config, Time::ZERO)
+//! });
+//! speakers[0].set_seeds(Time::ZERO, [addresses[1]].into());
+//!
+//! let mut sockets: [VecDeque<Vec<u8>>; 2] = Default::default();
+//! let mut joined = Vec::new();
+//! for now in (0..100).map(Time::from_millis) {
+//!     for (own, other) in [(0, 1), (1, 0)] {
+//!         let speaker = &mut speakers[own];
+//!         speaker.begin_turn();
+//!         while let Some(output) = speaker.poll_output(|| now) {
+//!             match output {
+//!                 Output::Receive => {
+//!                     if let Some(mut datagram) = sockets[own].pop_front() {
+//!                         let from = Peer::Socket(addresses[other]);
+//!                         // A real driver counts the rejected datagrams.
+//!                         _ = speaker.handle_datagram(now, from, &mut datagram);
+//!                     }
+//!                 }
+//!                 Output::Send { datagram, .. } => sockets[other].push_back(datagram),
+//!                 Output::Event(Event::MemberUp(member)) => joined.push(member.name.to_string()),
+//!                 _ => {}
+//!             }
+//!         }
+//!     }
+//! }
+//! joined.sort();
+//! assert_eq!(joined, ["n1", "n2"]);
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::address_check::{self, AddressCheck, Finding, WrongReply};
+use crate::address_check::{AddressCheck, Finding, WrongReply};
 use crate::k8s::node::{Boot, NodeName};
 use crate::membership::{self, Detection, FailoverProfile, Keys, Membership, Neighbor, Peer, Rejected};
 use crate::net::address::Family;
 use crate::net::interface::{IfIndex, MacAddress};
-use crate::ownership::{self, ConflictingHost, Effect, Extension, MemberEvent, Message, Ownership, Timing};
+use crate::ownership::{self, ConflictingHost, Effect, MemberEvent, Message, Ownership, Timing};
 use crate::placement::cluster_state::ClusterState;
 use crate::placement::pods::Pods;
 use crate::placement::protection::Protection;
@@ -31,25 +98,26 @@ use crate::time::Time;
 use crate::wire::Frame;
 use crate::wire::ethernet::EthernetFrame;
 
+mod advisories;
 mod grace;
+mod incoming;
 mod inputs;
-mod notices;
 mod output;
+mod peer_monitor;
 mod reachability;
 mod route_metric;
+mod turn;
 
+use grace::Loss;
 pub use grace::PAUSE_MEMORY;
-use grace::{Grace, Loss};
+use incoming::Incoming;
 pub use inputs::SpeakerInputs;
-use notices::{Notice, Notices};
 pub use output::{Event, Output};
+use peer_monitor::PeerMonitor;
+use reachability::Reachability;
 pub use reachability::{Gateways, RouteCheck};
-use reachability::{Reachability, Report, RouteReport};
-use route_metric::RouteMetric;
 pub use route_metric::Routing;
-
-/// Maximum datagrams per turn, so that a flood cannot starve the timers.
-const MAX_RECEIVES: usize = 4096;
+use turn::{Step, Turn};
 
 /// How long a speaker may go unscheduled before it must call [`Speaker::handle_stall`]. Peers take over after
 /// 3.5 heartbeat intervals.
@@ -57,42 +125,29 @@ pub fn stall_threshold(profile: FailoverProfile) -> Duration {
     Detection::from(profile).stall_threshold()
 }
 
-/// One boot of a speaker.
+/// The state of one *boot* of a speaker, which is one run from its start to its exit.
 #[derive(Debug)]
 pub struct Speaker {
     membership: Membership,
     ownership: Ownership,
-    grace: Grace,
-    route_metric: RouteMetric,
-    notices: Notices,
+    peers: PeerMonitor,
     reachability: Reachability,
+    /// `None` while the address check is turned off.
     check: Option<AddressCheck>,
-    step: Step,
-    /// Datagrams received in this turn.
-    received: usize,
+    turn: Turn,
     /// The sockets hold datagrams that arrived during a stall.
     has_backlog: bool,
     /// The plan last given to the driver.
     plan: Arc<Plan>,
-    /// `None` forces the next plan out, even if it is unchanged.
+    /// The election's revision of `plan`. `None` forces the next plan out, even if it is unchanged.
     plan_revision: Option<u64>,
-    /// Waits until the driver has logged it, so that the log's timestamp excludes the election that it triggers.
+    /// A peer's arrival or departure that the election has yet to handle. The driver logs it first, so that the log's
+    /// timestamp excludes the time that the election takes.
     member_event: Option<MemberEvent>,
     outputs: VecDeque<Output>,
 }
 
-/// The next step of a turn. Membership's outputs are drained before each step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
-    Receive,
-    MembershipTimers,
-    OwnershipTimers,
-    CheckPlan,
-    ApplyPlan,
-    NextEffect,
-    Idle,
-}
-
+/// Construction and inputs.
 impl Speaker {
     /// Creates a speaker without peers or cluster state.
     pub fn new(config: membership::Config, now: Time) -> Self {
@@ -119,13 +174,10 @@ impl Speaker {
         Self {
             membership: Membership::with_detection(config, detection, now),
             ownership,
-            grace: Grace::new(detection.has_grace()),
-            route_metric: RouteMetric::new(),
-            notices: Notices::default(),
+            peers: PeerMonitor::new(detection.has_grace()),
             reachability: Reachability::default(),
             check: None,
-            step: Step::Idle,
-            received: 0,
+            turn: Turn::default(),
             has_backlog: false,
             plan: Arc::default(),
             plan_revision: None,
@@ -140,50 +192,7 @@ impl Speaker {
         self.ownership.trust_requested_moves();
     }
 
-    /// Turns the [address check](address_check) on. Clients must not be able to guess the seed.
-    pub fn enable_address_check(&mut self, now: Time, seed: u64) {
-        self.check = Some(AddressCheck::new(now, seed));
-    }
-
-    /// The VIPs that have not passed their check through this node.
-    pub fn check_findings(&self) -> BTreeMap<IpAddr, &Finding> {
-        self.check
-            .as_ref()
-            .map(AddressCheck::findings)
-            .unwrap_or_default()
-    }
-
-    /// The VIPs for which this node answers a peer's check, without owning them. The driver joins their multicast groups.
-    pub fn stand_ins(&self) -> impl Iterator<Item = (IfIndex, IpAddr)> {
-        self.check.iter().flat_map(AddressCheck::stand_ins)
-    }
-
-    /// The next frame with a TCP segment of the check. Send them all after each turn.
-    pub fn poll_check_segment(&mut self) -> Option<(IfIndex, Vec<u8>)> {
-        self.check.as_mut()?.poll_segment()
-    }
-
-    /// Handles an ARP, NDP or TCP frame that may answer the check. Pass all of them before a turn.
-    pub fn handle_check_answer(&mut self, frame: &[u8]) {
-        if let (Some(check), Ok(frame)) = (&mut self.check, EthernetFrame::parse(frame)) {
-            check.handle_answer(&frame, &self.ownership);
-        }
-    }
-
-    /// The next result for [`Self::handle_wrong_reply`]. Pass them all before a turn.
-    pub fn poll_wrong_reply(&mut self) -> Option<WrongReply> {
-        self.check.as_mut()?.poll_wrong_reply()
-    }
-
-    /// Reports and defends a VIP that a peer could not resolve to this node. Only the driver can tell whether the other
-    /// host is a Node without a speaker.
-    pub fn handle_wrong_reply(&mut self, now: Time, reply: &WrongReply, is_node: bool) {
-        let other = reply.mac.map(|mac| (mac, is_node));
-        self.ownership
-            .handle_wrong_reply(now, reply.vip, &reply.prober, other);
-    }
-
-    /// Replaces this node's own decisions about VIPs.
+    /// Replaces this node's own decisions to keep, yield or abstain from a VIP, which the control plane VIP uses.
     pub fn set_stances(&mut self, now: Time, stances: Stances) {
         self.ownership.set_stances(now, stances);
     }
@@ -224,9 +233,7 @@ impl Speaker {
     /// Replaces the cluster state and the local interfaces.
     pub fn handle_cluster_state(&mut self, now: Time, cluster: Arc<ClusterState>) {
         self.ownership.handle_cluster_state(now, cluster);
-        self.grace.handle_cluster_state(now, &self.ownership);
-        self.route_metric.retain(|node| self.grace.knows(node));
-        self.notices.retain(|node| self.grace.knows(node));
+        self.peers.handle_cluster_state(now, &self.ownership);
         self.reachability.note_cluster_change();
     }
 
@@ -235,98 +242,10 @@ impl Speaker {
         self.reachability.set_gateways(gateways);
     }
 
-    /// The links that have a carrier, but do not reach the hosts that answer a peer on the same network.
-    pub fn cut_off_links(&self) -> impl Iterator<Item = IfIndex> {
-        self.reachability.cut_off()
-    }
-
-    /// The peers that lack a default route that other nodes have.
-    pub fn unrouted_peers(&self) -> impl Iterator<Item = &(NodeName, Family)> {
-        let missing = self.reachability.missing_routes().iter();
-        missing.filter(|(node, _)| node != self.ownership.node())
-    }
-
     /// Replaces the Services that the datapath steers. Their VIPs are taken over without a grace period, and
     /// move to their pods while in use.
     pub fn set_protection(&mut self, protection: Arc<Protection>) {
         self.ownership.set_protection(protection);
-    }
-
-    /// Replaces the state of this speaker's BGP sessions; `None` without BGP.
-    pub fn set_routing(&mut self, now: Time, routing: Option<Routing>) {
-        self.route_metric.set_routing(routing);
-        self.update_heartbeats(now);
-    }
-
-    /// The MED for this node's BGP routes, which is lower than any failed peer's. `None` beside an older release.
-    pub fn route_metric(&self) -> Option<u32> {
-        self.route_metric.metric()
-    }
-
-    /// The MED that the driver should store; `None` until a failure has lowered it.
-    pub fn lowered_route_metric(&self) -> Option<u32> {
-        self.route_metric.lowered()
-    }
-
-    /// Restores the [`Self::lowered_route_metric`] of an earlier boot.
-    pub fn restore_route_metric(&mut self, metric: u32) {
-        self.route_metric.restore(metric);
-    }
-
-    /// The nodes, including this one, that have reported that none of their BGP sessions is up.
-    pub fn without_session(&self) -> impl Iterator<Item = &NodeName> {
-        self.route_metric.without_session(self.ownership.node())
-    }
-
-    /// Restores a pause of this node that began `age` ago, which [`Self::poll_pause`] gave to an earlier boot.
-    pub fn restore_pause(&mut self, now: Time, age: Duration) {
-        self.grace.remember_pause(now, age);
-    }
-
-    /// Returns, once, the age of a pause of this node that a peer has just reported. The driver should store it.
-    pub const fn poll_pause(&mut self) -> Option<Duration> {
-        self.grace.poll_pause()
-    }
-
-    /// The next ARP or NDP frame for a silent peer's own address, a host on a second network or the address check. Send
-    /// them all after each turn.
-    pub fn poll_kernel_probe(&mut self) -> Option<(IfIndex, Frame)> {
-        let probe = self.grace.poll_probe().or_else(|| self.reachability.poll_probe());
-        probe.or_else(|| self.check.as_mut()?.poll_resolution())
-    }
-
-    /// The addresses about which [`Self::handle_kernel_reply`] expects frames.
-    pub fn probed_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let probed = self.grace.probed_addresses().chain(self.reachability.addresses());
-        probed.chain(self.stand_ins().map(|(_, vip)| vip))
-    }
-
-    /// Handles a frame that may answer a [kernel probe](Self::poll_kernel_probe). Pass all of them before a turn.
-    pub fn handle_kernel_reply(&mut self, frame: &[u8]) {
-        self.grace.handle_frame(frame, &self.ownership);
-    }
-
-    /// [`Self::handle_kernel_reply`] with the link that received the frame, which the probes of second networks need.
-    pub fn handle_kernel_reply_on(&mut self, link: IfIndex, frame: &[u8]) {
-        self.handle_kernel_reply(frame);
-        self.reachability.handle_frame(link, frame, &self.ownership);
-        if let (Some(check), Ok(frame)) = (&mut self.check, EthernetFrame::parse(frame)) {
-            check.handle_request(link, &frame, &self.ownership);
-        }
-    }
-
-    /// The next check for the driver to start. Start them all after each turn.
-    pub fn poll_route_check(&mut self) -> Option<RouteCheck> {
-        let check = self.reachability.poll_check();
-        check.or_else(|| self.check.as_mut()?.poll_pod_probe().map(RouteCheck::Pod))
-    }
-
-    /// Records that a check has succeeded. A failure needs no call.
-    pub fn pass_route_check(&mut self, check: RouteCheck) {
-        match (check, &mut self.check) {
-            (RouteCheck::Pod(pod), Some(check)) => check.handle_pod_answer(pod),
-            _ => self.reachability.pass_check(check),
-        }
     }
 
     /// Records an ARP request or neighbor solicitation for a VIP.
@@ -342,20 +261,173 @@ impl Speaker {
         link: IfIndex,
         host: Option<ConflictingHost>,
     ) {
-        let mut expected = self.check.iter().flat_map(AddressCheck::resolving);
-        if !host
-            .as_ref()
-            .is_some_and(|host| expected.any(|it| it == (vip, host.mac)))
+        if let Some(host) = &host
+            && let Some(check) = &self.check
+            && check.resolving().any(|expected| expected == (vip, host.mac))
         {
-            self.ownership.handle_conflicting_host(now, vip, link, host);
+            // The address check has asked for this reply.
+            return;
         }
+        self.ownership.handle_conflicting_host(now, vip, link, host);
     }
 
     /// Starts handing over all VIPs. Call [`Self::leave`] once [`Ownership::is_drained`].
     pub fn handle_drain(&mut self, now: Time) {
         self.ownership.handle_drain(now);
     }
+}
 
+/// The address check.
+impl Speaker {
+    /// Turns the [address check](crate::address_check) on. Clients must not be able to guess the seed.
+    pub fn enable_address_check(&mut self, now: Time, seed: u64) {
+        self.check = Some(AddressCheck::new(now, seed));
+    }
+
+    /// The VIPs that have not passed their check through this node.
+    pub fn check_findings(&self) -> BTreeMap<IpAddr, &Finding> {
+        self.check
+            .as_ref()
+            .map(AddressCheck::findings)
+            .unwrap_or_default()
+    }
+
+    /// The VIPs for which this node answers a peer's check, without owning them. The driver joins their multicast groups.
+    pub fn stand_ins(&self) -> impl Iterator<Item = (IfIndex, IpAddr)> {
+        self.check.iter().flat_map(AddressCheck::stand_ins)
+    }
+
+    /// The next frame with a TCP segment of the check. Send them all after each turn.
+    pub fn poll_check_segment(&mut self) -> Option<(IfIndex, Vec<u8>)> {
+        self.check.as_mut()?.poll_segment()
+    }
+
+    /// Handles an ARP, NDP or TCP frame that may answer the check. Pass all of them before a turn.
+    pub fn handle_check_answer(&mut self, frame: &[u8]) {
+        if let (Some(check), Ok(frame)) = (&mut self.check, EthernetFrame::parse(frame)) {
+            check.handle_answer(&frame, &self.ownership);
+        }
+    }
+
+    /// The next result for [`Self::handle_wrong_reply`]. Pass them all before a turn.
+    pub fn poll_wrong_reply(&mut self) -> Option<WrongReply> {
+        self.check.as_mut()?.poll_wrong_reply()
+    }
+
+    /// Reports and defends a VIP that a peer could not resolve to this node. `is_node` says that the host that answered
+    /// instead is a Node without a speaker, which only the driver can tell.
+    pub fn handle_wrong_reply(&mut self, now: Time, reply: &WrongReply, is_node: bool) {
+        let other = reply.mac.map(|mac| (mac, is_node));
+        self.ownership
+            .handle_wrong_reply(now, reply.vip, &reply.prober, other);
+    }
+}
+
+/// Probes of peers and networks, and their results.
+impl Speaker {
+    /// The next ARP or NDP frame for a silent peer's own address, a host on a second network or the address check. Send
+    /// them all after each turn.
+    pub fn poll_kernel_probe(&mut self) -> Option<(IfIndex, Frame)> {
+        let probe = self
+            .peers
+            .grace
+            .poll_probe()
+            .or_else(|| self.reachability.poll_probe());
+        probe.or_else(|| self.check.as_mut()?.poll_resolution())
+    }
+
+    /// The addresses about which [`Self::handle_kernel_reply`] expects frames.
+    pub fn probed_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let probed = self
+            .peers
+            .grace
+            .probed_addresses()
+            .chain(self.reachability.addresses());
+        probed.chain(self.stand_ins().map(|(_, vip)| vip))
+    }
+
+    /// Handles a frame that may answer a [kernel probe](Self::poll_kernel_probe). Pass all of them before a turn.
+    pub fn handle_kernel_reply(&mut self, frame: &[u8]) {
+        self.peers.grace.handle_frame(frame, &self.ownership);
+    }
+
+    /// [`Self::handle_kernel_reply`] with the link that received the frame, which the probes of second networks need.
+    pub fn handle_kernel_reply_on(&mut self, link: IfIndex, frame: &[u8]) {
+        self.handle_kernel_reply(frame);
+        self.reachability.handle_frame(link, frame, &self.ownership);
+        if let (Some(check), Ok(frame)) = (&mut self.check, EthernetFrame::parse(frame)) {
+            check.handle_request(link, &frame, &self.ownership);
+        }
+    }
+
+    /// The next check that needs the node's IP stack. The driver starts them all after each turn.
+    pub fn poll_route_check(&mut self) -> Option<RouteCheck> {
+        let check = self.reachability.poll_check();
+        check.or_else(|| self.check.as_mut()?.poll_pod_probe().map(RouteCheck::Pod))
+    }
+
+    /// Records that a check has succeeded. A failure needs no call.
+    pub fn pass_route_check(&mut self, check: RouteCheck) {
+        match (check, &mut self.check) {
+            (RouteCheck::Pod(pod), Some(check)) => check.handle_pod_answer(pod),
+            _ => self.reachability.pass_check(check),
+        }
+    }
+
+    /// The links that have a carrier, but do not reach the hosts that answer a peer on the same network.
+    pub fn cut_off_links(&self) -> impl Iterator<Item = IfIndex> {
+        self.reachability.cut_off()
+    }
+
+    /// The peers that lack a default route that other nodes have.
+    pub fn unrouted_peers(&self) -> impl Iterator<Item = &(NodeName, Family)> {
+        let missing = self.reachability.missing_routes().iter();
+        missing.filter(|(node, _)| node != self.ownership.node())
+    }
+
+    /// Returns, once, the age of a pause of this node that a peer has just reported. The driver should store it.
+    pub const fn poll_pause(&mut self) -> Option<Duration> {
+        self.peers.grace.poll_pause()
+    }
+
+    /// Restores a pause of this node that began `age` ago, which [`Self::poll_pause`] gave to an earlier boot.
+    pub fn restore_pause(&mut self, now: Time, age: Duration) {
+        self.peers.grace.remember_pause(now, age);
+    }
+}
+
+/// BGP.
+impl Speaker {
+    /// Replaces the state of this speaker's BGP sessions; `None` without BGP.
+    pub fn set_routing(&mut self, now: Time, routing: Option<Routing>) {
+        self.peers.route_metric.set_routing(routing);
+        self.update_heartbeats(now);
+    }
+
+    /// The MED for this node's BGP routes, which is lower than any failed peer's. `None` while a peer runs a release that
+    /// sends no MED, because that peer's routes would then always win.
+    pub fn route_metric(&self) -> Option<u32> {
+        self.peers.route_metric.metric()
+    }
+
+    /// The MED that the driver should store; `None` until a failure has lowered it.
+    pub fn lowered_route_metric(&self) -> Option<u32> {
+        self.peers.route_metric.lowered()
+    }
+
+    /// Restores the [`Self::lowered_route_metric`] of an earlier boot.
+    pub fn restore_route_metric(&mut self, metric: u32) {
+        self.peers.route_metric.restore(metric);
+    }
+
+    /// The nodes, including this one, that have reported that none of their BGP sessions is up.
+    pub fn without_session(&self) -> impl Iterator<Item = &NodeName> {
+        self.peers.route_metric.without_session(self.ownership.node())
+    }
+}
+
+/// Turns.
+impl Speaker {
     /// Starts recovery after the process did not run for [`Detection::stall_threshold`]. Call it before
     /// [`Self::begin_turn`].
     ///
@@ -368,7 +440,9 @@ impl Speaker {
         self.plan_revision = None;
         self.outputs.push_back(Output::Suspend(Arc::clone(&self.plan)));
         self.has_backlog = true;
-        self.check.iter_mut().for_each(AddressCheck::handle_stall);
+        if let Some(check) = &mut self.check {
+            check.handle_stall();
+        }
         self.membership.handle_pause(now);
         self.ownership.handle_pause(now);
     }
@@ -378,10 +452,7 @@ impl Speaker {
     /// Ignores Ethernet frames from links that announce no VIP: a peer that is reachable only there may be
     /// unreachable for clients.
     pub fn handle_datagram(&mut self, now: Time, from: Peer, datagram: &mut [u8]) -> Result<(), Rejected> {
-        self.received += 1;
-        if self.received < MAX_RECEIVES {
-            self.step = Step::Receive;
-        }
+        self.turn.note_datagram();
         if let Peer::Neighbor(Neighbor { interface, .. }) = from
             && !self.ownership.segments().contains(&interface)
         {
@@ -398,15 +469,14 @@ impl Speaker {
 
     /// Starts a turn.
     pub const fn begin_turn(&mut self) {
-        self.received = 0;
-        self.step = Step::Receive;
+        self.turn = Turn::begin();
     }
 
     /// Starts a turn that tells peers that this speaker exits, without reading or firing timers. Repeat it a few
     /// times, since datagrams can be lost.
     pub fn leave(&mut self) {
         self.membership.leave();
-        self.step = Step::CheckPlan;
+        self.turn.next_step = Step::CheckPlan;
     }
 
     /// When the next turn is due.
@@ -414,9 +484,7 @@ impl Speaker {
         let deadlines = [
             self.membership.wake_at(),
             self.ownership.poll_timeout(),
-            self.grace.poll_timeout(),
-            self.route_metric.poll_timeout(),
-            self.notices.poll_timeout(),
+            self.peers.poll_timeout(),
             self.reachability.poll_timeout(),
             self.check.as_ref().map(AddressCheck::poll_timeout),
         ];
@@ -431,24 +499,24 @@ impl Speaker {
             if let Some(output) = self.outputs.pop_front() {
                 return Some(output);
             } else if let Some(event) = self.member_event.take() {
-                self.report_peers(clock());
+                self.update_peer_states(clock());
                 self.ownership.handle_member(clock(), &event);
             } else if let Some(output) = self.membership.poll_output() {
-                self.route_membership(&clock, output);
-            } else if self.step == Step::Idle {
+                self.handle_membership_output(&clock, output);
+            } else if self.turn.next_step == Step::Idle {
                 return None;
             } else {
-                self.step = self.run_step(&clock);
+                self.turn.next_step = self.run_step(&clock);
             }
         }
     }
 
     /// Runs the current step and returns the next.
     fn run_step(&mut self, clock: &impl Fn() -> Time) -> Step {
-        match self.step {
+        match self.turn.next_step {
             Step::Receive => {
                 self.outputs.push_back(Output::Receive);
-                // `handle_datagram` returns to `Receive`.
+                // If the driver has a datagram, `handle_datagram` sets the next step back to `Receive`.
                 Step::MembershipTimers
             }
             Step::MembershipTimers => {
@@ -461,12 +529,8 @@ impl Speaker {
                 Step::OwnershipTimers
             }
             Step::OwnershipTimers => {
-                self.advance_waits(clock());
-                self.reachability.advance(clock(), &mut self.ownership);
-                while let Some((peer, report)) = self.reachability.poll_report() {
-                    // The next round repeats it.
-                    _ = self.membership.send(&peer, &report);
-                }
+                self.advance_peers(clock());
+                self.advance_reachability(clock());
                 self.advance_check(clock());
                 if self.ownership.poll_timeout().is_some_and(|at| at <= clock()) {
                     self.ownership.handle_timeout(clock());
@@ -491,33 +555,42 @@ impl Speaker {
                 let Some(effect) = self.ownership.poll_effect() else {
                     return Step::Idle;
                 };
-                self.route_effect(clock, effect);
+                self.handle_effect(clock, effect);
                 Step::CheckPlan
             }
             Step::Idle => Step::Idle,
         }
     }
 
-    fn report_peers(&mut self, now: Time) {
-        for (node, mut state) in self.grace.states(now) {
-            state.has_reachable_pods = self.check.as_ref().is_some_and(|it| it.reaches_pods_of(node));
+    /// Tells the election what is known of each peer's node, which decides how long the peer's VIPs wait for it.
+    fn update_peer_states(&mut self, now: Time) {
+        for (node, mut state) in self.peers.grace.states(now) {
+            state.has_reachable_pods = self
+                .check
+                .as_ref()
+                .is_some_and(|check| check.reaches_pods_of(node));
             self.ownership.handle_peer_state(now, node, state);
         }
     }
 
-    /// Probes absent peers, lowers the metric below that of failed peers, and tells the peers what has changed.
-    fn advance_waits(&mut self, now: Time) {
-        self.grace.advance(now, &mut self.membership, &self.ownership);
-        self.report_peers(now);
-        self.route_metric
+    /// Probes absent peers, lowers the BGP metric below that of failed peers, and tells the peers what has changed.
+    fn advance_peers(&mut self, now: Time) {
+        self.peers
+            .grace
+            .advance(now, &mut self.membership, &self.ownership);
+        self.update_peer_states(now);
+        self.peers
+            .route_metric
             .advance(now, |node| self.ownership.routes_until(node));
-        self.notices
-            .publish(now, self.grace.periods(), self.route_metric.report());
-        // Sending fails while a peer is down, and the delivery starts over when it returns.
-        self.notices
-            .transmit(now, |node, bytes| _ = self.membership.send(node, bytes));
-        self.route_metric
-            .update_releases(|node| self.notices.is_legacy(node));
+        self.peers.send_advisories(now, &mut self.membership);
+    }
+
+    fn advance_reachability(&mut self, now: Time) {
+        self.reachability.advance(now, &mut self.ownership);
+        while let Some((peer, report)) = self.reachability.poll_report() {
+            // If sending fails, the next round repeats the report.
+            _ = self.membership.send(&peer, &report);
+        }
     }
 
     fn advance_check(&mut self, now: Time) {
@@ -535,26 +608,23 @@ impl Speaker {
         while let Some((peer, message)) = check.poll_message() {
             _ = self.membership.send(&peer, &message.encode());
         }
-        // As in a handover, the reply of a peer that stands in for this node is no conflict.
-        for (vip, mac) in check
-            .resolving()
-            .filter(|(vip, _)| self.plan.announcements.contains_key(vip))
-        {
-            self.outputs.extend(handover(
-                &self.ownership,
-                self.ownership.node_with_mac(mac),
-                [vip],
-            ));
+        // The check may ask a peer to answer for a VIP of this node. As in a handover, that reply is not a conflict.
+        for (vip, mac) in check.resolving() {
+            if self.plan.announcements.contains_key(&vip)
+                && let Some(peer) = self.ownership.node_with_mac(mac)
+            {
+                self.outputs.extend(handover(&self.ownership, peer, [vip]));
+            }
         }
     }
 
-    /// Peers watch a node closely while it draws traffic.
+    /// Sends heartbeats while this node has VIPs or BGP routes, so that peers detect its failure quickly.
     fn update_heartbeats(&mut self, now: Time) {
-        let draws_traffic = !self.plan.announcements.is_empty() || self.route_metric.has_routes();
+        let draws_traffic = !self.plan.announcements.is_empty() || self.peers.route_metric.has_routes();
         self.membership.set_owner(draws_traffic, now);
     }
 
-    fn route_membership(&mut self, clock: &impl Fn() -> Time, output: membership::Output) {
+    fn handle_membership_output(&mut self, clock: &impl Fn() -> Time, output: membership::Output) {
         match output {
             membership::Output::Send { to, datagram } => {
                 self.outputs.push_back(Output::Send { to, datagram });
@@ -564,12 +634,11 @@ impl Speaker {
                 self.outputs.push_back(Output::Broadcast { links, datagram });
             }
             membership::Output::Up(member) => {
-                let (node, boot) = (member.name.clone(), member.boot);
-                self.note_contact(&node, boot);
-                let paused_at = self.grace.handle_up(clock(), &node);
-                self.notices.handle_up(clock(), &node, paused_at);
-                self.route_metric.handle_up(&node);
-                self.member_event = Some(MemberEvent::Up { node, boot });
+                self.peers.handle_up(clock(), &member.name, member.boot);
+                self.member_event = Some(MemberEvent::Up {
+                    node: member.name.clone(),
+                    boot: member.boot,
+                });
                 self.report(Event::MemberUp(member));
             }
             membership::Output::Down {
@@ -577,16 +646,13 @@ impl Speaker {
                 boot,
                 departure,
             } => {
-                let node = name.clone();
-                let down = (&node, boot, departure);
-                let loss = self.grace.handle_down(clock(), down, &self.membership);
-                if let Some(loss) = loss {
-                    self.route_metric.handle_loss(clock(), &node, loss);
-                }
+                let loss = self
+                    .peers
+                    .handle_down(clock(), &name, boot, departure, &self.membership);
                 if matches!(loss, Some(Loss::Unconfirmed { .. })) {
                     self.ownership.suspect_isolation();
                 }
-                self.notices.handle_down(&node);
+                let node = name.clone();
                 self.member_event = Some(MemberEvent::Down { node, boot });
                 self.report(Event::MemberDown(name, boot, departure));
             }
@@ -597,73 +663,43 @@ impl Speaker {
         }
     }
 
-    fn note_contact(&mut self, node: &NodeName, boot: Boot) {
-        if self.grace.note_contact(node, boot) {
-            self.notices.handle_boot(node, boot);
-            self.route_metric.handle_boot(node);
-        }
-    }
-
-    fn receive_notice(&mut self, now: Time, from: &NodeName, boot: Boot, notice: Notice) {
-        let Some(notice) = self.notices.receive(from, boot, self.membership.boot(), notice) else {
-            return;
-        };
-        self.grace.handle_periods(from, notice.periods);
-        self.route_metric.handle_report(from, notice.report);
-        if let Some(millis) = notice.paused_ms_ago {
-            self.grace.handle_pause(now, Duration::from_millis(millis.into()));
-        }
-    }
-
     fn receive_message(&mut self, now: Time, from: NodeName, boot: Boot, bytes: &[u8]) {
-        self.note_contact(&from, boot);
-        if let Some(Extension { id, data }) = Extension::decode(bytes) {
-            if id == notices::EXTENSION
-                && let Some(notice) = Notice::decode(data)
-            {
-                self.receive_notice(now, &from, boot, notice);
-            } else if id == reachability::EXTENSION
-                && let Some(report) = Report::decode(data)
-            {
+        self.peers.note_contact(&from, boot);
+        match Incoming::decode(bytes) {
+            Some(Incoming::Election(message)) => {
+                self.report_handover(&from, &message);
+                // `Facts` carries a peer's cluster state, which the election may adopt.
+                if matches!(message, Message::Facts(_)) {
+                    self.reachability.note_cluster_change();
+                }
+                self.ownership.handle_message(now, &from, boot, message);
+            }
+            Some(Incoming::Advisory(advisory)) => {
+                let own_boot = self.membership.boot();
+                self.peers.handle_advisory(now, &from, boot, own_boot, advisory);
+            }
+            Some(Incoming::Reachability(report)) => {
                 self.reachability
                     .handle_report(now, &from, report, &self.ownership);
-            } else if id == reachability::ROUTES_EXTENSION
-                && let Some(report) = RouteReport::decode(data)
-            {
+            }
+            Some(Incoming::Routes(report)) => {
                 self.reachability
                     .handle_route_report(now, &from, &report, &self.ownership);
-            } else if id == address_check::EXTENSION
-                && let Some(message) = address_check::Message::decode(data)
-            {
+            }
+            Some(Incoming::AddressCheck(message)) => {
                 if let Some(check) = &mut self.check {
                     check.handle_message(now, &from, message, &self.ownership);
                 }
-            } else if matches!(
-                id,
-                notices::EXTENSION
-                    | reachability::EXTENSION
-                    | reachability::ROUTES_EXTENSION
-                    | address_check::EXTENSION
-            ) {
-                self.report(Event::UnreadableMessage(from));
-            } else {
-                self.report(Event::UnknownExtension(from, id));
             }
-        } else if let Some(message) = Message::decode(bytes) {
-            self.report_handover(&from, &message);
-            if matches!(message, Message::Facts(_)) {
-                self.reachability.note_cluster_change();
-            }
-            self.ownership.handle_message(now, &from, boot, message);
-        } else {
-            self.report(Event::UnreadableMessage(from));
+            Some(Incoming::UnknownExtension(id)) => self.report(Event::UnknownExtension(from, id)),
+            None => self.report(Event::UnreadableMessage(from)),
         }
         if let Some(peer) = self.ownership.poll_unreadable_snapshot() {
             self.report(Event::UnreadableSnapshot(peer));
         }
     }
 
-    fn route_effect(&mut self, clock: &impl Fn() -> Time, effect: Effect) {
+    fn handle_effect(&mut self, clock: &impl Fn() -> Time, effect: Effect) {
         match effect {
             Effect::Send { to, message } => {
                 self.report_handover(&to, &message);
@@ -694,7 +730,7 @@ impl Speaker {
     fn report_handover(&mut self, peer: &NodeName, message: &Message) {
         if let Message::Offers(offers) = message {
             let vips = offers.iter().map(|offer| offer.vip);
-            self.outputs.extend(handover(&self.ownership, Some(peer), vips));
+            self.outputs.extend(handover(&self.ownership, peer, vips));
         }
     }
 
@@ -703,14 +739,16 @@ impl Speaker {
     }
 }
 
+/// The output that tells the driver to expect a peer's announcements of `vips`; `None` if the peer is unknown.
 fn handover(
     ownership: &Ownership,
-    peer: Option<&NodeName>,
+    peer: &NodeName,
     vips: impl IntoIterator<Item = IpAddr>,
 ) -> Option<Output> {
+    let macs = ownership.macs_of(peer)?;
     Some(Output::Handover {
-        peer: peer?.clone(),
-        macs: ownership.macs_of(peer?)?.clone(),
+        peer: peer.clone(),
+        macs: macs.clone(),
         vips: vips.into_iter().collect(),
     })
 }

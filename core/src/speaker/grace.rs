@@ -1,13 +1,17 @@
-//! Observes absent peers for the profile `auto`. `ownership::election::waits` decides how long their VIPs wait.
+//! Observes absent peers, so that the election can tell a short interruption from a failure.
 //!
-//! A speaker sends its grace periods to each peer in a notice. While that speaker is suspected or has recently gone,
-//! the peer probes its node's kernel.
+//! Moving a VIP can break its connections. With the failover profile `auto`, a speaker therefore asks its peers for two
+//! *grace periods*: one for a *stall*, in which only the speaker is silent, and one for a *pause*, in which the whole
+//! node is. It asks for the second only if it has paused before. `ownership::election::waits` applies the periods.
 //!
-//! A VM's clock may not show a pause, so peers report one: the node was marked down with a silent kernel, and returned
-//! without having restarted.
+//! A VM's clock may not show a pause, so the peers report it. For example, a snapshot freezes n1 for 2 s:
+//!
+//! 1. n2 suspects n1, and probes its kernel by ARP. No reply comes, and n1 is marked down.
+//! 2. n1 returns with the same boot ID, so its speaker has not restarted. n2 reports the pause to n1.
+//! 3. For the next 28 days, n1 asks its peers to wait even if its kernel is silent.
 //!
 //! A peer reports a pause only if another member answered while it probed, or if it has no other peer. Neither side
-//! counts a silence during which its own link changed.
+//! counts a silence during which its own links changed.
 
 mod kernel;
 
@@ -25,23 +29,23 @@ use crate::time::Time;
 use crate::wire::Frame;
 use crate::wire::neighbor::Reply;
 
-/// How long after its last pause a node gets the longer wait.
+/// How long after its last pause a node asks its peers to wait for it while its kernel is silent.
 pub const PAUSE_MEMORY: Duration = Duration::from_secs(28 * 24 * 3_600);
 
-/// A longer silence is an outage rather than a pause.
+/// The longest silence that counts as a pause rather than an outage.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// Reports that are closer together are about the same pause.
+/// Two reports are about the same pause if their start times are closer than this.
 const SAME_PAUSE: Duration = Duration::from_secs(5);
 
 /// If peers fail within this time of each other, this node may be the one that is isolated.
-const TOGETHER: Duration = Duration::from_secs(1);
+const SIMULTANEOUS_FAILURES: Duration = Duration::from_secs(1);
 
-/// A peer that was heard this recently is still there. It is two heartbeat intervals.
+/// Two heartbeat intervals. If any peer was heard this recently, this node is not isolated.
 const JUST_HEARD: Duration = Duration::from_millis(100);
 
-/// The peers that are pinged to tell a silent node from a fault of this node's own connection.
-const WITNESSES: usize = 2;
+/// How many other peers are pinged, to tell a silent node from a fault of this node's own connection.
+const CONTROL_PEERS: usize = 2;
 
 /// This node's grace periods, and those of its peers.
 #[derive(Debug, Default)]
@@ -49,6 +53,7 @@ pub(super) struct Grace {
     /// Whether this node asks for grace periods. It grants its peers theirs in any case.
     is_enabled: bool,
     periods: Periods,
+    /// The links on which this node can announce VIPs.
     links: Vec<IfIndex>,
     links_changed_at: Time,
     /// When this node's last pause is forgotten.
@@ -59,12 +64,14 @@ pub(super) struct Grace {
     probes: VecDeque<(IfIndex, Frame)>,
 }
 
-/// What a speaker asks of its peers. The default asks for nothing.
+/// The grace periods that a speaker asks of its peers. The default asks for none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Periods {
+    /// How long to wait while the speaker is silent and its kernel answers.
     pub(super) stall_ms: u16,
+    /// How long to wait while its kernel is silent too.
     pub(super) pause_ms: u16,
-    /// Where its kernel answers, best first.
+    /// The addresses at which to probe its kernel, best first.
     pub(super) targets: Vec<Target>,
 }
 
@@ -84,20 +91,22 @@ struct Peer {
     boot: Boot,
     presence: Presence,
     periods: Periods,
-    /// The periods are those of an earlier boot, whose VIPs may still wait.
-    are_inherited: bool,
+    /// Whether `periods` came from an earlier boot of the peer, whose VIPs may still be waiting.
+    has_inherited_periods: bool,
     probe: Option<KernelProbe>,
     state: PeerState,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Presence {
+    /// The peer has left, or its current boot has not joined yet.
     #[default]
     Absent,
     Up,
-    /// `silent_since` is the start of a silence of the kernel, which is a pause if this boot returns.
+    /// The peer was marked down without having left.
     TimedOut {
         at: Time,
+        /// Since when its kernel has been silent, if it has. That silence was a pause if the same boot returns.
         silent_since: Option<Time>,
     },
 }
@@ -118,21 +127,12 @@ impl Grace {
         self.peers.contains_key(node)
     }
 
-    /// The current state of each peer.
+    /// Updates and returns the state of each peer.
     pub(super) fn states(&mut self, now: Time) -> impl Iterator<Item = (&NodeName, PeerState)> {
-        self.peers.iter_mut().map(move |(node, peer)| {
-            let is_alive = peer
-                .is_up()
-                .then_some(true)
-                .or(peer.probe.as_ref().map(KernelProbe::is_answered));
-            if (peer.state.is_alive, is_alive) == (Some(false), Some(true)) {
-                peer.state.returned_at = now;
-            }
-            peer.state.is_alive = is_alive;
-            peer.state.stall = Duration::from_millis(peer.periods.stall_ms.into());
-            peer.state.pause = Duration::from_millis(peer.periods.pause_ms.into());
-            (node, peer.state)
-        })
+        for peer in self.peers.values_mut() {
+            peer.update_state(now);
+        }
+        self.peers.iter().map(|(node, peer)| (node, peer.state))
     }
 
     /// Records a pause of this node that began `age` ago.
@@ -158,7 +158,8 @@ impl Grace {
     pub(super) fn handle_cluster_state(&mut self, now: Time, ownership: &Ownership) {
         let links = Vec::from_iter(ownership.announcing_links().map(|link| link.index));
         if self.links != links {
-            (self.links, self.links_changed_at) = (links, now);
+            self.links = links;
+            self.links_changed_at = now;
         }
         if self.is_enabled {
             self.periods.targets = Target::of_node(ownership);
@@ -176,12 +177,13 @@ impl Grace {
             if !peer.is_up() {
                 peer.presence = Presence::Absent;
             }
-            (peer.boot, peer.are_inherited) = (boot, true);
+            peer.boot = boot;
+            peer.has_inherited_periods = true;
         }
         is_new
     }
 
-    /// Returns the start of the peer's silence, if that was a pause.
+    /// Records that a peer is up. Returns the start of its silence, if that was a pause.
     pub(super) fn handle_up(&mut self, now: Time, node: &NodeName) -> Option<Time> {
         let peer = self.peers.get_mut(node)?;
         peer.probe = None;
@@ -192,62 +194,87 @@ impl Grace {
         silent_since.filter(|since| now < *since + LONGEST_PAUSE && self.links_changed_at < *since)
     }
 
-    /// Returns `None` for a replaced boot.
+    /// Returns how the peer has gone; `None` if the peer is unknown or a newer boot has replaced this one.
     pub(super) fn handle_down(
         &mut self,
         now: Time,
-        (node, boot, departure): (&NodeName, Boot, Departure),
+        node: &NodeName,
+        boot: Boot,
+        departure: Departure,
         membership: &Membership,
     ) -> Option<Loss> {
-        let had_others_within = |time: Duration| {
-            let mut others = self.peers.iter().filter(|(other, _)| *other != node);
-            others.any(|(_, peer)| match peer.presence {
-                Presence::TimedOut { at, .. } => now < at + time,
-                presence => presence == Presence::Up,
-            })
-        };
-        let had_other_peers = had_others_within(LONGEST_PAUSE);
-        let may_be_cut_off = self.is_enabled
-            && (had_others_within(TOGETHER) || self.remembers_pause_until.is_some())
-            && !membership.has_heard_member_after(Time::ZERO + (now - Time::ZERO).saturating_sub(JUST_HEARD));
+        let had_other_peers = self.had_other_peer_within(now, LONGEST_PAUSE, node);
+        let may_be_isolated = self.may_be_isolated(now, node, membership);
         let peer = self.peers.get_mut(node)?;
         if boot < peer.boot {
             return None;
         }
-        (peer.presence, peer.state.down_at) = (Presence::Absent, now);
+        peer.state.down_at = now;
         if departure == Departure::Left {
+            peer.presence = Presence::Absent;
             return Some(Loss::Left);
         }
-        // If no other peer was heard either, this node or the switch was at fault.
-        let is_witnessed = |since: &Time| !had_other_peers || membership.has_heard_member_after(*since);
+        // If no other peer was heard during the silence either, this node or the switch was at fault.
+        let is_peers_fault = |since: &Time| !had_other_peers || membership.has_heard_member_after(*since);
         let unanswered = peer.probe.as_ref().filter(|probe| !probe.is_answered());
         peer.presence = Presence::TimedOut {
             at: now,
-            silent_since: unanswered.map(KernelProbe::since).filter(is_witnessed),
+            silent_since: unanswered.map(KernelProbe::since).filter(is_peers_fault),
         };
-        Some(match may_be_cut_off {
-            true => Loss::Unconfirmed {
+        if may_be_isolated {
+            return Some(Loss::Unconfirmed {
                 until: now + PAUSE_GRACE,
-            },
-            false => Loss::Failed,
+            });
+        }
+        Some(Loss::Failed)
+    }
+
+    /// Whether a peer besides `except` is up, or has timed out less than `period` ago.
+    fn had_other_peer_within(&self, now: Time, period: Duration, except: &NodeName) -> bool {
+        let mut others = self.peers.iter().filter(|(node, _)| *node != except);
+        others.any(|(_, peer)| match peer.presence {
+            Presence::Up => true,
+            Presence::TimedOut { at, .. } => now < at + period,
+            Presence::Absent => false,
         })
+    }
+
+    /// Whether a peer's timeout may be this node's own fault: it hears no member, and either should hear others or is
+    /// known to pause.
+    fn may_be_isolated(&self, now: Time, lost_peer: &NodeName, membership: &Membership) -> bool {
+        if !self.is_enabled {
+            return false;
+        }
+        let a_moment_ago = Time::from_origin(now.since_origin().saturating_sub(JUST_HEARD));
+        if membership.has_heard_member_after(a_moment_ago) {
+            return false;
+        }
+        self.had_other_peer_within(now, SIMULTANEOUS_FAILURES, lost_peer)
+            || self.remembers_pause_until.is_some()
     }
 
     /// Records the periods that a peer asks for.
     pub(super) fn handle_periods(&mut self, node: &NodeName, periods: Periods) {
         if let Some(peer) = self.peers.get_mut(node) {
-            (peer.periods, peer.are_inherited) = (periods, false);
+            peer.periods = periods;
+            peer.has_inherited_periods = false;
         }
     }
 
     /// Handles a peer's report of a pause of this node that began `age` ago.
     pub(super) fn handle_pause(&mut self, now: Time, age: Duration) {
-        let is_known = |until: Time| now + PAUSE_MEMORY < until + age + SAME_PAUSE;
-        // A node whose link was down meanwhile was unplugged, not paused.
-        if self.links_changed_at + age < now && !self.remembers_pause_until.is_some_and(is_known) {
-            self.remember_pause(now, age);
-            self.new_pause = Some(age);
+        if now <= self.links_changed_at + age {
+            // A link changed during the silence, so this node was unplugged rather than paused.
+            return;
         }
+        // The reported pause began at `now - age`, and the remembered one at `until - PAUSE_MEMORY`. The comparison adds
+        // instead, because either time may lie before the clock's origin.
+        let is_known = |until: Time| now + PAUSE_MEMORY < until + age + SAME_PAUSE;
+        if self.remembers_pause_until.is_some_and(is_known) {
+            return;
+        }
+        self.remember_pause(now, age);
+        self.new_pause = Some(age);
     }
 
     /// Handles a received ARP or NDP frame.
@@ -277,32 +304,27 @@ impl Grace {
         self.remembers_pause_until.take_if(|until| *until <= now);
         if self.is_enabled {
             self.periods.stall_ms = STALL_GRACE.as_millis() as u16;
-            self.periods.pause_ms = self
-                .remembers_pause_until
-                .map_or(0, |_| PAUSE_GRACE.as_millis() as u16);
+            self.periods.pause_ms = if self.remembers_pause_until.is_some() {
+                PAUSE_GRACE.as_millis() as u16
+            } else {
+                0
+            };
         }
         let suspects = Vec::from_iter(membership.suspects().cloned());
-        let group = self.peers.len();
+        let peer_count = self.peers.len();
         for (node, peer) in &mut self.peers {
             let is_suspected = suspects.contains(node);
-            // A boot with another profile sends no notice.
-            if peer.are_inherited && ownership.is_owner(node) {
+            // The new boot owns VIPs and has sent no periods, so it must use a profile without them.
+            if peer.has_inherited_periods && ownership.is_owner(node) {
                 peer.periods = Periods::default();
             }
-            if !is_suspected && (peer.is_up() || peer.state.down_at + LONGEST_WAIT < now) {
-                peer.probe = None;
-            } else if peer.probe.is_none() {
-                peer.probe = KernelProbe::new(now, &peer.periods.targets, ownership);
-                // The node of a speaker that has just left is not silent. Otherwise each exit would restart its wait.
-                if let (Some(probe), Presence::Absent) = (&mut peer.probe, peer.presence) {
-                    probe.note_reply();
-                }
-            }
-            let probe = peer.probe.as_mut();
-            if let Some(frame) = probe.and_then(|probe| probe.poll(now, is_suspected, group)) {
+            peer.update_probe(now, is_suspected, ownership);
+            if let Some(probe) = &mut peer.probe
+                && let Some(frame) = probe.poll(now, is_suspected, peer_count)
+            {
                 self.probes.push_back(frame);
                 if is_suspected {
-                    membership.ping_others(&suspects, WITNESSES);
+                    membership.ping_others(&suspects, CONTROL_PEERS);
                 }
             }
         }
@@ -320,5 +342,39 @@ impl Grace {
 impl Peer {
     fn is_up(&self) -> bool {
         self.presence == Presence::Up
+    }
+
+    fn update_state(&mut self, now: Time) {
+        let is_alive = if self.is_up() {
+            Some(true)
+        } else {
+            self.probe.as_ref().map(KernelProbe::is_answered)
+        };
+        if self.state.is_alive == Some(false) && is_alive == Some(true) {
+            self.state.returned_at = now;
+        }
+        self.state.is_alive = is_alive;
+        self.state.stall = Duration::from_millis(self.periods.stall_ms.into());
+        self.state.pause = Duration::from_millis(self.periods.pause_ms.into());
+    }
+
+    /// Probes the peer's kernel while its speaker is suspected, and for as long as a VIP may wait for it.
+    fn update_probe(&mut self, now: Time, is_suspected: bool, ownership: &Ownership) {
+        let has_gone_recently = !self.is_up() && now <= self.state.down_at + LONGEST_WAIT;
+        if !is_suspected && !has_gone_recently {
+            self.probe = None;
+            return;
+        }
+        if self.probe.is_some() {
+            return;
+        }
+        self.probe = KernelProbe::new(now, &self.periods.targets, ownership);
+        // A speaker that has just left shows that its node is running. Otherwise the first reply would count as a
+        // return from silence, and each exit would restart the wait for that node.
+        if self.presence == Presence::Absent
+            && let Some(probe) = &mut self.probe
+        {
+            probe.note_reply();
+        }
     }
 }

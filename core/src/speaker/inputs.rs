@@ -1,4 +1,6 @@
-//! All that a speaker's source of cluster state supplies together. The released [`ClusterState`] cannot grow.
+//! One snapshot of everything that a speaker learns about the cluster.
+//!
+//! New inputs go here, because adding a field to [`ClusterState`] would break its released API.
 
 use std::sync::Arc;
 

@@ -47,7 +47,7 @@ pub enum Output {
         /// The offered VIPs.
         vips: Vec<IpAddr>,
     },
-    /// Peers know this later boot of the node. After the turn, create a speaker with a higher one.
+    /// Peers have seen this higher boot ID for this node. After the turn, create a new speaker with a still higher ID.
     Superseded(Boot),
     /// Log and count an event.
     Event(Event),

@@ -2,6 +2,9 @@
 //!
 //! A router keeps a failed node's routes until its hold or restart timer ends. The survivors therefore lower the metric
 //! below that node's, so that the router prefers theirs, and every speaker adopts the lowest metric that it hears of.
+//! For example, three nodes advertise a VIP with the metric 100, and n1 loses power. n2 and n3 advertise it again with
+//! 99, and the router stops using n1 at once. When n1 returns, it adopts 99 too.
+//!
 //! The metric never rises while any speaker runs: routers see the nodes change it one by one, and rehash flows each time.
 //! The driver stores it, because the routes of a failed node can outlast a restart of all other speakers.
 
@@ -12,7 +15,7 @@ use super::grace::Loss;
 use crate::k8s::node::NodeName;
 use crate::time::Time;
 
-/// Leaves room for ten failures a second over three years.
+/// The metric before any failure. It leaves room for ten failures a second over three years.
 const FIRST_METRIC: u32 = 1_000_000_000;
 
 /// A stored metric below this is used up or was edited, so the speakers start over.
@@ -55,7 +58,7 @@ struct Peer {
     report: Option<Report>,
     /// The metric of the routes that a router may still have from before a failure or restart.
     stale_metric: Option<u32>,
-    /// The peer is of a release whose routes have no metric, and would beat any.
+    /// The peer runs an older release whose routes have no metric. Routers prefer those to routes with any metric.
     is_legacy: bool,
     state: State,
 }
@@ -64,8 +67,8 @@ struct Peer {
 enum State {
     #[default]
     Working,
-    /// The peer is down, but its routes stand until this time.
-    Doubtful {
+    /// The peer is down, but counts as failed only from this time on.
+    Unconfirmed {
         until: Time,
     },
     Failed,
@@ -88,12 +91,12 @@ impl RouteMetric {
         self.routing.is_some_and(|routing| routing.has_routes)
     }
 
-    /// `None` beside an older release.
+    /// The metric to advertise; `None` while a peer runs a release without metrics, whose routes would always win.
     pub(super) fn metric(&self) -> Option<u32> {
-        self.peers
-            .values()
-            .all(|peer| !peer.is_legacy)
-            .then_some(self.metric)
+        if self.peers.values().any(|peer| peer.is_legacy) {
+            return None;
+        }
+        Some(self.metric)
     }
 
     pub(super) fn lowered(&self) -> Option<u32> {
@@ -114,17 +117,21 @@ impl RouteMetric {
         })
     }
 
+    /// The nodes, including this node `own`, that run BGP and have no established session.
     pub(super) fn without_session<'a>(&'a self, own: &'a NodeName) -> impl Iterator<Item = &'a NodeName> {
         let reports = self.peers.iter().map(|(node, peer)| (node, peer.report));
         let reports = reports.chain([(own, self.report())]);
-        reports.filter_map(|(node, report)| (!report?.has_session).then_some(node))
+        reports
+            .filter(|(_, report)| report.is_some_and(|report| !report.has_session))
+            .map(|(node, _)| node)
     }
 
-    /// Handles a new boot of a peer. The routes of the last one outlast it.
+    /// Handles a peer's restart. Routers may still have the routes of its previous boot.
     pub(super) fn handle_boot(&mut self, node: &NodeName) {
         let peer = self.peers.entry(node.clone()).or_default();
         peer.note_stale_routes();
-        (peer.report, peer.state) = (None, State::Working);
+        peer.report = None;
+        peer.state = State::Working;
     }
 
     pub(super) fn handle_up(&mut self, node: &NodeName) {
@@ -133,7 +140,9 @@ impl RouteMetric {
 
     pub(super) fn handle_report(&mut self, node: &NodeName, report: Option<Report>) {
         self.peers.entry(node.clone()).or_default().report = report;
-        self.metric = report.map_or(self.metric, |report| report.metric.min(self.metric));
+        if let Some(report) = report {
+            self.metric = self.metric.min(report.metric);
+        }
     }
 
     pub(super) fn handle_loss(&mut self, now: Time, node: &NodeName, loss: Loss) {
@@ -141,14 +150,18 @@ impl RouteMetric {
         peer.note_stale_routes();
         match loss {
             // The peer has withdrawn its routes, or made them a last resort.
-            Loss::Left => (peer.stale_metric, peer.is_legacy) = (None, false),
+            Loss::Left => {
+                peer.stale_metric = None;
+                peer.is_legacy = false;
+            }
+            // No metric can beat this peer's routes, so wait until the routers have dropped them.
             _ if peer.is_legacy => {
-                peer.state = State::Doubtful {
+                peer.state = State::Unconfirmed {
                     until: now + LEGACY_ROUTES,
                 }
             }
             // An isolated node would lower its metric alone, and attract all flows for a moment when it returns.
-            Loss::Unconfirmed { until } => peer.state = State::Doubtful { until },
+            Loss::Unconfirmed { until } => peer.state = State::Unconfirmed { until },
             Loss::Failed => peer.state = State::Failed,
         }
     }
@@ -164,20 +177,21 @@ impl RouteMetric {
         self.peers.retain(|node, _| is_known(node));
     }
 
-    /// Lowers the metric below that of each failed peer. Unless the datapath protects all connections, it first lets
+    /// Lowers the metric below that of each failed peer. Unless the datapath steers all connections, it first lets
     /// the peer's grace period end.
-    pub(super) fn advance(&mut self, now: Time, stand_until: impl Fn(&NodeName) -> Option<Time>) {
-        let is_protected = self.routing.is_some_and(|routing| routing.is_protected);
+    pub(super) fn advance(&mut self, now: Time, grace_ends_at: impl Fn(&NodeName) -> Option<Time>) {
+        let is_steered = self.routing.is_some_and(|routing| routing.is_protected);
         for (node, peer) in &mut self.peers {
             if peer.deadline().is_some_and(|at| at <= now) {
-                (peer.state, peer.is_legacy) = (State::Failed, false);
+                peer.state = State::Failed;
+                peer.is_legacy = false;
             }
             let is_due = match peer.state {
                 State::Working => false,
-                State::Doubtful { .. } => is_protected,
-                State::Failed => is_protected || stand_until(node) <= Some(now),
+                State::Unconfirmed { .. } => is_steered,
+                State::Failed => is_steered || grace_ends_at(node).is_none_or(|end| end <= now),
             };
-            if let Some(stale) = peer.stale_metric.filter(|_| is_due) {
+            if is_due && let Some(stale) = peer.stale_metric {
                 self.metric = self.metric.min(stale.saturating_sub(1));
             }
         }
@@ -189,7 +203,8 @@ impl RouteMetric {
 }
 
 impl Peer {
-    /// A boot without a session has not replaced the routes of the one before.
+    /// Remembers the metric of the routes that the peer leaves behind. A boot without a session has not replaced the
+    /// routes of the boot before it, so it changes nothing.
     fn note_stale_routes(&mut self) {
         if let Some(report) = self.report.filter(|report| report.has_session) {
             self.stale_metric = report.has_routes.then_some(report.metric);
@@ -198,7 +213,7 @@ impl Peer {
 
     const fn deadline(&self) -> Option<Time> {
         match self.state {
-            State::Doubtful { until } => Some(until),
+            State::Unconfirmed { until } => Some(until),
             State::Working | State::Failed => None,
         }
     }

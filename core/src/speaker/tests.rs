@@ -1,7 +1,9 @@
 //! Tests of a single speaker's turn. `core/tests/speaker_model` tests groups of speakers.
 
+use super::turn::MAX_RECEIVES;
 use super::*;
 use crate::net::interface::Interface;
+use crate::ownership::Extension;
 
 const NOW: Time = Time::from_millis(1_000);
 const MAC: MacAddress = MacAddress([2, 0, 0, 0, 0, 1]);

@@ -48,53 +48,28 @@ impl ArpPacket {
         if payload.len() > ethernet::MTU {
             return Err(DropReason::Oversized);
         }
-        let packet = payload
-            .first_chunk::<PACKET_LENGTH>()
-            .ok_or(DropReason::Truncated)?;
-        let (format, rest) = packet.split_first_chunk::<6>().ok_or(DropReason::Truncated)?;
-        if *format != FORMAT {
+        let mut rest = payload.get(..PACKET_LENGTH).ok_or(DropReason::Truncated)?;
+        if take(&mut rest)? != FORMAT {
             return Err(DropReason::ArpFormat);
         }
-        let rest = rest.first_chunk::<22>().ok_or(DropReason::Truncated)?;
-        let [
-            o0,
-            o1,
-            a0,
-            a1,
-            a2,
-            a3,
-            a4,
-            a5,
-            b0,
-            b1,
-            b2,
-            b3,
-            c0,
-            c1,
-            c2,
-            c3,
-            c4,
-            c5,
-            d0,
-            d1,
-            d2,
-            d3,
-        ] = *rest;
-        let operation = match u16::from_be_bytes([o0, o1]) {
+        let operation = match u16::from_be_bytes(take(&mut rest)?) {
             1 => Operation::Request,
             2 => Operation::Reply,
             _ => return Err(DropReason::ArpOperation),
         };
-        let sender_mac = MacAddress([a0, a1, a2, a3, a4, a5]);
+        let sender_mac = MacAddress(take(&mut rest)?);
+        let sender_ip = Ipv4Addr::from(take::<4>(&mut rest)?);
+        let target_mac = MacAddress(take(&mut rest)?);
+        let target_ip = Ipv4Addr::from(take::<4>(&mut rest)?);
         if !sender_mac.is_unicast() {
             return Err(DropReason::Sender);
         }
         Ok(Self {
             operation,
             sender_mac,
-            sender_ip: Ipv4Addr::new(b0, b1, b2, b3),
-            target_mac: MacAddress([c0, c1, c2, c3, c4, c5]),
-            target_ip: Ipv4Addr::new(d0, d1, d2, d3),
+            sender_ip,
+            target_mac,
+            target_ip,
         })
     }
 
@@ -120,6 +95,13 @@ impl ArpPacket {
         packet.set_target_proto_addr(self.target_ip);
         Frame::Arp(bytes)
     }
+}
+
+/// Removes the next field of `N` bytes from the front of `bytes`.
+fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], DropReason> {
+    let (field, rest) = bytes.split_first_chunk().ok_or(DropReason::Truncated)?;
+    *bytes = rest;
+    Ok(*field)
 }
 
 /// The reply to a request or probe for `vip`.

@@ -1,10 +1,12 @@
 //! Parses the DHCPREQUEST that a client broadcasts to accept an offer (RFC 2131).
+//!
+//! Such a request for a VIP shows that a DHCP server's range overlaps a pool.
 
 use std::net::Ipv4Addr;
 
 use crate::wire::DropReason;
 
-/// IPv4 without options, UDP, and the fixed part of a message with the cookie before its options.
+/// The bytes before the DHCP options: an IPv4 header without options, UDP, the fixed fields and the magic cookie.
 const HEADERS_LENGTH: usize = 20 + 8 + 236 + 4;
 /// The DHCP server port.
 const PORT: u16 = 67;
@@ -36,15 +38,19 @@ impl Lease {
         let (headers, options) = payload
             .split_first_chunk::<HEADERS_LENGTH>()
             .ok_or(DropReason::Truncated)?;
+        // IPv4 with a header of 20 bytes, and protocol 17 (UDP).
         let [0x45, _, _, _, _, _, _, _, _, 17, ..] = *headers else {
             return Err(DropReason::NotDhcp);
         };
-        let port = headers.get(22..24) == Some(&PORT.to_be_bytes());
-        if !port || headers.last_chunk() != Some(&COOKIE) {
+        let destination_port = headers.get(22..24);
+        if destination_port != Some(&PORT.to_be_bytes()) || headers.last_chunk() != Some(&COOKIE) {
             return Err(DropReason::NotDhcp);
         }
         let option = |kind| find(options, kind);
-        let address = |kind| option(kind).and_then(|value| Some(Ipv4Addr::from(*value.first_chunk::<4>()?)));
+        let address = |kind| {
+            let octets = option(kind)?.first_chunk::<4>()?;
+            Some(Ipv4Addr::from(*octets))
+        };
         match (
             option(OPTION_MESSAGE_TYPE),
             address(OPTION_REQUESTED_ADDRESS),

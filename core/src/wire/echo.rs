@@ -9,7 +9,13 @@ use crate::wire::{DropReason, icmpv6, sum};
 
 /// The length of an IPv4 header without options.
 const IPV4_HEADER_LENGTH: usize = 20;
+/// The first byte of such a header: version 4, and a length of five words.
+const IPV4_WITHOUT_OPTIONS: u8 = 0x45;
 const PROTOCOL_ICMP: u8 = 1;
+const ICMP_ECHO_REQUEST: u8 = 8;
+const ICMP_ECHO_REPLY: u8 = 0;
+const ICMPV6_ECHO_REQUEST: u8 = 128;
+const ICMPV6_ECHO_REPLY: u8 = 129;
 /// The hop limit of replies, equal to the Linux default.
 const HOP_LIMIT: u8 = 64;
 
@@ -31,14 +37,14 @@ fn target_v4(payload: &[u8]) -> Result<Ipv4Addr, DropReason> {
         .first_chunk::<IPV4_HEADER_LENGTH>()
         .ok_or(DropReason::Truncated)?;
     let [
-        0x45,
+        IPV4_WITHOUT_OPTIONS,
         _,
-        l0,
-        l1,
+        length_high,
+        length_low,
         _,
         _,
-        f0,
-        f1,
+        fragment_high,
+        fragment_low,
         _,
         PROTOCOL_ICMP,
         _,
@@ -49,11 +55,11 @@ fn target_v4(payload: &[u8]) -> Result<Ipv4Addr, DropReason> {
         return Err(DropReason::NotIcmp);
     };
     let [s0, s1, s2, s3, d0, d1, d2, d3] = *addresses;
-    // The flag "more fragments", and the offset.
-    if u16::from_be_bytes([*f0, *f1]) & 0x3fff != 0 {
+    // A fragment has the flag "more fragments" or an offset.
+    if u16::from_be_bytes([*fragment_high, *fragment_low]) & 0x3fff != 0 {
         return Err(DropReason::NotIcmp);
     }
-    let length = usize::from(u16::from_be_bytes([*l0, *l1]));
+    let length = usize::from(u16::from_be_bytes([*length_high, *length_low]));
     let message = payload
         .get(IPV4_HEADER_LENGTH..length)
         .ok_or(DropReason::Truncated)?;
@@ -65,7 +71,7 @@ fn target_v4(payload: &[u8]) -> Result<Ipv4Addr, DropReason> {
         return Err(DropReason::Checksum);
     }
     match *message {
-        [8, 0, _, _, _, _, _, _, ..] => Ok(Ipv4Addr::new(d0, d1, d2, d3)),
+        [ICMP_ECHO_REQUEST, 0, _, _, _, _, _, _, ..] => Ok(Ipv4Addr::new(d0, d1, d2, d3)),
         _ => Err(DropReason::IcmpType),
     }
 }
@@ -84,7 +90,7 @@ fn target_v6(payload: &[u8]) -> Result<Ipv6Addr, DropReason> {
         return Err(DropReason::Checksum);
     }
     match *message {
-        [128, 0, _, _, _, _, _, _, ..] => Ok(destination),
+        [ICMPV6_ECHO_REQUEST, 0, _, _, _, _, _, _, ..] => Ok(destination),
         _ => Err(DropReason::IcmpType),
     }
 }
@@ -97,10 +103,10 @@ pub fn turn(frame: &mut [u8], mac: MacAddress) -> Option<usize> {
     header.first_chunk_mut::<6>()?.copy_from_slice(&requester);
     header.get_mut(6..12)?.copy_from_slice(&mac.0);
     let length = match ether_type {
-        ETHER_TYPE_IPV4 => reply_v4(payload),
-        _ => reply_v6(payload),
+        ETHER_TYPE_IPV4 => reply_v4(payload)?,
+        _ => reply_v6(payload)?,
     };
-    Some(HEADER_LENGTH + length?)
+    Some(HEADER_LENGTH + length)
 }
 
 fn reply_v4(payload: &mut [u8]) -> Option<usize> {
@@ -108,14 +114,33 @@ fn reply_v4(payload: &mut [u8]) -> Option<usize> {
     let (header, message) = payload
         .get_mut(..length)?
         .split_first_chunk_mut::<IPV4_HEADER_LENGTH>()?;
-    let [_, _, _, _, _, _, _, _, hop_limit, _, c0, c1, addresses @ ..] = header;
+    let [
+        _,
+        _,
+        _,
+        _,
+        _,
+        _,
+        _,
+        _,
+        hop_limit,
+        _,
+        sum_high,
+        sum_low,
+        addresses @ ..,
+    ] = header;
     *hop_limit = HOP_LIMIT;
+    // Swap the source and the destination.
     addresses.rotate_left(4);
-    (*c0, *c1) = (0, 0);
+    *sum_high = 0;
+    *sum_low = 0;
     let checksum = sum::checksum(0, header);
     header.get_mut(10..12)?.copy_from_slice(&checksum.to_be_bytes());
 
-    message.first_chunk_mut::<4>()?.fill(0);
+    // Set the type and code, and zero the checksum before computing it.
+    message
+        .first_chunk_mut::<4>()?
+        .copy_from_slice(&[ICMP_ECHO_REPLY, 0, 0, 0]);
     let checksum = sum::checksum(0, message);
     message.get_mut(2..4)?.copy_from_slice(&checksum.to_be_bytes());
     Some(length)
@@ -127,13 +152,18 @@ fn reply_v6(payload: &mut [u8]) -> Option<usize> {
     let message = rest.get_mut(..length)?;
     let [_, _, _, _, _, _, _, hop_limit, addresses @ ..] = header;
     *hop_limit = HOP_LIMIT;
+    // Swap the source and the destination.
     addresses.rotate_left(16);
     let [source, destination] = addresses.as_chunks::<16>().0 else {
         return None;
     };
-    let (source, destination) = (Ipv6Addr::from(*source), Ipv6Addr::from(*destination));
+    let source = Ipv6Addr::from(*source);
+    let destination = Ipv6Addr::from(*destination);
 
-    message.first_chunk_mut::<4>()?.copy_from_slice(&[129, 0, 0, 0]);
+    // Set the type and code, and zero the checksum before computing it.
+    message
+        .first_chunk_mut::<4>()?
+        .copy_from_slice(&[ICMPV6_ECHO_REPLY, 0, 0, 0]);
     let checksum = icmpv6::checksum(source, destination, message);
     message.get_mut(2..4)?.copy_from_slice(&checksum.to_be_bytes());
     Some(ipv6::HEADER_LENGTH + length)

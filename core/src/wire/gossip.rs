@@ -1,4 +1,4 @@
-//! Gossip datagrams in Ethernet frames.
+//! Gossip datagrams in Ethernet frames, which reach a peer even if a firewall blocks UDP.
 //!
 //! ```text
 //!  0                 14       16              16 + length

@@ -165,30 +165,20 @@ pub fn solicited(mac: MacAddress, vip: Ipv6Addr, requester: Ipv6Addr, requester_
     if requester.is_unspecified() {
         return unsolicited(mac, vip);
     }
-    advertise(
-        mac,
-        vip,
-        FLAG_SOLICITED | FLAG_OVERRIDE,
-        (requester, requester_mac),
-    )
+    advertise(mac, vip, FLAG_SOLICITED | FLAG_OVERRIDE, requester, requester_mac)
 }
 
 /// The advertisement to all nodes after a takeover. Without the Override flag, caches would keep the old MAC.
 /// With the Solicited flag, Linux would ignore it.
 pub fn unsolicited(mac: MacAddress, vip: Ipv6Addr) -> Frame {
-    advertise(
-        mac,
-        vip,
-        FLAG_OVERRIDE,
-        (ALL_NODES, ipv6::multicast_mac(ALL_NODES)),
-    )
+    advertise(mac, vip, FLAG_OVERRIDE, ALL_NODES, ipv6::multicast_mac(ALL_NODES))
 }
 
 /// An address resolution request (RFC 4861 section 7.2.2) in a frame for a single host. Unlike a [`probe`],
 /// it gets a unicast reply.
 pub fn question(mac: MacAddress, vip: Ipv6Addr, to: MacAddress) -> Frame {
     let group = ipv6::solicited_node_group(vip);
-    Frame::Ndp(frame((ipv6::link_local(mac), mac), (group, to), |message| {
+    Frame::Ndp(frame(ipv6::link_local(mac), mac, group, to, |message| {
         let mut packet = write_solicitation(message, vip);
         write_mac_option(packet.get_options_raw_mut(), OPTION_SOURCE_MAC, mac);
     }))
@@ -202,14 +192,14 @@ pub fn resolution(mac: MacAddress, vip: Ipv6Addr) -> Frame {
 /// A duplicate address detection probe (RFC 4862 section 5.4.2). Replies go to all nodes.
 pub fn probe(mac: MacAddress, vip: Ipv6Addr) -> Frame {
     let group = ipv6::solicited_node_group(vip);
-    let to = (group, ipv6::multicast_mac(group));
-    Frame::NdpProbe(frame((Ipv6Addr::UNSPECIFIED, mac), to, |message| {
+    let group_mac = ipv6::multicast_mac(group);
+    Frame::NdpProbe(frame(Ipv6Addr::UNSPECIFIED, mac, group, group_mac, |message| {
         write_solicitation(message, vip);
     }))
 }
 
-fn advertise(mac: MacAddress, vip: Ipv6Addr, flags: u8, to: (Ipv6Addr, MacAddress)) -> Frame {
-    Frame::Ndp(frame((vip, mac), to, |message| {
+fn advertise(mac: MacAddress, vip: Ipv6Addr, flags: u8, to: Ipv6Addr, to_mac: MacAddress) -> Frame {
+    Frame::Ndp(frame(vip, mac, to, to_mac, |message| {
         let mut packet = MutableNeighborAdvertPacket::new(message).expect("the frame fits a message");
         packet.set_icmpv6_type(Icmpv6Types::NeighborAdvert);
         packet.set_flags(flags);
@@ -235,8 +225,10 @@ fn write_mac_option(options: &mut [u8], option_type: u8, mac: MacAddress) {
 
 /// Builds a frame of `N` bytes: the headers, the message that `write` fills in, and its checksum.
 fn frame<const N: usize>(
-    (from, from_mac): (Ipv6Addr, MacAddress),
-    (to, to_mac): (Ipv6Addr, MacAddress),
+    from: Ipv6Addr,
+    from_mac: MacAddress,
+    to: Ipv6Addr,
+    to_mac: MacAddress,
     write: impl FnOnce(&mut [u8]),
 ) -> [u8; N] {
     let mut bytes = [0; N];

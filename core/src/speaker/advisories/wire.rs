@@ -1,4 +1,6 @@
-//! Gossip extension 1. See `docs/contributing/gossip.md`.
+//! The encoding of an advisory, in which a speaker tells a peer how long to wait for it and what BGP routes it has.
+//!
+//! This is extension 1 of `docs/contributing/gossip.md`.
 
 use std::net::IpAddr;
 
@@ -12,22 +14,22 @@ pub(in crate::speaker) const EXTENSION: u32 = 1;
 
 /// A speaker's grace periods and BGP metric, and what it knows of the receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::speaker) struct Notice {
+pub(in crate::speaker) struct Advisory {
     /// The receiver's boot, to which `ack` and `paused_ms_ago` refer.
     pub(super) to: Boot,
-    /// The version of the receiver's last notice; 0 if there was none.
+    /// The version of the receiver's last advisory; 0 if there was none.
     pub(super) ack: u32,
-    /// `None` if this is only an acknowledgment.
+    /// The version of this advisory's content; `None` if the message is only an acknowledgment.
     pub(super) version: Option<u32>,
     pub(in crate::speaker) periods: super::Periods,
     /// The age of a pause of the receiver that the sender observed.
     pub(in crate::speaker) paused_ms_ago: Option<u32>,
-    /// `None` if the sender runs no BGP.
+    /// The sender's BGP state; `None` if it runs no BGP.
     pub(in crate::speaker) report: Option<super::Report>,
 }
 
 wire_types! {
-    struct Data for Notice {
+    struct Data for Advisory {
         to: u64,
         ack: u32,
         version: Option<u32>,
@@ -40,7 +42,7 @@ wire_types! {
     struct Target for grace::Target { address: IpAddr, mac: [u8; 6] }
 }
 
-impl Notice {
+impl Advisory {
     pub(super) fn encode(&self) -> Vec<u8> {
         let data = &append(Vec::new(), &Data::from_internal(self));
         Extension { id: EXTENSION, data }.encode()
@@ -55,18 +57,18 @@ impl Notice {
 #[cfg(test)]
 mod tests {
     use super::super::{Periods, Report};
-    use super::{Boot, Extension, Notice};
+    use super::{Advisory, Boot, Extension};
     use crate::codec::golden::assert_golden;
     use crate::net::interface::MacAddress;
     use crate::speaker::grace::Target;
 
     #[test]
-    fn notices_match_golden_bytes() {
+    fn advisories_match_golden_bytes() {
         let target = |address: &str| Target {
             address: address.parse().unwrap(),
             mac: MacAddress([2, 0, 0, 0, 0, 1]),
         };
-        let ack = Notice {
+        let ack = Advisory {
             to: Boot(300),
             ack: 2,
             version: None,
@@ -74,7 +76,7 @@ mod tests {
             paused_ms_ago: None,
             report: None,
         };
-        let full = Notice {
+        let full = Advisory {
             version: Some(3),
             periods: Periods {
                 stall_ms: 4_500,
@@ -90,11 +92,11 @@ mod tests {
             ..ack
         };
         assert_golden("grace", [("ack", ack.encode()), ("full", full.encode())]);
-        for notice in [ack, full] {
-            let bytes = notice.encode();
+        for advisory in [ack, full] {
+            let bytes = advisory.encode();
             assert_eq!(
-                Notice::decode(Extension::decode(&bytes).unwrap().data),
-                Some(notice)
+                Advisory::decode(Extension::decode(&bytes).unwrap().data),
+                Some(advisory)
             );
         }
     }

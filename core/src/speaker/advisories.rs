@@ -1,31 +1,35 @@
-//! Delivers this speaker's grace periods and BGP report to each peer, and repeats them until they are acknowledged.
+//! Reliably tells each peer what it must know before this speaker fails: the grace periods that this speaker asks for,
+//! and the state of its BGP routes. That message is an *advisory*. It also tells a peer that the peer's own node has paused.
+//!
+//! For example, n1's BGP session comes up, so n1 sends version 7 of its advisory. The datagram is lost, and n1 repeats it
+//! after 50 ms. n2 then replies with `ack: 7`, and nothing more is sent until the content changes or n2 rejoins.
 
 mod wire;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(super) use self::wire::{EXTENSION, Notice};
+pub(super) use self::wire::{Advisory, EXTENSION};
 use super::grace::Periods;
 use super::route_metric::Report;
 use crate::k8s::node::{Boot, NodeName};
 use crate::time::Time;
 
-/// The delays before each repetition of an unacknowledged notice. They end, because older releases never acknowledge.
+/// The delay before each repetition of an unacknowledged advisory. The list ends because older releases never acknowledge.
 const RESEND_MILLIS: [u64; 5] = [50, 200, 800, 3_200, 12_800];
 
-/// A peer that has sent no notice after this many copies, which take 1 s, is of an older release.
+/// The unanswered copies after which a peer counts as running a release without advisories. Sending them takes 1 s.
 const LEGACY_COPIES: usize = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct Notices {
+pub(super) struct Advisories {
     content: Content,
-    /// The last version given to a notice.
+    /// The last version given to an advisory.
     version: u32,
     peers: BTreeMap<NodeName, Peer>,
 }
 
-/// What every peer is told. The default is not worth a notice.
+/// What every peer is told. Peers assume the default, so that alone is never sent.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Content {
     periods: Periods,
@@ -37,7 +41,7 @@ struct Content {
 struct Peer {
     boot: Boot,
     is_up: bool,
-    /// The version of the peer's last notice; 0 if it has only acknowledged, and `None` if it has sent nothing.
+    /// The version of the peer's last advisory; 0 if it has only acknowledged, and `None` if it has sent nothing.
     received: Option<u32>,
     owes_ack: bool,
     unacknowledged: Option<Delivery>,
@@ -45,14 +49,17 @@ struct Peer {
     paused_at: Option<Time>,
 }
 
+/// The transmissions of one version to one peer.
 #[derive(Clone, Copy, Debug)]
 struct Delivery {
     version: u32,
+    /// How many copies have been sent.
     copies: usize,
+    /// When the next copy is due; `None` after the last.
     next: Option<Time>,
 }
 
-impl Notices {
+impl Advisories {
     /// Notifies all peers if the content has changed.
     pub(super) fn publish(&mut self, now: Time, periods: &Periods, report: Option<Report>) {
         if self.content.periods == *periods && self.content.report == report {
@@ -80,10 +87,11 @@ impl Notices {
         };
     }
 
-    /// `paused_at` is the start of a pause to report to the peer.
+    /// Sends the current content to a peer that has come up. `paused_at` is the start of a pause to report to it.
     pub(super) fn handle_up(&mut self, now: Time, node: &NodeName, paused_at: Option<Time>) {
         let peer = self.peers.entry(node.clone()).or_default();
-        (peer.is_up, peer.paused_at) = (true, paused_at.or(peer.paused_at));
+        peer.is_up = true;
+        peer.paused_at = paused_at.or(peer.paused_at);
         if self.content != Content::default() || peer.paused_at.is_some() {
             self.version += 1;
             peer.notify(now, self.version);
@@ -100,50 +108,55 @@ impl Notices {
         self.peers.retain(|node, _| is_known(node));
     }
 
-    /// Returns the notice if its content is new. `own_boot` is this speaker's.
+    /// Handles an advisory's acknowledgment, and returns the advisory if its content is new. `boot` is the sender's.
     pub(super) fn receive(
         &mut self,
         from: &NodeName,
         boot: Boot,
         own_boot: Boot,
-        notice: Notice,
-    ) -> Option<Notice> {
+        advisory: Advisory,
+    ) -> Option<Advisory> {
         let peer = self.peers.get_mut(from).filter(|peer| peer.boot == boot)?;
         let received = peer.received.get_or_insert(0);
-        if notice.to != own_boot {
+        if advisory.to != own_boot {
             return None;
         }
         if peer
             .unacknowledged
-            .take_if(|delivery| delivery.version <= notice.ack)
-            .is_some()
+            .is_some_and(|delivery| delivery.version <= advisory.ack)
         {
+            peer.unacknowledged = None;
             peer.paused_at = None;
         }
-        let version = notice.version?;
+        let version = advisory.version?;
         peer.owes_ack = true;
-        (*received < version).then(|| {
-            *received = version;
-            notice
-        })
+        if version <= *received {
+            return None;
+        }
+        *received = version;
+        Some(advisory)
     }
 
-    /// Sends the notices and acknowledgments that are due.
+    /// Sends the advisories and acknowledgments that are due.
     pub(super) fn transmit(&mut self, now: Time, mut send: impl FnMut(&NodeName, &[u8])) {
         for (node, peer) in &mut self.peers {
-            if let Some(notice) = peer.poll(now, &self.content) {
-                send(node, &notice.encode());
+            if let Some(advisory) = peer.poll(now, &self.content) {
+                send(node, &advisory.encode());
             }
         }
     }
 
-    /// Whether a peer is of a release without notices; `None` while its current boot has not shown that.
+    /// Whether a peer runs a release without advisories; `None` until that is known for its current boot.
     pub(super) fn is_legacy(&self, node: &NodeName) -> Option<bool> {
         let peer = self.peers.get(node)?;
-        match peer.received {
-            Some(_) => Some(false),
-            None => (peer.is_up && peer.unacknowledged?.copies >= LEGACY_COPIES).then_some(true),
+        if peer.received.is_some() {
+            return Some(false);
         }
+        let delivery = peer.unacknowledged?;
+        if peer.is_up && delivery.copies >= LEGACY_COPIES {
+            return Some(true);
+        }
+        None
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
@@ -163,16 +176,14 @@ impl Peer {
         });
     }
 
-    fn poll(&mut self, now: Time, content: &Content) -> Option<Notice> {
-        let delivery = self.unacknowledged.as_mut();
-        let due = delivery.filter(|it| it.next.is_some_and(|at| at <= now));
-        let version = due.map(|delivery| {
-            let delay = RESEND_MILLIS.get(delivery.copies);
-            delivery.next = delay.map(|millis| now + Duration::from_millis(*millis));
-            delivery.copies += 1;
-            delivery.version
-        });
-        (std::mem::take(&mut self.owes_ack) || version.is_some()).then(|| Notice {
+    /// The advisory to send, if a copy or an acknowledgment is due.
+    fn poll(&mut self, now: Time, content: &Content) -> Option<Advisory> {
+        let version = self.take_due_copy(now);
+        if version.is_none() && !self.owes_ack {
+            return None;
+        }
+        self.owes_ack = false;
+        Some(Advisory {
             to: self.boot,
             ack: self.received.unwrap_or(0),
             version,
@@ -182,5 +193,18 @@ impl Peer {
                 .paused_at
                 .and_then(|at| (now - at).as_millis().try_into().ok()),
         })
+    }
+
+    /// If a copy is due, schedules the next one and returns the version to send.
+    fn take_due_copy(&mut self, now: Time) -> Option<u32> {
+        let delivery = self.unacknowledged.as_mut()?;
+        let due = delivery.next?;
+        if now < due {
+            return None;
+        }
+        let delay = RESEND_MILLIS.get(delivery.copies);
+        delivery.next = delay.map(|millis| now + Duration::from_millis(*millis));
+        delivery.copies += 1;
+        Some(delivery.version)
     }
 }

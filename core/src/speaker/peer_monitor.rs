@@ -1,0 +1,109 @@
+//! Keeps the three components that follow each peer's arrivals, restarts and failures in step.
+//!
+//! [`Grace`] finds out how a peer has gone. [`RouteMetric`] makes routers avoid a failed peer's BGP routes.
+//! [`Advisories`] exchanges what both need to know in advance: each speaker's grace periods and BGP state.
+
+use std::time::Duration;
+
+use super::advisories::{Advisories, Advisory};
+use super::grace::{Grace, Loss};
+use super::route_metric::RouteMetric;
+use crate::k8s::node::{Boot, NodeName};
+use crate::membership::{Departure, Membership};
+use crate::ownership::Ownership;
+use crate::time::Time;
+
+#[derive(Debug)]
+pub(super) struct PeerMonitor {
+    pub(super) grace: Grace,
+    pub(super) route_metric: RouteMetric,
+    advisories: Advisories,
+}
+
+impl PeerMonitor {
+    pub(super) fn new(asks_for_grace: bool) -> Self {
+        Self {
+            grace: Grace::new(asks_for_grace),
+            route_metric: RouteMetric::new(),
+            advisories: Advisories::default(),
+        }
+    }
+
+    /// Follows this node's interfaces, and forgets dead peers whose Node was deleted.
+    pub(super) fn handle_cluster_state(&mut self, now: Time, ownership: &Ownership) {
+        self.grace.handle_cluster_state(now, ownership);
+        self.route_metric.retain(|node| self.grace.knows(node));
+        self.advisories.retain(|node| self.grace.knows(node));
+    }
+
+    /// Records any sign of life from a peer. A higher `boot` shows that its speaker has restarted.
+    pub(super) fn note_contact(&mut self, node: &NodeName, boot: Boot) {
+        let is_new_boot = self.grace.note_contact(node, boot);
+        if is_new_boot {
+            self.advisories.handle_boot(node, boot);
+            self.route_metric.handle_boot(node);
+        }
+    }
+
+    pub(super) fn handle_up(&mut self, now: Time, node: &NodeName, boot: Boot) {
+        self.note_contact(node, boot);
+        let paused_at = self.grace.handle_up(now, node);
+        self.advisories.handle_up(now, node, paused_at);
+        self.route_metric.handle_up(node);
+    }
+
+    /// Returns how the peer has gone; `None` if the peer is unknown or a newer boot has replaced this one.
+    pub(super) fn handle_down(
+        &mut self,
+        now: Time,
+        node: &NodeName,
+        boot: Boot,
+        departure: Departure,
+        membership: &Membership,
+    ) -> Option<Loss> {
+        let loss = self.grace.handle_down(now, node, boot, departure, membership);
+        if let Some(loss) = loss {
+            self.route_metric.handle_loss(now, node, loss);
+        }
+        self.advisories.handle_down(node);
+        loss
+    }
+
+    pub(super) fn handle_advisory(
+        &mut self,
+        now: Time,
+        from: &NodeName,
+        boot: Boot,
+        own_boot: Boot,
+        advisory: Advisory,
+    ) {
+        let Some(advisory) = self.advisories.receive(from, boot, own_boot, advisory) else {
+            return;
+        };
+        self.grace.handle_periods(from, advisory.periods);
+        self.route_metric.handle_report(from, advisory.report);
+        if let Some(millis) = advisory.paused_ms_ago {
+            self.grace.handle_pause(now, Duration::from_millis(millis.into()));
+        }
+    }
+
+    /// Sends the advisories that are due, and notes which peers are too old to acknowledge them.
+    pub(super) fn send_advisories(&mut self, now: Time, membership: &mut Membership) {
+        self.advisories
+            .publish(now, self.grace.periods(), self.route_metric.report());
+        // Sending fails while a peer is down, and the delivery starts over when it returns.
+        self.advisories
+            .transmit(now, |node, bytes| _ = membership.send(node, bytes));
+        self.route_metric
+            .update_releases(|node| self.advisories.is_legacy(node));
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        let deadlines = [
+            self.grace.poll_timeout(),
+            self.route_metric.poll_timeout(),
+            self.advisories.poll_timeout(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+}
