@@ -33,8 +33,10 @@ pub(crate) const FIELD_MANAGER: &str = "kubectl-ferrolb";
 #[derive(Clone)]
 pub(crate) struct Client {
     pub(crate) kube: kube::Client,
+    /// The server's URL and any proxy, for error messages.
     server: String,
     timeout: Duration,
+    /// Set by [`Self::watching`].
     watches: Option<Watches>,
 }
 

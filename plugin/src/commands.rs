@@ -107,7 +107,8 @@ enum Command {
 /// Runs the command, and returns whether to exit with 0.
 pub(crate) async fn run(args: &Args) -> Result<bool> {
     let connect = async || Client::connect(&args.connection).await;
-    let (namespace, format) = (args.connection.namespace.as_deref(), args.output);
+    let namespace = args.connection.namespace.as_deref();
+    let format = args.output;
     match &args.command {
         Command::Status => {
             let snapshot = Snapshot::read_all(&connect().await?).await?;

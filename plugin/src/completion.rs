@@ -35,11 +35,14 @@ enum Candidates {
 /// The typed words, if the program runs under its completion name.
 pub(crate) fn requested(mut arguments: impl Iterator<Item = OsString>) -> Option<Vec<String>> {
     let is_completion = Path::new(&arguments.next()?).file_stem()? == PROGRAM;
-    is_completion.then(|| {
+    if !is_completion {
+        return None;
+    }
+    Some(
         arguments
             .map(|word| word.to_string_lossy().into_owned())
-            .collect()
-    })
+            .collect(),
+    )
 }
 
 /// Prints the candidates. An error, such as an unreachable cluster, leaves none.
@@ -60,10 +63,12 @@ pub(crate) async fn print(words: &[String]) {
     let _printed = output::print_data(&lines.join("\n"));
 }
 
+/// What the `current` word can be, given the complete words `before` it.
 fn candidates(before: &[String], current: &str) -> Candidates {
     let mut root = Args::command();
     root.build();
-    let (mut command, mut position) = (&root, 0);
+    let mut command = &root;
+    let mut position = 0;
     let mut awaits_value: Option<&Arg> = None;
     for word in before {
         if awaits_value.take().is_some() {
@@ -87,7 +92,7 @@ fn candidates(before: &[String], current: &str) -> Candidates {
         return Candidates::Words(
             command
                 .get_subcommands()
-                .map(|it| it.get_name().to_owned())
+                .map(|subcommand| subcommand.get_name().to_owned())
                 .collect(),
         );
     };
@@ -105,7 +110,7 @@ fn candidates(before: &[String], current: &str) -> Candidates {
         _ => Candidates::Words(
             arg.get_possible_values()
                 .iter()
-                .map(|it| it.get_name().to_owned())
+                .map(|value| value.get_name().to_owned())
                 .collect(),
         ),
     }
@@ -117,6 +122,7 @@ fn spellings(arg: &Arg) -> impl Iterator<Item = String> {
         .chain(arg.get_short().map(|short| format!("-{short}")))
 }
 
+/// The candidates as words. Object names are listed from the cluster.
 async fn resolve(candidates: Candidates, before: &[String]) -> Result<Vec<String>> {
     let (resource, selector) = match candidates {
         Candidates::Words(words) => return Ok(words),

@@ -16,13 +16,13 @@ pub(crate) struct Finding {
     /// Kind and name.
     pub(crate) object: String,
     pub(crate) message: String,
-    /// Absent if the message includes it, as those of conditions do.
+    /// What the user should do. Absent if the message already says so, as the messages of conditions do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) fix: Option<String>,
 }
 
 impl Finding {
-    /// With the severity and the fix of the table.
+    /// A finding with the severity and the fix that the reason table gives for `reason`.
     pub(crate) fn new(reason: Reason, object: impl Display, message: impl Into<String>) -> Self {
         Self {
             fix: Some(reason.fix().to_owned()).filter(|fix| !fix.is_empty()),
@@ -109,7 +109,7 @@ pub(crate) fn severity_of(code: &str) -> Severity {
     Reason::from_code(code).map_or(Severity::Warning, Reason::severity)
 }
 
-/// The fix for an address whose nodes have reasons of their own.
+/// The fix for an address that each node may refuse for a different reason.
 pub(crate) fn see_nodes(address: IpAddr) -> String {
     format!("See each node's reason with: kubectl ferrolb explain {address}")
 }

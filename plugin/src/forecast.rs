@@ -26,7 +26,7 @@ pub(crate) struct Forecast {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decision {
-    /// IPv4 first.
+    /// The addresses that the Service would get, IPv4 first.
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) refusal: Option<Refusal>,
 }
@@ -76,7 +76,7 @@ impl Forecast {
         let mut pool_statuses: BTreeMap<_, _> = pools
             .filter_map(|(name, pool)| Some((name.clone(), pool.status.clone()?)))
             .collect();
-        // No call completes, so each object gets at most one.
+        // The calls are never completed, so the allocator makes at most one per object and the loop ends.
         while let Some((_, call)) = allocator.poll_call(now) {
             if let Call::PatchPool(patch) = call {
                 pool_statuses.insert(patch.name.to_string(), AddressPoolStatus::from(&patch.status));
@@ -87,7 +87,7 @@ impl Forecast {
             (key.clone(), Decision { addresses, refusal })
         });
         let decisions = decisions.collect();
-        // It has a layout of its own, which is large with many pools.
+        // Free the allocator's own layout before building another, because a layout is large with many pools.
         drop(allocator);
         Self {
             decisions,
@@ -164,8 +164,11 @@ pub(crate) fn layout(snapshot: &Snapshot) -> Layout {
 }
 
 fn pools(snapshot: &Snapshot) -> Vec<Pool> {
-    let unreadable = snapshot.unreadable.iter().filter(|it| it.kind == "AddressPool");
-    let unreadable = unreadable.map(|it| pool::unreadable(&it.metadata, &it.raw, &it.error));
+    let unreadable = snapshot
+        .unreadable
+        .iter()
+        .filter(|object| object.kind == "AddressPool");
+    let unreadable = unreadable.map(|object| pool::unreadable(&object.metadata, &object.raw, &object.error));
     snapshot
         .pools
         .values()
@@ -183,9 +186,12 @@ fn events(snapshot: &Snapshot) -> Vec<Event> {
     for (name, object) in &snapshot.nodes {
         events.push(Event::NodeApplied(name.clone(), node::own_addresses(object)));
     }
-    let unreadable = snapshot.unreadable.iter().filter(|it| it.kind == "AddressClaim");
+    let unreadable = snapshot
+        .unreadable
+        .iter()
+        .filter(|object| object.kind == "AddressClaim");
     let claims = snapshot.claims.values().filter_map(claim::claim);
-    let claims = claims.chain(unreadable.filter_map(|it| claim::partial(&it.metadata, &it.raw)));
+    let claims = claims.chain(unreadable.filter_map(|object| claim::partial(&object.metadata, &object.raw)));
     events.extend(claims.map(Event::ClaimApplied));
     events
 }

@@ -26,7 +26,8 @@ use clap::Parser;
 
 use crate::commands::Args;
 
-/// As on Linux and macOS. The main thread has only 1 MiB on Windows, and the YAML parser is recursive.
+/// The stack size of the thread that runs the command, equal to the default on Linux and macOS. The main thread has
+/// only 1 MiB on Windows, and the YAML parser is recursive.
 const STACK_SIZE: usize = 8 << 20;
 
 /// musl's own allocator is too slow; see `docs/performance.md`.
@@ -49,6 +50,7 @@ async fn run() -> ExitCode {
     }
     match commands::run(&Args::parse()).await {
         Ok(true) => ExitCode::SUCCESS,
+        // The command has run, and found a problem or a difference.
         Ok(false) => ExitCode::from(1),
         Err(error) => {
             output::print_error(&error);

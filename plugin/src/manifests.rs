@@ -32,7 +32,7 @@ struct Origin {
     file: Rc<File>,
     /// The line at which the object starts.
     line: u64,
-    /// From that line to the line of the next object.
+    /// The object's part of the file's text, up to the line of the next object.
     bytes: Range<usize>,
 }
 
@@ -52,11 +52,11 @@ impl Manifest {
         self.group() == group && self.kind() == kind
     }
 
-    /// Empty for the core group.
+    /// The API group, which is empty for the core group.
     pub(crate) fn group(&self) -> &str {
         let api_version = self.value.get("apiVersion").and_then(Value::as_str);
         api_version
-            .and_then(|it| it.split_once('/'))
+            .and_then(|text| text.split_once('/'))
             .map_or("", |(group, _)| group)
     }
 
@@ -109,14 +109,15 @@ impl Manifest {
         self.describe_below(&[needle], 0)
     }
 
-    /// The same, so many lines below the first that contains all needles.
+    /// Like [`Self::describe`], with the line that is `offset` lines below the first one that contains all
+    /// `needles`.
     fn describe_below(&self, needles: &[&str], offset: u64) -> String {
         let object = format!("{} {}", self.kind(), self.name());
         let Some(Origin { file, line, bytes }) = &self.origin else {
             return object;
         };
         let mut lines = (*line..).zip(file.text.get(bytes.clone()).unwrap_or_default().lines());
-        let found = lines.find(|(_, line)| needles.iter().all(|it| line.contains(it)));
+        let found = lines.find(|(_, line)| needles.iter().all(|needle| line.contains(needle)));
         let line = found.map_or(*line, |(number, _)| number + offset);
         format!("{}:{line}: {}", file.name, object.trim())
             .trim_end_matches([':', ' '])
@@ -137,7 +138,7 @@ impl Manifest {
         serde_path_to_error::deserialize(value).map_err(|error| {
             let path = error.path().to_string();
             let field = path.rsplit('.').next().and_then(|last| last.split('[').next());
-            // Several list items can have the field, so a wrong word narrows the search.
+            // Several list items can have the field, so also search for the rejected value.
             let pointer = format!("/{}", path.replace(['.', '['], "/").replace(']', ""));
             let needles = [field.unwrap_or_default(), text(value, &pointer)];
             anyhow!("{}: {error}", self.describe_below(&needles, 0))

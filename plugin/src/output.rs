@@ -182,7 +182,7 @@ pub(crate) fn print_error(error: &anyhow::Error) {
 
 fn write(stream: &mut dyn Write, text: &str) -> Result<()> {
     match stream.write_all(text.as_bytes()).and_then(|()| stream.flush()) {
-        // As with `| head`.
+        // The reader has stopped on purpose, as `| head` does.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => Ok(result?),
     }
@@ -226,9 +226,10 @@ pub(crate) fn short_list<T: Display>(items: &[T], limit: usize) -> String {
 /// Quotes a word for a POSIX shell, if necessary.
 pub(crate) fn shell_word(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=".contains(c);
-    match text.chars().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 

@@ -17,37 +17,49 @@ use ipnet::IpNet;
 
 use crate::snapshot::Snapshot;
 
+/// Tells which nodes can announce an address on layer 2, and why the others cannot.
 pub(crate) struct Placement<'a> {
     snapshot: &'a Snapshot,
     cluster: ClusterState,
     /// `cluster` without the pools' interface names, for the nodes whose links are unknown.
     unrestricted: ClusterState,
-    /// By node, the working links and the subnets of the others.
-    links: BTreeMap<&'a str, (Vec<Interface>, Vec<IpNet>)>,
+    /// The links of each node that has a complete NodeState.
+    links: BTreeMap<&'a str, NodeLinks>,
+}
+
+struct NodeLinks {
+    /// The links that work.
+    usable: Vec<Interface>,
+    /// The subnets of the links that are down.
+    away: Vec<IpNet>,
 }
 
 /// Where a candidate would announce an address.
 pub(crate) struct Attachment {
     pub(crate) interfaces: Vec<String>,
-    /// Whether it has the address's subnet, or the pool names its interface.
+    /// Whether the node is in the address's subnet, or the pool names the node's interface.
     pub(crate) is_near: bool,
 }
 
 impl<'a> Placement<'a> {
-    /// A node without a complete NodeState is assumed to have an interface that can announce.
+    /// The placement with the links that the nodes report. A node without a complete NodeState is assumed to have
+    /// an interface that can announce.
     pub(crate) fn of(snapshot: &'a Snapshot) -> Self {
         let reports = snapshot.states.current.iter();
         let complete = reports.filter(|(_, report)| !report.network.truncated);
+        let mut links = BTreeMap::new();
+        for (node, report) in complete {
+            let (usable, away) = report.network.links();
+            links.insert(node.as_str(), NodeLinks { usable, away });
+        }
         Self {
-            links: complete
-                .map(|(node, report)| (node.as_str(), report.network.links()))
-                .collect(),
+            links,
             ..Self::planned(snapshot)
         }
     }
 
-    /// For pools that the speakers may not have seen, and whose interfaces the NodeStates may therefore omit. Every
-    /// node is assumed to have an interface that can announce.
+    /// The placement if every node has an interface that can announce. Use it for pools that the speakers may not
+    /// have seen, whose interfaces the NodeStates may omit.
     pub(crate) fn planned(snapshot: &'a Snapshot) -> Self {
         let mut cluster = ClusterState::default();
         for (address, mut claim) in snapshot.claims.values().filter_map(claim::claim_info) {
@@ -103,7 +115,7 @@ impl<'a> Placement<'a> {
             default_routes: Vec::new(),
         }];
         let (cluster, links) = match self.links.get(node) {
-            Some((usable, away)) => (&self.cluster, Links { usable, away }),
+            Some(NodeLinks { usable, away }) => (&self.cluster, Links { usable, away }),
             None => (
                 &self.unrestricted,
                 Links {
@@ -118,10 +130,12 @@ impl<'a> Placement<'a> {
         }
     }
 
-    /// `None` if the node is no candidate, or its links are unknown.
+    /// Where a node would announce an address. `None` if the node is no candidate, or its links are unknown.
     pub(crate) fn attachment(&self, address: IpAddr, node: &str) -> Option<Attachment> {
-        let (usable, away) = self.links.get(node)?;
-        let (rules, node, links) = (self.rules(&self.cluster), node.into(), Links { usable, away });
+        let NodeLinks { usable, away } = self.links.get(node)?;
+        let rules = self.rules(&self.cluster);
+        let node = node.into();
+        let links = Links { usable, away };
         let selected = rules.interfaces_of(address, &node, links).ok()?;
         let selected = usable.iter().filter(|link| selected.contains(&link.index));
         Some(Attachment {
@@ -132,14 +146,12 @@ impl<'a> Placement<'a> {
 
     /// A node's link to an address's network, and all its links.
     pub(crate) fn network_link(&self, address: IpAddr, node: &str) -> Option<(&Interface, &[Interface])> {
-        let (usable, away) = self.links.get(node)?;
-        Some((
-            network_link(&self.cluster, address, Links { usable, away })?,
-            usable,
-        ))
+        let NodeLinks { usable, away } = self.links.get(node)?;
+        let link = network_link(&self.cluster, address, Links { usable, away })?;
+        Some((link, usable))
     }
 
-    /// The name of that link, if the node reports that it does not reach the network.
+    /// The name of a node's link to an address's network, if the node reports that this network is unreachable.
     pub(crate) fn cut_off_link(&self, address: IpAddr, node: &str) -> Option<&str> {
         let names = self
             .snapshot
@@ -151,41 +163,41 @@ impl<'a> Placement<'a> {
 
     /// The link on which a node lacks the default route that another node has.
     pub(crate) fn unrouted_link(&self, family: Family, node: &str) -> Option<&str> {
-        let others = &self
-            .snapshot
-            .states
-            .current
-            .get(node)?
+        let report = self.snapshot.states.current.get(node)?;
+        let has_other_route = report
             .network
-            .other_default_routes;
-        let (own, _) = self
-            .links
-            .get(node)
-            .filter(|_| others.iter().all(|it| it != family.as_str()))?;
+            .other_default_routes
+            .iter()
+            .any(|routed| routed == family.as_str());
+        if has_other_route {
+            return None;
+        }
+        let own = &self.links.get(node)?.usable;
         let live = self
             .links
             .iter()
             .filter(|(peer, _)| self.snapshot.is_reachable(peer));
-        // Without the route, the node may be unable to update its NodeState.
+        // Ask the peers first: without the route, the node may be unable to update its own NodeState.
         let reports = live
             .clone()
             .filter_map(|(peer, _)| self.snapshot.states.current.get(&**peer));
         let mut reported = reports
-            .filter_map(|it| it.gossip.unrouted.get(family.as_str()))
+            .filter_map(|report| report.gossip.unrouted.get(family.as_str()))
             .flatten();
         if reported.any(|peer| peer == node)
             && let Some(link) = own.iter().find(|link| link.default_routes.contains(&family))
         {
             return Some(&link.name);
         }
-        let uplink = live
-            .flat_map(|(_, (links, _))| links)
+        let peer_uplink = live
+            .flat_map(|(_, links)| &links.usable)
             .find(|link| default_route::is_missing(family, own, [*link]))?;
-        Some(
-            &own.iter()
-                .find(|link| Family::ALL.iter().any(|it| link.shares_lan(uplink, *it)))?
-                .name,
-        )
+        let link = own.iter().find(|link| {
+            Family::ALL
+                .iter()
+                .any(|family| link.shares_lan(peer_uplink, *family))
+        })?;
+        Some(&link.name)
     }
 
     pub(crate) fn has_candidate(&self, address: IpAddr) -> bool {

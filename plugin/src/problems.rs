@@ -1,4 +1,6 @@
-//! The problems that show in objects themselves, for `status`, `explain` and `doctor`.
+//! Finds the problems that a snapshot shows, for `status`, `explain` and `doctor`.
+//!
+//! Here and in the submodules, a function named `of_x` returns the findings about x.
 
 pub(crate) mod bgp;
 pub(crate) mod checks;
@@ -34,7 +36,8 @@ use crate::placement::Placement;
 use crate::routing::Routing;
 use crate::snapshot::{self, Snapshot, service_condition};
 
-/// All problems, in the order of [`finding::sort`]. A namespace limits those of Services and their addresses.
+/// All problems, in the order of [`finding::sort`]. With a `namespace`, other namespaces' Services and their
+/// addresses are left out.
 pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> {
     let mut findings = control_plane::check(snapshot, &snapshot.control_plane.addresses());
     if let Some(finding) = absence(snapshot) {
@@ -48,15 +51,18 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     let routing = Routing::of(snapshot);
     let is_shown = |key: &ServiceKey| namespace.is_none_or(|namespace| key.namespace() == namespace);
     // One address outside the subnet per pool is enough.
-    let mut pools = BTreeSet::new();
+    let mut reported_pools = BTreeSet::new();
     for (address, claim) in &snapshot.claims {
         if namespace.is_none() || snapshot::holders(claim).any(|key| is_shown(&key)) {
             findings.extend(of_claim(snapshot, *address, claim));
             findings.extend(checks::of_address(snapshot, *address));
             findings.extend(bgp::of_route(snapshot, &routing, *address));
-            findings
-                .extend(of_subnet(snapshot, *address, claim).filter(|it| pools.insert(it.object.clone())));
-            findings.extend(of_keys(claim));
+            if let Some(finding) = of_subnet(snapshot, *address, claim)
+                && reported_pools.insert(finding.object.clone())
+            {
+                findings.push(finding);
+            }
+            findings.extend(of_annotation_keys(claim));
         }
     }
     let services = || snapshot.services.iter().filter(|(key, _)| is_shown(key));
@@ -64,7 +70,7 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     findings.extend(
         external_ips::check(snapshot, ours())
             .into_iter()
-            .map(|(_, _, it)| it),
+            .map(|(_, _, finding)| finding),
     );
     for (key, service) in ours() {
         let addresses = snapshot::ingress(service);
@@ -75,15 +81,20 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
         findings.extend(prefixes::of_pool(name, pool));
         findings.extend(prefixes::of_overlap(snapshot, name, pool));
     }
-    findings.extend(snapshot.pools.values().flat_map(of_keys));
-    findings.extend(snapshot.nodes.values().flat_map(of_keys));
-    for it in &snapshot.unreadable {
-        let object = format!("{} {}", it.kind, it.metadata.name.as_deref().unwrap_or_default());
-        findings.push(Finding::new(Reason::Unreadable, object, &it.error));
+    findings.extend(snapshot.pools.values().flat_map(of_annotation_keys));
+    findings.extend(snapshot.nodes.values().flat_map(of_annotation_keys));
+    for unreadable in &snapshot.unreadable {
+        let object = format!(
+            "{} {}",
+            unreadable.kind,
+            unreadable.metadata.name.as_deref().unwrap_or_default()
+        );
+        findings.push(Finding::new(Reason::Unreadable, object, &unreadable.error));
     }
     findings.extend(of_requests(snapshot, services()));
     let placement = Placement::of(snapshot);
-    let unexplained = services().filter(|(_, it)| !networks::explains_step(snapshot, &placement, it));
+    let unexplained =
+        services().filter(|(_, service)| !networks::explains_step(snapshot, &placement, service));
     findings.extend(datapath::check(unexplained));
     findings.extend(networks::check(snapshot, &placement));
     findings.extend_from_slice(&snapshot.skipped);
@@ -91,6 +102,7 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     findings
 }
 
+/// The problems with what Services request: refused addresses, ignored annotations, and foreign classes.
 fn of_requests<'a>(
     snapshot: &Snapshot,
     services: impl Iterator<Item = (&'a ServiceKey, &'a Service)>,
@@ -105,15 +117,16 @@ fn of_requests<'a>(
             let projected = classes.project(service);
             findings.extend(of_service(key, service, || forecast.decision(key)));
             findings.extend(of_annotations(key, service, &projected));
-            // The load balancer of its class may only be slow.
-            let foreign = of_class(snapshot, key, service, &projected.request).filter(|_| is_pending);
-            findings.extend(foreign.map(Finding::into_warning));
+            // Only a warning, because the load balancer of that class may just be slow.
+            if is_pending && let Some(foreign) = of_class(snapshot, key, service, &projected.request) {
+                findings.push(foreign.into_warning());
+            }
         }
     }
     findings
 }
 
-/// What loses a Service's traffic between these addresses and its pods. `idle` is the severity of missing endpoints.
+/// The problems on the path from these addresses to a Service's pods. `idle` is the severity of missing endpoints.
 pub(crate) fn of_traffic(
     snapshot: &Snapshot,
     key: &ServiceKey,
@@ -121,7 +134,8 @@ pub(crate) fn of_traffic(
     addresses: &[IpAddr],
     idle: Severity,
 ) -> Vec<Finding> {
-    let is_assigned = service_condition(service, ADDRESS_ASSIGNED).is_some_and(|it| it.status == "True");
+    let is_assigned =
+        service_condition(service, ADDRESS_ASSIGNED).is_some_and(|condition| condition.status == "True");
     let unclaimed = addresses
         .iter()
         .find(|address| is_assigned && !snapshot.claims.contains_key(address));
@@ -175,7 +189,8 @@ pub(crate) fn of_pool(name: &str, status: Option<&AddressPoolStatus>) -> Vec<Fin
     findings.collect()
 }
 
-/// `decide` is called only for a Service that the controller has not reported on.
+/// Reports a Service whose request is not met. `decide` predicts the allocation, and is called only if the
+/// controller has not written its condition.
 pub(crate) fn of_service(
     key: &ServiceKey,
     service: &Service,
@@ -183,10 +198,14 @@ pub(crate) fn of_service(
 ) -> Option<Finding> {
     let object = format!("Service {key}");
     if let Some(condition) = service_condition(service, ADDRESS_ASSIGNED) {
-        // The claim has the details of an unannounced address, unless the cause is that no speaker is ready.
-        let stale = service_condition(service, SERVICE_ANNOUNCED).filter(|it| it.status == "Unknown");
-        let failed = Some(condition).filter(|it| it.status != "True").or(stale)?;
-        return Some(Finding::of_condition(Severity::Error, &object, failed));
+        if condition.status != "True" {
+            return Some(Finding::of_condition(Severity::Error, &object, condition));
+        }
+        // The claim has the details of an unannounced address. Only `Unknown`, which means that no speaker is ready,
+        // is reported here.
+        let unknown = service_condition(service, SERVICE_ANNOUNCED)
+            .filter(|announced| announced.status == "Unknown")?;
+        return Some(Finding::of_condition(Severity::Error, &object, unknown));
     }
     let decision = decide();
     if let Some(refusal) = decision.refusal {
@@ -198,7 +217,7 @@ pub(crate) fn of_service(
     Some(Finding::new(Reason::NotReconciled, object, message))
 }
 
-/// `projected` is the Service as the controller reads it.
+/// Reports a Service's invalid or ignored annotations. `projected` is the Service as the controller reads it.
 pub(crate) fn of_annotations(
     key: &ServiceKey,
     service: &Service,
@@ -210,7 +229,7 @@ pub(crate) fn of_annotations(
     ignored(&format!("Service {key}"), warnings)
 }
 
-fn of_keys<K: Resource<DynamicType = ()>>(object: &K) -> Vec<Finding> {
+fn of_annotation_keys<K: Resource<DynamicType = ()>>(object: &K) -> Vec<Finding> {
     let name = format!("{} {}", K::kind(&()), object.name_any());
     ignored(&name, annotation::check_keys(object))
 }

@@ -17,6 +17,7 @@ use serde::Serialize;
 use crate::placement::{Placement, describe};
 use crate::snapshot::Snapshot;
 
+/// Tells which nodes advertise an address by BGP, and why the others do not.
 pub(crate) struct Routing<'a> {
     snapshot: &'a Snapshot,
     advertisers: BTreeMap<IpAddr, BTreeSet<&'a str>>,
@@ -32,7 +33,7 @@ pub(crate) struct Route {
     /// Whether no node answers ARP or NDP for the address, so that it has no owner.
     pub(crate) only: bool,
     pub(crate) advertisements: Vec<String>,
-    /// `None` if that is unknown.
+    /// The nodes that advertise the address. `None` if they are unknown.
     pub(crate) nodes: Option<Vec<String>>,
 }
 
@@ -48,11 +49,10 @@ impl<'a> Routing<'a> {
                 speakers: Speakers::new(),
             };
         }
-        let (config, cluster) = (
-            host_routes(snapshot),
-            Placement::planned(snapshot).cluster_state().clone(),
-        );
-        // The NodeState of an unreachable node may be stale, so it counts only as a last resort too.
+        let config = host_routes(snapshot);
+        let cluster = Placement::planned(snapshot).cluster_state().clone();
+        // The planner uses an unhealthy node only as a last resort. An unreachable node counts as unhealthy,
+        // because its NodeState may be stale.
         let is_healthy = |node: &str| {
             let faults = [FaultReason::ProxyUnhealthy, FaultReason::ForwardingDisabled];
             snapshot.is_reachable(node)
@@ -65,15 +65,18 @@ impl<'a> Routing<'a> {
             .map(|node| (NodeName::from(node), is_healthy(node)))
             .collect();
         let planner = Planner::new(&config, &cluster, &speakers);
-        for (node, session) in snapshot.sessions().filter(|(_, it)| it.is_established()) {
+        for (node, session) in snapshot
+            .sessions()
+            .filter(|(_, session)| session.is_established())
+        {
             let Some(peer) = snapshot.bgp.peers.get(&session.peer) else {
                 continue;
             };
-            let is_carried = |family: &Family| session.families.iter().any(|it| it == family.as_str());
+            let is_carried = |family: &Family| session.families.iter().any(|name| name == family.as_str());
             let families = Family::ALL.into_iter().filter(is_carried);
-            // Only the prefixes matter here.
+            // Any next hop will do, because only the routes' prefixes are used.
             let next_hops: NextHops = families
-                .map(|it| (it, Attributes::via(peer.address.ip())))
+                .map(|family| (family, Attributes::via(peer.address.ip())))
                 .collect();
             for prefix in planner.plan(&node.into(), peer, &next_hops).routes.keys() {
                 advertisers.entry(prefix.addr()).or_default().insert(node);
@@ -96,12 +99,15 @@ impl<'a> Routing<'a> {
     /// `None` unless BGP covers the address.
     pub(crate) fn route(&self, address: IpAddr) -> Option<Route> {
         let snapshot = self.snapshot;
-        snapshot.uses_bgp(address).then(|| Route {
+        if !snapshot.uses_bgp(address) {
+            return None;
+        }
+        Some(Route {
             only: snapshot.is_bgp_only(address),
             advertisements: snapshot
                 .covering(address)
                 .iter()
-                .map(|it| it.name.clone())
+                .map(|advertisement| advertisement.name.clone())
                 .collect(),
             nodes: snapshot.connected_nodes(address).map(|mut nodes| {
                 nodes.retain(|node| self.advertises(address, node));
@@ -122,16 +128,18 @@ impl<'a> Routing<'a> {
         let mut node = Node::default();
         node.is_owner = snapshot.owner(ip) == Some(name);
         node.obstacle = obstacle;
-        node.outage = match snapshot.health.is_stopped || snapshot.is_speaker_down(name) {
-            true => Some(Reason::SpeakerDown),
-            false => (!snapshot.is_reachable(name)).then_some(Reason::NodeUnreachable),
+        node.outage = if snapshot.health.is_stopped || snapshot.is_speaker_down(name) {
+            Some(Reason::SpeakerDown)
+        } else {
+            (!snapshot.is_reachable(name)).then_some(Reason::NodeUnreachable)
         };
         node.has_session = snapshot.connected_nodes(ip).map(|nodes| nodes.contains(&name));
-        node.plan = match self.advertises(ip, name) {
-            true => Plan::Sent,
-            false => Planner::new(&self.config, &self.cluster, &self.speakers)
+        node.plan = if self.advertises(ip, name) {
+            Plan::Sent
+        } else {
+            Planner::new(&self.config, &self.cluster, &self.speakers)
                 .withheld(ip, &name.into())
-                .map_or(Plan::Unsent, Plan::Withheld),
+                .map_or(Plan::Unsent, Plan::Withheld)
         };
         snapshot.address(ip).node(&node)
     }

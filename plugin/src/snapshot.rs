@@ -43,6 +43,7 @@ pub(crate) use self::service::{ingress, service_condition};
 use crate::client::{Client, Parsed, Selector, Unreadable, is_forbidden};
 use crate::finding::Finding;
 
+/// Everything that a command has read from the API server. Reports are pure functions of a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshot {
     pub(crate) lacks_crds: bool,
@@ -55,16 +56,16 @@ pub(crate) struct Snapshot {
     pub(crate) namespaces: BTreeMap<String, Labels>,
     /// The namespaces that are being deleted.
     pub(crate) terminating: BTreeSet<String>,
-    /// By Service. `None` until they are read.
+    /// The EndpointSlices of each Service. `None` until they are read.
     pub(crate) slices: Option<BTreeMap<ServiceKey, Vec<Slice>>>,
     pub(crate) installation: Installation,
     pub(crate) states: NodeStates,
     pub(crate) bgp: Bgp,
-    /// By namespace. Only [`Self::read_all`] sets this and the following fields.
+    /// The NetworkPolicies of each namespace. Only [`Self::read_all`] sets this and the following fields.
     pub(crate) policies: BTreeMap<String, Vec<NetworkPolicy>>,
     pub(crate) health: Health,
     pub(crate) control_plane: ControlPlane,
-    /// The optional lists that failed.
+    /// A warning for each optional resource that could not be listed.
     pub(crate) skipped: Vec<Finding>,
 }
 
@@ -91,7 +92,8 @@ impl Snapshot {
         let forbidden = errors.into_iter().flatten().filter(|error| is_forbidden(error));
         let forbidden: Vec<_> = forbidden.map(ToString::to_string).collect();
         ensure!(forbidden.is_empty(), "{}", forbidden.join("; "));
-        let (pools, claims) = (pools?, claims?);
+        let pools = pools?;
+        let claims = claims?;
         let mut snapshot = Self {
             lacks_crds: pools.is_none() || claims.is_none(),
             installation: installation?,
@@ -107,8 +109,12 @@ impl Snapshot {
         for namespace in namespaces? {
             snapshot.add_namespace(namespace?.metadata);
         }
-        pools.into_iter().flatten().for_each(|it| snapshot.add_pool(it));
-        claims.into_iter().flatten().for_each(|it| snapshot.add_claim(it));
+        for pool in pools.into_iter().flatten() {
+            snapshot.add_pool(pool);
+        }
+        for claim in claims.into_iter().flatten() {
+            snapshot.add_claim(claim);
+        }
         match states {
             Ok(states) => snapshot.states = NodeStates::of(&snapshot, states.into_iter().flatten()),
             Err(error) => snapshot.states.skipped = Some(Finding::skipped("NodeStates", &error)),
@@ -146,9 +152,16 @@ impl Snapshot {
         Ok(snapshot)
     }
 
+    /// The readable objects of a list. If the request has failed, records that `check` is skipped and returns
+    /// `None`.
     fn optional<K>(&mut self, check: &str, listed: Result<Vec<Parsed<K>>>) -> Option<Vec<K>> {
-        let listed = listed.inspect_err(|error| self.skipped.push(Finding::skipped(check, error)));
-        Some(listed.ok()?.into_iter().flatten().collect())
+        match listed {
+            Ok(objects) => Some(objects.into_iter().flatten().collect()),
+            Err(error) => {
+                self.skipped.push(Finding::skipped(check, &error));
+                None
+            }
+        }
     }
 
     /// Adds the EndpointSlices of all Services.
@@ -199,10 +212,18 @@ impl Snapshot {
     }
 
     pub(crate) fn add_claim(&mut self, claim: Parsed<AddressClaim>) {
-        let misnamed = |it: &_| Unreadable::new("AddressClaim", it, "the name does not match spec.address");
-        match claim.and_then(|it| Ok((claim::address(&it).ok_or_else(|| misnamed(&it))?, it))) {
-            Ok((address, claim)) => _ = self.claims.insert(address, claim),
-            Err(unreadable) => self.unreadable.push(*unreadable),
+        let claim = match claim {
+            Ok(claim) => claim,
+            Err(unreadable) => {
+                self.unreadable.push(*unreadable);
+                return;
+            }
+        };
+        if let Some(address) = claim::address(&claim) {
+            self.claims.insert(address, claim);
+        } else {
+            let misnamed = Unreadable::new("AddressClaim", &claim, "the name does not match spec.address");
+            self.unreadable.push(*misnamed);
         }
     }
 
@@ -229,8 +250,11 @@ impl Snapshot {
 
     /// The owner in a claim's status, unless that is left over from speakers that are gone.
     pub(crate) fn announcement(&self, address: IpAddr) -> Option<&ClaimOwner> {
+        if self.health.is_stopped {
+            return None;
+        }
         let status = self.claims.get(&address)?.status.as_ref()?;
-        status.owner.as_ref().filter(|_| !self.health.is_stopped)
+        status.owner.as_ref()
     }
 
     /// The subnet of the owner's interface that contains the address.
@@ -240,9 +264,10 @@ impl Snapshot {
 
     /// Whether a node has a ready speaker. `None` if that is unknown.
     pub(crate) fn has_ready_speaker(&self, node: &str) -> Option<bool> {
-        match self.health.is_stopped {
-            true => Some(false),
-            false => self.installation.has_ready_speaker(node),
+        if self.health.is_stopped {
+            Some(false)
+        } else {
+            self.installation.has_ready_speaker(node)
         }
     }
 
@@ -257,7 +282,7 @@ impl Snapshot {
         self.has_ready_speaker(node) == Some(false) && !self.awaits_session(node)
     }
 
-    /// The settings of a node's speaker; those of the DaemonSet unless the speaker reports its own.
+    /// The settings that a node's speaker reports, or else the settings of the speakers' DaemonSet.
     pub(crate) fn node_rules(&self, node: &str) -> NodeRules {
         match self.states.current.get(node) {
             Some(report) => NodeRules {
@@ -283,6 +308,7 @@ impl Snapshot {
             .all(|family| !self.is_unreachable(node, family))
     }
 
+    /// Whether no speaker hears a node, or the node has lost its InternalIP of this family.
     pub(crate) fn is_unreachable(&self, node: &str, family: Family) -> bool {
         let mut lost = self.lost_addresses(node).into_iter();
         self.states.silent.contains_key(node) || lost.any(|address| Family::of(address) == family)

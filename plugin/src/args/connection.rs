@@ -68,7 +68,9 @@ pub(crate) struct Connection {
 /// As in kubectl, a number without a unit is in seconds.
 fn request_timeout(text: &str) -> Result<Duration, String> {
     let parsed = text.parse::<kube::core::Duration>().ok();
-    let with_unit = parsed.filter(|it| !it.is_negative()).map(Duration::from);
+    let with_unit = parsed
+        .filter(|duration| !duration.is_negative())
+        .map(Duration::from);
     match text.parse().ok().map(Duration::from_secs).or(with_unit) {
         Some(Duration::ZERO) => Ok(Duration::MAX),
         Some(limit) => Ok(limit),

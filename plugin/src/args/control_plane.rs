@@ -13,7 +13,7 @@ const IMAGE: &str = match RELEASED_IMAGE {
     None => concat!("ghcr.io/ferrolb/ferrolb-speaker:", env!("CARGO_PKG_VERSION")),
 };
 
-/// The kernel's limit for a name, and a `!`.
+/// The maximum length of an interface pattern: the kernel's 15 characters for a name, plus a leading `!`.
 const MAX_PATTERN: usize = 16;
 
 #[derive(Debug, clap::Args)]
@@ -60,8 +60,9 @@ impl ControlPlane {
     }
 }
 
-/// The project does not own the default registry path. As in the chart, it only names side-loaded archives, unless the
-/// release was published there.
+/// Whether an image must be loaded into the nodes instead of being pulled. The project does not own the default
+/// registry path, so nothing is pulled from there unless this release was published there. The chart has the same
+/// rule.
 fn is_side_loaded(image: &str, released: Option<&str>) -> bool {
     let has_default_path = |image: &str| image.starts_with("ghcr.io/ferrolb/");
     has_default_path(image) && !released.is_some_and(has_default_path)
@@ -74,15 +75,16 @@ fn seed(text: &str) -> Result<SocketAddr, &'static str> {
         .ok_or("use a node's IP address, such as 192.0.2.11, 192.0.2.11:7975 or [2001:db8::11]:7975")
 }
 
-/// As the schema of a pool's `layer2` interfaces.
+/// Validates an interface pattern by the same rules as the `layer2` interfaces of a pool.
 fn interface(text: &str) -> Result<String, &'static str> {
     let name = text.strip_prefix('!').unwrap_or(text);
     let is_forbidden = |c: char| matches!(c, '!' | '/') || c.is_whitespace() || c.is_control();
-    match name.is_empty() || name.contains(is_forbidden) || text.chars().count() > MAX_PATTERN {
-        true => Err(
+    if name.is_empty() || name.contains(is_forbidden) || text.chars().count() > MAX_PATTERN {
+        Err(
             "use a name or pattern such as eth0, bond* or !eth9, of at most 16 characters, without spaces or /",
-        ),
-        false => Ok(text.to_owned()),
+        )
+    } else {
+        Ok(text.to_owned())
     }
 }
 
@@ -93,9 +95,10 @@ fn port(text: &str) -> Result<u16, &'static str> {
 
 fn image(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-:/@[]".contains(c);
-    match !text.is_empty() && text.chars().all(is_allowed) {
-        true => Ok(text.to_owned()),
-        false => Err(format!("use an image reference such as {IMAGE}")),
+    if !text.is_empty() && text.chars().all(is_allowed) {
+        Ok(text.to_owned())
+    } else {
+        Err(format!("use an image reference such as {IMAGE}"))
     }
 }
 

@@ -15,15 +15,17 @@ use rustls::sign::CertifiedKey;
 use super::exec;
 use super::kubeconfig::{AuthProvider, Cluster, User, given, load};
 
-/// The kubelet replaces a pod's token file while `ui` runs.
+/// How long a token from a file is used before the file is read again. The kubelet replaces a pod's token file
+/// while a long command such as `ui` runs.
 const TOKEN_FILE_LIFETIME: SignedDuration = SignedDuration::from_mins(1);
-/// Keeps a plugin whose credentials seem to have expired, as with a wrong clock, from running for every request.
+/// The minimum time for which an exec plugin's credentials are used. Otherwise a wrong clock would make the plugin
+/// run for every request.
 const MIN_LIFETIME: SignedDuration = SignedDuration::from_secs(10);
 
 pub(super) struct Credentials {
     pub(super) authorization: Option<HeaderValue>,
     pub(super) certificate: Option<Arc<CertifiedKey>>,
-    /// When to load them again.
+    /// When the credentials must be loaded again.
     pub(super) expiry: Option<Timestamp>,
 }
 
@@ -35,36 +37,43 @@ impl Credentials {
             &user.client_certificate_data,
             &user.client_certificate,
         )?;
-        let key = || load("client-key", &user.client_key_data, &user.client_key);
+
         let stored = Self {
             authorization: authorization(user)?,
-            certificate: chain
-                .map(|chain| certificate(&chain, &key()?.unwrap_or_default()))
-                .transpose()?,
+            certificate: match chain {
+                Some(chain) => {
+                    let key = load("client-key", &user.client_key_data, &user.client_key)?;
+                    Some(certificate(&chain, &key.unwrap_or_default())?)
+                }
+                None => None,
+            },
             expiry: user
                 .token_file
                 .as_ref()
                 .map(|_| Timestamp::now() + TOKEN_FILE_LIFETIME),
         };
         let needs_plugin = stored.authorization.is_none() && user.gcp().is_none();
-        let Some(plugin) = user.exec.as_ref().filter(|_| needs_plugin) else {
-            return Ok(stored);
+        let plugin = match &user.exec {
+            Some(plugin) if needs_plugin => plugin,
+            _ => return Ok(stored),
         };
         let status = match exec::run(plugin, cluster) {
             Err(_) if stored.certificate.is_some() => return Ok(stored),
             result => result?,
         };
-        let (chain, key) = (
-            given(&status.client_certificate_data),
-            given(&status.client_key_data),
-        );
+        let token = given(&status.token);
+        let key = given(&status.client_key_data);
+        let authorization = token.map(bearer).transpose()?;
+        let certificate = match given(&status.client_certificate_data) {
+            // A certificate without its key is an error only if there is no token to use instead.
+            Some(chain) if key.is_some() || token.is_none() => {
+                Some(certificate(chain.as_bytes(), key.unwrap_or_default().as_bytes())?)
+            }
+            _ => stored.certificate,
+        };
         Ok(Self {
-            authorization: given(&status.token).map(bearer).transpose()?,
-            certificate: chain
-                .filter(|_| key.is_some() || given(&status.token).is_none())
-                .map(|it| certificate(it.as_bytes(), key.unwrap_or_default().as_bytes()))
-                .transpose()?
-                .or(stored.certificate),
+            authorization,
+            certificate,
             expiry: status
                 .expiration_timestamp
                 .map(|at| at.0.max(Timestamp::now() + MIN_LIFETIME)),
@@ -72,6 +81,7 @@ impl Credentials {
     }
 }
 
+/// The `Authorization` header from the credentials that the kubeconfig stores, tried in order of precedence.
 fn authorization(user: &User) -> Result<Option<HeaderValue>> {
     if user.gcp().is_some() {
         // kube's auth layer adds the header.
@@ -84,23 +94,28 @@ fn authorization(user: &User) -> Result<Option<HeaderValue>> {
     if let (Some(name), Some(password)) = (name, given(&user.password)) {
         return basic(name, password).map(Some);
     }
-    let header = match (
-        file.filter(|read| !read.as_ref().is_ok_and(|it| it.trim().is_empty())),
-        given(&user.token),
-        name.filter(|_| user.exec.is_none() && user.auth_provider.is_none()),
-        &user.auth_provider,
-    ) {
-        (Some(Ok(token)), ..) => bearer(&token),
-        (_, Some(token), ..) => bearer(token),
-        (Some(Err(error)), ..) => Err(error),
-        (None, None, Some(name), _) => basic(name, ""),
-        (None, None, None, Some(provider)) => bearer(id_token(provider)?),
-        (None, None, None, None) => return Ok(None),
-    };
-    header.map(Some)
+    if let Some(Ok(token)) = &file
+        && !token.trim().is_empty()
+    {
+        return bearer(token).map(Some);
+    }
+    if let Some(token) = given(&user.token) {
+        return bearer(token).map(Some);
+    }
+    if let Some(Err(error)) = file {
+        return Err(error);
+    }
+    if let Some(provider) = &user.auth_provider {
+        let token = id_token(provider)?;
+        return bearer(token).map(Some);
+    }
+    match name {
+        Some(name) if user.exec.is_none() => basic(name, "").map(Some),
+        _ => Ok(None),
+    }
 }
 
-/// The token that kubectl last stored for its only remaining auth provider.
+/// The token that kubectl last stored for `oidc`, the only auth provider that kubectl still has.
 fn id_token(provider: &AuthProvider) -> Result<&str> {
     let name = given(&provider.name).unwrap_or_default();
     ensure!(
@@ -133,20 +148,20 @@ fn sensitive(text: String) -> Result<HeaderValue> {
     Ok(value)
 }
 
-/// Does not parse the certificate, because rustls rejects X.509 v1, which API servers accept and MicroK8s issues.
-fn certificate(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>> {
-    // Each may be in the other's field.
-    let (chain, key) = (
-        certificates(chain).or_else(|| certificates(key)),
-        PrivateKeyDer::from_pem_slice(key)
-            .or_else(|_| PrivateKeyDer::from_pem_slice(chain))
-            .ok(),
-    );
+/// Pairs a PEM certificate chain with its key. The certificate is not parsed, because rustls rejects X.509 v1,
+/// which API servers accept and MicroK8s issues.
+fn certificate(chain_pem: &[u8], key_pem: &[u8]) -> Result<Arc<CertifiedKey>> {
+    // The certificate may be in the key's field, and the key in the certificate's.
+    let chain = certificates(chain_pem).or_else(|| certificates(key_pem));
+    let key = PrivateKeyDer::from_pem_slice(key_pem)
+        .or_else(|_| PrivateKeyDer::from_pem_slice(chain_pem))
+        .ok();
     let chain = chain.context("the client-certificate is not a PEM certificate")?;
     let key = key.context("the client-key is missing, or is not an unencrypted PEM private key")?;
     let key = any_supported_type(&key).ok();
     let key =
         key.context("the client-key must be RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")?;
+    // A certificate contains its public key verbatim.
     let is_pair = key
         .public_key()
         .zip(chain.first())
@@ -161,5 +176,5 @@ fn certificate(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>> {
 /// `None` unless the PEM text is valid and has a certificate.
 pub(super) fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    found.ok().filter(|it| !it.is_empty())
+    found.ok().filter(|chain| !chain.is_empty())
 }

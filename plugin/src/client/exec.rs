@@ -30,7 +30,8 @@ pub(super) struct Status {
     pub(super) expiration_timestamp: Option<Time>,
 }
 
-/// Errors omit the plugin's arguments, environment and output, which may all be secret.
+/// Runs the plugin and returns its credentials. Errors omit the plugin's arguments, environment and output, which
+/// may all be secret.
 pub(super) fn run(plugin: &Exec, cluster: &Cluster) -> Result<Status> {
     let program = plugin
         .command
@@ -49,10 +50,19 @@ pub(super) fn run(plugin: &Exec, cluster: &Cluster) -> Result<Status> {
     };
     let request = json!({"apiVersion": plugin.api_version, "kind": "ExecCredential", "spec": spec});
     let variables = plugin.env.iter().flatten();
-    let found = cfg!(windows).then(|| with_windows_extension(program)).flatten();
+    let found = if cfg!(windows) {
+        with_windows_extension(program)
+    } else {
+        None
+    };
     let output = Command::new(found.as_ref().unwrap_or(program))
         .args(plugin.args.iter().flatten())
-        .envs(variables.filter_map(|it| Some((given(&it.name)?, it.value.as_deref().unwrap_or_default()))))
+        .envs(variables.filter_map(|variable| {
+            Some((
+                given(&variable.name)?,
+                variable.value.as_deref().unwrap_or_default(),
+            ))
+        }))
         .env("KUBERNETES_EXEC_INFO", request.to_string())
         .stdin(if is_interactive {
             Stdio::inherit()
@@ -70,9 +80,13 @@ pub(super) fn run(plugin: &Exec, cluster: &Cluster) -> Result<Status> {
     })?;
     ensure!(output.status.success(), "{name} failed with {}", output.status);
     let credential = serde_saphyr::from_slice::<ExecCredential>(&output.stdout).ok();
-    let status = credential.map(|it| it.status);
+    let status = credential.map(|credential| credential.status);
     status
-        .filter(|it| given(&it.token).or(given(&it.client_certificate_data)).is_some())
+        .filter(|status| {
+            given(&status.token)
+                .or(given(&status.client_certificate_data))
+                .is_some()
+        })
         .with_context(|| format!("{name} did not print an ExecCredential with a token or a certificate"))
 }
 
@@ -83,24 +97,25 @@ fn with_windows_extension(program: &Path) -> Option<PathBuf> {
     } else {
         let path = env::var_os("PATH")?;
         // Like kubectl, never runs a program just because it is in the current directory.
-        let directories = env::split_paths(&path).filter(|it| it.is_absolute());
-        directories.map(|it| it.join(program)).collect()
+        let directories = env::split_paths(&path).filter(|directory| directory.is_absolute());
+        directories.map(|directory| directory.join(program)).collect()
     };
     files
         .iter()
-        .flat_map(|file| ["com", "exe", "bat", "cmd"].map(|it| file.with_added_extension(it)))
-        .find(|it| it.is_file())
+        .flat_map(|file| ["com", "exe", "bat", "cmd"].map(|extension| file.with_added_extension(extension)))
+        .find(|file| file.is_file())
 }
 
+/// The cluster's details, for a plugin with `provideClusterInfo`.
 fn describe(cluster: &Cluster) -> Result<ExecAuthCluster> {
     let mut extensions = cluster.extensions.iter().flatten();
-    let extension = extensions.find(|it| given(&it.name) == Some(EXTENSION));
+    let extension = extensions.find(|entry| given(&entry.name) == Some(EXTENSION));
     Ok(ExecAuthCluster {
         server: cluster.server.clone(),
         insecure_skip_tls_verify: cluster.insecure_skip_tls_verify,
         certificate_authority_data: cluster.authority_pem()?,
         proxy_url: cluster.proxy_url.clone(),
         tls_server_name: cluster.tls_server_name.clone(),
-        config: extension.and_then(|it| it.extension.clone()),
+        config: extension.and_then(|entry| entry.extension.clone()),
     })
 }

@@ -113,7 +113,7 @@ impl Kubeconfig {
     /// Reads `explicit`, or else the files that exist among those in `KUBECONFIG`, or else `~/.kube/config`.
     pub(super) fn read(explicit: Option<&Path>) -> Result<Self> {
         let list = env::var_os("KUBECONFIG")
-            .filter(|list| env::split_paths(list).any(|it| !it.as_os_str().is_empty()));
+            .filter(|list| env::split_paths(list).any(|path| !path.as_os_str().is_empty()));
         let paths: Vec<PathBuf> = match (explicit, list) {
             (Some(path), _) => vec![path.to_owned()],
             (None, Some(list)) => env::split_paths(&list).collect(),
@@ -133,13 +133,14 @@ impl Kubeconfig {
         Ok(merged)
     }
 
-    /// Paths in a file are relative to its directory.
+    /// Adds the entries whose names are still undefined. Relative paths are resolved against the file's
+    /// `directory`.
     fn add(&mut self, document: Document, directory: &Path) {
         let resolve = |path: &mut Option<PathBuf>| {
             *path = path
                 .take()
-                .filter(|it| !it.as_os_str().is_empty())
-                .map(|it| directory.join(it));
+                .filter(|path| !path.as_os_str().is_empty())
+                .map(|path| directory.join(path));
         };
         self.current_context = given(&self.current_context)
             .or(given(&document.current_context))
@@ -163,7 +164,7 @@ impl Kubeconfig {
             if let Some(Exec { command, .. }) = &mut user.exec
                 && command
                     .as_ref()
-                    .is_some_and(|it| it.to_string_lossy().contains(is_separator))
+                    .is_some_and(|path| path.to_string_lossy().contains(is_separator))
             {
                 resolve(command);
             }
@@ -174,18 +175,22 @@ impl Kubeconfig {
 
 /// `~/.kube/config`. On Windows, kubectl takes the first of three home directories that has the file.
 fn default_path() -> Option<PathBuf> {
-    let variable = |name: &str| env::var_os(name).filter(|it| cfg!(windows) && !it.is_empty());
+    let variable = |name: &str| env::var_os(name).filter(|value| cfg!(windows) && !value.is_empty());
     let on_drive = variable("HOMEDRIVE").zip(variable("HOMEPATH"));
     let preferred = [
         variable("HOME").map(PathBuf::from),
         on_drive.map(|(drive, path)| Path::new(&drive).join(path)),
     ];
     let config = |home: PathBuf| home.join(".kube").join("config");
-    let found = preferred.into_iter().flatten().map(config).find(|it| it.exists());
+    let found = preferred
+        .into_iter()
+        .flatten()
+        .map(config)
+        .find(|path| path.exists());
     found.or_else(|| env::home_dir().map(config))
 }
 
-/// An error gives only the position, because the parser's message may quote a secret.
+/// Parses a kubeconfig file. An error gives only the position, because the parser's message may quote a secret.
 fn parse(mut bytes: &[u8]) -> Result<Vec<Document>> {
     let options = serde_saphyr::options! {
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
@@ -199,7 +204,7 @@ fn parse(mut bytes: &[u8]) -> Result<Vec<Document>> {
 
 /// The value, unless it is empty.
 pub(super) fn given(value: &Option<String>) -> Option<&str> {
-    value.as_deref().filter(|it| !it.is_empty())
+    value.as_deref().filter(|text| !text.is_empty())
 }
 
 /// The content of the field `NAME-data`, or else of the file in the field `NAME`.
@@ -222,7 +227,7 @@ impl User {
     pub(super) fn gcp(&self) -> Option<&AuthProvider> {
         self.auth_provider
             .as_ref()
-            .filter(|it| given(&it.name) == Some("gcp"))
+            .filter(|provider| given(&provider.name) == Some("gcp"))
     }
 }
 

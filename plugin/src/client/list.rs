@@ -24,7 +24,7 @@ const WATCH_SECONDS: u32 = 30;
 /// The running watches by resource and selector. `None` if the user may list but not watch.
 pub(super) type Watches = Rc<RefCell<BTreeMap<String, Option<Store<DynamicObject>>>>>;
 
-/// An empty part selects everything.
+/// Which objects to list. An empty field does not restrict the list.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Selector<'a> {
     pub(crate) namespace: &'a str,
@@ -92,7 +92,8 @@ impl Client {
         Ok(self.list(selector).await?.into_iter().flatten().collect())
     }
 
-    /// Parses each object by itself, so that a malformed one does not hide the others.
+    /// Lists objects, or returns `None` if the API server lacks the resource type. Each object is parsed by itself,
+    /// so that a malformed one does not hide the others.
     pub(crate) async fn list_opt<K>(&self, selector: Selector<'_>) -> Result<Option<Vec<Parsed<K>>>>
     where
         K: Resource<DynamicType = ()> + DeserializeOwned,
@@ -104,7 +105,8 @@ impl Client {
     /// Lists another product's resource in the first of these versions that the API server has.
     pub(crate) async fn list_foreign(
         &self,
-        [group, kind]: [&str; 2],
+        group: &str,
+        kind: &str,
         versions: &[&str],
         selector: Selector<'_>,
     ) -> Result<Vec<DynamicObject>> {
@@ -143,14 +145,18 @@ impl Client {
         let store = writer.as_reader();
         let events = reflector(writer, watcher(api, config.timeout(WATCH_SECONDS)));
         let mut events = events.map_err(cause).boxed();
+        // Wait until the initial list is in the store.
         loop {
-            match self.find(events.try_next()).await? {
-                None => return Ok(None),
-                Some(Some(Event::InitDone) | None) => break,
-                Some(Some(_)) => {}
+            let Some(event) = self.find(events.try_next()).await? else {
+                return Ok(None);
+            };
+            if matches!(event, Some(Event::InitDone) | None) {
+                break;
             }
         }
-        if let Some(watches) = self.watches.clone().filter(|it| !it.borrow().contains_key(&key)) {
+        if let Some(watches) = self.watches.clone()
+            && !watches.borrow().contains_key(&key)
+        {
             watches.borrow_mut().insert(key.clone(), Some(store.clone()));
             // After an error the next caller lists again, and so gets either current objects or the cause.
             let on_error = move |error| match error {
@@ -165,7 +171,9 @@ impl Client {
 
 fn sorted(store: &Store<DynamicObject>) -> Vec<Arc<DynamicObject>> {
     let mut objects = store.state();
-    objects.sort_by_cached_key(|it| format!("{}/{}", it.namespace().unwrap_or_default(), it.name_any()));
+    objects.sort_by_cached_key(|object| {
+        format!("{}/{}", object.namespace().unwrap_or_default(), object.name_any())
+    });
     objects
 }
 

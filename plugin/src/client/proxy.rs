@@ -17,7 +17,8 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    /// The cluster's `proxy-url` always applies. The environment does not apply to loopback addresses.
+    /// The proxy for a server, if any. The cluster's `proxy-url` always applies, whereas the environment variables
+    /// do not apply to loopback addresses.
     pub(super) fn choose(
         server: &Uri,
         proxy_url: Option<&str>,
@@ -27,7 +28,7 @@ impl Proxy {
             let spellings = [name.to_owned(), name.to_lowercase()];
             spellings
                 .iter()
-                .find_map(|name| environment(name).filter(|it| !it.is_empty()))
+                .find_map(|name| environment(name).filter(|value| !value.is_empty()))
         };
         let name = if server.scheme_str() == Some("https") {
             "HTTPS_PROXY"
@@ -39,7 +40,7 @@ impl Proxy {
             (None, Some(url)) if !is_exempt(server, &variable("NO_PROXY").unwrap_or_default()) => (name, url),
             (None, _) => return Ok(None),
         };
-        // The value may contain a password.
+        // The error does not quote the URL, which may contain a password.
         let invalid = || format!("{source} is not an http, https or socks5 URL such as http://proxy:3128");
         Self::parse(&url).map(Some).with_context(invalid)
     }
@@ -58,7 +59,7 @@ impl Proxy {
         let url: Uri = format!("{scheme}://{rest}").parse().ok()?;
         let port = url.port_u16().unwrap_or(default_port);
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let login = login.map(|it| it.split_once(':').unwrap_or((it, "")));
+        let login = login.map(|login| login.split_once(':').unwrap_or((login, "")));
         Some(Self {
             is_socks,
             address: format!("{scheme}://{}:{port}", url.host()?).parse().ok()?,
@@ -69,7 +70,9 @@ impl Proxy {
 
 impl fmt::Display for Proxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.address.authority().map_or(Ok(()), |it| it.fmt(f))
+        self.address
+            .authority()
+            .map_or(Ok(()), |authority| authority.fmt(f))
     }
 }
 
@@ -82,7 +85,8 @@ pub(super) fn port(server: &Uri) -> u16 {
     server.port_u16().unwrap_or(default)
 }
 
-/// Each entry of `no_proxy` is `*`, a CIDR, or an address or domain with an optional port.
+/// Whether the server is reached without the proxy. Each entry of `no_proxy` is `*`, a CIDR, or an address or
+/// domain with an optional port.
 fn is_exempt(server: &Uri, no_proxy: &str) -> bool {
     let host = server.host().unwrap_or_default().to_lowercase();
     let address_of = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
@@ -100,8 +104,11 @@ fn is_exempt(server: &Uri, no_proxy: &str) -> bool {
         }
     };
     let no_proxy = no_proxy.to_lowercase();
-    let mut entries = no_proxy.split(',').map(str::trim).filter(|it| !it.is_empty());
-    host == "localhost" || address.is_some_and(|it| it.is_loopback()) || entries.any(matches)
+    let mut entries = no_proxy
+        .split(',')
+        .map(str::trim)
+        .filter(|entry| !entry.is_empty());
+    host == "localhost" || address.is_some_and(|address| address.is_loopback()) || entries.any(matches)
 }
 
 #[cfg(test)]

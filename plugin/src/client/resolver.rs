@@ -7,8 +7,10 @@ use std::process::Command;
 /// The exit code for an unknown name.
 const GETENT_NOT_FOUND: i32 = 2;
 
+/// Resolves a name, through the host's `getent` if this is a static Linux binary.
+///
 /// A static binary cannot use the host's NSS modules, such as `mdns` and `myhostname`: musl ignores them, and glibc
-/// crashes (rust-lang/rust#100711). The host's `getent` can. A host without it is unlikely to have any.
+/// crashes (rust-lang/rust#100711). A host without `getent` is unlikely to have such modules.
 pub(super) fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     // No `--` before the name, because a `getent` without options would look it up.
     if cfg!(all(target_os = "linux", target_feature = "crt-static"))

@@ -22,11 +22,12 @@ pub(super) struct Settings {
 }
 
 impl Settings {
+    /// Flags override the kubeconfig. If neither names a server, the in-cluster configuration of the pod is used.
     pub(super) fn read(flags: &Connection) -> Result<Self> {
         let explicit = flags
             .kubeconfig
             .as_deref()
-            .filter(|it| !it.as_os_str().is_empty());
+            .filter(|path| !path.as_os_str().is_empty());
         let mut file = Kubeconfig::read(explicit)?;
         let name = given(&flags.context).or(given(&file.current_context));
         let context = take(&mut file.contexts, "context", name, None)?;
@@ -63,9 +64,9 @@ impl Settings {
         override_user(&mut user, flags)?;
         let server = server_url(given(&cluster.server).unwrap_or_default())?;
         // Credentials are sent in the clear only if the kubeconfig asks for it, and not after a typo in a flag.
-        let is_spelled_out = given(&cluster.server).is_some_and(|it| it.contains("://"));
+        let has_scheme = given(&cluster.server).is_some_and(|url| url.contains("://"));
         let is_plain = server.scheme_str() == Some("http");
-        if is_plain && (given(&flags.server).is_some() || !is_spelled_out) {
+        if is_plain && (given(&flags.server).is_some() || !has_scheme) {
             user = User {
                 as_user: user.as_user,
                 as_uid: user.as_uid,
@@ -106,7 +107,7 @@ fn take<T: Default>(
     })
 }
 
-/// The variables that kube's `Config::infer` reads. Ignoring them would silently drop an impersonation.
+/// Applies the variables that kube's `Config::infer` reads. Ignoring them would silently drop an impersonation.
 fn override_from_environment(cluster: &mut Cluster, user: &mut User) {
     if let Ok(url) = env::var("KUBE_RS_DEBUG_OVERRIDE_URL")
         && url.parse::<Uri>().is_ok()
@@ -139,18 +140,23 @@ fn override_cluster(cluster: &mut Cluster, flags: &Connection) {
 }
 
 fn override_user(user: &mut User, flags: &Connection) -> Result<()> {
-    let expose = |secret: &Option<SecretString>| secret.as_ref().map(|it| it.expose_secret().to_owned());
+    let expose =
+        |secret: &Option<SecretString>| secret.as_ref().map(|secret| secret.expose_secret().to_owned());
     let token = expose(&flags.token);
     if given(&token).is_some() {
-        (user.token, user.token_file) = (token, None);
-        (user.username, user.auth_provider) = (None, None);
+        user.token = token;
+        user.token_file = None;
+        user.username = None;
+        user.auth_provider = None;
     }
     if let Some(path) = &flags.client_certificate {
-        (user.client_certificate, user.client_certificate_data) = (Some(path.clone()), None);
+        user.client_certificate = Some(path.clone());
+        user.client_certificate_data = None;
         user.exec = None;
     }
     if let Some(path) = &flags.client_key {
-        (user.client_key, user.client_key_data) = (Some(path.clone()), None);
+        user.client_key = Some(path.clone());
+        user.client_key_data = None;
     }
     for (field, flag) in [
         (&mut user.username, &flags.username),
@@ -163,8 +169,9 @@ fn override_user(user: &mut User, flags: &Connection) -> Result<()> {
     if !flags.as_group.is_empty() {
         user.as_groups = Some(flags.as_group.clone());
     }
+    let has_uid_or_group = user.as_uid.is_some() || user.as_groups.iter().any(|groups| !groups.is_empty());
     ensure!(
-        user.as_user.is_some() || user.as_uid.is_none() && user.as_groups.iter().all(Vec::is_empty),
+        user.as_user.is_some() || !has_uid_or_group,
         "impersonating a group or a UID needs a user. Add --as"
     );
     Ok(())

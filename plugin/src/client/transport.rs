@@ -32,9 +32,9 @@ use super::proxy::{self, Proxy};
 use super::resolver::resolve;
 use super::settings::Settings;
 
-/// Divided among the server's addresses.
+/// The time limit for connecting, which is divided among the server's addresses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// For a direct connection, if a proxy is the alternative.
+/// How long a direct connection may take before the proxy is tried instead.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens a byte stream to the API server.
@@ -43,7 +43,7 @@ type Dialer = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, Box
 struct Transport {
     settings: Settings,
     dialer: Dialer,
-    /// Without a client certificate.
+    /// The TLS settings without a client certificate, which each [`Session`] adds.
     tls: ClientConfig,
 }
 
@@ -53,7 +53,7 @@ struct Session {
     http: legacy::Client<HttpsConnector<Dialer>, Body>,
 }
 
-/// Loads the credentials at once, so that `--request-timeout` does not cut a login short.
+/// Builds the client. Loads the credentials at once, so that `--request-timeout` does not cut a login short.
 pub(super) fn client(settings: Settings, proxy: Option<Proxy>) -> Result<kube::Client> {
     let mut config = kube_config(&settings)?;
     let tls = config
@@ -94,7 +94,7 @@ fn kube_config(settings: &Settings) -> Result<kube::Config> {
     } else if let Some(pem) = cluster.authority_pem()? {
         let roots =
             credentials::certificates(&pem).context("the certificate-authority is not a PEM certificate")?;
-        config.root_cert = Some(roots.iter().map(|it| it.to_vec()).collect());
+        config.root_cert = Some(roots.iter().map(|root| root.to_vec()).collect());
     }
     config.auth_info.impersonate.clone_from(&user.as_user);
     config.auth_info.impersonate_uid.clone_from(&user.as_uid);
@@ -106,7 +106,8 @@ fn kube_config(settings: &Settings) -> Result<kube::Config> {
     Ok(config)
 }
 
-/// As in kubectl, an HTTPS proxy is verified with the cluster's certificate authority.
+/// Connects directly or through the proxy. As in kubectl, an HTTPS proxy is verified with the cluster's certificate
+/// authority.
 fn dialer(settings: &Settings, proxy: Option<Proxy>, tls: &ClientConfig) -> Result<Dialer> {
     let mut tcp = HttpConnector::new_with_resolver(tower::service_fn(|name: Name| async move {
         let lookup = tokio::task::spawn_blocking(move || resolve(name.as_str()));
@@ -188,7 +189,8 @@ impl Transport {
         Ok(Session { credentials, http })
     }
 
-    /// Blocks while a credential plugin runs, since no request can succeed until it is done.
+    /// Sends a request, after renewing expired credentials. Blocks while a credential plugin runs, since no request
+    /// can succeed until the plugin is done.
     fn send(&self, session: &mut Session, mut request: Request<Body>) -> Result<ResponseFuture> {
         if session
             .credentials

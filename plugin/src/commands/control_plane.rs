@@ -20,7 +20,7 @@ use crate::output::{self, Format};
 pub(super) fn run(flags: &ControlPlane, connection: &Connection, format: Option<Format>) -> Result<bool> {
     let namespace = connection.namespace.as_deref();
     // As in kubectl, an empty value is the default.
-    if let Some(other) = namespace.filter(|it| !it.is_empty() && *it != NAMESPACE) {
+    if let Some(other) = namespace.filter(|name| !name.is_empty() && *name != NAMESPACE) {
         bail!(
             "invalid --namespace {other:?}: the control plane VIP runs only in {NAMESPACE}, where the controller and \
              this plugin look for its pods. Omit the flag"
@@ -28,20 +28,22 @@ pub(super) fn run(flags: &ControlPlane, connection: &Connection, format: Option<
     }
     let addresses = addresses(flags)?;
     check_ports(flags)?;
-    let warning = match flags.take_over {
-        true => endpoint::check(flags, Endpoint::configured(connection))?,
-        false => None,
+    let warning = if flags.take_over {
+        endpoint::check(flags, Endpoint::configured(connection))?
+    } else {
+        None
     };
     // Comes after all other checks, so that a mistake leaves no file behind.
     let key = Key::read_or_create(&flags.key_file)?;
-    let objects = match flags.daemonset {
-        true => vec![
+    let objects = if flags.daemonset {
+        vec![
             manifest::secret(&key.contents),
             manifest::daemon_set(flags, &addresses),
             // Last, because scripts select the others by position.
             manifest::service_account(),
-        ],
-        false => vec![manifest::static_pod(flags, &addresses)],
+        ]
+    } else {
+        vec![manifest::static_pod(flags, &addresses)]
     };
     match (format, objects.as_slice()) {
         // The kubelet reads one Pod per file.

@@ -54,9 +54,12 @@ pub(super) async fn run(client: &Client, paths: &[PathBuf], depth: Depth) -> Res
 /// The pool as the API server would store it, validated and with defaults.
 async fn dry_run(client: &Client, snapshot: &Snapshot, manifest: &Manifest) -> Result<AddressPool> {
     let name = manifest.name();
-    let mut unreadable = snapshot.unreadable.iter().filter(|it| it.kind == "AddressPool");
-    let exists =
-        snapshot.pools.contains_key(name) || unreadable.any(|it| it.metadata.name.as_deref() == Some(name));
+    let mut unreadable = snapshot
+        .unreadable
+        .iter()
+        .filter(|object| object.kind == "AddressPool");
+    let exists = snapshot.pools.contains_key(name)
+        || unreadable.any(|pool| pool.metadata.name.as_deref() == Some(name));
     let pools = client.api::<AddressPool>();
     if exists {
         let patch = json!([{"op": "replace", "path": "/spec", "value": manifest.value.get("spec")}]);
@@ -67,7 +70,7 @@ async fn dry_run(client: &Client, snapshot: &Snapshot, manifest: &Manifest) -> R
         if let Some(labels) = manifest
             .value
             .pointer("/metadata/labels")
-            .filter(|it| !it.is_null())
+            .filter(|labels| !labels.is_null())
         {
             pool.labels_mut().extend(Labels::deserialize(labels)?);
         }
@@ -84,6 +87,7 @@ async fn dry_run(client: &Client, snapshot: &Snapshot, manifest: &Manifest) -> R
 }
 
 impl Diff {
+    /// Compares the allocation and the announcements before and after applying `pools`.
     fn of(before: &Snapshot, pools: Vec<AddressPool>) -> Self {
         let names: Vec<String> = pools.iter().map(ResourceExt::name_any).collect();
         let unchecked: Vec<_> = pools
@@ -91,26 +95,35 @@ impl Diff {
             .filter_map(|pool| new_interfaces(before, pool))
             .collect();
         let mut after = before.clone();
-        after
-            .unreadable
-            .retain(|it| !it.metadata.name.as_ref().is_some_and(|name| names.contains(name)));
+        after.unreadable.retain(|object| {
+            !object
+                .metadata
+                .name
+                .as_ref()
+                .is_some_and(|name| names.contains(name))
+        });
         after.pools.extend(names.iter().cloned().zip(pools));
-        let (old, new) = (Forecast::of(before), Forecast::of(&after));
+        let old = Forecast::of(before);
+        let new = Forecast::of(&after);
         reassign_claims(&mut after);
-        let (old_placement, new_placement) = (Placement::planned(before), Placement::planned(&after));
+        let old_placement = Placement::planned(before);
+        let new_placement = Placement::planned(&after);
 
         let mut changes = Vec::new();
         for (key, service) in &before.services {
             let current = snapshot::ingress(service);
             let mut change = new.change(key, current.clone());
+            let loses_announcement = |address: IpAddr| {
+                is_served(before, &old_placement, address) && !is_served(&after, &new_placement, address)
+            };
+            // A change that the old pools would bring about too is not an effect of the new ones.
             if old.decision(key).addresses != change.after && change.effect != Effect::Unchanged {
                 changes.push(change);
-            } else if let Some(address) = current.iter().find(|it| {
-                is_served(before, &old_placement, **it) && !is_served(&after, &new_placement, **it)
-            }) {
-                let cause = match before.exports(*address).is_empty() && after.address(*address).has_layer2 {
-                    true => "The pool's layer2 entries select no node that could announce it",
-                    false => "Neither a BGPAdvertisement nor a layer2 entry would announce it",
+            } else if let Some(address) = current.iter().find(|address| loses_announcement(**address)) {
+                let cause = if before.exports(*address).is_empty() && after.address(*address).has_layer2 {
+                    "The pool's layer2 entries select no node that could announce it"
+                } else {
+                    "Neither a BGPAdvertisement nor a layer2 entry would announce it"
                 };
                 change.effect = Effect::Unannounced;
                 change.cause = Some(cause.to_owned());
@@ -133,7 +146,8 @@ fn is_served(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) ->
     !snapshot.exports(address).is_empty() || placement.has_candidate(address)
 }
 
-/// A NodeState lists some interfaces only once a pool names them, so their effect cannot be predicted.
+/// Warns about interface patterns that a pool newly names. Their effect cannot be predicted, because a NodeState
+/// lists some interfaces only once a pool names them.
 fn new_interfaces(before: &Snapshot, pool: &AddressPool) -> Option<Finding> {
     let patterns = |pool: &AddressPool| -> BTreeSet<String> {
         let entries = pool.spec.layer2.iter().flatten();
@@ -144,17 +158,18 @@ fn new_interfaces(before: &Snapshot, pool: &AddressPool) -> Option<Finding> {
     };
     let name = pool.name_any();
     let added = &patterns(pool) - &before.pools.get(&name).map(patterns).unwrap_or_default();
-    (!added.is_empty()).then(|| {
-        let message = format!(
-            "Whether the nodes' interfaces match {} was not checked.",
-            list(added)
-        );
-        Finding::new(
-            Reason::InterfacesNotChecked,
-            format!("AddressPool {name}"),
-            message,
-        )
-    })
+    if added.is_empty() {
+        return None;
+    }
+    let message = format!(
+        "Whether the nodes' interfaces match {} was not checked.",
+        list(added)
+    );
+    Some(Finding::new(
+        Reason::InterfacesNotChecked,
+        format!("AddressPool {name}"),
+        message,
+    ))
 }
 
 /// Points each claim to its new pool and that pool's `layer2` entries, as the controller would.
@@ -173,7 +188,7 @@ fn reassign_claims(snapshot: &mut Snapshot) {
             };
             let mut entries = pool.spec.layer2_selectors();
             entries.retain(|(_, selectors)| selects(selectors, &key, service.labels()));
-            holder.advertisements.retain(|it| bgp_name(it).is_some());
+            holder.advertisements.retain(|name| bgp_name(name).is_some());
             holder
                 .advertisements
                 .extend(entries.into_iter().map(|(name, _)| name));

@@ -24,12 +24,12 @@ const OTHER_SERVICES: &str = "Services of other types";
 #[derive(Debug, Serialize)]
 pub(super) struct Diagnosis {
     findings: Vec<Finding>,
-    /// Only with `--connect`.
+    /// The ports that were tried. `None` without `--connect`.
     #[serde(flatten)]
     connections: Option<connect::Tried>,
 }
 
-/// `namespace` limits the connections.
+/// Runs all checks. With `connects`, also connects to the Services, or only to those in `namespace`.
 pub(super) async fn run(client: &Client, connects: bool, namespace: Option<&str>) -> Result<Diagnosis> {
     let snapshot = Snapshot::read_all(client).await?;
     let mut findings = check(client, &snapshot).await;
@@ -47,7 +47,7 @@ pub(super) async fn run(client: &Client, connects: bool, namespace: Option<&str>
 }
 
 async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
-    // Another load balancer and kube-proxy's settings are then no mistakes.
+    // Without FerroLB's Service support, another load balancer and kube-proxy's settings do not matter.
     if snapshot.has_only_control_plane() {
         let others = check_other_services(client, snapshot).await;
         let others = others.unwrap_or_else(|error| vec![Finding::skipped(OTHER_SERVICES, &error)]);
@@ -84,7 +84,8 @@ async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
     findings
 }
 
-/// A Service of any type can list a pool's or the control plane's address in `spec.externalIPs`.
+/// Checks the Services that are not of type LoadBalancer, which can also list a pool's or the control plane's
+/// address in `spec.externalIPs`.
 async fn check_other_services(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
     let selector = Selector::ALL.fields("spec.type!=LoadBalancer");
     let mut others = Snapshot::default();
@@ -100,7 +101,10 @@ async fn check_other_services(client: &Client, snapshot: &Snapshot) -> Result<Ve
 
 impl Report for Diagnosis {
     fn render(&self, screen: &mut Screen) {
-        let is_healthy = self.findings.iter().all(|it| it.severity == Severity::Info);
+        let is_healthy = self
+            .findings
+            .iter()
+            .all(|finding| finding.severity == Severity::Info);
         if is_healthy {
             screen.line("No problems found.");
         }

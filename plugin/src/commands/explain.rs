@@ -39,9 +39,9 @@ use crate::snapshot::service::{external_ips, is_local};
 use crate::snapshot::target::Target;
 use crate::snapshot::{self, Snapshot, service_condition};
 
-/// Ranges of ports, unless `-o wide` is given.
+/// The number of port ranges that are shown without `-o wide`.
 const PORTS: usize = 10;
-/// Advertising nodes. The table of nodes has all.
+/// The number of advertising nodes that the BGP line names. The table of nodes has all of them.
 const NODES: usize = 8;
 
 #[derive(Debug, Default, Serialize)]
@@ -72,7 +72,7 @@ struct ServiceReport {
     path: String,
     /// The nodes with a serving endpoint.
     endpoint_nodes: Vec<String>,
-    /// Those of them that cannot be reached at their InternalIP.
+    /// The nodes in `endpoint_nodes` that cannot be reached at their InternalIP.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unreachable_nodes: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -176,7 +176,7 @@ impl Explanation {
             Target::Service(_) => explanation
                 .services
                 .iter()
-                .flat_map(|it| it.addresses.clone())
+                .flat_map(|service| service.addresses.clone())
                 .collect(),
             Target::Address(address) => vec![*address],
         };
@@ -188,7 +188,7 @@ impl Explanation {
         let ours = snapshot
             .services
             .iter()
-            .filter(|(_, it)| service_condition(it, ADDRESS_ASSIGNED).is_some());
+            .filter(|(_, service)| service_condition(service, ADDRESS_ASSIGNED).is_some());
         for (key, address, finding) in problems::external_ips::check(snapshot, ours) {
             if addresses.contains(&address) || matches!(target, Target::Service(wanted) if wanted == key) {
                 explanation.findings.push(finding);
@@ -240,10 +240,10 @@ impl Explanation {
         self.services.push(ServiceReport {
             service: key.to_string(),
             addresses,
-            renumbered: service_condition(service, SERVICE_RENUMBERED).map(|it| Renumbering {
-                at: it.last_transition_time.clone(),
-                reason: it.reason.clone(),
-                message: it.message.clone(),
+            renumbered: service_condition(service, SERVICE_RENUMBERED).map(|condition| Renumbering {
+                at: condition.last_transition_time.clone(),
+                reason: condition.reason.clone(),
+                message: condition.message.clone(),
             }),
             request: describe_request(service, request),
             ports: ports.iter().map(|port| ports::describe(port, port)).collect(),
@@ -277,11 +277,13 @@ impl Explanation {
             findings.extend(problems::of_subnet(snapshot, address, claim));
         }
         let state = describe_state(claim, pool.is_some());
-        let is_held = claim.is_some_and(|claim| !claim.spec.holders.is_empty());
-        let nodes = snapshot.nodes.keys().filter(|_| is_held);
-        let mut nodes: Vec<_> = nodes
-            .map(|node| NodeReport::of(snapshot, placement, routing, address, node))
-            .collect();
+        let is_allocated = claim.is_some_and(|claim| !claim.spec.holders.is_empty());
+        let mut nodes = Vec::new();
+        if is_allocated {
+            for node in snapshot.nodes.keys() {
+                nodes.push(NodeReport::of(snapshot, placement, routing, address, node));
+            }
+        }
         nodes.sort_by_key(|node| !node.role.serves());
         let owner = snapshot.announcement(address);
         findings.extend(problems::networks::of_address(snapshot, placement, address));
@@ -293,7 +295,7 @@ impl Explanation {
             last_move: claim.and_then(snapshot::last_move),
             away_from_pods: pods::away_from_pods(snapshot, placement, address, &nodes),
             wait: wait::find(snapshot, address, Timestamp::now()),
-            check: is_held.then(|| CheckReport::of(snapshot, address)),
+            check: is_allocated.then(|| CheckReport::of(snapshot, address)),
             ping: check::ping(snapshot, address),
             nodes,
             bgp: routing.route(address),
@@ -308,20 +310,23 @@ fn describe_state(claim: Option<&AddressClaim>, has_pool: bool) -> String {
         Some(claim) => claim,
     };
     let spec = &claim.spec;
-    let mut parts = match spec.holders.is_empty() {
-        true => Vec::from_iter(spec.state.iter().map(|state| format!("{state:?}"))),
-        false => vec![format!("Allocated to {}", list(snapshot::holders(claim)))],
+    let mut parts = if spec.holders.is_empty() {
+        Vec::from_iter(spec.state.iter().map(|state| format!("{state:?}")))
+    } else {
+        vec![format!("Allocated to {}", list(snapshot::holders(claim)))]
     };
     let names = spec.reserved_for.iter();
-    let names = list(names.map(|it| format!("{}/{}", it.namespace, it.name)));
-    parts.extend(spec.reserved.then(|| format!("Reserved for {names}")));
+    let names = list(names.map(|service| format!("{}/{}", service.namespace, service.name)));
+    if spec.reserved {
+        parts.push(format!("Reserved for {names}"));
+    }
     parts.join(". ")
 }
 
 fn sessions(snapshot: &Snapshot, addresses: &[IpAddr]) -> Vec<SessionReport> {
     let exports = addresses.iter().flat_map(|address| snapshot.exports(*address));
     let peers: BTreeSet<_> = exports.map(|(_, peer)| peer.name.as_str()).collect();
-    let is_unknown = snapshot.is_bgp_unknown() && addresses.iter().any(|it| snapshot.uses_bgp(*it));
+    let is_unknown = snapshot.is_bgp_unknown() && addresses.iter().any(|address| snapshot.uses_bgp(*address));
     SessionReport::list(snapshot, |peer| is_unknown || peers.contains(peer))
 }
 
@@ -332,7 +337,8 @@ fn unhandled(
     service: &Service,
     request: &ServiceRequest,
 ) -> Option<Finding> {
-    let (object, spec) = (format!("Service {key}"), service.spec.as_ref()?);
+    let object = format!("Service {key}");
+    let spec = service.spec.as_ref()?;
     match request.eligibility {
         Eligibility::NotLoadBalancer => {
             let message = format!("Its type is {}.", spec.type_.as_deref().unwrap_or("ClusterIP"));
@@ -350,7 +356,7 @@ fn unhandled(
 
 fn describe_request(service: &Service, request: &ServiceRequest) -> String {
     let mut granted = snapshot::ingress(service);
-    granted.retain(|address| external_ips(service).any(|it| it == *address));
+    granted.retain(|address| external_ips(service).any(|external| external == *address));
     let mut text = match (&request.addresses, &request.pool) {
         (AddressRequest::Exactly(addresses), _) => format!("Exactly {}", list(addresses)),
         (AddressRequest::Invalid(_), _) => "An invalid address".to_owned(),
@@ -368,12 +374,12 @@ fn describe_request(service: &Service, request: &ServiceRequest) -> String {
     text
 }
 
+/// Describes the node at which a Service's traffic enters, and how it gets from there to the pods.
 fn describe_path(snapshot: &Snapshot, service: &Service) -> String {
     let addresses = snapshot::ingress(service);
-    let entry = match (
-        addresses.iter().any(|it| snapshot.owner(*it).is_some()),
-        addresses.iter().any(|it| snapshot.is_advertised(*it)),
-    ) {
+    let has_owner = addresses.iter().any(|address| snapshot.owner(*address).is_some());
+    let has_route = addresses.iter().any(|address| snapshot.is_advertised(*address));
+    let entry = match (has_owner, has_route) {
         (true, false) => "the owner",
         (true, true) => "the owner, or the node that the router chooses,",
         (false, true) => "the node that the router chooses",
@@ -386,9 +392,10 @@ fn describe_path(snapshot: &Snapshot, service: &Service) -> String {
         }
         (false, false) => return "None, because FerroLB announces no address of the Service".to_owned(),
     };
-    let endpoints = match is_local(service) {
-        true => "its own endpoints (externalTrafficPolicy: Local)",
-        false => "endpoints on any node",
+    let endpoints = if is_local(service) {
+        "its own endpoints (externalTrafficPolicy: Local)"
+    } else {
+        "endpoints on any node"
     };
     let by_kube_proxy = format!("kube-proxy on {entry} forwards to {endpoints}");
     let Some(condition) = service_condition(service, datapath::CONDITION) else {
@@ -426,25 +433,24 @@ impl Report for Explanation {
             screen.heading(&format!("Service {}", service.service));
             screen.field("Request", &service.request);
             screen.field("Addresses", &list(&service.addresses));
-            if let Some(it) = &service.renumbered {
+            if let Some(change) = &service.renumbered {
                 screen.field(
                     "Renumbered",
-                    &format!("{:.0} {}. {}", it.at.0, it.reason, it.message),
+                    &format!("{:.0} {}. {}", change.at.0, change.reason, change.message),
                 );
             }
             screen.list_field("Ports", &service.port_ranges, PORTS);
             screen.field("Path", &service.path);
-            let nodes =
-                service
-                    .endpoint_nodes
-                    .iter()
-                    .map(|node| match service.unreachable_nodes.contains(node) {
-                        true => format!("{node} (unreachable)"),
-                        false => node.clone(),
-                    });
+            let nodes = service.endpoint_nodes.iter().map(|node| {
+                if service.unreachable_nodes.contains(node) {
+                    format!("{node} (unreachable)")
+                } else {
+                    node.clone()
+                }
+            });
             screen.field("Pods on", &list(nodes));
-            if let Some(it) = &service.node_loss {
-                screen.field("Node loss", &it.message);
+            if let Some(survival) = &service.node_loss {
+                screen.field("Node loss", &survival.message);
             }
         }
         for address in &self.addresses {
@@ -452,11 +458,12 @@ impl Report for Explanation {
             screen.field("Pool", &list(&address.pool));
             screen.field("State", &address.state);
             if let Some(owner) = &address.owner {
-                let (interfaces, mac) = (list(&owner.interfaces), list(&owner.mac_address));
+                let interfaces = list(&owner.interfaces);
+                let mac = list(&owner.mac_address);
                 screen.field("Owner", &format!("{} on {interfaces}, MAC {mac}", owner.node));
             }
-            if let Some(it) = &address.check {
-                screen.field("Check", &it.message);
+            if let Some(check) = &address.check {
+                screen.field("Check", &check.message);
             }
             if let Some(text) = address.ping {
                 screen.field("Ping", text);
@@ -464,8 +471,8 @@ impl Report for Explanation {
             if let Some(text) = &address.away_from_pods {
                 screen.field("Placement", text);
             }
-            if let Some(it) = &address.wait {
-                screen.field("Waiting", &wait::describe(it));
+            if let Some(pending) = &address.wait {
+                screen.field("Waiting", &wait::describe(pending));
             }
             if let Some(route) = &address.bgp {
                 screen.field("BGP", &describe_route(route));
@@ -480,7 +487,13 @@ impl Report for Explanation {
             }
             let nodes = address.nodes.iter();
             let rows: Vec<_> = nodes
-                .map(|it| vec![it.node.clone(), it.role.as_str().to_owned(), it.detail.clone()])
+                .map(|report| {
+                    vec![
+                        report.node.clone(),
+                        report.role.as_str().to_owned(),
+                        report.detail.clone(),
+                    ]
+                })
                 .collect();
             screen.table(&["NODE", "ROLE", "DETAIL"], &rows, 20);
         }

@@ -3,7 +3,7 @@
 //! [`collect`] gathers objects and Helm values, the [`Product`] reads them into a [`config::Config`], [`convert`]
 //! writes that as AddressPools and BGP objects, and the controller's allocator runs on the pools.
 //!
-//! The rest of the plugin uses only [`Command`] and [`run`]. The three products are all that it converts.
+//! The *cut-over* is the switch from the old product to FerroLB, which [`cut_over`] automates for MetalLB.
 
 mod args;
 mod bgp;
@@ -112,16 +112,18 @@ pub(super) async fn run(command: &Command, connection: &Connection, format: Opti
 
 impl Migration {
     fn of_files(product: &Product, paths: &[PathBuf], depth: Depth, namespace: Option<&str>) -> Result<Self> {
-        let source =
-            manifests::read(paths, depth).and_then(|files| collect::of_files(product, files, namespace));
+        let source = manifests::read(paths, depth)
+            .and_then(|(objects, findings)| collect::of_files(product, objects, findings, namespace));
         with_placeholder_fixes(source.and_then(|mut source| Self::of(product, &mut source)))
     }
 
-    /// Frees the source's objects once they are read, because they need more memory than the pools.
+    /// Converts the configuration and predicts the result. Empties `source.objects` once they are read, because
+    /// they need more memory than the pools.
     fn of(product: &Product, source: &mut Source) -> Result<Self> {
-        let (mut config, unknown_state) = ((product.read)(source)?, source.unknown_state());
+        let mut config = (product.read)(source)?;
+        let unknown_state = source.unknown_state();
         subnets::narrow(&mut config.pools, &source.snapshot);
-        let pool_object = source.objects.iter().find(|it| (product.has_pools)(it));
+        let pool_object = source.objects.iter().find(|object| (product.has_pools)(object));
         let pool_object = pool_object.map(manifests::Manifest::describe);
         source.objects = Vec::new();
         let why_no_pool = config.why_no_pool;
@@ -147,17 +149,17 @@ impl Migration {
         }
         let services = compare(product, &after, &forecast, &mut findings);
         let coverage = Coverage::of(&after, &forecast.layout, &bgp.config, &mut findings);
-        let addresses = services.iter().flat_map(|it| &it.before).copied();
+        let addresses = services.iter().flat_map(|change| &change.before).copied();
         let interrupted = addresses
-            .filter(|it| product.stops_first || coverage.is_bgp_only(*it))
+            .filter(|address| product.stops_first || coverage.is_bgp_only(*address))
             .collect();
         findings.extend(lockout::of_services(&after, &interrupted));
         findings.sort_by_key(|finding| finding.severity);
         let kept = services
             .iter()
-            .filter(|it| !it.before.is_empty() && !loses_address(it))
+            .filter(|change| !change.before.is_empty() && !loses_address(change))
             .count();
-        let changed = services.iter().filter(|it| loses_address(it)).count();
+        let changed = services.iter().filter(|change| loses_address(change)).count();
         let routing = match (bgp.peers.len(), bgp.advertisements.len()) {
             (0, 0) => String::new(),
             (peers, advertisements) => format!(" BGP peers: {peers}; advertisements: {advertisements}."),
@@ -177,6 +179,7 @@ impl Migration {
     }
 }
 
+/// A copy of the snapshot in which the converted pools are applied.
 fn with_converted(before: &Snapshot, pools: &[Value]) -> Result<Snapshot> {
     let mut after = before.clone();
     for pool in pools {
@@ -212,11 +215,12 @@ fn with_placeholder_fixes(result: Result<Migration>) -> Result<Migration> {
     Ok(migration)
 }
 
-/// `pool_object` describes an object that could have defined a pool.
+/// The error message if no pool results. `pool_object` describes an object that could have defined one.
 fn nothing_found(product: &Product, source: &Source, pool_object: Option<String>) -> String {
-    let fix = match source.is_cluster {
-        true => "Check the kubectl context, or pass its namespace with -n",
-        false => "Pass each directory that has pools with -f, or run without -f to read the cluster",
+    let fix = if source.is_cluster {
+        "Check the kubectl context, or pass its namespace with -n"
+    } else {
+        "Pass each directory that has pools with -f, or run without -f to read the cluster"
     };
     match pool_object {
         Some(object) => format!("{object} yields no pool, and no other was found. {fix}"),
@@ -224,7 +228,8 @@ fn nothing_found(product: &Product, source: &Source, pool_object: Option<String>
     }
 }
 
-/// Claims from an earlier trial. The controller treats their addresses as its own, even without a pool.
+/// Reports claims from an earlier installation of FerroLB. The controller treats their addresses as its own, even
+/// without a pool.
 fn leftover_claims(product: &Product, snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
     let claims = snapshot.claims.iter();
     let leftover = claims.filter(|(_, claim)| snapshot.pools.is_empty() && claim.spec.state.is_some());
@@ -251,14 +256,18 @@ fn compare(
     findings: &mut Vec<Finding>,
 ) -> Vec<Change> {
     let classes = after.installation.classes();
-    let errors = findings.iter().filter(|it| it.severity == Severity::Error);
-    let has_cause: BTreeSet<_> = errors.map(|it| it.object.clone()).collect();
+    let errors = findings
+        .iter()
+        .filter(|finding| finding.severity == Severity::Error);
+    let has_cause: BTreeSet<_> = errors.map(|finding| finding.object.clone()).collect();
     let mut changes = Vec::new();
     for (key, service) in &after.services {
         let eligibility = classes.project(service).request.eligibility;
         let change = forecast.change(key, snapshot::ingress(service));
         let addresses = change.before.iter().copied();
-        let pools: BTreeSet<_> = addresses.filter_map(|it| forecast.layout.pool_of(it)).collect();
+        let pools: BTreeSet<_> = addresses
+            .filter_map(|address| forecast.layout.pool_of(address))
+            .collect();
         let object = format!("Service {key}");
         match eligibility {
             Eligibility::Eligible if has_cause.contains(&object) => {}
@@ -298,7 +307,7 @@ fn compare(
     changes
 }
 
-/// A message and its fix.
+/// The message and the fix for a Service whose class FerroLB does not handle.
 fn other_class(service: &Service) -> (String, &'static str) {
     match snapshot::service::class(service) {
         Some(class) => (

@@ -42,44 +42,47 @@ struct Move {
     to: Option<String>,
 }
 
+/// Marks a node as drained, and waits until it has given up the addresses and routes that other nodes can serve.
 pub(super) async fn drain(client: &Client, node: &str, wait: Wait) -> Result<Moves> {
     let before = read(client, node).await?;
     let mut after = before.clone();
     after.add_node(annotate(client, node, DRAIN, Some("true")).await?);
-    let (kept, routed) = (last_resort(&after, node), routes::last_resort(&after, node));
+    let still_owned = last_resort(&after, node);
+    let still_advertised = routes::last_resort(&after, node);
     let pending = |now: &Snapshot| -> Vec<IpAddr> {
         let is_pending = |address: &IpAddr| match now.owner(*address) {
             Some(owner) => owner == node,
             None => before.owner(*address) == Some(node),
         };
-        held(now)
-            .filter(|address| !kept.contains(address))
+        allocated(now)
+            .filter(|address| !still_owned.contains(address))
             .filter(is_pending)
             .collect()
     };
     wait::for_claims(client, &mut after, wait, |now| pending(now).is_empty()).await?;
-    let evicted: Vec<_> = held(&after)
-        .filter(|it| before.owner(*it) == Some(node))
+    let evicted: Vec<_> = allocated(&after)
+        .filter(|address| before.owner(*address) == Some(node))
         .collect();
     let summary = format!("Node {node} is marked as drained.");
     let mut moves = Moves::between(&before, &after, &evicted, summary);
-    if routed.is_empty() && routes::has_any(&before, node) {
+    if still_advertised.is_empty() && routes::has_any(&before, node) {
         match routes::wait_for_withdrawal(client, node, wait).await? {
             Some(timeout) => moves.findings.push(timeout),
             None => moves.summary += " It has withdrawn its BGP routes.",
         }
     }
-    for address in BTreeSet::from_iter(kept.iter().chain(&routed)) {
+    for address in BTreeSet::from_iter(still_owned.iter().chain(&still_advertised)) {
         let message = format!("It stays on {node}, because no other node could serve it.");
         let finding = Finding::new(Reason::LastResort, format!("Address {address}"), message);
         moves.findings.push(finding.with_fix(see_nodes(*address)));
     }
     moves
         .findings
-        .extend(pending(&after).iter().map(|it| timeout(*it, wait)));
+        .extend(pending(&after).iter().map(|address| timeout(*address, wait)));
     Ok(moves)
 }
 
+/// Removes the drain annotation, and waits for the addresses that are pinned to the node to return.
 pub(super) async fn undrain(client: &Client, node: &str, wait: Wait) -> Result<Moves> {
     let before = read(client, node).await?;
     let mut after = before.clone();
@@ -90,9 +93,10 @@ pub(super) async fn undrain(client: &Client, node: &str, wait: Wait) -> Result<M
         .nodes
         .get(node)
         .is_some_and(|info| info.is_drained);
-    let returns =
-        |it: &IpAddr| placement.preference(*it, node).is_requested && placement.obstacle(*it, node).is_none();
-    let pinned: Vec<_> = held(&after).filter(returns).collect();
+    let returns = |address: &IpAddr| {
+        placement.preference(*address, node).is_requested && placement.obstacle(*address, node).is_none()
+    };
+    let pinned: Vec<_> = allocated(&after).filter(returns).collect();
     wait::for_claims(client, &mut after, wait, |now| {
         elsewhere(now, &pinned, node).is_empty()
     })
@@ -107,12 +111,16 @@ pub(super) async fn undrain(client: &Client, node: &str, wait: Wait) -> Result<M
             .push(finding.with_fix(format!("kubectl uncordon {node}")));
     }
     let pending = elsewhere(&after, &pinned, node);
-    moves
-        .findings
-        .extend(pending.iter().map(|it| late_arrival(&before, *it, node, wait)));
+    moves.findings.extend(
+        pending
+            .iter()
+            .map(|address| late_arrival(&before, *address, node, wait)),
+    );
     Ok(moves)
 }
 
+/// Pins the target's addresses to a node, and waits for them to arrive. Without `pin`, then removes the annotation
+/// again.
 pub(super) async fn move_to(
     client: &Client,
     target: &Target,
@@ -136,9 +144,10 @@ pub(super) async fn move_to(
     let pending = elsewhere(&after, &addresses, node);
     for address in &addresses {
         // A failed move must not take effect later, nor lose an earlier pin.
-        let value = match moved.is_err() || pending.contains(address) {
-            true => pinned_to(&before, *address),
-            false => pin.then_some(node),
+        let value = if moved.is_err() || pending.contains(address) {
+            pinned_to(&before, *address)
+        } else {
+            pin.then_some(node)
         };
         annotate::<AddressClaim>(client, &claim_name(*address), MOVE_TO, value).await?;
     }
@@ -147,9 +156,11 @@ pub(super) async fn move_to(
     let verb = if pin { "Pinned to" } else { "Announced by" };
     let summary = format!("{verb} {node}: {}", list(arrived));
     let mut moves = Moves::between(&before, &after, &addresses, summary);
-    moves
-        .findings
-        .extend(pending.iter().map(|it| late_arrival(&before, *it, node, wait)));
+    moves.findings.extend(
+        pending
+            .iter()
+            .map(|address| late_arrival(&before, *address, node, wait)),
+    );
     Ok(moves)
 }
 
@@ -175,7 +186,7 @@ where
 }
 
 /// The addresses that Services hold.
-fn held(snapshot: &Snapshot) -> impl Iterator<Item = IpAddr> {
+fn allocated(snapshot: &Snapshot) -> impl Iterator<Item = IpAddr> {
     let claims = snapshot
         .claims
         .iter()
@@ -187,6 +198,7 @@ fn pinned_to(snapshot: &Snapshot, address: IpAddr) -> Option<&str> {
     Some(snapshot.claims.get(&address)?.annotations().get(MOVE_TO)?)
 }
 
+/// The `addresses` that `node` does not own.
 fn elsewhere(snapshot: &Snapshot, addresses: &[IpAddr], node: &str) -> Vec<IpAddr> {
     addresses
         .iter()
@@ -198,8 +210,10 @@ fn elsewhere(snapshot: &Snapshot, addresses: &[IpAddr], node: &str) -> Vec<IpAdd
 /// The addresses that a drained node keeps.
 fn last_resort(snapshot: &Snapshot, node: &str) -> Vec<IpAddr> {
     let placement = Placement::of(snapshot);
-    let stays = |it: &IpAddr| snapshot.owner(*it) == Some(node) && placement.obstacle(*it, node).is_none();
-    held(snapshot).filter(stays).collect()
+    let stays = |address: &IpAddr| {
+        snapshot.owner(*address) == Some(node) && placement.obstacle(*address, node).is_none()
+    };
+    allocated(snapshot).filter(stays).collect()
 }
 
 /// The target's addresses, if the node is a candidate for all of them.
@@ -249,22 +263,26 @@ fn timeout(address: IpAddr, wait: Wait) -> Finding {
     Finding::new(Reason::Timeout, format!("Address {address}"), message).with_fix(see_nodes(address))
 }
 
-/// Only a new request takes effect at once. An address that was already pinned returns after a hold-down.
+/// The finding for an address that has not reached `node` in time. Only a new request takes effect at once. An
+/// address that was already pinned there returns after a hold-down.
 fn late_arrival(before: &Snapshot, address: IpAddr, node: &str, wait: Wait) -> Finding {
     let is_returning = pinned_to(before, address) == Some(node);
-    let Some(owner) = before.owner(address).filter(|_| is_returning) else {
-        return timeout(address, wait);
+    let owner = match before.owner(address) {
+        Some(owner) if is_returning => owner,
+        _ => return timeout(address, wait),
     };
     let Timing {
-        hold_down, restless, ..
+        hold_down,
+        restless: longest_hold_down,
+        ..
     } = Timing::default();
     let message = format!(
         "It did not return from {owner} within {:?}. A pinned address returns by itself after a hold-down of \
-         {hold_down:?}, or of up to {restless:?} if it moved recently.",
+         {hold_down:?}, or of up to {longest_hold_down:?} if it moved recently.",
         wait.timeout
     );
     let fix = format!(
-        "Run this again with --timeout {restless:?}. {}",
+        "Run this again with --timeout {longest_hold_down:?}. {}",
         see_nodes(address)
     );
     Finding::new(Reason::Timeout, format!("Address {address}"), message).with_fix(fix)
@@ -275,7 +293,7 @@ impl Moves {
     fn between(before: &Snapshot, after: &Snapshot, addresses: &[IpAddr], summary: String) -> Self {
         let moved = addresses
             .iter()
-            .filter(|it| before.owner(**it) != after.owner(**it));
+            .filter(|address| before.owner(**address) != after.owner(**address));
         let moves = moved.filter_map(|address| {
             let holders = snapshot::holders(after.claims.get(address)?);
             Some(Move {
@@ -296,12 +314,12 @@ impl Moves {
 impl Report for Moves {
     fn render(&self, screen: &mut Screen) {
         screen.line(&self.summary);
-        let row = |it: &Move| {
+        let row = |moved: &Move| {
             vec![
-                it.address.to_string(),
-                list(&it.services),
-                list(&it.from),
-                list(&it.to),
+                moved.address.to_string(),
+                list(&moved.services),
+                list(&moved.from),
+                list(&moved.to),
             ]
         };
         let rows: Vec<_> = self.moves.iter().map(row).collect();

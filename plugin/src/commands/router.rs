@@ -1,6 +1,7 @@
 //! `router`: prints the router's side of the BGP sessions.
 //!
-//! Apart from numbers and addresses, the output has only checked passwords and, in comments, checked names.
+//! Text from the cluster must not inject router commands. Apart from numbers and addresses, the output therefore
+//! has only validated passwords and, in comments, validated names.
 
 mod bird;
 mod frr;
@@ -46,13 +47,15 @@ pub(super) async fn run(flags: &Router, connection: &Connection, format: Option<
     let client = client.context("router needs a cluster for the nodes' addresses, also with -f")?;
     let mut snapshot = Snapshot::read(&client).await?;
     snapshot.require_crds()?;
-    objects.iter().try_for_each(|it| apply(&mut snapshot, it))?;
+    objects
+        .iter()
+        .try_for_each(|object| apply(&mut snapshot, object))?;
     let peers = choose(&snapshot, &flags.peers)?;
     let mut passwords = None;
     if flags.show_password && peers.iter().any(|peer| peer.password_key.is_some()) {
         let speakers = snapshot.installation.workload("speaker");
         let namespace = speakers
-            .map(|it| it.namespace.as_str())
+            .map(|speakers| speakers.namespace.as_str())
             .or(connection.namespace.as_deref());
         passwords = Some(read_passwords(&client, namespace.unwrap_or(DEFAULT_NAMESPACE)).await?);
     }
@@ -98,7 +101,7 @@ fn choose<'a>(snapshot: &'a Snapshot, names: &[String]) -> Result<Vec<&'a Peer>>
     if let Some(name) = names.iter().find(|name| !known.contains(name.as_str())) {
         bail!("BGPPeer {name:?} does not exist. Choose among: {}", list(&known));
     }
-    let is_chosen = |name: &str| names.is_empty() || names.iter().any(|it| it == name);
+    let is_chosen = |name: &str| names.is_empty() || names.iter().any(|chosen| chosen == name);
     if let Some((name, error)) = bgp.invalid_peers.iter().find(|(name, _)| is_chosen(name)) {
         bail!("BGPPeer {name} is invalid: {error}");
     }
@@ -117,7 +120,8 @@ async fn read_passwords(client: &Client, namespace: &str) -> Result<Passwords> {
     Ok(entries.map(|(key, value)| (key, value.0)).collect())
 }
 
-/// Neither program has escape sequences, so a password that could end its token is refused. No error quotes it.
+/// A password from the Secret. Neither FRR nor BIRD has escape sequences, so a password that could end its token is
+/// refused. No error quotes the password.
 fn password(passwords: &Passwords, key: &str, software: Software) -> Result<String> {
     let mistake = |problem: &str| anyhow!("the password {key:?} of the Secret {PASSWORDS_SECRET} {problem}");
     let stored = passwords.get(key);

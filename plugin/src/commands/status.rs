@@ -20,10 +20,11 @@ use crate::problems;
 use crate::routing::{Route, Routing};
 use crate::snapshot::{self, Snapshot};
 
-/// Rows per section, unless `-o wide` is given.
+/// The number of problems that are shown without `-o wide`.
 const PROBLEMS: usize = 5;
+/// The number of rows per table that are shown without `-o wide`.
 const ROWS: usize = 10;
-/// Advertising nodes per address. `explain` shows all.
+/// The number of advertising nodes that are named per address. `explain` shows all.
 const NODES: usize = 3;
 
 #[derive(Debug, Serialize)]
@@ -58,7 +59,7 @@ struct Node {
     /// The speaker works, but stays unready for a BGP session.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     awaits_bgp_session: bool,
-    /// Those that it owns or advertises.
+    /// The number of addresses that the node owns or advertises.
     addresses: usize,
 }
 
@@ -76,7 +77,7 @@ struct Address {
 }
 
 impl Status {
-    /// A namespace limits the Services and their addresses.
+    /// Builds the report. With a `namespace`, other namespaces' Services and their addresses are left out.
     pub(super) fn of(snapshot: &Snapshot, namespace: Option<&str>) -> Self {
         let routing = Routing::of(snapshot);
         let pools = snapshot.pools.iter().map(|(name, pool)| Pool {
@@ -133,12 +134,9 @@ impl Report for Status {
         SessionReport::render(&self.bgp_sessions, screen, ROWS);
         let addresses: Vec<_> = self.addresses.iter().map(Address::row).collect();
         let mut header = vec!["ADDRESS", "SERVICES", "NODE", "INTERFACE", "LAST-MOVE"];
-        header.extend(
-            self.addresses
-                .iter()
-                .any(|it| it.bgp.is_some())
-                .then_some("ADVERTISED-BY"),
-        );
+        if self.addresses.iter().any(|address| address.bgp.is_some()) {
+            header.push("ADVERTISED-BY");
+        }
         screen.table(&header, &addresses, ROWS);
     }
 
@@ -179,7 +177,7 @@ impl Node {
         let served = snapshot
             .claims
             .keys()
-            .filter(|it| snapshot.owner(**it) == Some(name) || routing.advertises(**it, name));
+            .filter(|address| snapshot.owner(**address) == Some(name) || routing.advertises(**address, name));
         Self {
             name: name.to_owned(),
             state: state
@@ -214,13 +212,14 @@ impl Address {
         let last_move = self
             .last_move
             .iter()
-            .map(|it| format!("{:.0} {}", it.at.0, it.reason));
+            .map(|moved| format!("{:.0} {}", moved.at.0, moved.reason));
         let mut row = vec![self.address.to_string(), list(&self.services)];
-        row.extend(match self.bgp.as_ref().is_some_and(|it| it.only) {
-            true => ["(BGP)", "-", "-"].map(str::to_owned),
-            false => [list(&self.node), list(&self.interfaces), list(last_move)],
+        row.extend(if self.bgp.as_ref().is_some_and(|route| route.only) {
+            ["(BGP)", "-", "-"].map(str::to_owned)
+        } else {
+            [list(&self.node), list(&self.interfaces), list(last_move)]
         });
-        row.push(match self.bgp.as_ref().map(|it| &it.nodes) {
+        row.push(match self.bgp.as_ref().map(|route| &route.nodes) {
             Some(Some(nodes)) => short_list(nodes, NODES),
             Some(None) => "<unknown>".to_owned(),
             None => String::new(),

@@ -9,7 +9,7 @@ use crate::args::Wait;
 use crate::client::{Client, Selector};
 use crate::snapshot::Snapshot;
 
-pub(super) const PAUSE: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Refreshes the snapshot's claims until `is_done` holds or the time is up.
 pub(super) async fn for_claims(
@@ -23,10 +23,12 @@ pub(super) async fn for_claims(
         let claims = client.list(Selector::ALL).await?;
         snapshot.claims.clear();
         snapshot.unreadable.retain(|object| object.kind != "AddressClaim");
-        claims.into_iter().for_each(|it| snapshot.add_claim(it));
+        for claim in claims {
+            snapshot.add_claim(claim);
+        }
         if is_done(snapshot) || started.elapsed() >= wait.timeout {
             return Ok(());
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

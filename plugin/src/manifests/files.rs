@@ -17,7 +17,8 @@ const TEMPLATES: [&str; 7] = ["gotmpl", "tmpl", "tpl", "tftpl", "j2", "jsonnet",
 
 /// Reads files, the YAML and JSON files of directories, and `-` for standard input. Also returns what it skipped.
 pub(crate) fn read(paths: &[PathBuf], depth: Depth) -> Result<(Vec<Manifest>, Vec<Finding>)> {
-    let (mut manifests, mut findings) = (Vec::new(), Vec::new());
+    let mut manifests = Vec::new();
+    let mut findings = Vec::new();
     let mut stack: Vec<_> = paths.iter().rev().cloned().collect();
     while let Some(path) = stack.pop() {
         let name = if path.as_os_str() == "-" {
@@ -25,7 +26,8 @@ pub(crate) fn read(paths: &[PathBuf], depth: Depth) -> Result<(Vec<Manifest>, Ve
         } else {
             path.display().to_string()
         };
-        if let Some((message, fix)) = why_skipped(&path, depth).filter(|_| !paths.contains(&path)) {
+        let is_named_by_user = paths.contains(&path);
+        if !is_named_by_user && let Some((message, fix)) = why_skipped(&path, depth) {
             findings.push(Finding::new(Reason::NotRead, name, message).with_fix(fix));
         } else if path.is_dir() {
             let entries = entries(&path).with_context(|| format!("cannot read {name}"))?;
@@ -70,7 +72,8 @@ fn entries(path: &Path) -> io::Result<Vec<PathBuf>> {
         let is_hidden = file
             .file_name()
             .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        file.is_dir() && !is_hidden || has_extension(file, &MANIFESTS) || has_extension(file, &TEMPLATES)
+        let is_visible_directory = file.is_dir() && !is_hidden;
+        is_visible_directory || has_extension(file, &MANIFESTS) || has_extension(file, &TEMPLATES)
     });
     files.sort();
     Ok(files)
@@ -78,9 +81,12 @@ fn entries(path: &Path) -> io::Result<Vec<PathBuf>> {
 
 fn has_extension(file: &Path, extensions: &[&str]) -> bool {
     let extension = file.extension().unwrap_or_default();
-    extensions.iter().any(|it| extension.eq_ignore_ascii_case(it))
+    extensions
+        .iter()
+        .any(|wanted| extension.eq_ignore_ascii_case(wanted))
 }
 
+/// Reads at most one byte more than the size limit, so that [`decode`] can tell that a file is too large.
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     let reader: Box<dyn Read> = if path.as_os_str() == "-" {
         Box::new(io::stdin())
@@ -100,7 +106,9 @@ pub(crate) fn parse(name: &str, bytes: &[u8]) -> Result<(Vec<Manifest>, Vec<Find
     });
     let (objects, mut findings) = parser::objects(name, &file.text)?;
     let mut lines = file.text.split_inclusive('\n');
-    let (mut current, mut offset) = (1, 0);
+    let mut current = 1;
+    let mut offset = 0;
+    // The byte offset at which a line starts. Lines must be requested in ascending order.
     let mut offset_of = |line: u64| {
         while current < line {
             offset += lines.next().map_or(0, str::len);
@@ -122,14 +130,19 @@ pub(crate) fn parse(name: &str, bytes: &[u8]) -> Result<(Vec<Manifest>, Vec<Find
         });
         manifests.push(Manifest { value, origin });
     }
-    findings.extend(manifests.iter().filter(|it| it.is_kustomization()).map(|it| {
-        Finding::new(
-            Reason::NotRead,
-            it.describe(),
-            "Its resources and patches are not applied.",
-        )
-        .with_fix("Pipe the output of `kubectl kustomize` into -f -.")
-    }));
+    findings.extend(
+        manifests
+            .iter()
+            .filter(|object| object.is_kustomization())
+            .map(|object| {
+                Finding::new(
+                    Reason::NotRead,
+                    object.describe(),
+                    "Its resources and patches are not applied.",
+                )
+                .with_fix("Pipe the output of `kubectl kustomize` into -f -.")
+            }),
+    );
     Ok((manifests, findings))
 }
 

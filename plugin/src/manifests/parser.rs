@@ -12,6 +12,7 @@ use super::placeholder::Placeholder;
 use super::text;
 use crate::finding::{Finding, Reason};
 
+/// The maximum size of a file, in MiB.
 pub(super) const MAX_MIB: usize = 16;
 
 /// An object and its first line.
@@ -24,13 +25,13 @@ struct ItemLines {
     items: Vec<Spanned<IgnoredAny>>,
 }
 
-/// A value in which the last of duplicate keys won.
+/// A parsed YAML value that remembers duplicate keys. As in kubectl, the last value of such a key wins.
 #[derive(Default)]
 struct Node {
     value: Value,
     /// One of the duplicate keys and its line.
     duplicate: Option<(String, u64)>,
-    /// The line of a second `kind` in this mapping itself.
+    /// The line of a second `kind` key directly in this mapping, which suggests a missing `---`.
     second_kind: Option<u64>,
 }
 
@@ -50,9 +51,11 @@ pub(super) fn objects(name: &str, file: &str) -> Result<(Vec<Object>, Vec<Findin
         // If a document is not a mapping, items get the line of their List.
         positions = yaml(file).unwrap_or_default();
     }
-    let (mut objects, mut findings) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut findings = Vec::new();
     for (index, document) in documents.into_iter().enumerate() {
-        let (node, line) = (document.value, document.referenced.line());
+        let node = document.value;
+        let line = document.referenced.line();
         if let Some(line) = node.second_kind {
             bail!("{name}:{line}: the key \"kind\" occurs twice. Separate objects with a line of ---");
         }
@@ -62,7 +65,12 @@ pub(super) fn objects(name: &str, file: &str) -> Result<(Vec<Object>, Vec<Findin
         }));
         if is_list(&node.value) {
             let mut lines = positions.get(index).into_iter().flat_map(|list| &list.items);
-            let with_line = |item| (item, lines.next().map_or(line, |it| it.referenced.line()));
+            let with_line = |item| {
+                (
+                    item,
+                    lines.next().map_or(line, |position| position.referenced.line()),
+                )
+            };
             objects.extend(list_items(node.value).into_iter().map(with_line));
         } else {
             objects.push((node.value, line));
@@ -88,15 +96,13 @@ fn separate_json(file: &str) -> Option<String> {
     Some(documents)
 }
 
-/// The items of a typed list, such as a ServiceList, may omit their type.
+/// The items of a List. Items of a typed list, such as a ServiceList, may omit their type, and then get the list's.
 fn list_items(mut list: Value) -> Vec<Value> {
     let Some(Value::Array(mut items)) = list.get_mut("items").map(Value::take) else {
         return Vec::new();
     };
-    let (api_version, kind) = (
-        text(&list, "/apiVersion"),
-        text(&list, "/kind").trim_end_matches("List"),
-    );
+    let api_version = text(&list, "/apiVersion");
+    let kind = text(&list, "/kind").trim_end_matches("List");
     for fields in items.iter_mut().filter_map(Value::as_object_mut) {
         fields.entry("apiVersion").or_insert_with(|| api_version.into());
         fields.entry("kind").or_insert_with(|| kind.into());
@@ -111,13 +117,15 @@ pub(super) fn explain(file: &str, error_line: u64, error: String) -> (u64, Strin
         let start = line.trim_start();
         let is_unquoted = start.starts_with("{%")
             || start.starts_with("{{")
-            || [": {{", "- {{"].iter().any(|it| line.contains(it));
-        // A part of a password can look like a variable.
+            || [": {{", "- {{"].iter().any(|marker| line.contains(marker));
+        // The error quotes the placeholder, and a part of a password can look like one.
         let may_quote = number == error_line && !line.contains("password");
         if line.starts_with("---") && number < error_line {
             found = None;
         } else if !start.starts_with('#') && (is_unquoted || may_quote) {
-            found = Placeholder::find(line).map(|it| (number, it)).or(found);
+            found = Placeholder::find(line)
+                .map(|placeholder| (number, placeholder))
+                .or(found);
         }
     }
     match found {
@@ -131,7 +139,8 @@ pub(crate) fn yaml<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, (u64, Stri
     let options = serde_saphyr::options! {
         with_snippet: false,
         duplicate_keys: DuplicateKeyPolicy::PassThrough,
-        // The size limit bounds these. The default limits on depth and on what aliases expand to stay.
+        // The file size already bounds these counts. The default limits on depth and on alias expansion still
+        // apply.
         budget: serde_saphyr::budget! {
             max_documents: MAX_MIB << 20,
             max_nodes: MAX_MIB << 18,
@@ -212,7 +221,9 @@ impl<'de> Visitor<'de> for Node {
         while let Some((key, field)) = mapping.next_entry::<Spanned<String>, Self>()? {
             if fields.contains_key(&key.value) {
                 let line = key.referenced.line();
-                self.second_kind = self.second_kind.or((key.value == "kind").then_some(line));
+                if key.value == "kind" {
+                    self.second_kind.get_or_insert(line);
+                }
                 self.duplicate.get_or_insert_with(|| (key.value.clone(), line));
             }
             self.duplicate = self.duplicate.or(field.duplicate);

@@ -9,22 +9,22 @@ const MAX_QUOTED: usize = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placeholder<'a> {
-    /// Of Go or Jinja templates.
+    /// An expression of a Go or Jinja template.
     Template(&'a str),
-    /// Of Flux, envsubst or kustomize.
+    /// A variable of Flux, envsubst or kustomize.
     Variable(&'a str),
     /// A value that SOPS encrypted.
     Encrypted,
 }
 
 impl<'a> Placeholder<'a> {
-    /// The first one in the text.
+    /// The first placeholder in the text.
     pub(crate) fn find(text: &'a str) -> Option<Self> {
         let mut starts = text.match_indices(['{', '$', 'E']);
         starts.find_map(|(start, _)| Self::at_start(text.get(start..)?))
     }
 
-    /// One in any key or string of the value.
+    /// The first placeholder in any key or string of the value.
     pub(crate) fn within(value: &'a Value) -> Option<Self> {
         match value {
             Value::String(text) => Self::find(text),
@@ -49,6 +49,7 @@ impl<'a> Placeholder<'a> {
         }
     }
 
+    /// The placeholder with which the text starts, shortened to [`MAX_QUOTED`].
     fn at_start(text: &'a str) -> Option<Self> {
         let up_to = |end: usize| text.get(..text.floor_char_boundary(end.min(MAX_QUOTED)));
         let through = |close: &str| up_to(text.find(close).map_or(2, |start| start + close.len()));
@@ -60,7 +61,7 @@ impl<'a> Placeholder<'a> {
             [b'$', name @ ..] if name.first().is_some_and(u8::is_ascii_uppercase) => {
                 let name = name
                     .iter()
-                    .take_while(|it| it.is_ascii_alphanumeric() || **it == b'_');
+                    .take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_');
                 Self::Variable(up_to(1 + name.count())?)
             }
             _ if text.starts_with("ENC[") => Self::Encrypted,

@@ -20,28 +20,39 @@ use crate::output::{list, short_list};
 use crate::routing::{Routing, describe_unrouted};
 use crate::snapshot::Snapshot;
 
+/// The maximum number of names that a message lists.
 const MAX_NAMES: usize = 8;
 
 pub(crate) fn check(snapshot: &Snapshot) -> Vec<Finding> {
-    let mut findings = of_reading(snapshot);
+    let mut findings = of_unusable_objects(snapshot);
     findings.extend(sessions::check(snapshot, |_| true));
     let advertisements = snapshot.bgp.advertisements.values();
-    findings.extend(advertisements.flat_map(|it| of_advertisement(snapshot, it)));
-    findings.extend(snapshot.bgp.peers.values().flat_map(|it| of_peer(snapshot, it)));
+    findings.extend(advertisements.flat_map(|advertisement| of_advertisement(snapshot, advertisement)));
+    findings.extend(
+        snapshot
+            .bgp
+            .peers
+            .values()
+            .flat_map(|peer| of_peer(snapshot, peer)),
+    );
     findings.extend(of_pools(snapshot, |_| true));
     findings
 }
 
 /// The findings of [`check`] that can concern one address.
 pub(crate) fn around(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
-    let Some(pool) = snapshot.claims.get(&address).and_then(|it| it.spec.pool.as_ref()) else {
+    let Some(pool) = snapshot
+        .claims
+        .get(&address)
+        .and_then(|claim| claim.spec.pool.as_ref())
+    else {
         return Vec::new();
     };
     if !snapshot.uses_bgp(address) {
-        // An invalid advertisement may have been meant for it.
+        // An invalid advertisement may have been meant for this address.
         let is_unannounced = snapshot.owner(address).is_none();
         return if is_unannounced {
-            of_reading(snapshot)
+            of_unusable_objects(snapshot)
         } else {
             Vec::new()
         };
@@ -49,16 +60,16 @@ pub(crate) fn around(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
     let peers: BTreeSet<_> = snapshot
         .exports(address)
         .into_iter()
-        .map(|(_, it)| it.name.as_str())
+        .map(|(_, peer)| peer.name.as_str())
         .collect();
-    let mut findings = of_reading(snapshot);
+    let mut findings = of_unusable_objects(snapshot);
     findings.extend(sessions::check(snapshot, |peer| {
         peers.contains(peer) || snapshot.is_bgp_unknown()
     }));
     let covering = snapshot.covering(address).into_iter();
-    findings.extend(covering.flat_map(|it| of_advertisement(snapshot, it)));
+    findings.extend(covering.flat_map(|advertisement| of_advertisement(snapshot, advertisement)));
     let objects = peers.iter().filter_map(|name| snapshot.bgp.peers.get(*name));
-    findings.extend(objects.flat_map(|it| of_peer(snapshot, it)));
+    findings.extend(objects.flat_map(|peer| of_peer(snapshot, peer)));
     findings.extend(of_pools(snapshot, |name| name == pool));
     findings
 }
@@ -86,13 +97,14 @@ pub(crate) fn of_route(snapshot: &Snapshot, routing: &Routing<'_>, address: IpAd
     )
 }
 
-/// Hosts resolve the addresses of their own subnet by ARP or NDP, instead of sending to the router.
+/// Reports BGP-only pools inside the nodes' subnet. Hosts resolve the addresses of their own subnet by ARP or NDP,
+/// and do not send that traffic to the router.
 pub(crate) fn of_pools(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> Vec<Finding> {
     let is_routed = |name: &str| {
         let lacks_layer2 = snapshot
             .pools
             .get(name)
-            .is_some_and(|it| it.spec.advertisements().is_empty());
+            .is_some_and(|pool| pool.spec.advertisements().is_empty());
         is_wanted(name) && lacks_layer2 && !snapshot.advertisements_of(name).is_empty()
     };
     if !snapshot.pools.keys().any(|name| is_routed(name)) {
@@ -118,13 +130,16 @@ pub(crate) fn of_pools(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) ->
     findings.collect()
 }
 
-/// Most clusters do not use BGP, so a missing permission is worth a warning only if a node has a session.
-fn of_reading(snapshot: &Snapshot) -> Vec<Finding> {
+/// Reports BGP objects that are invalid or could not be listed. Most clusters do not use BGP, so a failed list is
+/// worth a warning only if a node has a session.
+fn of_unusable_objects(snapshot: &Snapshot) -> Vec<Finding> {
     let bgp = &snapshot.bgp;
-    let unread = bgp.unread.iter().filter(|_| snapshot.sessions().next().is_some());
-    let mut findings: Vec<_> = unread
-        .map(|it| Finding::new(Reason::CheckSkipped, "BGP", it))
-        .collect();
+    let mut findings = Vec::new();
+    if let Some(error) = &bgp.unread
+        && snapshot.sessions().next().is_some()
+    {
+        findings.push(Finding::new(Reason::CheckSkipped, "BGP", error));
+    }
     for (kind, invalid) in [
         ("BGPPeer", &bgp.invalid_peers),
         ("BGPAdvertisement", &bgp.invalid_advertisements),
@@ -141,10 +156,11 @@ fn of_reading(snapshot: &Snapshot) -> Vec<Finding> {
 }
 
 fn of_peer(snapshot: &Snapshot, peer: &Peer) -> Vec<Finding> {
-    let (bgp, object) = (&snapshot.bgp, format!("BGPPeer {}", peer.name));
+    let bgp = &snapshot.bgp;
+    let object = format!("BGPPeer {}", peer.name);
     let mut findings = Vec::new();
     let mut advertisements = bgp.advertisements.values();
-    if !advertisements.any(|it| it.peers.includes(&peer.name, &peer.labels)) {
+    if !advertisements.any(|advertisement| advertisement.peers.includes(&peer.name, &peer.labels)) {
         let message = "No valid BGPAdvertisement selects it, so the router gets no route.";
         findings.push(Finding::new(Reason::NoBGPAdvertisement, &object, message));
     }
@@ -158,34 +174,39 @@ fn of_peer(snapshot: &Snapshot, peer: &Peer) -> Vec<Finding> {
     findings
 }
 
-/// A router sends its traffic to the interface that it shares with a node. The proxies do not know that interface.
+/// Reports nodes whose proxy does not steer the interface that they share with the router. The router's traffic
+/// arrives there, but the proxies do not know that.
 fn of_interface(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
     let has_router = |subnet: &String| {
         subnet
             .parse::<IpNet>()
-            .is_ok_and(|it| it.contains(&peer.address.ip()))
+            .is_ok_and(|subnet| subnet.contains(&peer.address.ip()))
     };
     let unsteered = snapshot.nodes_of(peer).into_iter().filter_map(|node| {
         let steered = snapshot.health.steered.get(node)?;
         let links = snapshot.states.current.get(node)?.network.interfaces.iter();
-        let shared: Vec<_> = links.filter(|it| it.subnets.iter().any(has_router)).collect();
+        let shared: Vec<_> = links.filter(|link| link.subnets.iter().any(has_router)).collect();
         let first = shared.first()?;
-        (!shared.iter().any(|it| steered.contains(&it.name))).then(|| format!("{} of {node}", first.name))
+        (!shared.iter().any(|link| steered.contains(&link.name))).then(|| format!("{} of {node}", first.name))
     });
     let unsteered: Vec<_> = unsteered.collect();
+    if unsteered.is_empty() {
+        return None;
+    }
     let message = format!(
         "The datapath does not steer the router's traffic, which arrives on {}. kube-proxy serves it, so connections can break when a node comes or goes.",
         short_list(&unsteered, MAX_NAMES)
     );
     let object = format!("BGPPeer {}", peer.name);
-    (!unsteered.is_empty()).then(|| Finding::new(Reason::BGPInterfaceNotSteered, object, message))
+    Some(Finding::new(Reason::BGPInterfaceNotSteered, object, message))
 }
 
-/// Having no peer is an error if that leaves an address unreachable, so that the cause is listed before the symptom.
+/// Reports an advertisement that selects no pool, peer or node. Having no peer is an error if that leaves an
+/// address unreachable, so that the cause is listed before the symptom.
 fn of_advertisement(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<Finding> {
     let is_unreachable = |address: IpAddr| {
         let covering = snapshot.covering(address);
-        covering.iter().any(|it| it.name == advertisement.name)
+        covering.iter().any(|other| other.name == advertisement.name)
             && snapshot.is_bgp_only(address)
             && !snapshot.is_advertised(address)
     };
@@ -193,38 +214,61 @@ fn of_advertisement(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<F
     let is_error = peers.is_empty() && snapshot.claims.keys().copied().any(is_unreachable);
     let object = format!("BGPAdvertisement {}", advertisement.name);
     let finding = |reason, message: &str| Finding::new(reason, &object, message).error_if(is_error);
-    let unreadable = snapshot.unreadable.iter().filter(|it| it.kind == "AddressPool");
-    let unreadable = unreadable.flat_map(|it| &it.metadata.name);
+    let unreadable = snapshot
+        .unreadable
+        .iter()
+        .filter(|object| object.kind == "AddressPool");
+    let unreadable = unreadable.flat_map(|pool| &pool.metadata.name);
     let pool_names = snapshot.pools.keys().chain(unreadable).map(String::as_str);
     let mut pools = snapshot.pools.iter();
-    let has_pool = pools.any(|(name, it)| advertisement.pools.includes(name, it.labels()));
-    let mut findings = Vec::new();
-    for ((kind, field, not_found), selection, known, none) in [
-        (
-            ("AddressPool", "pools", Reason::AddressPoolNotFound),
-            &advertisement.pools,
-            pool_names.collect(),
-            (!has_pool).then_some(Reason::NoAddressPool),
-        ),
-        (
-            ("BGPPeer", "peers", Reason::BGPPeerNotFound),
-            &advertisement.peers,
-            snapshot.bgp.peer_names(),
-            peers.is_empty().then_some(Reason::NoBGPPeer),
-        ),
-    ] {
-        let names = selection.names.iter();
-        let unknown: Vec<_> = names.filter(|it| !known.contains(it.as_str())).collect();
+    let has_pool = pools.any(|(name, pool)| advertisement.pools.includes(name, pool.labels()));
+    let selects_nothing = |reason, kind: &str| {
+        finding(
+            reason,
+            &format!("It selects no valid {kind}, so it advertises nothing."),
+        )
+    };
+    let unknown_names = |reason, kind: &str, field: &str, names: Vec<&String>, known: BTreeSet<&str>| {
+        let unknown: Vec<_> = names
+            .into_iter()
+            .filter(|name| !known.contains(name.as_str()))
+            .collect();
         if unknown.is_empty() {
-            let message = format!("It selects no valid {kind}, so it advertises nothing.");
-            findings.extend(none.map(|reason| finding(reason, &message)));
-        } else {
-            let message = format!("No {kind} has these names of spec.{field}: {}.", list(unknown));
-            let known = short_list(&Vec::from_iter(known), MAX_NAMES);
-            let fix = format!("Correct the name, or create the {kind}. The cluster has: {known}.");
-            findings.push(finding(not_found, &message).with_fix(fix));
+            return None;
         }
+        let message = format!("No {kind} has these names of spec.{field}: {}.", list(unknown));
+        let known = short_list(&Vec::from_iter(known), MAX_NAMES);
+        let fix = format!("Correct the name, or create the {kind}. The cluster has: {known}.");
+        Some(finding(reason, &message).with_fix(fix))
+    };
+
+    let mut findings = Vec::new();
+    let unknown_pools = unknown_names(
+        Reason::AddressPoolNotFound,
+        "AddressPool",
+        "pools",
+        advertisement.pools.names.iter().collect(),
+        pool_names.collect(),
+    );
+    if let Some(finding) = unknown_pools {
+        findings.push(finding);
+    } else if !has_pool {
+        findings.push(selects_nothing(Reason::NoAddressPool, "AddressPool"));
     }
+
+    let unknown_peers = unknown_names(
+        Reason::BGPPeerNotFound,
+        "BGPPeer",
+        "peers",
+        advertisement.peers.names.iter().collect(),
+        snapshot.bgp.peer_names(),
+    );
+    if let Some(finding) = unknown_peers {
+        findings.push(finding);
+    } else if peers.is_empty() {
+        findings.push(selects_nothing(Reason::NoBGPPeer, "BGPPeer"));
+    }
+
     let connecting = peers.iter().flat_map(|peer| snapshot.nodes_of(peer));
     let nodes: Vec<_> = connecting.filter_map(|name| snapshot.nodes.get(name)).collect();
     if !nodes.is_empty() && !nodes.iter().any(|node| advertisement.selects_node(node.labels())) {

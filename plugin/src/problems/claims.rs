@@ -14,48 +14,55 @@ use crate::finding::{Finding, Reason, Severity, see_nodes};
 use crate::output::{list, short_list};
 use crate::snapshot::{self, Snapshot, claim_condition};
 
+/// The maximum number of names that a message lists.
 const MAX_NAMES: usize = 8;
 
+/// Reports the most specific reason why an address is not announced as it should be.
 pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Vec<Finding> {
-    let is_held = !claim.spec.holders.is_empty();
+    let is_allocated = !claim.spec.holders.is_empty();
     let object = describe(address, claim);
-    let severity = if is_held {
+    let severity = if is_allocated {
         Severity::Error
     } else {
         Severity::Warning
     };
-    if let Some(conflict) = claim_condition(claim, CONFLICT).filter(|it| it.status == "True") {
+    if let Some(conflict) = claim_condition(claim, CONFLICT).filter(|condition| condition.status == "True") {
         return vec![Finding::of_condition(severity, &object, conflict)];
     }
-    if let Some(finding) = of_former_node(snapshot, address, claim).filter(|_| is_held) {
+    if is_allocated && let Some(finding) = of_former_node(snapshot, address, claim) {
         return vec![finding];
     }
     let has_owner = claim.status.as_ref().is_some_and(|status| status.owner.is_some());
-    if snapshot.is_bgp_only(address) || !has_owner && snapshot.is_advertised(address) {
+    let has_only_routes = !has_owner && snapshot.is_advertised(address);
+    if snapshot.is_bgp_only(address) || has_only_routes {
         return Vec::from_iter(of_routed(snapshot, address, claim));
     }
     let pool = snapshot.pool_of(claim);
-    let is_intended = pool.is_some_and(|pool| pool.spec.advertisements().is_empty());
+    let pool_lacks_layer2 = pool.is_some_and(|pool| pool.spec.advertisements().is_empty());
     if !snapshot.address(address).has_layer2 && snapshot.is_served_without_owner(address) {
         return Vec::new();
     }
-    if let Some(finding) = of_unselected(snapshot, address, claim).filter(|_| is_held) {
+    if is_allocated && let Some(finding) = of_unselected(snapshot, address, claim) {
         return vec![finding];
     }
     match claim_condition(claim, ANNOUNCED) {
         Some(condition) if condition.status == "False" => {
-            let severity = if is_intended { Severity::Warning } else { severity };
+            let severity = if pool_lacks_layer2 {
+                Severity::Warning
+            } else {
+                severity
+            };
             vec![Finding {
                 fix: hint(snapshot, claim, &condition.reason),
                 ..Finding::of_condition(severity, &object, condition)
             }]
         }
-        None if is_held && !has_owner && is_intended => {
+        None if is_allocated && !has_owner && pool_lacks_layer2 => {
             let message = "Its pool has no layer2 entry, and no BGPAdvertisement selects the pool.";
             let fix = "Add the pool to a BGPAdvertisement, or remove layer2: [] from it.";
             vec![Finding::new(Reason::NoOwner, object, message).with_fix(fix)]
         }
-        None if is_held && !has_owner => {
+        None if is_allocated && !has_owner => {
             let message = "No node announces the address yet.";
             vec![Finding::new(Reason::NoOwner, object, message)]
         }
@@ -66,13 +73,13 @@ pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClai
 /// Shows the selectors that a Service fails to match.
 fn of_unselected(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
     let entries = snapshot.pool_of(claim)?.spec.layer2.as_ref()?;
-    let is_selective = !entries.is_empty() && entries.iter().all(|it| !it.service_selectors.is_empty());
+    let is_selective = !entries.is_empty() && entries.iter().all(|entry| !entry.service_selectors.is_empty());
     if !is_selective || snapshot.address(address).has_layer2 {
         return None;
     }
     let selectors = entries
         .iter()
-        .map(|it| format!("{} selects {}", it.name, json!(it.service_selectors)));
+        .map(|entry| format!("{} selects {}", entry.name, json!(entry.service_selectors)));
     let message = format!(
         "No layer2 entry of AddressPool {} selects the Service: {}.",
         claim.spec.pool.as_ref()?,
@@ -105,13 +112,14 @@ fn of_former_node(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) ->
 
 /// An address as the object of a finding.
 pub(super) fn describe(address: IpAddr, claim: &AddressClaim) -> String {
-    match claim.spec.holders.is_empty() {
-        true => format!("Address {address}"),
-        false => format!("Address {address} of {}", list(snapshot::holders(claim))),
+    if claim.spec.holders.is_empty() {
+        format!("Address {address}")
+    } else {
+        format!("Address {address} of {}", list(snapshot::holders(claim)))
     }
 }
 
-/// For an address that has only BGP, by design or because layer 2 fails.
+/// Reports on an address that depends on BGP alone, by design or because layer 2 fails.
 fn of_routed(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
     // `of_route` runs the planner, which knows more than the condition.
     let has_session = snapshot
@@ -121,12 +129,10 @@ fn of_routed(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Opti
         return None;
     }
     let object = describe(address, claim);
-    let condition = claim_condition(claim, ANNOUNCED).filter(|it| it.status == "False");
+    let condition = claim_condition(claim, ANNOUNCED).filter(|condition| condition.status == "False");
     if !snapshot.is_advertised(address) {
-        let (reason, pool) = (
-            Unannounced::NoBGPSession,
-            claim.spec.pool.as_deref().unwrap_or_default(),
-        );
+        let reason = Unannounced::NoBGPSession;
+        let pool = claim.spec.pool.as_deref().unwrap_or_default();
         return Some(match condition {
             Some(condition) => Finding::of_condition(Severity::Error, &object, condition),
             None => Finding::reported(
@@ -137,18 +143,21 @@ fn of_routed(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Opti
             ),
         });
     }
-    let reason = &condition.filter(|_| !snapshot.is_bgp_only(address))?.reason;
+    if snapshot.is_bgp_only(address) {
+        return None;
+    }
+    let reason = &condition?.reason;
     let message =
         "BGP advertises it, but no node answers ARP or NDP for it, although its pool has a layer2 entry.";
     let fix = hint(snapshot, claim, reason).unwrap_or_else(|| see_nodes(address));
     Some(Finding::reported(Severity::Warning, reason, object, message).with_fix(fix))
 }
 
-/// Adds to a condition's advice what its writer cannot know.
+/// Further advice for a condition's reason, from objects that the condition's writer does not see.
 fn hint(snapshot: &Snapshot, claim: &AddressClaim, reason: &str) -> Option<String> {
     let installation = &snapshot.installation;
     match Reason::from_code(reason)? { Reason::NoInterface => {
-            let links = snapshot.states.current.values().flat_map(|it| &it.network.interfaces);
+            let links = snapshot.states.current.values().flat_map(|report| &report.network.interfaces);
             let names: BTreeSet<_> = links.map(|link| &link.name).collect();
             let names = short_list(&Vec::from_iter(&names), MAX_NAMES);
             (!snapshot.states.current.is_empty())
@@ -164,7 +173,7 @@ fn hint(snapshot: &Snapshot, claim: &AddressClaim, reason: &str) -> Option<Strin
             installation.workload("speaker")?;
             let slices = snapshot.slices.as_ref()?;
             let slices = snapshot::holders(claim).filter_map(|key| slices.get(&key)).flatten();
-            let mut nodes = slices.flat_map(|it| &it.endpoints).filter_map(|it| it.node.as_deref());
+            let mut nodes = slices.flat_map(|slice| &slice.endpoints).filter_map(|endpoint| endpoint.node.as_deref());
             let node = nodes.find(|node| installation.speakers().all(|pod| pod.node != *node))?;
             Some(format!(
                 "A pod runs on {node}, which has no speaker pod. Change the chart's speaker.nodeSelector, speaker.affinity or speaker.tolerations."
@@ -174,7 +183,8 @@ fn hint(snapshot: &Snapshot, claim: &AddressClaim, reason: &str) -> Option<Strin
     }
 }
 
-/// Only a warning, because a speaker keeps announcing while its kubelet or the API server is down.
+/// Reports an owner that seems to be down. This is only a warning, because a speaker keeps announcing while its
+/// kubelet or the API server is down.
 fn of_owner(snapshot: &Snapshot, address: IpAddr, object: String) -> Option<Finding> {
     let owner = snapshot.owner(address)?;
     let rules = NodeRules::default();
@@ -190,23 +200,24 @@ fn of_owner(snapshot: &Snapshot, address: IpAddr, object: String) -> Option<Find
     Some(Finding::new(Reason::OwnerNotReady, object, message).with_fix(fix))
 }
 
-/// An owner reports the subnet of its interface that contains the address, if there is one. A BGP route needs none.
+/// Reports a layer 2 address outside the subnets of its owner's interface, for which the claim's status has no
+/// subnet. An address with a BGP route needs no subnet.
 pub(crate) fn of_subnet(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
     if let Some(finding) = super::prefixes::of_address(snapshot, address, claim) {
         return Some(finding);
     }
-    let owner = claim
-        .status
-        .as_ref()
-        .filter(|status| status.subnet.is_none() && !snapshot.is_advertised(address))?
-        .owner
-        .as_ref()?;
+    let status = claim.status.as_ref()?;
+    if status.subnet.is_some() || snapshot.is_advertised(address) {
+        return None;
+    }
+    let owner = status.owner.as_ref()?;
     let message = format!(
         "{address} is in no {} subnet of the interface on which {} announces it, so hosts send its traffic to their router.",
         Family::of(address).as_str(),
         owner.node
     );
-    let object = format!("AddressPool {}", claim.spec.pool.as_ref()?);
+    let pool = claim.spec.pool.as_ref()?;
+    let object = format!("AddressPool {pool}");
     Some(Finding::new(Reason::OutsideSubnet, object, message))
 }
 

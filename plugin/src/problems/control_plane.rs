@@ -105,6 +105,7 @@ fn of_daemon_set(daemon_set: &EmptyDaemonSet) -> Finding {
     .with_fix(fix)
 }
 
+/// Reports an address that does not have exactly one owner.
 fn ownership(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
     let object = format!("Address {address}");
     let fix =
@@ -138,7 +139,8 @@ fn ownership(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
 }
 
 fn kube_vip(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
-    let workloads = list(control_plane.kube_vips.get(&address)?.iter().map(|it| &it.object));
+    let kube_vips = control_plane.kube_vips.get(&address)?;
+    let workloads = list(kube_vips.iter().map(|kube_vip| &kube_vip.object));
     let message = format!("kube-vip still runs with this control plane address: {workloads}.");
     Some(Finding::new(
         Reason::KubeVipRunning,
@@ -147,10 +149,11 @@ fn kube_vip(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
     ))
 }
 
-/// kube-vip balances with IPVS, which has no socket that the pods could find.
+/// Reports kube-vip's `lb_port` if FerroLB's pods do not serve it. The pods cannot notice that themselves, because
+/// kube-vip balances with IPVS, which opens no socket.
 fn unmapped_ports(control_plane: &ControlPlane, address: IpAddr) -> Vec<Finding> {
     let kube_vips = control_plane.kube_vips.get(&address).into_iter().flatten();
-    let ports: BTreeSet<_> = kube_vips.filter_map(|it| it.lb_port).collect();
+    let ports: BTreeSet<_> = kube_vips.filter_map(|kube_vip| kube_vip.lb_port).collect();
     let is_unmapped = |port: &u16| {
         control_plane
             .candidates(address)
@@ -167,10 +170,11 @@ fn unmapped_ports(control_plane: &ControlPlane, address: IpAddr) -> Vec<Finding>
     findings.collect()
 }
 
-/// A kubelet can register the address that kube-vip or keepalived put on its interface.
+/// Reports nodes whose InternalIP is the VIP. A kubelet can register the address that kube-vip or keepalived put on
+/// its interface.
 fn node_addresses(snapshot: &Snapshot, address: IpAddr) -> impl Iterator<Item = Finding> {
     let nodes = snapshot.nodes.iter();
-    let nodes = nodes.filter(move |(_, node)| snapshot::internal_ips(node).any(|it| it == address));
+    let nodes = nodes.filter(move |(_, node)| snapshot::internal_ips(node).any(|ip| ip == address));
     nodes.map(move |(name, _)| {
         let message = format!(
             "Its InternalIP is the control plane address {address}, so it becomes unreachable when that address moves."
@@ -181,13 +185,15 @@ fn node_addresses(snapshot: &Snapshot, address: IpAddr) -> impl Iterator<Item = 
     })
 }
 
-/// Cilium applies host policies only to packets for an address of the node, which the VIP is not.
+/// Warns that the VIP bypasses Cilium's host firewall, which filters only packets for the node's own addresses.
 fn host_firewall(control_plane: &ControlPlane) -> Option<Finding> {
     let is_open = control_plane.pods.iter().any(|pod| !pod.limits_host_ports);
+    if !control_plane.has_cilium_host_firewall || !is_open {
+        return None;
+    }
     let message = "Cilium's host firewall does not filter the control plane address, so ports that its policies close are open there.";
     let fix = "Print the manifest with --host-port for each port that the address should serve: 6443 for only the API server, 9345 on RKE2.";
-    (control_plane.has_cilium_host_firewall && is_open)
-        .then(|| Finding::new(Reason::NetworkPolicy, ALL_PODS, message).with_fix(fix))
+    Some(Finding::new(Reason::NetworkPolicy, ALL_PODS, message).with_fix(fix))
 }
 
 fn disagreement(control_plane: &ControlPlane) -> Option<Finding> {
@@ -198,15 +204,21 @@ fn disagreement(control_plane: &ControlPlane) -> Option<Finding> {
     let parts = groups
         .iter()
         .map(|(addresses, pods)| format!("{addresses} in {}", list(pods)));
+    if groups.len() <= 1 {
+        return None;
+    }
     let message = format!(
         "The pods have different addresses: {}.",
         parts.collect::<Vec<_>>().join("; ")
     );
-    (groups.len() > 1).then(|| Finding::new(Reason::AddressesDiffer, ALL_PODS, message))
+    Some(Finding::new(Reason::AddressesDiffer, ALL_PODS, message))
 }
 
+/// Reports a pod that is not ready, or whose metrics are unavailable.
 fn of_state(pod: &Pod) -> Option<Finding> {
-    let (name, node, port) = (&pod.name, &pod.node, pod.metrics_port);
+    let name = &pod.name;
+    let node = &pod.node;
+    let port = pod.metrics_port;
     let not_ready = |message: String| Finding::new(Reason::ControlPlanePodNotReady, object(pod), message);
     Some(match &pod.state {
         // A fault explains why the pod is not ready.
@@ -247,7 +259,7 @@ fn of_fault(pod: &Pod, metrics: &Metrics, code: &str) -> Finding {
     };
     let mut message = fault.message().to_owned();
     if *fault == Fault::AddressConflict {
-        message.extend(metrics.conflicts.iter().map(|it| format!(" {it}.")));
+        message.extend(metrics.conflicts.iter().map(|conflict| format!(" {conflict}.")));
     }
     Finding::new(fault.reason(), object(pod), message)
 }
@@ -258,27 +270,29 @@ fn api_server(pod: &Pod, metrics: &Metrics) -> Option<Finding> {
         return None;
     }
     let is_owner = !metrics.owned.is_empty();
-    let message = match is_owner {
-        true => "It announces the control plane address, but its API server is unhealthy.",
-        false => "Its API server is unhealthy, so the control plane address avoids this node.",
+    let message = if is_owner {
+        "It announces the control plane address, but its API server is unhealthy."
+    } else {
+        "Its API server is unhealthy, so the control plane address avoids this node."
     };
     Some(Finding::new(Reason::ApiServerUnhealthy, object(pod), message).error_if(is_owner))
 }
 
-/// Expects only the peers that are ready and have just answered.
+/// Reports a pod that hears too few peers. Only ready pods whose metrics could be read are expected as peers.
 fn missing_peers(control_plane: &ControlPlane, pod: &Pod, metrics: &Metrics) -> Option<Finding> {
     let others = control_plane.pods.iter().filter(|other| other.name != pod.name);
     let expected = others
         .filter(|other| other.is_ready && other.metrics().is_some())
         .count();
     let is_explained = !pod.is_ready || metrics.faults.contains(Fault::GossipKeyMismatch.as_str());
-    (metrics.peers < expected && !is_explained).then(|| {
-        let message = format!(
-            "Its pod {} hears {} of {expected} running peers, so two nodes may announce the control plane address.",
-            pod.name, metrics.peers
-        );
-        Finding::new(Reason::PeersMissing, object(pod), message).with_fix(gossip_fix())
-    })
+    if metrics.peers >= expected || is_explained {
+        return None;
+    }
+    let message = format!(
+        "Its pod {} hears {} of {expected} running peers, so two nodes may announce the control plane address.",
+        pod.name, metrics.peers
+    );
+    Some(Finding::new(Reason::PeersMissing, object(pod), message).with_fix(gossip_fix()))
 }
 
 fn object(pod: &Pod) -> String {

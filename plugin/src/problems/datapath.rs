@@ -1,4 +1,5 @@
-//! Finds Services that are off the datapath's direct path against the user's will.
+//! Finds Services for which the datapath has fallen back to masquerading or kube-proxy, unless the user asked for
+//! that.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +12,10 @@ use crate::finding::{Finding, Reason, Severity, severity_of};
 use crate::output::short_list;
 use crate::snapshot::service_condition;
 
-/// One obstacle can affect every Service.
+/// The maximum number of Services that a finding names. One cause can affect every Service.
 const MAX_NAMES: usize = 5;
 
-/// Only warnings, because the Services are still served.
+/// Returns one finding per cause. They are warnings, because the Services are still served.
 pub(crate) fn check<'a>(services: impl IntoIterator<Item = (&'a ServiceKey, &'a Service)>) -> Vec<Finding> {
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (key, service) in services {
@@ -33,7 +34,7 @@ pub(crate) fn check<'a>(services: impl IntoIterator<Item = (&'a ServiceKey, &'a 
 
 fn is_unwanted(reason: &str, service: &Service) -> bool {
     match Reason::from_code(reason) {
-        // Another check reports it.
+        // The check of the endpoints reports this.
         Some(Reason::NoEndpoints) => false,
         Some(Reason::Masqueraded) => Step::pinned(service.annotations()) != Some(Step::Masquerade),
         _ => severity_of(reason) != Severity::Info,

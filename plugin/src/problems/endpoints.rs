@@ -18,7 +18,8 @@ use crate::snapshot::service::{is_local, is_steered};
 /// The labels of the Services of Cilium's Gateways and Ingresses. Its Envoy serves them on every node, without endpoints.
 const CILIUM_ENVOY: [&str; 2] = ["io.cilium.gateway/owning-gateway", "cilium.io/ingress"];
 
-/// `idle` is the severity of missing endpoints, since an application may be scaled to zero on purpose.
+/// Reports the first problem with a Service's endpoints. The caller chooses `idle`, the severity of missing
+/// endpoints, since an application may be scaled to zero on purpose.
 pub(super) fn check(
     snapshot: &Snapshot,
     key: &ServiceKey,
@@ -29,24 +30,33 @@ pub(super) fn check(
     let slices = snapshot.slices.as_ref()?.get(key).into_iter().flatten();
     let slices: Vec<_> = slices.collect();
     let has_any = slices.iter().any(|slice| has_endpoint(slice));
-    if CILIUM_ENVOY.iter().any(|it| service.labels().contains_key(*it)) {
-        let is_withheld = !has_any && is_local(service) && addresses.iter().any(|it| snapshot.uses_bgp(*it));
+    if CILIUM_ENVOY
+        .iter()
+        .any(|label| service.labels().contains_key(*label))
+    {
+        let is_withheld =
+            !has_any && is_local(service) && addresses.iter().any(|address| snapshot.uses_bgp(*address));
         let message = "Cilium gave it no placeholder endpoint, so under policy Local it has no BGP route.";
         let finding = Finding::new(Reason::NoEndpoints, format!("Service {key}"), message).into_error();
         return is_withheld.then(|| {
             finding.with_fix("Set externalTrafficPolicy: Cluster in Cilium's values, or upgrade Cilium.")
         });
     }
-    let missing = match has_any {
-        true => unresolved_port(key, service, &slices),
-        false => Some(no_endpoints(key, service)),
+    let missing = if has_any {
+        unresolved_port(key, service, &slices)
+    } else {
+        Some(no_endpoints(key, service))
     };
 
     let mut families = addresses.iter().map(|address| Family::of(*address));
     missing
         .map(|finding| finding.error_if(idle == Severity::Error))
         .or_else(|| families.find_map(|family| on_unreachable_nodes(snapshot, key, &slices, family)))
-        .or_else(|| addresses.iter().find_map(|it| missing_family(key, &slices, *it)))
+        .or_else(|| {
+            addresses
+                .iter()
+                .find_map(|address| missing_family(key, &slices, *address))
+        })
 }
 
 fn no_endpoints(key: &ServiceKey, service: &Service) -> Finding {
@@ -55,13 +65,14 @@ fn no_endpoints(key: &ServiceKey, service: &Service) -> Finding {
         .iter()
         .flat_map(|spec| spec.selector.iter().flatten());
     let selector: Vec<_> = selector.map(|(key, value)| format!("{key}={value}")).collect();
-    let fix = match selector.is_empty() {
-        true => "Give the Service a selector or an EndpointSlice.".to_owned(),
-        false => format!(
+    let fix = if selector.is_empty() {
+        "Give the Service a selector or an EndpointSlice.".to_owned()
+    } else {
+        format!(
             "Check that the selector matches pods, and that they are ready: kubectl -n {} get pods -l {}",
             key.namespace(),
             selector.join(",")
-        ),
+        )
     };
     let message = "The Service has no ready endpoint, so connections fail.";
     Finding::new(Reason::NoEndpoints, format!("Service {key}"), message).with_fix(fix)
@@ -82,7 +93,8 @@ fn missing_family(key: &ServiceKey, slices: &[&Slice], address: IpAddr) -> Optio
     Some(Finding::new(Reason::NoEndpoints, format!("Service {key}"), message).with_fix(fix))
 }
 
-/// The datapath avoids an unreachable node. kube-proxy does not, as long as the Node is Ready.
+/// Reports endpoints on unreachable nodes that still get connections. The datapath avoids such a node, but
+/// kube-proxy does not as long as the Node is Ready.
 fn on_unreachable_nodes(
     snapshot: &Snapshot,
     key: &ServiceKey,
@@ -92,19 +104,23 @@ fn on_unreachable_nodes(
     let slices = slices.iter().filter(|slice| slice.family == Some(family));
     let nodes = slices
         .flat_map(|slice| &slice.endpoints)
-        .map(|it| it.node.as_deref());
+        .map(|endpoint| endpoint.node.as_deref());
     let (lost, others): (BTreeSet<_>, BTreeSet<_>) =
         nodes.partition(|node| node.is_some_and(|node| snapshot.is_unreachable(node, family)));
-    let service = snapshot.services.get(key).filter(|_| !lost.is_empty())?;
-    let (lost, family) = (list(lost.into_iter().flatten()), family.as_str());
-    let message = match (others.is_empty(), is_steered(service) || is_local(service)) {
-        (true, _) => {
-            format!("All its {family} endpoints are on unreachable nodes ({lost}), so connections time out.")
-        }
-        (false, false) => format!(
+    if lost.is_empty() {
+        return None;
+    }
+    let service = snapshot.services.get(key)?;
+    let lost = list(lost.into_iter().flatten());
+    let family = family.as_str();
+    let message = if others.is_empty() {
+        format!("All its {family} endpoints are on unreachable nodes ({lost}), so connections time out.")
+    } else if is_steered(service) || is_local(service) {
+        return None;
+    } else {
+        format!(
             "kube-proxy sends some {family} connections to endpoints on unreachable nodes ({lost}), where they may time out."
-        ),
-        (false, true) => return None,
+        )
     };
     Some(Finding::new(
         Reason::EndpointsUnreachable,

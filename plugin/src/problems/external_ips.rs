@@ -39,6 +39,7 @@ pub(crate) fn check<'a>(
     findings
 }
 
+/// Reports an external IP that is allocated to another Service.
 fn in_use(snapshot: &Snapshot, key: &ServiceKey, service: &Service, address: IpAddr) -> Option<Finding> {
     let holders = snapshot::holders(snapshot.claims.get(&address)?);
     let others: Vec<_> = holders.filter(|holder| holder != key).collect();
@@ -70,20 +71,22 @@ fn in_use(snapshot: &Snapshot, key: &ServiceKey, service: &Service, address: IpA
     })
 }
 
-/// Outside the pools, the network may route the address to a node by other means.
+/// Reports an external IP that is allocated to no Service. Outside the pools, that is at most a warning, because
+/// the network may route the address to a node by other means.
 fn unannounced(layout: &Layout, key: &ServiceKey, service: &Service, address: IpAddr) -> Option<Finding> {
     let is_balancer = service.spec.as_ref()?.type_.as_deref() == Some("LoadBalancer");
     let request = format!("the annotation {}: {address}", LOAD_BALANCER_IPS.key());
     let object = format!("Service {key}");
     let start = format!("spec.externalIPs has {address}, which FerroLB does not announce");
     match layout.pool_of(address) {
-        // It is the Service's request, and the Service's condition tells why that is pending.
+        // The entry counts as the Service's request, and the Service's condition tells why that is pending.
         Some(_) if is_balancer && snapshot::ingress(service).is_empty() => None,
         Some(pool) => {
             let message = format!("{start}: it is in the pool {pool}, but not allocated to this Service.");
-            let fix = match is_balancer {
-                true => format!("Request it with {request}, or remove the entry."),
-                false => format!("Set spec.type to LoadBalancer and add {request}, or remove the entry."),
+            let fix = if is_balancer {
+                format!("Request it with {request}, or remove the entry.")
+            } else {
+                format!("Set spec.type to LoadBalancer and add {request}, or remove the entry.")
             };
             Some(
                 Finding::new(Reason::ExternalIPIgnored, object, message)
@@ -103,7 +106,10 @@ fn unannounced(layout: &Layout, key: &ServiceKey, service: &Service, address: Ip
 }
 
 fn port_set(service: &Service) -> BTreeSet<(i32, &str)> {
-    ports(service).iter().map(|it| (it.port, protocol(it))).collect()
+    ports(service)
+        .iter()
+        .map(|port| (port.port, protocol(port)))
+        .collect()
 }
 
 #[cfg(test)]

@@ -56,8 +56,10 @@ fn of_source_ranges(
     let mut ranges = ranges
         .filter(|range| range.family() == clients.family())
         .peekable();
-    ranges.peek()?;
-    if ranges.any(|range| range.first() <= clients.last() && clients.first() <= range.last()) {
+    let is_unrestricted = ranges.peek().is_none();
+    if is_unrestricted
+        || ranges.any(|range| range.first() <= clients.last() && clients.first() <= range.last())
+    {
         return None;
     }
     let message =
@@ -84,11 +86,13 @@ fn of_proxy_name(key: &ServiceKey, service: &Service) -> Option<Finding> {
     ))
 }
 
-/// Only the labels in the Service's selector are known, so a policy that depends on others may or may not apply.
+/// Reports a port that NetworkPolicies certainly close to clients outside the cluster. Of the pods' labels, only
+/// those in the Service's selector are known, so a policy that depends on other labels may or may not apply.
 fn of_policies(snapshot: &Snapshot, key: &ServiceKey, service: &Service) -> Option<Finding> {
     let spec = service.spec.as_ref()?;
     let labels = spec.selector.as_ref().filter(|labels| !labels.is_empty())?;
-    let (mut isolating, mut rules) = (Vec::new(), Vec::new());
+    let mut isolating = Vec::new();
+    let mut rules = Vec::new();
     for policy in snapshot.policies.get(key.namespace())? {
         let applies = restricts_ingress(policy, labels);
         if applies == Some(true) {
@@ -98,7 +102,10 @@ fn of_policies(snapshot: &Snapshot, key: &ServiceKey, service: &Service) -> Opti
             rules.extend(policy.spec.iter().flat_map(|spec| spec.ingress.iter().flatten()));
         }
     }
-    let mut ports = spec.ports.iter().flatten().filter(|_| !isolating.is_empty());
+    if isolating.is_empty() {
+        return None;
+    }
+    let mut ports = spec.ports.iter().flatten();
     let port = ports.find(|port| !rules.iter().any(|rule| may_admit(rule, port)))?;
     let target = format!("{}/{}", target_port(port), protocol(port));
     let message = format!(
@@ -117,7 +124,7 @@ fn restricts_ingress(policy: &NetworkPolicy, labels: &Labels) -> Option<bool> {
     if spec
         .policy_types
         .as_ref()
-        .is_some_and(|types| !types.iter().any(|it| it == "Ingress"))
+        .is_some_and(|types| !types.iter().any(|direction| direction == "Ingress"))
     {
         return Some(false);
     }
@@ -130,18 +137,22 @@ fn restricts_ingress(policy: &NetworkPolicy, labels: &Labels) -> Option<bool> {
         | Requirement::DoesNotExist(key) => labels.contains_key(key),
         Requirement::Invalid => true,
     });
-    let matches = known.matches(labels);
-    (!matches || known.requirements.len() == count).then_some(matches)
+    if !known.matches(labels) {
+        return Some(false);
+    }
+    let are_all_known = known.requirements.len() == count;
+    if are_all_known { Some(true) } else { None }
 }
 
 fn may_admit(rule: &NetworkPolicyIngressRule, port: &ServicePort) -> bool {
     let peers = rule.from.as_deref().unwrap_or_default();
     let ports = rule.ports.as_deref().unwrap_or_default();
-    (peers.is_empty() || peers.iter().any(|peer| peer.ip_block.is_some()))
-        && (ports.is_empty() || ports.iter().any(|admitted| may_cover(admitted, port)))
+    let admits_outside = peers.is_empty() || peers.iter().any(|peer| peer.ip_block.is_some());
+    let admits_port = ports.is_empty() || ports.iter().any(|admitted| may_cover(admitted, port));
+    admits_outside && admits_port
 }
 
-/// A name may stand for any number.
+/// Whether a policy's port may include a Service's target port. A named port may stand for any number.
 fn may_cover(admitted: &NetworkPolicyPort, port: &ServicePort) -> bool {
     let is_same_protocol = admitted.protocol.as_deref().unwrap_or("TCP") == protocol(port);
     is_same_protocol

@@ -12,13 +12,15 @@ use crate::snapshot::workload::Workload;
 
 const INSTALL: &str = "helm install ferrolb CHART -n ferrolb-system --create-namespace";
 
-/// If FerroLB cannot work at all, why. What its objects still report is then stale.
+/// Reports why FerroLB cannot work at all, if that is so. The status of its objects is then stale.
 pub(crate) fn absence(snapshot: &Snapshot) -> Option<Finding> {
     let installation = &snapshot.installation;
     let finding = |reason, message: &str, fix: &str| {
         Finding::new(reason, "Cluster", message).with_fix(format!("{fix}: {INSTALL}"))
     };
-    let speakers = installation.workload("speaker").map(|it| &it.namespace);
+    let speakers = installation
+        .workload("speaker")
+        .map(|workload| &workload.namespace);
     Some(if snapshot.has_only_control_plane() {
         let message = "Only the control plane VIP is installed, so FerroLB gives Services no addresses.";
         finding(
@@ -30,7 +32,7 @@ pub(crate) fn absence(snapshot: &Snapshot) -> Option<Finding> {
     } else if snapshot.lacks_crds {
         let fix = "Check the kubectl context, or install FerroLB";
         finding(Reason::CrdsMissing, "FerroLB's CRDs are not installed.", fix)
-    } else if let Some(namespace) = speakers.filter(|it| snapshot.terminating.contains(*it)) {
+    } else if let Some(namespace) = speakers.filter(|namespace| snapshot.terminating.contains(*namespace)) {
         let message = format!("FerroLB's namespace {namespace} is being deleted.");
         let fix = "Once it is gone, install FerroLB again, and the Services keep their addresses";
         finding(Reason::NotInstalled, &message, fix)
@@ -69,11 +71,12 @@ pub(crate) fn of_installation(snapshot: &Snapshot) -> Vec<Finding> {
         installation
             .workloads
             .iter()
-            .filter_map(|it| of_workload(snapshot, it)),
+            .filter_map(|workload| of_workload(snapshot, workload)),
     );
     findings
 }
 
+/// Reports a workload with unready pods or an unfinished rollout, and names the pod that is the likely cause.
 fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
     let Workload {
         ready,
@@ -92,12 +95,14 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
     let is_down = |pod: &Pod| snapshot.nodes.get(&pod.node).is_some_and(|node| !is_ready(node));
     let down = BTreeSet::from_iter(pods.clone().filter(|pod| is_down(pod)).map(|pod| &pod.node));
     let unready = pods.filter(|pod| !pod.is_ready);
-    let unready = unready.max_by_key(|pod| (!is_down(pod), suspicion(pod)));
+    let unready = unready.max_by_key(|pod| (!is_down(pod), blame_order(pod)));
     let blocker = unready.filter(|pod| !is_down(pod));
+    // The rollout is blocked if the nodes that are down do not account for all outdated pods.
     let is_blocked = usize::try_from(outdated).is_ok_and(|outdated| outdated > down.len());
-    let mut message = match ready == 0 || ready < desired {
-        true => format!("{ready} of {desired} pods are ready."),
-        false => String::new(),
+    let mut message = if ready == 0 || ready < desired {
+        format!("{ready} of {desired} pods are ready.")
+    } else {
+        String::new()
     };
     match blocker {
         _ if outdated <= 0 => {}
@@ -135,14 +140,18 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
     )
 }
 
-/// Orders unready pods by how likely they are the cause, and do not just wait.
-fn suspicion(pod: &Pod) -> [bool; 3] {
+/// A sort key that is greatest for the unready pod that most likely has a fault of its own, rather than just
+/// waiting.
+fn blame_order(pod: &Pod) -> [bool; 3] {
     [!pod.awaits_turn, !pod.is_starting(), !pod.waiting.is_empty()]
 }
 
 fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|it| it.conditions.iter().flatten());
-    conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+    let mut conditions = node
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 fn advice(pod: &Pod, kubectl: &str) -> String {

@@ -1,4 +1,7 @@
-//! Finds the problems between networks: nodes that are cut off or lack a default route, and replies that take another interface.
+//! Finds the problems between networks: nodes that are cut off or lack a default route, and asymmetric replies.
+//!
+//! A reply is asymmetric if it leaves by another interface than the request arrived on, so that a router may drop
+//! it. A node's *main* link is the one with its InternalIP.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,34 +24,37 @@ use crate::snapshot::{Snapshot, holders, ingress, service_condition};
 
 /// The findings about replies, one per IP family and pool or node.
 pub(super) fn check(snapshot: &Snapshot, placement: &Placement<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
     let mut seen = BTreeSet::new();
-    let findings = snapshot.claims.keys().filter_map(|address| {
-        of_replies(snapshot, placement, *address)
-            .filter(|it| seen.insert((it.object.clone(), address.is_ipv4())))
-    });
-    let routes = Family::ALL.into_iter().flat_map(|family| {
-        let addresses = snapshot
-            .claims
-            .keys()
-            .copied()
-            .filter(|it| Family::of(*it) == family);
-        of_default_routes(snapshot, placement, &Vec::from_iter(addresses))
-    });
-    let own = snapshot
-        .nodes
-        .keys()
-        .filter_map(|node| of_own_replies(snapshot, node));
-    let preferred = Family::ALL.into_iter().flat_map(|family| {
-        snapshot.nodes.keys().filter_map(move |node| {
-            let addresses = snapshot
-                .claims
-                .keys()
-                .copied()
-                .filter(|it| Family::of(*it) == family);
-            of_preferred_route(snapshot, placement, node, addresses)
-        })
-    });
-    findings.chain(routes).chain(preferred).chain(own).collect()
+    for address in snapshot.claims.keys() {
+        if let Some(finding) = of_replies(snapshot, placement, *address)
+            && seen.insert((finding.object.clone(), address.is_ipv4()))
+        {
+            findings.push(finding);
+        }
+    }
+    let addresses_of = |family| {
+        let addresses = snapshot.claims.keys().copied();
+        addresses.filter(move |address| Family::of(*address) == family)
+    };
+    for family in Family::ALL {
+        let addresses = Vec::from_iter(addresses_of(family));
+        findings.extend(of_default_routes(snapshot, placement, &addresses));
+    }
+    for family in Family::ALL {
+        for node in snapshot.nodes.keys() {
+            findings.extend(of_preferred_route(
+                snapshot,
+                placement,
+                node,
+                addresses_of(family),
+            ));
+        }
+    }
+    for node in snapshot.nodes.keys() {
+        findings.extend(of_own_replies(snapshot, node));
+    }
+    findings
 }
 
 /// Reports a default route that beats the one on the node's main network, if that network has one of the addresses.
@@ -59,23 +65,32 @@ fn of_preferred_route(
     addresses: impl IntoIterator<Item = IpAddr>,
 ) -> Option<Finding> {
     let report = snapshot.states.current.get(node)?;
-    let routes = Some(&report.network.preferred_default_routes).filter(|it| !it.is_empty())?;
+    let routes = &report.network.preferred_default_routes;
+    if routes.is_empty() {
+        return None;
+    }
     let main = report
         .network
         .interfaces
         .iter()
-        .find(|it| it.internal_ip.is_some())?;
+        .find(|link| link.internal_ip.is_some())?;
     let (family, used) = addresses.into_iter().find_map(|address| {
         let family = Family::of(address);
-        let used = routes.get(family.as_str()).filter(|it| **it != main.name)?;
+        let used = routes.get(family.as_str()).filter(|name| **name != main.name)?;
         let (link, all) = placement.network_link(address, node)?;
-        let is_harmless = report.settings.datapath && gateway(snapshot, address).is_some()
-            || all
-                .iter()
-                .any(|it| it.name == *used && it.shares_lan(link, family))
-            || !report.settings.datapath && placement.obstacle(address, node).is_some();
-        (link.name == main.name && link.default_routes.contains(&family) && !is_harmless)
-            .then_some((family.as_str(), used))
+        if link.name != main.name || !link.default_routes.contains(&family) {
+            return None;
+        }
+        let uses_pool_gateway = report.settings.datapath && gateway(snapshot, address).is_some();
+        let is_same_lan = all
+            .iter()
+            .any(|other| other.name == *used && other.shares_lan(link, family));
+        // Without the datapath, only a candidate ever replies.
+        let never_replies = !report.settings.datapath && placement.obstacle(address, node).is_some();
+        if uses_pool_gateway || is_same_lan || never_replies {
+            return None;
+        }
+        Some((family.as_str(), used))
     })?;
     let link = &main.name;
     let message = format!(
@@ -98,19 +113,22 @@ pub(crate) fn of_return_path(
     let all_reply = services
         .filter_map(|key| snapshot.services.get(&key))
         .any(is_steered);
-    let others = snapshot.nodes.keys().map(String::as_str).filter(|_| all_reply);
-    [owner]
+    let mut replying = vec![owner];
+    if all_reply {
+        replying.extend(snapshot.nodes.keys().map(String::as_str));
+    }
+    replying
         .into_iter()
-        .chain(others)
         .find_map(|node| of_preferred_route(snapshot, placement, node, [address]))
         .or_else(|| {
             of_default_routes(snapshot, placement, &[address])
                 .into_iter()
-                .find(|it| it.severity == Severity::Error)
+                .find(|finding| finding.severity == Severity::Error)
         })
         .or_else(|| of_replies(snapshot, placement, address))
 }
 
+/// Reports asymmetric replies from the node's own address.
 fn of_own_replies(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     let subnets = &snapshot.states.current.get(node)?.network.direct_replies;
     let fix = format!(
@@ -124,7 +142,8 @@ fn of_own_replies(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     Some(Finding::new(Reason::AsymmetricReplies, format!("Node {node}"), message).with_fix(fix))
 }
 
-/// An error if the node still owns one of the addresses, which are of one family.
+/// Reports the nodes that lack a default route for the `addresses`, which must be of one family. The finding is an
+/// error if the node still owns one of them.
 fn of_default_routes(snapshot: &Snapshot, placement: &Placement<'_>, addresses: &[IpAddr]) -> Vec<Finding> {
     let of_node = |node: &String| {
         let family = Family::of(*addresses.first()?);
@@ -151,7 +170,8 @@ fn of_default_routes(snapshot: &Snapshot, placement: &Placement<'_>, addresses: 
     snapshot.nodes.keys().filter_map(of_node).collect()
 }
 
-/// Also has the owner's faults, and those of other nodes that concern this address's network or gateway.
+/// The network problems of one address, with its owner's faults, and the faults of other nodes that concern its
+/// network or gateway.
 pub(crate) fn of_address(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -> Vec<Finding> {
     let mut findings = Vec::from_iter(of_replies(snapshot, placement, address));
     findings.extend(of_default_routes(snapshot, placement, &[address]));
@@ -159,13 +179,16 @@ pub(crate) fn of_address(snapshot: &Snapshot, placement: &Placement<'_>, address
         .claims
         .get(&address)
         .and_then(|claim| claim.spec.pool.as_ref());
+    // A `GatewayUnused` fault names its pool and gateway only in its message, in this form.
     let subject = pool
         .zip(gateway(snapshot, address))
         .map(|(pool, gateway)| format!("pool {pool} ({gateway} "));
     for node in snapshot.nodes.keys() {
-        let applies = |it: &Finding| match Reason::from_code(&it.reason) {
+        let applies = |finding: &Finding| match Reason::from_code(&finding.reason) {
             Some(Reason::NetworkUnreachable) => placement.cut_off_link(address, node).is_some(),
-            Some(Reason::GatewayUnused) => subject.as_ref().is_some_and(|text| it.message.contains(text)),
+            Some(Reason::GatewayUnused) => subject
+                .as_ref()
+                .is_some_and(|text| finding.message.contains(text)),
             _ => snapshot.owner(address) == Some(node),
         };
         findings.extend(of_preferred_route(snapshot, placement, node, [address]));
@@ -174,7 +197,8 @@ pub(crate) fn of_address(snapshot: &Snapshot, placement: &Placement<'_>, address
     findings
 }
 
-/// Whether a Service has stepped down because a node is cut off from its network. That looks like an IP filter.
+/// Whether the datapath has fallen back for a Service because a node is cut off from the Service's network. The
+/// datapath mistakes that for an IP filter.
 pub(crate) fn explains_step(snapshot: &Snapshot, placement: &Placement<'_>, service: &Service) -> bool {
     let is_cut_off = |address| {
         snapshot
@@ -182,7 +206,8 @@ pub(crate) fn explains_step(snapshot: &Snapshot, placement: &Placement<'_>, serv
             .keys()
             .any(|node| placement.cut_off_link(address, node).is_some())
     };
-    service_condition(service, CONDITION).is_some_and(|it| it.reason == Reason::SourceFilter.as_str())
+    service_condition(service, CONDITION)
+        .is_some_and(|condition| condition.reason == Reason::SourceFilter.as_str())
         && ingress(service).into_iter().any(is_cut_off)
 }
 
@@ -191,61 +216,64 @@ fn gateway(snapshot: &Snapshot, address: IpAddr) -> Option<IpAddr> {
     gateways
         .iter()
         .copied()
-        .find(|it| Family::of(*it) == Family::of(address))
+        .find(|gateway| Family::of(*gateway) == Family::of(address))
 }
 
 /// Describes the replies that bypass the router, because the owner is also on the client's network.
 ///
 /// Only a network with a VIP counts, since one for storage or management has no clients.
 fn bypass(snapshot: &Snapshot, address: IpAddr, link: &Interface, all: &[Interface]) -> Option<String> {
-    let (owner, family) = (snapshot.owner(address)?, Family::of(address));
+    let owner = snapshot.owner(address)?;
+    let family = Family::of(address);
     let has_vip = |subnet: IpNet| {
         let mut vips = snapshot.claims.range(subnet.network()..=subnet.broadcast());
         Family::of(subnet.addr()) == family && vips.next().is_some()
     };
     let mut others = all
         .iter()
-        .filter(|it| it.index != link.index && !it.shares_lan(link, family));
-    let other = others.find(|it| subnet::of_lans(&it.addresses).any(has_vip))?;
+        .filter(|other| other.index != link.index && !other.shares_lan(link, family));
+    let other = others.find(|other| subnet::of_lans(&other.addresses).any(has_vip))?;
     // A gateway does not apply to a node's own address.
     let is_own = own_addresses(snapshot.nodes.get(owner)?).contains(&address);
-    (link.default_routes.contains(&family) && !is_own).then(|| {
-        format!(
-            "Clients on the network of {0} reach {address} through the router, but {owner} replies directly on {0}. A stateful router then drops their connections.",
-            other.name
-        )
-    })
+    if !link.default_routes.contains(&family) || is_own {
+        return None;
+    }
+    Some(format!(
+        "Clients on the network of {0} reach {address} through the router, but {owner} replies directly on {0}. A stateful router then drops their connections.",
+        other.name
+    ))
 }
 
+/// Reports a pool that needs a gateway for symmetric replies, or whose gateway has no effect.
 fn of_replies(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -> Option<Finding> {
-    let object = format!(
-        "AddressPool {}",
-        snapshot.claims.get(&address)?.spec.pool.as_ref()?
-    );
-    let (owner, family) = (snapshot.owner(address)?, Family::of(address));
-    let (report, links) = (
-        snapshot.states.current.get(owner)?,
-        placement.network_link(address, owner),
-    );
+    let pool = snapshot.claims.get(&address)?.spec.pool.as_ref()?;
+    let object = format!("AddressPool {pool}");
+    let owner = snapshot.owner(address)?;
+    let family = Family::of(address);
+    let report = snapshot.states.current.get(owner)?;
+    let links = placement.network_link(address, owner);
     let Some(gateway) = gateway(snapshot, address) else {
         let (link, all) = links?;
-        let defaults = all.iter().filter(|it| it.default_routes.contains(&family));
-        let others =
-            Vec::from_iter(defaults.filter(|it| it.index != link.index && !it.shares_lan(link, family)));
+        let defaults = all.iter().filter(|other| other.default_routes.contains(&family));
+        let others = Vec::from_iter(
+            defaults.filter(|other| other.index != link.index && !other.shares_lan(link, family)),
+        );
         let message = format!(
             "Requests for {address} arrive on {} of {owner}, but replies to clients on other networks can leave by {}, which has a default route. A router that filters by interface drops them.",
             link.name,
-            list(others.iter().map(|it| &it.name))
+            list(others.iter().map(|other| &other.name))
         );
         let is_main = report
             .network
             .interfaces
             .iter()
-            .any(|it| it.name == link.name && it.internal_ip.is_some());
-        let is_symmetric = others.is_empty() || is_main && link.default_routes.contains(&family);
-        let message = match is_symmetric {
-            true => bypass(snapshot, address, link, all)?,
-            false => message,
+            .any(|reported| reported.name == link.name && reported.internal_ip.is_some());
+        let is_main_uplink = is_main && link.default_routes.contains(&family);
+        let is_symmetric = others.is_empty() || is_main_uplink;
+        let message = if is_symmetric {
+            bypass(snapshot, address, link, all)?
+        } else {
+            message
         };
         return Some(Finding::new(Reason::AsymmetricReplies, object, message));
     };

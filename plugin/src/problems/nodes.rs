@@ -11,6 +11,7 @@ use crate::output::{list, short_list};
 use crate::snapshot::node_states::{is_rejection, is_unplugged};
 use crate::snapshot::{Snapshot, internal_ips};
 
+/// The maximum number of names that a message lists.
 const MAX_NAMES: usize = 8;
 
 pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
@@ -18,7 +19,8 @@ pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
     findings.chain(duplicate_addresses(snapshot)).collect()
 }
 
-/// The other faults of an unreachable node are symptoms, or stale.
+/// The problems of one node. An unreachable node gets only that finding, because its other faults are symptoms or
+/// stale.
 pub(crate) fn of_node(snapshot: &Snapshot, node: &str) -> Vec<Finding> {
     if let Some(finding) = unreachable(snapshot, node) {
         return vec![finding];
@@ -26,7 +28,7 @@ pub(crate) fn of_node(snapshot: &Snapshot, node: &str) -> Vec<Finding> {
     let Some(report) = snapshot.states.current.get(node) else {
         return Vec::from_iter(not_ready(snapshot, node).or_else(|| silent_kubelet(snapshot, node)));
     };
-    // Without forwarding, no pod is reachable.
+    // While forwarding is disabled, `PodUnreachable` is only a symptom.
     let forwards = snapshot
         .states
         .fault(node, FaultReason::ForwardingDisabled)
@@ -54,6 +56,7 @@ fn pause_grace(node: &str, report: &NodeReport) -> Option<Finding> {
     Some(Finding::new(Reason::PauseGrace, format!("Node {node}"), message))
 }
 
+/// Reports a node that has lost its InternalIP, or that no other speaker hears.
 pub(crate) fn unreachable(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     let finding = |message: String, fix: &str| {
         Some(Finding::new(Reason::NodeUnreachable, format!("Node {node}"), message).with_fix(fix))
@@ -68,7 +71,8 @@ pub(crate) fn unreachable(snapshot: &Snapshot, node: &str) -> Option<Finding> {
             "Give the node that address again, as a static one. Or set the kubelet's --node-ip to the new address and restart the kubelet.",
         );
     }
-    let peers = short_list(snapshot.states.silent.get(node)?, MAX_NAMES);
+    let witnesses = snapshot.states.silent.get(node)?;
+    let peers = short_list(witnesses, MAX_NAMES);
     let addresses = list(internal_ips(snapshot.nodes.get(node)?));
     let report = snapshot.states.current.get(node)?;
     let (message, fix) = if is_unplugged(snapshot, node, report) {
@@ -96,16 +100,21 @@ pub(crate) fn unreachable(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     finding(message, fix)
 }
 
-/// Only a warning, because other nodes take over. Affected addresses and Services get their own findings.
+/// Reports a NotReady node. This is only a warning, because other nodes take over. Affected addresses and Services
+/// get their own findings.
 fn not_ready(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     let is_ready = node_info(snapshot.nodes.get(node)?, NodeRules::default()).ready;
+    if is_ready {
+        return None;
+    }
     let message = "It is NotReady or out of service, so its pods get no traffic.";
     let fix = format!("Check that it is up and connected: kubectl describe node {node}");
-    (!is_ready).then(|| Finding::new(Reason::NodeNotReady, format!("Node {node}"), message).with_fix(fix))
+    Some(Finding::new(Reason::NodeNotReady, format!("Node {node}"), message).with_fix(fix))
 }
 
-/// In a shutdown, the speaker leaves as it does for a restart, so its peers report it missing only after a minute.
-/// Only a warning, because a node serves without its kubelet.
+/// Reports an overdue kubelet Lease, which is the first sign of a shutdown: the speaker leaves as it does for a
+/// restart, so its peers report it missing only after a minute. This is only a warning, because a node serves
+/// without its kubelet.
 fn silent_kubelet(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     let seconds = snapshot.health.silent_kubelets.get(node)?.as_secs();
     let message =
@@ -123,14 +132,17 @@ fn of_fault(snapshot: &Snapshot, node: &str, fault: &Fault) -> Option<Finding> {
     if fault.reason == FaultReason::GossipBlocked.as_str() {
         subjects.retain(|peer| snapshot.is_reachable(peer));
     }
-    let message = match (fault.subjects.is_empty(), subjects.is_empty()) {
-        (true, _) => fault.message.clone(),
-        (false, true) => return None,
-        (false, false) => format!(
+    let message = if fault.subjects.is_empty() {
+        fault.message.clone()
+    } else if subjects.is_empty() {
+        // All the peers are unreachable, and have their own findings.
+        return None;
+    } else {
+        format!(
             "{} Affected: {}.",
             fault.message,
             short_list(&subjects, MAX_NAMES)
-        ),
+        )
     };
     let finding = Finding::reported(
         severity_of(&fault.reason),
@@ -145,8 +157,14 @@ fn of_fault(snapshot: &Snapshot, node: &str, fault: &Fault) -> Option<Finding> {
 fn missed_peers(snapshot: &Snapshot, node: &str, report: &NodeReport) -> Option<Finding> {
     let states = &snapshot.states;
     let rejects = |node: &str, peer: &str| {
-        let faults = states.current.get(node).into_iter().flat_map(|it| &it.faults);
-        let mut subjects = faults.filter(|it| is_rejection(it)).flat_map(|it| &it.subjects);
+        let faults = states
+            .current
+            .get(node)
+            .into_iter()
+            .flat_map(|report| &report.faults);
+        let mut subjects = faults
+            .filter(|fault| is_rejection(fault))
+            .flat_map(|fault| &fault.subjects);
         subjects.any(|subject| subject == peer)
     };
     let is_unexplained = |peer: &&String| {

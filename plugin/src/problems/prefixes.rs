@@ -13,8 +13,10 @@ use crate::snapshot::Snapshot;
 
 /// Why a pool with `followPrefix` does not follow.
 pub(super) fn of_pool(name: &str, pool: &AddressPool) -> Option<Finding> {
+    if !pool.spec.follow_prefix {
+        return None;
+    }
     let message = match pool.status.as_ref().and_then(|status| status.prefix.as_ref()) {
-        _ if !pool.spec.follow_prefix => return None,
         Some(status) => status.problem.as_deref()?,
         None => "The controller has not chosen a prefix. Check its log, and that it is as new as the CRDs.",
     };
@@ -25,24 +27,28 @@ pub(super) fn of_pool(name: &str, pool: &AddressPool) -> Option<Finding> {
     ))
 }
 
-/// Pools in different prefixes that are written alike have no Overlap condition, but requests reach only one of them.
+/// Reports two pools that follow different prefixes, but have the same address in `spec.addresses`. They have no
+/// Overlap condition, yet a request for that address reaches only one of them.
 pub(super) fn of_overlap(snapshot: &Snapshot, name: &str, pool: &AddressPool) -> Option<Finding> {
     let current = |pool: &AddressPool| pool.status.as_ref()?.prefix.as_ref()?.current.clone();
-    let (prefix, mut written) = (current(pool)?, AddressSet::default());
+    let prefix = current(pool)?;
+    let mut written = AddressSet::default();
     for entry in &pool.to_core().spec.addresses {
         written.insert(entry.parse().ok()?);
     }
     let shared = |entry: &String| {
         written
             .first_in(entry.parse().ok()?)
-            .filter(|it| Prefix::of(*it).is_some())
+            .filter(|address| Prefix::of(*address).is_some())
     };
     let mut others = snapshot
         .pools
         .iter()
-        .filter(|(_, it)| current(it).as_ref() != Some(&prefix));
-    let (other, address) =
-        others.find_map(|(name, it)| Some((name, it.to_core().spec.addresses.iter().find_map(shared)?)))?;
+        .filter(|(_, other)| current(other).as_ref() != Some(&prefix));
+    let (other, address) = others.find_map(|(name, other)| {
+        let address = other.to_core().spec.addresses.iter().find_map(shared)?;
+        Some((name, address))
+    })?;
     let message = format!(
         "spec.addresses has {address}, as does AddressPool {other}, which is in another prefix. Requests and reservations for it apply to only one of them."
     );
@@ -56,26 +62,28 @@ pub(super) fn of_address(snapshot: &Snapshot, address: IpAddr, claim: &AddressCl
     if snapshot.pool_of(claim)?.spec.follow_prefix || snapshot.is_advertised(address) {
         return None;
     }
-    let (status, states) = (claim.status.as_ref()?, &snapshot.states.current);
+    let status = claim.status.as_ref()?;
+    let states = &snapshot.states.current;
     let owner = status.owner.as_ref()?;
     let mut links = states.get(&owner.node)?.network.interfaces.iter();
     let link = links.find(|link| owner.interfaces.contains(&link.name))?;
-    let has_it =
+    let has_prefix =
         |link: &NetworkInterface| link.subnets.contains(&prefix) && !link.former_prefixes.contains(&prefix);
-    let having = states
+    let nodes_with_prefix = states
         .values()
-        .filter(|state| state.network.interfaces.iter().any(has_it));
+        .filter(|state| state.network.interfaces.iter().any(has_prefix));
     let is_gone = status.subnet.is_none() || link.former_prefixes.contains(&prefix);
-    if !is_gone || 2 * having.count() >= states.len() {
+    if !is_gone || 2 * nodes_with_prefix.count() >= states.len() {
         return None;
     }
+    let advertised = link.prefixes.first()?;
     let message = format!(
-        "{address} is in {prefix}, but the router advertises {} on {}.",
-        link.prefixes.first()?,
+        "{address} is in {prefix}, but the router advertises {advertised} on {}.",
         link.name
     );
     let fix = "If your provider changed the prefix, set the pool's spec.followPrefix to true. Services then keep their suffixes in the current prefix.";
-    let object = format!("AddressPool {}", claim.spec.pool.as_ref()?);
+    let pool = claim.spec.pool.as_ref()?;
+    let object = format!("AddressPool {pool}");
     Some(Finding::new(Reason::OutsideSubnet, object, message).with_fix(fix))
 }
 

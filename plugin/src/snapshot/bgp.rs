@@ -22,13 +22,14 @@ use kube::ResourceExt;
 use super::{Snapshot, claim_condition};
 use crate::client::{Client, Parsed, Selector};
 
-/// Empty without the CRDs.
+/// The cluster's BGP configuration. Empty if the BGP CRDs are not installed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bgp {
     pub(crate) peers: BTreeMap<String, Peer>,
     pub(crate) advertisements: BTreeMap<String, Advertisement>,
-    /// The mistake of each, by name.
+    /// The validation error of each invalid BGPPeer, by name.
     pub(crate) invalid_peers: BTreeMap<String, String>,
+    /// The validation error of each invalid BGPAdvertisement, by name.
     pub(crate) invalid_advertisements: BTreeMap<String, String>,
     /// The routers' addresses and the next hops, which no pool allocates.
     pub(crate) reserved: BTreeSet<IpAddr>,
@@ -45,10 +46,12 @@ impl Bgp {
         let mut bgp = Self::default();
         match listed.await {
             (Ok(peers), Ok(advertisements)) => {
-                peers.into_iter().for_each(|it| bgp.add_peer(it));
-                advertisements
-                    .into_iter()
-                    .for_each(|it| bgp.add_advertisement(it));
+                for peer in peers {
+                    bgp.add_peer(peer);
+                }
+                for advertisement in advertisements {
+                    bgp.add_advertisement(advertisement);
+                }
             }
             (Err(error), _) | (_, Err(error)) => bgp.unread = Some(format!("{error:#}")),
         }
@@ -71,7 +74,7 @@ impl Bgp {
         }
     }
 
-    /// Includes those of invalid peers.
+    /// The names of all BGPPeers, including the invalid ones.
     pub(crate) fn peer_names(&self) -> BTreeSet<&str> {
         let names = self.peers.keys().chain(self.invalid_peers.keys());
         names.map(String::as_str).collect()
@@ -80,7 +83,7 @@ impl Bgp {
     /// The advertisements that select a pool.
     fn selecting(&self, pool: &AddressPool) -> impl Iterator<Item = &Advertisement> {
         let all = self.advertisements.values();
-        all.filter(|it| it.pools.includes(&pool.name_any(), pool.labels()))
+        all.filter(|advertisement| advertisement.pools.includes(&pool.name_any(), pool.labels()))
     }
 
     /// The peers that are meant to get an address of a pool, each with the advertisement that says so.
@@ -102,7 +105,7 @@ impl Bgp {
     }
 }
 
-/// An object's name, and its contents or its mistake.
+/// Returns an object's name, with either its converted contents or its validation error.
 fn validate<K: ResourceExt, T>(
     object: Parsed<K>,
     check: impl Fn(&K) -> Result<T, convert::Invalid>,
@@ -116,7 +119,10 @@ fn validate<K: ResourceExt, T>(
     };
     match object {
         Ok(object) => (object.name_any(), check(&object).map_err(mistake)),
-        Err(it) => (it.metadata.name.unwrap_or_default(), Err(it.error)),
+        Err(unreadable) => (
+            unreadable.metadata.name.unwrap_or_default(),
+            Err(unreadable.error),
+        ),
     }
 }
 
@@ -129,32 +135,36 @@ impl Snapshot {
 
     /// The BGPAdvertisements that apply to an address that a Service holds.
     pub(crate) fn covering(&self, address: IpAddr) -> Vec<&Advertisement> {
-        let pool = self.held(address).and_then(|claim| claim.spec.pool.as_ref());
+        let pool = self
+            .allocated_claim(address)
+            .and_then(|claim| claim.spec.pool.as_ref());
         let mut covering = pool.map(|pool| self.advertisements_of(pool)).unwrap_or_default();
-        covering.retain(|it| self.applies(it, address));
+        covering.retain(|advertisement| self.applies(advertisement, address));
         covering
     }
 
     /// [`Bgp::exports`] for an address that a Service holds.
     pub(crate) fn exports(&self, address: IpAddr) -> Vec<(&Advertisement, &Peer)> {
-        let pool = self.held(address).and_then(|claim| self.pool_of(claim));
+        let pool = self
+            .allocated_claim(address)
+            .and_then(|claim| self.pool_of(claim));
         let mut exports = pool
             .map(|pool| self.bgp.exports(pool, address))
             .unwrap_or_default();
-        exports.retain(|(it, _)| self.applies(it, address));
+        exports.retain(|(advertisement, _)| self.applies(advertisement, address));
         exports
     }
 
     fn applies(&self, advertisement: &Advertisement, address: IpAddr) -> bool {
         let holders = self
-            .held(address)
+            .allocated_claim(address)
             .into_iter()
             .flat_map(|claim| &claim.spec.holders);
-        advertisement.applies_to(holders.flat_map(|it| &it.advertisements))
+        advertisement.applies_to(holders.flat_map(|holder| &holder.advertisements))
     }
 
-    /// Whether the speakers may follow other objects than those of the snapshot, because these could not be listed, or
-    /// a session still uses the last valid version of one.
+    /// Whether the speakers' BGP configuration may differ from the snapshot's. That happens if the objects could
+    /// not be listed, or if a session still uses the last valid version of an object that is now invalid.
     pub(crate) fn is_bgp_unknown(&self) -> bool {
         let Bgp {
             invalid_peers,
@@ -172,28 +182,35 @@ impl Snapshot {
         unread.is_some()
             || self
                 .sessions()
-                .any(|(_, it)| is_outdated(it) && it.is_established())
+                .any(|(_, session)| is_outdated(session) && session.is_established())
     }
 
-    /// Whether BGP covers an address. If the objects are unknown, whether it may.
+    /// Whether BGP covers an address. If the configuration is unknown, this is a guess from the sessions and the
+    /// claim.
     pub(crate) fn uses_bgp(&self, address: IpAddr) -> bool {
         if !self.covering(address).is_empty() {
-            // The other program keeps the router until the first BGPPeer exists.
+            // During a migration, the previous load balancer advertises the pool until the first BGPPeer exists.
             return !self.is_external(address) || !self.bgp.peer_names().is_empty();
         }
-        let Some(claim) = self.held(address).filter(|_| self.is_bgp_unknown()) else {
+        let Some(claim) = self.allocated_claim(address) else {
             return false;
         };
+        if !self.is_bgp_unknown() {
+            return false;
+        }
         if self.has_layer2(claim) {
             return self.sessions().next().is_some();
         }
-        let failed = claim_condition(claim, ANNOUNCED).filter(|it| it.status == "False");
-        failed.is_none_or(|it| it.reason == Unannounced::NoBGPSession.as_str())
+        let failed = claim_condition(claim, ANNOUNCED).filter(|condition| condition.status == "False");
+        failed.is_none_or(|condition| condition.reason == Unannounced::NoBGPSession.as_str())
     }
 
-    /// Such an address has no owner.
+    /// Whether an address uses BGP and not layer 2. Such an address has no owner.
     pub(crate) fn is_bgp_only(&self, address: IpAddr) -> bool {
-        self.uses_bgp(address) && self.held(address).is_some_and(|claim| !self.has_layer2(claim))
+        self.uses_bgp(address)
+            && self
+                .allocated_claim(address)
+                .is_some_and(|claim| !self.has_layer2(claim))
     }
 
     /// The nodes with an established session for an address, although some may withhold it. `None` if that is unknown.
@@ -202,16 +219,18 @@ impl Snapshot {
             return Some(Vec::new());
         }
         let reports = &self.states.current;
+        if self.is_bgp_unknown() || reports.is_empty() {
+            return None;
+        }
         let covering: Vec<_> = self
             .covering(address)
             .into_iter()
-            .map(|it| it.name.as_str())
+            .map(|advertisement| advertisement.name.as_str())
             .collect();
         let sessions = reports
             .iter()
-            .map(|(node, it)| (node.as_str(), it.bgp.as_slice()));
-        (!self.is_bgp_unknown() && !reports.is_empty())
-            .then(|| advertising_nodes(address, &covering, sessions))
+            .map(|(node, report)| (node.as_str(), report.bgp.as_slice()));
+        Some(advertising_nodes(address, &covering, sessions))
     }
 
     /// An address as [`ferrolb_core::serving`] needs it.
@@ -219,7 +238,9 @@ impl Snapshot {
         let claim = self.claims.get(&ip);
         let condition = claim.and_then(|claim| claim_condition(claim, ANNOUNCED));
         let mut address = Address::default();
-        address.has_layer2 = self.held(ip).is_none_or(|claim| self.has_layer2(claim));
+        address.has_layer2 = self
+            .allocated_claim(ip)
+            .is_none_or(|claim| self.has_layer2(claim));
         address.has_bgp = self.uses_bgp(ip);
         address.is_external = self.is_external(ip);
         address.reported = condition
@@ -231,7 +252,9 @@ impl Snapshot {
     /// Whether BGP or another program serves an address, by the controller's rule. If the sessions are unknown, the
     /// claim's condition decides.
     pub(crate) fn is_served_without_owner(&self, ip: IpAddr) -> bool {
-        let (address, mut best) = (self.address(ip), Node::default());
+        let address = self.address(ip);
+        // One node with a session is enough, so the best node stands for all.
+        let mut best = Node::default();
         best.has_session = self.connected_nodes(ip).map(|nodes| !nodes.is_empty());
         let verdict = address.verdict(&[best]);
         verdict.is_served.unwrap_or(verdict.reason.is_none())
@@ -242,15 +265,18 @@ impl Snapshot {
         self.uses_bgp(address) && self.is_served_without_owner(address)
     }
 
+    /// Whether the address's pool is marked as advertised by another program.
     fn is_external(&self, address: IpAddr) -> bool {
-        let pool = self.held(address).and_then(|claim| self.pool_of(claim));
+        let pool = self
+            .allocated_claim(address)
+            .and_then(|claim| self.pool_of(claim));
         pool.is_some_and(|pool| is_set(&pool.metadata, ADVERTISED_EXTERNALLY))
     }
 
     /// The sessions of the running speakers, with their nodes.
     pub(crate) fn sessions(&self) -> impl Iterator<Item = (&str, &BgpSession)> {
         let reports = self.states.current.iter();
-        reports.flat_map(|(node, report)| report.bgp.iter().map(move |it| (node.as_str(), it)))
+        reports.flat_map(|(node, report)| report.bgp.iter().map(move |session| (node.as_str(), session)))
     }
 
     /// The nodes that a peer selects.
@@ -269,26 +295,32 @@ impl Snapshot {
             .current
             .get(node)
             .into_iter()
-            .flat_map(|it| &it.network.interfaces);
+            .flat_map(|report| &report.network.interfaces);
         let subnets: Vec<IpNet> = links
-            .flat_map(|it| &it.subnets)
-            .filter_map(|it| it.parse().ok())
+            .flat_map(|link| &link.subnets)
+            .filter_map(|subnet| subnet.parse().ok())
             .collect();
         subnet::of_lans(&subnets).collect()
     }
 
-    fn held(&self, address: IpAddr) -> Option<&AddressClaim> {
+    /// The claim of an address, if it is allocated to at least one Service.
+    fn allocated_claim(&self, address: IpAddr) -> Option<&AddressClaim> {
         self.claims
             .get(&address)
             .filter(|claim| !claim.spec.holders.is_empty())
     }
 
-    /// Whether a `layer2` entry applies to a holder. A missing pool counts as having one, since BGP ignores it too.
+    /// Whether one of the pool's `layer2` entries applies to a holder. A claim whose pool is missing counts as
+    /// layer 2, because BGP cannot apply to it either.
     fn has_layer2(&self, claim: &AddressClaim) -> bool {
         let pool = self.pool_of(claim);
         pool.is_none_or(|pool| {
             let entries = pool.spec.advertisements();
-            let mut names = claim.spec.holders.iter().flat_map(|it| &it.advertisements);
+            let mut names = claim
+                .spec
+                .holders
+                .iter()
+                .flat_map(|holder| &holder.advertisements);
             names.any(|name| entries.iter().any(|entry| entry.name == *name))
         })
     }

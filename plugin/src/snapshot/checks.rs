@@ -67,6 +67,7 @@ impl Snapshot {
             .find(|reason| diagnosis::avoids_node(*reason))
     }
 
+    /// The owner's result for an address, or why there is none.
     pub(crate) fn check_state(&self, address: IpAddr) -> CheckState<'_> {
         let (Some(claim), Some(owner)) = (self.claims.get(&address), self.owner(address)) else {
             let cause = if self.is_bgp_only(address) {

@@ -25,19 +25,19 @@ pub(crate) const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// Selects the pods and their DaemonSet.
 const OURS: Selector<'_> = Selector::within(NAMESPACE).labels(SELECTOR);
 
-/// Bounds an error message that quotes a response.
+/// The maximum length, in characters, of an error message that quotes a response.
 const MAX_CAUSE: usize = 200;
 
-/// Empty unless the cluster uses the control plane VIP.
+/// The state of the control plane VIP. Empty unless the cluster uses it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ControlPlane {
-    /// In the order of their nodes.
+    /// The VIP's pods, sorted by node name.
     pub(crate) pods: Vec<Pod>,
     /// By control plane address, the static pods and DaemonSets of kube-vip that announce it.
     pub(crate) kube_vips: BTreeMap<IpAddr, Vec<KubeVip>>,
     /// Whether Cilium's host firewall is known to be enabled.
     pub(crate) has_cilium_host_firewall: bool,
-    /// Read only if there are no pods.
+    /// The VIP's DaemonSet, if it exists but has no pods.
     pub(crate) empty_daemon_set: Option<EmptyDaemonSet>,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Pod {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Read(Metrics),
-    /// With a cause such as `CrashLoopBackOff`.
+    /// The container does not run, for a reason such as `CrashLoopBackOff`.
     NotRunning(String),
     /// The pod may still run. It is not asked, because a request to a dead node takes the whole time limit.
     NodeNotReady,
@@ -78,7 +78,7 @@ pub(crate) enum State {
 }
 
 impl ControlPlane {
-    /// Most clusters have no such pods, so a missing permission is not worth a warning.
+    /// Lists the VIP's pods. Most clusters have none, so a missing permission is not worth a warning.
     pub(super) async fn list(client: &Client) -> Result<Vec<Parsed<core::Pod>>> {
         match client.list(OURS).await {
             Err(error) if is_forbidden(&error) => Ok(Vec::new()),
@@ -143,15 +143,19 @@ impl ControlPlane {
 }
 
 impl EmptyDaemonSet {
-    /// Most clusters have no such DaemonSet, so a list that fails is not worth a warning.
+    /// Finds the VIP's DaemonSet if it has no pods. Most clusters have no such DaemonSet, so a failed request is
+    /// ignored.
     async fn read(client: &Client) -> Option<Self> {
         let listed = client.list::<DaemonSet>(OURS).await.ok()?;
         let object = listed.into_iter().flatten().next()?;
         let name = object.name_any();
         let status = object.status.unwrap_or_default();
         let is_observed = status.observed_generation.is_some();
-        // It may have pods that the user cannot list.
-        (status.current_number_scheduled == 0).then_some(Self {
+        // The DaemonSet may have pods that the user cannot list.
+        if status.current_number_scheduled != 0 {
+            return None;
+        }
+        Some(Self {
             name,
             desired: is_observed.then_some(status.desired_number_scheduled),
         })
@@ -177,7 +181,10 @@ impl Pod {
                 Err(error) => State::Unreadable(error.to_string().chars().take(MAX_CAUSE).collect()),
             }
         };
-        let mut conditions = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
+        let mut conditions = pod
+            .status
+            .iter()
+            .flat_map(|status| status.conditions.iter().flatten());
         let mut api_ports = ports(pod, "api-server-port");
         if api_ports.is_empty() {
             api_ports.insert(API_SERVER_PORT);
@@ -187,7 +194,7 @@ impl Pod {
             name,
             node: node.unwrap_or_default(),
             addresses: annotated_addresses(pod.annotations()).collect(),
-            is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
+            is_ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
             metrics_port,
             api_ports,
             limits_host_ports: !ports(pod, "host-port").is_empty(),
@@ -204,51 +211,65 @@ impl Pod {
 
     fn owns(&self, address: IpAddr) -> bool {
         self.metrics()
-            .is_some_and(|it| it.owned.contains(&Family::of(address)))
+            .is_some_and(|metrics| metrics.owned.contains(&Family::of(address)))
     }
 }
 
-/// Most clusters have no Cilium, so a request that fails is not worth a warning.
+/// Whether Cilium's ConfigMap enables the host firewall. Most clusters have no Cilium, so a failed request is
+/// ignored.
 async fn has_cilium_host_firewall(client: &Client) -> bool {
     let api = Api::<ConfigMap>::namespaced(client.kube.clone(), NAMESPACE);
     let config = client.send(api.get("cilium-config")).await.unwrap_or_default();
     let data = config.data.unwrap_or_default();
-    data.get("enable-host-firewall").is_some_and(|it| is_true(it))
+    data.get("enable-host-firewall")
+        .is_some_and(|value| is_true(value))
 }
 
 /// The ports in a flag of the pod, or else in the flag's environment variable.
 fn ports(pod: &core::Pod, flag: &str) -> BTreeSet<u16> {
     let workload = Workload::of_pod(pod.clone());
     let lists = workload.setting(flag).into_iter();
-    lists.flat_map(|it| it.split(',')).flat_map(str::parse).collect()
+    lists
+        .flat_map(|list| list.split(','))
+        .flat_map(str::parse)
+        .collect()
 }
 
-/// A new node is NotReady until it has a network plugin, which pods on the host's network do not need.
+/// Whether a node can run pods on the host's network. A new node is NotReady until it has a network plugin, which
+/// such pods do not need.
 fn is_up(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|it| it.conditions.iter().flatten());
-    conditions.find(|it| it.type_ == "Ready").is_some_and(|ready| {
-        let message = ready.message.as_deref().unwrap_or_default();
-        ready.status == "True" || ready.status == "False" && message.contains("NetworkReady=false")
-    })
+    let mut conditions = node
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions
+        .find(|condition| condition.type_ == "Ready")
+        .is_some_and(|ready| {
+            let message = ready.message.as_deref().unwrap_or_default();
+            let lacks_network_plugin = ready.status == "False" && message.contains("NetworkReady=false");
+            ready.status == "True" || lacks_network_plugin
+        })
 }
 
 fn why_not_running(pod: &core::Pod) -> Option<String> {
     let status = pod.status.clone().unwrap_or_default();
     let container = status.container_statuses.into_iter().flatten().next();
-    let state = container.and_then(|it| it.state).unwrap_or_default();
-    let waiting = state.waiting.and_then(|it| it.reason);
-    let terminated = state.terminated.and_then(|it| it.reason);
+    let state = container
+        .and_then(|container| container.state)
+        .unwrap_or_default();
+    let waiting = state.waiting.and_then(|state| state.reason);
+    let terminated = state.terminated.and_then(|state| state.reason);
     let phase = status.phase.unwrap_or_else(|| "Pending".to_owned());
     waiting.or(terminated).or((phase != "Running").then_some(phase))
 }
 
-/// `pods/proxy` does not resolve the name of a port.
+/// The number of the pod's `metrics` port, because `pods/proxy` does not resolve port names.
 fn metrics_port(pod: &core::Pod) -> Option<i32> {
     let containers = pod.spec.as_ref()?.containers.iter();
-    let mut ports = containers.flat_map(|it| it.ports.iter().flatten());
+    let mut ports = containers.flat_map(|container| container.ports.iter().flatten());
     Some(
         ports
-            .find(|it| it.name.as_deref() == Some("metrics"))?
+            .find(|port| port.name.as_deref() == Some("metrics"))?
             .container_port,
     )
 }

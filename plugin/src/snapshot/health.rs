@@ -17,13 +17,13 @@ use super::{Snapshot, internal_ips};
 pub(crate) const DEFAULT_NAMESPACE: &str = "ferrolb-system";
 const CONTROLLER_LEASE: &str = "ferrolb-controller";
 
-/// The controller applies the same limit to the proxies' Leases.
+/// The age at which a Lease counts as abandoned. The controller applies the same limit to the proxies' Leases.
 const STALE_AFTER: Duration = RENEW_INTERVAL.saturating_mul(3);
 
 /// A kubelet renews its Lease four times per Lease duration, which is 40 s by default.
 const KUBELET_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Covers jitter, a slow write, and times in whole seconds.
+/// How late a kubelet's renewal may be. This covers jitter, a slow write, and timestamps in whole seconds.
 const KUBELET_SLACK: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default)]
@@ -39,9 +39,10 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// `leases` are those of all namespaces.
+    /// Derives the health from the Leases of all namespaces.
     pub(crate) fn of(snapshot: &Snapshot, leases: &[Lease]) -> Self {
-        // Kubernetes' own components renew Leases every few seconds, so this machine's clock is not needed.
+        // The newest write stands for the current time, so this machine's clock does not matter. Kubernetes' own
+        // components renew Leases every few seconds.
         let now = leases.iter().filter_map(written_at).max();
         let is_fresh = |lease: &&Lease| {
             let age = now.zip(written_at(lease)).map(|(now, at)| now.duration_since(at));
@@ -51,43 +52,55 @@ impl Health {
         let proxies: Vec<_> = proxies
             .filter_map(|lease| Some((lease, Report::from_lease(lease)?)))
             .collect();
-        let controllers = leases.iter().filter(|it| it.name_any() == CONTROLLER_LEASE);
+        let controllers = leases.iter().filter(|lease| lease.name_any() == CONTROLLER_LEASE);
         // The programs can also run without the chart, and the controller without a Lease.
         let may_run = match controllers.max_by_key(|lease| written_at(lease)) {
             Some(lease) => is_held(lease) && (is_fresh(&lease) || !proxies.is_empty()),
             None => {
-                !proxies.is_empty()
-                    || !snapshot.states.current.is_empty()
-                    || snapshot.namespaces.contains_key(DEFAULT_NAMESPACE)
-                        && !snapshot.terminating.contains(DEFAULT_NAMESPACE)
+                let has_namespace = snapshot.namespaces.contains_key(DEFAULT_NAMESPACE)
+                    && !snapshot.terminating.contains(DEFAULT_NAMESPACE);
+                !proxies.is_empty() || !snapshot.states.current.is_empty() || has_namespace
             }
         };
         let installation = &snapshot.installation;
+        let has_allocations = snapshot
+            .claims
+            .values()
+            .any(|claim| !claim.spec.holders.is_empty());
+        let lacks_speaker_workload =
+            installation.skipped.is_none() && installation.workload("speaker").is_none();
+        let may_run_without_chart = may_run && installation.workload("controller").is_none();
         Self {
-            is_stopped: snapshot.claims.values().any(|it| !it.spec.holders.is_empty())
-                && installation.skipped.is_none()
-                && installation.workload("speaker").is_none()
-                && (installation.workload("controller").is_some() || !may_run),
+            is_stopped: has_allocations && lacks_speaker_workload && !may_run_without_chart,
             lost_addresses: lost_addresses(snapshot, &proxies),
             steered: steered(snapshot, &proxies),
-            silent_kubelets: leases.iter().filter_map(|it| silent_kubelet(it, now?)).collect(),
+            silent_kubelets: leases
+                .iter()
+                .filter_map(|lease| silent_kubelet(lease, now?))
+                .collect(),
         }
     }
 }
 
-/// Prefers the API server's clock to the writer's.
+/// When a Lease was last written: by the API server's clock if possible, and otherwise by the writer's.
 fn written_at(lease: &Lease) -> Option<Timestamp> {
     let writes = lease.managed_fields().iter();
     let last = writes.filter_map(|write| Some(write.time.as_ref()?.0)).max();
     last.or_else(|| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0))
 }
 
+/// The node's name and the Lease's age, if this is a kubelet's Lease whose renewal is overdue.
 fn silent_kubelet(lease: &Lease, now: Timestamp) -> Option<(String, Duration)> {
+    if lease.namespace().as_deref() != Some("kube-node-lease") {
+        return None;
+    }
     let seconds = lease.spec.as_ref()?.lease_duration_seconds?;
     let interval = KUBELET_INTERVAL.max(Duration::from_secs(seconds.try_into().ok()?) / 4);
     let age = now.duration_since(written_at(lease)?).unsigned_abs();
-    (lease.namespace()? == "kube-node-lease" && age >= interval + KUBELET_SLACK)
-        .then(|| (lease.name_any(), age))
+    if age < interval + KUBELET_SLACK {
+        return None;
+    }
+    Some((lease.name_any(), age))
 }
 
 fn is_held(lease: &Lease) -> bool {
@@ -95,7 +108,8 @@ fn is_held(lease: &Lease) -> bool {
     holder.is_some_and(|holder| !holder.is_empty())
 }
 
-/// A proxy gives the same report for an InternalIP on a tunnel, which is reachable. Those are in no LAN's subnet.
+/// Computes [`Health::lost_addresses`]. A proxy also reports `NoNodeAddress` for an InternalIP on a tunnel, which
+/// is reachable, so only addresses in a LAN's subnet count.
 fn lost_addresses(snapshot: &Snapshot, proxies: &[(&Lease, Report)]) -> BTreeMap<String, Vec<IpAddr>> {
     let claims = snapshot.claims.iter();
     let mut lans: Vec<_> = claims
@@ -121,6 +135,7 @@ fn lost_addresses(snapshot: &Snapshot, proxies: &[(&Lease, Report)]) -> BTreeMap
     lost.collect()
 }
 
+/// Computes [`Health::steered`].
 fn steered(snapshot: &Snapshot, proxies: &[(&Lease, Report)]) -> BTreeMap<String, BTreeSet<String>> {
     let leases: BTreeMap<_, _> = proxies
         .iter()

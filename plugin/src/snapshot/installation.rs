@@ -18,7 +18,7 @@ const OURS: Selector<'_> = Selector::ALL.labels("app.kubernetes.io/name=ferrolb"
 pub(crate) struct Installation {
     pub(crate) workloads: Vec<Workload>,
     pub(crate) pods: Vec<Pod>,
-    /// Set if the user may not list them. Default settings are then assumed.
+    /// A warning if the user may not list the workloads and pods. Default settings are then assumed.
     pub(crate) skipped: Option<Finding>,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Pod {
     pub(crate) is_ready: bool,
     /// Whether its container runs, as its kubelet last reported.
     pub(crate) is_running: bool,
-    /// Whether its init container runs, which waits for the pods of other nodes.
+    /// Whether the pod's init container is running. In a rollout, that container waits for the pods of other nodes.
     pub(crate) awaits_turn: bool,
     /// Why its container has not started, such as `ImagePullBackOff`.
     pub(crate) waiting: String,
@@ -40,17 +40,21 @@ pub(crate) struct Pod {
 impl Installation {
     pub(super) async fn read(client: &Client) -> Result<Self> {
         let (workloads, pods) = join(Workload::list(client, OURS), client.list(OURS)).await;
-        match workloads.and_then(|workloads| Ok((workloads, pods?))) {
-            Ok((workloads, pods)) => Ok(Self {
+        match (workloads, pods) {
+            (Ok(workloads), Ok(pods)) => Ok(Self {
                 workloads,
                 pods: pods.into_iter().flatten().map(Pod::of).collect(),
                 skipped: None,
             }),
-            Err(error) if is_forbidden(&error) => Ok(Self {
-                skipped: Some(Finding::skipped("FerroLB's pods and settings", &error)),
-                ..Self::default()
-            }),
-            Err(error) => Err(error),
+            (Err(error), _) | (_, Err(error)) => {
+                if !is_forbidden(&error) {
+                    return Err(error);
+                }
+                Ok(Self {
+                    skipped: Some(Finding::skipped("FerroLB's pods and settings", &error)),
+                    ..Self::default()
+                })
+            }
         }
     }
 
@@ -70,6 +74,7 @@ impl Installation {
         Some(self.speakers().any(|pod| pod.node == node && pod.is_ready))
     }
 
+    /// The load balancer classes that the controller handles.
     pub(crate) fn classes(&self) -> Classes {
         let mut handled = self.setting("controller", "load-balancer-class");
         if handled.is_empty() {
@@ -96,7 +101,9 @@ impl Installation {
 
     fn setting(&self, component: &str, flag: &str) -> Vec<&str> {
         let workload = self.workload(component);
-        workload.map(|it| it.setting(flag)).unwrap_or_default()
+        workload
+            .map(|workload| workload.setting(flag))
+            .unwrap_or_default()
     }
 }
 
@@ -109,25 +116,24 @@ impl Pod {
     fn of(mut pod: core::Pod) -> Self {
         let status = pod.status.take().unwrap_or_default();
         let mut conditions = status.conditions.iter().flatten();
-        let [init, state] = [status.init_container_statuses, status.container_statuses].map(|all| {
-            all.into_iter()
-                .flatten()
-                .next()
-                .and_then(|it| it.state)
-                .unwrap_or_default()
-        });
+        let first_state = |containers: Option<Vec<core::ContainerStatus>>| {
+            let first = containers.into_iter().flatten().next();
+            first.and_then(|container| container.state).unwrap_or_default()
+        };
+        let init = first_state(status.init_container_statuses);
+        let state = first_state(status.container_statuses);
         Self {
             namespace: pod.namespace().unwrap_or_default(),
             name: pod.name_any(),
             component: pod.labels().get(COMPONENT).cloned().unwrap_or_default(),
             node: pod.spec.and_then(|spec| spec.node_name).unwrap_or_default(),
-            is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
+            is_ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
             is_running: state.running.is_some(),
             awaits_turn: init.running.is_some(),
             waiting: init
                 .waiting
                 .or(state.waiting)
-                .and_then(|it| it.reason)
+                .and_then(|waiting| waiting.reason)
                 .unwrap_or_default(),
         }
     }

@@ -1,4 +1,7 @@
-//! The NodeStates that are current, and what they show about each other.
+//! The speakers' NodeStates, and which nodes they show to be silent.
+//!
+//! A NodeState is *current* while the speaker that wrote it still works. Each one lists the peers whose gossip the
+//! speaker *hears*, and the peers that it *misses*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,18 +18,18 @@ use crate::finding::Finding;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeStates {
-    /// By node. A speaker that has only just started, or is older than the resource, has none.
+    /// The current report of each node. A speaker has none if it has only just started, or predates NodeStates.
     pub(crate) current: BTreeMap<String, NodeReport>,
     /// The nodes that no working speaker hears, each with the nodes that miss it.
     pub(crate) silent: BTreeMap<String, Vec<String>>,
     /// The `checks` of the current reports, each with its node.
     pub(super) checks: BTreeMap<IpAddr, Vec<(String, AddressCheck)>>,
-    /// Set if they could not be listed.
+    /// A warning if the NodeStates could not be listed.
     pub(crate) skipped: Option<Finding>,
 }
 
 impl NodeStates {
-    /// The snapshot must have its Nodes and its installation.
+    /// Keeps the current `states`. The snapshot must already have its Nodes and its installation.
     pub(crate) fn of(snapshot: &Snapshot, states: impl IntoIterator<Item = NodeState>) -> Self {
         let states = states.into_iter().map(|state| (state.name_any(), state.spec));
         let current: BTreeMap<_, _> = states
@@ -68,7 +71,7 @@ impl NodeStates {
     }
 }
 
-/// Without a pod to judge by, the Node's readiness decides.
+/// Whether the speaker that wrote a report still works. If its pod is unknown, the Node's readiness decides.
 fn is_current(snapshot: &Snapshot, node: &str, report: &NodeReport) -> bool {
     let installation = &snapshot.installation;
     let Some(object) = snapshot.nodes.get(node) else {
@@ -83,49 +86,44 @@ fn is_current(snapshot: &Snapshot, node: &str, report: &NodeReport) -> bool {
     }
 }
 
-/// Whether a report's writer works, but stays unready for a BGP session. The pods of a failed node also look running.
+/// Whether the speaker that wrote a report works, but stays unready until a BGP session is established. The Node
+/// must be Ready, because the pods of a failed node also appear to be running.
 pub(super) fn awaits_session(snapshot: &Snapshot, node: &str, report: &NodeReport) -> bool {
-    let (name, mut pods) = (report.speaker.pod.as_ref(), snapshot.installation.speakers());
+    let name = report.speaker.pod.as_ref();
+    let mut pods = snapshot.installation.speakers();
     let object = snapshot.nodes.get(node);
-    report.bgp.iter().any(|it| !it.is_established())
+    report.bgp.iter().any(|session| !session.is_established())
         && pods.any(|pod| name == Some(&pod.name) && pod.is_running && !pod.is_ready)
-        && object.is_some_and(|it| node_info(it, NodeRules::default()).ready)
+        && object.is_some_and(|node| node_info(node, NodeRules::default()).ready)
 }
 
-/// A failed node stays Ready for most of a minute, and its state goes on listing the peers that now miss it.
+/// The nodes that no working speaker hears, each with the nodes that miss it.
+///
+/// A failed node stays Ready for most of a minute, so its last report still counts as current. When two nodes
+/// disagree, this function therefore has to work out which one is at fault.
 fn silent(snapshot: &Snapshot, reports: &BTreeMap<String, NodeReport>) -> BTreeMap<String, Vec<String>> {
-    let (mut missed_by, mut heard_by) = (BTreeMap::new(), BTreeMap::new());
-    // A node without its link misses everyone.
-    for (node, report) in reports
-        .iter()
-        .filter(|(node, it)| !is_unplugged(snapshot, node, it))
-    {
-        for (peers, index) in [
-            (&report.gossip.missing, &mut missed_by),
-            (&report.gossip.heard, &mut heard_by),
-        ] {
-            for peer in peers {
-                let nodes: &mut BTreeSet<_> = index.entry(peer).or_default();
-                nodes.insert(node);
-            }
+    let mut missed_by = BTreeMap::<&String, BTreeSet<&String>>::new();
+    let mut heard_by = BTreeMap::<&String, BTreeSet<&String>>::new();
+    for (node, report) in reports {
+        // A node without its link misses all peers, which says nothing about them.
+        if is_unplugged(snapshot, node, report) {
+            continue;
+        }
+        for peer in &report.gossip.missing {
+            missed_by.entry(peer).or_default().insert(node);
+        }
+        for peer in &report.gossip.heard {
+            heard_by.entry(peer).or_default().insert(node);
         }
     }
-    // A node that hears nobody is to blame only if others hear each other, and its key is not the cause.
-    let is_isolated = |node: &String, report: &NodeReport| {
-        let is_rejected = |fault: &Fault| fault.subjects.contains(node) && is_rejection(fault);
-        report.gossip.heard.is_empty()
-            && reports.values().all(|it| !it.faults.iter().any(is_rejected))
-            && !report.faults.iter().any(is_rejection)
-            && reports
-                .values()
-                .any(|it| it.gossip.missing.contains(node) && !it.gossip.heard.is_empty())
-    };
-    missed_by.retain(|node, peers| {
-        reports.get(*node).is_some_and(|report| {
-            is_isolated(node, report)
-                || report.gossip.heard.iter().any(|peer| peers.contains(peer))
-                || is_unplugged(snapshot, node, report)
-        })
+    // Keep the nodes that are themselves at fault.
+    missed_by.retain(|node, witnesses| {
+        let Some(report) = reports.get(*node) else {
+            return false;
+        };
+        // A failed node's last report still says that it hears the peers that now miss it.
+        let is_outdated = report.gossip.heard.iter().any(|peer| witnesses.contains(peer));
+        is_outdated || is_isolated(node, report, reports) || is_unplugged(snapshot, node, report)
     });
     let is_heard = |node: &String| {
         let mut peers = heard_by.get(node).into_iter().flatten();
@@ -135,6 +133,24 @@ fn silent(snapshot: &Snapshot, reports: &BTreeMap<String, NodeReport>) -> BTreeM
     unheard
         .map(|(node, peers)| ((*node).clone(), peers.iter().copied().cloned().collect()))
         .collect()
+}
+
+/// Whether a node hears no peer although other nodes hear each other, and rejected gossip is not the cause.
+fn is_isolated(node: &String, report: &NodeReport, reports: &BTreeMap<String, NodeReport>) -> bool {
+    if !report.gossip.heard.is_empty() {
+        return false;
+    }
+    let rejects_peers = report.faults.iter().any(is_rejection);
+    let is_rejected = reports
+        .values()
+        .flat_map(|peer| &peer.faults)
+        .any(|fault| is_rejection(fault) && fault.subjects.contains(node));
+    if rejects_peers || is_rejected {
+        return false;
+    }
+    reports
+        .values()
+        .any(|peer| peer.gossip.missing.contains(node) && !peer.gossip.heard.is_empty())
 }
 
 /// Whether a speaker receives gossip from the fault's subjects, but cannot use it.
@@ -157,7 +173,7 @@ pub(crate) fn is_unplugged(snapshot: &Snapshot, node: &str, report: &NodeReport)
         .network
         .interfaces
         .iter()
-        .all(|it| it.internal_ip.is_none())
+        .all(|link| link.internal_ip.is_none())
         && down.any(|subnet| addresses.iter().any(|address| subnet.contains(address)))
 }
 

@@ -11,7 +11,9 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 pub(crate) fn ingress(service: &Service) -> Vec<IpAddr> {
     let balancer = service.status.iter().flat_map(|status| &status.load_balancer);
     let entries = balancer.flat_map(|balancer| &balancer.ingress).flatten();
-    let mut addresses: Vec<IpAddr> = entries.filter_map(|it| it.ip.as_ref()?.parse().ok()).collect();
+    let mut addresses: Vec<IpAddr> = entries
+        .filter_map(|entry| entry.ip.as_ref()?.parse().ok())
+        .collect();
     addresses.sort_unstable();
     addresses
 }
@@ -21,11 +23,12 @@ pub(crate) fn service_condition<'a>(service: &'a Service, type_: &str) -> Option
     conditions.find(|condition| condition.type_ == type_)
 }
 
-/// Whether the datapath serves it.
+/// Whether the datapath carries the Service's connections.
 pub(crate) fn is_steered(service: &Service) -> bool {
-    service_condition(service, datapath::CONDITION).is_some_and(|it| it.status == "True")
+    service_condition(service, datapath::CONDITION).is_some_and(|condition| condition.status == "True")
 }
 
+/// Whether the Service has `externalTrafficPolicy: Local`.
 pub(crate) fn is_local(service: &Service) -> bool {
     let mut policy = service.spec.iter().flat_map(|spec| &spec.external_traffic_policy);
     policy.any(|policy| policy == "Local")

@@ -20,6 +20,7 @@ pub(crate) struct Workload {
     app: String,
     /// The label `app.kubernetes.io/component`, or else `component`.
     pub(crate) component: String,
+    /// The number of pods that should exist.
     pub(crate) desired: i32,
     pub(crate) existing: i32,
     pub(crate) ready: i32,
@@ -49,7 +50,8 @@ impl Workload {
     }
 
     pub(crate) fn of_deployment(object: Deployment) -> Self {
-        let (spec, status) = (object.spec.unwrap_or_default(), object.status.unwrap_or_default());
+        let spec = object.spec.unwrap_or_default();
+        let status = object.status.unwrap_or_default();
         let pods = [spec.replicas, status.replicas, status.ready_replicas].map(Option::unwrap_or_default);
         let pod = spec.template.spec.unwrap_or_default();
         Self {
@@ -59,15 +61,24 @@ impl Workload {
     }
 
     pub(crate) fn of_daemon_set(object: DaemonSet) -> Self {
-        let (spec, status) = (object.spec.unwrap_or_default(), object.status.unwrap_or_default());
+        let spec = object.spec.unwrap_or_default();
+        let status = object.status.unwrap_or_default();
         let pods = [
             status.desired_number_scheduled,
             status.current_number_scheduled,
             status.number_ready,
         ];
         let pod = spec.template.spec.unwrap_or_default();
-        let gossip = pod.volumes.into_iter().flatten().find(|it| it.name == "gossip");
-        let is_rolling = spec.update_strategy.and_then(|it| it.type_).as_deref() == Some("RollingUpdate");
+        let gossip = pod
+            .volumes
+            .into_iter()
+            .flatten()
+            .find(|volume| volume.name == "gossip");
+        let is_rolling = spec
+            .update_strategy
+            .and_then(|strategy| strategy.type_)
+            .as_deref()
+            == Some("RollingUpdate");
         let outdated = status.current_number_scheduled - status.updated_number_scheduled.unwrap_or_default();
         Self {
             outdated: if is_rolling { outdated } else { 0 },
@@ -122,12 +133,16 @@ impl Workload {
 
     /// Whether it is MetalLB's `controller` or `speaker`. Mirrors and OpenShift rename the images.
     pub(crate) fn is_metallb(&self, component: &str) -> bool {
-        self.has_image(&["metallb", component]) || self.app == "metallb" && self.component == component
+        let has_labels = self.app == "metallb" && self.component == component;
+        has_labels || self.has_image(&["metallb", component])
     }
 
     /// The values of a flag, in order. A flag without a value is `true`.
     pub(crate) fn flag(&self, name: &str) -> Vec<&str> {
-        let words = self.containers.iter().flat_map(|it| [&it.command, &it.args]);
+        let words = self
+            .containers
+            .iter()
+            .flat_map(|container| [&container.command, &container.args]);
         let mut words = words.flatten().flatten().map(String::as_str).peekable();
         let mut values = Vec::new();
         while let Some(word) = words.next() {
@@ -140,7 +155,7 @@ impl Workload {
         values
     }
 
-    /// The values of one of FerroLB's flags, or else that of its environment variable.
+    /// The values of one of FerroLB's flags. If the flag is absent, the value of its environment variable.
     pub(super) fn setting(&self, flag: &str) -> Vec<&str> {
         let mut values = self.flag(flag);
         if values.is_empty() {
@@ -150,7 +165,10 @@ impl Workload {
     }
 
     pub(crate) fn variable(&self, name: &str) -> Option<&str> {
-        let mut variables = self.containers.iter().flat_map(|it| it.env.iter().flatten());
+        let mut variables = self
+            .containers
+            .iter()
+            .flat_map(|container| container.env.iter().flatten());
         let found = variables.rfind(|variable| variable.name == name)?;
         Some(found.value.as_deref().unwrap_or_default())
     }
@@ -162,7 +180,7 @@ impl fmt::Display for Workload {
     }
 }
 
-/// As Go's `strconv.ParseBool`.
+/// Whether Go's `strconv.ParseBool` would read the text as true.
 pub(crate) fn is_true(text: &str) -> bool {
     ["1", "t", "T", "true", "True", "TRUE"].contains(&text)
 }

@@ -7,7 +7,8 @@ use anyhow::{Result, bail};
 use crate::args::ControlPlane;
 use crate::client::Endpoint;
 
-/// Fails if the server may be on a port of the address that the flags do not name. Returns a warning without a server.
+/// Fails if the kubeconfig may reach the VIP on a port that the flags do not name. Returns a warning if the
+/// kubeconfig's server is unknown.
 pub(super) fn check(flags: &ControlPlane, server: Result<Endpoint>) -> Result<Option<String>> {
     let api_port = flags.api_server_port;
     let Endpoint { origin, url } = match server {

@@ -15,15 +15,27 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// Never changes an existing file, since running nodes may have its key.
+    /// Reads the key file, or creates it with a random key. Never changes an existing file, since running nodes may
+    /// have its key.
     pub(super) fn read_or_create(path: &Path) -> Result<Self> {
-        let (contents, action, is_new) = match File::open(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => (create(path), "create", true),
-            file => (read(file), "use", false),
-        };
-        let contents =
-            contents.with_context(|| format!("cannot {action} the key file {}", path.display()))?;
-        Ok(Self { contents, is_new })
+        match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let contents =
+                    create(path).with_context(|| format!("cannot create the key file {}", path.display()))?;
+                Ok(Self {
+                    contents,
+                    is_new: true,
+                })
+            }
+            file => {
+                let contents =
+                    read(file).with_context(|| format!("cannot use the key file {}", path.display()))?;
+                Ok(Self {
+                    contents,
+                    is_new: false,
+                })
+            }
+        }
     }
 }
 

@@ -17,7 +17,7 @@ const KEY_DIRECTORY: &str = "/etc/ferrolb/control-plane";
 /// The value of the class `system-node-critical`.
 const NODE_CRITICAL: i32 = 2_000_001_000;
 
-/// Refers to no API object, because the kubelet starts it before the API server exists.
+/// The static pod. It refers to no API object, because the kubelet starts it before the API server exists.
 pub(super) fn static_pod(flags: &ControlPlane, addresses: &[IpAddr]) -> Value {
     let host_path = json!({"path": KEY_DIRECTORY, "type": "DirectoryOrCreate"});
     let own = json!({
@@ -43,7 +43,8 @@ pub(super) fn secret(key: &[u8]) -> Value {
     })
 }
 
-/// Needs no role: every authenticated client may read `/readyz`, even where anonymous access is off.
+/// The ServiceAccount for the health check. It needs no role: every authenticated client may read `/readyz`, even
+/// where anonymous access is off.
 pub(super) fn service_account() -> Value {
     json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata()})
 }

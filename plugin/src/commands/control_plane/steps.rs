@@ -8,14 +8,16 @@ use serde::Serialize;
 use crate::args::ControlPlane;
 use crate::output::{Report, Screen, list, shell_word};
 
-/// Each step is a heading and its commands.
+/// The instructions that follow the manifest.
 #[derive(Debug, Serialize)]
 pub(super) struct Steps {
+    /// The opening sentences, about the key file and the image.
     key: String,
     warning: Option<String>,
     steps: Vec<Step>,
 }
 
+/// A heading and its shell commands.
 type Step = (String, Vec<String>);
 
 impl Steps {
@@ -25,25 +27,29 @@ impl Steps {
         is_key_new: bool,
         warning: Option<String>,
     ) -> Self {
-        let mut steps = match flags.daemonset {
-            true => for_daemon_set(addresses),
-            false => for_static_pod(flags, addresses),
+        let mut steps = if flags.daemonset {
+            for_daemon_set(addresses)
+        } else {
+            for_static_pod(flags, addresses)
         };
-        let last = match flags.take_over {
-            true => "Remove kube-vip or keepalived only when this shows all pods Ready:",
-            false => "Check the result:",
+        let last = if flags.take_over {
+            "Remove kube-vip or keepalived only when this shows all pods Ready:"
+        } else {
+            "Check the result:"
         };
         steps.push((last.to_owned(), vec!["kubectl ferrolb status".to_owned()]));
-        let (verb, replacing) = match is_key_new {
-            true => (
+        let (verb, replacing) = if is_key_new {
+            (
                 "Created",
                 " If the address already runs, do not use this output: pass the existing key with --key-file.",
-            ),
-            false => ("Kept", ""),
+            )
+        } else {
+            ("Kept", "")
         };
-        let loading = match flags.is_side_loaded() {
-            true => " It is never pulled: load it into the nodes, or name one in a registry with --image.",
-            false => "",
+        let loading = if flags.is_side_loaded() {
+            " It is never pulled: load it into the nodes, or name one in a registry with --image."
+        } else {
+            ""
         };
         Self {
             key: format!(
@@ -61,16 +67,19 @@ fn for_static_pod(flags: &ControlPlane, addresses: &[IpAddr]) -> Vec<Step> {
     let key = flags.key_file.file_name().unwrap_or_default().to_string_lossy();
     let mut kubeadm = vec![install("/etc/kubernetes/manifests")];
     // With --take-over, the cluster exists and has this endpoint.
-    if let Some(address) = addresses.first().filter(|_| !flags.take_over) {
+    if !flags.take_over
+        && let Some(address) = addresses.first()
+    {
         let endpoint = SocketAddr::new(*address, flags.api_server_port).to_string();
         kubeadm.push(format!(
             "sudo kubeadm init --control-plane-endpoint {} --upload-certs   # first node of a new cluster only",
             shell_word(&endpoint)
         ));
     }
-    let order = match flags.take_over {
-        true => ", first on the node that has the address",
-        false => "",
+    let order = if flags.take_over {
+        ", first on the node that has the address"
+    } else {
+        ""
     };
     vec![
         (
@@ -131,7 +140,8 @@ fn install(directory: &str) -> String {
     format!("sudo install -D -m 600 {NAME}.yaml {directory}/{NAME}.yaml")
 }
 
-/// Without the `+`, the list would replace the names in the server's other configuration files.
+/// The command that adds the addresses to the server's certificate. Without the `+`, the list would replace the
+/// names in the server's other configuration files.
 fn tls_san(product: &str, addresses: &[IpAddr]) -> String {
     let directory = format!("/etc/rancher/{product}/config.yaml.d");
     let names = list(addresses.iter().map(|address| format!("\"{address}\"")));

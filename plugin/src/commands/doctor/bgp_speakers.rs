@@ -15,9 +15,10 @@ use crate::snapshot::workload::Workload;
 /// Where another product lists its routers.
 struct Source {
     product: &'static str,
+    /// Whether a workload runs the product.
     runs: fn(&Workload) -> bool,
     group: &'static str,
-    /// Newest first.
+    /// The resource's API versions, newest first.
     versions: &'static [&'static str],
     kind: &'static str,
     /// The name of the fields with a router's address, at any depth.
@@ -26,7 +27,7 @@ struct Source {
 
 const CILIUM: Source = Source {
     product: "Cilium",
-    runs: |it| it.has_image(&["cilium"]),
+    runs: |workload| workload.has_image(&["cilium"]),
     group: "cilium.io",
     versions: &["v2", "v2alpha1"],
     kind: "CiliumBGPClusterConfig",
@@ -36,7 +37,7 @@ const CILIUM: Source = Source {
 const SOURCES: [Source; 4] = [
     Source {
         product: "MetalLB",
-        runs: |it| it.is_metallb("speaker"),
+        runs: |workload| workload.is_metallb("speaker"),
         group: "metallb.io",
         versions: &["v1beta2", "v1beta1"],
         kind: "BGPPeer",
@@ -44,7 +45,7 @@ const SOURCES: [Source; 4] = [
     },
     Source {
         product: "Calico",
-        runs: |it| it.has_image(&["calico", "node"]),
+        runs: |workload| workload.has_image(&["calico", "node"]),
         group: "crd.projectcalico.org",
         versions: &["v1"],
         kind: "BGPPeer",
@@ -63,29 +64,39 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
     }
     let workloads = Workload::list(client, Selector::ALL).await?;
     let mut findings = Vec::new();
-    for source in SOURCES.iter().filter(|it| it.is_running(&workloads)) {
-        let objects = client.list_foreign([source.group, source.kind], source.versions, Selector::ALL);
-        findings.extend(objects.await?.iter().flat_map(|it| source.clashes(snapshot, it)));
+    for source in SOURCES.iter().filter(|source| source.is_running(&workloads)) {
+        let objects = client.list_foreign(source.group, source.kind, source.versions, Selector::ALL);
+        findings.extend(
+            objects
+                .await?
+                .iter()
+                .flat_map(|object| source.clashes(snapshot, object)),
+        );
     }
     Ok(findings)
 }
 
 impl Source {
     fn is_running(&self, workloads: &[Workload]) -> bool {
-        workloads.iter().any(|it| it.is_running() && (self.runs)(it))
+        workloads
+            .iter()
+            .any(|workload| workload.is_running() && (self.runs)(workload))
     }
 
-    /// Only warnings, because the two may use different nodes. A peer with a source address is taken to avoid the clash.
+    /// Reports FerroLB's peers whose router `object` also names. These are only warnings, because the two products
+    /// may use different nodes. A peer with a source address is assumed to avoid the clash.
     fn clashes(&self, snapshot: &Snapshot, object: &DynamicObject) -> Vec<Finding> {
         let routers = object
             .data
             .get("spec")
-            .map(|it| self.routers(it))
+            .map(|spec| self.routers(spec))
             .unwrap_or_default();
         let peers = snapshot.bgp.peers.values();
-        let shared = peers.filter(|it| it.source_address.is_none() && routers.contains(&it.address.ip()));
+        let shared =
+            peers.filter(|peer| peer.source_address.is_none() && routers.contains(&peer.address.ip()));
         let findings = shared.map(|peer| {
-            let (product, router) = (self.product, peer.address.ip());
+            let product = self.product;
+            let router = peer.address.ip();
             let message = format!(
                 "{product} also connects to {router}, by its {} {}. A router takes one session per node address, so one of the two fails on every node that has both.",
                 self.kind,
@@ -101,11 +112,11 @@ impl Source {
 
     fn routers(&self, value: &Value) -> Vec<IpAddr> {
         match value {
-            Value::Array(items) => items.iter().flat_map(|it| self.routers(it)).collect(),
+            Value::Array(items) => items.iter().flat_map(|item| self.routers(item)).collect(),
             Value::Object(fields) => {
                 let own = fields.get(self.field).and_then(Value::as_str).and_then(address);
                 own.into_iter()
-                    .chain(fields.values().flat_map(|it| self.routers(it)))
+                    .chain(fields.values().flat_map(|field| self.routers(field)))
                     .collect()
             }
             _ => Vec::new(),
@@ -113,11 +124,11 @@ impl Source {
     }
 }
 
-/// Cilium may add a prefix length, and Calico a port.
+/// Parses a router's address, to which Cilium may add a prefix length, and Calico a port.
 fn address(text: &str) -> Option<IpAddr> {
     let with_port = text.parse::<SocketAddr>().ok();
     with_port
-        .map(|it| it.ip())
+        .map(|socket| socket.ip())
         .or_else(|| text.split('/').next()?.parse().ok())
 }
 

@@ -21,14 +21,15 @@ use crate::output::{Screen, list};
 use crate::snapshot::service::{ports, protocol};
 use crate::snapshot::{self, Snapshot};
 
-/// Longer than the 3 s after which Linux reports unanswered ARP requests.
+/// The time limit for one attempt. It exceeds the 3 s after which Linux reports unanswered ARP requests.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONNECTIONS: usize = 256;
-/// Per port. This notices one failure in three with a probability of 99%.
+/// The number of attempts per port. If one connection in three fails, they notice that with a probability of 99%.
 const ATTEMPTS: u32 = 12;
-/// Servers such as sshd limit simultaneous handshakes.
+/// The delay between the starts of two attempts, because servers such as sshd limit simultaneous handshakes.
 const SPACING: Duration = Duration::from_millis(20);
-/// Ports, each with a socket per attempt. macOS allows a process 256 open files by default.
+/// The number of ports that are tried at once. Each attempt needs a socket, and macOS allows a process 256 open
+/// files by default.
 const CONCURRENT: usize = 16;
 const ROWS: usize = 30;
 
@@ -56,7 +57,7 @@ struct Connection {
     attempts: usize,
     /// The attempts that connected, or got a UDP reply.
     successes: usize,
-    /// See [`node_ports::first_working`].
+    /// After a timeout, a node whose node port connects. See [`node_ports::first_working`].
     #[serde(skip)]
     working_node: Option<String>,
     /// The operating system's message.
@@ -64,24 +65,31 @@ struct Connection {
     error: Option<String>,
 }
 
-/// A port of a Service, and whether it is UDP.
-type Target = (ServiceKey, SocketAddr, bool);
+/// A port of a Service to connect to.
+#[derive(Debug, PartialEq)]
+struct Target {
+    service: ServiceKey,
+    address: SocketAddr,
+    is_udp: bool,
+}
 
-/// A namespace limits the Services.
+/// Tries the ports of all Services, or of those in `namespace`, and diagnoses the failures.
 pub(super) async fn run(snapshot: &Snapshot, namespace: Option<&str>) -> (Tried, Vec<Finding>) {
     let mut targets = targets(snapshot, namespace);
     let omitted = targets.len().saturating_sub(MAX_CONNECTIONS);
     targets.truncate(MAX_CONNECTIONS);
     let attempts = stream::iter(targets).map(|target| try_port(snapshot, target));
     let mut connections: Vec<_> = attempts.buffer_unordered(CONCURRENT).collect().await;
-    connections.sort_by_key(|it| (it.service.clone(), it.address, it.port));
+    connections.sort_by_key(|tried| (tried.service.clone(), tried.address, tried.port));
     let table = fs::read_to_string(neighbors::TABLE).ok();
     let foreign = neighbors::check(snapshot, &connections, table.as_deref().unwrap_or_default());
-    let ours = connections.iter().filter(|it| !foreign.contains_key(&it.address));
+    let ours = connections
+        .iter()
+        .filter(|tried| !foreign.contains_key(&tried.address));
     let ours: Vec<_> = ours.cloned().collect();
     let mut findings: Vec<_> = foreign.into_values().collect();
     findings.extend(cause::findings(snapshot, &ours));
-    if table.is_none() && connections.iter().any(|it| it.address.is_ipv4()) {
+    if table.is_none() && connections.iter().any(|tried| tried.address.is_ipv4()) {
         findings.push(neighbors::skipped());
     }
     if omitted > 0 {
@@ -89,7 +97,7 @@ pub(super) async fn run(snapshot: &Snapshot, namespace: Option<&str>) -> (Tried,
         let finding = Finding::new(Reason::CheckSkipped, "Connections", message);
         findings.push(finding.with_fix("Choose a namespace with -n."));
     }
-    let (udp_ports, connections) = connections.into_iter().partition(|it| it.is_udp);
+    let (udp_ports, connections) = connections.into_iter().partition(|tried| tried.is_udp);
     (
         Tried {
             connections,
@@ -99,45 +107,49 @@ pub(super) async fn run(snapshot: &Snapshot, namespace: Option<&str>) -> (Tried,
     )
 }
 
-async fn try_port(snapshot: &Snapshot, (service, target, is_udp): Target) -> Connection {
+async fn try_port(snapshot: &Snapshot, target: Target) -> Connection {
     let attempts = (0..ATTEMPTS).map(async |index| {
         tokio::time::sleep(SPACING * index).await;
-        match is_udp {
-            true => udp::send(target).await,
-            false => dial(target, TIMEOUT).await,
+        if target.is_udp {
+            udp::send(target.address).await
+        } else {
+            dial(target.address, TIMEOUT).await
         }
     });
-    let mut connection = Connection::new((service, target, is_udp), &join_all(attempts).await);
-    if !is_udp && connection.result == Outcome::Timeout && connection.successes == 0 {
+    let attempts = join_all(attempts).await;
+    let mut connection = Connection::new(target, &attempts);
+    if !connection.is_udp && connection.result == Outcome::Timeout && connection.successes == 0 {
         connection.working_node = node_ports::first_working(snapshot, &connection).await;
     }
     connection
 }
 
 impl Connection {
-    fn new((service, target, is_udp): Target, attempts: &[Attempt]) -> Self {
-        // ICMP errors are rate limited, so one of them explains the timeouts beside it.
-        let worst = attempts.iter().min_by_key(|it| {
+    /// Summarizes the attempts by the most informative one.
+    fn new(target: Target, attempts: &[Attempt]) -> Self {
+        // Prefer a failure to a success, and any other failure to a timeout: ICMP errors are rate limited, so one
+        // of them also explains the timeouts.
+        let worst = attempts.iter().min_by_key(|attempt| {
             (
-                !it.outcome.is_failure(),
-                it.outcome == Outcome::Timeout,
-                it.outcome,
+                !attempt.outcome.is_failure(),
+                attempt.outcome == Outcome::Timeout,
+                attempt.outcome,
             )
         });
         Self {
-            service,
-            address: target.ip(),
-            port: target.port(),
-            is_udp,
-            source: worst.and_then(|it| it.source),
-            result: worst.map_or(Outcome::LocalError, |it| it.outcome),
+            service: target.service,
+            address: target.address.ip(),
+            port: target.address.port(),
+            is_udp: target.is_udp,
+            source: worst.and_then(|attempt| attempt.source),
+            result: worst.map_or(Outcome::LocalError, |attempt| attempt.outcome),
             attempts: attempts.len(),
             successes: attempts
                 .iter()
-                .filter(|it| it.outcome == Outcome::Connected)
+                .filter(|attempt| attempt.outcome == Outcome::Connected)
                 .count(),
             working_node: None,
-            error: worst.and_then(|it| it.error.clone()),
+            error: worst.and_then(|attempt| attempt.error.clone()),
         }
     }
 
@@ -153,12 +165,18 @@ impl Connection {
 fn targets(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Target> {
     let mut targets = Vec::new();
     for (address, claim) in &snapshot.claims {
-        for key in snapshot::holders(claim).filter(|key| namespace.is_none_or(|it| it == key.namespace())) {
+        for key in
+            snapshot::holders(claim).filter(|key| namespace.is_none_or(|wanted| wanted == key.namespace()))
+        {
             let service = snapshot.services.get(&key).into_iter();
             let ports = service.flat_map(ports).filter(|port| protocol(port) != "SCTP");
             let ports = ports.filter_map(|port| {
-                let target = SocketAddr::new(*address, u16::try_from(port.port).ok()?);
-                Some((key.clone(), target, protocol(port) == "UDP"))
+                let number = u16::try_from(port.port).ok()?;
+                Some(Target {
+                    service: key.clone(),
+                    address: SocketAddr::new(*address, number),
+                    is_udp: protocol(port) == "UDP",
+                })
             });
             targets.extend(ports.enumerate());
         }
@@ -169,21 +187,31 @@ fn targets(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Target> {
 
 pub(super) fn render(tried: &Tried, screen: &mut Screen) {
     let mut connections = Vec::from_iter(tried.connections.iter().chain(&tried.udp_ports));
-    connections.sort_by_key(|it| !it.result.is_failure());
+    connections.sort_by_key(|connection| !connection.result.is_failure());
     if connections.is_empty() {
         screen.line(
             "No connection was tried, because no Service has an allocated address and a TCP or UDP port.",
         );
     }
-    let row = |it: &Connection| {
-        let mut target = SocketAddr::new(it.address, it.port).to_string();
-        target.extend(it.is_udp.then_some("/UDP"));
-        let mut result = format!("{:?}", it.result);
-        result.extend(
-            it.is_partial()
-                .then(|| format!(" ({} of {})", it.attempts - it.successes, it.attempts)),
-        );
-        vec![it.service.to_string(), target, list(it.source), result]
+    let row = |connection: &Connection| {
+        let mut target = SocketAddr::new(connection.address, connection.port).to_string();
+        if connection.is_udp {
+            target += "/UDP";
+        }
+        let mut result = format!("{:?}", connection.result);
+        if connection.is_partial() {
+            result += &format!(
+                " ({} of {})",
+                connection.attempts - connection.successes,
+                connection.attempts
+            );
+        }
+        vec![
+            connection.service.to_string(),
+            target,
+            list(connection.source),
+            result,
+        ]
     };
     let rows: Vec<_> = connections.into_iter().map(row).collect();
     screen.table(&["SERVICE", "ADDRESS", "FROM", "RESULT"], &rows, ROWS);
@@ -209,7 +237,11 @@ mod tests {
         });
         let target = SocketAddr::new(VIP.parse().unwrap(), port);
         Connection::new(
-            (ServiceKey::new("default", "web"), target, false),
+            Target {
+                service: ServiceKey::new("default", "web"),
+                address: target,
+                is_udp: false,
+            },
             &Vec::from_iter(attempts),
         )
     }
@@ -246,7 +278,7 @@ mod tests {
         ]);
         let found: Vec<_> = targets(&snapshot, None)
             .iter()
-            .map(|(_, it, _)| it.to_string())
+            .map(|target| target.address.to_string())
             .collect();
         assert_eq!(
             found,

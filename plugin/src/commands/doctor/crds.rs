@@ -42,23 +42,31 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
     Ok(findings)
 }
 
-/// A newer CRD passes, because releases only add fields.
+/// Reports what the installed CRD lacks. A newer CRD passes, because releases only add fields.
 fn compare(ours: &CustomResourceDefinition, installed: &CustomResourceDefinition) -> Option<Finding> {
-    let (ours, theirs) = (features(ours), features(installed));
+    let ours = features(ours);
+    let theirs = features(installed);
     let missing: Vec<_> = ours.difference(&theirs).take(5).collect();
+    if missing.is_empty() {
+        return None;
+    }
     let message = format!("It is older than this plugin, and lacks: {}.", list(&missing));
     let object = format!("CustomResourceDefinition {}", installed.name_any());
-    (!missing.is_empty()).then(|| Finding::new(Reason::CrdOutdated, object, message))
+    Some(Finding::new(Reason::CrdOutdated, object, message))
 }
 
 /// The fields, defaults and printer columns of the API version that this plugin uses.
 fn features(crd: &CustomResourceDefinition) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let versions = crd.spec.versions.iter();
-    for version in versions.filter(|it| it.name == ferrolb_crds::VERSION) {
+    for version in versions.filter(|version| version.name == ferrolb_crds::VERSION) {
         let columns = version.additional_printer_columns.iter().flatten();
         found.extend(columns.map(|column| format!("column {}", column.name)));
-        for schema in version.schema.iter().flat_map(|it| &it.open_api_v3_schema) {
+        for schema in version
+            .schema
+            .iter()
+            .flat_map(|validation| &validation.open_api_v3_schema)
+        {
             collect_fields("", schema, &mut found);
         }
     }

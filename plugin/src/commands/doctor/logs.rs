@@ -20,11 +20,11 @@ use crate::problems::nodes;
 use crate::snapshot::installation::Pod;
 use crate::snapshot::{Snapshot, internal_ips};
 
-/// Lasting faults are logged once a minute.
+/// How far back a log line counts as recent. Speakers log a lasting fault once a minute.
 const RECENT_SECONDS: i64 = 90;
 const MAX_LINES: i64 = 5000;
 
-/// Until the response begins. The API server waits 30 s for a kubelet that it cannot reach.
+/// How long to wait for a log's response to begin. The API server would wait 30 s for an unreachable kubelet.
 const LOG_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONCURRENT_PODS: usize = 32;
 
@@ -54,6 +54,8 @@ fn is_working(snapshot: &Snapshot, pod: &Pod) -> bool {
     pod.is_ready && snapshot.is_reachable(&pod.node)
 }
 
+/// Reads a speaker's log twice: the last [`RECENT_SECONDS`] for current faults, and the last [`MAX_LINES`] as its
+/// history.
 async fn read_log(client: &Client, pod: &Pod) -> Log {
     let api = client.api::<core::Pod>().constrain(&pod.namespace);
     let read = async |since_seconds| {
@@ -87,7 +89,7 @@ fn of_logs(snapshot: &Snapshot, mut logs: Vec<(&Pod, Log)>) -> Vec<Finding> {
     logs.sort_by_key(|(pod, _)| &pod.node);
     let is_silent = |pod: &Pod| {
         logs.iter()
-            .any(|(it, log)| it.node == pod.node && matches!(log, Log::Silent))
+            .any(|(other, log)| other.node == pod.node && matches!(log, Log::Silent))
     };
     let answering = snapshot
         .installation
@@ -115,21 +117,23 @@ fn of_logs(snapshot: &Snapshot, mut logs: Vec<(&Pod, Log)>) -> Vec<Finding> {
     findings
 }
 
-/// If the other speakers still receive the node's gossip, only the way to its kubelet may be closed.
+/// Reports a kubelet that does not answer. This is an error only if other speakers also miss the node's gossip.
+/// Otherwise only the path to the kubelet may be blocked.
 fn silent(snapshot: &Snapshot, node: &str, is_missed: bool) -> Finding {
     let addresses = list(snapshot.nodes.get(node).into_iter().flat_map(internal_ips));
-    let message = match is_missed {
-        true => format!(
+    let message = if is_missed {
+        format!(
             "It cannot be reached at its InternalIP {addresses}: its kubelet does not answer, and other speakers miss its gossip. Connections to its pods may time out."
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "Its kubelet at {addresses} did not answer within {LOG_TIMEOUT:?}, so its speaker's log was not checked."
-        ),
+        )
     };
     Finding::new(Reason::NodeUnreachable, format!("Node {node}"), message).error_if(is_missed)
 }
 
-/// `nodes` are those with a ready speaker.
+/// The faults in the log of the speaker on `node`. `nodes` are the nodes with a ready speaker.
 fn diagnose(node: &str, nodes: &[&str], recent: &str, history: &str) -> Vec<Finding> {
     let object = format!("Node {node}");
     let mut findings = Vec::new();

@@ -19,10 +19,11 @@ pub(super) async fn check_load_balancers(client: &Client, snapshot: &Snapshot) -
     let mut workloads = Workload::list(client, Selector::ALL).await?;
     // The snapshot reports it if these pods cannot be listed.
     workloads.extend(Workload::static_pods(client).await.unwrap_or_default());
-    let pools = client.list_foreign(["cilium.io", CILIUM_POOL], &["v2", "v2alpha1"], Selector::ALL);
+    let pools = client.list_foreign("cilium.io", CILIUM_POOL, &["v2", "v2alpha1"], Selector::ALL);
     Ok(load_balancers(snapshot, &workloads, &pools.await?))
 }
 
+/// Reports the load balancers that compete with FerroLB for the Services without a class.
 fn load_balancers(
     snapshot: &Snapshot,
     workloads: &[Workload],
@@ -73,7 +74,7 @@ fn product(workload: &Workload) -> Option<&'static str> {
             .all(|class| class.is_empty())
             .then_some("MetalLB")
     } else if workload.has_image(&["kube-vip"]) {
-        // It often serves only the control plane's address.
+        // kube-vip often serves only the control plane's address.
         (is_true("svc_enable") && !is_true("lb_class_only")).then_some("kube-vip")
     } else {
         workload.has_image(&["purelb", "allocator"]).then_some("PureLB")
@@ -93,13 +94,22 @@ pub(super) async fn check_kube_proxy(client: &Client) -> Result<Vec<Finding>> {
         .collect())
 }
 
-/// Only a warning, because its rules outlast it. A DaemonSet that selects no node has been replaced, as by Cilium.
+/// Reports unready kube-proxy pods. This is only a warning, because kube-proxy's rules outlast its pod. A DaemonSet
+/// that selects no node is fine: something else, such as Cilium, has replaced it.
 fn unready_kube_proxy(workload: &Workload) -> Option<Finding> {
-    let (ready, desired) = (workload.ready, workload.desired);
+    let ready = workload.ready;
+    let desired = workload.desired;
+    if ready >= desired {
+        return None;
+    }
     let message = format!(
         "{ready} of {desired} pods are ready. A node without kube-proxy may announce an address and not forward its traffic."
     );
-    (ready < desired).then(|| Finding::new(Reason::KubeProxyNotReady, workload.to_string(), message))
+    Some(Finding::new(
+        Reason::KubeProxyNotReady,
+        workload.to_string(),
+        message,
+    ))
 }
 
 fn ipvs(config_map: Option<&ConfigMap>, workload: Option<&Workload>) -> Option<Finding> {
@@ -113,10 +123,11 @@ fn ipvs(config_map: Option<&ConfigMap>, workload: Option<&Workload>) -> Option<F
     }
     let files = config_map?.data.as_ref()?.values();
     let mut configs = files.flat_map(|file| manifests::yaml::<Value>(file).unwrap_or_default());
-    let is_open = configs
-        .any(|it| text(&it, "/mode") == "ipvs" && it.pointer("/ipvs/strictARP") != Some(&Value::Bool(true)));
+    let lacks_strict_arp = configs.any(|config| {
+        text(&config, "/mode") == "ipvs" && config.pointer("/ipvs/strictARP") != Some(&Value::Bool(true))
+    });
     let fix = "Set ipvs.strictARP to true in it, then run: kubectl -n kube-system rollout restart daemonset kube-proxy";
-    is_open.then(|| finding("ConfigMap kube-system/kube-proxy".to_owned(), fix))
+    lacks_strict_arp.then(|| finding("ConfigMap kube-system/kube-proxy".to_owned(), fix))
 }
 
 #[cfg(test)]

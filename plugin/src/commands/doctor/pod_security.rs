@@ -22,9 +22,9 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
         // The cluster's default level, as on Talos, shows only in the Events.
         None => {
             let events = events(client, namespace, "FailedCreate").await?.into_iter();
-            let own = events.filter(|it| it.involved_object.name.as_ref() == Some(&speakers.name));
-            let mut messages = own.filter_map(|it| it.message);
-            let is_rejected = messages.any(|it| it.contains("violates PodSecurity"));
+            let own = events.filter(|event| event.involved_object.name.as_ref() == Some(&speakers.name));
+            let mut messages = own.filter_map(|event| event.message);
+            let is_rejected = messages.any(|message| message.contains("violates PodSecurity"));
             is_rejected
                 .then(|| "The cluster's default Pod Security Standard rejects speaker pods.".to_owned())
         }

@@ -29,7 +29,8 @@ fn control_plane_addresses(snapshot: &Snapshot) -> Vec<Finding> {
     }
     let layout = forecast::layout(snapshot);
     let findings = addresses.into_iter().filter_map(|address| {
-        let object = format!("AddressPool {}", layout.pool_of(address)?);
+        let pool = layout.pool_of(address)?;
+        let object = format!("AddressPool {pool}");
         let message = format!(
             "It contains the control plane VIP {address}, and the controller may give that address to a Service."
         );
@@ -39,6 +40,7 @@ fn control_plane_addresses(snapshot: &Snapshot) -> Vec<Finding> {
     findings.collect()
 }
 
+/// Reports pools that contain a cluster IP, another load balancer's address, or a part of a pod CIDR.
 fn used_addresses(snapshot: &Snapshot) -> Vec<Finding> {
     let classes = snapshot.installation.classes();
     let mut used: Vec<(AddressRange, String)> = Vec::new();
@@ -71,7 +73,8 @@ fn used_addresses(snapshot: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (pool, share) in forecast::layout(snapshot).shares() {
         findings.extend(used.iter().find_map(|(range, what)| {
-            let message = format!("It contains {}, {what}.", share.belongs().first_in(*range)?);
+            let address = share.belongs().first_in(*range)?;
+            let message = format!("It contains {address}, {what}.");
             Some(Finding::new(
                 Reason::PoolOverUsedAddresses,
                 format!("AddressPool {pool}"),

@@ -21,7 +21,8 @@ enum Fault {
 pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Finding>> {
     let installation = &snapshot.installation;
     let speakers = installation.workload("speaker");
-    let Some((namespace, name)) = speakers.and_then(|it| Some((&it.namespace, it.gossip_secret.as_ref()?)))
+    let Some((namespace, name)) =
+        speakers.and_then(|speakers| Some((&speakers.namespace, speakers.gossip_secret.as_ref()?)))
     else {
         return Ok(Vec::new());
     };
@@ -30,12 +31,13 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
         client.find(secrets.get_metadata(name)),
         events(client, namespace, "FailedMount"),
     );
-    // The kubelet's Events also tell a user who may not read Secrets.
+    // The kubelet's Events show the fault even to a user who may not read Secrets.
     let reported = failed_mount(installation, &events.unwrap_or_default());
     let fault = match secret {
         Ok(None) => Some(Fault::Missing),
         Ok(Some(_)) => reported.filter(|fault| *fault == Fault::LacksKey),
-        Err(error) => Some(reported.ok_or(error)?),
+        Err(_) if reported.is_some() => reported,
+        Err(error) => return Err(error),
     };
     Ok(Vec::from_iter(
         fault.map(|fault| describe(installation, namespace, name, fault)),
@@ -46,7 +48,7 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
 pub(super) async fn explain_mismatch(client: &Client, snapshot: &Snapshot, findings: &mut [Finding]) {
     let mut mismatches = findings
         .iter_mut()
-        .filter(|it| it.is(Reason::GossipKeyMismatch))
+        .filter(|finding| finding.is(Reason::GossipKeyMismatch))
         .peekable();
     if mismatches.peek().is_some()
         && let Some(speakers) = snapshot.installation.workload("speaker")
@@ -63,20 +65,23 @@ pub(super) async fn events(client: &Client, namespace: &str, reason: &str) -> Re
     client.readable(Selector::within(namespace).fields(&fields)).await
 }
 
-/// Events outlast their cause, so only those of a speaker that still waits count.
+/// The fault that `FailedMount` Events show. Events outlast their cause, so they count only for a speaker pod that
+/// is still starting.
 fn failed_mount(installation: &Installation, events: &[Event]) -> Option<Fault> {
     let waiting = installation.speakers().filter(|pod| pod.is_starting());
     let waiting: Vec<_> = waiting.map(|pod| Some(&pod.name)).collect();
     let current = events
         .iter()
-        .filter(|it| waiting.contains(&it.involved_object.name.as_ref()));
-    current.filter_map(|it| it.message.as_ref()).find_map(|message| {
-        if message.contains("non-existent secret key") {
-            Some(Fault::LacksKey)
-        } else {
-            (message.contains("secret \"") && message.ends_with("not found")).then_some(Fault::Missing)
-        }
-    })
+        .filter(|event| waiting.contains(&event.involved_object.name.as_ref()));
+    current
+        .filter_map(|event| event.message.as_ref())
+        .find_map(|message| {
+            if message.contains("non-existent secret key") {
+                Some(Fault::LacksKey)
+            } else {
+                (message.contains("secret \"") && message.ends_with("not found")).then_some(Fault::Missing)
+            }
+        })
 }
 
 fn describe(installation: &Installation, namespace: &str, name: &str, fault: Fault) -> Finding {
@@ -98,7 +103,7 @@ fn describe(installation: &Installation, namespace: &str, name: &str, fault: Fau
     let is_symptom = is_generated
         && installation
             .workload("controller")
-            .is_some_and(|it| it.ready == 0);
+            .is_some_and(|controller| controller.ready == 0);
     let blocks = installation.speakers().any(|pod| !pod.is_ready);
     let finding = Finding::new(
         Reason::GossipSecretMissing,

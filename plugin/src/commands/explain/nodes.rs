@@ -47,15 +47,15 @@ impl NodeReport {
         };
         if !is_bgp_only {
             let preference = placement.preference(address, node);
-            detail.extend(
-                preference
-                    .is_requested
-                    .then_some(". Pinned by ferrolb.io/move-to"),
-            );
+            if preference.is_requested {
+                detail += ". Pinned by ferrolb.io/move-to";
+            }
             if preference.weight > 0 {
                 detail += &format!(". Preferred with weight {}", preference.weight);
             }
-            detail.extend(serving.route.map(|()| format!(". {ADVERTISES}")));
+            if serving.route.is_ok() {
+                detail += &format!(". {ADVERTISES}");
+            }
         }
         Self {
             node: node.to_owned(),
@@ -71,15 +71,23 @@ fn serialize_role<S: Serializer>(role: &Role, serializer: S) -> Result<S::Ok, S:
 
 /// Why a node is no candidate on layer 2.
 fn obstacle(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str) -> Option<Reason> {
-    let is_ready = placement.cluster_state().is_ready(&node.into());
-    match snapshot.is_unreachable(node, Family::of(address)) {
-        true => Some(Reason::NodeUnreachable),
-        false if !snapshot.states.forwards(node, Family::of(address)) => Some(Reason::ForwardingDisabled),
-        false => placement
-            .obstacle(address, node)
-            .or(snapshot.check_obstacle(address, node))
-            .or((!is_ready).then_some(Reason::NodeNotReady)),
+    let family = Family::of(address);
+    if snapshot.is_unreachable(node, family) {
+        return Some(Reason::NodeUnreachable);
     }
+    if !snapshot.states.forwards(node, family) {
+        return Some(Reason::ForwardingDisabled);
+    }
+    if let Some(reason) = placement.obstacle(address, node) {
+        return Some(reason);
+    }
+    if let Some(reason) = snapshot.check_obstacle(address, node) {
+        return Some(reason);
+    }
+    if !placement.cluster_state().is_ready(&node.into()) {
+        return Some(Reason::NodeNotReady);
+    }
+    None
 }
 
 fn describe_candidate(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str) -> String {

@@ -27,14 +27,17 @@ pub(super) fn away_from_pods(
     let hosts = BTreeSet::from_iter(hosts.flat_map(|hosts| hosts.keys().map(NodeName::as_str)));
     let owner = &nodes
         .iter()
-        .find(|it| it.role == Role::Owner && !hosts.contains(it.node.as_str()))?
+        .find(|report| report.role == Role::Owner && !hosts.contains(report.node.as_str()))?
         .node;
-    let can_own = |it: &NodeReport| it.role == Role::Candidate && !it.detail.contains(LAST_RESORT);
-    let with_pods = nodes.iter().filter(|it| hosts.contains(it.node.as_str()));
+    let can_own =
+        |report: &NodeReport| report.role == Role::Candidate && !report.detail.contains(LAST_RESORT);
+    let with_pods = nodes.iter().filter(|report| hosts.contains(report.node.as_str()));
+    // The pod's node that would be the best owner. `rev` makes the first of equal nodes win.
     let best = with_pods
         .rev()
-        .max_by_key(|it| (can_own(it), placement.preference(address, &it.node)))?;
-    let (node, preference) = (&best.node, placement.preference(address, owner));
+        .max_by_key(|report| (can_own(report), placement.preference(address, &report.node)))?;
+    let node = &best.node;
+    let preference = placement.preference(address, owner);
     let command = format!("kubectl ferrolb move {address} {node}");
     let cause = if !can_own(best) {
         format!("The table below says why {node} is passed over. Fix that, or run the pod on {owner}")

@@ -4,7 +4,8 @@ use k8s_openapi::api::core::v1::ServicePort;
 
 use crate::snapshot::service::{protocol, target_port};
 
-/// The ports by protocol and number.
+/// Describes the ports, sorted by protocol and number. Ports form a range if their target ports are consecutive
+/// too.
 pub(super) fn ranges(ports: &[ServicePort]) -> Vec<String> {
     let mut ports: Vec<_> = ports.iter().collect();
     ports.sort_by_key(|port| (protocol(port), port.port));
@@ -12,16 +13,20 @@ pub(super) fn ranges(ports: &[ServicePort]) -> Vec<String> {
     let runs = ports.chunk_by(|one, next| {
         protocol(one) == protocol(next)
             && next.port - one.port == 1
-            && offset(one).is_some_and(|it| offset(next) == Some(it))
+            && offset(one).is_some_and(|expected| offset(next) == Some(expected))
     });
     runs.filter_map(|run| Some(describe(run.first()?, run.last()?)))
         .collect()
 }
 
+/// Describes a range, such as `80-81/TCP to 8080-8081`.
 pub(super) fn describe(first: &ServicePort, last: &ServicePort) -> String {
-    let range = |of: fn(&ServicePort) -> String| match first.port == last.port {
-        true => of(first),
-        false => format!("{}-{}", of(first), of(last)),
+    let range = |of: fn(&ServicePort) -> String| {
+        if first.port == last.port {
+            of(first)
+        } else {
+            format!("{}-{}", of(first), of(last))
+        }
     };
     format!(
         "{}/{} to {}",

@@ -22,33 +22,42 @@ pub(super) struct Survival {
 }
 
 impl Survival {
-    /// `None` if the Service does not work now, or that is unknown.
+    /// Looks for a node on which one of the Service's addresses depends. `None` if the Service does not work now,
+    /// or if that is unknown.
     pub(super) fn of(snapshot: &Snapshot, key: &ServiceKey, service: &Service) -> Option<Self> {
         let slices = snapshot.slices.as_ref()?.get(key)?;
-        let addresses = Some(ingress(service)).filter(|it| !it.is_empty())?;
+        let addresses = ingress(service);
+        if addresses.is_empty() {
+            return None;
+        }
         for address in addresses {
             let family = Family::of(address);
             let endpoints = slices
                 .iter()
-                .filter(|it| it.family == Some(family))
-                .flat_map(|it| &it.endpoints);
-            let placed = BTreeSet::from_iter(endpoints.clone().filter_map(|it| it.node.as_deref()));
+                .filter(|slice| slice.family == Some(family))
+                .flat_map(|slice| &slice.endpoints);
+            let placed =
+                BTreeSet::from_iter(endpoints.clone().filter_map(|endpoint| endpoint.node.as_deref()));
             let failed = placed.into_iter().find(|node| {
                 snapshot.is_unreachable(node, family) || !snapshot.states.forwards(node, family)
             });
+            // The working nodes with a ready pod. `None` stands for an endpoint outside the cluster.
             let mut hosts: BTreeSet<_> = endpoints
-                .filter(|it| it.is_ready)
-                .map(|it| it.node.as_deref())
+                .filter(|endpoint| endpoint.is_ready)
+                .map(|endpoint| endpoint.node.as_deref())
                 .collect();
             hosts.retain(|node| node.is_none_or(|node| !snapshot.is_unreachable(node, family)));
             hosts.retain(|node| node.is_none_or(|node| snapshot.states.forwards(node, family)));
+            // Remove one node that can announce the address, to see whether another remains.
             let mut rest = snapshot.clone();
             let entry = entry_node(&rest, address)?;
             rest.nodes.remove(&entry);
             rest.states.current.remove(&entry);
-            let weakness = match (*hosts.first()?, hosts.len()) {
-                (Some(node), 1) if failed.is_some() => failed.map(|failed| format!("All its ready pods are on {node} until {failed} recovers")),
-                (Some(node), 1) => Some(format!(
+            let first_host = *hosts.first()?;
+            let only_host = if hosts.len() == 1 { first_host } else { None };
+            let weakness = match (only_host, failed) {
+                (Some(node), Some(failed)) => Some(format!("All its ready pods are on {node} until {failed} recovers")),
+                (Some(node), None) => Some(format!(
                     "All its ready pods are on {node}, and Kubernetes takes about six minutes to replace them. Run 2 replicas with topologySpreadConstraints on kubernetes.io/hostname. If only one may run, set tolerationSeconds: 10 for node.kubernetes.io/unreachable and not-ready, which takes about a minute, and needs a surviving control plane node and storage that other nodes reach"
                 )),
                 _ => entry_node(&rest, address).is_none().then(|| format!(
@@ -77,7 +86,8 @@ impl Survival {
 
 /// A node that announces an address, or could take it over. A last resort counts once the others are gone.
 fn entry_node(snapshot: &Snapshot, address: IpAddr) -> Option<String> {
-    let (placement, routing) = (Placement::of(snapshot), Routing::of(snapshot));
+    let placement = Placement::of(snapshot);
+    let routing = Routing::of(snapshot);
     let nodes = snapshot
         .nodes
         .keys()

@@ -8,7 +8,8 @@ use k8s_openapi::jiff::Timestamp;
 use crate::finding::Reason;
 use crate::snapshot::Snapshot;
 
-/// A report can lag, so it counts only before its deadline, and if it comes from the owner or waits for it.
+/// The current wait for an address. NodeStates can lag, so a wait counts only before its deadline, and only if it
+/// fits the claim's owner: the owner itself reports a delayed handover, and a delayed takeover waits for the owner.
 pub(super) fn find(snapshot: &Snapshot, address: IpAddr, now: Timestamp) -> Option<AddressWait> {
     let owner = snapshot.claims.get(&address)?.status.as_ref()?.owner.as_ref();
     let reports = snapshot.states.current.iter();
@@ -19,10 +20,12 @@ pub(super) fn find(snapshot: &Snapshot, address: IpAddr, now: Timestamp) -> Opti
             Reason::from_code(&wait.reason),
             Some(Reason::OpenConnections | Reason::HoldDown)
         );
-        let expected = if is_handover { *node } else { &wait.node };
-        wait.address.parse() == Ok(address)
-            && until.is_none_or(|until| now < until)
-            && owner.map_or(!is_handover, |owner| owner.node == *expected)
+        let fits_owner = match owner {
+            Some(owner) if is_handover => owner.node == **node,
+            Some(owner) => owner.node == wait.node,
+            None => !is_handover,
+        };
+        wait.address.parse() == Ok(address) && until.is_none_or(|until| now < until) && fits_owner
     })?;
     Some(wait.clone())
 }

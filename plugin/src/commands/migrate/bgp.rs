@@ -34,7 +34,7 @@ impl Bgp {
         if !self.passwords.is_empty() {
             let message = format!(
                 "The output has no passwords. FerroLB reads them from these keys: {}.",
-                list(self.passwords.iter().map(|it| &it.key))
+                list(self.passwords.iter().map(|password| &password.key))
             );
             let finding = Finding::new(
                 Reason::SecretNeeded,
@@ -71,10 +71,14 @@ impl Bgp {
             "Under policy Cluster, a Service without ready pods keeps its routes.",
             "For anycast, give the Service externalTrafficPolicy: Local.",
         ));
-        for it in self.config.advertisements.values() {
-            let object = format!("BGPAdvertisement {}", it.name);
-            let is_internal = self.config.peers_of(it).iter().any(|peer| peer.is_internal());
-            if is_internal && it.local_preference.is_none() {
+        for advertisement in self.config.advertisements.values() {
+            let object = format!("BGPAdvertisement {}", advertisement.name);
+            let is_internal = self
+                .config
+                .peers_of(advertisement)
+                .iter()
+                .any(|peer| peer.is_internal());
+            if is_internal && advertisement.local_preference.is_none() {
                 let message = "Its iBGP routes get LOCAL_PREF 100, whereas MetalLB's native mode sends 0.";
                 findings.push(differs(
                     &object,
@@ -82,7 +86,7 @@ impl Bgp {
                     "Unless MetalLB runs FRR, set localPreference: 0.",
                 ));
             }
-            if it.aggregation_length_v4 < 32 || it.aggregation_length_v6 < 128 {
+            if advertisement.aggregation_length_v4 < 32 || advertisement.aggregation_length_v6 < 128 {
                 let message = "An address with policy Local gets a host route beside the aggregate.";
                 findings.push(differs(
                     &object,
@@ -94,14 +98,18 @@ impl Bgp {
         findings
     }
 
-    /// The command keeps the passwords out of the shell's history and the process list.
+    /// The instruction for creating the passwords Secret. Its command keeps the passwords out of the shell's
+    /// history and the process list.
     pub(super) fn create_secret(&self, snapshot: &Snapshot) -> String {
-        let (mut prompts, mut files) = (String::new(), String::new());
+        let mut prompts = String::new();
+        let mut files = String::new();
         for (index, Password { key, command }) in self.passwords.iter().enumerate() {
-            let command = command.clone().unwrap_or_else(|| {
+            let command = if let Some(command) = command {
+                command.clone()
+            } else {
                 prompts += &format!("printf 'Password of {key}: '; IFS= read -rs p{index}; echo; ");
                 format!("printf %s \"$p{index}\"")
-            });
+            };
             files += &format!(" --from-file={key}=<({command})");
         }
         let namespace = secret_namespace(snapshot);
@@ -111,22 +119,26 @@ impl Bgp {
     }
 }
 
-/// Reports that the migration continues with layer 2 alone. All errors must be those of BGP.
+/// Reports that the migration continues with layer 2 alone. Turns all errors into warnings, so call it only if they
+/// all concern BGP.
 pub(super) fn leave_out(findings: &mut Vec<Finding>) {
     errors_to_warnings(findings);
-    findings.retain(|it| !it.is(Reason::SessionsRestart) && !it.is(Reason::RoutesDiffer));
+    findings.retain(|finding| !finding.is(Reason::SessionsRestart) && !finding.is(Reason::RoutesDiffer));
     let message = "It is left out, so the routers lose their routes when MetalLB's speakers stop. Layer 2 announces the same pools.";
     let fix = "To keep the routes, fix the other warnings about BGP and run this again.";
     findings.push(Finding::new(Reason::NotCarriedOver, "BGP", message).with_fix(fix));
 }
 
 pub(super) fn errors_to_warnings(findings: &mut [Finding]) {
-    for finding in findings.iter_mut().filter(|it| it.severity == Severity::Error) {
+    for finding in findings
+        .iter_mut()
+        .filter(|finding| finding.severity == Severity::Error)
+    {
         finding.severity = Severity::Warning;
     }
 }
 
 pub(super) fn secret_namespace(snapshot: &Snapshot) -> &str {
     let speakers = snapshot.installation.workload("speaker");
-    speakers.map_or(DEFAULT_NAMESPACE, |it| it.namespace.as_str())
+    speakers.map_or(DEFAULT_NAMESPACE, |speakers| speakers.namespace.as_str())
 }

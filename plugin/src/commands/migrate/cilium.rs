@@ -36,7 +36,7 @@ const RELEVANT: Names = Names(
     "bgp bgp-announce-lb-ip devices extraArgs extraConfig extraEnv l2-announce* l2Announce* l2announce* \
      nodeIPAM",
 );
-/// Those of them that are read, or that only time Cilium's election.
+/// The names in [`RELEVANT`] that the conversion reads, or that only set the timers of Cilium's election.
 const KNOWN: Names = Names(
     "l2announcements.enabled l2announcements.lease* l2-announcements-lease-duration l2-announcements-renew-deadline \
      l2-announcements-retry-period",
@@ -57,23 +57,25 @@ pub(super) const PRODUCT: Product = Product {
     group: GROUP,
     kinds: &[POOL, POLICY],
     resources: &[
-        Resource(GROUP, POOL, VERSIONS, Scope::Cluster),
-        Resource(GROUP, POLICY, VERSIONS, Scope::Cluster),
-        Resource(GROUP, "CiliumBGPAdvertisement", VERSIONS, Scope::Cluster),
-        Resource(GROUP, "CiliumBGPPeeringPolicy", &["v2alpha1"], Scope::Cluster),
-        Resource("", "ConfigMap", &["v1"], Scope::Product),
+        Resource::new(GROUP, POOL, VERSIONS, Scope::Cluster),
+        Resource::new(GROUP, POLICY, VERSIONS, Scope::Cluster),
+        Resource::new(GROUP, "CiliumBGPAdvertisement", VERSIONS, Scope::Cluster),
+        Resource::new(GROUP, "CiliumBGPPeeringPolicy", &["v2alpha1"], Scope::Cluster),
+        Resource::new("", "ConfigMap", &["v1"], Scope::Product),
     ],
     charts: &["cilium", "rke2-cilium"],
     images: &["cilium/cilium"],
     is_values: |values| {
         ["l2announcements", "defaultLBServiceIPAM"]
             .iter()
-            .any(|it| values.get(it).is_some())
+            .any(|key| values.get(key).is_some())
     },
     unique_value: None,
-    has_pools: |it| it.is(GROUP, POOL),
+    has_pools: |object| object.is(GROUP, POOL),
     is_namespaced: is_config_map,
-    controlled_namespace: |it| (it.name == "cilium-operator").then_some(it.namespace.as_str()),
+    controlled_namespace: |workload| {
+        (workload.name == "cilium-operator").then_some(workload.namespace.as_str())
+    },
     default_namespace: "kube-system",
     annotations: ANNOTATIONS,
     stops_first: false,
@@ -108,6 +110,7 @@ struct Reader {
     config: Config,
     /// Cilium's own selector for each pool of `config`.
     selectors: Vec<Selector>,
+    /// The addresses that the pools read so far have taken.
     division: Division,
     names: Definitions,
 }
@@ -118,9 +121,13 @@ fn is_config_map(object: &Manifest) -> bool {
 
 fn read(source: &Source) -> Result<Config> {
     let mut reader = Reader::default();
-    let mut pools: Vec<_> = source.objects.iter().filter(|it| it.is(GROUP, POOL)).collect();
+    let mut pools: Vec<_> = source
+        .objects
+        .iter()
+        .filter(|object| object.is(GROUP, POOL))
+        .collect();
     // Of two pools that overlap, Cilium uses the older.
-    pools.sort_by_cached_key(|it| text(&it.value, "/metadata/creationTimestamp"));
+    pools.sort_by_cached_key(|pool| text(&pool.value, "/metadata/creationTimestamp"));
     for object in pools {
         reader.read_pool(object)?;
     }
@@ -130,11 +137,11 @@ fn read(source: &Source) -> Result<Config> {
     if is_announcing {
         policies::apply(source, &mut config, &reader.selectors)?;
     }
-    let bgp = source.objects.iter().filter(|it| advertises_services(it));
+    let bgp = source.objects.iter().filter(|object| advertises_services(object));
     let mut found: Vec<_> = bgp.map(keeps_advertising).collect();
     if found.is_empty() {
-        let silent = config.pools.iter().filter(|it| it.layer2.is_empty());
-        found.extend(silent.map(|it| it.not_advertised(POLICY)));
+        let silent = config.pools.iter().filter(|pool| pool.layer2.is_empty());
+        found.extend(silent.map(|pool| pool.not_advertised(POLICY)));
     } else {
         for pool in &mut config.pools {
             pool.is_advertised_externally = !pool.announces_all();
@@ -148,10 +155,11 @@ fn read(source: &Source) -> Result<Config> {
 }
 
 fn is_served(service: &Service) -> bool {
-    class(service).is_none_or(|it| it.starts_with("io.cilium/"))
+    class(service).is_none_or(|name| name.starts_with("io.cilium/"))
 }
 
-/// Cilium advertises the addresses in a Service's status, whichever controller allocated them.
+/// Warns that a BGP object of Cilium stays in effect. Cilium advertises the addresses in a Service's status,
+/// whichever controller allocated them.
 fn keeps_advertising(object: &Manifest) -> Finding {
     let message = "It is not converted. Cilium keeps advertising the addresses by BGP, also once FerroLB allocates them. Pools without layer 2 for all Services get the annotation ferrolb.io/advertised-externally, which turns off their alert.";
     Finding::new(Reason::NotCarriedOver, object.describe(), message).with_fix(
@@ -159,30 +167,34 @@ fn keeps_advertising(object: &Manifest) -> Finding {
     )
 }
 
-/// BGP that advertises only pod CIDRs or ClusterIPs stays with Cilium.
+/// Whether a BGP object advertises load balancer addresses, and not only pod CIDRs or ClusterIPs.
 fn advertises_services(object: &Manifest) -> bool {
     let any = |pointer, test: fn(&Value) -> bool| items(&object.value, pointer).iter().any(test);
     match (object.group(), object.kind()) {
-        (GROUP, "CiliumBGPAdvertisement") => any("/spec/advertisements", |it| {
-            let addresses = items(it, "/service/addresses");
-            text(it, "/advertisementType") == "Service" && addresses.contains(&"LoadBalancerIP".into())
+        (GROUP, "CiliumBGPAdvertisement") => any("/spec/advertisements", |advertisement| {
+            let addresses = items(advertisement, "/service/addresses");
+            text(advertisement, "/advertisementType") == "Service"
+                && addresses.contains(&"LoadBalancerIP".into())
         }),
-        (GROUP, "CiliumBGPPeeringPolicy") => {
-            any("/spec/virtualRouters", |it| it.get("serviceSelector").is_some())
-        }
+        (GROUP, "CiliumBGPPeeringPolicy") => any("/spec/virtualRouters", |router| {
+            router.get("serviceSelector").is_some()
+        }),
         _ => false,
     }
 }
 
 fn unknown_settings(source: &Source) -> impl Iterator<Item = Finding> {
-    let config_maps = source.objects.iter().filter(|it| is_config_map(it));
-    let data = config_maps.filter_map(|it| Some((it, it.value.get("data")?)));
-    let values = source.values.iter().map(|it| (&it.origin, &it.tree));
+    let config_maps = source.objects.iter().filter(|object| is_config_map(object));
+    let data = config_maps.filter_map(|object| Some((object, object.value.get("data")?)));
+    let values = source.values.iter().map(|values| (&values.origin, &values.tree));
     data.chain(values).filter_map(|(origin, tree)| {
         let mut names = unknown::values(tree, KNOWN);
         names.retain(|name| RELEVANT.contains(name));
         // With LB IPAM off, Cilium allocates nothing from the pools.
-        let is_off = |key: &&str| tree.get(key).is_some_and(|it| it == false || it == "false");
+        let is_off = |key: &&str| {
+            tree.get(key)
+                .is_some_and(|value| value == false || value == "false")
+        };
         names.extend(
             ["enable-lb-ipam", "enableLBIPAM"]
                 .into_iter()
@@ -193,19 +205,31 @@ fn unknown_settings(source: &Source) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// Returns false if L2 announcements are known to be off.
+/// Reports the Cilium settings that affect the conversion. Returns false if L2 announcements are known to be off.
 fn check_settings(source: &Source, findings: &mut Vec<Finding>) -> bool {
-    let config_maps = source.objects.iter().filter(|it| is_config_map(it)).map(|it| {
-        let is_off = text(&it.value, "/data/enable-l2-announcements") != "true";
-        (it, is_off, text(&it.value, "/data/default-lb-service-ipam"))
-    });
-    let values = source.values.iter().map(|it| {
-        let is_off = it.tree.pointer("/l2announcements/enabled") == Some(&Value::Bool(false));
-        (&it.origin, is_off, text(&it.tree, "/defaultLBServiceIPAM"))
+    let config_maps = source
+        .objects
+        .iter()
+        .filter(|object| is_config_map(object))
+        .map(|object| {
+            let is_off = text(&object.value, "/data/enable-l2-announcements") != "true";
+            (
+                object,
+                is_off,
+                text(&object.value, "/data/default-lb-service-ipam"),
+            )
+        });
+    let values = source.values.iter().map(|values| {
+        let is_off = values.tree.pointer("/l2announcements/enabled") == Some(&Value::Bool(false));
+        (
+            &values.origin,
+            is_off,
+            text(&values.tree, "/defaultLBServiceIPAM"),
+        )
     });
     let mut is_announcing = true;
     for (object, is_off, ipam) in config_maps.chain(values) {
-        if is_off && source.objects.iter().any(|it| it.is(GROUP, POLICY)) {
+        if is_off && source.objects.iter().any(|object| object.is(GROUP, POLICY)) {
             is_announcing = false;
             let message = format!("L2 announcements are disabled, so each {POLICY} is ignored.");
             let finding = Finding::new(Reason::Superseded, object.describe(), message);
@@ -225,15 +249,18 @@ fn check_settings(source: &Source, findings: &mut Vec<Finding>) -> bool {
 }
 
 impl Reader {
+    /// Converts a pool, without the addresses that an earlier pool already has.
     fn read_pool(&mut self, object: &Manifest) -> Result<()> {
         let findings = &mut self.config.findings;
         let (metadata, spec) = fields::resource::<PoolSpec>(object, findings)?;
         findings.extend(fields::unknown(object, "spec.", &spec.rest));
         fields::check_selector(object, "serviceSelector", "/spec/serviceSelector")?;
-        let (origin, name) = (object.describe(), metadata.name);
+        let origin = object.describe();
+        let name = metadata.name;
         self.names.add(&name, &origin, &format!("the pool {name:?}"))?;
 
-        let (mut addresses, mut overlaps) = (Vec::new(), false);
+        let mut addresses = Vec::new();
+        let mut overlaps = false;
         for (entry, range) in entries(object, &spec)? {
             let parts = self.division.assign(range, self.config.pools.len());
             if parts == [range] {
@@ -290,7 +317,7 @@ fn entries(object: &Manifest, spec: &PoolSpec) -> Result<Vec<(String, AddressRan
     let mut entries = Vec::new();
     for (field, blocks) in [("blocks", &spec.blocks), ("cidrs", &spec.cidrs)] {
         for (index, Block { cidr, start, stop }) in blocks.iter().enumerate() {
-            let entry = match [cidr, start, stop].map(|it| it.trim()) {
+            let entry = match [cidr, start, stop].map(|text| text.trim()) {
                 [entry, "", ""] | ["", entry, ""] => entry.to_owned(),
                 ["", start, stop] if !start.is_empty() => format!("{start}-{stop}"),
                 _ => bail!(

@@ -15,7 +15,8 @@ use crate::snapshot::Snapshot;
 use crate::snapshot::target::is_name;
 use crate::snapshot::workload::Workload;
 
-/// `namespace` is that of the product's configuration; by default the one that its controller reads.
+/// Reads the product's configuration from the cluster. `namespace` defaults to the one that the product's
+/// controller reads.
 pub(super) async fn of_cluster(
     product: &Product,
     client: &Client,
@@ -23,8 +24,8 @@ pub(super) async fn of_cluster(
 ) -> Result<Source> {
     let (snapshot, mut controllers) =
         tokio::try_join!(Snapshot::read(client), Workload::list(client, Selector::ALL))?;
-    controllers.retain(|it| {
-        (product.controlled_namespace)(it).is_some_and(|own| namespace.is_none_or(|asked| asked == own))
+    controllers.retain(|workload| {
+        (product.controlled_namespace)(workload).is_some_and(|own| namespace.is_none_or(|asked| asked == own))
     });
     let mut findings = Vec::new();
     let controlled = namespace::of_controllers(product, &controllers, &mut findings);
@@ -32,11 +33,12 @@ pub(super) async fn of_cluster(
     ensure!(is_name(namespace), "{namespace:?} is not the name of a namespace");
     let mut objects = Vec::new();
     for resource in product.resources {
-        match (list_resource(client, resource, namespace).await, resource) {
-            (Err(error), Resource(_, kind, _, Scope::Optional)) if is_forbidden(&error) => {
-                findings.push(Finding::skipped(&format!("{kind}s"), &error));
+        let is_optional = matches!(resource.scope, Scope::Optional);
+        match list_resource(client, resource, namespace).await {
+            Err(error) if is_optional && is_forbidden(&error) => {
+                findings.push(Finding::skipped(&format!("{}s", resource.kind), &error));
             }
-            (listed, _) => objects.extend(listed?),
+            listed => objects.extend(listed?),
         }
     }
     findings.extend(namespace::drop_others(product, &mut objects, namespace));
@@ -51,10 +53,12 @@ pub(super) async fn of_cluster(
     })
 }
 
-/// `namespace` is that of the product's configuration; by default that of its pools.
+/// Selects the product's configuration from the objects of files. `namespace` defaults to the namespace of the
+/// pools.
 pub(super) fn of_files(
     product: &Product,
-    (mut objects, mut findings): (Vec<Manifest>, Vec<Finding>),
+    mut objects: Vec<Manifest>,
+    mut findings: Vec<Finding>,
     namespace: Option<&str>,
 ) -> Result<Source> {
     if let Some(namespace) = namespace::of_files(product, &objects, namespace, &mut findings)? {
@@ -73,24 +77,36 @@ pub(super) fn of_files(
 }
 
 async fn list_resource(client: &Client, resource: &Resource, namespace: &str) -> Result<Vec<Manifest>> {
-    let &Resource(group, kind, versions, scope) = resource;
+    let &Resource {
+        group,
+        kind,
+        versions,
+        scope,
+    } = resource;
     let namespace = match scope {
         Scope::Cluster | Scope::Optional => "",
         Scope::Product => namespace,
         Scope::System => "kube-system",
     };
-    let listed = client.list_foreign([group, kind], versions, Selector::within(namespace));
+    let listed = client.list_foreign(group, kind, versions, Selector::within(namespace));
     Ok(listed.await?.iter().map(Manifest::of_cluster).collect())
 }
 
+/// The snapshot of a cluster to which the files' Services, Namespaces, Nodes and BGPAdvertisements were applied.
 fn snapshot_of(objects: &[Manifest]) -> Result<Snapshot> {
     let mut snapshot = Snapshot::default();
-    for object in objects.iter().filter(|it| it.is(GROUP, "BGPAdvertisement")) {
+    for object in objects
+        .iter()
+        .filter(|object| object.is(GROUP, "BGPAdvertisement"))
+    {
         snapshot.bgp.add_advertisement(Ok(object.parse(&object.value)?));
     }
-    let mut objects: Vec<_> = objects.iter().filter(|it| it.group().is_empty()).collect();
+    let mut objects: Vec<_> = objects
+        .iter()
+        .filter(|object| object.group().is_empty())
+        .collect();
     // A Service can occur twice. The copy from the cluster has the address, so it is added last.
-    objects.sort_by_cached_key(|it| !items(&it.value, "/status/loadBalancer/ingress").is_empty());
+    objects.sort_by_cached_key(|object| !items(&object.value, "/status/loadBalancer/ingress").is_empty());
     for object in objects {
         match object.kind() {
             "Service" if text(&object.value, "/spec/type") == "LoadBalancer" => {

@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::finding::{Finding, Reason};
 
-/// The CRD's limit. Checking it early keeps the work for N pools and M policies below N × M.
+/// The CRD's limit for a pool's `layer2` entries. Checking it early keeps the work for N pools and M policies below
+/// N × M.
 const MAX_LAYER2: usize = 64;
 
 #[derive(Debug, Default)]
@@ -28,7 +29,7 @@ pub(super) struct Pool {
     /// The object that defines it, for messages.
     pub(super) origin: String,
     pub(super) name: String,
-    /// Only those that a BGP advertisement's selectors test.
+    /// The pool's labels, limited to the keys that a BGP advertisement's selectors test.
     pub(super) labels: Labels,
     pub(super) addresses: Vec<String>,
     pub(super) auto_assign: bool,
@@ -53,7 +54,7 @@ pub(super) struct Layer2 {
     pub(super) service_selectors: Vec<LabelSelector>,
     pub(super) node_selectors: Vec<LabelSelector>,
     pub(super) preferred_nodes: Vec<PreferredNodes>,
-    /// Empty for FerroLB's default.
+    /// Interface patterns. Empty for FerroLB's default, the interfaces on the address's subnet.
     pub(super) interfaces: Vec<String>,
 }
 
@@ -80,11 +81,11 @@ pub(super) struct BgpObject {
 pub(super) struct Password {
     /// The peer's `passwordKey`.
     pub(super) key: String,
-    /// A shell command that prints it. Without one, the user must type it.
+    /// A shell command that prints the password. Without one, the user must type it.
     pub(super) command: Option<String>,
 }
 
-/// The origins of the objects of one kind, by name.
+/// Detects duplicate names among objects of one kind. Maps each name to where it is defined.
 #[derive(Debug, Default)]
 pub(super) struct Definitions(BTreeMap<String, String>);
 
@@ -103,10 +104,10 @@ impl Pool {
 
     /// Whether layer 2 announces its Services whatever their labels.
     pub(super) fn announces_all(&self) -> bool {
-        self.layer2.iter().any(|it| it.service_selectors.is_empty())
+        self.layer2.iter().any(|entry| entry.service_selectors.is_empty())
     }
 
-    /// `kind` is the product's resource that would announce it.
+    /// The finding for a pool that nothing announces. `kind` is the product's resource that would do so.
     pub(super) fn not_advertised(&self, kind: &str) -> Finding {
         let name = &self.name;
         let message =
@@ -128,7 +129,7 @@ impl Layer2 {
 }
 
 impl Definitions {
-    /// `subject` is what the error calls the object.
+    /// Records a definition, or fails if the name is taken. `subject` is what the error calls the object.
     pub(super) fn add(&mut self, name: &str, origin: &str, subject: &str) -> Result<()> {
         if let Some(other) = self.0.insert(name.to_owned(), origin.to_owned()) {
             bail!("{origin}: {subject} is already defined in {other}. Remove one");
@@ -141,7 +142,8 @@ impl Definitions {
     }
 }
 
-/// MetalLB and Cilium default to all interfaces, and FerroLB to those on the address's subnet.
+/// Replaces an empty list with `*`. MetalLB and Cilium default to all interfaces, but FerroLB only to those on the
+/// address's subnet.
 pub(super) fn or_all(interfaces: Vec<String>) -> Vec<String> {
     if interfaces.is_empty() {
         vec!["*".to_owned()]

@@ -34,9 +34,9 @@ pub(super) fn objects(config: Config) -> Result<(Vec<Value>, Bgp, Vec<Finding>)>
     let selections = bgp
         .advertisements
         .iter_mut()
-        .filter_map(|it| it.spec.get_mut("pools")?.as_array_mut());
+        .filter_map(|object| object.spec.get_mut("pools")?.as_array_mut());
     for name in selections.flatten() {
-        if let Some(valid) = name.as_str().and_then(|it| renamed.get(it)) {
+        if let Some(valid) = name.as_str().and_then(|name| renamed.get(name)) {
             *name = valid.as_str().into();
         }
     }
@@ -54,7 +54,7 @@ pub(super) fn objects(config: Config) -> Result<(Vec<Value>, Bgp, Vec<Finding>)>
         passwords: bgp.passwords,
         is_optional: bgp.is_optional,
     };
-    // A part of the objects could send routes that MetalLB does not.
+    // Convert all BGP objects or none, because only some of them could send routes that MetalLB does not.
     if bgp.is_optional && has_errors(&found) {
         bgp = Bgp::default();
         leave_out(&mut found);
@@ -70,7 +70,8 @@ fn validated<K: CustomResourceExt + DeserializeOwned, T, E: Display>(
     configs: &mut BTreeMap<String, T>,
     findings: &mut Vec<Finding>,
 ) -> Result<Vec<Value>> {
-    let (crd, kind) = (serde_json::to_value(K::crd())?, K::api_resource().kind);
+    let crd = serde_json::to_value(K::crd())?;
+    let kind = K::api_resource().kind;
     let mut converted = Vec::new();
     for BgpObject { origin, name, spec } in objects {
         let manifest = manifest(&kind, &json!({"name": name}), &spec);
@@ -98,7 +99,7 @@ fn manifest(kind: &str, metadata: &Value, spec: &Value) -> Value {
     json!({"apiVersion": format!("{GROUP}/{VERSION}"), "kind": kind, "metadata": metadata, "spec": spec})
 }
 
-/// Also returns the new names of the renamed pools.
+/// The AddressPool manifests, and a map from the old to the new name of each pool that had to be renamed.
 fn address_pools(
     pools: Vec<Pool>,
     findings: &mut Vec<Finding>,
@@ -108,7 +109,8 @@ fn address_pools(
         taken: pools.iter().map(|pool| pool.name.clone()).collect(),
         ..Names::default()
     };
-    let (mut converted, mut renamed) = (Vec::new(), BTreeMap::new());
+    let mut converted = Vec::new();
+    let mut renamed = BTreeMap::new();
     for pool in pools {
         let spec = spec(&pool);
         if let Some(excess) = excess(crd.pointer(SPEC_SCHEMA), &spec, "split the pool") {
@@ -141,26 +143,31 @@ fn address_pools(
 /// `split` is the fix for a long list.
 fn excess(schema: Option<&Value>, value: &Value, split: &str) -> Option<String> {
     let schema = schema?;
-    let exceeded = |limit, size: usize| schema.get(limit)?.as_u64().filter(|it| size as u64 > *it);
+    let exceeded = |limit, size: usize| {
+        schema
+            .get(limit)?
+            .as_u64()
+            .filter(|maximum| size as u64 > *maximum)
+    };
     match value {
         Value::Object(fields) => fields.iter().find_map(|(key, field)| {
-            Some(format!(
-                ".{key}{}",
-                excess(schema.get("properties")?.get(key), field, split)?
-            ))
+            let field_schema = schema.get("properties")?.get(key);
+            let rest = excess(field_schema, field, split)?;
+            Some(format!(".{key}{rest}"))
         }),
         Value::Array(items) => match exceeded("maxItems", items.len()) {
             Some(limit) => Some(format!(
                 " would have {} entries, and the limit is {limit}. Merge entries, or {split}",
                 items.len()
             )),
-            None => (0..).zip(items).find_map(|(index, item): (usize, _)| {
-                Some(format!("[{index}]{}", excess(schema.get("items"), item, split)?))
+            None => items.iter().enumerate().find_map(|(index, item)| {
+                let rest = excess(schema.get("items"), item, split)?;
+                Some(format!("[{index}]{rest}"))
             }),
         },
         // The length of a placeholder means nothing.
+        Value::String(text) if Placeholder::find(text).is_some() => None,
         Value::String(text) => exceeded("maxLength", text.len())
-            .filter(|_| Placeholder::find(text).is_none())
             .map(|limit| format!(" would be {text:?}, and the limit is {limit} characters. Correct it")),
         Value::Null | Value::Bool(_) | Value::Number(_) => None,
     }
@@ -182,7 +189,7 @@ fn spec(pool: &Pool) -> Value {
     let layer2 = pool
         .layer2
         .iter()
-        .map(|it| entry(&names.unique_label(&it.name), it));
+        .map(|layer2| entry(&names.unique_label(&layer2.name), layer2));
     // An empty list must stay, because it differs from an absent one.
     if let Some(fields) = fields.as_object_mut() {
         fields.insert("layer2".to_owned(), layer2.collect());
@@ -216,6 +223,7 @@ pub(super) fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
     Value::Object(present.map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
+/// Generates valid object names that differ from each other.
 #[derive(Default)]
 pub(super) struct Names {
     taken: BTreeSet<String>,

@@ -24,32 +24,38 @@ pub(super) struct Coverage {
 }
 
 impl Coverage {
-    /// Also reports the Services that all advertisements of their pool leave out. `after` has the converted pools.
+    /// Computes the coverage, and reports the Services that all advertisements of their pool leave out. `after`
+    /// must have the converted pools.
     pub(super) fn of(after: &Snapshot, layout: &Layout, bgp: &Bgp, findings: &mut Vec<Finding>) -> Self {
-        let (mut coverage, mut expected) = (Self::default(), Vec::new());
+        let mut coverage = Self::default();
+        let mut expected = Vec::new();
         for (key, service) in after
             .services
             .iter()
-            .filter(|(_, it)| it.metadata.deletion_timestamp.is_none())
+            .filter(|(_, service)| service.metadata.deletion_timestamp.is_none())
         {
             let applies = |selectors: &[Selector]| selects(selectors, key, service.labels());
             for address in snapshot::ingress(service) {
                 let Some(pool) = layout
                     .pool_of(address)
-                    .and_then(|it| after.pools.get(it.as_str()))
+                    .and_then(|name| after.pools.get(name.as_str()))
                 else {
                     continue;
                 };
-                let (entries, exports) = (pool.spec.layer2_selectors(), bgp.exports(pool, address));
+                let entries = pool.spec.layer2_selectors();
+                let exports = bgp.exports(pool, address);
                 if entries.iter().any(|(_, selectors)| applies(selectors)) {
                     coverage.layer2.insert(address, pool.name_any());
                 }
-                for (it, _) in exports.iter().filter(|(it, _)| applies(&it.service_selectors)) {
+                for (advertisement, _) in exports
+                    .iter()
+                    .filter(|(advertisement, _)| applies(&advertisement.service_selectors))
+                {
                     coverage
                         .routes
                         .entry(address)
                         .or_default()
-                        .insert(it.name.clone());
+                        .insert(advertisement.name.clone());
                 }
                 let is_silent = entries.is_empty() && exports.is_empty();
                 if !is_silent && !is_set(&pool.metadata, ADVERTISED_EXTERNALLY) {
@@ -57,7 +63,9 @@ impl Coverage {
                 }
             }
         }
-        expected.retain(|(_, it)| !coverage.layer2.contains_key(it) && !coverage.routes.contains_key(it));
+        expected.retain(|(_, address)| {
+            !coverage.layer2.contains_key(address) && !coverage.routes.contains_key(address)
+        });
         findings.extend(expected.into_iter().map(|(key, address)| {
             let message = format!("No advertisement selects it, so {address} stays unannounced.");
             Finding::new(Reason::NotAdvertised, format!("Service {key}"), message)

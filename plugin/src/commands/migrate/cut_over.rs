@@ -29,7 +29,7 @@ use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
 use crate::{manifests, problems};
 
-/// Adds the outcome to the report. Changes nothing if the report has an error.
+/// Performs the cut-over, and adds the outcome to `migration`. Changes nothing if `migration` already has an error.
 pub(super) async fn run(
     client: &Client,
     source: Source,
@@ -51,31 +51,33 @@ pub(super) async fn run(
         // MetalLB's sessions have ended and the API server still answers, so a refusal would only delay the routes.
         migration
             .findings
-            .retain(|it| !it.is(Reason::ControlPlaneAddress));
+            .retain(|finding| !finding.is(Reason::ControlPlaneAddress));
     }
     if has_errors(&migration.findings) {
         migration.conclusion = "Nothing was changed, because of the errors above.".to_owned();
         return Ok(());
     }
+    // A staged pool is first applied without announcements. An earlier run may be past that step.
     let is_staged = |pool: &Value| {
         let existing = snapshot.pools.get(name(pool));
         let stays_silent = pool.pointer("/spec/layer2") == Some(&json!([]));
-        existing.is_none_or(|it| it.spec.advertisements().is_empty() && !stays_silent)
+        existing.is_none_or(|existing| existing.spec.advertisements().is_empty() && !stays_silent)
     };
     let staged: Vec<Value> = migration
         .pools
         .iter()
-        .filter(|it| is_staged(it))
+        .filter(|pool| is_staged(pool))
         .map(passive)
         .collect();
-    for object in staged
-        .iter()
-        .chain(migration.bgp.manifests().filter(|_| sessions.is_some()))
-    {
-        apply(client, object, true).await.context("nothing was changed")?;
+    let mut to_validate = Vec::from_iter(&staged);
+    if sessions.is_some() {
+        to_validate.extend(migration.bgp.manifests());
+    }
+    for object in to_validate {
+        dry_run(client, object).await.context("nothing was changed")?;
     }
     for pool in &migration.pools {
-        let planned = apply(client, pool, true).await.context("nothing was changed")?;
+        let planned = dry_run(client, pool).await.context("nothing was changed")?;
         snapshot.add_pool(parse(&planned));
     }
     let Some(sessions) = sessions else {
@@ -97,13 +99,16 @@ fn check_controller(controller: Option<Workload>) -> Option<Finding> {
         let message = "No Deployment looks like MetalLB's controller, so it is assumed to be stopped.";
         return Some(Finding::new(Reason::ControllerNotFound, "Cluster", message));
     };
-    controller.is_running().then(|| {
-        let message = "Both controllers would write Service status.";
+    if !controller.is_running() {
+        return None;
+    }
+    let message = "Both controllers would write Service status.";
+    Some(
         Finding::new(Reason::ControllerRunning, controller.to_string(), message).with_fix(format!(
             "kubectl -n {} scale deployment {} --replicas=0",
             controller.namespace, controller.name
-        ))
-    })
+        )),
+    )
 }
 
 /// Applies the `staged` pools, and then the final ones, which the snapshot already has.
@@ -121,12 +126,12 @@ async fn switch(
         expected
             .iter()
             .copied()
-            .filter(|it| now.owner(*it).is_none())
+            .filter(|address| now.owner(*address).is_none())
             .collect()
     };
 
     for pool in staged {
-        apply(client, pool, false).await?;
+        apply(client, pool).await?;
     }
     wait::for_claims(client, snapshot, wait, |now| unclaimed(now, &adopted).is_empty()).await?;
     let late = unclaimed(snapshot, &adopted);
@@ -138,7 +143,7 @@ async fn switch(
     let addresses = unowned(snapshot);
     let pins = Pins::set(client, snapshot, addresses).await?;
     for pool in &migration.pools {
-        apply(client, pool, false).await?;
+        apply(client, pool).await?;
     }
     let is_done = |now: &Snapshot| unowned(now).is_empty() && pins.have_settled(now);
     wait::for_claims(client, snapshot, wait, is_done).await?;
@@ -158,9 +163,9 @@ async fn switch(
 }
 
 fn unclaimed<'a>(now: &Snapshot, addresses: impl IntoIterator<Item = &'a IpAddr>) -> Vec<IpAddr> {
-    let is_vacant = |it: &IpAddr| {
+    let is_vacant = |address: &IpAddr| {
         now.claims
-            .get(it)
+            .get(address)
             .is_none_or(|claim| claim.spec.holders.is_empty())
     };
     addresses.into_iter().copied().filter(is_vacant).collect()
@@ -176,7 +181,8 @@ fn time_out(migration: &mut Migration, addresses: &[IpAddr], what: &str, wait: W
         "The pools exist. Keep MetalLB's speakers running, fix the errors and run this again.".to_owned();
 }
 
-/// The pool without announcements. Until all pools exist, `autoAssign` would renumber the Services of the others.
+/// The pool without announcements and without `autoAssign`, which would renumber the Services of the pools that do
+/// not exist yet.
 fn passive(pool: &Value) -> Value {
     let mut pool = pool.clone();
     if let Some(Value::Object(spec)) = pool.get_mut("spec") {
@@ -188,14 +194,20 @@ fn passive(pool: &Value) -> Value {
 
 const INTERRUPTED: &str = "the cut-over is incomplete; keep MetalLB's speakers running and run this again";
 
-async fn apply(client: &Client, object: &Value, dry_run: bool) -> Result<DynamicObject> {
+async fn apply(client: &Client, object: &Value) -> Result<DynamicObject> {
+    server_side_apply(client, object, PatchParams::apply(FIELD_MANAGER)).await
+}
+
+/// Returns the object as the API server would store it.
+async fn dry_run(client: &Client, object: &Value) -> Result<DynamicObject> {
+    server_side_apply(client, object, PatchParams::apply(FIELD_MANAGER).dry_run()).await
+}
+
+async fn server_side_apply(client: &Client, object: &Value, params: PatchParams) -> Result<DynamicObject> {
     let kind = manifests::text(object, "/kind");
     let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(GROUP, VERSION, kind));
     let api = Api::all_with(client.kube.clone(), &resource);
-    let params = PatchParams {
-        dry_run,
-        ..PatchParams::apply(FIELD_MANAGER)
-    };
+
     let applied = client
         .send(api.patch(name(object), &params, &Patch::Apply(object)))
         .await;

@@ -29,7 +29,8 @@ pub(super) struct Metadata {
     pub(super) labels: Labels,
 }
 
-/// Also reports placeholders, and fields that are beside the spec instead of in it.
+/// Parses an object's metadata and spec. Reports placeholders, and fields that are beside the spec instead of in
+/// it.
 pub(super) fn resource<T: DeserializeOwned + Default>(
     object: &Manifest,
     findings: &mut Vec<Finding>,
@@ -42,8 +43,8 @@ pub(super) fn resource<T: DeserializeOwned + Default>(
     let parts = ["/spec", "/metadata/name", "/metadata/labels"].into_iter();
     findings.extend(
         parts
-            .filter_map(|it| object.value.pointer(it))
-            .find_map(|it| placeholder(object, it)),
+            .filter_map(|pointer| object.value.pointer(pointer))
+            .find_map(|part| placeholder(object, part)),
     );
     Ok((metadata, spec.unwrap_or_default()))
 }
@@ -79,12 +80,12 @@ pub(super) fn placeholder(object: &Manifest, part: &Value) -> Option<Finding> {
     Some(Finding::new(Reason::Placeholder, object.describe(), message))
 }
 
-/// `field` names the selector in errors, and `pointer` locates it.
+/// Validates the label selector at the JSON `pointer`, if there is one. `field` names it in errors.
 pub(super) fn check_selector(object: &Manifest, field: &str, pointer: &str) -> Result<()> {
-    let Some(raw) = object.value.pointer(pointer).filter(|it| !it.is_null()) else {
+    let Some(raw) = object.value.pointer(pointer).filter(|value| !value.is_null()) else {
         return Ok(());
     };
-    // Without its unknown fields, a mistyped selector would match everything.
+    // If unknown fields were ignored, a mistyped selector would match everything.
     let mut keys = raw.as_object().into_iter().flat_map(|fields| fields.keys());
     if let Some(key) = keys.find(|key| *key != "matchLabels" && *key != "matchExpressions") {
         bail!(

@@ -1,4 +1,7 @@
 //! Finds the values of a product's Helm charts in files, and merges them as the deployment tool would.
+//!
+//! A release, such as a Flux HelmRelease, takes its values from several *layers*: files, ConfigMaps, inline YAML
+//! and parameters. Later layers override earlier ones.
 
 mod inputs;
 mod releases;
@@ -26,7 +29,8 @@ struct Merger<'a> {
     has_pools: bool,
 }
 
-/// Also reports the values that a release refers to but the input lacks.
+/// The merged values of each of the product's releases. Reports values that a release refers to but the input
+/// lacks.
 pub(super) fn values(
     product: &Product,
     objects: &[Manifest],
@@ -60,24 +64,35 @@ impl Merger<'_> {
         release: &Release<'_>,
         findings: &mut Vec<Finding>,
     ) -> Result<Vec<Values>> {
-        let (mut tree, mut unread, mut errors) = (Value::Null, Vec::new(), Vec::new());
+        let mut tree = Value::Null;
+        let mut unread = Vec::new();
+        let mut errors = Vec::new();
         for layer in &release.layers {
             match self.merge(&mut tree, release.origin, layer) {
                 Ok(missing) => unread.extend(missing),
                 Err(error) => errors.push(error),
             }
         }
-        let is_enabled = |it: &&Value| it.is_object() && it.get("enabled") != Some(&Value::Bool(false));
-        let subchart = |name: &'static str| Some((Some(name), tree.get(name).filter(is_enabled)?.clone()));
+        let is_enabled =
+            |values: &&Value| values.is_object() && values.get("enabled") != Some(&Value::Bool(false));
+        let subchart = |name: &'static str| {
+            let values = tree.get(name).filter(is_enabled)?;
+            Some((Some(name), values.clone()))
+        };
         let mut trees: Vec<_> = product.charts.iter().copied().filter_map(subchart).collect();
         let chart = release.chart.map(chart_name);
         let is_named = chart.unwrap_or(&release.name).contains(product.name);
         let is_renamed = product.unique_value.is_some_and(|key| tree.get(key).is_some());
-        if trees.is_empty() && (is_named || is_renamed || chart.is_none() && (product.is_values)(&tree)) {
-            if let Some(chart) = chart.filter(|it| !product.charts.contains(it)) {
+        let has_typical_values = chart.is_none() && (product.is_values)(&tree);
+        let is_product = is_named || is_renamed || has_typical_values;
+        if trees.is_empty() && is_product {
+            if let Some(chart) = chart.filter(|chart| !product.charts.contains(chart)) {
                 unread.push(format!("The objects that the chart {chart} renders"));
             }
-            trees.push((product.charts.iter().copied().find(|it| Some(*it) == chart), tree));
+            trees.push((
+                product.charts.iter().copied().find(|known| Some(*known) == chart),
+                tree,
+            ));
         } else if trees.is_empty() {
             findings.extend(other_chart(product, release, &tree));
             return Ok(Vec::new());
@@ -105,7 +120,7 @@ impl Merger<'_> {
         Ok(trees.into_iter().map(values).collect())
     }
 
-    /// Returns a description of the layer if the input lacks it.
+    /// Merges one layer into `tree`. If the input lacks that layer, returns a description of it instead.
     fn merge(&mut self, tree: &mut Value, origin: &Manifest, layer: &Layer<'_>) -> Result<Option<String>> {
         match layer {
             Layer::Inline(field, Value::String(text)) => merge_text(tree, origin, field, text)?,
@@ -123,18 +138,21 @@ impl Merger<'_> {
                     .is_empty()
                     .then(|| format!("The values of the file {}", path.display())));
             }
-            Layer::Key(it) => {
-                let object = self.inputs.object(it.kind, it.name, origin.namespace());
-                let Some((object, text)) = object.and_then(|object| Some((object, data(object, it.key)?)))
+            Layer::Key(reference) => {
+                let object = self
+                    .inputs
+                    .object(reference.kind, reference.name, origin.namespace());
+                let Some((object, text)) =
+                    object.and_then(|object| Some((object, data(object, reference.key)?)))
                 else {
                     return Ok(Some(format!(
                         "The plain-text values of {} in the {} {}",
-                        it.key, it.kind, it.name
+                        reference.key, reference.kind, reference.name
                     )));
                 };
                 self.used.insert(ptr::from_ref(object));
-                match it.target {
-                    "" => merge_text(tree, object, it.key, &text)?,
+                match reference.target {
+                    "" => merge_text(tree, object, reference.key, &text)?,
                     path => {
                         tree::set(tree, path, tree::typed(text.trim())).with_context(|| origin.describe())?;
                     }

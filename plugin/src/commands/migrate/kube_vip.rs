@@ -38,10 +38,10 @@ pub(super) const PRODUCT: Product = Product {
     group: "kube-vip.io",
     kinds: &[],
     resources: &[
-        Resource("", "ConfigMap", &["v1"], Scope::Product),
-        Resource("apps", "DaemonSet", &["v1"], Scope::Cluster),
-        Resource("apps", "Deployment", &["v1"], Scope::Cluster),
-        Resource("", "Pod", &["v1"], Scope::System),
+        Resource::new("", "ConfigMap", &["v1"], Scope::Product),
+        Resource::new("apps", "DaemonSet", &["v1"], Scope::Cluster),
+        Resource::new("apps", "Deployment", &["v1"], Scope::Cluster),
+        Resource::new("", "Pod", &["v1"], Scope::System),
     ],
     charts: &["kube-vip", "kube-vip-cloud-provider"],
     images: &["kube-vip", "kube-vip-iptables", "kube-vip-cloud-provider"],
@@ -91,18 +91,29 @@ fn read(source: &Source) -> Result<Config> {
     let mut ranges = provider::read(source, &agents, &mut findings)?;
     let why_no_pool = why_no_pool(&ranges, &agents, &findings);
     let division = divide(&mut ranges, &agents, &mut findings);
+
+    // Find the addresses that no range can serve.
     let mut statics = Statics::default();
     for (key, service) in source
         .snapshot
         .services
         .iter()
-        .filter(|(_, it)| agents.serves(it))
+        .filter(|(_, service)| agents.serves(service))
     {
         findings.extend(unsupported(key, service, &agents));
-        let pool_of = |address| ranges.get(division.pool_of(address).filter(|_| !is_buggy(address))?);
+        let pool_of = |address| {
+            // The converted pools have `avoidBuggyIPs`.
+            if is_buggy(address) {
+                return None;
+            }
+            let position = division.pool_of(address)?;
+            ranges.get(position)
+        };
         statics.add(key, service, &agents, pool_of);
     }
-    findings.extend(requests::check(&source.snapshot, |it| agents.serves(it)));
+    findings.extend(requests::check(&source.snapshot, |service| {
+        agents.serves(service)
+    }));
     if ranges.is_empty() && !statics.all.is_empty() {
         let message =
             "No range of its cloud provider was found, so a new Service gets no address automatically.";
@@ -110,7 +121,7 @@ fn read(source: &Source) -> Result<Config> {
     }
     let mut pools: Vec<_> = ranges
         .into_iter()
-        .filter_map(|it| pool(it, &statics.all))
+        .filter_map(|entry| pool(entry, &statics.all))
         .collect();
     for pool in statics.pools() {
         let message = format!(
@@ -122,17 +133,24 @@ fn read(source: &Source) -> Result<Config> {
         pools.push(pool);
     }
     if !agents.has_layer2 {
-        pools.iter_mut().for_each(|it| it.layer2.clear());
+        for pool in &mut pools {
+            pool.layer2.clear();
+        }
     }
+
+    // A kube-vip without ARP is no error if FerroLB's BGPAdvertisements already cover all pools.
     let advertisements = source.snapshot.bgp.advertisements.values();
     let is_advertised = |pool: &Pool| {
         advertisements
             .clone()
-            .any(|it| it.pools.includes(&pool.name, &pool.labels))
+            .any(|advertisement| advertisement.pools.includes(&pool.name, &pool.labels))
     };
     if pools.iter().all(is_advertised) {
-        let routed = findings.iter_mut().filter(|it| it.is(Reason::BgpOnly));
-        routed.for_each(|it| it.severity = Severity::Warning);
+        for finding in &mut findings {
+            if finding.is(Reason::BgpOnly) {
+                finding.severity = Severity::Warning;
+            }
+        }
     }
     let needs_no_pool = agents.role == Role::ControlPlaneOnly && pools.is_empty();
     if agents.role != Role::Services && !needs_no_pool {
@@ -155,7 +173,7 @@ fn why_no_pool(ranges: &[Ranges], agents: &Agents, findings: &[Finding]) -> Opti
         Some(
             "kube-vip's only range is the control plane's address, which FerroLB gives to no Service. Add free addresses to the range and run this again, or create an AddressPool",
         )
-    } else if findings.iter().any(|it| it.is(Reason::Dhcp)) {
+    } else if findings.iter().any(|finding| finding.is(Reason::Dhcp)) {
         Some(
             "kube-vip gets its addresses only by DHCP. Create an AddressPool with addresses outside the DHCP range",
         )
@@ -177,24 +195,24 @@ fn unknown_values(values: &Values) -> Option<Finding> {
     unknown::finding(&values.origin, names)
 }
 
-/// Leaves each address in one entry of `all`, and that of the control plane in none.
+/// Removes the overlaps between the entries of `all`, and removes the control plane's address from them.
 fn divide(all: &mut [Ranges], agents: &Agents, findings: &mut Vec<Finding>) -> Division {
-    // The smaller of two nested ranges would otherwise be left empty.
-    all.sort_by_cached_key(|it| {
-        it.ranges
-            .iter()
-            .fold(0_u128, |sum, it| sum.saturating_add(it.last() - it.first()))
+    // Smallest first, because the inner of two nested ranges would otherwise be left empty.
+    all.sort_by_cached_key(|entry| {
+        entry.ranges.iter().fold(0_u128, |sum, range| {
+            sum.saturating_add(range.last() - range.first())
+        })
     });
     let mut division = Division::default();
     for (position, entry) in all.iter_mut().enumerate() {
         let usable: Vec<_> = entry
             .ranges
             .iter()
-            .flat_map(|it| ranges::without(*it, &agents.control_plane))
+            .flat_map(|range| ranges::without(*range, &agents.control_plane))
             .collect();
         entry.ranges = usable
             .iter()
-            .flat_map(|it| division.assign(*it, position))
+            .flat_map(|range| division.assign(*range, position))
             .collect();
         if usable.is_empty() {
             let message = "It has only the control plane's address, so it gets no pool.";
@@ -213,14 +231,20 @@ fn divide(all: &mut [Ranges], agents: &Agents, findings: &mut Vec<Finding>) -> D
 }
 
 fn pool(entry: Ranges, statics: &AddressSet) -> Option<Pool> {
-    let parts = entry.ranges.iter().flat_map(|it| ranges::without(*it, statics));
-    let addresses: Vec<_> = parts.map(|it| it.to_string()).collect();
-    (!addresses.is_empty()).then(|| Pool {
+    let parts = entry
+        .ranges
+        .iter()
+        .flat_map(|range| ranges::without(*range, statics));
+    let addresses: Vec<_> = parts.map(|range| range.to_string()).collect();
+    if addresses.is_empty() {
+        return None;
+    }
+    Some(Pool {
         origin: entry.origin,
         name: entry.name,
         addresses,
         auto_assign: true,
-        // The provider never allocates these.
+        // The provider never allocates addresses that end in .0 or .255.
         avoid_buggy_ips: true,
         allocation: Allocation {
             namespaces: entry.namespaces.into_iter().collect(),
@@ -231,6 +255,7 @@ fn pool(entry: Ranges, statics: &AddressSet) -> Option<Pool> {
     })
 }
 
+/// Reports the kube-vip features that a Service uses and FerroLB lacks.
 fn unsupported(key: &ServiceKey, service: &Service, agents: &Agents) -> Vec<Finding> {
     let error = |message: String, fix| {
         Finding::new(Reason::NotCarriedOver, format!("Service {key}"), message)
@@ -242,7 +267,7 @@ fn unsupported(key: &ServiceKey, service: &Service, agents: &Agents) -> Vec<Find
         if service
             .annotations()
             .get(annotation)
-            .is_some_and(|it| !["", "false"].contains(&it.as_str()))
+            .is_some_and(|value| !["", "false"].contains(&value.as_str()))
         {
             let message = format!("Its annotation {annotation} has no equivalent: {cause}.");
             findings.push(error(
@@ -253,7 +278,7 @@ fn unsupported(key: &ServiceKey, service: &Service, agents: &Agents) -> Vec<Find
     }
     if let Some(address) = requests::addresses(service)
         .into_iter()
-        .find(|it| agents.control_plane.contains(*it))
+        .find(|address| agents.control_plane.contains(*address))
     {
         let message = format!(
             "It shares {address} with the control plane, and FerroLB gives that address to no Service."
@@ -264,7 +289,7 @@ fn unsupported(key: &ServiceKey, service: &Service, agents: &Agents) -> Vec<Find
 }
 
 impl Statics {
-    /// Takes a Service's addresses, unless one pool can serve them as kube-vip does.
+    /// Adds a Service's addresses, unless a single converted pool can serve them as kube-vip does.
     fn add<'a>(
         &mut self,
         key: &ServiceKey,
@@ -275,26 +300,30 @@ impl Statics {
         let mut addresses = requests::addresses(service);
         // An address that is neither requested nor in a range comes from another load balancer, or from DHCP.
         let requested = requests::requested(service);
-        addresses.retain(|it| {
-            (requested.contains(it) || pool_of(*it).is_some()) && !agents.control_plane.contains(*it)
+        addresses.retain(|address| {
+            (requested.contains(address) || pool_of(*address).is_some())
+                && !agents.control_plane.contains(*address)
         });
         let annotation = service
             .annotations()
             .get("kube-vip.io/serviceInterface")
-            .filter(|it| !it.is_empty());
-        let interfaces = annotation.map_or_else(|| agents.interfaces.clone(), |it| agents::interface(it));
+            .filter(|name| !name.is_empty());
+        let interfaces = annotation.map_or_else(|| agents.interfaces.clone(), |name| agents::interface(name));
         let fits = |pool: &&Ranges| {
-            (pool.namespaces.is_empty() || pool.namespaces.contains(key.namespace()))
-                && (interfaces.is_empty() || interfaces == pool.interfaces)
+            let admits_namespace = pool.namespaces.is_empty() || pool.namespaces.contains(key.namespace());
+            let has_interfaces = interfaces.is_empty() || interfaces == pool.interfaces;
+            admits_namespace && has_interfaces
         };
-        let pools = addresses.iter().map(|it| Some(&pool_of(*it).filter(fits)?.name));
+        let pools = addresses
+            .iter()
+            .map(|address| Some(&pool_of(*address).filter(fits)?.name));
         if pools
             .collect::<Option<BTreeSet<_>>>()
-            .is_some_and(|it| it.len() < 2)
+            .is_some_and(|names| names.len() < 2)
         {
             return;
         }
-        addresses.retain(|it| !self.all.contains(*it));
+        addresses.retain(|address| !self.all.contains(*address));
         for address in addresses.into_iter().map(AddressRange::single) {
             self.all.insert(address);
             self.by_interfaces

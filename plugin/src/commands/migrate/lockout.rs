@@ -1,4 +1,5 @@
-//! Finds addresses of the API server that the cut-over interrupts. Only kubectl can end that interruption.
+//! Finds addresses of the API server that the cut-over interrupts. A kubectl that uses such an address could not
+//! finish the cut-over.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,9 +17,12 @@ const FIX: &str =
 
 /// Warns of each Service that looks like a front end of the API server.
 pub(super) fn of_services(snapshot: &Snapshot, interrupted: &BTreeSet<IpAddr>) -> Vec<Finding> {
-    let fronts = snapshot.services.iter().filter(|(_, it)| fronts_api_server(it));
+    let fronts = snapshot
+        .services
+        .iter()
+        .filter(|(_, service)| fronts_api_server(service));
     let findings = fronts.filter_map(|(key, service)| {
-        let address = snapshot::ingress(service).into_iter().find(|it| interrupted.contains(it))?;
+        let address = snapshot::ingress(service).into_iter().find(|address| interrupted.contains(address))?;
         let message = format!("It seems to serve the Kubernetes API. A kubectl that uses {address} is locked out in the middle of the cut-over, when nothing announces that address.");
         Some(Finding::new(Reason::ControlPlaneAddress, format!("Service {key}"), message).with_fix(FIX))
     });
@@ -31,7 +35,9 @@ pub(super) fn of_endpoint(endpoint: &Endpoint, interrupted: &BTreeSet<IpAddr>) -
         return None;
     }
     let address = match endpoint.addresses() {
-        Ok(addresses) => addresses.into_iter().find(|it| interrupted.contains(it))?,
+        Ok(addresses) => addresses
+            .into_iter()
+            .find(|address| interrupted.contains(address))?,
         Err(error) => return Some(Finding::skipped("API server address", &error)),
     };
     let message = format!(
@@ -47,7 +53,8 @@ pub(super) fn of_endpoint(endpoint: &Endpoint, interrupted: &BTreeSet<IpAddr>) -
 
 fn fronts_api_server(service: &Service) -> bool {
     let usual = i32::from(API_SERVER_PORT);
-    let is_usual = |it: &ServicePort| it.port == usual || it.target_port == Some(IntOrString::Int(usual));
+    let is_usual =
+        |port: &ServicePort| port.port == usual || port.target_port == Some(IntOrString::Int(usual));
     service.spec.as_ref().is_some_and(|spec| {
         spec.selector
             .iter()

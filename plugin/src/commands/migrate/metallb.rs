@@ -40,20 +40,20 @@ pub(super) const PRODUCT: Product = Product {
     ],
     // The versions are the stored ones, which need no conversion webhook.
     resources: &[
-        Resource(GROUP, "IPAddressPool", &["v1beta1"], Scope::Cluster),
-        Resource(GROUP, "L2Advertisement", &["v1beta1"], Scope::Cluster),
-        Resource(GROUP, "AddressPool", &["v1beta1"], Scope::Cluster),
-        Resource(GROUP, "BGPAdvertisement", &["v1beta1"], Scope::Cluster),
-        Resource(GROUP, "BGPPeer", &["v1beta2", "v1beta1"], Scope::Cluster),
-        Resource(GROUP, "BFDProfile", &["v1beta1"], Scope::Cluster),
-        Resource(GROUP, "Community", &["v1beta1"], Scope::Cluster),
-        Resource(bgp::FRR_GROUP, "FRRConfiguration", &["v1beta1"], Scope::Optional),
-        Resource(monitoring::GROUP, "PodMonitor", &["v1"], Scope::Optional),
-        Resource(monitoring::GROUP, "ServiceMonitor", &["v1"], Scope::Optional),
-        Resource(monitoring::GROUP, "PrometheusRule", &["v1"], Scope::Optional),
-        Resource("", "ConfigMap", &["v1"], Scope::Product),
-        Resource("apps", "DaemonSet", &["v1"], Scope::Product),
-        Resource("apps", "Deployment", &["v1"], Scope::Product),
+        Resource::new(GROUP, "IPAddressPool", &["v1beta1"], Scope::Cluster),
+        Resource::new(GROUP, "L2Advertisement", &["v1beta1"], Scope::Cluster),
+        Resource::new(GROUP, "AddressPool", &["v1beta1"], Scope::Cluster),
+        Resource::new(GROUP, "BGPAdvertisement", &["v1beta1"], Scope::Cluster),
+        Resource::new(GROUP, "BGPPeer", &["v1beta2", "v1beta1"], Scope::Cluster),
+        Resource::new(GROUP, "BFDProfile", &["v1beta1"], Scope::Cluster),
+        Resource::new(GROUP, "Community", &["v1beta1"], Scope::Cluster),
+        Resource::new(bgp::FRR_GROUP, "FRRConfiguration", &["v1beta1"], Scope::Optional),
+        Resource::new(monitoring::GROUP, "PodMonitor", &["v1"], Scope::Optional),
+        Resource::new(monitoring::GROUP, "ServiceMonitor", &["v1"], Scope::Optional),
+        Resource::new(monitoring::GROUP, "PrometheusRule", &["v1"], Scope::Optional),
+        Resource::new("", "ConfigMap", &["v1"], Scope::Product),
+        Resource::new("apps", "DaemonSet", &["v1"], Scope::Product),
+        Resource::new("apps", "Deployment", &["v1"], Scope::Product),
     ],
     charts: &["metallb"],
     images: &[
@@ -65,12 +65,18 @@ pub(super) const PRODUCT: Product = Product {
     is_values: |values| {
         ["configInline", "speaker", "loadBalancerClass"]
             .iter()
-            .any(|it| values.get(it).is_some())
+            .any(|key| values.get(key).is_some())
     },
     unique_value: Some("configInline"),
-    has_pools: |it| it.is(GROUP, "IPAddressPool") || it.is(GROUP, "AddressPool") || is_config_map(it),
-    is_namespaced: |it| it.group() == GROUP || is_config_map(it),
-    controlled_namespace: |it| it.is_metallb("controller").then_some(it.namespace.as_str()),
+    has_pools: |object| {
+        object.is(GROUP, "IPAddressPool") || object.is(GROUP, "AddressPool") || is_config_map(object)
+    },
+    is_namespaced: |object| object.group() == GROUP || is_config_map(object),
+    controlled_namespace: |workload| {
+        workload
+            .is_metallb("controller")
+            .then_some(workload.namespace.as_str())
+    },
     default_namespace: "metallb-system",
     annotations: known::ANNOTATIONS,
     stops_first: false,
@@ -80,7 +86,7 @@ pub(super) const PRODUCT: Product = Product {
 #[derive(Default)]
 struct Reader<'a> {
     config: Config,
-    /// For each pool of `config`.
+    /// How each pool of `config` is announced, in the same order.
     announced: Vec<Announced>,
     names: Definitions,
     advertisements: Advertisements,
@@ -91,35 +97,39 @@ fn is_config_map(object: &Manifest) -> bool {
     object.kind() == "ConfigMap" && text(&object.value, "/data/config").contains("address-pools")
 }
 
+/// Reads the formats from the newest to the oldest, because a newer one supersedes the older ones.
 fn read(source: &Source) -> Result<Config> {
     let mut reader = Reader::default();
     let resources = source.objects.iter().filter(|object| object.group() == GROUP);
-    let (legacy, resources): (Vec<_>, Vec<_>) = resources.partition(|it| it.kind() == "AddressPool");
+    let (legacy, resources): (Vec<_>, Vec<_>) = resources.partition(|object| object.kind() == "AddressPool");
     for object in resources {
         reader.read_resource(object)?;
     }
-    let is_current = !reader.config.pools.is_empty();
-    let may_be_stale = is_current && !legacy.is_empty() && !settings::reads_both_kinds(source);
+    let has_ip_address_pools = !reader.config.pools.is_empty();
+    let may_be_stale = has_ip_address_pools && !legacy.is_empty() && !settings::reads_both_kinds(source);
     for object in legacy {
         reader.read_address_pool(object, may_be_stale)?;
     }
+
+    // The oldest format is a configuration file: in a ConfigMap, by itself, or in Helm values.
     let objects = source.objects.iter().filter_map(|object| match object.kind() {
         "ConfigMap" => Some((object, "config", object.value.pointer("/data/config")?)),
         "" => Some((object, "the file", &object.value)),
         _ => None,
     });
     let values = source.values.iter();
-    let values = values.filter_map(|it| Some((&it.origin, "configInline", it.tree.get("configInline")?)));
+    let values =
+        values.filter_map(|values| Some((&values.origin, "configInline", values.tree.get("configInline")?)));
     let wanted = settings::config_map_name(source);
     let names = source
         .objects
         .iter()
-        .filter(|it| is_config_map(it))
+        .filter(|object| is_config_map(object))
         .map(Manifest::name);
     let used = names.min_by_key(|name| *name != wanted).unwrap_or_default();
     for (object, field, content) in objects.chain(values) {
         match config_file(object, field, content)? {
-            Some(_) if is_current => reader.config.findings.push(superseded(
+            Some(_) if has_ip_address_pools => reader.config.findings.push(superseded(
                 object,
                 "It is ignored, because a MetalLB that has IPAddressPools does not read it.",
             )),
@@ -134,8 +144,11 @@ fn read(source: &Source) -> Result<Config> {
             None => {}
         }
     }
+
+    // All pools are known now, so the advertisements can select them.
     let mut config = reader.config;
     let index = PoolIndex::of(&config, &reader.announced);
+    // BGP's findings are kept apart, because its errors become warnings if layer 2 suffices.
     let earlier = config.findings.len();
     let routed = reader.bgp.convert(source, &index, &mut config);
     config.bgp.findings = config.findings.split_off(earlier);
@@ -159,7 +172,7 @@ impl<'a> Reader<'a> {
             // These only report state, or have settings.
             "ServiceL2Status" | "ServiceBGPStatus" | "ConfigurationState" | "MetalLB" => {}
             // A misspelling has its own error.
-            kind if PRODUCT.kinds.iter().any(|it| is_near(it, kind)) => {}
+            kind if PRODUCT.kinds.iter().any(|known| is_near(known, kind)) => {}
             kind => findings.push(
                 Finding::new(Reason::NotCarriedOver,
                     object.describe(),
@@ -177,7 +190,10 @@ impl<'a> Reader<'a> {
         let findings = &mut self.config.findings;
         let (metadata, spec) = fields::resource::<PoolSpec>(object, findings)?;
         findings.extend(fields::unknown(object, "spec.", &spec.rest));
-        let rest = spec.service_allocation.iter().flat_map(|it| &it.rest);
+        let rest = spec
+            .service_allocation
+            .iter()
+            .flat_map(|allocation| &allocation.rest);
         findings.extend(fields::unknown(object, "spec.serviceAllocation.", rest));
         check_selectors(object, "/spec/serviceAllocation", "namespaceSelectors")?;
         check_selectors(object, "/spec/serviceAllocation", "serviceSelectors")?;
@@ -193,7 +209,8 @@ impl<'a> Reader<'a> {
         self.add(object, pool, Announced::ByAdvertisements(metadata.labels))
     }
 
-    /// One that may be stale only lets Services keep their addresses.
+    /// Reads a legacy AddressPool. If MetalLB may be ignoring it (`may_be_stale`), it gets no `autoAssign`, and
+    /// only lets Services keep their addresses.
     fn read_address_pool(&mut self, object: &'a Manifest, may_be_stale: bool) -> Result<()> {
         let findings = &mut self.config.findings;
         let (metadata, spec) = fields::resource::<Option<LegacyPool>>(object, findings)?;
@@ -222,7 +239,7 @@ impl<'a> Reader<'a> {
         self.config.findings.extend(fields::unknown(object, "", &rest));
         self.config.findings.extend(
             file.get("address-pools")
-                .and_then(|it| fields::placeholder(object, it)),
+                .and_then(|pools| fields::placeholder(object, pools)),
         );
         for (index, pool) in address_pools.into_iter().enumerate() {
             let name = pool.name.clone().filter(|name| !name.is_empty());

@@ -42,7 +42,7 @@ pub(super) fn without(range: AddressRange, removed: &AddressSet) -> Vec<AddressR
     all(&rest)
 }
 
-/// IPv4 first.
+/// All ranges of a set, IPv4 first.
 pub(super) fn all(set: &AddressSet) -> Vec<AddressRange> {
     Family::ALL
         .into_iter()
@@ -52,7 +52,8 @@ pub(super) fn all(set: &AddressSet) -> Vec<AddressRange> {
 
 /// A CIDR without its first and last address, unless it has no others.
 pub(super) fn without_ends(cidr: AddressRange) -> AddressRange {
-    let (first, last) = (cidr.first().saturating_add(1), cidr.last().saturating_sub(1));
-    let inner = AddressRange::from_numbers(cidr.family(), first, last);
-    inner.filter(|_| cidr.last() - cidr.first() > 1).unwrap_or(cidr)
+    if cidr.last() - cidr.first() <= 1 {
+        return cidr;
+    }
+    AddressRange::from_numbers(cidr.family(), cidr.first() + 1, cidr.last() - 1).unwrap_or(cidr)
 }

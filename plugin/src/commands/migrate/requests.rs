@@ -22,8 +22,8 @@ const CILIUM_SHARING_NAMESPACES: [&str; 2] = [
 /// The addresses that the other product reads from the annotation, or else from `spec.loadBalancerIP`.
 pub(super) fn requested(service: &Service) -> Vec<IpAddr> {
     let annotation = INITIAL_IPS.find(service.annotations()).map(|(_, value)| value);
-    let entries = annotation.unwrap_or_else(|| field(service)).split(',');
-    entries.filter_map(|it| it.trim().parse().ok()).collect()
+    let entries = annotation.unwrap_or_else(|| load_balancer_ip(service)).split(',');
+    entries.filter_map(|entry| entry.trim().parse().ok()).collect()
 }
 
 /// The addresses that a Service has, or else those that it requests.
@@ -31,14 +31,19 @@ pub(super) fn addresses(service: &Service) -> Vec<IpAddr> {
     let mut addresses = snapshot::ingress(service);
     if addresses.is_empty() {
         addresses = requested(service);
-        addresses.retain(|it| !it.is_unspecified());
+        addresses.retain(|address| !address.is_unspecified());
     }
     addresses
 }
 
-/// `is_served` tells the product's Services from those of other load balancers.
+/// Checks the requests and sharing keys of the product's Services, which `is_served` tells from those of other load
+/// balancers.
 pub(super) fn check(snapshot: &Snapshot, is_served: impl Fn(&Service) -> bool) -> Vec<Finding> {
-    let services: Vec<_> = snapshot.services.iter().filter(|(_, it)| is_served(it)).collect();
+    let services: Vec<_> = snapshot
+        .services
+        .iter()
+        .filter(|(_, service)| is_served(service))
+        .collect();
     let mut users: BTreeMap<IpAddr, Vec<&Service>> = BTreeMap::new();
     for (_, service) in &services {
         for address in addresses(service) {
@@ -48,7 +53,7 @@ pub(super) fn check(snapshot: &Snapshot, is_served: impl Fn(&Service) -> bool) -
     users.retain(|_, users| users.len() > 1);
     let sharing_keys: BTreeMap<_, _> = users
         .iter()
-        .map(|(it, users)| (*it, sharing_key(*it, users)))
+        .map(|(address, users)| (*address, sharing_key(*address, users)))
         .collect();
     let mut findings = Vec::new();
     for (key, service) in services {
@@ -59,17 +64,22 @@ pub(super) fn check(snapshot: &Snapshot, is_served: impl Fn(&Service) -> bool) -
     findings
 }
 
-fn field(service: &Service) -> &str {
+fn load_balancer_ip(service: &Service) -> &str {
     let spec = service.spec.as_ref();
-    spec.and_then(|it| it.load_balancer_ip.as_deref())
+    spec.and_then(|spec| spec.load_balancer_ip.as_deref())
         .unwrap_or_default()
 }
 
+/// Reports a request that FerroLB cannot meet, or would read differently.
 fn request(key: &ServiceKey, service: &Service) -> Option<Finding> {
-    let (object, requested, current) = (format!("Service {key}"), requested(service), addresses(service));
+    let object = format!("Service {key}");
+    let requested = requested(service);
+    let current = addresses(service);
     let remove_field = kubectl("patch", key, r#"-p '{"spec":{"loadBalancerIP":null}}'"#);
-    let is_field_stale = field(service).parse().is_ok_and(|it| !current.contains(&it));
-    let ipv4 = current.iter().filter(|it| it.is_ipv4()).count();
+    let is_field_stale = load_balancer_ip(service)
+        .parse()
+        .is_ok_and(|address| !current.contains(&address));
+    let ipv4 = current.iter().filter(|address| address.is_ipv4()).count();
     if requested.iter().any(IpAddr::is_unspecified) {
         let message = "It gets its address by DHCP, which FerroLB does not support.";
         let chosen = if current.is_empty() {
@@ -98,7 +108,7 @@ fn request(key: &ServiceKey, service: &Service) -> Option<Finding> {
         let message = format!(
             "It uses {}, but FerroLB would follow its spec.loadBalancerIP {}.",
             list(current),
-            field(service)
+            load_balancer_ip(service)
         );
         Some(Finding::new(Reason::ConflictingRequest, object, message).with_fix(remove_field))
     } else {
@@ -106,11 +116,13 @@ fn request(key: &ServiceKey, service: &Service) -> Option<Finding> {
     }
 }
 
-/// The key that one of the Services has already, or else the address.
+/// The sharing key to suggest for the Services on an address: one that any of them already has, or else the
+/// address.
 fn sharing_key(address: IpAddr, users: &[&Service]) -> String {
     let ours = users
         .iter()
-        .find_map(|it| Some(SHARING_KEY.find(it.annotations())?.1));
+        .find_map(|service| SHARING_KEY.find(service.annotations()))
+        .map(|(_, value)| value);
     let existing = ours.or_else(|| users.iter().copied().find_map(cilium_sharing_key));
     existing.map_or_else(|| address.to_string(), str::to_owned)
 }
@@ -118,10 +130,12 @@ fn sharing_key(address: IpAddr, users: &[&Service]) -> String {
 fn cilium_sharing_key(service: &Service) -> Option<&str> {
     let value = CILIUM_SHARING_KEYS
         .iter()
-        .find_map(|it| service.annotations().get(*it));
-    value.map(|it| it.trim()).filter(|it| !it.is_empty())
+        .find_map(|key| service.annotations().get(*key));
+    value.map(|value| value.trim()).filter(|value| !value.is_empty())
 }
 
+/// Reports a Service that needs FerroLB's sharing key. `sharing_keys` has the key to suggest for each shared
+/// address.
 fn sharing(key: &ServiceKey, service: &Service, sharing_keys: &BTreeMap<IpAddr, String>) -> Option<Finding> {
     if SHARING_KEY.find(service.annotations()).is_some() {
         return None;
@@ -129,7 +143,7 @@ fn sharing(key: &ServiceKey, service: &Service, sharing_keys: &BTreeMap<IpAddr, 
     let object = format!("Service {key}");
     let shared = addresses(service)
         .into_iter()
-        .find_map(|it| sharing_keys.get_key_value(&it));
+        .find_map(|address| sharing_keys.get_key_value(&address));
     let (finding, value) = match shared {
         Some((address, value)) => {
             let message = format!("It shares {address}, which FerroLB allows only with its own sharing key.");
@@ -150,16 +164,17 @@ fn sharing(key: &ServiceKey, service: &Service, sharing_keys: &BTreeMap<IpAddr, 
     Some(finding.with_fix(kubectl("annotate", key, &annotation)))
 }
 
-/// Cilium shares an address only with the namespaces that a Service lists, and by default with none.
+/// Warns that sharing becomes possible across all namespaces. Cilium shares an address only with the namespaces
+/// that a Service lists, and by default with no other.
 fn sharing_namespaces(key: &ServiceKey, service: &Service) -> Option<Finding> {
     let listed = CILIUM_SHARING_NAMESPACES
         .iter()
-        .find_map(|it| service.annotations().get_key_value(*it));
+        .find_map(|annotation| service.annotations().get_key_value(*annotation));
     let limit = match listed {
-        Some((_, value)) if value.split(',').any(|it| it.trim() == "*") => return None,
+        Some((_, value)) if value.split(',').any(|entry| entry.trim() == "*") => return None,
         Some((annotation, value)) => format!("Its annotation {annotation} limits sharing to {value:?}"),
-        None => cilium_sharing_key(service)
-            .map(|_| "Cilium shares its address only within its namespace".to_owned())?,
+        None if cilium_sharing_key(service).is_none() => return None,
+        None => "Cilium shares its address only within its namespace".to_owned(),
     };
     let message =
         format!("{limit}, but in a converted pool, a Service of any namespace can use its sharing key.");
@@ -168,6 +183,7 @@ fn sharing_namespaces(key: &ServiceKey, service: &Service) -> Option<Finding> {
 }
 
 fn kubectl(verb: &str, service: &ServiceKey, arguments: &str) -> String {
-    let (namespace, name) = (shell_word(service.namespace()), shell_word(service.name()));
+    let namespace = shell_word(service.namespace());
+    let name = shell_word(service.name());
     format!("kubectl -n {namespace} {verb} service {name} {arguments}")
 }

@@ -36,15 +36,17 @@ pub(super) fn workload(object: &Value) -> Workload {
     let metadata = ObjectMeta {
         labels: Some(
             labels
-                .filter_map(|(key, it)| Some((key.clone(), string(it)?)))
+                .filter_map(|(key, value)| Some((key.clone(), string(value)?)))
                 .collect(),
         ),
         ..ObjectMeta::default()
     };
-    let containers = items(pod_spec(object), "/containers").iter().map(|it| {
-        let words = items(it, "/command").iter().chain(items(it, "/args"));
+    let containers = items(pod_spec(object), "/containers").iter().map(|container| {
+        let words = items(container, "/command")
+            .iter()
+            .chain(items(container, "/args"));
         Container {
-            image: it.get("image").and_then(string),
+            image: container.get("image").and_then(string),
             args: Some(words.filter_map(string).collect()),
             ..Container::default()
         }
@@ -59,15 +61,17 @@ pub(super) fn workload(object: &Value) -> Workload {
     )
 }
 
-/// `None` if the class is unset, or FerroLB already handles it.
+/// Reports the class that the product `title` serves, unless it is unset or FerroLB already handles it.
 pub(super) fn class(title: &str, class: &str, snapshot: &Snapshot) -> Option<Setting> {
-    (!class.is_empty() && !snapshot.installation.classes().handles(Some(class))).then(|| {
-        let fix = "Add it to FerroLB's chart value loadBalancerClasses. If another load balancer serves Services without a class, disable handleUnsetClass.";
-        (format!("{title} serves the class {class}."), fix.to_owned())
-    })
+    if class.is_empty() || snapshot.installation.classes().handles(Some(class)) {
+        return None;
+    }
+    let fix = "Add it to FerroLB's chart value loadBalancerClasses. If another load balancer serves Services without a class, disable handleUnsetClass.";
+    Some((format!("{title} serves the class {class}."), fix.to_owned()))
 }
 
-/// `pods` names the announcing pods, and `spec` is their spec or the chart's values for it.
+/// Reports a node selector or affinity of the announcing pods. `pods` is their name in messages, and `spec` is
+/// their pod spec or the chart's values for it.
 pub(super) fn placement(pods: &str, spec: &Value) -> Vec<Setting> {
     let defaults = [Value::Null, json!({}), json!({"kubernetes.io/os": "linux"})];
     let restriction = |field: &str| {
@@ -83,22 +87,30 @@ pub(super) fn placement(pods: &str, spec: &Value) -> Vec<Setting> {
         .collect()
 }
 
-/// FerroLB's speakers tolerate every taint by default. Without Nodes, only unusual tolerations are reported.
+/// Reports taints that keep the product's pods off nodes, because FerroLB's speakers tolerate every taint by
+/// default. If the input has no Nodes, only unusual tolerations are reported.
 pub(super) fn tolerations(pods: &str, tolerations: &[Value], snapshot: &Snapshot) -> Option<Setting> {
     let avoided = if snapshot.nodes.is_empty() {
-        let keys: Vec<_> = tolerations.iter().map(|it| text(it, "/key")).collect();
+        let keys: Vec<_> = tolerations
+            .iter()
+            .map(|toleration| text(toleration, "/key"))
+            .collect();
         let is_role = |key: &&str| key.starts_with("node-role.kubernetes.io/");
-        let is_usual = keys.contains(&"") || keys.contains(&CONTROL_PLANE) && keys.iter().all(is_role);
-        (!is_usual).then(|| "every taint".to_owned())
+        let tolerates_all = keys.contains(&"");
+        let tolerates_only_roles = keys.contains(&CONTROL_PLANE) && keys.iter().all(is_role);
+        if tolerates_all || tolerates_only_roles {
+            return None;
+        }
+        "every taint".to_owned()
     } else {
         let nodes = tainted_nodes(tolerations, snapshot);
-        (!nodes.is_empty()).then(|| format!("the taints of {}", list(nodes)))
+        if nodes.is_empty() {
+            return None;
+        }
+        format!("the taints of {}", list(nodes))
     };
     Some((
-        format!(
-            "{pods} do not tolerate {}, but FerroLB's speakers would announce on such nodes.",
-            avoided?
-        ),
+        format!("{pods} do not tolerate {avoided}, but FerroLB's speakers would announce on such nodes."),
         format!(
             "Set FerroLB's chart value speaker.tolerations to {}.",
             json!(tolerations)

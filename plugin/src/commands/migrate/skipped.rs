@@ -26,7 +26,7 @@ pub(super) fn check(product: &Product, objects: &[Manifest]) -> Vec<Finding> {
 }
 
 fn other_product(other: &Product, objects: &[Manifest]) -> Option<Finding> {
-    let object = objects.iter().find(|it| (other.has_pools)(it))?;
+    let object = objects.iter().find(|object| (other.has_pools)(object))?;
     let message = format!(
         "It is {}'s configuration, and is not converted by this command.",
         other.title
@@ -37,22 +37,27 @@ fn other_product(other: &Product, objects: &[Manifest]) -> Option<Finding> {
 
 /// An object whose kind or API group is nearly that of a pool or an advertisement.
 fn wrong_type(product: &Product, object: &Manifest) -> Option<Finding> {
-    let (group, kind) = (object.group(), object.kind());
-    let intended = product.kinds.iter().find(|it| is_near(it, kind))?;
+    let group = object.group();
+    let kind = object.kind();
+    let intended = product.kinds.iter().find(|known| is_near(known, kind))?;
     let is_related = group.is_empty() || group.contains(product.name);
-    (is_related && !object.is(product.group, intended)).then(|| {
-        let api_version = text(&object.value, "/apiVersion");
-        let message = format!("The kind {kind} with the apiVersion {api_version:?} does not exist.");
+    if !is_related || object.is(product.group, intended) {
+        return None;
+    }
+    let api_version = text(&object.value, "/apiVersion");
+    let message = format!("The kind {kind} with the apiVersion {api_version:?} does not exist.");
+    Some(
         Finding::new(Reason::UnknownKind, object.describe(), message).with_fix(format!(
             "Use the kind {intended} of the API group {}.",
             product.group
-        ))
-    })
+        )),
+    )
 }
 
 /// An object whose API group is read, but has no such kind. MetalLB's reader checks its own group.
 fn unknown_kind(product: &Product, object: &Manifest) -> Option<Finding> {
-    let (api_version, kind) = (text(&object.value, "/apiVersion"), object.kind());
+    let api_version = text(&object.value, "/apiVersion");
+    let kind = object.kind();
     let known = Names(match object.group() {
         "" if api_version == "v1" => {
             "Binding ConfigMap Endpoints Event LimitRange Namespace Node PersistentVolume* Pod PodTemplate \
@@ -74,26 +79,33 @@ fn unknown_kind(product: &Product, object: &Manifest) -> Option<Finding> {
         _ => return None,
     });
     // A Chart.yaml or a kubeconfig has an apiVersion too, but no metadata.
-    (object.value.get("metadata").is_some() && !known.contains(kind)).then(|| {
-        let message = match kind {
-            "" => "It has no kind, so it is not read.".to_owned(),
-            _ => format!("The kind {kind} is unknown in {api_version}, so it is not read."),
-        };
+    if object.value.get("metadata").is_none() || known.contains(kind) {
+        return None;
+    }
+    let message = match kind {
+        "" => "It has no kind, so it is not read.".to_owned(),
+        _ => format!("The kind {kind} is unknown in {api_version}, so it is not read."),
+    };
+    Some(
         Finding::new(Reason::NotRead, object.describe(), message)
-            .with_fix("Check the spelling of its kind and apiVersion.")
-    })
+            .with_fix("Check the spelling of its kind and apiVersion."),
+    )
 }
 
-/// SOPS can hide an object's kind, or a ConfigMap's text. Secrets have no pools.
+/// Reports an object that SOPS has encrypted, which can hide its kind or a ConfigMap's text. Secrets define no
+/// pools, so they do not count.
 fn encrypted(object: &Manifest) -> Option<Finding> {
-    (object.value.get("sops").is_some_and(Value::is_object) && object.kind() != "Secret").then(|| {
+    if !object.value.get("sops").is_some_and(Value::is_object) || object.kind() == "Secret" {
+        return None;
+    }
+    Some(
         Finding::new(
             Reason::NotRead,
             object.describe(),
             "Its encrypted values are not read.",
         )
-        .with_fix(format!("{}.", Placeholder::Encrypted.fix()))
-    })
+        .with_fix(format!("{}.", Placeholder::Encrypted.fix())),
+    )
 }
 
 /// An object inside another, as in a chart's `extraObjects`, a patch or Talos's `inlineManifests`.
@@ -113,7 +125,7 @@ fn embedded(product: &Product, object: &Manifest) -> Option<Finding> {
 }
 
 fn find_kind(kinds: &[&'static str], key: &str, value: &Value) -> Option<&'static str> {
-    let kind = |name: &str| kinds.iter().copied().find(|it| *it == name);
+    let kind = |name: &str| kinds.iter().copied().find(|known| *known == name);
     match value {
         Value::String(text) => text
             .lines()
@@ -121,12 +133,15 @@ fn find_kind(kinds: &[&'static str], key: &str, value: &Value) -> Option<&'stati
         Value::Array(items) => items.iter().find_map(|item| find_kind(kinds, key, item)),
         Value::Object(fields) => {
             let is_object = key == "target" || fields.contains_key("metadata");
-            let own = fields.get("kind").filter(|_| is_object).and_then(Value::as_str);
-            own.and_then(kind).or_else(|| {
-                fields
-                    .iter()
-                    .find_map(|(key, field)| find_kind(kinds, key, field))
-            })
+            if is_object
+                && let Some(name) = fields.get("kind").and_then(Value::as_str)
+                && let Some(own) = kind(name)
+            {
+                return Some(own);
+            }
+            fields
+                .iter()
+                .find_map(|(key, field)| find_kind(kinds, key, field))
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => None,
     }

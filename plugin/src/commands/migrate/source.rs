@@ -13,7 +13,7 @@ use crate::snapshot::{self, Snapshot};
 #[derive(Debug)]
 pub(super) struct Values {
     pub(super) origin: Manifest,
-    /// `None` if the input does not name one of the product's charts.
+    /// The release's chart. `None` if the input does not name one of the product's charts.
     pub(super) chart: Option<&'static str>,
     pub(super) tree: Value,
 }
@@ -21,10 +21,10 @@ pub(super) struct Values {
 #[derive(Debug, Default)]
 pub(super) struct Source {
     pub(super) is_cluster: bool,
-    /// That of the product's configuration. Empty for files.
+    /// The namespace of the product's configuration. Empty for files.
     pub(super) namespace: String,
     pub(super) objects: Vec<Manifest>,
-    /// Of the product's charts. Empty for a cluster, which has the rendered objects.
+    /// The values of the product's Helm releases. Empty for a cluster, which has the rendered objects.
     pub(super) values: Vec<Values>,
     pub(super) snapshot: Snapshot,
     /// The product's controller, if it runs in the cluster.
@@ -33,7 +33,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// What files lack for a reliable prediction.
+    /// Warns about cluster state that the files lack, without which the prediction is unreliable.
     pub(super) fn unknown_state(&self) -> Vec<Finding> {
         if self.is_cluster {
             return Vec::new();
@@ -53,9 +53,10 @@ impl Source {
             };
             findings.push(Finding::new(Reason::AddressesUnknown, "Files", message));
         }
-        let selects_namespaces =
-            |it: &Manifest| !items(&it.value, "/spec/serviceAllocation/namespaceSelectors").is_empty();
-        let namespaces = self.objects.iter().filter(|it| it.is("", "Namespace"));
+        let selects_namespaces = |object: &Manifest| {
+            !items(&object.value, "/spec/serviceAllocation/namespaceSelectors").is_empty()
+        };
+        let namespaces = self.objects.iter().filter(|object| object.is("", "Namespace"));
         let namespaces: BTreeSet<_> = namespaces.map(Manifest::name).collect();
         if self.objects.iter().any(selects_namespaces)
             && services.keys().any(|key| !namespaces.contains(key.namespace()))

@@ -16,7 +16,7 @@ use crate::snapshot::Snapshot;
 pub(super) fn narrow(pools: &mut [Pool], snapshot: &Snapshot) {
     for pool in pools {
         let has_pool = |network: &&Network| pool.addresses.iter().all(|entry| contains(network, entry));
-        for layer2 in pool.layer2.iter_mut().filter(|it| it.interfaces == ["*"]) {
+        for layer2 in pool.layer2.iter_mut().filter(|entry| entry.interfaces == ["*"]) {
             let networks = selected_networks(layer2, snapshot);
             if !networks.is_empty() && networks.iter().all(has_pool) {
                 Rc::make_mut(layer2).interfaces.clear();
@@ -29,7 +29,7 @@ fn selected_networks<'a>(layer2: &Layer2, snapshot: &'a Snapshot) -> Vec<&'a Net
     let selectors = &layer2.node_selectors;
     let networks = snapshot.states.current.iter().filter_map(|(node, report)| {
         let labels = snapshot.nodes.get(node)?.labels();
-        let is_selected = selectors.is_empty() || selectors.iter().any(|it| selector(it).matches(labels));
+        let is_selected = selectors.is_empty() || selectors.iter().any(|raw| selector(raw).matches(labels));
         is_selected.then_some(&report.network)
     });
     networks.collect()
@@ -37,13 +37,15 @@ fn selected_networks<'a>(layer2: &Layer2, snapshot: &'a Snapshot) -> Vec<&'a Net
 
 /// Whether one subnet has all addresses of a pool's entry.
 fn contains(network: &Network, entry: &str) -> bool {
-    let subnets = network.interfaces.iter().flat_map(|it| &it.subnets);
+    let subnets = network.interfaces.iter().flat_map(|link| &link.subnets);
     let mut subnets = subnets
         .chain(&network.down_subnets)
-        .flat_map(|it| it.parse::<AddressRange>());
+        .flat_map(|subnet| subnet.parse::<AddressRange>());
     entry.parse::<AddressRange>().is_ok_and(|range| {
-        subnets.any(|it| {
-            it.family() == range.family() && it.first() <= range.first() && range.last() <= it.last()
+        subnets.any(|subnet| {
+            subnet.family() == range.family()
+                && subnet.first() <= range.first()
+                && range.last() <= subnet.last()
         })
     })
 }

@@ -35,10 +35,7 @@ fn convert_all(product: &Product, files: &[(&str, &str)]) -> Result<Migration> {
             objects.extend(read);
             findings.extend(skipped);
         }
-        Migration::of(
-            product,
-            &mut collect::of_files(product, (objects, findings), None)?,
-        )
+        Migration::of(product, &mut collect::of_files(product, objects, findings, None)?)
     };
     with_placeholder_fixes(run()).and_then(with_pools)
 }
@@ -57,7 +54,8 @@ fn with_pools(migration: Migration) -> Result<Migration> {
 /// Converts one file, after a change to what was read from it.
 fn convert_in(file: &str, namespace: Option<&str>, change: impl FnOnce(&mut Snapshot)) -> Migration {
     let files = manifests::parse("f", file.as_bytes()).unwrap();
-    let mut source = collect::of_files(&METALLB, files, namespace).unwrap();
+    let (objects, findings) = files;
+    let mut source = collect::of_files(&METALLB, objects, findings, namespace).unwrap();
     change(&mut source.snapshot);
     Migration::of(&METALLB, &mut source).unwrap()
 }

@@ -21,9 +21,9 @@ pub(super) struct Names(pub(super) &'static str);
 /// A product's Service annotations.
 #[derive(Clone, Copy)]
 pub(super) struct Annotations {
-    /// All that concern allocating or announcing.
+    /// All annotations that concern allocating or announcing.
     pub(super) relevant: Names,
-    /// Those that the conversion checks, or in which the product only records its state.
+    /// The annotations that the conversion checks, or in which the product only records its state.
     pub(super) known: Names,
 }
 
@@ -46,9 +46,11 @@ impl Names {
     }
 }
 
-/// The paths of the other values. A mapping is searched only if `known` has a path into it, such as `speaker.enabled`.
+/// The paths of the Helm values that are not `known`. A mapping is searched only if `known` has a path into it,
+/// such as `speaker.enabled`.
 pub(super) fn values(tree: &Value, known: Names) -> Vec<String> {
-    let (mut unknown, mut mappings) = (Vec::new(), vec![(String::new(), tree)]);
+    let mut unknown = Vec::new();
+    let mut mappings = vec![(String::new(), tree)];
     while let Some((prefix, mapping)) = mappings.pop() {
         for (key, value) in mapping.as_object().into_iter().flatten() {
             let path = format!("{prefix}{key}");
@@ -78,7 +80,7 @@ fn is_unset(value: &Value) -> bool {
     }
 }
 
-/// A container's other flags and environment variables. `known` has flags with their dashes.
+/// A container's flags and environment variables that are not `known`, which lists flags with their dashes.
 pub(super) fn of_container(container: &Value, known: Names) -> Vec<String> {
     let arguments = items(container, "/command")
         .iter()
@@ -104,8 +106,9 @@ pub(super) fn of_container(container: &Value, known: Names) -> Vec<String> {
 /// One warning for each Service with other annotations of the product than the known ones and those that FerroLB reads.
 pub(super) fn annotations(names: Annotations, snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
     let read = [ADDRESS_POOL, INITIAL_IPS, LOAD_BALANCER_IPS, SHARING_KEY];
-    let is_known =
-        move |key: &str| names.known.contains(key) || read.iter().any(|it| it.keys().contains(&key));
+    let is_known = move |key: &str| {
+        names.known.contains(key) || read.iter().any(|annotation| annotation.keys().contains(&key))
+    };
     snapshot.services.iter().filter_map(move |(name, service)| {
         let keys = service.annotations().keys();
         let unknown: Vec<_> = keys
@@ -121,11 +124,12 @@ pub(super) fn annotations(names: Annotations, snapshot: &Snapshot) -> impl Itera
 
 /// One warning for all unknown names of an object.
 pub(super) fn finding(origin: &Manifest, names: Vec<String>) -> Option<Finding> {
-    (!names.is_empty()).then(|| {
-        let names = list(BTreeSet::from_iter(names));
-        let message = format!("These settings are not read, and could affect announcing: {names}.");
-        Finding::new(Reason::NotRead, origin.describe(), message).with_fix(
+    if names.is_empty() {
+        return None;
+    }
+    let names = list(BTreeSet::from_iter(names));
+    let message = format!("These settings are not read, and could affect announcing: {names}.");
+    Some(Finding::new(Reason::NotRead, origin.describe(), message).with_fix(
             "If one selects addresses, interfaces, nodes or Services, set the same in the pools or in FerroLB's chart values.",
-        )
-    })
+        ))
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::args::Wait;
 use crate::client::{Client, Selector};
-use crate::commands::wait::PAUSE;
+use crate::commands::wait::POLL_INTERVAL;
 use crate::finding::{Finding, Reason};
 use crate::routing::Routing;
 use crate::snapshot::Snapshot;
@@ -18,22 +18,25 @@ use crate::snapshot::Snapshot;
 pub(super) fn last_resort(snapshot: &Snapshot, node: &str) -> Vec<IpAddr> {
     let routing = Routing::of(snapshot);
     let addresses = snapshot.claims.keys().copied();
-    addresses.filter(|it| routing.advertises(*it, node)).collect()
+    addresses
+        .filter(|address| routing.advertises(*address, node))
+        .collect()
 }
 
 /// Whether a speaker that can still report has routes.
 pub(super) fn has_any(snapshot: &Snapshot, node: &str) -> bool {
     let report = snapshot.states.current.get(node);
-    snapshot.is_reachable(node) && report.is_some_and(|it| it.bgp.iter().any(has_routes))
+    snapshot.is_reachable(node) && report.is_some_and(|report| report.bgp.iter().any(has_routes))
 }
 
-/// Returns a finding if the time is up first.
+/// Polls the node's NodeState until it lists no routes. Returns a finding if the time is up first.
 pub(super) async fn wait_for_withdrawal(client: &Client, node: &str, wait: Wait) -> Result<Option<Finding>> {
-    let (started, fields) = (Instant::now(), format!("metadata.name={node}"));
+    let started = Instant::now();
+    let fields = format!("metadata.name={node}");
     let selector = Selector::ALL.fields(&fields);
     loop {
         let states = client.readable::<NodeState>(selector).await?;
-        if !states.iter().any(|it| it.spec.bgp.iter().any(has_routes)) {
+        if !states.iter().any(|state| state.spec.bgp.iter().any(has_routes)) {
             return Ok(None);
         }
         if started.elapsed() >= wait.timeout {
@@ -43,7 +46,7 @@ pub(super) async fn wait_for_withdrawal(client: &Client, node: &str, wait: Wait)
                 finding.with_fix("See its sessions with: kubectl ferrolb status"),
             ));
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -17,15 +17,15 @@ pub(super) fn render(plan: &Plan<'_>) -> Vec<String> {
             .map(|id| format!("router id {id}; # Omit this if the router already has an ID.")),
     );
     // The next hops of a multihop session are resolved in BIRD's own table.
-    let is_recursive = plan.groups.iter().any(|it| it.is_multihop);
+    let is_recursive = plan.groups.iter().any(|group| group.is_multihop);
     if is_recursive {
         lines.push("protocol direct { ipv4; ipv6; }".to_owned());
     }
-    if plan.groups.iter().any(|it| it.peer.bfd.is_some()) {
+    if plan.groups.iter().any(|group| group.peer.bfd.is_some()) {
         lines.push("protocol bfd {}".to_owned());
     }
     for family in Family::ALL {
-        if plan.groups.iter().any(|it| it.carries(family)) {
+        if plan.groups.iter().any(|group| group.carries(family)) {
             lines.extend(kernel(family, is_recursive));
         }
     }
@@ -38,7 +38,9 @@ pub(super) fn render(plan: &Plan<'_>) -> Vec<String> {
 
 fn kernel(family: Family, learns: bool) -> Vec<String> {
     let mut lines = vec![String::new(), "protocol kernel {".to_owned()];
-    lines.extend(learns.then(|| "  learn;".to_owned()));
+    if learns {
+        lines.push("  learn;".to_owned());
+    }
     lines.extend([
         "  merge paths on limit 255;".to_owned(),
         format!(
@@ -52,7 +54,8 @@ fn kernel(family: Family, learns: bool) -> Vec<String> {
 }
 
 fn template(plan: &Plan<'_>, group: &Group<'_>) -> Vec<String> {
-    let (peer, address) = (group.peer, group.peer.address);
+    let peer = group.peer;
+    let address = group.peer.address;
     let mut lines = vec![
         String::new(),
         format!("# BGPPeer {}", printable(&peer.name)),
@@ -69,11 +72,15 @@ fn template(plan: &Plan<'_>, group: &Group<'_>) -> Vec<String> {
         // By default, BIRD refuses a node for one to five minutes after its session has failed.
         "  error wait time 1, 2;".to_owned(),
     ];
+    if plan.has_several_node_asns() {
+        lines.push("  med metric on;".to_owned());
+    }
     lines.extend(
-        plan.has_several_node_asns()
-            .then(|| "  med metric on;".to_owned()),
+        group
+            .password
+            .iter()
+            .map(|password| format!("  password \"{password}\";")),
     );
-    lines.extend(group.password.iter().map(|it| format!("  password \"{it}\";")));
     lines.extend(peer.bfd.map(|bfd| {
         format!(
             "  bfd {{ min rx interval {} ms; min tx interval {} ms; multiplier {}; }};",
@@ -82,15 +89,22 @@ fn template(plan: &Plan<'_>, group: &Group<'_>) -> Vec<String> {
             bfd.multiplier
         )
     }));
-    for family in Family::ALL.into_iter().filter(|it| group.carries(*it)) {
+    for family in Family::ALL.into_iter().filter(|family| group.carries(*family)) {
         let prefixes = group.prefixes(family);
         let prefixes: Vec<_> = prefixes
-            .map(|it| format!("      {}{}", it.net, if it.includes_longer { "+" } else { "" }))
+            .map(|prefix| {
+                format!(
+                    "      {}{}",
+                    prefix.net,
+                    if prefix.includes_longer { "+" } else { "" }
+                )
+            })
             .collect();
         lines.push(format!("  {} {{", family.as_str().to_lowercase()));
-        lines.push(match prefixes.is_empty() {
-            true => "    import none;".to_owned(),
-            false => format!("    import where net ~ [\n{}\n    ];", prefixes.join(",\n")),
+        lines.push(if prefixes.is_empty() {
+            "    import none;".to_owned()
+        } else {
+            format!("    import where net ~ [\n{}\n    ];", prefixes.join(",\n"))
         });
         lines.extend(["    export none;", "  };"].map(str::to_owned));
     }
@@ -98,9 +112,11 @@ fn template(plan: &Plan<'_>, group: &Group<'_>) -> Vec<String> {
     lines
 }
 
-/// The protocols are named after addresses, because BIRD restarts one whose name changes.
+/// One BGP protocol per node and range. They are named after addresses, because BIRD restarts a protocol whose name
+/// changes.
 fn sessions(group: &Group<'_>) -> Vec<String> {
-    let (name, asn) = (&group.name, group.peer.local_asn);
+    let name = &group.name;
+    let asn = group.peer.local_asn;
     let symbol = |address: IpAddr| address.to_string().replace(['.', ':'], "_");
     let nodes = group.neighbors.iter().map(|(address, node)| {
         format!(

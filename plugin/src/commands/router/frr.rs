@@ -24,9 +24,17 @@ pub(super) fn render(plan: &Plan<'_>) -> Vec<String> {
         lines.push(" bgp always-compare-med".to_owned());
     }
     lines.extend(plan.groups.iter().flat_map(peer_group));
-    lines.extend(Family::ALL.into_iter().flat_map(|it| address_family(plan, it)));
+    lines.extend(
+        Family::ALL
+            .into_iter()
+            .flat_map(|family| address_family(plan, family)),
+    );
     lines.push("exit".to_owned());
-    lines.extend(Family::ALL.into_iter().flat_map(|it| prefix_lists(plan, it)));
+    lines.extend(
+        Family::ALL
+            .into_iter()
+            .flat_map(|family| prefix_lists(plan, family)),
+    );
     let profiles: Vec<_> = plan.groups.iter().flat_map(bfd_profile).collect();
     if !profiles.is_empty() {
         lines.extend(["!", "bfd"].map(str::to_owned));
@@ -40,7 +48,8 @@ pub(super) fn render(plan: &Plan<'_>) -> Vec<String> {
 pub(super) fn notes(plan: &Plan<'_>) -> Vec<Finding> {
     let mut notes = Vec::new();
     for group in &plan.groups {
-        let (object, port) = (format!("BGPPeer {}", group.peer.name), group.peer.address.port());
+        let object = format!("BGPPeer {}", group.peer.name);
+        let port = group.peer.address.port();
         if port != PORT {
             let message = format!("It uses port {port}, which frr.conf cannot set.");
             let note = Finding::new(Reason::Port, &object, message);
@@ -55,23 +64,35 @@ pub(super) fn notes(plan: &Plan<'_>) -> Vec<Finding> {
 }
 
 fn peer_group(group: &Group<'_>) -> Vec<String> {
-    let (name, peer) = (&group.name, group.peer);
+    let name = &group.name;
+    let peer = group.peer;
     let mut settings = vec![
         "peer-group".to_owned(),
         format!("remote-as {}", peer.local_asn),
         "passive".to_owned(),
     ];
     if group.is_multihop {
-        settings.extend((!peer.is_internal()).then(|| "ebgp-multihop".to_owned()));
-        // Multihop BFD needs it.
+        if !peer.is_internal() {
+            settings.push("ebgp-multihop".to_owned());
+        }
+        // Multihop BFD needs a fixed source address.
         settings.push(format!("update-source {}", peer.address.ip()));
     }
-    settings.extend(group.password.iter().map(|it| format!("password {it}")));
+    settings.extend(
+        group
+            .password
+            .iter()
+            .map(|password| format!("password {password}")),
+    );
     if peer.bfd.is_some() {
         settings.extend(["bfd".to_owned(), format!("bfd profile {name}")]);
     }
     let mut lines = vec![format!(" ! BGPPeer {}", printable(&peer.name))];
-    lines.extend(settings.iter().map(|it| format!(" neighbor {name} {it}")));
+    lines.extend(
+        settings
+            .iter()
+            .map(|setting| format!(" neighbor {name} {setting}")),
+    );
     for (address, node) in &group.neighbors {
         lines.push(format!(" ! Node {}", printable(node)));
         lines.push(format!(" neighbor {address} peer-group {name}"));
@@ -83,7 +104,8 @@ fn peer_group(group: &Group<'_>) -> Vec<String> {
     lines
 }
 
-/// FRR's default for `maximum-paths` is the limit of its build.
+/// The `address-family` block. It omits `maximum-paths`, whose default is already the highest value that FRR's
+/// build allows.
 fn address_family(plan: &Plan<'_>, family: Family) -> Vec<String> {
     let mut lines = vec![format!(
         " address-family {} unicast",
@@ -108,11 +130,14 @@ fn prefix_lists(plan: &Plan<'_>, family: Family) -> Vec<String> {
         Family::V6 => "ipv6 prefix-list",
     };
     let mut lines = Vec::new();
-    for group in plan.groups.iter().filter(|it| it.carries(family)) {
+    for group in plan.groups.iter().filter(|group| group.carries(family)) {
         let name = &group.name;
-        let permitted = group.prefixes(family).map(|it| match it.includes_longer {
-            true => format!("permit {} le {}", it.net, it.net.max_prefix_len()),
-            false => format!("permit {}", it.net),
+        let permitted = group.prefixes(family).map(|prefix| {
+            if prefix.includes_longer {
+                format!("permit {} le {}", prefix.net, prefix.net.max_prefix_len())
+            } else {
+                format!("permit {}", prefix.net)
+            }
         });
         let rules = permitted.chain(["deny any".to_owned()]).enumerate();
         lines.push("!".to_owned());
@@ -122,7 +147,7 @@ fn prefix_lists(plan: &Plan<'_>, family: Family) -> Vec<String> {
     lines
 }
 
-/// The router receives as often as the nodes transmit, and the reverse.
+/// The BFD profile. The intervals are swapped, because the router receives as often as the nodes transmit.
 fn bfd_profile(group: &Group<'_>) -> Vec<String> {
     let Some(bfd) = group.peer.bfd else {
         return Vec::new();

@@ -16,11 +16,13 @@ use crate::output::{list, short_list};
 use crate::snapshot::target::is_name;
 use crate::snapshot::{Snapshot, internal_ips};
 
+/// The maximum number of names that a message lists.
 const MAX_NAMES: usize = 8;
 
 pub(super) struct Plan<'a> {
     pub(super) asn: u32,
-    /// `None` if the router can choose one. Changing its ID would restart all its sessions.
+    /// The router ID to configure. `None` if the router can choose one, since changing its ID would restart all its
+    /// sessions.
     pub(super) router_id: Option<Ipv4Addr>,
     pub(super) groups: Vec<Group<'a>>,
     pub(super) notes: Vec<Finding>,
@@ -58,8 +60,12 @@ impl<'a> Plan<'a> {
             plan.add(Group::of(snapshot, peer, plan.groups.len()))?;
         }
         if snapshot.installation.workload("proxy").is_none() {
-            plan.notes
-                .extend(Family::ALL.map(|it| plan.routing_loop(it)).into_iter().flatten());
+            plan.notes.extend(
+                Family::ALL
+                    .map(|family| plan.routing_loop(family))
+                    .into_iter()
+                    .flatten(),
+            );
         }
         plan.notes.push(Finding::new(Reason::MultipathHash,
             "Router",
@@ -75,7 +81,7 @@ impl<'a> Plan<'a> {
                 bail!("{both} differ in spec.asn, so they are not one router. Choose one of them");
             }
             let mut shared = group.neighbors.keys();
-            if let Some(address) = shared.find(|it| other.neighbors.contains_key(*it)) {
+            if let Some(address) = shared.find(|address| other.neighbors.contains_key(*address)) {
                 bail!(
                     "{both} both connect from {address}, and a router takes one session per address. Choose one of them"
                 );
@@ -92,10 +98,11 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// The forward chain sees the packets that kube-proxy has not translated.
+    /// Suggests a rule that keeps nodes from sending the pools' unserved traffic back to the router. In the forward
+    /// chain, only packets that kube-proxy has not translated still have a pool address.
     fn routing_loop(&self, family: Family) -> Option<Finding> {
-        let prefixes = self.groups.iter().flat_map(|it| it.prefixes(family));
-        let prefixes = IpNet::aggregate(&prefixes.map(|it| it.net).collect());
+        let prefixes = self.groups.iter().flat_map(|group| group.prefixes(family));
+        let prefixes = IpNet::aggregate(&prefixes.map(|prefix| prefix.net).collect());
         let prefixes: Vec<_> = prefixes.iter().map(IpNet::to_string).collect();
         let program = if family == Family::V4 {
             "iptables"
@@ -110,9 +117,10 @@ impl<'a> Plan<'a> {
         (!prefixes.is_empty()).then(|| finding.with_fix(fix))
     }
 
-    /// Routers compare the routes of different AS numbers only if told to.
+    /// Whether the nodes use several AS numbers. Routers compare the routes of different AS numbers only if told
+    /// to.
     pub(super) fn has_several_node_asns(&self) -> bool {
-        let asns: BTreeSet<_> = self.groups.iter().map(|it| it.peer.local_asn).collect();
+        let asns: BTreeSet<_> = self.groups.iter().map(|group| group.peer.local_asn).collect();
         asns.len() > 1
     }
 }
@@ -140,7 +148,8 @@ impl<'a> Group<'a> {
 
     /// A node connects from its address on the router's subnet, and is otherwise assumed to use its InternalIP.
     fn add_node(&mut self, snapshot: &Snapshot, node: &'a str) {
-        let (router, subnets) = (self.peer.address.ip(), snapshot.lans(node));
+        let router = self.peer.address.ip();
+        let subnets = snapshot.lans(node);
         let around = |address| subnet::smallest(subnets.iter().copied(), address);
         let shared = around(router);
         self.is_multihop |= shared.is_none() && !subnets.is_empty();
@@ -155,9 +164,12 @@ impl<'a> Group<'a> {
             Some(subnet) => subnet.contains(address),
             None => Family::of(*address) == Family::of(router),
         });
-        // The router would demand the password from its other neighbors in the range too.
-        let range = shared.or_else(|| address.and_then(around));
-        let range = range.filter(|_| self.peer.password_key.is_none());
+        // No range with a password, which the router would demand from its other neighbors in the range too.
+        let range = if self.peer.password_key.is_some() {
+            None
+        } else {
+            shared.or_else(|| address.and_then(around))
+        };
         self.neighbors.extend(address.map(|address| (address, node)));
         self.ranges.extend(range);
         if address.is_none() && range.is_none() {
@@ -165,7 +177,8 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// The families with a pool. Without any, all of the peer's, so that the sessions come up.
+    /// Whether the sessions carry a family: one with an advertised pool, or any of the peer's families if no pool
+    /// is advertised, so that the sessions still come up.
     pub(super) fn carries(&self, family: Family) -> bool {
         self.peer.families.contains(&family)
             && (self.prefixes.is_empty() || self.prefixes(family).next().is_some())
@@ -197,19 +210,20 @@ impl<'a> Group<'a> {
                 "It selects no node.",
             ));
         }
-        let message = match self.ranges.is_empty() {
-            true => "Run this again after adding a node, or changing the advertised pools.".to_owned(),
-            false => format!(
+        let message = if self.ranges.is_empty() {
+            "Run this again after adding a node, or changing the advertised pools.".to_owned()
+        } else {
+            format!(
                 "Any host in {} may connect, so a new node there needs no change. Run this again after changing the advertised pools.",
                 list(&self.ranges)
-            ),
+            )
         };
         notes.push(Finding::new(Reason::Updates, object, message));
         notes
     }
 }
 
-/// An IPv6-only router has no address from which to derive one by itself.
+/// A router ID from the last four bytes of an IPv6 address. An IPv6-only router cannot derive one by itself.
 fn router_id(address: IpAddr) -> Option<Ipv4Addr> {
     let IpAddr::V6(address) = address else { return None };
     let [.., a, b, c, d] = address.octets();

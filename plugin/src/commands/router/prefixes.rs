@@ -23,8 +23,11 @@ pub(super) fn of(snapshot: &Snapshot, peer: &Peer) -> BTreeSet<Prefix> {
     let mut prefixes = BTreeSet::new();
     for (pool, share) in forecast::layout(snapshot).shares() {
         let mut advertisements = snapshot.advertisements_of(pool.as_str());
-        advertisements.retain(|it| it.peers.includes(&peer.name, &peer.labels));
-        let ranges = peer.families.iter().flat_map(|it| share.belongs().ranges(*it));
+        advertisements.retain(|advertisement| advertisement.peers.includes(&peer.name, &peer.labels));
+        let ranges = peer
+            .families
+            .iter()
+            .flat_map(|family| share.belongs().ranges(*family));
         for net in ranges.filter_map(subnets).flatten() {
             for advertisement in &advertisements {
                 prefixes.insert(Prefix {
@@ -35,11 +38,14 @@ pub(super) fn of(snapshot: &Snapshot, peer: &Peer) -> BTreeSet<Prefix> {
                     IpNet::V4(_) => advertisement.aggregation_length_v4,
                     IpNet::V6(_) => advertisement.aggregation_length_v6,
                 };
-                let aggregate = IpNet::new(net.addr(), length).ok();
-                prefixes.extend(aggregate.filter(|_| length < net.prefix_len()).map(|it| Prefix {
-                    net: it.trunc(),
-                    includes_longer: false,
-                }));
+                if length < net.prefix_len()
+                    && let Ok(aggregate) = IpNet::new(net.addr(), length)
+                {
+                    prefixes.insert(Prefix {
+                        net: aggregate.trunc(),
+                        includes_longer: false,
+                    });
+                }
             }
         }
     }
@@ -48,7 +54,8 @@ pub(super) fn of(snapshot: &Snapshot, peer: &Peer) -> BTreeSet<Prefix> {
 
 /// The fewest CIDRs that make up a range.
 fn subnets(range: AddressRange) -> Option<IpSubnets> {
-    let (first, last) = (range.first(), range.last());
+    let first = range.first();
+    let last = range.last();
     Some(match range.family() {
         Family::V4 => {
             let address = |number: u128| u32::try_from(number).ok().map(Ipv4Addr::from);

@@ -14,16 +14,18 @@ pub(crate) struct SessionReport {
 }
 
 impl SessionReport {
-    /// Those that are down come first. `is_wanted` chooses peers by name.
+    /// The sessions with the peers whose names `is_wanted` accepts. Sessions that are down come first.
     pub(crate) fn list(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> Vec<Self> {
-        let sessions = snapshot.sessions().filter(|(_, it)| is_wanted(&it.peer));
+        let sessions = snapshot
+            .sessions()
+            .filter(|(_, session)| is_wanted(&session.peer));
         let mut reports: Vec<_> = sessions
             .map(|(node, session)| Self {
                 node: node.to_owned(),
                 session: session.clone(),
             })
             .collect();
-        reports.sort_by_key(|it| it.session.is_established());
+        reports.sort_by_key(|report| report.session.is_established());
         reports
     }
 
@@ -55,7 +57,7 @@ impl SessionReport {
             list(&session.bfd),
             match (&session.last_error, session.current_error()) {
                 (Some(error), None) => format!("{} (resolved)", error.reason),
-                (_, current) => list(current.map(|it| &it.reason)),
+                (_, current) => list(current.map(|error| &error.reason)),
             },
         ]
     }

@@ -20,7 +20,7 @@ pub(crate) struct ControlPlaneReport {
 #[derive(Debug, Serialize)]
 struct Address {
     address: IpAddr,
-    /// One node, unless there is a fault. `None` if that is unknown.
+    /// The nodes that announce the address: exactly one, unless there is a fault. `None` if they are unknown.
     owners: Option<Vec<String>>,
 }
 
@@ -92,8 +92,8 @@ impl Node {
                 _ if pod.is_ready => "Ready",
                 _ => "NotReady",
             },
-            api_server_healthy: pod.metrics().map(|it| it.is_api_server_healthy),
-            peers: pod.metrics().map(|it| it.peers),
+            api_server_healthy: pod.metrics().map(|metrics| metrics.is_api_server_healthy),
+            peers: pod.metrics().map(|metrics| metrics.peers),
         }
     }
 

@@ -1,4 +1,7 @@
 //! Finds floating next hops that cannot work, or are too few.
+//!
+//! A floating next hop is an address in a BGPPeer's `spec.nextHops`. Routes point to it instead of a node's own
+//! address, and it moves between nodes like a layer 2 VIP.
 
 use std::net::IpAddr;
 
@@ -15,7 +18,7 @@ const REPLACE: &str =
 pub(super) fn check(snapshot: &Snapshot, peer: &Peer) -> Vec<Finding> {
     let next_hops = peer.next_hops.iter();
     next_hops
-        .filter_map(|it| of_next_hop(snapshot, peer, *it))
+        .filter_map(|address| of_next_hop(snapshot, peer, *address))
         .collect()
 }
 
@@ -29,7 +32,7 @@ fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Find
     // Another finding explains why no speaker has a session.
     let sessions: Vec<_> = snapshot
         .sessions()
-        .filter(|(_, it)| it.peer == peer.name)
+        .filter(|(_, session)| session.peer == peer.name)
         .collect();
     if sessions.is_empty() {
         return None;
@@ -39,7 +42,7 @@ fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Find
             .states
             .current
             .get(node)
-            .is_some_and(|it| it.network.truncated)
+            .is_some_and(|report| report.network.truncated)
             || snapshot.lans(node).iter().any(|lan| lan.contains(&address))
     };
     if !sessions.iter().any(|(node, _)| may_reach(node)) {
@@ -47,8 +50,10 @@ fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Find
             format!("The next hop {address} is in no subnet of the nodes, so the router cannot resolve it.");
         return Some(Finding::new(Reason::NextHopOutsideSubnet, object, message).with_fix(REPLACE));
     }
-    let mut answered = sessions.iter().flat_map(|(_, it)| &it.next_hops);
-    if answered.any(|it| it.parse() == Ok(address)) || !sessions.iter().any(|(_, it)| it.is_established()) {
+    let mut answered = sessions.iter().flat_map(|(_, session)| &session.next_hops);
+    if answered.any(|hop| hop.parse() == Ok(address))
+        || !sessions.iter().any(|(_, session)| session.is_established())
+    {
         return None;
     }
     let message = format!(
@@ -60,7 +65,7 @@ fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Find
     )
 }
 
-/// Not a problem, because the nodes without a next hop are backups.
+/// Notes the peers that have fewer next hops than nodes. That is not a fault: the other nodes are backups.
 pub(crate) fn too_few(snapshot: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     for peer in snapshot.bgp.peers.values() {
@@ -70,7 +75,7 @@ pub(crate) fn too_few(snapshot: &Snapshot) -> Vec<Finding> {
             let count = peer
                 .next_hops
                 .iter()
-                .filter(|it| Family::of(**it) == *family)
+                .filter(|hop| Family::of(**hop) == *family)
                 .count();
             if (1..nodes.len()).contains(&count) {
                 let message = format!(

@@ -10,15 +10,20 @@ use crate::finding::{Finding, Reason, Severity};
 use crate::output::short_list;
 use crate::snapshot::Snapshot;
 
-/// `is_wanted` chooses peers by name. The report of an unreachable node is a symptom, or stale.
+/// Reports the failed sessions with the peers whose names `is_wanted` accepts.
 pub(super) fn check(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> Vec<Finding> {
     let mut nodes = BTreeMap::<Finding, Vec<&str>>::new();
     for (node, session) in snapshot.sessions() {
-        if is_wanted(&session.peer)
-            && snapshot.is_reachable(node)
-            && let Some(finding) = of_session(session)
-            && !(finding.is(Reason::InvalidConfig) && snapshot.bgp.invalid_peers.contains_key(&session.peer))
-        {
+        // What an unreachable node reports is stale, or only a symptom.
+        if !is_wanted(&session.peer) || !snapshot.is_reachable(node) {
+            continue;
+        }
+        let Some(finding) = of_session(session) else {
+            continue;
+        };
+        let is_reported_for_peer =
+            finding.is(Reason::InvalidConfig) && snapshot.bgp.invalid_peers.contains_key(&session.peer);
+        if !is_reported_for_peer {
             nodes.entry(finding).or_default().push(node);
         }
     }
@@ -31,7 +36,8 @@ pub(super) fn check(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> Ve
 
 /// Whether [`check`] has the details of a node's fault.
 pub(crate) fn is_explained(report: &NodeReport, fault: &Fault) -> bool {
-    fault.reason == Reason::BgpSessionDown.as_str() && report.bgp.iter().any(|it| !it.is_established())
+    fault.reason == Reason::BgpSessionDown.as_str()
+        && report.bgp.iter().any(|session| !session.is_established())
 }
 
 fn of_session(session: &BgpSession) -> Option<Finding> {
@@ -65,17 +71,19 @@ pub(super) fn missing(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
     let mut nodes = snapshot.nodes_of(peer);
     nodes.retain(|node| {
         let report = snapshot.states.current.get(*node);
-        snapshot.is_reachable(node) && report.is_some_and(|it| it.bgp.iter().all(|it| it.peer != peer.name))
+        snapshot.is_reachable(node)
+            && report.is_some_and(|report| report.bgp.iter().all(|session| session.peer != peer.name))
     });
+    if nodes.is_empty() {
+        return None;
+    }
     let message = format!(
         "The speakers on {} report no session with it.",
         short_list(&nodes, MAX_NAMES)
     );
-    (!nodes.is_empty()).then(|| {
-        Finding::new(
-            Reason::BGPSessionMissing,
-            format!("BGPPeer {}", peer.name),
-            message,
-        )
-    })
+    Some(Finding::new(
+        Reason::BGPSessionMissing,
+        format!("BGPPeer {}", peer.name),
+        message,
+    ))
 }

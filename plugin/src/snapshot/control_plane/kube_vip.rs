@@ -19,7 +19,8 @@ pub(crate) struct KubeVip {
     pub(crate) lb_port: Option<u16>,
 }
 
-/// Ignores a list that fails, because the pods also report a competitor, as `AddressConflict`.
+/// The kube-vip workloads that announce each address. A failed request is ignored, because FerroLB's pods also
+/// report a competitor, as `AddressConflict`.
 pub(super) async fn read(client: &Client) -> BTreeMap<IpAddr, Vec<KubeVip>> {
     let pods = Workload::static_pods(client);
     let (pods, daemon_sets) = join(pods, client.readable::<DaemonSet>(Selector::ALL)).await;
@@ -39,25 +40,36 @@ pub(super) async fn read(client: &Client) -> BTreeMap<IpAddr, Vec<KubeVip>> {
     found
 }
 
-/// As in kube-vip, a variable overrides its flag.
+/// The value of a setting. As in kube-vip, the environment variable overrides the flag.
 fn setting<'a>(workload: &'a Workload, variable: &str, flag: &str) -> Option<&'a str> {
-    let value = workload.variable(variable).filter(|it| !it.is_empty());
+    let value = workload.variable(variable).filter(|value| !value.is_empty());
     value.or_else(|| workload.flag(flag).pop())
 }
 
 fn lb_port(workload: &Workload) -> Option<u16> {
-    let port = setting(workload, "lb_port", "lbPort").map_or(Some(API_SERVER_PORT), |it| it.parse().ok());
-    port.filter(|_| setting(workload, "lb_enable", "enableLoadBalancer").is_some_and(is_true))
+    if !setting(workload, "lb_enable", "enableLoadBalancer").is_some_and(is_true) {
+        return None;
+    }
+    match setting(workload, "lb_port", "lbPort") {
+        Some(port) => port.parse().ok(),
+        None => Some(API_SERVER_PORT),
+    }
 }
 
+/// The control plane addresses that a workload announces. Empty unless it is a running kube-vip.
 fn addresses(workload: &Workload) -> BTreeSet<IpAddr> {
     let setting = |variable, flag| setting(workload, variable, flag);
     let is_active = workload.is_running()
         && workload.has_image(&["kube-vip"])
         && setting("cp_enable", "controlplane").is_some_and(is_true);
+    if !is_active {
+        return BTreeSet::new();
+    }
     let list = setting("address", "address").or_else(|| setting("vip_address", "vip"));
-    let list = list.filter(|_| is_active).unwrap_or_default();
-    list.split(',').flat_map(parse_address).collect()
+    list.unwrap_or_default()
+        .split(',')
+        .flat_map(parse_address)
+        .collect()
 }
 
 #[cfg(test)]

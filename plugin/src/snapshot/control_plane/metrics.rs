@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::client::Client;
 
-/// The API server waits 30 s for a node that it cannot reach.
+/// The time limit for reading a pod's metrics. The API server itself would wait 30 s for an unreachable node.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_BYTES: usize = 256 << 10;
 
@@ -53,16 +53,18 @@ impl Metrics {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let owned = raised(text, "owner", "family");
+        let owned = active_label_values(text, "owner", "family");
+        let (_, api_server_healthy) = *samples(text, "api_server_healthy").first()?;
+        let (_, members) = *samples(text, "members").first()?;
         let families = Family::ALL.into_iter();
         Some(Self {
             owned: families
                 .filter(|family| owned.contains(family.as_str()))
                 .collect(),
-            is_api_server_healthy: samples(text, "api_server_healthy").first()?.1 > 0,
-            peers: samples(text, "members").first()?.1,
-            faults: raised(text, "fault", "reason"),
-            conflicts: raised(text, "conflict", "subject"),
+            is_api_server_healthy: api_server_healthy > 0,
+            peers: members,
+            faults: active_label_values(text, "fault", "reason"),
+            conflicts: active_label_values(text, "conflict", "subject"),
         })
     }
 }
@@ -79,7 +81,7 @@ fn samples<'a>(text: &'a str, name: &str) -> Vec<(&'a str, usize)> {
 }
 
 /// The values of a label in the series that are not 0.
-fn raised(text: &str, name: &str, label: &str) -> BTreeSet<String> {
+fn active_label_values(text: &str, name: &str, label: &str) -> BTreeSet<String> {
     let series = samples(text, name).into_iter().filter(|(_, value)| *value > 0);
     let pairs = series.flat_map(|(labels, _)| labels.split(['{', ',', '}']));
     let values = pairs.filter_map(|pair| pair.strip_prefix(label)?.strip_prefix('='));

@@ -33,7 +33,9 @@ struct Failure<'a> {
     routing: &'a Routing<'a>,
     placement: &'a Placement<'a>,
     check: CheckState<'a>,
+    /// Every port that was tried, of all Services.
     all: &'a [Connection],
+    /// The first of the failed connections, which stands for all of them.
     first: &'a Connection,
     service: &'a Service,
     ports: Vec<u16>,
@@ -42,19 +44,21 @@ struct Failure<'a> {
 /// A likely cause and its fix.
 type Cause = (String, String);
 
+/// One finding for each group of ports that fail in the same way on the same address.
 pub(super) fn findings(snapshot: &Snapshot, all: &[Connection]) -> Vec<Finding> {
-    let mut failed: Vec<_> = all.iter().filter(|it| it.result.is_failure()).collect();
-    let group = |it: &Connection| {
+    let mut failed: Vec<_> = all.iter().filter(|tried| tried.result.is_failure()).collect();
+    let group = |tried: &Connection| {
         (
-            it.service.clone(),
-            it.address,
-            it.is_udp,
-            it.result,
-            it.is_partial(),
+            tried.service.clone(),
+            tried.address,
+            tried.is_udp,
+            tried.result,
+            tried.is_partial(),
         )
     };
-    failed.sort_by_key(|it| group(it));
-    let (routing, placement) = (Routing::of(snapshot), Placement::of(snapshot));
+    failed.sort_by_key(|tried| group(tried));
+    let routing = Routing::of(snapshot);
+    let placement = Placement::of(snapshot);
     let failures = failed
         .chunk_by(|one, next| group(one) == group(next))
         .filter_map(|same| {
@@ -67,21 +71,22 @@ pub(super) fn findings(snapshot: &Snapshot, all: &[Connection]) -> Vec<Finding> 
                 all,
                 first,
                 service: snapshot.services.get(&first.service)?,
-                ports: same.iter().map(|it| it.port).collect(),
+                ports: same.iter().map(|tried| tried.port).collect(),
             })
         });
     failures
-        .map(|it| it.finding())
+        .map(|failure| failure.finding())
         .chain(on_node(snapshot, all))
         .collect()
 }
 
-/// kube-proxy translates a node's own connections before they reach the LAN.
+/// Warns if this machine is a node, because kube-proxy translates a node's own connections before they reach the
+/// LAN.
 fn on_node(snapshot: &Snapshot, all: &[Connection]) -> Option<Finding> {
     let (name, _) = snapshot.nodes.iter().find(|(_, node)| {
         let own = own_addresses(node);
         all.iter()
-            .filter_map(|it| it.source)
+            .filter_map(|tried| tried.source)
             .any(|source| own.contains(&source))
     })?;
     let message = format!(
@@ -95,7 +100,9 @@ fn on_node(snapshot: &Snapshot, all: &[Connection]) -> Option<Finding> {
 
 impl Failure<'_> {
     fn finding(&self) -> Finding {
-        let (service, address, result) = (&self.first.service, self.first.address, &self.first.result);
+        let service = &self.first.service;
+        let address = self.first.address;
+        let result = &self.first.result;
         let (reason, mut outcome) = match result {
             Outcome::NoRoute => (Reason::NoRoute, "found no route".to_owned()),
             Outcome::HostUnreachable => (Reason::HostUnreachable, "found the host unreachable".to_owned()),
@@ -125,29 +132,35 @@ impl Failure<'_> {
             "Connecting to {address} {port} {} {outcome}. {cause}",
             short_list(&self.ports, MAX_PORTS)
         );
-        // As on a machine without IPv6.
+        // A missing route is only a warning if the Service works otherwise, as on a machine without IPv6.
         let has_other_way = *result == Outcome::NoRoute
             && self
                 .all
                 .iter()
-                .any(|it| it.service == *service && !it.result.is_failure());
+                .any(|other| other.service == *service && !other.result.is_failure());
         let finding = Finding::new(reason, format!("Service {service}"), message);
         finding.error_if(!has_other_way).with_fix(fix)
     }
 
+    /// The first explanation that fits: this machine, a problem that the cluster reports, or the pattern of
+    /// failures.
     fn cause(&self) -> Cause {
-        let (address, outcome) = (self.first.address, self.first.result);
-        let Some(source) = self.first.source.filter(|_| outcome != Outcome::LocalError) else {
-            return match outcome {
-                Outcome::NoRoute => cause(
+        let address = self.first.address;
+        let outcome = self.first.result;
+        let source = match (self.first.source, outcome) {
+            (None, Outcome::NoRoute) => {
+                return cause(
                     "This machine is on no network that leads there.",
                     &format!("Connect it to the nodes' LAN, or add a route to {address}."),
-                ),
-                _ => cause(
+                );
+            }
+            (None, _) | (_, Outcome::LocalError) => {
+                return cause(
                     "The likely cause is a firewall or VPN client on this machine, or a firewall that rejects it.",
                     "Allow the connection, or try from another host.",
-                ),
-            };
+                );
+            }
+            (Some(source), _) => source,
         };
         if let Some(known) = self.known(source) {
             let fix = known
@@ -188,9 +201,10 @@ impl Failure<'_> {
         self.on_layer2(owner, source)
     }
 
-    /// For a port that never answers, although the cluster reports no cause.
+    /// The cause for a layer 2 address whose port never answers, although the cluster reports no problem.
     fn on_layer2(&self, owner: &ClaimOwner, source: IpAddr) -> Cause {
-        let (address, outcome) = (self.first.address, self.first.result);
+        let address = self.first.address;
+        let outcome = self.first.result;
         if self.has_answer(|other| other == address) {
             return self.filtered(
                 owner,
@@ -201,7 +215,7 @@ impl Failure<'_> {
             .first
             .working_node
             .as_ref()
-            .and_then(|it| self.by_node_port(owner, it, source))
+            .and_then(|node| self.by_node_port(owner, node, source))
         {
             return cause;
         }
@@ -243,7 +257,9 @@ impl Failure<'_> {
 
     /// The cluster's first problem that can have this outcome.
     fn known(&self, source: IpAddr) -> Option<Finding> {
-        let (snapshot, key, address) = (self.snapshot, &self.first.service, self.first.address);
+        let snapshot = self.snapshot;
+        let key = &self.first.service;
+        let address = self.first.address;
         let claim = snapshot.claims.get(&address)?;
         let owner = snapshot.owner(address);
         let mut found = Vec::from_iter(problems::absence(snapshot));
@@ -262,10 +278,11 @@ impl Failure<'_> {
         found.extend(
             traffic
                 .into_iter()
-                .filter(|it| match Reason::from_code(&it.reason) {
-                    // It is about the LAN's hosts, and this machine has been checked.
+                .filter(|finding| match Reason::from_code(&finding.reason) {
+                    // This finding is about the LAN's hosts, and this machine's own address was checked above.
                     Some(Reason::SourceNotAdmitted) => false,
-                    // The owner reports that it cannot reach the pod's node. The others take effect after ARP.
+                    // The owner sends "host unreachable" if it cannot reach the pod's node. The other problems
+                    // take effect only after ARP has succeeded.
                     Some(Reason::EndpointsUnreachable) => true,
                     _ => outcome != Outcome::HostUnreachable,
                 }),
@@ -273,10 +290,10 @@ impl Failure<'_> {
         // If the owner's node port or another port works, so does its return path.
         let replies_arrive =
             self.has_answer(|other| other == address) || self.first.working_node.as_deref() == owner;
-        if outcome == Outcome::Timeout
-            && self.remote_lan(source).is_some()
-            && (!replies_arrive || self.first.is_partial() && is_steered(self.service))
-        {
+        // With the datapath, each pod's node replies, and only some of those nodes may lack a return path.
+        let may_lose_some = self.first.is_partial() && is_steered(self.service);
+        let may_lose_replies = !replies_arrive || may_lose_some;
+        if outcome == Outcome::Timeout && self.remote_lan(source).is_some() && may_lose_replies {
             found.extend(problems::networks::of_return_path(
                 snapshot,
                 self.placement,
@@ -286,13 +303,14 @@ impl Failure<'_> {
         found.into_iter().next()
     }
 
-    /// The owner's verdict, if it can have this outcome.
+    /// The failure that the address check has found through the owner, if it can explain this outcome.
     fn failed_check(&self) -> Option<Finding> {
-        let (snapshot, address) = (self.snapshot, self.first.address);
+        let snapshot = self.snapshot;
+        let address = self.first.address;
         let is_refused = self.first.result == Outcome::Refused;
         let (node, check) = snapshot.failed_checks(address).find(|(node, check)| {
             let has_port =
-                !self.first.is_udp && self.ports.iter().any(|it| check.port == Some(i32::from(*it)));
+                !self.first.is_udp && self.ports.iter().any(|port| check.port == Some(i32::from(*port)));
             snapshot.owner(address) == Some(node)
                 && match Reason::from_code(&check.reason) {
                     Some(Reason::PortClosed) => is_refused && has_port,
@@ -313,9 +331,10 @@ impl Failure<'_> {
         self.check == CheckState::Passes && !self.first.is_udp
     }
 
-    /// For a timeout, although the node port of `working` connects.
+    /// The cause of a timeout, given that the node port of the node `working` connects.
     fn by_node_port(&self, owner: &ClaimOwner, working: &str, source: IpAddr) -> Option<Cause> {
-        let (address, node) = (self.first.address, &owner.node);
+        let address = self.first.address;
+        let node = &owner.node;
         if working != node {
             let (cause, fix) = self.filtered(
                 owner,
@@ -343,14 +362,15 @@ impl Failure<'_> {
         let mut answered = self
             .all
             .iter()
-            .filter(|it| it.result == Outcome::Refused || it.successes > 0);
-        answered.any(|it| is_among(it.address))
+            .filter(|tried| tried.result == Outcome::Refused || tried.successes > 0);
+        answered.any(|tried| is_among(tried.address))
     }
 
     fn refused(&self) -> Cause {
         let name = if self.first.is_udp { "UDP" } else { "TCP" };
-        let ports = ports(self.service).iter().filter(|it| protocol(it) == name);
-        let refused = ports.filter(|it| self.ports.iter().any(|port| i32::from(*port) == it.port));
+        let ports = ports(self.service).iter().filter(|port| protocol(port) == name);
+        let refused =
+            ports.filter(|declared| self.ports.iter().any(|port| i32::from(*port) == declared.port));
         let targets = short_list(&Vec::from_iter(refused.map(target_port)), MAX_PORTS);
         if self.first.is_udp || self.first.is_partial() {
             return cause(
@@ -374,9 +394,11 @@ impl Failure<'_> {
         )
     }
 
-    /// For an address that clients reach through a router.
+    /// The cause for a BGP address, which clients reach through a router.
     fn routed(&self, source: IpAddr) -> Cause {
-        let (snapshot, address, outcome) = (self.snapshot, self.first.address, self.first.result);
+        let snapshot = self.snapshot;
+        let address = self.first.address;
+        let outcome = self.first.result;
         let mut lans = snapshot.nodes.keys().flat_map(|node| snapshot.lans(node));
         let is_on_lan = lans.any(|lan| lan.contains(&source));
         let route = format!(
@@ -399,6 +421,7 @@ impl Failure<'_> {
         }
     }
 
+    /// Blames a firewall. `evidence` is the opening sentence, which rules out other causes.
     fn filtered(&self, owner: &ClaimOwner, evidence: &str) -> Cause {
         let node = &owner.node;
         if self.passes_check() {
@@ -407,9 +430,10 @@ impl Failure<'_> {
             );
             return (cause, ALLOW.to_owned());
         }
-        let fix = match is_steered(self.service) {
-            true => format!("{ALLOW}{}", self.datapath_hint()),
-            false => format!("{ALLOW} Check kube-proxy and the pod network on {node}."),
+        let fix = if is_steered(self.service) {
+            format!("{ALLOW}{}", self.datapath_hint())
+        } else {
+            format!("{ALLOW} Check kube-proxy and the pod network on {node}.")
         };
         let cause = format!(
             "{evidence} The likely cause is a firewall on the way to {node} or on it, or a pod that {node} cannot reach."
@@ -420,20 +444,22 @@ impl Failure<'_> {
     /// A sentence to append to a fix. Empty without the datapath.
     fn datapath_hint(&self) -> String {
         let key = &self.first.service;
-        match is_steered(self.service) {
-            true => format!(
+        if is_steered(self.service) {
+            format!(
                 " To rule out the datapath: kubectl -n {} annotate service {} {}=kube-proxy",
                 key.namespace(),
                 key.name(),
                 datapath::ANNOTATION
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         }
     }
 }
 
 fn unresolved(owner: &ClaimOwner) -> Cause {
-    let (node, interfaces) = (&owner.node, list(&owner.interfaces));
+    let node = &owner.node;
+    let interfaces = list(&owner.interfaces);
     let start = format!(
         "{node} announces it on {interfaces}, but no ARP or NDP reply arrives, or a firewall rejects the connection."
     );

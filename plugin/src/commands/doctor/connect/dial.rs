@@ -51,7 +51,8 @@ pub(super) async fn dial(target: SocketAddr, limit: Duration) -> Attempt {
         let Ok(stream) = stream else {
             return Ok(Outcome::Timeout);
         };
-        close(stream?.into_std()?.into(), limit).await
+        let stream = stream?.into_std()?;
+        close(stream.into(), limit).await
     };
     Attempt::new(target, attempt.await)
 }
@@ -59,9 +60,9 @@ pub(super) async fn dial(target: SocketAddr, limit: Duration) -> Attempt {
 impl Attempt {
     pub(super) fn new(target: SocketAddr, result: io::Result<Outcome>) -> Self {
         let source = udp_socket(target)
-            .and_then(|it| it.local_addr())
+            .and_then(|socket| socket.local_addr())
             .ok()
-            .map(|it| it.ip());
+            .map(|local| local.ip());
         let (outcome, error) = match result {
             Ok(outcome) => (outcome, None),
             Err(error) => (classify(&error, source.is_some()), Some(error.to_string())),
@@ -74,7 +75,8 @@ impl Attempt {
     }
 }
 
-/// With `SO_LINGER`, closing blocks until the server's kernel acknowledges the FIN, whatever its application does.
+/// Closes the connection, which tests the packets after the handshake. With `SO_LINGER`, closing blocks until the
+/// server's kernel acknowledges the FIN, whatever its application does.
 async fn close(socket: Socket, limit: Duration) -> io::Result<Outcome> {
     // macOS refuses options on a connection that the server has already reset.
     let _lingers = socket.set_linger(Some(limit + Duration::from_secs(1)));
@@ -83,7 +85,7 @@ async fn close(socket: Socket, limit: Duration) -> io::Result<Outcome> {
     Ok(closed.map_or(Outcome::Stalled, |_| Outcome::Connected))
 }
 
-/// Connecting a UDP socket looks up the route, and sends nothing.
+/// A UDP socket that is connected to `target`. Connecting looks up the route, and sends nothing.
 pub(super) fn udp_socket(target: SocketAddr) -> io::Result<UdpSocket> {
     let any: IpAddr = match target {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

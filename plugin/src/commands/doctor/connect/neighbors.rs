@@ -13,7 +13,8 @@ use crate::snapshot::Snapshot;
 pub(super) const TABLE: &str = "/proc/net/arp";
 const INCOMPLETE: &str = "00:00:00:00:00:00";
 
-/// `table` is the text of [`TABLE`] after the connections.
+/// Reports the tried addresses with an unexpected ARP entry. `table` is the text of [`TABLE`] after the
+/// connections.
 pub(super) fn check(
     snapshot: &Snapshot,
     connections: &[Connection],
@@ -21,18 +22,29 @@ pub(super) fn check(
 ) -> BTreeMap<IpAddr, Finding> {
     let entries = table.lines().filter_map(|line| {
         let mut columns = line.split_whitespace();
-        let (address, mac): (IpAddr, _) = (columns.next()?.parse().ok()?, columns.nth(2)?);
-        let tried = || connections.iter().filter(|it| it.address == address);
-        let owner = snapshot
-            .announcement(address)
-            .filter(|_| tried().next().is_some())?;
+        // The columns are the IP address, the hardware type, the flags and the MAC address.
+        let address: IpAddr = columns.next()?.parse().ok()?;
+        let mac = columns.nth(2)?;
+        let tried = || {
+            connections
+                .iter()
+                .filter(|connection| connection.address == address)
+        };
+        if tried().count() == 0 {
+            return None;
+        }
+        let owner = snapshot.announcement(address)?;
         let expected = owner.mac_address.as_ref()?;
         let state = snapshot.states.current.get(&owner.node);
-        let is_owners = match state {
-            Some(state) => state.network.interfaces.iter().any(|it| it.mac_address == mac),
+        let may_belong_to_owner = match state {
+            Some(state) => state
+                .network
+                .interfaces
+                .iter()
+                .any(|link| link.mac_address == mac),
             None => owner.interfaces.len() > 1,
         };
-        if mac == INCOMPLETE || mac == expected || is_owners {
+        if mac == INCOMPLETE || mac == expected || may_belong_to_owner {
             return None;
         }
         let mut message = format!(
@@ -40,7 +52,7 @@ pub(super) fn check(
              Another host uses the address, or the ARP entry is static.",
             owner.node
         );
-        let works = !tried().any(|it| it.result.is_failure());
+        let works = !tried().any(|connection| connection.result.is_failure());
         if works {
             message += " Or a Wi-Fi bridge or proxy ARP answers for the owner, which is harmless.";
         }

@@ -21,10 +21,9 @@ pub(super) async fn send(target: SocketAddr) -> Attempt {
 }
 
 async fn exchange(target: SocketAddr, is_dns: bool) -> io::Result<Outcome> {
-    let (payload, tries, silence) = match is_dns {
-        true => (QUERY, TIMEOUT.as_secs(), Outcome::Timeout),
-        false => (&[][..], 1, Outcome::NotRefused),
-    };
+    let payload = if is_dns { QUERY } else { &[] };
+    // A DNS query is repeated once a second until the time limit.
+    let tries = if is_dns { TIMEOUT.as_secs() } else { 1 };
     let socket = udp_socket(target)?;
     socket.set_nonblocking(true)?;
     let socket = UdpSocket::from_std(socket)?;
@@ -36,7 +35,11 @@ async fn exchange(target: SocketAddr, is_dns: bool) -> io::Result<Outcome> {
             return received.map(|_| Outcome::Connected);
         }
     }
-    socket.take_error()?.map_or(Ok(silence), Err)
+    match socket.take_error()? {
+        Some(error) => Err(error),
+        None if is_dns => Ok(Outcome::Timeout),
+        None => Ok(Outcome::NotRefused),
+    }
 }
 
 #[cfg(test)]

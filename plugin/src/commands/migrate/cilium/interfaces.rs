@@ -8,18 +8,20 @@ use crate::manifests::Manifest;
 use crate::manifests::placeholder::Placeholder;
 use crate::output::list;
 
-/// The CRD's limit.
+/// The maximum number of interface patterns that the AddressPool CRD allows.
 const MAX_PATTERNS: usize = 64;
-/// The kernel's limit.
+/// The maximum length of an interface name in Linux.
 const MAX_NAME: usize = 15;
 
-/// Expands alternatives. The results still contain the anchors `^` and `$`.
+/// Expands an expression into one string per alternative: `^eth(0|1)` becomes `^eth0` and `^eth1`. The anchors `^`
+/// and `$` remain.
 struct Expansion<'a> {
     expression: &'a str,
-    /// Whether a `*` stands for less than every text.
+    /// Whether a `*` has replaced something narrower, such as `\d`, so that the result matches more names.
     is_widened: bool,
 }
 
+/// The patterns for a policy's expressions. Reports expressions that have no exact equivalent.
 pub(super) fn convert(policy: &Manifest, expressions: &[String], findings: &mut Vec<Finding>) -> Vec<String> {
     let mut all = Vec::new();
     for expression in expressions {
@@ -57,11 +59,15 @@ fn patterns(expression: &str) -> Option<(Vec<String>, bool)> {
         is_widened: false,
     };
     let expanded = expansion.of(&Parser::new().parse(expression).ok()?)?;
-    let patterns = expanded.iter().map(|it| anchored(it)).collect::<Option<_>>()?;
+    let patterns = expanded
+        .iter()
+        .map(|alternative| anchored(alternative))
+        .collect::<Option<_>>()?;
     (expanded.len() <= MAX_PATTERNS).then_some((patterns, expansion.is_widened))
 }
 
-/// Without an anchor, an expression matches anywhere in a name.
+/// Removes the anchors, and puts a `*` at each end that has none, because an unanchored expression matches anywhere
+/// in a name. `None` if nothing is left, or an anchor is in the middle.
 fn anchored(expanded: &str) -> Option<String> {
     let start = expanded
         .strip_prefix('^')
@@ -74,50 +80,67 @@ fn anchored(expanded: &str) -> Option<String> {
     }
     // Nothing is left for wildcards to match, and they would exceed the CRD's limit.
     if pattern.replace('*', "").len() >= MAX_NAME {
-        pattern.retain(|it| it != '*');
+        pattern.retain(|c| c != '*');
     }
-    Some(pattern).filter(|it| !it.is_empty() && !it.contains(['^', '$']))
+    Some(pattern).filter(|pattern| !pattern.is_empty() && !pattern.contains(['^', '$']))
 }
 
 impl Expansion<'_> {
+    /// The alternatives that a part of the expression matches. `None` if they cannot be written as patterns.
     fn of(&mut self, ast: &Ast) -> Option<Vec<String>> {
         let text = self
             .expression
             .get(ast.span().start.offset..ast.span().end.offset)?;
         match ast {
             Ast::Empty(_) => Some(vec![String::new()]),
-            Ast::Literal(it) if it.c.is_ascii_alphanumeric() || ".-_@".contains(it.c) => {
-                Some(vec![it.c.into()])
+            Ast::Literal(literal) if literal.c.is_ascii_alphanumeric() || ".-_@".contains(literal.c) => {
+                Some(vec![literal.c.into()])
             }
-            Ast::Assertion(it) if matches!(it.kind, AssertionKind::StartLine | AssertionKind::EndLine) => {
+            Ast::Assertion(anchor)
+                if matches!(anchor.kind, AssertionKind::StartLine | AssertionKind::EndLine) =>
+            {
                 Some(vec![text.to_owned()])
             }
             Ast::ClassBracketed(_) => match text.get(1..text.len() - 1)? {
                 class if class.contains(['^', '[']) => None,
-                class if class.chars().all(|it| it.is_ascii_alphanumeric()) => {
+                class if class.chars().all(|c| c.is_ascii_alphanumeric()) => {
                     Some(class.chars().map(String::from).collect())
                 }
                 _ => self.wildcard(),
             },
-            Ast::ClassPerl(it) if it.negated == (it.kind == ClassPerlKind::Space) => self.wildcard(),
+            // `\d`, `\w` and `\S`.
+            Ast::ClassPerl(class) if class.negated == (class.kind == ClassPerlKind::Space) => self.wildcard(),
             Ast::Dot(_) => self.wildcard(),
-            Ast::Group(it) if it.flags().is_none_or(|flags| flags.items.is_empty()) => self.of(&it.ast),
-            Ast::Repetition(it) if it.greedy => self.repetition(it),
-            Ast::Alternation(it) => it
-                .asts
-                .iter()
-                .try_fold(Vec::new(), |all, it| Some([all, self.of(it)?].concat())),
-            Ast::Concat(it) => it.asts.iter().try_fold(vec![String::new()], |prefixes, it| {
-                let options = self
-                    .of(it)
-                    .filter(|it| prefixes.len() * it.len() <= MAX_PATTERNS)?;
-                let joined = prefixes
-                    .iter()
-                    .map(|it| options.iter().map(move |option| format!("{it}{option}")));
-                Some(joined.flatten().collect())
-            }),
+            Ast::Group(group) if group.flags().is_none_or(|flags| flags.items.is_empty()) => {
+                self.of(&group.ast)
+            }
+            Ast::Repetition(repetition) if repetition.greedy => self.repetition(repetition),
+            Ast::Alternation(alternation) => {
+                let mut all = Vec::new();
+                for branch in &alternation.asts {
+                    all.extend(self.of(branch)?);
+                }
+                Some(all)
+            }
+            Ast::Concat(concat) => self.concatenation(&concat.asts),
             _ => None,
         }
+    }
+
+    /// Every combination of the parts' alternatives.
+    fn concatenation(&mut self, parts: &[Ast]) -> Option<Vec<String>> {
+        let mut prefixes = vec![String::new()];
+        for part in parts {
+            let options = self.of(part)?;
+            if prefixes.len() * options.len() > MAX_PATTERNS {
+                return None;
+            }
+            prefixes = prefixes
+                .iter()
+                .flat_map(|prefix| options.iter().map(move |option| format!("{prefix}{option}")))
+                .collect();
+        }
+        Some(prefixes)
     }
 
     fn repetition(&mut self, repetition: &Repetition) -> Option<Vec<String>> {
@@ -133,7 +156,7 @@ impl Expansion<'_> {
         // At the open end of an expression, a repetition changes nothing.
         self.is_widened |= !is_unbounded || repetition.span.end.offset < self.expression.len();
         Some(match kind {
-            RepetitionKind::OneOrMore => options.iter().map(|it| format!("{it}*")).collect(),
+            RepetitionKind::OneOrMore => options.iter().map(|option| format!("{option}*")).collect(),
             _ => vec!["*".to_owned()],
         })
     }

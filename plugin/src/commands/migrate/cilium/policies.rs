@@ -37,13 +37,16 @@ struct PolicySpec {
 struct Pools<'a> {
     selectors: &'a [Selector],
     by_value: LabelIndex<'a>,
-    /// For each key that a policy asked about, the pools that do not list values for it.
+    /// For each label key, the pools whose selector has no `In` requirement for it. Filled on demand.
     unlisted: BTreeMap<String, Vec<usize>>,
 }
 
+/// Adds each policy to the pools that it concerns. `selectors` has Cilium's Service selector for each pool of
+/// `config`.
 pub(super) fn apply(source: &Source, config: &mut Config, selectors: &[Selector]) -> Result<()> {
-    let (mut pools, mut names) = (Pools::of(selectors), Definitions::default());
-    for object in source.objects.iter().filter(|it| it.is(GROUP, POLICY)) {
+    let mut pools = Pools::of(selectors);
+    let mut names = Definitions::default();
+    for object in source.objects.iter().filter(|object| object.is(GROUP, POLICY)) {
         let origin = object.describe();
         names.add(object.name(), &origin, "it")?;
         let Some((services, layer2)) = read(object, &mut config.findings)? else {
@@ -97,9 +100,11 @@ fn read(object: &Manifest, findings: &mut Vec<Finding>) -> Result<Option<(LabelS
     let layer2 = Layer2 {
         name: metadata.name,
         service_selectors: Vec::new(),
-        node_selectors: Vec::from_iter(
-            Some(spec.node_selector).filter(|it| !selector(it).requirements.is_empty()),
-        ),
+        node_selectors: if selector(&spec.node_selector).requirements.is_empty() {
+            Vec::new()
+        } else {
+            vec![spec.node_selector]
+        },
         preferred_nodes: Vec::new(),
         interfaces: or_all(interfaces::convert(object, &spec.interfaces, findings)),
     };
@@ -111,9 +116,9 @@ impl<'a> Pools<'a> {
         let mut by_value = LabelIndex::default();
         for (position, selector) in selectors.iter().enumerate() {
             for (key, values) in listed_values(selector) {
-                values
-                    .iter()
-                    .for_each(|value| by_value.insert(key, value, position));
+                for value in values {
+                    by_value.insert(key, value, position);
+                }
             }
         }
         Self {
@@ -129,11 +134,11 @@ impl<'a> Pools<'a> {
         // A pool that lists only other values for one of the policy's keys cannot match.
         let candidates: BTreeSet<usize> = match self.by_value.narrowest(policy) {
             Some((key, values)) => {
-                let unlisted = all.filter(|(_, it)| listed_values(it).all(|(listed, _)| listed != key));
+                let unlisted = all.filter(|(_, pool)| listed_values(pool).all(|(listed, _)| listed != key));
                 let unlisted = self
                     .unlisted
                     .entry(key.to_owned())
-                    .or_insert_with(|| unlisted.map(|(it, _)| it).collect());
+                    .or_insert_with(|| unlisted.map(|(position, _)| position).collect());
                 self.by_value
                     .with(key, values)
                     .flatten()
@@ -143,12 +148,18 @@ impl<'a> Pools<'a> {
             }
             None => all.map(|(position, _)| position).collect(),
         };
-        candidates
-            .into_iter()
-            .filter_map(|it| match selectors::covers(policy, self.selectors.get(it)?) {
-                Some(is_covered) => is_covered.then_some((it, true)),
-                None => Some((it, false)),
-            })
-            .collect()
+        let mut covered = Vec::new();
+        for position in candidates {
+            let Some(pool) = self.selectors.get(position) else {
+                continue;
+            };
+            let verdict = selectors::covers(policy, pool);
+            let selects_none = verdict == Some(false);
+            let selects_all = verdict == Some(true);
+            if !selects_none {
+                covered.push((position, selects_all));
+            }
+        }
+        covered
     }
 }

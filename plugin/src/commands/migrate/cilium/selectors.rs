@@ -6,15 +6,20 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 
 use crate::commands::migrate::config::Allocation;
 
-/// Also returns whether requirements on the name were left out.
+/// Converts a pool's Service selector. Also returns whether it had requirements on the Service's name, which
+/// FerroLB cannot express.
 pub(super) fn allocation(selector: &LabelSelector) -> (Allocation, bool) {
     let mut labels = selector.match_labels.clone().unwrap_or_default();
     let mut expressions = selector.match_expressions.clone().unwrap_or_default();
-    let by_name = expressions.extract_if(.., |it| it.key == NAME_KEY).count();
+    let by_name = expressions
+        .extract_if(.., |requirement| requirement.key == NAME_KEY)
+        .count();
     let selects_names = labels.remove(NAME_KEY).is_some() || by_name > 0;
 
     let mut allocation = Allocation::default();
-    let mut by_namespace: Vec<_> = expressions.extract_if(.., |it| it.key == NAMESPACE_KEY).collect();
+    let mut by_namespace: Vec<_> = expressions
+        .extract_if(.., |requirement| requirement.key == NAMESPACE_KEY)
+        .collect();
     by_namespace.extend(
         labels
             .remove(NAMESPACE_KEY)
@@ -41,13 +46,14 @@ pub(super) fn allocation(selector: &LabelSelector) -> (Allocation, bool) {
 
 fn non_empty(labels: Labels, expressions: Vec<LabelSelectorRequirement>) -> Option<LabelSelector> {
     let selector = LabelSelector {
-        match_labels: Some(labels).filter(|it| !it.is_empty()),
-        match_expressions: Some(expressions).filter(|it| !it.is_empty()),
+        match_labels: Some(labels).filter(|labels| !labels.is_empty()),
+        match_expressions: Some(expressions).filter(|list| !list.is_empty()),
     };
     (selector != LabelSelector::default()).then_some(selector)
 }
 
-/// Whether `policy` selects the Services that `pool` selects: all, none, or `None` if that depends on their labels.
+/// Whether `policy` selects the Services that `pool` selects: `Some(true)` for all of them, `Some(false)` for none,
+/// and `None` if that depends on their labels.
 pub(super) fn covers(policy: &Selector, pool: &Selector) -> Option<bool> {
     let mut result = Some(true);
     for wanted in &policy.requirements {
@@ -59,22 +65,27 @@ pub(super) fn covers(policy: &Selector, pool: &Selector) -> Option<bool> {
         if known().any(|is_met| !is_met) {
             return Some(false);
         }
-        result = result.and(known().next());
+        if known().next().is_none() {
+            result = None;
+        }
     }
     result
 }
 
-/// Whether labels that meet `given` always or never meet `wanted`.
+/// Whether labels that meet `given` also meet `wanted`. `None` if `given` does not decide that.
 fn decides(given: &Requirement, wanted: &Requirement) -> Option<bool> {
     use Requirement::{DoesNotExist, Exists, In, NotIn};
     match (given, wanted) {
         _ if given == wanted => Some(true),
         (In(key, given), In(other, listed) | NotIn(other, listed)) if key == other => {
-            let is_listed = given
-                .is_subset(listed)
-                .then_some(true)
-                .or(given.is_disjoint(listed).then_some(false))?;
-            Some(is_listed == matches!(wanted, In(..)))
+            let wants_listed = matches!(wanted, In(..));
+            if given.is_subset(listed) {
+                Some(wants_listed)
+            } else if given.is_disjoint(listed) {
+                Some(!wants_listed)
+            } else {
+                None
+            }
         }
         (NotIn(key, excluded), In(other, listed)) if key == other && listed.is_subset(excluded) => {
             Some(false)

@@ -14,9 +14,10 @@ use tokio::time::{Instant, sleep};
 use crate::client::{Client, Selector};
 use crate::snapshot::{self, Snapshot};
 
-/// Events expire, but MetalLB repeats them when a Service changes, as it does when FerroLB adopts its address.
+/// How long to wait for MetalLB's Events. Events expire, but MetalLB repeats them when a Service changes, as it
+/// does when FerroLB adopts its address.
 const EVENT_WAIT: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// MetalLB's statement that a node announces a Service.
 struct Announcement {
@@ -31,7 +32,7 @@ pub(super) async fn read(
     snapshot: &Snapshot,
     addresses: &[IpAddr],
 ) -> Result<BTreeMap<IpAddr, String>> {
-    let statuses = client.list_foreign(["metallb.io", "ServiceL2Status"], &["v1beta1"], Selector::ALL);
+    let statuses = client.list_foreign("metallb.io", "ServiceL2Status", &["v1beta1"], Selector::ALL);
     let reported: Vec<_> = statuses.await?.iter().filter_map(of_status).collect();
     if !reported.is_empty() {
         return Ok(latest(reported, snapshot, addresses));
@@ -45,7 +46,7 @@ pub(super) async fn read(
         if nodes.len() == addresses.len() || Instant::now() >= deadline {
             return Ok(nodes);
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -63,14 +64,17 @@ fn of_event(event: Event) -> Option<Announcement> {
     let message = event.message?;
     let (node, rest) = message.strip_prefix("announcing from node \"")?.split_once('"')?;
     let service = ServiceKey::new(event.involved_object.namespace?, event.involved_object.name?);
-    matches!(rest, "" | " with protocol \"layer2\"").then(|| Announcement {
+    if !matches!(rest, "" | " with protocol \"layer2\"") {
+        return None;
+    }
+    Some(Announcement {
         service,
         node: node.to_owned(),
         at: event.last_timestamp,
     })
 }
 
-/// The newest announcement counts, because those of earlier nodes may remain.
+/// The node in each address's newest announcement. Announcements from earlier nodes may still exist.
 fn latest(
     mut reported: Vec<Announcement>,
     snapshot: &Snapshot,
@@ -87,7 +91,10 @@ fn latest(
                 .map(|address| (address, node.clone())),
         );
     }
-    addresses.iter().filter_map(|it| nodes.remove_entry(it)).collect()
+    addresses
+        .iter()
+        .filter_map(|address| nodes.remove_entry(address))
+        .collect()
 }
 
 #[cfg(test)]

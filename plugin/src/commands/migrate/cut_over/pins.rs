@@ -1,4 +1,5 @@
-//! Pins addresses to MetalLB's nodes until they have their first owner.
+//! Pins each address to the node on which MetalLB announces it, so that its connections survive the cut-over. A pin
+//! is the claim's `ferrolb.io/move-to` annotation, and is removed once the address has an owner.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,19 +20,20 @@ use crate::output::list;
 use crate::placement::{self, Placement};
 use crate::snapshot::{self, Snapshot};
 
-/// Tells these pins from the user's, so that a second run can remove those of an interrupted one.
+/// The field manager that tells these pins from the user's, so that a second run can remove the pins of an
+/// interrupted one.
 const FIELD_MANAGER: &str = "kubectl-ferrolb-cut-over";
 const CONCURRENT_PATCHES: usize = 8;
 
 pub(super) struct Pins {
     /// The addresses that had no owner.
     addresses: Vec<IpAddr>,
-    /// MetalLB's node for those that have one. An error is a missing permission.
+    /// The node on which MetalLB announces each address, where known. `Err` if a permission was missing.
     nodes: Result<BTreeMap<IpAddr, String>>,
 }
 
 impl Pins {
-    /// Also adds the EndpointSlices to the snapshot.
+    /// Pins the addresses. Also adds the EndpointSlices to the snapshot.
     pub(super) async fn set(
         client: &Client,
         snapshot: &mut Snapshot,
@@ -43,8 +45,8 @@ impl Pins {
         }
     }
 
-    /// Whether no address is on its way to its node. If that node was slow to take it, idle connections survive
-    /// the detour.
+    /// Whether every pinned address is on its node, or cannot get there. Waiting is worthwhile even if another node
+    /// took the address first, because idle connections survive the detour.
     pub(super) fn have_settled(&self, now: &Snapshot) -> bool {
         let placement = Placement::planned(now);
         self.nodes.iter().flatten().all(|(address, node)| {
@@ -67,7 +69,10 @@ impl Pins {
             let object = format!("Address {}", describe(now, *address));
             Some(Finding::new(Reason::NodeChanged, object, message).with_fix(see_nodes(*address)))
         });
-        let unknown = self.addresses.iter().filter(|it| !nodes.contains_key(it));
+        let unknown = self
+            .addresses
+            .iter()
+            .filter(|address| !nodes.contains_key(address));
         let cause = "MetalLB names no node in a ServiceL2Status or a nodeAssigned Event";
         changed.chain(unpinned(now, unknown, cause)).collect()
     }
@@ -83,7 +88,8 @@ async fn pin(
     }
     snapshot.read_endpoints(client).await?;
     let nodes = announcers::read(client, snapshot, addresses).await?;
-    let may_pin = |claim: &AddressClaim| is_pinned_here(claim) || !claim.annotations().contains_key(MOVE_TO);
+    let may_pin =
+        |claim: &AddressClaim| is_pinned_by_cut_over(claim) || !claim.annotations().contains_key(MOVE_TO);
     let pins = nodes
         .iter()
         .filter(|(address, _)| snapshot.claims.get(address).is_some_and(may_pin));
@@ -98,11 +104,12 @@ async fn pin(
 /// Removes the pins of this run and of earlier ones. An address without an owner needs its pin for the next run.
 pub(super) async fn remove(client: &Client, now: &Snapshot) -> Result<()> {
     let claims = now.claims.iter();
-    let done = claims.filter(|(address, claim)| is_pinned_here(claim) && now.owner(**address).is_some());
+    let done =
+        claims.filter(|(address, claim)| is_pinned_by_cut_over(claim) && now.owner(**address).is_some());
     annotate(client, done.map(|(address, _)| (*address, None))).await
 }
 
-fn is_pinned_here(claim: &AddressClaim) -> bool {
+fn is_pinned_by_cut_over(claim: &AddressClaim) -> bool {
     let key = format!("f:{MOVE_TO}");
     let entries = claim.managed_fields().iter();
     let mut own = entries.filter(|entry| entry.manager.as_deref() == Some(FIELD_MANAGER));
@@ -110,13 +117,14 @@ fn is_pinned_here(claim: &AddressClaim) -> bool {
         let annotations = entry
             .fields_v1
             .as_ref()
-            .and_then(|it| it.0.pointer("/f:metadata/f:annotations"));
-        annotations.is_some_and(|it| it.get(&key).is_some())
+            .and_then(|fields| fields.0.pointer("/f:metadata/f:annotations"));
+        annotations.is_some_and(|managed| managed.get(&key).is_some())
     })
 }
 
 async fn annotate(client: &Client, pins: impl Iterator<Item = (IpAddr, Option<&str>)>) -> Result<()> {
-    let (claims, params) = (client.api::<AddressClaim>(), PatchParams::apply(FIELD_MANAGER));
+    let claims = client.api::<AddressClaim>();
+    let params = PatchParams::apply(FIELD_MANAGER);
     let patches = stream::iter(pins).map(async |(address, node)| {
         let patch = Patch::Merge(json!({"metadata": {"annotations": {MOVE_TO: node}}}));
         let patched = client
@@ -141,7 +149,7 @@ fn change(now: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str
             "It moved to {owner}, which breaks its connections. {cause}."
         ));
     }
-    if let Some(first) = snapshot::last_move(now.claims.get(&address)?).and_then(|it| it.from) {
+    if let Some(first) = snapshot::last_move(now.claims.get(&address)?).and_then(|moved| moved.from) {
         return Some(format!(
             "It went to {first} first, which breaks the connections that were active meanwhile."
         ));
@@ -151,7 +159,7 @@ fn change(now: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str
     let preferred = now
         .nodes
         .keys()
-        .find(|it| weight(it) > own && placement.obstacle(address, it).is_none())?;
+        .find(|other| weight(other) > own && placement.obstacle(address, other).is_none())?;
     Some(format!(
         "The pool's preferredNodes rank {preferred} higher, so it will move, which breaks its connections."
     ))
@@ -159,13 +167,16 @@ fn change(now: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str
 
 /// One warning for the owned addresses that were not pinned.
 fn unpinned<'a>(now: &Snapshot, addresses: impl Iterator<Item = &'a IpAddr>, cause: &str) -> Option<Finding> {
-    let owned = addresses.filter(|it| now.owner(**it).is_some());
-    let names: Vec<_> = owned.map(|it| describe(now, *it)).collect();
+    let owned = addresses.filter(|address| now.owner(**address).is_some());
+    let names: Vec<_> = owned.map(|address| describe(now, *address)).collect();
+    if names.is_empty() {
+        return None;
+    }
     let message = format!(
         "These addresses may have changed nodes, which breaks their connections: {}. Cause: {cause}.",
         list(&names)
     );
-    (!names.is_empty()).then(|| Finding::new(Reason::NodeNotKept, "Cluster", message))
+    Some(Finding::new(Reason::NodeNotKept, "Cluster", message))
 }
 
 fn describe(now: &Snapshot, address: IpAddr) -> String {
@@ -236,7 +247,7 @@ mod tests {
     fn recognizes_only_its_own_pins() {
         let is_own = |manager: &str, key: &str| {
             let entry = json!({"manager": manager, "fieldsV1": {"f:metadata": {"f:annotations": {key: {}}}}});
-            is_pinned_here(
+            is_pinned_by_cut_over(
                 &from_value(merged(claim(), json!({"metadata": {"managedFields": [entry]}}))).unwrap(),
             )
         };

@@ -29,8 +29,9 @@ use crate::output::{list, short_list};
 use crate::snapshot::Snapshot;
 use crate::snapshot::node_states::NodeStates;
 
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// What the BGP part of the cut-over found before it changed anything.
 pub(super) struct Sessions {
     speakers: Speakers,
     /// The converted peers that already exist.
@@ -38,7 +39,7 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    /// Changes nothing. `None` if the cut-over is for layer 2 alone.
+    /// Checks the preconditions without changing the cluster. `None` if the cut-over is for layer 2 alone.
     pub(super) async fn prepare(
         client: &Client,
         snapshot: &Snapshot,
@@ -79,7 +80,7 @@ impl Sessions {
             let secrets = client.api::<Secret>().constrain(bgp::secret_namespace(snapshot));
             match client.find(secrets.get(PASSWORDS_SECRET)).await {
                 Ok(secret) => {
-                    findings.retain(|it| !it.is(Reason::SecretNeeded));
+                    findings.retain(|finding| !finding.is(Reason::SecretNeeded));
                     findings.extend(missing_passwords(bgp, secret.as_ref(), snapshot));
                 }
                 Err(error) if is_forbidden(&error) => {
@@ -88,7 +89,7 @@ impl Sessions {
                 Err(error) => return Err(error),
             }
         }
-        let names = peers.into_iter().flatten().map(|it| it.name_any());
+        let names = peers.into_iter().flatten().map(|peer| peer.name_any());
         Ok(Self {
             existing: names.filter(|name| bgp.config.peers.contains_key(name)).collect(),
             speakers: Speakers::read(client, namespace, wait).await?,
@@ -97,9 +98,13 @@ impl Sessions {
 
     /// Creates the advertisements, and the peers if MetalLB's sessions have ended.
     pub(super) async fn start(&self, client: &Client, bgp: &Bgp) -> Result<()> {
-        let peers = bgp.peers.iter().filter(|_| self.creates_peers());
-        for object in bgp.advertisements.iter().chain(peers) {
-            apply(client, object, false).await?;
+        for advertisement in &bgp.advertisements {
+            apply(client, advertisement).await?;
+        }
+        if self.creates_peers() {
+            for peer in &bgp.peers {
+                apply(client, peer).await?;
+            }
         }
         Ok(())
     }
@@ -116,19 +121,24 @@ impl Sessions {
         migration: &mut Migration,
         wait: Wait,
     ) -> Result<()> {
-        // Once FerroLB has peers, a failure costs routes.
+        // If layer 2 suffices, BGP errors become warnings. Not so once FerroLB has peers, because a failure then
+        // costs routes.
         let has_peers = self.creates_peers() || !self.existing.is_empty();
-        let layer2 = (layer2_suffices(migration) && !has_peers).then(|| migration.conclusion.clone());
+        let layer2_conclusion =
+            (layer2_suffices(migration) && !has_peers).then(|| migration.conclusion.clone());
         self.hand_over(client, snapshot, migration, wait).await?;
-        if let Some(layer2) = layer2
+        if let Some(layer2_conclusion) = layer2_conclusion
             && has_errors(&migration.findings)
         {
             bgp::errors_to_warnings(&mut migration.findings);
-            migration.conclusion = format!("{layer2} The BGP cut-over is incomplete; see the warnings.");
+            migration.conclusion =
+                format!("{layer2_conclusion} The BGP cut-over is incomplete; see the warnings.");
         }
         Ok(())
     }
 
+    /// Waits until the controller has adopted the addresses and, if the peers were created, until the routes are
+    /// advertised.
     async fn hand_over(
         self,
         client: &Client,
@@ -145,9 +155,12 @@ impl Sessions {
                 time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
             }
         }
-        migration.findings.retain(|it| !it.is(Reason::SessionsRestart));
+        migration
+            .findings
+            .retain(|finding| !finding.is(Reason::SessionsRestart));
         let is_prepared = !has_errors(&migration.findings);
-        if !self.report(migration, is_prepared, wait) || !is_prepared {
+        let has_created_peers = self.report(migration, is_prepared, wait);
+        if !has_created_peers || !is_prepared {
             return Ok(());
         }
         let started = Instant::now();
@@ -160,37 +173,39 @@ impl Sessions {
                 conclude(snapshot, &routes, migration, wait);
                 return Ok(());
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Reports the state of MetalLB's speakers, and returns whether the peers were created.
     fn report(self, migration: &mut Migration, is_prepared: bool, wait: Wait) -> bool {
         let findings = &mut migration.findings;
-        let (finding, conclusion) = match self.speakers {
+        match self.speakers {
             Speakers::Stopped | Speakers::Absent => {
-                findings.extend((self.speakers == Speakers::Absent).then(|| {
+                if self.speakers == Speakers::Absent {
                     let message =
                         "No DaemonSet looks like MetalLB's speakers, so they are assumed to be stopped.";
-                    Finding::new(Reason::SpeakersNotFound, "Cluster", message)
-                }));
+                    findings.push(Finding::new(Reason::SpeakersNotFound, "Cluster", message));
+                }
                 if !is_prepared {
                     migration.conclusion = FAILED.to_owned();
                 }
                 return true;
             }
-            Speakers::Running(commands) => (
-                is_prepared.then(|| {
-                    let message = format!(
-                        "MetalLB still holds the sessions, so the BGPPeers were not created. {INTERRUPTION}"
-                    );
-                    Finding::new(Reason::SpeakersRunning, "BGP", message).with_fix(format!(
-                        "Stop the speakers, and repeat this command at once: {}",
-                        commands.join("; ")
-                    ))
-                }),
-                "All but the BGPPeers is ready. Stop MetalLB's speakers and run this again at once.",
-            ),
+            Speakers::Running(_) if !is_prepared => {}
+            Speakers::Running(commands) => {
+                let message = format!(
+                    "MetalLB still holds the sessions, so the BGPPeers were not created. {INTERRUPTION}"
+                );
+                let fix = format!(
+                    "Stop the speakers, and repeat this command at once: {}",
+                    commands.join("; ")
+                );
+                findings.push(Finding::new(Reason::SpeakersRunning, "BGP", message).with_fix(fix));
+                migration.conclusion =
+                    "All but the BGPPeers is ready. Stop MetalLB's speakers and run this again at once."
+                        .to_owned();
+            }
             Speakers::Stopping(remaining) => {
                 let message = format!(
                     "These did not stop within {:?}: {}.",
@@ -198,15 +213,9 @@ impl Sessions {
                     short_list(&remaining, 5)
                 );
                 let fix = "If a pod's node is down, delete the pod with --force.";
-                (
-                    Some(Finding::new(Reason::Timeout, "MetalLB's speakers", message).with_fix(fix)),
-                    "The BGPPeers were not created, and the routers may have no routes. Fix the errors and run this again.",
-                )
+                findings.push(Finding::new(Reason::Timeout, "MetalLB's speakers", message).with_fix(fix));
+                migration.conclusion = "The BGPPeers were not created, and the routers may have no routes. Fix the errors and run this again.".to_owned();
             }
-        };
-        if let Some(finding) = finding {
-            findings.push(finding);
-            migration.conclusion = conclusion.to_owned();
         }
         if !self.existing.is_empty() {
             let message = "FerroLB's BGPPeers already exist, so both products connect to the routers, and the sessions may flap.";
@@ -221,21 +230,22 @@ impl Sessions {
     }
 }
 
+/// The conclusion if the cut-over fails after MetalLB's sessions have ended.
 const FAILED: &str = "The cut-over is incomplete, and MetalLB's speakers are stopped. Fix the errors, or delete FerroLB's BGPPeers and then start the speakers.";
 
-/// Whether the cut-over can succeed without BGP. Further errors are then those of BGP.
+/// Whether the cut-over can succeed without BGP. If so, there is no error yet, so any later error concerns BGP.
 fn layer2_suffices(migration: &Migration) -> bool {
     migration.bgp.is_optional && !has_errors(&migration.findings)
 }
 
 fn missing_passwords(bgp: &Bgp, secret: Option<&Secret>, snapshot: &Snapshot) -> Option<Finding> {
-    let data = secret.and_then(|it| it.data.as_ref());
+    let data = secret.and_then(|secret| secret.data.as_ref());
     // A failed command inside the one that creates the Secret leaves its key empty.
     let has_value = |key: &str| {
-        data.and_then(|it| it.get(key))
-            .is_some_and(|it| !it.0.trim_ascii().is_empty())
+        data.and_then(|data| data.get(key))
+            .is_some_and(|bytes| !bytes.0.trim_ascii().is_empty())
     };
-    let keys = bgp.passwords.iter().map(|it| it.key.as_str());
+    let keys = bgp.passwords.iter().map(|password| password.key.as_str());
     let missing: Vec<_> = keys.filter(|key| !has_value(key)).collect();
     if missing.is_empty() {
         return None;
@@ -278,16 +288,17 @@ fn silent_peers<'a>(snapshot: &Snapshot, bgp: &'a Bgp) -> Vec<&'a str> {
     let is_up = |name: &str| {
         sessions(snapshot)
             .flat_map(|(_, all)| all)
-            .any(|it| it.peer == name && it.is_established())
+            .any(|session| session.peer == name && session.is_established())
     };
     let names = bgp.config.peers.keys().map(String::as_str);
     names.filter(|name| !is_up(name)).collect()
 }
 
+/// Reports the sessions that are still down and the addresses without a route, and sets the conclusion.
 fn conclude(snapshot: &Snapshot, routes: &Routes, migration: &mut Migration, wait: Wait) {
     let mut unexplained = silent_peers(snapshot, &migration.bgp);
     for (node, all) in sessions(snapshot) {
-        for session in all.iter().filter(|it| !it.is_established()) {
+        for session in all.iter().filter(|session| !session.is_established()) {
             let Some(error) = &session.last_error else {
                 continue;
             };

@@ -13,13 +13,13 @@ use crate::args::Wait;
 use crate::client::{Client, Selector};
 use crate::snapshot::workload::Workload;
 
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Speakers {
-    /// With the commands that stop them.
+    /// The speakers run. Holds the commands that stop them.
     Running(Vec<String>),
-    /// With the pods that remain, or the DaemonSets whose status is out of date.
+    /// The speakers are stopping. Holds the pods that remain, and the DaemonSets whose status is out of date.
     Stopping(Vec<String>),
     Stopped,
     /// No DaemonSet or pod was recognized.
@@ -27,12 +27,12 @@ pub(super) enum Speakers {
 }
 
 impl Speakers {
-    /// Waits while they are stopping. `namespace` is MetalLB's.
+    /// Reads the state of the speakers, and waits while they are stopping. `namespace` is MetalLB's.
     pub(super) async fn read(client: &Client, namespace: &str, wait: Wait) -> Result<Self> {
         let started = Instant::now();
         loop {
             let mut daemon_sets = client.readable::<DaemonSet>(Selector::ALL).await?;
-            daemon_sets.retain(|it| has_sessions(&Workload::of_daemon_set(it.clone()), namespace));
+            daemon_sets.retain(|object| has_sessions(&Workload::of_daemon_set(object.clone()), namespace));
             let mut namespaces: BTreeSet<_> = daemon_sets.iter().filter_map(ResourceExt::namespace).collect();
             namespaces.insert(namespace.to_owned());
             let mut pods = Vec::new();
@@ -45,16 +45,20 @@ impl Speakers {
             if !matches!(speakers, Self::Stopping(_)) || started.elapsed() >= wait.timeout {
                 return Ok(speakers);
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     fn of(daemon_sets: Vec<DaemonSet>, pods: Vec<Pod>, namespace: &str) -> Self {
         let is_absent = daemon_sets.is_empty();
-        let (mut commands, mut remaining) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut remaining = Vec::new();
         for daemon_set in daemon_sets {
-            // Right after the patch that stops it, its status still asks for pods.
-            let observed = daemon_set.status.as_ref().and_then(|it| it.observed_generation);
+            // Right after the patch that stops a DaemonSet, its status still asks for pods.
+            let observed = daemon_set
+                .status
+                .as_ref()
+                .and_then(|status| status.observed_generation);
             let is_current = observed >= daemon_set.metadata.generation;
             let workload = Workload::of_daemon_set(daemon_set);
             if !is_current {
@@ -64,24 +68,32 @@ impl Speakers {
             }
         }
         // A DaemonSet's status does not tell when its pods have exited. The Deployments of frr-k8s share its image.
-        let is_daemon = |pod: &Pod| pod.owner_references().iter().all(|it| it.kind != "ReplicaSet");
+        let is_daemon = |pod: &Pod| {
+            pod.owner_references()
+                .iter()
+                .all(|owner| owner.kind != "ReplicaSet")
+        };
         let pods = pods.into_iter().filter(is_daemon).map(Workload::of_pod);
-        let pods = pods.filter(|it| has_sessions(it, namespace));
-        remaining.extend(pods.map(|it| it.to_string()));
-        match (commands.is_empty(), remaining.is_empty()) {
-            (false, _) => Self::Running(commands),
-            (true, false) => Self::Stopping(remaining),
-            (true, true) if is_absent => Self::Absent,
-            (true, true) => Self::Stopped,
+        let pods = pods.filter(|pod| has_sessions(pod, namespace));
+        remaining.extend(pods.map(|pod| pod.to_string()));
+        if !commands.is_empty() {
+            Self::Running(commands)
+        } else if !remaining.is_empty() {
+            Self::Stopping(remaining)
+        } else if is_absent {
+            Self::Absent
+        } else {
+            Self::Stopped
         }
     }
 }
 
-/// frr-k8s keeps its sessions after the speakers stop, and can have its own namespace.
+/// Whether a workload runs MetalLB's BGP sessions. frr-k8s keeps its sessions after the speakers stop, and can have
+/// its own namespace.
 fn has_sessions(workload: &Workload, namespace: &str) -> bool {
-    workload.is_metallb("speaker") && workload.namespace == namespace
-        || workload.has_image(&["frr-k8s"])
-        || workload.component == "frr-k8s"
+    let is_speaker = workload.is_metallb("speaker") && workload.namespace == namespace;
+    let is_frr_k8s = workload.has_image(&["frr-k8s"]) || workload.component == "frr-k8s";
+    is_speaker || is_frr_k8s
 }
 
 fn stop_command(Workload { namespace, name, .. }: &Workload) -> String {

@@ -11,7 +11,7 @@ use crate::manifests::Manifest;
 
 #[derive(Default)]
 pub(super) struct Inputs<'a> {
-    /// By kind and name.
+    /// The objects that a release can refer to, by kind and name.
     objects: BTreeMap<(&'a str, &'a str), Vec<&'a Manifest>>,
     /// Documents without a kind, by file name and normalized path.
     files: BTreeMap<OsString, BTreeMap<PathBuf, Vec<&'a Manifest>>>,
@@ -45,11 +45,12 @@ impl<'a> Inputs<'a> {
         inputs
     }
 
-    /// Files often omit the namespace, which then matches any.
+    /// Looks up an object, preferably in `namespace`. Files often omit the namespace, so an empty one matches any.
     pub(super) fn object(&self, kind: &str, name: &str, namespace: &str) -> Option<&'a Manifest> {
         let named = self.objects.get(&(kind, name))?.iter().copied();
-        let fitting = named.filter(|it| namespace.is_empty() || ["", namespace].contains(&it.namespace()));
-        fitting.min_by_key(|it| it.namespace() != namespace)
+        let fitting =
+            named.filter(|object| namespace.is_empty() || ["", namespace].contains(&object.namespace()));
+        fitting.min_by_key(|object| object.namespace() != namespace)
     }
 
     /// The documents of the file with this path, or of the only one whose path differs just in its first directories.
@@ -58,25 +59,35 @@ impl<'a> Inputs<'a> {
         let Some(paths) = path.file_name().and_then(|name| self.files.get(name)) else {
             return &[];
         };
+        if let Some(documents) = paths.get(&path) {
+            return documents;
+        }
         let mut similar = paths
             .iter()
-            .filter(|(it, _)| it.ends_with(&path) || path.ends_with(it));
-        let only = || Some(similar.next()?.1).filter(|_| similar.next().is_none());
-        paths.get(&path).or_else(only).map_or(&[], Vec::as_slice)
+            .filter(|(other, _)| other.ends_with(&path) || path.ends_with(other));
+        match (similar.next(), similar.next()) {
+            (Some((_, documents)), None) => documents,
+            _ => &[],
+        }
     }
 }
 
 /// The text under a key of a ConfigMap or Secret.
 pub(super) fn data(object: &Manifest, key: &str) -> Option<String> {
     let field = |name| object.value.get(name)?.get(key);
-    if let Some(text) = field(if object.kind() == "Secret" {
+    let plain_field = if object.kind() == "Secret" {
         "stringData"
     } else {
         "data"
-    }) {
-        return Some(text.as_str()?.to_owned()).filter(|it| !it.starts_with("ENC["));
+    };
+    if let Some(value) = field(plain_field) {
+        let text = value.as_str()?;
+        let is_encrypted = text.starts_with("ENC[");
+        return if is_encrypted { None } else { Some(text.to_owned()) };
     }
-    String::from_utf8(ByteString::deserialize(field("data")?).ok()?.0).ok()
+    let base64 = field("data")?;
+    let ByteString(bytes) = ByteString::deserialize(base64).ok()?;
+    String::from_utf8(bytes).ok()
 }
 
 fn normalized(path: &Path) -> PathBuf {

@@ -13,17 +13,18 @@ const K3S: &str = "helm.cattle.io";
 
 pub(super) struct Release<'a> {
     pub(super) origin: &'a Manifest,
-    /// `None` if the input does not name it.
+    /// The chart's name or URL. `None` if the input does not name it.
     pub(super) chart: Option<&'a str>,
     /// Names that hint at the chart.
     pub(super) name: String,
     pub(super) layers: Vec<Layer<'a>>,
 }
 
+/// One source of a release's values.
 pub(super) enum Layer<'a> {
     /// A field, and its mapping or YAML text.
     Inline(&'static str, &'a Value),
-    /// As by `helm --set`.
+    /// A path and its value, as in `helm --set`.
     Set(&'a str, Value),
     File(PathBuf),
     Key(Key<'a>),
@@ -40,11 +41,12 @@ pub(super) struct Key<'a> {
     pub(super) target: &'a str,
 }
 
+/// The releases that an object of Flux, Argo CD, k3s, kustomize or helmfile describes.
 pub(super) fn of<'a>(object: &'a Manifest, inputs: &Inputs<'a>) -> Vec<Release<'a>> {
     let each = |pointer, read: fn(&'a Manifest, &'a Value) -> Release<'a>| {
         let entries = items(&object.value, pointer).iter();
-        let installed = entries.filter(|it| it.get("installed") != Some(&Value::Bool(false)));
-        installed.map(|it| read(object, it)).collect()
+        let installed = entries.filter(|entry| entry.get("installed") != Some(&Value::Bool(false)));
+        installed.map(|entry| read(object, entry)).collect()
     };
     match (object.group(), object.kind()) {
         (_, "HelmRelease") => vec![flux(object, inputs)],
@@ -95,14 +97,14 @@ fn flux<'a>(origin: &'a Manifest, inputs: &Inputs<'a>) -> Release<'a> {
     let chart = string(spec, "/chart/spec/chart")
         .or_else(|| string(&source?.value, "/spec/url"))
         .or_else(|| string(&source?.value, "/spec/chart"));
-    let keys = items(spec, "/valuesFrom").iter().map(|it| Key {
-        kind: text(it, "/kind"),
-        name: text(it, "/name"),
-        key: string(it, "/valuesKey").unwrap_or(VALUES_KEY),
-        target: text(it, "/targetPath"),
+    let keys = items(spec, "/valuesFrom").iter().map(|entry| Key {
+        kind: text(entry, "/kind"),
+        name: text(entry, "/name"),
+        key: string(entry, "/valuesKey").unwrap_or(VALUES_KEY),
+        target: text(entry, "/targetPath"),
     });
     // A targetPath also overrides inline values.
-    let (merged, targeted): (Vec<_>, Vec<_>) = keys.partition(|it| it.target.is_empty());
+    let (merged, targeted): (Vec<_>, Vec<_>) = keys.partition(|key| key.target.is_empty());
     let layers = files(Path::new(""), items(spec, "/chart/spec/valuesFiles"))
         .chain(merged.into_iter().map(Layer::Key))
         .chain(inline(spec, "values"))
@@ -120,17 +122,19 @@ fn argo_cd<'a>(origin: &'a Manifest, spec: &str) -> Vec<Release<'a>> {
     let spec = origin.value.pointer(spec).unwrap_or(&Value::Null);
     let sources = items(spec, "/sources");
     // Argo CD ignores `source` beside `sources`, and `values` beside `valuesObject`.
-    let sources = sources
-        .iter()
-        .chain(spec.get("source").filter(|_| sources.is_empty()));
+    let sources = match spec.get("source") {
+        Some(source) if sources.is_empty() => std::slice::from_ref(source),
+        _ => sources,
+    };
     let release = |source: &'a Value| {
-        let (helm, path) = (source.get("helm").unwrap_or(&Value::Null), text(source, "/path"));
+        let helm = source.get("helm").unwrap_or(&Value::Null);
+        let path = text(source, "/path");
         let value_files = items(helm, "/valueFiles")
             .iter()
             .filter_map(Value::as_str)
             .map(|file| {
                 // `$NAME/` is the root of another source.
-                let rooted = file.strip_prefix('$').and_then(|it| it.split_once('/'));
+                let rooted = file.strip_prefix('$').and_then(|rest| rest.split_once('/'));
                 Layer::File(rooted.map_or_else(|| Path::new(path).join(file), |(_, file)| file.into()))
             });
         let layers = value_files
@@ -144,7 +148,9 @@ fn argo_cd<'a>(origin: &'a Manifest, spec: &str) -> Vec<Release<'a>> {
             layers: layers.collect(),
         }
     };
-    let charts = sources.filter(|it| it.get("chart").or(it.get("helm")).is_some());
+    let charts = sources
+        .iter()
+        .filter(|source| source.get("chart").or(source.get("helm")).is_some());
     charts.map(release).collect()
 }
 
@@ -154,7 +160,7 @@ fn k3s<'a>(origin: &'a Manifest, config: Option<&'a Manifest>) -> Release<'a> {
     for spec in [origin]
         .into_iter()
         .chain(config)
-        .filter_map(|it| it.value.get("spec"))
+        .filter_map(|object| object.value.get("spec"))
     {
         layers.extend(
             inline(spec, "valuesContent")
@@ -163,7 +169,7 @@ fn k3s<'a>(origin: &'a Manifest, config: Option<&'a Manifest>) -> Release<'a> {
         );
         for secret in items(spec, "/valuesSecrets") {
             let keys = items(secret, "/keys").iter().filter_map(Value::as_str);
-            layers.extend(keys.map(|it| key("Secret", text(secret, "/name"), it)));
+            layers.extend(keys.map(|name| key("Secret", text(secret, "/name"), name)));
         }
     }
     let set = origin.value.pointer("/spec/set").and_then(Value::as_object);
@@ -227,7 +233,7 @@ fn helmfile<'a>(origin: &'a Manifest, release: &'a Value) -> Release<'a> {
 }
 
 fn string<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
-    Some(text(value, pointer)).filter(|it| !it.is_empty())
+    Some(text(value, pointer)).filter(|text| !text.is_empty())
 }
 
 fn directory(object: &Manifest) -> &Path {
@@ -237,10 +243,11 @@ fn directory(object: &Manifest) -> &Path {
 fn inline<'a>(parent: &'a Value, field: &'static str) -> Option<Layer<'a>> {
     Some(Layer::Inline(
         field,
-        parent.get(field).filter(|it| !it.is_null())?,
+        parent.get(field).filter(|value| !value.is_null())?,
     ))
 }
 
+/// A [`Layer::Unread`] if the list in `field` has any entry.
 fn unread<'a>(parent: &Value, field: &'static str) -> Option<Layer<'a>> {
     parent.get(field)?.get(0).map(|_| Layer::Unread(field))
 }

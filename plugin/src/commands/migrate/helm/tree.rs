@@ -3,8 +3,9 @@
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-/// Limits that keep a short path from building a huge value.
+/// The maximum number of steps in a path. Like [`MAX_GAP`], it keeps a short path from building a huge value.
 const MAX_DEPTH: usize = 32;
+/// How far beyond the end of a list an index may be.
 const MAX_GAP: usize = 256;
 
 /// Mappings are merged, and everything else is replaced.
@@ -30,22 +31,24 @@ pub(super) fn set(tree: &mut Value, path: &str, value: Value) -> Result<()> {
 
 /// The value of a text in `helm --set`.
 pub(super) fn typed(text: &str) -> Value {
-    match text.strip_prefix('{').and_then(|it| it.strip_suffix('}')) {
+    match text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) {
         Some(list) if !list.starts_with('{') => list.split(',').map(typed).collect(),
         _ => serde_json::from_str(text)
             .ok()
-            .filter(|it: &Value| it.is_boolean() || it.is_null() || it.is_i64())
+            .filter(|value: &Value| value.is_boolean() || value.is_null() || value.is_i64())
             .unwrap_or_else(|| text.into()),
     }
 }
 
+/// The value at a path, which is created if necessary. `None` if the path is invalid.
 fn locate<'a>(mut place: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     if path.matches(['.', '[']).count() > MAX_DEPTH {
         return None;
     }
+    // NUL stands in for an escaped dot while the path is split.
     for segment in path.replace("\\.", "\0").split('.') {
         let mut parts = segment.split('[');
-        let key = parts.next().filter(|it| !it.is_empty())?.replace('\0', ".");
+        let key = parts.next().filter(|key| !key.is_empty())?.replace('\0', ".");
         if !place.is_object() {
             *place = json!({});
         }
@@ -55,7 +58,9 @@ fn locate<'a>(mut place: &'a mut Value, path: &str) -> Option<&'a mut Value> {
             if !place.is_array() {
                 *place = json!([]);
             }
-            let items = place.as_array_mut().filter(|it| index <= it.len() + MAX_GAP)?;
+            let items = place
+                .as_array_mut()
+                .filter(|items| index <= items.len() + MAX_GAP)?;
             items.resize(items.len().max(index + 1), Value::Null);
             place = items.get_mut(index)?;
         }

@@ -24,13 +24,13 @@ pub(super) type Environment = BTreeMap<String, String>;
 /// The combined settings of all installations.
 #[derive(Default)]
 pub(super) struct Agents {
-    /// Empty for FerroLB's default.
+    /// The interfaces on which Services are announced. Empty for FerroLB's default.
     pub(super) interfaces: Vec<String>,
     pub(super) control_plane: AddressSet,
     /// Whether any pod announces Services by ARP, or may do so.
     pub(super) has_layer2: bool,
     pub(super) role: Role,
-    /// `None` stands for Services without a class.
+    /// The load balancer classes that kube-vip serves. `None` stands for Services without a class.
     classes: BTreeSet<Option<String>>,
     replacement: Replacement,
 }
@@ -54,12 +54,13 @@ enum Replacement {
     Unknown,
 }
 
+/// One installation of kube-vip's announcing pods.
 struct Agent<'a> {
     origin: &'a Manifest,
     environment: Environment,
     /// The pod spec, or the chart's values for it.
     spec: &'a Value,
-    /// Null for the chart's values.
+    /// The kube-vip container. Null if the agent comes from a chart's values.
     container: &'a Value,
     tolerations: Vec<Value>,
 }
@@ -95,6 +96,7 @@ impl Agents {
         self.classes.contains(&class(service).map(str::to_owned))
     }
 
+    /// Merges one installation's settings into `self`, and reports those that are not converted.
     fn add(&mut self, agent: &Agent<'_>, snapshot: &Snapshot, findings: &mut Vec<Finding>) {
         let origin = agent.origin.describe();
         if agent.has_indirect_settings() {
@@ -125,13 +127,15 @@ impl Agents {
         self.interfaces.extend(interface(name));
         let class = agent.get("lb_class_name").unwrap_or(DEFAULT_CLASS);
         self.classes.insert(Some(class.to_owned()));
-        self.classes
-            .extend((!agent.is_on("lb_class_only")).then_some(None));
+        if !agent.is_on("lb_class_only") {
+            self.classes.insert(None);
+        }
         self.has_layer2 |= !agent.lacks_arp();
         findings.extend(agent.routes());
         findings.extend(settings::findings(&origin, agent.settings(class, snapshot)));
     }
 
+    /// Keeps the control plane's addresses out of the pools, and tells the user how to take them over.
     fn reserve_control_plane(&mut self, agent: &Agent<'_>) -> Finding {
         let address = agent
             .get("address")
@@ -167,10 +171,10 @@ impl Replacement {
             let info = node.status.as_ref()?.node_info.as_ref()?;
             let is_rancher = ["+k3s", "+rke2"]
                 .iter()
-                .any(|it| info.kubelet_version.contains(it));
+                .any(|suffix| info.kubelet_version.contains(suffix));
             Some(is_rancher || info.os_image.starts_with("Talos"))
         };
-        let has_static_pod = agents.iter().any(|it| it.origin.kind() == "Pod");
+        let has_static_pod = agents.iter().any(|agent| agent.origin.kind() == "Pod");
         match (has_static_pod, snapshot.nodes.values().find_map(needs_token)) {
             (_, Some(true)) => Self::DaemonSet,
             (true, _) | (false, Some(false)) => Self::StaticPod,
@@ -185,14 +189,20 @@ impl<'a> Agent<'a> {
         let is_static = || {
             items(&origin.value, "/metadata/ownerReferences")
                 .iter()
-                .all(|it| text(it, "/kind") == "Node")
+                .all(|owner| text(owner, "/kind") == "Node")
         };
-        if !(["DaemonSet", "Deployment"].contains(&origin.kind()) || origin.kind() == "Pod" && is_static()) {
+        let defines_pods = match origin.kind() {
+            "DaemonSet" | "Deployment" => true,
+            "Pod" => is_static(),
+            _ => false,
+        };
+        if !defines_pods {
             return None;
         }
         let spec = settings::pod_spec(&origin.value);
         let mut containers = items(spec, "/containers").iter();
-        let container = containers.find(|it| image_name(it).starts_with("kube-vip") && !is_provider(it))?;
+        let container = containers
+            .find(|container| image_name(container).starts_with("kube-vip") && !is_provider(container))?;
         Some(Self {
             origin,
             environment: environment(container.get("env")),
@@ -226,7 +236,7 @@ impl<'a> Agent<'a> {
         self.environment
             .get(name)
             .map(String::as_str)
-            .filter(|it| !it.is_empty())
+            .filter(|value| !value.is_empty())
     }
 
     fn is_on(&self, name: &str) -> bool {
@@ -234,10 +244,12 @@ impl<'a> Agent<'a> {
     }
 
     fn role(&self) -> Role {
-        match (self.is_on("svc_enable"), self.is_on("cp_enable")) {
-            (true, _) => Role::Services,
-            (false, true) => Role::ControlPlaneOnly,
-            (false, false) => Role::Unknown,
+        if self.is_on("svc_enable") {
+            Role::Services
+        } else if self.is_on("cp_enable") {
+            Role::ControlPlaneOnly
+        } else {
+            Role::Unknown
         }
     }
 
@@ -245,19 +257,20 @@ impl<'a> Agent<'a> {
     fn take_over(&self, addresses: &str) -> String {
         let mut command = "kubectl ferrolb control-plane".to_owned();
         for entry in addresses.split(',') {
-            let address = parse_address(entry).map_or_else(|_| "ADDRESS".to_owned(), |it| it.to_string());
+            let address =
+                parse_address(entry).map_or_else(|_| "ADDRESS".to_owned(), |address| address.to_string());
             command += &format!(" --address {address}");
         }
         command += " --take-over";
-        let port = self.get("port").and_then(|it| it.parse::<u16>().ok());
-        if let Some(port) = port.filter(|it| *it != API_SERVER_PORT) {
+        let port = self.get("port").and_then(|text| text.parse::<u16>().ok());
+        if let Some(port) = port.filter(|port| *port != API_SERVER_PORT) {
             command += &format!(" --api-server-port {port}");
         }
         let lb_port = self
             .get("lb_port")
-            .map_or(Some(API_SERVER_PORT), |it| it.parse().ok());
+            .map_or(Some(API_SERVER_PORT), |text| text.parse().ok());
         if let Some(lb_port) =
-            lb_port.filter(|it| self.is_on("lb_enable") && *it != port.unwrap_or(API_SERVER_PORT))
+            lb_port.filter(|lb_port| self.is_on("lb_enable") && *lb_port != port.unwrap_or(API_SERVER_PORT))
         {
             command += &format!(" --endpoint-port {lb_port}");
         }
@@ -267,8 +280,8 @@ impl<'a> Agent<'a> {
     fn has_indirect_settings(&self) -> bool {
         let variables = items(self.container, "/env").iter();
         let of_container = variables
-            .filter(|it| it.get("valueFrom").is_some())
-            .map(|it| text(it, "/name"));
+            .filter(|variable| variable.get("valueFrom").is_some())
+            .map(|variable| text(variable, "/name"));
         let of_chart = self.spec.get("envValueFrom").and_then(Value::as_object);
         let mut names = of_container.chain(of_chart.into_iter().flatten().map(|(name, _)| name.as_str()));
         // The usual manifests take these two from a fieldRef.
@@ -276,12 +289,12 @@ impl<'a> Agent<'a> {
             || self.get("config_file").is_some()
             || [self.container, self.spec]
                 .iter()
-                .any(|it| !items(it, "/envFrom").is_empty())
+                .any(|parent| !items(parent, "/envFrom").is_empty())
     }
 
     fn routing_mode(&self) -> Option<&str> {
         let modes = ["bgp_enable", "vip_routingtable", "vip_wireguard"];
-        modes.into_iter().find(|it| self.is_on(it))
+        modes.into_iter().find(|mode| self.is_on(mode))
     }
 
     fn lacks_arp(&self) -> bool {
@@ -290,15 +303,16 @@ impl<'a> Agent<'a> {
 
     fn routes(&self) -> Option<Finding> {
         let mode = self.routing_mode()?;
-        let (reason, effect) = match self.lacks_arp() {
-            true => (Reason::BgpOnly, "instead of ARP, so the pools need FerroLB's BGP"),
-            false => (
+        let (reason, effect) = if self.lacks_arp() {
+            (Reason::BgpOnly, "instead of ARP, so the pools need FerroLB's BGP")
+        } else {
+            (
                 Reason::NotCarriedOver,
                 "beside ARP, so a router may depend on its routes",
-            ),
+            )
         };
         let [address, asn, own] =
-            ["bgp_peeraddress", "bgp_peeras", "bgp_as"].map(|it| self.get(it).unwrap_or("..."));
+            ["bgp_peeraddress", "bgp_peeras", "bgp_as"].map(|name| self.get(name).unwrap_or("..."));
         let fix = format!(
             "Create a BGPAdvertisement for the pools, or add it with -f. A router takes one session per node address, so first set {mode}=false together with svc_enable=false, and then create a BGPPeer for each router: {{address: {address}, asn: {asn}, localASN: {own}}}. If kube-vip must keep its sessions for the control plane, give the BGPPeers another sourceAddress instead."
         );
@@ -317,7 +331,9 @@ impl<'a> Agent<'a> {
             found.extend(settings::placement(PODS, self.spec));
             found.extend(settings::tolerations(PODS, &self.tolerations, snapshot));
         }
-        found.extend(settings::class("kube-vip", class, snapshot).filter(|_| self.is_on("lb_class_only")));
+        if self.is_on("lb_class_only") {
+            found.extend(settings::class("kube-vip", class, snapshot));
+        }
         found
     }
 }
@@ -327,11 +343,11 @@ pub(super) fn is_values(values: &Value) -> bool {
     let mut names = ["env", "envValueFrom"]
         .into_iter()
         .filter_map(|key| values.get(key)?.as_object())
-        .flat_map(|it| it.keys());
-    names.any(|it| {
+        .flat_map(|variables| variables.keys());
+    names.any(|name| {
         ["vip_", "svc_", "cp_", "bgp_", "lb_class"]
             .iter()
-            .any(|prefix| it.starts_with(prefix))
+            .any(|prefix| name.starts_with(prefix))
     })
 }
 
@@ -357,13 +373,16 @@ pub(super) fn environment(variables: Option<&Value>) -> Environment {
             .collect(),
         Some(Value::Array(list)) => list
             .iter()
-            .filter_map(|it| entry(text(it, "/name"), it.get("value")?))
+            .filter_map(|variable| entry(text(variable, "/name"), variable.get("value")?))
             .collect(),
         _ => Environment::new(),
     }
 }
 
-/// `auto` selects by subnet, as FerroLB does by default.
+/// FerroLB's interface list for kube-vip's setting. `auto` selects by subnet, as an empty list does in FerroLB.
 pub(super) fn interface(name: &str) -> Vec<String> {
-    Vec::from_iter((!["", "auto"].contains(&name)).then(|| name.to_owned()))
+    match name {
+        "" | "auto" => Vec::new(),
+        _ => vec![name.to_owned()],
+    }
 }

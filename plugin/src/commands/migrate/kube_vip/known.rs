@@ -2,13 +2,14 @@
 
 use crate::commands::migrate::unknown::{Annotations, Names};
 
-/// Of both charts.
+/// The Helm values of the charts `kube-vip` and `kube-vip-cloud-provider`.
 pub(super) const VALUES: Names = Names(
     "affinity cm.data config.address configMapName enabled env envFrom envValueFrom extraEnv hostAliases nodeSelector \
      replicasCount tolerations volumeMounts volumes",
 );
 
-/// `envFrom`, `config_file` and the routing modes get warnings of their own.
+/// The flags and variables of the announcing pods. `envFrom`, `config_file` and the routing modes get warnings of
+/// their own.
 pub(super) const AGENT: Names = Names(
     "--log --prometheusHTTPServer KUBERNETES_* TZ address bgp_* config_file cp_detect cp_enable cp_namespace dhcp_mode \
      dns_mode envFrom health_check_port k8s_config_file kubernetes_addr lb_class_name lb_class_only lb_enable \
@@ -17,6 +18,7 @@ pub(super) const AGENT: Names = Names(
      vip_routing* vip_servicesinterface vip_subnet vip_wireguard",
 );
 
+/// The flags and variables of the cloud provider.
 pub(super) const PROVIDER: Names = Names(
     "--leader-elect* --v -v KUBERNETES_* KUBEVIP_CONFIG_MAP KUBEVIP_CUSTOM_LOADBALANCERCLASS_NAME \
      KUBEVIP_ENABLE_LOADBALANCERCLASS KUBEVIP_NAMESPACE TZ",

@@ -24,7 +24,7 @@ const GLOBAL: &str = "global";
 pub(super) struct Ranges {
     pub(super) origin: String,
     pub(super) name: String,
-    /// Empty for all.
+    /// The namespaces that may use the addresses. Empty for all namespaces.
     pub(super) namespaces: BTreeSet<String>,
     pub(super) ranges: Vec<AddressRange>,
     pub(super) interfaces: Vec<String>,
@@ -35,22 +35,24 @@ struct Data<'a> {
     entries: Environment,
 }
 
+/// If the workload is the cloud provider, the namespace of its ConfigMap.
 pub(super) fn namespace(workload: &Workload) -> Option<&str> {
-    workload
-        .has_image(&["kube-vip-cloud-provider"])
-        .then(|| match workload.variable("KUBEVIP_NAMESPACE") {
-            None => super::PRODUCT.default_namespace,
-            // From the downward API.
-            Some("") => &workload.namespace,
-            Some(namespace) => namespace,
-        })
+    if !workload.has_image(&["kube-vip-cloud-provider"]) {
+        return None;
+    }
+    Some(match workload.variable("KUBEVIP_NAMESPACE") {
+        None => super::PRODUCT.default_namespace,
+        // A variable without a literal value comes from the downward API.
+        Some("") => &workload.namespace,
+        Some(namespace) => namespace,
+    })
 }
 
 pub(super) fn is_config_map(object: &Manifest) -> bool {
     let is_pool = |(key, value): (&String, &Value)| {
         let first = value
             .as_str()
-            .and_then(|it| it.split(',').next())
+            .and_then(|list| list.split(',').next())
             .unwrap_or_default();
         pool_scope(key).is_some() && (object.name().contains("vip") || first.parse::<AddressRange>().is_ok())
     };
@@ -63,14 +65,16 @@ fn pool_scope(key: &str) -> Option<&str> {
     key.strip_prefix("cidr-").or(key.strip_prefix("range-"))
 }
 
+/// The ranges of the keys that the provider uses. Reports the other keys.
 pub(super) fn read(source: &Source, agents: &Agents, findings: &mut Vec<Finding>) -> Result<Vec<Ranges>> {
     for object in &source.objects {
-        let names = container(object).map(|it| unknown::of_container(it, known::PROVIDER));
+        let names = container(object).map(|provider| unknown::of_container(provider, known::PROVIDER));
         findings.extend(unknown::finding(object, names.unwrap_or_default()));
     }
     let Some(data) = select(source, findings)? else {
         return Ok(Vec::new());
     };
+    // Keys with the same addresses and interfaces become one pool for all their namespaces.
     let mut merged = BTreeMap::new();
     for (key, value) in &data.entries {
         let origin = format!("{}: {key}", data.object.describe());
@@ -78,14 +82,15 @@ pub(super) fn read(source: &Source, agents: &Agents, findings: &mut Vec<Finding>
             findings.extend(data.check_option(origin, key, value));
             continue;
         };
-        if let Some(winner) = data.key_for(scope).filter(|it| it != key) {
+        if let Some(winner) = data.key_for(scope).filter(|used| used != key) {
             let message = format!("It is ignored, because the cloud provider prefers {winner}.");
             let finding = Finding::new(Reason::Superseded, origin, message);
             findings.push(finding.with_fix("Remove it, or use the same notation in both keys."));
             continue;
         }
         let ranges = data.ranges(key, value)?;
-        if ranges.iter().any(|it| it.last() == 0) {
+        // The address 0.0.0.0 selects DHCP.
+        if ranges.iter().any(|range| range.last() == 0) {
             findings.push(Finding::new(
                 Reason::Dhcp,
                 origin,
@@ -107,8 +112,8 @@ pub(super) fn read(source: &Source, agents: &Agents, findings: &mut Vec<Finding>
         }
         let interface = [scope, GLOBAL]
             .iter()
-            .find_map(|it| data.entries.get(&format!("interface-{it}")));
-        let interfaces = interface.map_or_else(|| agents.interfaces.clone(), |it| agents::interface(it));
+            .find_map(|scope| data.entries.get(&format!("interface-{scope}")));
+        let interfaces = interface.map_or_else(|| agents.interfaces.clone(), |name| agents::interface(name));
         let (_, scopes) = merged
             .entry((ranges, interfaces))
             .or_insert_with(|| (origin, BTreeSet::new()));
@@ -122,7 +127,7 @@ pub(super) fn read(source: &Source, agents: &Agents, findings: &mut Vec<Finding>
             }
             let name = namespaces
                 .first()
-                .map_or_else(|| GLOBAL.to_owned(), |it| format!("namespace-{it}"));
+                .map_or_else(|| GLOBAL.to_owned(), |namespace| format!("namespace-{namespace}"));
             Ranges {
                 origin,
                 name,
@@ -138,8 +143,8 @@ pub(super) fn read(source: &Source, agents: &Agents, findings: &mut Vec<Finding>
 fn select<'a>(source: &'a Source, findings: &mut Vec<Finding>) -> Result<Option<Data<'a>>> {
     let name = config_map_name(source, findings);
     let mut candidates = Vec::new();
-    for object in source.objects.iter().filter(|it| is_config_map(it)) {
-        match name.as_deref().filter(|it| *it != object.name()) {
+    for object in source.objects.iter().filter(|object| is_config_map(object)) {
+        match name.as_deref().filter(|name| *name != object.name()) {
             None => candidates.push((object, object.value.get("data"))),
             Some(name) => {
                 let message =
@@ -153,7 +158,7 @@ fn select<'a>(source: &'a Source, findings: &mut Vec<Finding>) -> Result<Option<
     let values = source
         .values
         .iter()
-        .map(|it| (&it.origin, it.tree.pointer("/cm/data")));
+        .map(|values| (&values.origin, values.tree.pointer("/cm/data")));
     candidates.extend(values.filter(|(_, data)| !environment(*data).is_empty()));
     if let [(first, _), (second, _), ..] = candidates.as_slice() {
         bail!(
@@ -163,7 +168,7 @@ fn select<'a>(source: &'a Source, findings: &mut Vec<Finding>) -> Result<Option<
         );
     }
     Ok(candidates.pop().map(|(object, data)| {
-        findings.extend(data.and_then(|it| fields::placeholder(object, it)));
+        findings.extend(data.and_then(|data| fields::placeholder(object, data)));
         let entries = environment(data);
         Data { object, entries }
     }))
@@ -172,21 +177,22 @@ fn select<'a>(source: &'a Source, findings: &mut Vec<Finding>) -> Result<Option<
 /// The provider's container in a workload.
 fn container(object: &Manifest) -> Option<&Value> {
     let containers = items(&object.value, "/spec/template/spec/containers");
-    containers.iter().find(|it| agents::is_provider(it))
+    containers.iter().find(|container| agents::is_provider(container))
 }
 
-/// `None` if the input lacks the provider. Also reports the provider's class.
+/// The name of the ConfigMap that the provider reads, or `None` if the input lacks the provider. Also reports the
+/// provider's class.
 fn config_map_name(source: &Source, findings: &mut Vec<Finding>) -> Option<String> {
     let workloads = source
         .objects
         .iter()
         .filter_map(|object| Some((object, container(object)?.get("env"), Some("kubevip"))));
-    let values = source.values.iter().map(|it| {
-        let name = it.tree.get("configMapName").and_then(Value::as_str);
+    let values = source.values.iter().map(|values| {
+        let name = values.tree.get("configMapName").and_then(Value::as_str);
         (
-            &it.origin,
-            it.tree.get("extraEnv"),
-            name.filter(|it| !it.is_empty()),
+            &values.origin,
+            values.tree.get("extraEnv"),
+            name.filter(|name| !name.is_empty()),
         )
     });
     let mut name = None;
@@ -218,12 +224,12 @@ impl Data<'_> {
         keys.find(|key| self.entries.contains_key(key))
     }
 
-    /// Sorted and merged, as the provider uses them.
+    /// The ranges in a key's value, sorted and merged as the provider does.
     fn ranges(&self, key: &str, value: &str) -> Result<Vec<AddressRange>> {
         let skips_ends = self
             .entries
             .get("skip-end-ips-in-cidr")
-            .is_some_and(|it| it == "true");
+            .is_some_and(|value| value == "true");
         let mut set = AddressSet::default();
         for entry in value.split(',') {
             let range: AddressRange = entry
@@ -239,12 +245,13 @@ impl Data<'_> {
         Ok(ranges::all(&set))
     }
 
+    /// Reports a key that lists no addresses, if FerroLB would behave differently.
     fn check_option(&self, origin: String, key: &str, value: &str) -> Option<Finding> {
         let (message, fix) = if let Some(scope) = key.strip_prefix("interface-") {
             if scope == GLOBAL
                 || self
                     .key_for(scope)
-                    .is_some_and(|it| pool_scope(&it) == Some(scope))
+                    .is_some_and(|key| pool_scope(&key) == Some(scope))
             {
                 return None;
             }
@@ -253,15 +260,21 @@ impl Data<'_> {
                 "Give it a range of its own.",
             )
         } else if key.starts_with("allow-share-") {
-            is_true(value).then_some((
+            if !is_true(value) {
+                return None;
+            }
+            (
                 "FerroLB shares an address only between Services that have the same sharing key.",
                 "Give new Services that should share one the annotation ferrolb.io/sharing-key.",
-            ))?
+            )
         } else if key == "search-order" {
-            (value == "desc").then_some((
+            if value != "desc" {
+                return None;
+            }
+            (
                 "FerroLB allocates the lowest free address first.",
                 "If the lower addresses are for something else, remove them from the pools.",
-            ))?
+            )
         } else if key == "skip-end-ips-in-cidr" {
             return None;
         } else {

@@ -45,7 +45,8 @@ impl Advertisements {
         Ok(())
     }
 
-    /// Also reports the pools that neither protocol announces. `announced` has an entry for each pool.
+    /// Adds the `layer2` entries to the pools, and reports the pools that neither protocol announces. `announced`
+    /// has an entry for each pool.
     pub(super) fn apply(
         self,
         config: &mut Config,
@@ -55,11 +56,9 @@ impl Advertisements {
     ) -> Result<()> {
         for (selection, layer2) in &self.all {
             for position in index.select(selection, &mut config.findings) {
-                config
-                    .pools
-                    .get_mut(position)
-                    .map(|pool| pool.announce(layer2))
-                    .transpose()?;
+                if let Some(pool) = config.pools.get_mut(position) {
+                    pool.announce(layer2)?;
+                }
             }
         }
         let default = Layer2::on_all_nodes(or_all(Vec::new()));

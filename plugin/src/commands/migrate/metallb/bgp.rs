@@ -28,13 +28,14 @@ pub(super) const FRR_GROUP: &str = "frrk8s.metallb.io";
 /// The positions of the pools that BGP advertises, and whether a peer gets their routes.
 pub(super) type Routed = BTreeMap<usize, bool>;
 
-/// The entries are parsed only if a pool is advertised, so that leftovers do not hold up a layer 2 migration.
+/// MetalLB's BGP objects. They are parsed only if a pool is advertised, so that leftovers do not hold up a layer 2
+/// migration.
 #[derive(Default)]
 pub(super) struct Entries<'a> {
     peers: Vec<Entry<'a>>,
     profiles: Vec<Entry<'a>>,
     communities: Vec<Entry<'a>>,
-    /// In the older formats, each has the position of its pool.
+    /// The advertisements. In the older formats, an advertisement is part of a pool, and has that pool's position.
     advertisements: Vec<(Entry<'a>, Option<usize>)>,
     names: Names,
     definitions: Definitions,
@@ -102,7 +103,7 @@ impl<'a> Entries<'a> {
         let pools = routed.keys().filter_map(|position| config.pools.get(*position));
         let ranges = pools
             .flat_map(|pool| &pool.addresses)
-            .flat_map(|it| it.parse::<AddressRange>());
+            .flat_map(|entry| entry.parse::<AddressRange>());
         let families: BTreeSet<_> = ranges.map(AddressRange::family).collect();
         peers::convert(self, source, &families, config);
         routed
@@ -137,9 +138,13 @@ fn raw_frr(object: &Manifest) -> Option<Finding> {
             && object.name() == "bgpextras"
             && !text(&object.value, "/data/extras").trim().is_empty()
     };
-    is_raw.then(|| {
-        let message = "Raw FRR configuration cannot be carried over: FerroLB does not run FRR, and installs no received routes.";
-        Finding::new(Reason::NotCarriedOver, object.describe(), message).into_error()
-            .with_fix("Replace it with BGPPeers and BGPAdvertisements, or delete it.")
-    })
+    if !is_raw {
+        return None;
+    }
+    let message = "Raw FRR configuration cannot be carried over: FerroLB does not run FRR, and installs no received routes.";
+    Some(
+        Finding::new(Reason::NotCarriedOver, object.describe(), message)
+            .into_error()
+            .with_fix("Replace it with BGPPeers and BGPAdvertisements, or delete it."),
+    )
 }

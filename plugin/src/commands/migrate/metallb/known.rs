@@ -2,6 +2,7 @@
 
 use crate::commands::migrate::unknown::{Annotations, Names};
 
+/// The values of the Helm chart.
 pub(super) const VALUES: Names = Names(
     "configInline controller.affinity controller.enabled controller.nodeSelector controller.tls* controller.tolerations \
      controller.webhookMode crds enabled frr-k8s.crds frrk8s loadBalancerClass networkpolicies speaker.affinity \
@@ -10,11 +11,11 @@ pub(super) const VALUES: Names = Names(
      speaker.tolerateMaster speaker.tolerations tls",
 );
 
-/// Of the spec of the operator's resource.
+/// The fields in the spec of the operator's `MetalLB` resource.
 pub(super) const OPERATOR: Names =
     Names("bgpBackend controller* loadBalancerClass nodeSelector speakerConfig.affinity speakerTolerations");
 
-/// Of the controller and the speaker.
+/// The flags and environment variables of the controller and the speaker.
 pub(super) const CONTAINER: Names = Names(
     "--cert-* --config --deployment --disable-cert-rotation --enable-pprof --frrk8s-namespace --host --ignore-exclude-lb \
      --lb-class --log-level --metrics-* --ml-* --node-name --pod-name --port --pprof-* --tls-* --webhook-* FRR* \

@@ -27,7 +27,7 @@ pub(super) fn check(source: &Source) -> impl Iterator<Item = Finding> {
     let annotated = source
         .values
         .iter()
-        .filter(|it| is_set(&it.tree, "/prometheus/scrapeAnnotations"));
+        .filter(|values| is_set(&values.tree, "/prometheus/scrapeAnnotations"));
     let annotated = annotated.map(|values| {
         let message = "Prometheus finds MetalLB's pods by their annotations, which FerroLB's pods lack.";
         Finding::new(Reason::NotCarriedOver, values.origin.describe(), message)
@@ -41,19 +41,21 @@ fn is_set(values: &Value, pointer: &str) -> bool {
 }
 
 fn monitors(source: &Source) -> Vec<Monitor<'_>> {
-    let is_own = |it: &Manifest| it.name().contains("metallb") || it.namespace().contains("metallb");
+    let is_own =
+        |object: &Manifest| object.name().contains("metallb") || object.namespace().contains("metallb");
     let mut found = Vec::new();
     for (kind, key) in KINDS {
         for origin in source
             .objects
             .iter()
-            .filter(|it| it.is(GROUP, kind) && is_own(it))
+            .filter(|object| object.is(GROUP, kind) && is_own(object))
         {
             let labels = origin.value.pointer("/metadata/labels");
             found.push(Monitor { origin, kind, labels });
         }
         found.extend(source.values.iter().filter_map(|values| {
-            let (origin, settings) = (&values.origin, values.tree.get("prometheus")?.get(key)?);
+            let origin = &values.origin;
+            let settings = values.tree.get("prometheus")?.get(key)?;
             let labels = settings
                 .get("additionalLabels")
                 .or(settings.pointer("/speaker/additionalLabels"));
@@ -65,15 +67,16 @@ fn monitors(source: &Source) -> Vec<Monitor<'_>> {
 
 fn replacement(monitors: &[Monitor<'_>]) -> Option<Finding> {
     let origin = monitors.first()?.origin.describe();
-    let labels = monitors.iter().filter_map(|it| it.labels?.as_object()).flatten();
+    let labels = monitors
+        .iter()
+        .filter_map(|monitor| monitor.labels?.as_object())
+        .flatten();
     let labels: Map<_, _> = labels
         .filter(|(key, _)| !identifies_release(key))
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect();
-    let (enabled, has_rules) = (
-        json!({"enabled": true}),
-        monitors.iter().any(|it| it.kind == "PrometheusRule"),
-    );
+    let enabled = json!({"enabled": true});
+    let has_rules = monitors.iter().any(|monitor| monitor.kind == "PrometheusRule");
     let values = object([
         ("labels", labels.into()),
         // The alerts need the PodMonitor's target labels.
@@ -94,5 +97,5 @@ fn identifies_release(key: &str) -> bool {
         "argoproj.io/",
         "cattle.io/",
     ];
-    ["app", "component", "name"].contains(&key) || domains.iter().any(|it| key.contains(it))
+    ["app", "component", "name"].contains(&key) || domains.iter().any(|domain| key.contains(domain))
 }

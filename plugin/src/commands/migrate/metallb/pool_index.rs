@@ -15,11 +15,11 @@ use crate::finding::{Finding, Reason};
 pub(super) enum Announced {
     /// An IPAddressPool, which has these labels.
     ByAdvertisements(Labels),
-    /// No advertisement resource selects a pool of the older formats.
+    /// A pool of the older formats, which names its own protocol. No advertisement resource selects it.
     ByProtocol(Protocol),
 }
 
-/// Without names and selectors, it covers every IPAddressPool.
+/// The pools that an advertisement selects. Without names and selectors, it covers every IPAddressPool.
 pub(super) struct Selection {
     /// The advertisement, for messages.
     pub(super) origin: String,
@@ -27,7 +27,7 @@ pub(super) struct Selection {
     pub(super) selectors: Vec<LabelSelector>,
 }
 
-/// The positions of the IPAddressPools.
+/// Looks up the positions of IPAddressPools in [`Config::pools`].
 #[derive(Default)]
 pub(super) struct PoolIndex<'a> {
     by_name: BTreeMap<String, usize>,
@@ -51,18 +51,18 @@ impl<'a> PoolIndex<'a> {
         index
     }
 
-    /// `None` for a pool of the older formats.
+    /// A pool's labels. `None` for a pool of the older formats.
     pub(super) fn labels(&self, position: usize) -> Option<&'a Labels> {
         self.labels.get(&position).copied()
     }
 
-    /// Also reports names that no pool has, and an empty result.
+    /// The positions of the selected pools. Reports names that no pool has, and an empty result.
     pub(super) fn select(&self, selection: &Selection, findings: &mut Vec<Finding>) -> BTreeSet<usize> {
         let covered = self.covered_by(selection);
         let missing = selection
             .names
             .iter()
-            .filter(|it| !self.by_name.contains_key(*it));
+            .filter(|name| !self.by_name.contains_key(*name));
         let missing = missing.map(|name| format!("It names the pool {name:?}, which does not exist."));
         let is_unused = covered.is_empty() && selection.names.is_empty();
         for message in missing.chain(is_unused.then(|| "It selects no pool.".to_owned())) {
@@ -79,14 +79,17 @@ impl<'a> PoolIndex<'a> {
         }
         let mut covered: BTreeSet<_> = names
             .iter()
-            .filter_map(|it| self.by_name.get(it).copied())
+            .filter_map(|name| self.by_name.get(name).copied())
             .collect();
         for selector in selectors.iter().map(selector) {
             let candidates: Vec<_> = match self.by_label.narrowest(&selector) {
                 Some((key, values)) => self.by_label.with(key, values).flatten().copied().collect(),
                 None => all().collect(),
             };
-            let matches = |position: &usize| self.labels(*position).is_some_and(|it| selector.matches(it));
+            let matches = |position: &usize| {
+                self.labels(*position)
+                    .is_some_and(|labels| selector.matches(labels))
+            };
             covered.extend(candidates.into_iter().filter(matches));
         }
         covered

@@ -71,13 +71,17 @@ fn unknown_settings(object: &Manifest) -> Vec<String> {
             let workload = settings::workload(&object.value);
             let component = ["controller", "speaker"]
                 .into_iter()
-                .find(|it| workload.is_metallb(it));
+                .find(|component| workload.is_metallb(component));
             // The other containers are FRR and its helpers.
             let containers = items(spec, "/containers");
-            let named = |name| containers.iter().find(|it| text(it, "/name").ends_with(name));
+            let named = |name| {
+                containers
+                    .iter()
+                    .find(|container| text(container, "/name").ends_with(name))
+            };
             let container = component.and_then(|name| named(name).or(containers.first()));
             container
-                .map(|it| unknown::of_container(it, known::CONTAINER))
+                .map(|container| unknown::of_container(container, known::CONTAINER))
                 .unwrap_or_default()
         }
         _ => Vec::new(),
@@ -86,40 +90,48 @@ fn unknown_settings(object: &Manifest) -> Vec<String> {
 
 /// Whether the input has the controller of MetalLB 0.13, which reads AddressPools beside IPAddressPools.
 pub(super) fn reads_both_kinds(source: &Source) -> bool {
-    controller(source).is_some_and(|it| it.has_image(&[":v0.13."]) || it.has_image(&[":0.13."]))
+    controller(source)
+        .is_some_and(|workload| workload.has_image(&[":v0.13."]) || workload.has_image(&[":0.13."]))
 }
 
 /// The name of the ConfigMap that MetalLB reads up to version 0.12.
 pub(super) fn config_map_name(source: &Source) -> String {
-    let flag = controller(source).and_then(|it| Some(it.flag("config").pop()?.to_owned()));
+    let flag = controller(source).and_then(|workload| Some(workload.flag("config").pop()?.to_owned()));
     flag.unwrap_or_else(|| "config".to_owned())
 }
 
 fn controller(source: &Source) -> Option<Workload> {
-    let deployments = source.objects.iter().filter(|it| it.is("apps", "Deployment"));
+    let deployments = source
+        .objects
+        .iter()
+        .filter(|object| object.is("apps", "Deployment"));
     deployments
-        .map(|it| settings::workload(&it.value))
-        .find(|it| it.is_metallb("controller"))
+        .map(|object| settings::workload(&object.value))
+        .find(|workload| workload.is_metallb("controller"))
 }
 
 /// The version in the tag of a controller's or speaker's image.
 pub(super) fn version(source: &Source) -> Option<Version> {
-    let workloads = source.objects.iter().filter(|it| it.group() == "apps");
-    let containers = workloads.flat_map(|it| items(settings::pod_spec(&it.value), "/containers"));
-    containers.map(|it| text(it, "/image")).find_map(|image| {
-        let (name, tag) = image.split('@').next()?.rsplit_once(':')?;
-        let is_own = name.contains("metallb") && (name.ends_with("controller") || name.ends_with("speaker"));
-        let mut numbers = tag
-            .trim_start_matches('v')
-            .split(['.', '-'])
-            .map(|it| it.parse::<u32>().ok());
-        let version = [numbers.next()??, numbers.next()??, numbers.next()??];
-        is_own.then_some(version)
-    })
+    let workloads = source.objects.iter().filter(|object| object.group() == "apps");
+    let containers = workloads.flat_map(|object| items(settings::pod_spec(&object.value), "/containers"));
+    containers
+        .map(|container| text(container, "/image"))
+        .find_map(|image| {
+            let (name, tag) = image.split('@').next()?.rsplit_once(':')?;
+            let is_own =
+                name.contains("metallb") && (name.ends_with("controller") || name.ends_with("speaker"));
+            let mut numbers = tag
+                .trim_start_matches('v')
+                .split(['.', '-'])
+                .map(|part| part.parse::<u32>().ok());
+            let version = [numbers.next()??, numbers.next()??, numbers.next()??];
+            is_own.then_some(version)
+        })
 }
 
 fn of_workload(object: &Value, snapshot: &Snapshot) -> Vec<Setting> {
-    let (workload, mut found) = (settings::workload(object), Vec::new());
+    let workload = settings::workload(object);
+    let mut found = Vec::new();
     if workload.is_metallb("controller") {
         let classes = workload.flag("lb-class");
         found.extend(
@@ -138,7 +150,9 @@ fn of_workload(object: &Value, snapshot: &Snapshot) -> Vec<Setting> {
             items(pod, "/tolerations"),
             snapshot,
         ));
-        found.extend((workload.flag("ignore-exclude-lb") == ["true"]).then(ignores_exclude_label));
+        if workload.flag("ignore-exclude-lb") == ["true"] {
+            found.push(ignores_exclude_label());
+        }
     }
     found
 }
@@ -148,16 +162,20 @@ fn of_values(values: &Value, snapshot: &Snapshot) -> Vec<Setting> {
     let is = |field, expected| speaker.get(field).and_then(Value::as_bool) == Some(expected);
     let mut found = settings::placement(SPEAKERS, speaker);
     let mut tolerations = items(speaker, "/tolerations").to_vec();
-    tolerations.extend((!is("tolerateMaster", false)).then(settings::control_plane_toleration));
+    if !is("tolerateMaster", false) {
+        tolerations.push(settings::control_plane_toleration());
+    }
     found.extend(settings::tolerations(SPEAKERS, &tolerations, snapshot));
-    found.extend(is("ignoreExcludeLB", true).then(ignores_exclude_label));
-    found.extend(is("enabled", false).then(|| {
+    if is("ignoreExcludeLB", true) {
+        found.push(ignores_exclude_label());
+    }
+    if is("enabled", false) {
         let message = "MetalLB's speakers are disabled, so it only allocates addresses.";
-        (
+        found.push((
             message.to_owned(),
             "To keep that, set layer2: [] in each pool.".to_owned(),
-        )
-    }));
+        ));
+    }
     found.extend(settings::class(
         "MetalLB",
         text(values, "/loadBalancerClass"),
@@ -201,15 +219,16 @@ fn excluded_interfaces(object: &Manifest) -> Option<Setting> {
     };
     let custom: Vec<_> = patterns
         .filter_map(Value::as_str)
-        .filter(|it| !is_default(it))
+        .filter(|pattern| !is_default(pattern))
         .collect();
-    (!custom.is_empty()).then(|| {
-        (
-            format!(
-                "MetalLB does not announce on interfaces that match {}.",
-                custom.join(", ")
-            ),
-            "Exclude them in each pool's layer2 interfaces, with an entry such as \"!eth1\".".to_owned(),
-        )
-    })
+    if custom.is_empty() {
+        return None;
+    }
+    Some((
+        format!(
+            "MetalLB does not announce on interfaces that match {}.",
+            custom.join(", ")
+        ),
+        "Exclude them in each pool's layer2 interfaces, with an entry such as \"!eth1\".".to_owned(),
+    ))
 }

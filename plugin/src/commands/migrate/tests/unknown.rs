@@ -17,8 +17,8 @@ fn daemon_set(image: &str, fields: &str) -> String {
 /// Expects one NotRead warning with the text, or none if the text is empty.
 #[track_caller]
 fn assert_not_read(product: &Product, file: &str, text: &str) {
-    let files = manifests::parse("f", file.as_bytes()).unwrap();
-    let mut source = collect::of_files(product, files, None).unwrap();
+    let (objects, findings) = manifests::parse("f", file.as_bytes()).unwrap();
+    let mut source = collect::of_files(product, objects, findings, None).unwrap();
     let mut findings = Migration::of(product, &mut source).unwrap().findings;
     findings.retain(|finding| finding.is(Reason::NotRead));
     assert_eq!(

@@ -16,9 +16,12 @@ const WAIT: Wait = Wait {
 };
 
 fn migration() -> Migration {
-    let files = manifests::parse("f", SAMPLE.as_bytes()).unwrap();
-    let mut migration =
-        Migration::of(&PRODUCT, &mut collect::of_files(&PRODUCT, files, None).unwrap()).unwrap();
+    let (objects, findings) = manifests::parse("f", SAMPLE.as_bytes()).unwrap();
+    let mut migration = Migration::of(
+        &PRODUCT,
+        &mut collect::of_files(&PRODUCT, objects, findings, None).unwrap(),
+    )
+    .unwrap();
     migration.findings.clear();
     migration
 }

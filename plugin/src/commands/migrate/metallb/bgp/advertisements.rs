@@ -15,13 +15,15 @@ use crate::finding::{Finding, Reason};
 /// Communities by name.
 type Aliases = BTreeMap<String, String>;
 
+/// Adds the converted advertisements to `config`, and returns the pools that they select.
 pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut Config) -> Routed {
     let aliases = aliases(&entries.communities, &mut config.findings);
     let has_older_pools = (0..config.pools.len()).any(|position| index.labels(position).is_none());
-    let (mut routed, mut label_keys) = (Routed::new(), BTreeSet::<String>::new());
+    let mut routed = Routed::new();
+    let mut label_keys = BTreeSet::<String>::new();
     for (entry, own_pool) in &entries.advertisements {
         let Some(spec) = entry.parse::<AdvertisementSpec>(&mut config.findings) else {
-            // Any pool may depend on it.
+            // An unreadable advertisement may select any pool.
             routed.extend((0..config.pools.len()).map(|position| (position, true)));
             continue;
         };
@@ -52,7 +54,7 @@ pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut
                     .match_expressions
                     .iter()
                     .flatten()
-                    .map(|it| it.key.clone()),
+                    .map(|requirement| requirement.key.clone()),
             );
         }
         let communities = communities(entry, &spec.communities, &aliases, &mut found);
@@ -61,10 +63,11 @@ pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut
             found,
             &mut config.findings,
         );
-        config
-            .bgp
-            .advertisements
-            .extend(converted.filter(|_| !(has_older_pools && covered.is_empty())));
+        // An empty list of names would select every pool.
+        let names_no_pool = has_older_pools && covered.is_empty();
+        if !names_no_pool {
+            config.bgp.advertisements.extend(converted);
+        }
     }
     for (position, pool) in config.pools.iter_mut().enumerate() {
         pool.labels = index.labels(position).cloned().unwrap_or_default();
@@ -82,11 +85,11 @@ fn fields(spec: &AdvertisementSpec, selection: &Selection, communities: &[&str])
         ("nodeSelectors", json!(selectors(&spec.node_selectors))),
         (
             "aggregationLength",
-            spec.aggregation_length.filter(|it| *it != 32).into(),
+            spec.aggregation_length.filter(|length| *length != 32).into(),
         ),
         (
             "aggregationLengthV6",
-            spec.aggregation_length_v6.filter(|it| *it != 128).into(),
+            spec.aggregation_length_v6.filter(|length| *length != 128).into(),
         ),
         (
             "localPreference",
@@ -109,7 +112,11 @@ fn has_peer(entry: &Entry<'_>, names: &[String], peers: &[Entry<'_>], found: &mu
         let finding = Finding::new(Reason::UnusedAdvertisement, entry.origin(""), message);
         found.push(finding.with_fix("Correct it, or add the peer to the input."));
     }
-    !known.is_empty() || names.is_empty() && !peers.is_empty()
+    if names.is_empty() {
+        !peers.is_empty()
+    } else {
+        !known.is_empty()
+    }
 }
 
 fn aliases(entries: &[Entry<'_>], findings: &mut Vec<Finding>) -> Aliases {
@@ -120,7 +127,7 @@ fn aliases(entries: &[Entry<'_>], findings: &mut Vec<Finding>) -> Aliases {
             findings.extend(entry.refuse_other_fields(&spec.rest));
             spec.communities
                 .into_iter()
-                .map(|it| (it.name, it.value))
+                .map(|alias| (alias.name, alias.value))
                 .collect()
         } else {
             entry.parse::<Aliases>(findings).into_iter().flatten().collect()
@@ -135,7 +142,7 @@ fn aliases(entries: &[Entry<'_>], findings: &mut Vec<Finding>) -> Aliases {
     aliases
 }
 
-/// The numeric values, without duplicates.
+/// The `listed` communities with their aliases resolved, without duplicates.
 fn communities<'a>(
     entry: &Entry<'_>,
     listed: &'a [String],

@@ -44,7 +44,7 @@ pub(super) struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     pub(super) fn of_resource(object: &'a Manifest) -> Self {
-        let spec = object.value.get("spec").filter(|it| !it.is_null());
+        let spec = object.value.get("spec").filter(|spec| !spec.is_null());
         Self {
             object,
             name: object.name().to_owned(),
@@ -66,7 +66,7 @@ impl<'a> Entry<'a> {
         self.path.is_none()
     }
 
-    /// For messages; with the line of `field`, if it can be found.
+    /// Where the entry is defined, for messages. Has the line of `field` if that can be found.
     pub(super) fn origin(&self, field: &str) -> String {
         match &self.path {
             Some(path) => format!("{}: {path}", self.object.describe()),
@@ -82,36 +82,47 @@ impl<'a> Entry<'a> {
 
     pub(super) fn parse<T: DeserializeOwned>(&self, findings: &mut Vec<Finding>) -> Option<T> {
         // Serde would quote a string, which can be a whole peer with its password.
-        let parsed = match self.value.is_object() {
-            true => serde_path_to_error::deserialize(fields::without_nulls(&self.value))
-                .map_err(|error| format!("It is not valid: {error}.")),
-            false => Err("It is not a mapping of fields.".to_owned()),
+        let parsed = if self.value.is_object() {
+            serde_path_to_error::deserialize(fields::without_nulls(&self.value))
+                .map_err(|error| format!("It is not valid: {error}."))
+        } else {
+            Err("It is not a mapping of fields.".to_owned())
         };
-        parsed
-            .map_err(|message| findings.push(self.error("", message, "Correct it.")))
-            .ok()
+        match parsed {
+            Ok(spec) => Some(spec),
+            Err(message) => {
+                findings.push(self.error("", message, "Correct it."));
+                None
+            }
+        }
     }
 
     /// An error for each field in `rest` or beside the spec. Values are not quoted, because one can be a password.
     pub(super) fn refuse_other_fields(&self, rest: &Rest) -> Vec<Finding> {
         const BESIDE_SPEC: [&str; 6] = ["apiVersion", "kind", "metadata", "spec", "status", "sops"];
-        let top = self.object.value.as_object().filter(|_| self.is_resource());
+        let top = if self.is_resource() {
+            self.object.value.as_object()
+        } else {
+            None
+        };
         let misplaced = top.into_iter().flatten();
         let misplaced = misplaced.filter(|(field, _)| !BESIDE_SPEC.contains(&field.as_str()));
         let is_set = |(_, value): &(&String, &Value)| !fields::is_empty(value) && value.as_str() != Some("");
-        let refuse =
-            |(field, _): (&String, &Value)| match UNSUPPORTED.iter().find(|it| it.0 == field.as_str()) {
-                Some((_, cause, fix)) => self.error(
-                    field,
-                    format!("The field {field} cannot be carried over: {cause}."),
-                    fix,
-                ),
-                None => self.error(
-                    field,
-                    format!("The field {field} is unknown."),
-                    "Check its spelling and indentation, or remove it.",
-                ),
-            };
+        let refuse = |(field, _): (&String, &Value)| match UNSUPPORTED
+            .iter()
+            .find(|(name, ..)| *name == field.as_str())
+        {
+            Some((_, cause, fix)) => self.error(
+                field,
+                format!("The field {field} cannot be carried over: {cause}."),
+                fix,
+            ),
+            None => self.error(
+                field,
+                format!("The field {field} is unknown."),
+                "Check its spelling and indentation, or remove it.",
+            ),
+        };
         rest.iter().chain(misplaced).filter(is_set).map(refuse).collect()
     }
 
@@ -129,7 +140,10 @@ impl<'a> Entry<'a> {
         let is_carried = !has_errors(&found);
         findings.extend(found);
         findings.extend(fields::placeholder(self.object, &spec));
-        is_carried.then(|| BgpObject {
+        if !is_carried {
+            return None;
+        }
+        Some(BgpObject {
             origin: self.origin(""),
             name: self.name.clone(),
             spec,

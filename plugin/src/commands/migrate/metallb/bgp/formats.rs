@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::commands::migrate::fields::Rest;
 
-/// As in Go, 0 and an empty string mean unset.
+/// A BGPPeer's spec. As in Go, 0 and an empty string mean unset.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct PeerSpec {
@@ -33,7 +33,7 @@ pub(super) struct PeerSpec {
     pub(super) connect_time: String,
     #[serde(alias = "node-selectors")]
     pub(super) node_selectors: Vec<Selector>,
-    /// These two have any type, because a type error would quote the value.
+    /// This field and `password_secret` accept any type, because a type error would quote the value.
     pub(super) password: Value,
     pub(super) password_secret: Value,
     #[serde(alias = "bfd-profile")]
@@ -61,7 +61,7 @@ pub(super) struct ProfileSpec {
     pub(super) detect_multiplier: Option<u8>,
     #[serde(alias = "echo-mode")]
     pub(super) echo_mode: bool,
-    /// Without `echo_mode`, the node sends no echo packets.
+    /// Accepted and ignored, because it has no effect without `echo_mode`.
     #[serde(rename = "echoInterval", alias = "echo-interval")]
     _echo_interval: u32,
     #[serde(alias = "passive-mode")]
@@ -107,7 +107,7 @@ pub(super) struct Alias {
     pub(super) value: String,
 }
 
-/// Without its unknown fields, a mistyped selector would match everything.
+/// A label selector that rejects unknown fields. If they were ignored, a mistyped selector would match everything.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Selector {
@@ -118,9 +118,9 @@ pub(super) struct Selector {
 }
 
 pub(super) fn selectors(all: &[Selector]) -> Vec<LabelSelector> {
-    let convert = |it: &Selector| LabelSelector {
-        match_labels: it.match_labels.clone(),
-        match_expressions: it.match_expressions.clone(),
+    let convert = |selector: &Selector| LabelSelector {
+        match_labels: selector.match_labels.clone(),
+        match_expressions: selector.match_expressions.clone(),
     };
     all.iter().map(convert).collect()
 }

@@ -39,7 +39,8 @@ struct Context<'a> {
     lacks_session: bool,
 }
 
-/// `advertised` has the families of the pools that BGP advertises.
+/// Adds the converted peers and their passwords to `config`. `advertised` has the families of the pools that BGP
+/// advertises.
 pub(super) fn convert(
     entries: &Entries<'_>,
     source: &Source,
@@ -62,7 +63,7 @@ pub(super) fn convert(
     let context = Context {
         version: settings::version(source),
         profiles: profiles
-            .map(|it| (it.name.as_str(), profile(it, findings)))
+            .map(|entry| (entry.name.as_str(), profile(entry, findings)))
             .collect(),
         lacks_session: !advertised.is_subset(&dialed),
     };
@@ -86,7 +87,7 @@ pub(super) fn convert(
         let mut fields = context.fields(entry, spec, password.is_some(), &mut found);
         let has_valid_profile = context.add_bfd(entry, spec, &mut fields, &mut found);
         let converted = entry.finish(fields, found, findings);
-        if let Some(peer) = converted.filter(|_| has_valid_profile) {
+        if has_valid_profile && let Some(peer) = converted {
             config.bgp.peers.push(peer);
             config.bgp.passwords.extend(password);
         }
@@ -95,12 +96,14 @@ pub(super) fn convert(
 
 impl Context<'_> {
     fn version_of(&self, entry: &Entry<'_>) -> Option<Version> {
-        match entry.is_resource() {
-            true => self.version,
-            false => Some(READS_CONFIG_MAP),
+        if entry.is_resource() {
+            self.version
+        } else {
+            Some(READS_CONFIG_MAP)
         }
     }
 
+    /// The spec of FerroLB's BGPPeer, apart from BFD. `found` collects the findings about this peer.
     fn fields(
         &self,
         entry: &Entry<'_>,
@@ -124,7 +127,7 @@ impl Context<'_> {
             ("keepaliveSeconds", keepalive.into()),
             ("nodeSelectors", json!(selectors(&spec.node_selectors))),
             ("passwordKey", json!(has_password.then_some(&entry.name))),
-            ("families", json!(family.map(|it| [it.as_str()]))),
+            ("families", json!(family.map(|family| [family.as_str()]))),
             ("multihop", is_multihop.then_some(true).into()),
         ])
     }
@@ -132,13 +135,16 @@ impl Context<'_> {
     /// The hold time and the keepalive time in seconds.
     fn timers(&self, entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> (u16, Option<u16>) {
         let given = seconds(entry, "hold", &spec.hold_time, found);
-        let keepalive = seconds(entry, "keepalive", &spec.keepalive_time, found).filter(|it| *it > 0);
-        let is_derived = self.version_of(entry).is_none_or(|it| it >= DERIVES_HOLD_TIME);
-        let derived = keepalive.filter(|_| is_derived).map(|it| it.saturating_mul(3));
-        let hold = given
-            .filter(|it| *it > 0)
-            .or(derived)
-            .unwrap_or(DEFAULT_HOLD_SECONDS);
+        let keepalive =
+            seconds(entry, "keepalive", &spec.keepalive_time, found).filter(|seconds| *seconds > 0);
+        let is_derived = self
+            .version_of(entry)
+            .is_none_or(|version| version >= DERIVES_HOLD_TIME);
+        let hold = match (given, keepalive) {
+            (Some(hold), _) if hold > 0 => hold,
+            (_, Some(keepalive)) if is_derived => keepalive.saturating_mul(3),
+            _ => DEFAULT_HOLD_SECONDS,
+        };
         let mut changed = |field: &str, message: String| {
             found.push(Finding::new(Reason::TimerChanged, entry.origin(field), message));
         };
@@ -148,7 +154,7 @@ impl Context<'_> {
                 format!("The hold time 0 becomes {hold} s, because FerroLB always sends keepalives."),
             );
         }
-        if let Some(keepalive) = keepalive.filter(|it| *it > hold / 3) {
+        if let Some(keepalive) = keepalive.filter(|seconds| *seconds > hold / 3) {
             changed(
                 "keepaliveTime",
                 format!(
@@ -162,10 +168,10 @@ impl Context<'_> {
                 "connectTime is dropped, because FerroLB chooses the time between attempts.".to_owned(),
             );
         }
-        (hold, keepalive.filter(|it| *it <= hold / 3))
+        (hold, keepalive.filter(|seconds| *seconds <= hold / 3))
     }
 
-    /// `None` if the session carries both families.
+    /// The only IP family that the session carries, or `None` if it carries both.
     fn only_family(&self, entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> Option<Family> {
         let own = Family::of(address(spec)?);
         let has_both = match self.version_of(entry) {
@@ -186,7 +192,7 @@ impl Context<'_> {
         (!has_both).then_some(own)
     }
 
-    /// Returns false if the peer's profile is missing or has an error.
+    /// Adds the peer's BFD profile to `fields`. Returns false if that profile is missing or has an error.
     fn add_bfd(
         &self,
         entry: &Entry<'_>,
@@ -248,17 +254,19 @@ fn missing_fields(entry: &Entry<'_>, spec: &PeerSpec) -> Vec<Finding> {
         .collect()
 }
 
-/// `None` if the timer is unset or invalid.
+/// Parses a timer into whole seconds. `None` if it is unset or invalid.
 fn seconds(entry: &Entry<'_>, timer: &str, duration: &str, found: &mut Vec<Finding>) -> Option<u16> {
     if duration.is_empty() {
         return None;
     }
     // The parser panics on a negative or huge term.
     let is_safe = duration.len() <= 12 && !duration.contains('-');
-    let parsed = is_safe
-        .then(|| duration.parse::<kube::core::Duration>().ok())
-        .flatten();
-    let seconds = parsed.and_then(|it| u16::try_from(Duration::from(it).as_secs()).ok());
+    let parsed = if is_safe {
+        duration.parse::<kube::core::Duration>().ok()
+    } else {
+        None
+    };
+    let seconds = parsed.and_then(|parsed| u16::try_from(Duration::from(parsed).as_secs()).ok());
     if seconds.is_none() {
         let message = format!("The {timer} time {duration:?} is not valid.");
         found.push(entry.error(
@@ -291,10 +299,12 @@ fn profile(entry: &Entry<'_>, findings: &mut Vec<Finding>) -> Option<ProfileSpec
     is_valid.then_some(spec)
 }
 
+/// Where the user can get the peer's password, if it has one.
 fn password(entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> Option<Password> {
     let is_set = |value: &Value| !value.is_null() && value.as_str() != Some("");
-    let (name, secret) = (&entry.name, text(&spec.password_secret, "/name"));
-    let namespace = Some(entry.object.namespace()).filter(|it| !it.is_empty());
+    let name = &entry.name;
+    let secret = text(&spec.password_secret, "/name");
+    let namespace = Some(entry.object.namespace()).filter(|name| !name.is_empty());
     let namespace = namespace.unwrap_or(PRODUCT.default_namespace);
     let has_secret = match &spec.password_secret {
         Value::Object(fields) => fields
@@ -319,8 +329,9 @@ fn password(entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> Opt
     Some(Password {
         key: name.clone(),
         // Only valid names go into a shell command.
-        command: arguments
-            .filter(|_| is_name(namespace))
-            .map(|it| format!("kubectl -n {namespace} get {it}")),
+        command: match arguments {
+            Some(arguments) if is_name(namespace) => Some(format!("kubectl -n {namespace} get {arguments}")),
+            _ => None,
+        },
     })
 }
