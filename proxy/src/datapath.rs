@@ -346,10 +346,12 @@ impl<B: Backend> Datapath<B> {
         };
         let decisions = knowledge.decide(&mut resolved);
         self.flows.locate(
-            (now, cluster.is_current()),
+            now,
             &mut resolved.ports,
-            (around, self.health.standing()),
+            around,
+            self.health.standing(),
             &partition,
+            cluster.is_current(),
         );
         (resolved, decisions)
     }

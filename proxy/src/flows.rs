@@ -1,9 +1,24 @@
 //! Keeps track of where flows are: which nodes may have them, what to tell those nodes, and which flows to forget.
+//!
+//! A flow's conntrack entry is on one node, but its packets may enter on any. The rules find that node by a *search*
+//! along the port's *tracking nodes*, or know it from a *notice*, a packet that the flow's node sends to its
+//! *audience*.
+//!
+//! | Module | Decides |
+//! |---|---|
+//! | [`tracking_nodes`] | Each port's tracking nodes and audience, and the peers to probe |
+//! | [`retained`] | The ports whose flows this node still has, although it has no endpoint |
+//! | [`replication`] | When to repeat notices, and whether this node may have missed some |
+//! | [`cleanup`] | The conntrack entries to delete after the rules have changed |
+//!
+//! For example, n2's only pod of a Service turns unready while it has open connections. n2 lists the port as retained
+//! in its Lease, so its peers keep searching and probing it. When a scan of conntrack finds those connections closed,
+//! n2 removes the port from its Lease, and stops being a tracking node.
 
 mod cleanup;
-mod holders;
 mod replication;
 mod retained;
+mod tracking_nodes;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -13,19 +28,19 @@ use ferrolb_crds::datapath::Step;
 
 pub(crate) use self::cleanup::Applied;
 use self::cleanup::Cleanup;
-use self::holders::Holders;
 use self::replication::Replication;
 use self::retained::Retained;
+use self::tracking_nodes::TrackingNodes;
 use crate::backend::{Backend, Stale};
 use crate::cluster::Member;
 use crate::health::partition::Partition;
 use crate::health::{Environment, paths};
 use crate::steering::peers::Peers;
-use crate::steering::{Lowered, Protocol, ServicePort, Standing};
+use crate::steering::{Frontend, Lowered, Protocol, ServicePort, Standing};
 
 #[derive(Default)]
 pub(crate) struct Flows {
-    holders: Holders,
+    tracking_nodes: TrackingNodes,
     retained: Retained,
     replication: Replication,
     cleanup: Cleanup,
@@ -52,68 +67,82 @@ impl Flows {
         &self.probed
     }
 
-    /// `hosting` names the nodes with endpoints.
+    /// Chooses the peers that get liveness probes. `hosting` names the nodes with endpoints.
     pub(crate) fn choose_probed(&mut self, own: IpAddr, members: &[Member<'_>], hosting: &BTreeSet<&str>) {
-        self.probed = self.holders.probed(own, members, hosting);
+        self.probed = self.tracking_nodes.probed(own, members, hosting);
     }
 
     /// The ports whose flows this node tracks without an endpoint, as a Lease lists them.
     pub(crate) fn retained(&self) -> BTreeSet<(SocketAddr, bool)> {
-        self.retained.frontends().map(holders::published).collect()
+        self.retained.frontends().map(Frontend::published).collect()
     }
 
-    /// Looks for the flows from before this process. Returns whether they are known.
+    /// Requests a scan of conntrack for the flows from before this process. Returns whether they are known yet.
     pub(crate) fn warm_up(&mut self, own: IpAddr, ports: &[ServicePort]) -> bool {
         self.retained.update(own, ports, &Peers::new(), false);
         self.retained.is_known()
     }
 
-    /// Another program has deleted or replaced the rules.
+    /// Records that another program has deleted or replaced the rules.
     pub(crate) fn note_damage(&mut self) {
         self.cleanup.note_damage();
         self.replication.note_gap();
     }
 
-    /// Returns whether a sync is needed.
+    /// Does the work that has become due. Returns whether the rules or the Lease may have to change.
     pub(crate) fn tick(&mut self, now: Duration, backend: &mut impl Backend) -> bool {
         let stale = self.cleanup.reclaim(now, || backend.diverted());
         backend.forget(stale);
         backend.replay(self.replication.take_due(now));
-        self.holders.tick(now) | self.replication.tick(now) | self.retained.tick(now, backend)
+        let nodes_changed = self.tracking_nodes.tick(now);
+        let has_caught_up = self.replication.tick(now);
+        let retained_changed = self.retained.tick(now, backend);
+        nodes_changed || has_caught_up || retained_changed
     }
 
-    /// Sets each port's holders and audience. `is_current` is false while the peers' Leases may be outdated.
+    /// Sets each port's tracking nodes and audience. `is_current` is false while the peers' Leases may be outdated.
     pub(crate) fn locate(
         &mut self,
-        (now, is_current): (Duration, bool),
+        now: Duration,
         ports: &mut [ServicePort],
-        (around, standing): (Environment<'_>, Standing),
+        environment: Environment<'_>,
+        standing: Standing,
         partition: &Partition,
+        is_current: bool,
     ) {
-        self.holders.update((now, is_current), ports, around, partition);
+        self.tracking_nodes
+            .update(now, ports, environment, partition, is_current);
+        // Without working rules for new flows, kube-proxy may have taken flows of any port.
         let has_gap = self.cleanup.has_gap() || standing == Standing::Stale;
         self.retained
-            .update(around.host.address, ports, around.peers, has_gap);
+            .update(environment.host.address, ports, environment.peers, has_gap);
     }
 
-    /// Stops the searches that a blocked path could only make lose packets.
+    /// On a node that blocked paths have `isolated` from its peers, stops the searches that could only lose packets.
     pub(crate) fn release_unreachable(
         &mut self,
         ports: &mut Vec<ServicePort>,
         peers: &Peers,
         isolated: Option<&Lowered>,
     ) {
-        let Some(blocked) = isolated else {
+        let Some(isolation) = isolated else {
             self.has_steered |= peers.values().any(|state| state.is_searched());
             return;
         };
-        // A TCP connection may work although the probes fail. A UDP session can continue through kube-proxy.
-        let passes_udp = paths::passes_udp(blocked.cause);
-        ports.retain(|port| port.step != Step::KubeProxy || self.has_steered);
-        // The port stays, because the peers send notices until they learn of the isolation.
-        for port in ports.iter_mut().filter(|port| port.step == Step::KubeProxy) {
-            if port.frontend.protocol == Protocol::Udp && !passes_udp {
-                port.holders.clear();
+        // No flow can be on a peer, so the ports that are left to kube-proxy need no rules at all.
+        if !self.has_steered {
+            ports.retain(|port| port.step != Step::KubeProxy);
+            return;
+        }
+        if paths::passes_udp(isolation.cause) {
+            return;
+        }
+        // A UDP session can continue through kube-proxy. A TCP connection cannot, and may work although the probes
+        // fail.
+        for port in ports {
+            if port.step == Step::KubeProxy && port.frontend.protocol == Protocol::Udp {
+                // The port keeps its rules, which drop the notices that peers send until they learn of the isolation.
+                port.tracking_nodes.clear();
                 port.audience.clear();
             }
         }
@@ -124,7 +153,8 @@ impl Flows {
         self.replication.lacks_notices(now, members, peers)
     }
 
-    /// Forgets the flows that new rules have made stale, along with the given ones, and announces the others.
+    /// Reacts to rules that were just applied: deletes the flows that they have made stale, along with those in
+    /// `stale`, and sends the notices that are due.
     pub(crate) fn follow(
         &mut self,
         now: Duration,

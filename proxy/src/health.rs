@@ -1,5 +1,26 @@
-//! The detectors. They find out which peers run, which paths carry steered traffic, and which clients reach this
-//! node's pods.
+//! The proxy's failure detectors, and the loop that runs them.
+//!
+//! A steered packet keeps its client's source address, and the reply bypasses the node where the packet entered.
+//! Firewalls and routes that work with kube-proxy can break that, and Kubernetes is slow to report dead nodes and
+//! pods. The proxy therefore finds these faults itself:
+//!
+//! | Module | Question |
+//! |---|---|
+//! | [`peers`] | Is each other node alive, and does its proxy run? |
+//! | [`paths`] | Does the network between this node and a peer carry steered traffic? |
+//! | [`partition`] | Which end of a blocked path stops steering? |
+//! | [`clients`] | Can clients reach this node's pods, and has a pod exited? |
+//! | [`firewall`], [`default_route`] | Would kube-proxy on this node fail those clients too? |
+//! | [`standing`] | Should this node get new flows? |
+//!
+//! The detectors only report. The `datapath` module chooses each Service's *step* from their results: direct,
+//! masquerade or kube-proxy. A *trial* is a set of probes that imitate clients.
+//!
+//! # Example
+//!
+//! Docker sets this node's forward policy to drop. [`Health::tick`] samples a connection without a reply, and sends a
+//! trial with its client's address. The next tick reads the results: the direct probe was dropped, and the masqueraded
+//! one was answered. After four such trials, `tick` reports a change, and the datapath masquerades that client.
 
 pub(crate) mod clients;
 pub(crate) mod default_route;
@@ -29,35 +50,41 @@ pub(crate) use self::standing::{BEHIND, RoutingFault};
 use crate::backend::probe::{Ids, Results};
 use crate::backend::{Backend, Stale};
 use crate::cluster::{Cluster, Member};
-use crate::steering::peers::{PeerState, Peers, Priority, is_changing};
+use crate::steering::peers::{PeerState, Peers, is_changing};
 use crate::steering::{Host, Protocol, ServicePort, Standing};
 
 /// The interval between rounds of path probes and trials, and of all other periodic work.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
 
-/// Fewer than the failed rounds that block a path, so that each is tried before.
-const MAX_SERVERS: usize = Scope::Path.confirmations() as usize * 3 / 4;
+/// The most Service ports that path probes try in turn. A firewall may admit only some ports, so there are fewer of
+/// them than the failed rounds that block a path.
+const MAX_PROBED_PORTS: usize = Scope::Path.confirmations() as usize * 3 / 4;
 
-/// The node and its peers.
+/// What is known about this node and its peers at one moment.
 #[derive(Clone, Copy)]
 pub(crate) struct Environment<'a> {
     pub(crate) host: &'a Host,
+    /// The cluster's nodes, this one included, with the reports from their proxies' Leases.
     pub(crate) members: &'a [Member<'a>],
+    /// The liveness of the probed nodes.
     pub(crate) peers: &'a Peers,
 }
 
+/// The detectors of one IP family.
 pub(crate) struct Health {
     standing: OwnStanding,
     link: Link,
     paths: Paths,
     clients: ClientMonitor,
     firewall: Firewall,
-    /// TCP ports of VIPs. Probes to them meet the same filters and eBPF programs as clients do.
+    /// The destinations of path probes: TCP ports of VIPs, where probes meet the same filters and eBPF programs as
+    /// clients do.
     servers: Vec<SocketAddr>,
     ids: Ids,
 }
 
 impl Health {
+    /// `grace` is how long a silent peer may only be paused. `seed` selects the first probe ID.
     pub(crate) fn new(family: Family, grace: Duration, seed: u16) -> Self {
         Self {
             standing: OwnStanding::new(family),
@@ -82,25 +109,29 @@ impl Health {
         &self.clients
     }
 
-    /// Why this node's kube-proxy fails the clients that have fallen back to it, if a peer's would serve them.
+    /// Why this node's kube-proxy fails the clients that have fallen back to it, if a peer's kube-proxy would serve
+    /// them. The node then gives up its VIPs.
     pub(crate) fn fallback_fault(&self, doubts_default_route: bool) -> Option<&'static str> {
         if self.firewall.drops_clients() {
             return Some("the node's firewall does not forward the clients' packets");
         }
-        (doubts_default_route && self.clients.blocked_by(Cause::NodeRoute).is_some())
-            .then_some("the node's default route sends the replies to another interface")
+        if doubts_default_route && self.clients.blocked_by(Cause::NodeRoute).is_some() {
+            return Some("the node's default route sends the replies to another interface");
+        }
+        None
     }
 
-    pub(crate) fn partition(&self, node: &str, around: Environment<'_>, is_current: bool) -> Partition {
-        Partition::new(
-            (node, around.host),
-            around.members,
-            (around.peers, &self.paths),
-            is_current,
-        )
+    /// Which nodes exchange no steered traffic. `is_current` is false while the peers' Leases may be outdated.
+    pub(crate) fn partition(
+        &self,
+        own_name: &str,
+        environment: Environment<'_>,
+        is_current: bool,
+    ) -> Partition {
+        Partition::new(own_name, environment, &self.paths, is_current)
     }
 
-    /// Returns whether the standing changed.
+    /// Decides whether this node should get new flows. Returns whether that changed.
     pub(crate) fn update_standing(
         &mut self,
         now: Duration,
@@ -108,6 +139,7 @@ impl Health {
         fault: Option<RoutingFault>,
         backend: &mut impl Backend,
     ) -> bool {
+        // Failing watches count only if the API server is up: it rejects this proxy, or a peer's watches work.
         let is_behind = !cluster.is_current() && (cluster.is_locked_out() || backend.hears_current_proxy());
         self.standing.update(now, is_behind, fault)
     }
@@ -120,128 +152,151 @@ impl Health {
         }
     }
 
-    /// Follows the rules in force. Returns the flows of the endpoints that are gone.
+    /// Sets the local endpoints of the rules that were just applied. Returns the flows of the removed endpoints.
     pub(crate) fn set_endpoints(&mut self, endpoints: LocalEndpoints) -> Vec<Stale> {
         self.clients.set_endpoints(endpoints)
     }
 
-    /// The flows that an obstacle has caught, once they are due.
+    /// Returns the flows that are stuck behind an obstacle, and whose conntrack entries should now be deleted.
     pub(crate) fn take_stale(&mut self, now: Duration) -> Vec<Stale> {
         self.clients.take_stale(now)
     }
 
+    /// Forgets that this node's own link was seen to work.
     pub(crate) const fn reset_link(&mut self) {
         self.link.reset();
     }
 
+    /// Chooses the Service ports that path probes are addressed to.
     pub(crate) fn choose_servers(&mut self, ports: &[ServicePort]) {
-        let served = ports.iter().filter(|port| !port.endpoints.is_empty());
-        let frontends = served
-            .map(|port| port.frontend)
-            .filter(|at| at.protocol == Protocol::Tcp);
-        self.servers = frontends
-            .map(|at| SocketAddr::new(at.vip, at.port))
-            .take(MAX_SERVERS)
+        self.servers = ports
+            .iter()
+            .filter(|port| !port.endpoints.is_empty() && port.frontend.protocol == Protocol::Tcp)
+            .map(|port| SocketAddr::new(port.frontend.vip, port.frontend.port))
+            .take(MAX_PROBED_PORTS)
             .collect();
     }
 
-    /// Ends one round of probes and starts the next. Returns whether the steering may have to change.
+    /// Ends one round of probes and starts the next. With `takes_sample`, it also looks at the real clients' traffic.
+    /// Returns whether the steering may have to change.
     pub(crate) fn tick(
         &mut self,
         now: Duration,
-        around: Environment<'_>,
+        environment: Environment<'_>,
         backend: &mut impl Backend,
         takes_sample: bool,
     ) -> bool {
         let mut has_changed = self.link.tick(now, || backend.has_strays());
-        let is_waiting =
-            self.paths.awaits_results() || self.clients.awaits_results() || self.firewall.awaits_results();
-        let results = match is_waiting {
-            true => backend.results(),
-            false => Some(Results::new()),
-        };
-        let Some(results) = results else {
+        let Some(results) = self.read_results(backend) else {
             return has_changed;
         };
-        let targets = around.targets();
+
+        let targets = environment.targets();
         has_changed |= self.paths.evaluate(now, &targets, &results);
-        let failing = self.clients.failing();
+        let failing_before = self.clients.failing();
         self.clients.evaluate(now, &results, backend);
         self.firewall.evaluate(now, &results);
-        let route = self.route(around);
+
+        let route = self.trial_route(environment);
         if takes_sample {
-            has_changed |= self.sample(now, around, backend, route);
+            has_changed |= self.sample(now, environment, backend, route);
         }
-        let destination = (self.servers.as_slice(), around.host.probe_port);
-        for probe in self.paths.probe(now, &targets, &mut self.ids, destination) {
+
+        let probe_port = environment.host.probe_port;
+        for probe in self
+            .paths
+            .probe(now, &targets, &mut self.ids, &self.servers, probe_port)
+        {
             if let Err(error) = backend.send(&probe) {
                 self.paths.note_unsent(probe.via, error);
             }
         }
-        let mut trials = self.clients.probe(now, route, &mut self.ids, backend);
-        let (filtered, peers) = (
-            self.clients.blocked_by(Cause::ForwardFilter),
-            around.usable(&self.paths),
-        );
-        trials.extend(self.firewall.probe(now, filtered, (route, peers), &mut self.ids));
-        for probe in trials {
-            // A trial that lacks a probe is inconclusive.
-            let _ = backend.send(&probe);
-        }
-        has_changed || self.clients.failing() != failing
+        self.send_trials(now, environment, backend, route);
+        has_changed || self.clients.failing() != failing_before
     }
 
     /// Whether every path to a live peer has been probed.
-    pub(crate) fn has_probed(&self, around: Environment<'_>) -> bool {
-        let mut targets = around.targets().into_iter();
+    pub(crate) fn has_probed(&self, environment: Environment<'_>) -> bool {
+        let mut targets = environment.targets().into_iter();
         targets.all(|(via, target)| !(target.is_alive && self.paths.is_new(via)))
     }
 
-    /// The peers' states, given that some of the `probed` nodes, or the paths to them, have no result yet.
-    ///
-    /// Such a peer gets no traffic, unless it answers and both nodes have open paths to others. It is then the last
-    /// resort, which matters when a Service's only pod moves to a node that had none.
-    pub(crate) fn states(&mut self, around: Environment<'_>, probed: &BTreeSet<IpAddr>) -> Peers {
-        let mut peers = around.peers.clone();
+    /// The peers' states to steer by: their liveness, corrected for untested paths and for this node's own link.
+    /// `probed` are the peers that get liveness probes.
+    pub(crate) fn states(&mut self, environment: Environment<'_>, probed: &BTreeSet<IpAddr>) -> Peers {
+        let mut peers = environment.peers.clone();
         let has_open_path = peers.keys().any(|node| self.paths.is_open(*node));
-        for member in around.others().filter(|member| self.paths.is_new(member.address)) {
-            let is_trusted = has_open_path && member.reports_steering();
-            let state = match peers.get(&member.address) {
-                None if is_trusted && probed.contains(&member.address) => PeerState::Answering,
-                Some(state) if state.priority() <= Some(Priority::Expired) => continue,
-                Some(_) if is_trusted => PeerState::Joining,
-                Some(_) => PeerState::Answering,
-                None => continue,
-            };
-            peers.insert(member.address, state);
+        for member in environment.others() {
+            if !self.paths.is_new(member.address) {
+                continue;
+            }
+            let is_likely_open = has_open_path && member.reports_steering();
+            if let Some(state) = peers.get_mut(&member.address) {
+                *state = state_on_untested_path(*state, is_likely_open);
+            } else if is_likely_open && probed.contains(&member.address) {
+                // The peer's first liveness probe is still under way. Its flows wait instead of being reset.
+                peers.insert(member.address, PeerState::Answering);
+            }
         }
-        self.link.evaluate(&mut peers, around.host.primary.has_carrier);
+        self.link
+            .evaluate(&mut peers, environment.host.primary.has_carrier);
         peers
     }
 
+    /// Reads the probes' results, if a detector waits for any. `None` if the kernel had no room for some, which would
+    /// look like lost probes.
+    fn read_results(&self, backend: &mut impl Backend) -> Option<Results> {
+        if self.paths.awaits_results() || self.clients.awaits_results() || self.firewall.awaits_results() {
+            backend.results()
+        } else {
+            Some(Results::new())
+        }
+    }
+
+    fn send_trials(
+        &mut self,
+        now: Duration,
+        environment: Environment<'_>,
+        backend: &mut impl Backend,
+        route: Route,
+    ) {
+        let mut probes = self.clients.probe(now, route, &mut self.ids, backend);
+        let filtered_client = self.clients.blocked_by(Cause::ForwardFilter);
+        let peers = environment.returning_peers(&self.paths);
+        probes.extend(
+            self.firewall
+                .probe(now, filtered_client, route, peers, &mut self.ids),
+        );
+        for probe in probes {
+            // An error needs no handling, because a trial that lacks a probe is inconclusive.
+            let _ = backend.send(&probe);
+        }
+    }
+
+    /// Shows the client monitor the recent traffic and the peers' reports. Returns whether its results changed.
     fn sample(
         &mut self,
         now: Duration,
-        around: Environment<'_>,
+        environment: Environment<'_>,
         backend: &mut impl Backend,
         route: Route,
     ) -> bool {
         let mut traffic = backend.traffic();
-        if is_changing(around.peers) {
+        if is_changing(environment.peers) {
             // Handshakes also stall while a node is silent.
             traffic.retried.clear();
         }
-        let peers = Vec::from_iter(around.others().filter_map(|member| member.details));
+        let peers = Vec::from_iter(environment.others().filter_map(|member| member.details));
         self.clients
-            .sample(now, (&traffic, &peers), route, |flow| backend.flow_state(flow))
+            .sample(now, &traffic, &peers, route, |flow| backend.flow_state(flow))
     }
 
-    fn route(&self, around: Environment<'_>) -> Route {
+    fn trial_route(&self, environment: Environment<'_>) -> Route {
         Route {
-            peer: around.usable(&self.paths).next(),
-            node: around.host.address,
-            other: around.others().next().map(|member| member.address),
-            port: around.host.probe_port,
+            peer: environment.returning_peers(&self.paths).next(),
+            node: environment.host.address,
+            other: environment.others().next().map(|member| member.address),
+            port: environment.host.probe_port,
         }
     }
 }
@@ -252,14 +307,14 @@ impl Environment<'_> {
         members.filter(|member| member.address != self.host.address)
     }
 
-    /// The peers that return probes.
-    fn usable(&self, paths: &Paths) -> impl Iterator<Item = IpAddr> {
+    /// The peers that can be relied on to send this node's probes back.
+    fn returning_peers(&self, paths: &Paths) -> impl Iterator<Item = IpAddr> {
         self.others().map(|member| member.address).filter(|peer| {
             matches!(self.peers.get(peer), Some(PeerState::Up | PeerState::Standby)) && paths.is_open(*peer)
         })
     }
 
-    /// Each peer that has or had a proxy, on every steered network.
+    /// The far ends of the paths to probe: each peer that has or had a proxy, on every steered network.
     fn targets(&self) -> BTreeMap<IpAddr, Target> {
         let mut targets = BTreeMap::new();
         for member in self.others() {
@@ -271,7 +326,7 @@ impl Environment<'_> {
                 continue;
             }
             let target = Target {
-                is_alive: *state == PeerState::Answering || state.priority() > Some(Priority::Expired),
+                is_alive: *state == PeerState::Answering || state.steers_new_flows(),
                 own_source: is_absent.then_some(self.host.address),
                 is_dead: matches!(state, PeerState::Down | PeerState::Unreachable),
             };
@@ -282,5 +337,34 @@ impl Environment<'_> {
             targets.extend(secondary.chain([member.address]).map(|via| (via, target.clone())));
         }
         targets
+    }
+}
+
+/// Limits the state of a peer whose path has no probe result yet, so that a blocked path gets no traffic.
+///
+/// A path `is_likely_open` if both its ends have open paths to other nodes. The peer is then the last resort for new
+/// flows, which matters when a Service's only pod moves to a node that had none.
+fn state_on_untested_path(liveness: PeerState, is_likely_open: bool) -> PeerState {
+    if !liveness.steers_new_flows() {
+        return liveness;
+    }
+    if is_likely_open {
+        PeerState::Joining
+    } else {
+        PeerState::Answering
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PeerState::{Answering, Down, Expired, Joining, Up};
+    use super::*;
+
+    #[test]
+    fn an_untested_path_makes_a_peer_at_most_a_last_resort() {
+        assert_eq!(state_on_untested_path(Up, true), Joining);
+        assert_eq!(state_on_untested_path(Up, false), Answering);
+        assert_eq!(state_on_untested_path(Down, true), Down);
+        assert_eq!(state_on_untested_path(Expired, true), Expired);
     }
 }

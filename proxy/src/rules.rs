@@ -1,4 +1,16 @@
 //! The contents of one nftables table, in the datapath's own terms.
+//!
+//! [`plan`] computes a [`Ruleset`], [`diff`] turns it into commands, and the `kernel` module compiles each
+//! [`Statement`] to nftables expressions. The tests interpret the same statements without a kernel.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Frontend | A VIP with a protocol and a port |
+//! | Entry node | The node where a client's packet arrives |
+//! | Search | Passing a packet along the *tracking nodes*, those that may have its flow's conntrack entry |
+//! | Notice | A copy of a packet that tells a peer that the flow is on the sender |
+//! | Trial | Probes with which the proxy imitates clients |
+//! | Standby | The state of rules that hear no heartbeat from their own proxy |
 
 mod chain;
 pub(crate) mod diff;
@@ -22,7 +34,7 @@ use crate::steering::{Frontend, Heartbeat, Permit, Protocol, Subject};
 /// Talos's KubeSpan those in the gap.
 pub(crate) const MARK_MASK: u32 = 0x1f1f;
 
-/// Takes the place of a probe's sender in the notices that the proxy sends itself.
+/// Identifies the notices that the proxy builds itself. They have a probe's format, with this in place of the node ID.
 pub(crate) const NOTICE_TAG: u32 = 0xfe22_01b1;
 
 /// The lowest source port of a speaker's address check.
@@ -50,6 +62,11 @@ impl Ruleset {
         self.sets.entry(set).or_default().insert(key, value);
     }
 
+    /// The rules of a chain, which is added if it does not exist.
+    fn rules_mut(&mut self, chain: Chain) -> &mut Vec<Rule> {
+        self.chains.entry(chain).or_default()
+    }
+
     pub(crate) fn elements(&self, set: Set) -> &Elements {
         static EMPTY: Elements = Elements::new();
         self.sets.get(&set).unwrap_or(&EMPTY)
@@ -59,11 +76,13 @@ impl Ruleset {
 /// One of the proxy's tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
+    /// Forwards and translates the clients' packets.
     Steering,
+    /// Returns the peers' path probes and trials, and records this node's.
     Probes,
-    /// Of the netdev family, for IPv4 only.
+    /// Clears Don't Fragment in forwarded IPv4 datagrams. This table is of the netdev family.
     Ingress,
-    /// Exists only while a pool's gateway is in use.
+    /// Marks replies for a pool's gateway. This table exists only while a gateway is in use.
     Replies,
 }
 
@@ -103,9 +122,10 @@ pub(crate) enum Phase {
     Delegated = 190,
     /// The entry node expects the flow on the receiver.
     Direct = 203,
-    /// The packet visits the holders in order of address until one tracks the flow.
+    /// The packet visits the tracking nodes in order of address until one tracks the flow.
     Search = 202,
-    /// A search whose last node drops the packet.
+    /// A search whose last node drops the packet instead of resetting the connection, because a silent node may have
+    /// it.
     QuietSearch = 201,
     /// The packet must not be forwarded again.
     Final = 200,
@@ -116,12 +136,13 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
-    /// What is left of the last phase after three nodes have routed the packet.
+    /// The TTL of a packet in the last phase after three nodes have routed it.
     const LOWEST_TTL: u8 = Self::Final as u8 - 3;
 
     /// The TTLs of packets that a peer has forwarded, also after two nodes have routed them.
     pub(crate) const FORWARDED: RangeInclusive<u8> = Self::Delegated as u8 - 2..=Self::Direct as u8;
 
+    /// The TTL of this phase, as a range.
     pub(crate) const fn only(self) -> RangeInclusive<u8> {
         self as u8..=self as u8
     }
@@ -141,11 +162,13 @@ pub(crate) enum TcpFlags {
     FinOrReset,
 }
 
-/// Statements share one variable, the selected node. nftables has no variables, so it is kept in the packet's priority,
-/// which the rules clear before the packet goes on.
+/// One part of a rule. The variants come in three groups: matches, effects, and decisions about the packet.
+///
+/// Statements share one variable, the *selected node*. nftables has no variables, so it is stored in the packet's
+/// priority, which the rules clear before the packet goes on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Statement {
-    /// The packet's key is in the set.
+    /// The packet's key is in the set. Each set defines its key, such as the flow, the frontend or the selected node.
     In(Set),
     NotIn(Set),
     Ttl(RangeInclusive<u8>),
@@ -194,7 +217,7 @@ pub(crate) enum Statement {
     Probe(SocketAddr, Permit),
     /// A heartbeat from the local segment for this address, of this kind or a greater one.
     HeartbeatTo(SocketAddr, Heartbeat),
-    /// This node's proxy has lately sent a heartbeat that says that it serves.
+    /// The proxy of the given node has lately sent a heartbeat that says that it serves.
     Heard(IpAddr),
     NotHeard(IpAddr),
     /// The packet replies to a flow in this set.
@@ -202,14 +225,15 @@ pub(crate) enum Statement {
     /// A probe with the same ID has reached this point.
     HasPassed(Checkpoint),
     FromLoopback,
-    /// A path probe of one of these two kinds, or of one between them.
+    /// A probe whose kind is in this inclusive range.
     PathProbe(ProbeKind, ProbeKind),
     /// A path probe from the node with this ID.
     ProbeFrom(u32),
     /// An endpoint's reply to a path probe.
     ProbeReply,
-    /// The hash falls into this range of so many equal parts.
+    /// The hash, scaled to the number of values in the last field, falls into this range.
     Share(FlowHash, Range<u32>, u32),
+    /// The given node is the selected one.
     Selected(IpAddr),
     /// Matches a few hundred times a second at most.
     Sample,
@@ -229,8 +253,9 @@ pub(crate) enum Statement {
     Deselect,
     /// Deselects, and gives the packet the priority of network control traffic.
     Prioritize,
-    /// Like `Select`, `RefreshFor` and `Remove`, for [`Set::Clients`] and the Service with this ID.
+    /// Selects the node that [`Set::Clients`] has for the client of the Service with this ID, or ends the rule.
     SelectClient(u32),
+    /// Records the selected node for that client, or restarts the timeout of its record.
     RefreshClient(u32, Duration),
     RemoveClient(u32),
     /// Sets the TTL so that the packet is in this phase once forwarded.
@@ -245,14 +270,14 @@ pub(crate) enum Statement {
     Add(Set),
     /// Adds the key, or restarts the timeout of an element that exists.
     Refresh(Set),
-    /// The same, for this long instead of the set's timeout.
+    /// Like [`Self::Refresh`], with this timeout instead of the set's.
     RefreshFor(Set, Duration),
     Remove(Set),
-    /// Removes the flow that this packet replies to from [`Set::Attempts`].
+    /// For a reply: removes its flow from [`Set::Attempts`].
     RemoveAttempt,
-    /// Adds the flow that this packet replies to to [`Set::Refusals`].
+    /// For a reply: adds its flow to [`Set::Refusals`].
     AddRefusal,
-    /// Adds the client that this packet replies to to [`Set::Served`].
+    /// For a reply: adds its client to [`Set::Served`].
     AddServed,
     /// Records in [`Set::Overflows`] that one of [`Set::BOUNDED`] is full.
     NoteFull(Set),
@@ -263,8 +288,9 @@ pub(crate) enum Statement {
     /// Sends a copy of the packet to a node.
     Copy(IpAddr),
     SetMark(u32),
-    /// These replace the bits of [`MARK_MASK`].
+    /// Replaces the bits of [`MARK_MASK`] in the packet's mark.
     ReplaceMark(u32),
+    /// Replaces the bits of [`MARK_MASK`] in the connection's mark.
     ReplaceConnectionMark(u32),
     NoTrack,
     /// Swaps the addresses and ports of a liveness probe for this address.
@@ -277,7 +303,7 @@ pub(crate) enum Statement {
     /// Sends the packet on without passing the forward hook.
     ForwardToDestination,
     Dnat(Protocol, SocketAddr),
-    /// Translates to a random one of the frontend's slots, of which there are so many.
+    /// Translates to a random one of the frontend's entries in [`Set::Endpoints`]. The field is their number.
     DnatToSlot(u32),
     Masquerade,
     Reset,
@@ -294,6 +320,7 @@ pub(crate) struct FlowHash {
     pub(crate) seed: u8,
 }
 
+/// An nftables verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Accept,
@@ -303,16 +330,18 @@ pub(crate) enum Action {
     Goto(Chain),
 }
 
+/// The key of a set element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key {
     Number(u32),
     Address(IpAddr),
     Frontend(Frontend),
-    /// With the number of a local endpoint, or a node's ID.
+    /// A frontend with the number of a local endpoint, or with a node's ID.
     Slot(Frontend, u32),
     Client(Subject),
 }
 
+/// The value of a map element; `None` in a plain set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Value {
     None,

@@ -1,4 +1,10 @@
-//! Describes what one node should do with the traffic of one IP family, in terms of no particular back end.
+//! Describes what one node should do with the traffic of one IP family, independently of nftables.
+//!
+//! To *steer* a flow is to forward its packets unchanged to the node of its pod. The `datapath` module decides on a
+//! [`Steering`], and `rules` turns it into nftables rules. All components share the types in this file.
+//!
+//! A [`Step`] is the way that new flows take: direct, masquerade, or kube-proxy. A firewall or route that blocks a step
+//! is an *obstacle*. A *notice* is a packet by which a node tells its peers that it has a flow or a client.
 
 pub(crate) mod gateways;
 pub(crate) mod ids;
@@ -14,9 +20,10 @@ use ipnet::IpNet;
 
 use self::peers::{Peers, Priority};
 
-/// The source port of a notice that the proxy sends about a bound client.
+/// The source port of the notices in which the proxy announces a client with session affinity.
 pub(crate) const BINDING_PORT: u16 = 1;
 
+/// Everything that the steering rules are computed from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Steering<'a> {
     pub(crate) host: &'a Host,
@@ -34,7 +41,7 @@ pub(crate) struct Steering<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
     Serving,
-    /// Only if no other node can serve them.
+    /// The node gets new flows only if no other node can serve them.
     Standby,
     /// The proxy has missed changes in the cluster for so long that kube-proxy is the better last resort.
     Stale,
@@ -44,8 +51,9 @@ pub(crate) enum Standing {
 /// their own node is on standby. The discriminant is the payload, so it is frozen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Heartbeat {
-    /// Only asks for the answer.
+    /// The sender does not serve, and only asks whether the receiver is on standby.
     Standby = 3,
+    /// The sender serves, but its watches fail.
     Serving = 4,
     /// The sender serves, and its watches work.
     Current = 5,
@@ -65,7 +73,7 @@ pub(crate) struct Routed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Host {
     pub(crate) address: IpAddr,
-    /// Has the address, and carries the packets between nodes.
+    /// The interface that has the node's address, and carries the packets between nodes.
     pub(crate) primary: Interface,
     /// Further interfaces whose traffic is steered.
     pub(crate) secondary: Vec<Interface>,
@@ -73,7 +81,8 @@ pub(crate) struct Host {
     pub(crate) away: Vec<u32>,
     /// The indexes of the interfaces that replies can leave by. A tunnel is not among them.
     pub(crate) exits: Vec<u32>,
-    /// One of them whose clients stay in the samples until it is known whether their replies arrive.
+    /// One of `exits` that is not yet known to reach the clients. Flows whose replies leave by it are sampled as
+    /// unanswered, so that the proxy checks whether their handshakes finish.
     pub(crate) unproven_exit: Option<u32>,
     /// The nodes that may probe this one, itself included.
     pub(crate) nodes: Vec<IpAddr>,
@@ -106,21 +115,23 @@ pub(crate) struct ServicePort {
     pub(crate) service: String,
     /// The path of new flows. Established ones are steered on every step.
     pub(crate) step: Step,
-    /// The clients that need a step of their own.
-    pub(crate) lowered_clients: BTreeMap<IpAddr, Step>,
-    /// Whether the nodes behind a blocked path count as holders.
+    /// The single clients that an obstacle blocks, each with the step that serves it.
+    pub(crate) client_steps: BTreeMap<IpAddr, Step>,
+    /// Whether `tracking_nodes` includes the nodes behind a blocked path.
     pub(crate) searches_blocked: bool,
-    /// The nodes that may track its flows, in order of address.
-    pub(crate) holders: Vec<IpAddr>,
+    /// The nodes that may have conntrack entries of the port's flows, in order of address. The packet of an unknown
+    /// flow visits them in turn.
+    pub(crate) tracking_nodes: Vec<IpAddr>,
     /// The peers that get this node's notices.
     pub(crate) audience: Vec<IpAddr>,
     /// The node that answers ARP or NDP for the VIP, as far as its claim says.
     pub(crate) owner: Option<IpAddr>,
-    /// It serves DNS over UDP. A resolver that reuses its source ports would look like a client with sessions.
+    /// Whether the port serves DNS over UDP. Such flows never wait for a silent node, although a resolver that reuses
+    /// its source ports makes them look long-lived.
     pub(crate) is_dns: bool,
     /// The timeout of ClientIP affinity.
     pub(crate) affinity: Option<Duration>,
-    /// A router spreads the flows over the nodes that have endpoints.
+    /// Whether a BGP router spreads the flows over the nodes that have endpoints.
     pub(crate) arrives_at_endpoints: bool,
     /// The allowed clients; all if empty.
     pub(crate) sources: Vec<IpNet>,
@@ -128,7 +139,7 @@ pub(crate) struct ServicePort {
     pub(crate) endpoints: Vec<Endpoint>,
 }
 
-/// A step that a pin or an obstacle decides.
+/// The step that a Service takes because of its annotation or an obstacle, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lowered {
     pub(crate) step: Step,
@@ -143,9 +154,9 @@ pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
     pub(crate) node: IpAddr,
     pub(crate) is_ready: bool,
-    /// Its node has found that its pod has exited.
+    /// Whether the proxy on the endpoint's node has found that the pod has exited.
     pub(crate) is_failing: bool,
-    /// Its node has only just become a holder, which the other nodes may not know yet.
+    /// Whether the endpoint's node has only just become a tracking node, which the other nodes may not know yet.
     pub(crate) is_new: bool,
 }
 
@@ -171,7 +182,7 @@ pub(crate) struct Flow {
     pub(crate) client: SocketAddr,
 }
 
-/// A client of a frontend.
+/// A client address at one frontend: the unit that the detectors test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Subject {
     pub(crate) frontend: Frontend,
@@ -207,6 +218,16 @@ impl Permit {
     }
 }
 
+impl Frontend {
+    /// The frontend as a Lease lists it: its VIP and port, and whether it uses UDP.
+    pub(crate) fn published(self) -> (SocketAddr, bool) {
+        (
+            SocketAddr::new(self.vip, self.port),
+            self.protocol == Protocol::Udp,
+        )
+    }
+}
+
 impl From<Flow> for Subject {
     fn from(flow: Flow) -> Self {
         Self {
@@ -224,14 +245,14 @@ impl Lowered {
 }
 
 impl ServicePort {
-    /// Whether its new flows are left to kube-proxy.
+    /// Whether all the port's new flows are left to kube-proxy.
     pub(crate) fn is_fallback(&self) -> bool {
         self.endpoints.is_empty() || self.step == Step::KubeProxy
     }
 
-    /// Whether any client's are.
+    /// Whether the new flows of any client are left to kube-proxy.
     pub(crate) fn uses_kube_proxy(&self) -> bool {
-        self.is_fallback() || self.lowered_clients.values().any(|step| *step == Step::KubeProxy)
+        self.is_fallback() || self.client_steps.values().any(|step| *step == Step::KubeProxy)
     }
 
     pub(crate) fn has_endpoint_on(&self, node: IpAddr) -> bool {
@@ -244,14 +265,17 @@ impl Host {
         [&self.primary].into_iter().chain(&self.secondary)
     }
 
-    /// The subnet of a secondary interface that contains an address.
+    /// The subnet of a secondary interface that contains an address, unless the primary interface has one too.
     pub(crate) fn segment(&self, address: IpAddr) -> Option<IpNet> {
-        let mut subnets = self.secondary.iter().filter_map(|link| link.subnet(address));
-        subnets.next().filter(|_| self.primary.subnet(address).is_none())
+        if self.primary.subnet(address).is_some() {
+            return None;
+        }
+        self.secondary.iter().find_map(|link| link.subnet(address))
     }
 }
 
 impl Interface {
+    /// The interface's own address and prefix length in the subnet that contains `address`.
     pub(crate) fn subnet(&self, address: IpAddr) -> Option<IpNet> {
         self.addresses.iter().copied().find(|own| own.contains(&address))
     }
@@ -265,26 +289,36 @@ impl Steering<'_> {
 
     /// The priority of a node for new flows; `None` if it cannot take any.
     pub(crate) fn priority(&self, node: IpAddr) -> Option<Priority> {
+        if node != self.host.address {
+            return self.peers.get(&node).and_then(|state| state.priority());
+        }
         match self.standing {
-            _ if node != self.host.address => self.peers.get(&node)?.priority(),
             Standing::Serving => Some(Priority::Up),
             Standing::Standby | Standing::Stale => Some(Priority::Standby),
         }
     }
 
+    /// Whether a node can get new flows, and its rules rather than its kube-proxy would handle them.
+    pub(crate) fn steers_new_flows(&self, node: IpAddr) -> bool {
+        self.priority(node) > Some(Priority::Expired)
+    }
+
     /// The endpoints for new flows. Terminating ones, and then failing ones, are used only if no live node has better.
+    ///
+    /// Equally good endpoints on dead nodes are included, so that a node's death does not shift the others' hash
+    /// ranges.
     pub(crate) fn usable<'p>(&self, port: &'p ServicePort) -> Vec<&'p Endpoint> {
-        let class = |endpoint: &Endpoint| (!endpoint.is_failing, endpoint.is_ready);
-        let endpoints = port.endpoints.iter();
-        let best = endpoints.clone().map(|endpoint| {
-            (
-                self.priority(endpoint.node) > Some(Priority::Expired),
-                class(endpoint),
-            )
-        });
-        let best = best.max().map(|(_, class)| class);
-        endpoints
-            .filter(|endpoint| Some(class(endpoint)) == best)
+        let quality = |endpoint: &Endpoint| (!endpoint.is_failing, endpoint.is_ready);
+        let best = port
+            .endpoints
+            .iter()
+            .max_by_key(|endpoint| (self.steers_new_flows(endpoint.node), quality(endpoint)));
+        let Some(best) = best else {
+            return Vec::new();
+        };
+        port.endpoints
+            .iter()
+            .filter(|endpoint| quality(endpoint) == quality(best))
             .collect()
     }
 }

@@ -81,7 +81,7 @@ impl Knowledge<'_> {
         };
         let clients = findings::describe(service.uid, finding, self.clients.offer(service.uid));
         let is_general = finding.is_some_and(|finding| {
-            let needs_peers = service.nearest(finding.fault.0) == Step::KubeProxy;
+            let needs_peers = service.nearest(finding.fault.step) == Step::KubeProxy;
             // Only the node where a packet enters can leave it to kube-proxy, and an older proxy cannot do that for
             // a single client.
             let needs_whole_service = needs_peers && older_proxies::is_needed(self.members, self.peers);
@@ -241,7 +241,7 @@ impl Knowledge<'_> {
             }
         }
         for port in ports {
-            port.lowered_clients.clone_from(&steps);
+            port.client_steps.clone_from(&steps);
         }
         reported
     }
@@ -359,7 +359,7 @@ impl Knowledge<'_> {
                 continue;
             }
             port.step = Step::Masquerade;
-            port.lowered_clients.clear();
+            port.client_steps.clear();
             if is_isolated {
                 port.endpoints.retain(|pod| reachable.contains(&pod.node));
             }
@@ -400,7 +400,7 @@ impl Knowledge<'_> {
         let has_endpoint = |member: &&Member<'_>| {
             ports
                 .iter()
-                .any(|port| port.holders.binary_search(&member.address).is_ok())
+                .any(|port| port.tracking_nodes.binary_search(&member.address).is_ok())
         };
         self.members.iter().filter(has_endpoint).collect()
     }

@@ -1,4 +1,10 @@
 //! Decides which conntrack entries a change of the rules has made stale.
+//!
+//! A tracked flow keeps its translation whatever the rules say now, so a repeated SYN or a UDP flow would keep taking a
+//! path that no longer works. Once its entry is deleted, its next packet is steered like a new flow's.
+//!
+//! A UDP flow is *diverted* if kube-proxy took it while its port had no endpoint on a live node. It works, but hides
+//! its client's address from the pod. It is therefore *reclaimed*, by deleting its entry, when an endpoint is back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -8,34 +14,37 @@ use std::time::Duration;
 use ferrolb_crds::datapath::Step;
 
 use crate::backend::Stale;
-use crate::steering::peers::{PeerState, Priority};
+use crate::steering::peers::PeerState;
 use crate::steering::{Flow, Frontend, Protocol, Steering};
 
-/// A peer that learns of its pod later than this node returns the flow to kube-proxy, so it is forgotten again.
+/// The delays after which a port's diverted flows are reclaimed. There are several, because a peer that learns of its
+/// pod later than this node hands the flow back to kube-proxy.
 const RECLAIM_AFTER: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(4)];
 
-/// What has just come into force.
+/// The rules that have just come into force.
 pub(crate) struct Applied<'a> {
     pub(crate) steering: Steering<'a>,
-    /// The frontends that an obstacle or a pin keeps below the direct path.
+    /// The frontends that are masqueraded or left to kube-proxy, because of an obstacle or their annotation.
     pub(crate) lowered: BTreeSet<(Frontend, Step)>,
-    /// Those that are taken back from kube-proxy, with only some of their endpoints.
+    /// The frontends that are steered only because kube-proxy would use a failed pod. They list only some of their
+    /// endpoints.
     pub(crate) taken_back: &'a BTreeSet<Frontend>,
     /// The local endpoints that the rules avoid.
     pub(crate) failing: BTreeSet<SocketAddr>,
 }
 
-/// What packets may have met since the last sync.
+/// The rules that were in force before the current update.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Rules {
-    /// The previous process's, or none.
+    /// The previous process's rules, or none.
     #[default]
     Inherited,
-    /// Another program's, or none.
+    /// Rules that another program has changed or deleted.
     Damaged,
     Own,
 }
 
+/// The state at the previous update, which the next one is compared with.
 #[derive(Default)]
 pub(super) struct Cleanup {
     rules: Rules,
@@ -46,7 +55,7 @@ pub(super) struct Cleanup {
     /// The endpoints on live nodes of each UDP port on the direct path.
     live: BTreeMap<Frontend, BTreeSet<SocketAddr>>,
     /// When to forget the diverted flows of a port.
-    restored: BTreeSet<(Duration, Frontend)>,
+    reclaims: BTreeSet<(Duration, Frontend)>,
 }
 
 impl Cleanup {
@@ -59,67 +68,92 @@ impl Cleanup {
         self.rules != Rules::Own
     }
 
+    /// Returns the flows to delete now that these rules are in force.
     pub(super) fn update(&mut self, now: Duration, applied: Applied<'_>) -> Vec<Stale> {
-        let Applied {
-            steering,
-            lowered,
-            taken_back,
-            failing,
-        } = applied;
-        let frontends = || steering.ports.iter().map(|port| port.frontend);
-        let mut stale = match self.rules {
-            Rules::Inherited => frontends().map(Stale::Untranslated).collect(),
-            Rules::Damaged => frontends().map(Stale::Unreplied).collect(),
-            Rules::Own => Vec::new(),
-        };
-        if self.rules == Rules::Inherited {
-            // Those rules may have translated flows to endpoints that this process has never known. The list of a
-            // port that cannot be steered may lack some.
-            let known = steering
-                .ports
-                .iter()
-                .filter(|port| port.step != Step::KubeProxy && !taken_back.contains(&port.frontend));
-            stale.extend(known.map(|port| {
-                Stale::OtherEndpoints(
-                    port.frontend,
-                    port.endpoints.iter().map(|pod| pod.address).collect(),
-                )
-            }));
-        }
+        let steering = applied.steering;
+        let mut stale = self.left_by_other_rules(&applied);
+        self.rules = Rules::Own;
+
         for frontend in self.find_restored(steering) {
-            self.restored
+            self.reclaims
                 .extend(RECLAIM_AFTER.map(|delay| (now + delay, frontend)));
         }
-        let just_lowered = lowered.difference(&self.lowered);
-        stale.extend(just_lowered.map(|(frontend, _)| Stale::Unanswered(*frontend)));
-        stale.extend(failing.difference(&self.failing).copied().map(Stale::Connecting));
-        let dead = steering
+
+        // A repeated SYN should take its port's new step, and avoid a pod that has exited.
+        for (frontend, _) in applied.lowered.difference(&self.lowered) {
+            stale.push(Stale::Unanswered(*frontend));
+        }
+        for endpoint in applied.failing.difference(&self.failing) {
+            stale.push(Stale::Connecting(*endpoint));
+        }
+        self.lowered = applied.lowered;
+        self.failing = applied.failing;
+
+        // The entry of a closed connection from the same client port would keep a dead node's connection from being
+        // reset.
+        let dead: BTreeSet<IpAddr> = steering
             .peers
             .iter()
-            .filter(|(_, state)| **state == PeerState::Down);
-        let dead = BTreeSet::from_iter(dead.map(|(node, _)| *node));
-        if !dead.is_subset(&self.dead) {
-            stale.extend(frontends().map(|frontend| Stale::Closed(frontend.vip)));
+            .filter(|(_, state)| **state == PeerState::Down)
+            .map(|(node, _)| *node)
+            .collect();
+        let has_new_death = !dead.is_subset(&self.dead);
+        if has_new_death {
+            stale.extend(steering.ports.iter().map(|port| Stale::Closed(port.frontend.vip)));
         }
-        (self.rules, self.lowered, self.failing, self.dead) = (Rules::Own, lowered, failing, dead);
+        self.dead = dead;
         stale
     }
 
-    /// The diverted flows that are due to return to the direct path.
-    pub(super) fn reclaim(&mut self, now: Duration, diverted: impl FnOnce() -> BTreeSet<Flow>) -> Vec<Stale> {
-        let due = self.restored.extract_if(.., |(at, _)| *at <= now);
-        let due = BTreeSet::from_iter(due.map(|(_, frontend)| frontend));
-        let flows = (!due.is_empty()).then(diverted).into_iter().flatten();
-        flows
+    /// Returns the diverted flows that are due to be reclaimed. `read_diverted` lists all diverted flows in the kernel.
+    pub(super) fn reclaim(
+        &mut self,
+        now: Duration,
+        read_diverted: impl FnOnce() -> BTreeSet<Flow>,
+    ) -> Vec<Stale> {
+        let due: BTreeSet<Frontend> = self
+            .reclaims
+            .extract_if(.., |(at, _)| *at <= now)
+            .map(|(_, frontend)| frontend)
+            .collect();
+        if due.is_empty() {
+            return Vec::new();
+        }
+        read_diverted()
+            .into_iter()
             .filter(|flow| due.contains(&flow.frontend))
             .map(Stale::Masqueraded)
             .collect()
     }
 
-    /// The UDP ports on the direct path whose live endpoints are all new or back. A flow that kube-proxy took in
-    /// between would hide its client's address for as long as it lasts.
+    /// The flows that may have gone wrong while this process's rules were not in force.
+    fn left_by_other_rules(&self, applied: &Applied<'_>) -> Vec<Stale> {
+        let ports = applied.steering.ports;
+        let frontends = ports.iter().map(|port| port.frontend);
+        match self.rules {
+            Rules::Own => Vec::new(),
+            Rules::Damaged => frontends.map(Stale::Unreplied).collect(),
+            Rules::Inherited => {
+                let mut stale = Vec::from_iter(frontends.map(Stale::Untranslated));
+                // The previous rules may have translated flows to endpoints that were removed while no proxy ran.
+                for port in ports {
+                    let lists_all_endpoints =
+                        port.step != Step::KubeProxy && !applied.taken_back.contains(&port.frontend);
+                    if lists_all_endpoints {
+                        let current = port.endpoints.iter().map(|pod| pod.address).collect();
+                        stale.push(Stale::OtherEndpoints(port.frontend, current));
+                    }
+                }
+                stale
+            }
+        }
+    }
+
+    /// Updates the live endpoints. Returns the UDP ports on the direct path whose live endpoints are all new or back.
+    /// Such a port may have had none for a moment, and so may have diverted flows.
     fn find_restored(&mut self, steering: Steering<'_>) -> BTreeSet<Frontend> {
-        let (before, mut restored) = (mem::take(&mut self.live), BTreeSet::new());
+        let before = mem::take(&mut self.live);
+        let mut restored = BTreeSet::new();
         for port in steering
             .ports
             .iter()
@@ -128,7 +162,7 @@ impl Cleanup {
             let live = port
                 .endpoints
                 .iter()
-                .filter(|pod| steering.priority(pod.node) > Some(Priority::Expired));
+                .filter(|pod| steering.steers_new_flows(pod.node));
             let live = BTreeSet::from_iter(live.map(|pod| pod.address));
             let are_new = before
                 .get(&port.frontend)

@@ -1,4 +1,12 @@
-//! Decides when this node repeats its notices, and when it cannot rely on having had those of its peers.
+//! Decides when this node repeats its notices, and whether it may have missed notices of its peers.
+//!
+//! A *notice* tells the peers that a UDP flow, or a client with session affinity, is on this node. A node without that
+//! knowledge would take the next packet as new, and might choose another pod. The rules send notices only while the
+//! client sends, so the proxy covers the silent ones with a *replay*: a notice for each flow and client of a port.
+//!
+//! For example, a Service scales up to n3, which changes the hash that places new flows. n1 and n2 replay the port at
+//! once, and twice more, so n3 passes their flows on to them. If n3 has only just started, it has a *gap*, and asks its
+//! peers about every unknown flow for 2 s.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -11,13 +19,14 @@ use crate::cluster::older_proxies;
 use crate::steering::peers::{Peers, Priority};
 use crate::steering::{Frontend, Steering};
 
-/// By this time after a gap, the peers have repeated their notices.
+/// How long after a gap the peers need to replay their notices.
 const CATCH_UP: Duration = Duration::from_secs(2);
 
-/// The pauses before each replay after a change, the first one last. Notices can be lost.
+/// The pauses before the replays that follow a change, in reverse order. There are several, because notices can be
+/// lost.
 const PAUSES: [Duration; 3] = [Duration::from_secs(1), Duration::from_millis(100), Duration::ZERO];
 
-/// Less than the time for which the peers remember a session.
+/// The interval between notices of long-lived UDP flows while nothing changes. The peers forget a session after 60 s.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(45);
 
 #[derive(Default)]
@@ -27,10 +36,13 @@ pub(super) struct Replication {
     state: State,
 }
 
+/// Whether this node has had all its peers' notices.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum State {
+    /// Notices may be getting lost.
     #[default]
     Gap,
+    /// Notices arrive again, and the peers' replays will be complete at this time.
     CatchingUp(Duration),
     Complete,
 }
@@ -39,32 +51,24 @@ struct Port {
     replay: Replay,
     /// The node of each usable endpoint. These decide where a flow without a notice is expected.
     nodes: Vec<(IpAddr, Option<Priority>)>,
+    /// What is left of [`PAUSES`].
     pauses: Vec<Duration>,
-    last: Duration,
+    pause_started: Duration,
 }
 
 impl Replication {
-    /// The flow tables were deleted or replaced.
+    /// Records that the nftables maps with the peers' notices were deleted or replaced.
     pub(super) const fn note_gap(&mut self) {
         self.state = State::Gap;
     }
 
-    /// Whether a flow or client that this node does not know may be on a peer.
+    /// Updates the state. Returns whether a flow or client that this node does not know may be on a peer.
     pub(super) fn lacks_notices(&mut self, now: Duration, members: &[Member<'_>], peers: &Peers) -> bool {
-        let lacks_lease = |member: &Member<'_>| {
-            member.details.is_none()
-                && peers
-                    .get(&member.address)
-                    .is_some_and(|state| state.is_searched())
-        };
-        if may_be_cut_off(peers)
-            || members.iter().any(lacks_lease)
-            || older_proxies::is_needed(members, peers)
-        {
+        if may_miss_notices(members, peers) {
             self.state = State::Gap;
         } else if self.state == State::Gap {
             self.state = State::CatchingUp(now + CATCH_UP);
-            // The peers may have had the same gap, or were too old to record clients.
+            // Replay all ports, because the peers may have had the same gap, or ran a version that records no clients.
             self.ports.clear();
         }
         self.state != State::Complete
@@ -96,36 +100,56 @@ impl Replication {
                     .iter()
                     .map(|pod| (pod.node, steering.priority(pod.node))),
             );
-            let same = before
-                .remove(&port.frontend)
-                .filter(|old| old.replay == replay && old.nodes == nodes);
-            let changed = || Port {
-                replay,
-                nodes,
-                pauses: PAUSES.into(),
-                last: now,
+            let schedule = match before.remove(&port.frontend) {
+                Some(old) if old.replay == replay && old.nodes == nodes => old,
+                _ => Port {
+                    replay,
+                    nodes,
+                    pauses: PAUSES.into(),
+                    pause_started: now,
+                },
             };
-            self.ports.insert(port.frontend, same.unwrap_or_else(changed));
+            self.ports.insert(port.frontend, schedule);
         }
     }
 
+    /// Returns the replays and reminders to send now.
     pub(super) fn take_due(&mut self, now: Duration) -> Replays {
-        let reminds = now >= self.remind_at;
-        if reminds {
+        let is_reminder_due = now >= self.remind_at;
+        if is_reminder_due {
             self.remind_at = now + REMINDER_INTERVAL;
         }
-        let due = self.ports.iter_mut().filter_map(|(frontend, port)| {
-            if port.pauses.pop_if(|pause| now >= port.last + *pause).is_none() {
-                let reminder = reminds.then(|| port.replay.reminder()).flatten();
-                return reminder.map(|replay| (*frontend, replay));
+        let mut due = BTreeMap::new();
+        for (&frontend, port) in &mut self.ports {
+            if port
+                .pauses
+                .last()
+                .is_some_and(|pause| now >= port.pause_started + *pause)
+            {
+                port.pauses.pop();
+                port.pause_started = now;
+                due.insert(frontend, port.replay.clone());
+            } else if is_reminder_due && let Some(reminder) = port.replay.reminder() {
+                due.insert(frontend, reminder);
             }
-            port.last = now;
-            Some((*frontend, port.replay.clone()))
-        });
-        Replays(due.collect())
+        }
+        Replays(due)
     }
 }
 
 fn may_be_cut_off(peers: &Peers) -> bool {
     !peers.values().any(|state| state.is_steady())
+}
+
+/// Whether this node may be cut off, or a live peer runs a version that is unknown or too old to send all notices.
+fn may_miss_notices(members: &[Member<'_>], peers: &Peers) -> bool {
+    let is_live_without_lease = |member: &Member<'_>| {
+        member.details.is_none()
+            && peers
+                .get(&member.address)
+                .is_some_and(|state| state.is_searched())
+    };
+    may_be_cut_off(peers)
+        || members.iter().any(is_live_without_lease)
+        || older_proxies::is_needed(members, peers)
 }

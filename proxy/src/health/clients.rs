@@ -1,8 +1,26 @@
-//! Watches the clients of this node's pods: which are served, which fail, and what trials find out about them.
+//! Watches the clients of this node's pods, and finds out why some get no reply.
+//!
+//! A flow without a reply proves nothing, because a port scan looks the same. It only starts *trials*: probes that
+//! imitate the client on its way to a local pod. Two detectors use them:
+//!
+//! - [`obstacles`] finds a firewall or route on this node that blocks a client, and the *step* that would serve it:
+//!   masquerade or kube-proxy instead of the direct path. Its result for a Service is a [`Finding`].
+//! - [`pods`] finds the pods that have exited.
+//!
+//! [`ClientMonitor`] feeds both with samples of the traffic, and lists the conntrack entries to delete after a
+//! fallback.
+//!
+//! # Example
+//!
+//! A VPN on this node takes the replies to 10.8.0.5. [`ClientMonitor::sample`] sees that client's unanswered flow,
+//! [`ClientMonitor::probe`] starts trials, and [`ClientMonitor::evaluate`] concludes that it needs kube-proxy. The next
+//! sample turns that into a finding, which changes the rules and reaches the peers through this node's Lease.
+//! [`ClientMonitor::take_stale`] then returns the client's flows, so that its next packet takes the new path.
 
 mod endpoints;
 pub(crate) mod findings;
 mod obstacles;
+mod offers;
 mod pods;
 mod served;
 mod trial;
@@ -19,19 +37,21 @@ use tracing::{info, warn};
 pub(crate) use self::endpoints::LocalEndpoints;
 use self::obstacles::Obstacles;
 pub(crate) use self::obstacles::{Extent, Finding};
+use self::offers::Offers;
 use self::pods::PodChecks;
 use self::served::ServedClients;
 pub(super) use self::trial::Route;
 use self::unresolved::UnresolvedClients;
 use super::default_route::Handshakes;
-use super::evidence::LIFETIME;
 use crate::backend::probe::{Ids, Probe, Results};
 use crate::backend::{Backend, FlowState, Stale, Traffic};
 use crate::steering::{Flow, Protocol, Subject, foreign_address};
 
+/// The most flows of one list that a sample looks up in conntrack.
 const MAX_LOOKUPS: usize = 256;
 
-/// Until the owner follows a step down, the client's packets create further flows here.
+/// The delay before a blocked client's flows are deleted a second time. Until the VIP's owner learns of the fallback,
+/// it keeps sending the client's packets here, which creates further flows.
 const FORGET_AGAIN_AFTER: Duration = Duration::from_secs(3);
 
 /// The interval between warnings about connections that fail for no reason that a probe can show.
@@ -43,21 +63,20 @@ pub(crate) struct ClientMonitor {
     served: ServedClients,
     obstacles: Obstacles,
     pods: PodChecks,
-    /// By Service UID, as of the last sample. That limits the nftables transactions that clients can cause.
-    findings: BTreeMap<String, Finding>,
-    /// For each Service that has an obstacle anywhere, a client that this node serves, when it was chosen, and whether
-    /// any was known to work on the direct path by then.
-    offers: BTreeMap<String, (Subject, Duration, bool)>,
-    /// The flows to forget once the next findings are in force.
-    caught: Vec<Stale>,
-    /// The flows to forget, and when.
-    stale: BTreeSet<(Duration, Stale)>,
-    samples: usize,
-    /// As of the last sample.
-    handshakes: Handshakes,
-    warn_at: Duration,
+    offers: Offers,
     unresolved: UnresolvedClients,
-    warn_of_unresolved_at: Duration,
+    /// The findings by Service UID. Only a sample updates them, which limits the nftables transactions that clients
+    /// can cause.
+    findings: BTreeMap<String, Finding>,
+    /// The flows of the clients that were found blocked since the last sample. The next sample moves them to `stale`.
+    newly_blocked: Vec<Stale>,
+    /// The flows to delete from conntrack, each with the time at which that is due.
+    stale: BTreeSet<(Duration, Stale)>,
+    sample_number: usize,
+    /// What became of the TCP handshakes that the last sample listed as unanswered.
+    handshakes: Handshakes,
+    next_handshake_warning: Duration,
+    next_unresolved_warning: Duration,
 }
 
 impl ClientMonitor {
@@ -65,25 +84,28 @@ impl ClientMonitor {
         self.findings.get(service)
     }
 
-    /// A client for the peers to imitate.
+    /// A client that this node serves. Peers with an obstacle imitate it, to learn whether they block all clients.
     pub(crate) fn offer(&self, service: &str) -> Option<Subject> {
-        Some(self.offers.get(service)?.0)
+        self.offers.get(service)
     }
 
+    /// The TCP endpoints of the local pods that have exited.
     pub(crate) fn failing(&self) -> BTreeSet<SocketAddr> {
         self.pods.failing(&self.endpoints)
     }
 
+    /// Whether any Service has no room for further blocked clients.
     pub(crate) fn is_full(&self) -> bool {
         self.obstacles.is_full()
     }
 
-    /// A client that only another node's kube-proxy can serve, for this cause. An arbitrary address replaces an idle one.
+    /// A client that has fallen back to kube-proxy for this cause. An idle client must not be imitated any more, so an
+    /// arbitrary address takes its place.
     pub(crate) fn blocked_by(&self, cause: Cause) -> Option<Subject> {
         let finding = self
             .findings
             .values()
-            .find(|it| it.fault == (Step::KubeProxy, cause))?;
+            .find(|finding| finding.fault.step == Step::KubeProxy && finding.fault.cause == cause)?;
         let mut subject = finding.subject;
         if finding.is_idle {
             subject.client = foreign_address(Family::of(subject.client));
@@ -91,7 +113,8 @@ impl ClientMonitor {
         Some(subject)
     }
 
-    /// A verdict stands for the stalled handshakes that led to it, also those before a restart.
+    /// The evidence about the default route. A `NodeRoute` finding counts as stalled handshakes, because those that led
+    /// to it are no longer sampled, and may date from before a restart.
     pub(crate) fn handshakes(&self) -> Handshakes {
         match self.blocked_by(Cause::NodeRoute) {
             Some(_) => self.handshakes.max(Handshakes::Stalled),
@@ -105,7 +128,7 @@ impl ClientMonitor {
         self.findings.insert(service.to_owned(), finding);
     }
 
-    /// Follows the rules in force. Returns the flows of the endpoints that are gone.
+    /// Sets the local endpoints of the rules that were just applied. Returns the flows of the removed endpoints.
     pub(super) fn set_endpoints(&mut self, endpoints: LocalEndpoints) -> Vec<Stale> {
         self.served.retain(&endpoints);
         self.obstacles.retain(&endpoints);
@@ -113,7 +136,8 @@ impl ClientMonitor {
         self.endpoints.replace(endpoints)
     }
 
-    /// The flows that an obstacle has caught. Forget them only once the step down is in force.
+    /// Returns the blocked flows that are due for deletion. The caller must have applied the current findings, or the
+    /// flows would take the same path again.
     pub(super) fn take_stale(&mut self, now: Duration) -> Vec<Stale> {
         let due = self.stale.extract_if(.., |(at, _)| *at <= now);
         due.map(|(_, flows)| flows).collect()
@@ -125,59 +149,53 @@ impl ClientMonitor {
 
     /// Ends the trials whose probes have returned.
     pub(super) fn evaluate(&mut self, now: Duration, results: &Results, backend: &impl Backend) {
-        let caught = self
+        let blocked = self
             .obstacles
             .evaluate(now, results, &self.endpoints, &mut self.served);
-        self.caught.extend(caught);
+        self.newly_blocked.extend(blocked);
         self.pods.evaluate(now, results, |pod| backend.has_route(pod));
     }
 
-    /// Takes a sample of the traffic, once a second. Returns whether the findings or the offers have changed.
+    /// Takes a sample of the traffic and the peers' reports, once a second. `flow_state` looks a flow up in conntrack.
+    /// Returns whether the findings or the offers have changed.
     pub(super) fn sample(
         &mut self,
         now: Duration,
-        (traffic, peers): (&Traffic, &[&FamilyDetails]),
+        traffic: &Traffic,
+        peers: &[&FamilyDetails],
         route: Route,
-        mut state: impl FnMut(Flow) -> FlowState,
+        mut flow_state: impl FnMut(Flow) -> FlowState,
     ) -> bool {
-        self.samples = self.samples.wrapping_add(1);
-        let failing = traffic.unanswered.iter().map(|flow| Subject::from(*flow));
-        self.obstacles.note_active(
-            now,
-            failing.chain(traffic.served.iter().copied()),
-            &self.endpoints,
-        );
-        let mut served = traffic.served.clone();
-        served.retain(|subject| !self.endpoints.is_fallback_client(*subject));
-        self.served.record(&served, self.samples, &self.endpoints);
-        self.obstacles.yield_to(now, &served, &self.endpoints);
+        self.sample_number = self.sample_number.wrapping_add(1);
+        self.record_clients(now, traffic);
+
         let mut unexplained = None;
         self.handshakes = Handshakes::Unseen;
-        for &flow in share(&traffic.unanswered, self.samples) {
-            let (state, is_tcp) = (state(flow), flow.frontend.protocol == Protocol::Tcp);
-            self.handshakes = self.handshakes.max(match state {
-                FlowState::Answered if is_tcp => Handshakes::Finished,
-                FlowState::HalfOpen => Handshakes::Stalled,
-                _ => Handshakes::Unseen,
-            });
-            // Replies may leave by another interface and arrive all the same.
-            if !(is_tcp && state == FlowState::Answered) {
-                self.obstacles.suspect(now, flow.into(), &self.endpoints);
-                self.stale
-                    .extend(self.caught_flow(flow, state).map(|flow| (now, flow)));
-            }
-            // Trials without a peer miss filters that depend on the interface.
-            if route.peer.is_none() && is_tcp && state == FlowState::Unanswered {
+        for flow in flows_to_look_up(&traffic.unanswered, self.sample_number) {
+            let state = flow_state(flow);
+            self.examine_unanswered(now, flow, state);
+            // Trials without a peer arrive by loopback, and so miss filters that depend on the interface.
+            if route.peer.is_none()
+                && flow.frontend.protocol == Protocol::Tcp
+                && state == FlowState::Unanswered
+            {
                 unexplained = Some(flow);
             }
         }
+
         self.warn_of_unresolved(now, &traffic.unresolved);
-        if now >= self.warn_at {
-            let mut retried = share(&traffic.retried, self.samples).copied();
-            let half_open = retried.find(|flow| state(*flow) == FlowState::HalfOpen);
-            self.warn(now, half_open.or(unexplained));
+        if now >= self.next_handshake_warning {
+            let half_open = flows_to_look_up(&traffic.retried, self.sample_number)
+                .find(|flow| flow_state(*flow) == FlowState::HalfOpen);
+            if let Some(flow) = half_open.or(unexplained) {
+                self.warn_of_handshake(now, flow);
+            }
         }
-        self.exchange(now, peers) | self.update_findings(now)
+
+        self.learn_from_peers(now, peers);
+        let offers_changed = self.offers.update(now, peers, &self.served);
+        let findings_changed = self.update_findings(now);
+        offers_changed || findings_changed
     }
 
     /// Starts the trials that are due.
@@ -188,57 +206,91 @@ impl ClientMonitor {
         ids: &mut Ids,
         backend: &mut impl Backend,
     ) -> Vec<Probe> {
-        let known = (&self.endpoints, &self.served);
-        let mut probes = self.obstacles.probe(now, route, known, ids);
+        let mut probes = self
+            .obstacles
+            .probe(now, route, &self.endpoints, &self.served, ids);
         // A trial without a peer can fail a reverse path filter that clients pass.
         if route.peer.is_some() && !self.endpoints.is_empty() {
             self.pods
                 .suspect(now, &backend.failed_connections(), &self.endpoints);
-            probes.extend(self.pods.probe(now, route, known, ids));
+            probes.extend(self.pods.probe(now, route, &self.endpoints, &self.served, ids));
         }
         probes
     }
 
-    /// A flow without a recent reply that began on the direct path, and whose client has left that path.
-    fn caught_flow(&self, flow: Flow, state: FlowState) -> Option<Stale> {
-        let finding = self.finding(self.endpoints.service(flow.frontend)?)?;
-        let is_covered =
+    /// Records which clients have traffic, and which of them this node's pods have answered.
+    fn record_clients(&mut self, now: Duration, traffic: &Traffic) {
+        let unanswered = traffic.unanswered.iter().map(|flow| Subject::from(*flow));
+        let active = unanswered.chain(traffic.served.iter().copied());
+        self.obstacles.note_active(now, active, &self.endpoints);
+
+        // The sample lists a client on kube-proxy whenever it sends, whether or not it gets replies.
+        let mut served = traffic.served.clone();
+        served.retain(|subject| !self.endpoints.is_fallback_client(*subject));
+        self.served.record(&served, self.sample_number, &self.endpoints);
+        self.obstacles.note_served(now, &served, &self.endpoints);
+    }
+
+    /// Handles a flow for which no reply has left by an interface that is known to work.
+    fn examine_unanswered(&mut self, now: Duration, flow: Flow, state: FlowState) {
+        if flow.frontend.protocol == Protocol::Tcp && state == FlowState::Answered {
+            // The reply left by another interface, and arrived all the same.
+            self.handshakes = Handshakes::Finished;
+            return;
+        }
+        if state == FlowState::HalfOpen {
+            self.handshakes = self.handshakes.max(Handshakes::Stalled);
+        }
+        self.obstacles.suspect(now, flow.into(), &self.endpoints);
+        if let Some(stuck) = self.stuck_flows(flow, state) {
+            self.stale.insert((now, stuck));
+        }
+    }
+
+    /// What to delete if an unanswered flow began on the direct path, and its client has fallen back since.
+    fn stuck_flows(&self, flow: Flow, state: FlowState) -> Option<Stale> {
+        let service = self.endpoints.service(flow.frontend)?;
+        let finding = self.finding(service)?;
+        let is_blocked =
             finding.extent == Some(Extent::All) || finding.clients.contains_key(&flow.client.ip());
-        // Behind a filter, a session that has had replies may only be sending keepalives.
-        let is_stuck = state == FlowState::Unanswered || finding.fault.1 != Cause::ForwardFilter;
-        // The flows of a pinned Service would only take the same path again.
-        if !is_covered || !is_stuck || self.endpoints.is_direct(flow.into()) {
+        if !is_blocked {
             return None;
         }
-        Some(
-            if finding.fault.1 == Cause::NodeRoute && self.endpoints.is_fallback_client(flow.into()) {
-                // Masquerading does not help, so that includes what this node's kube-proxy took during the change of step.
-                Stale::Client(flow.frontend, flow.client.ip())
-            } else {
-                Stale::Direct(flow)
-            },
-        )
-    }
-
-    /// A client with a bad connection looks the same as a filter beyond the node, so this changes no step.
-    fn warn(&mut self, now: Duration, flow: Option<Flow>) {
-        if let Some(Flow { frontend, client }) = flow {
-            self.warn_at = now + WARNING_INTERVAL;
-            warn!(
-                event = "connections_failing",
-                %frontend,
-                %client,
-                "Handshakes through this node do not finish; if that affects many clients, check the firewalls between them and this node"
-            );
+        // A filter may pass a session that has had replies, and that session may only be sending keepalives.
+        if finding.fault.cause == Cause::ForwardFilter && state != FlowState::Unanswered {
+            return None;
         }
+        // The flows of a Service that is pinned to the direct path would only take that path again.
+        if self.endpoints.is_direct(flow.into()) {
+            return None;
+        }
+        // A wrong route also breaks the masqueraded flows that this node's kube-proxy took during the change of step.
+        if finding.fault.cause == Cause::NodeRoute && self.endpoints.is_fallback_client(flow.into()) {
+            return Some(Stale::Client(flow.frontend, flow.client.ip()));
+        }
+        Some(Stale::Direct(flow))
     }
 
-    /// It has an interval of its own, because the same client causes the less specific warning first.
+    /// Logs a handshake that does not finish. This changes no step, because a client with a bad connection looks the
+    /// same as a filter beyond the node.
+    fn warn_of_handshake(&mut self, now: Duration, flow: Flow) {
+        let Flow { frontend, client } = flow;
+        self.next_handshake_warning = now + WARNING_INTERVAL;
+        warn!(
+            event = "connections_failing",
+            %frontend,
+            %client,
+            "Handshakes through this node do not finish; if that affects many clients, check the firewalls between them and this node"
+        );
+    }
+
+    /// Logs a client whose MAC address cannot be resolved. This warning has its own rate limit, because the same client
+    /// causes the less specific handshake warning first.
     fn warn_of_unresolved(&mut self, now: Duration, sample: &BTreeSet<Subject>) {
         if let Some(Subject { frontend, client }) = self.unresolved.confirm(now, sample)
-            && now >= self.warn_of_unresolved_at
+            && now >= self.next_unresolved_warning
         {
-            self.warn_of_unresolved_at = now + WARNING_INTERVAL;
+            self.next_unresolved_warning = now + WARNING_INTERVAL;
             warn!(
                 event = "connections_failing",
                 %frontend,
@@ -251,65 +303,38 @@ impl ClientMonitor {
         }
     }
 
-    /// Tries the peers' obstacles here too, because a step up would otherwise expose them, and trades served clients.
-    fn exchange(&mut self, now: Duration, peers: &[&FamilyDetails]) -> bool {
-        let published = || peers.iter().flat_map(|details| details.clients.values());
-        let general = peers.iter().flat_map(|details| details.obstacles.values());
-        for obstacle in general.chain(published().filter_map(|clients| clients.obstacle.as_ref())) {
+    /// Takes the blocked and the served clients from the peers' Leases, to imitate them here.
+    fn learn_from_peers(&mut self, now: Duration, peers: &[&FamilyDetails]) {
+        let reports = || peers.iter().flat_map(|details| details.clients.values());
+
+        // A peer's fallback hides the same obstacle on this node, which clients would meet when the peer recovers.
+        let for_all_clients = peers.iter().flat_map(|details| details.obstacles.values());
+        let for_some_clients = reports().filter_map(|report| report.obstacle.as_ref());
+        for obstacle in for_all_clients.chain(for_some_clients) {
             self.obstacles.suspect(now, obstacle.into(), &self.endpoints);
         }
-        let (mut controls, mut affected) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
-        for clients in published() {
-            let service = clients.uid.as_str();
-            controls
-                .entry(service)
-                .or_default()
-                .extend(clients.served.as_ref().map(Subject::from));
-            if clients.obstacle.is_some() {
-                affected.entry(service).or_default().push(&clients.steps);
+
+        let mut served_by_peers = BTreeMap::<&str, Vec<Subject>>::new();
+        for report in reports() {
+            if let Some(served) = &report.served {
+                served_by_peers
+                    .entry(&report.uid)
+                    .or_default()
+                    .push(served.into());
             }
         }
-        self.obstacles
-            .set_controls(|service| controls.get(service).cloned().unwrap_or_default());
-        let offer = |(service, steps): (&str, Vec<&BTreeMap<_, _>>)| {
-            let is_spared = |subject: &Subject| steps.iter().all(|all| !all.contains_key(&subject.client));
-            let known = self.offers.get(service).copied();
-            let has_direct = self.served.has_direct(service);
-            let kept = known.filter(|(subject, at, had_direct)| {
-                is_spared(subject) && *had_direct == has_direct && now < *at + LIFETIME
-            });
-            let offer = kept.or_else(|| Some((self.served.of(service).find(is_spared)?, now, has_direct)))?;
-            Some((service.to_owned(), offer))
-        };
-        let offers = affected.into_iter().filter_map(offer).collect();
-        let has_changed = self.offers != offers;
-        self.offers = offers;
-        has_changed
+        self.obstacles.set_served_by_peers(&served_by_peers);
     }
 
+    /// Adopts the detector's current findings. Returns whether they have changed.
     fn update_findings(&mut self, now: Duration) -> bool {
         let findings = self.obstacles.findings();
         for (service, finding) in &findings {
-            let known = self.findings.get(service).map(|known| &known.clients);
-            let is_new = |(client, step): &(_, _)| known.and_then(|known| known.get(*client)) != Some(*step);
-            let real = finding
-                .clients
-                .iter()
-                .filter(|(client, _)| **client != foreign_address(Family::of(**client)));
-            for (client, step) in real.filter(is_new) {
-                info!(
-                    event = "client_step_changed",
-                    vip = %finding.subject.frontend.vip,
-                    %client,
-                    step = step.as_str(),
-                    reason = finding.fault.1.as_str(),
-                    "A client cannot reach this node's pods directly"
-                );
-            }
+            log_changed_steps(self.findings.get(service), finding);
         }
-        for flows in self.caught.drain(..) {
-            self.stale
-                .extend([(now, flows.clone()), (now + FORGET_AGAIN_AFTER, flows)]);
+        for flows in self.newly_blocked.drain(..) {
+            self.stale.insert((now, flows.clone()));
+            self.stale.insert((now + FORGET_AGAIN_AFTER, flows));
         }
         let has_changed = self.findings != findings;
         self.findings = findings;
@@ -317,8 +342,25 @@ impl ClientMonitor {
     }
 }
 
-/// A bounded part of the flows, and another one in the next sample.
-fn share(flows: &BTreeSet<Flow>, sample: usize) -> impl Iterator<Item = &Flow> {
-    let parts = flows.len().div_ceil(MAX_LOOKUPS).max(1);
-    flows.iter().skip(sample % parts).step_by(parts)
+fn log_changed_steps(previous: Option<&Finding>, finding: &Finding) {
+    for (client, step) in &finding.clients {
+        let is_real_client = *client != foreign_address(Family::of(*client));
+        let previous_step = previous.and_then(|previous| previous.clients.get(client));
+        if is_real_client && previous_step != Some(step) {
+            info!(
+                event = "client_step_changed",
+                vip = %finding.subject.frontend.vip,
+                %client,
+                step = step.as_str(),
+                reason = finding.fault.cause.as_str(),
+                "A client cannot reach this node's pods directly"
+            );
+        }
+    }
+}
+
+/// Selects at most [`MAX_LOOKUPS`] of the flows. Successive samples select different ones.
+fn flows_to_look_up(flows: &BTreeSet<Flow>, sample_number: usize) -> impl Iterator<Item = Flow> {
+    let stride = flows.len().div_ceil(MAX_LOOKUPS).max(1);
+    flows.iter().skip(sample_number % stride).step_by(stride).copied()
 }

@@ -1,12 +1,18 @@
-//! The policy that all detectors share: when evidence becomes a verdict, and when the verdict ends.
+//! The policy that the detectors share: when probe results become a verdict, and when the verdict ends.
+//!
+//! An *experiment* is one round of probes. It includes a *control*: a probe that the suspected fault would not affect.
+//! A *verdict* is the conclusion that the fault exists.
 //!
 //! 1. Only the proxy's own probes are evidence. A client's failure at most starts an experiment.
-//! 2. An experiment fails only if its control passes. A busy link or pod loses both, and then it shows nothing.
-//! 3. An answer counts until [`MAX_DELAY`] has passed, so late is not lost.
-//! 4. A verdict covers only the [`Scope`] that was tested. The more it changes, the more evidence it needs.
-//! 5. Success outweighs failure, also that of real traffic: it discards all failures that are not yet a verdict.
-//! 6. A verdict ends when its experiment passes or stops confirming it, and leaves no history. One about a client
+//! 2. An experiment fails only if its control passes. A busy link or pod loses both probes, which is inconclusive.
+//! 3. An answer counts until [`MAX_DELAY`] has passed, so a slow link does not look like a blocked one.
+//! 4. A verdict covers only the [`Scope`] that was tested. The more traffic it affects, the more evidence it needs.
+//! 5. One success, of a probe or of real traffic, discards all failures that are not yet a verdict.
+//! 6. A verdict ends when its experiments pass or stop confirming it, and leaves no history. A verdict about a client
 //!    also ends when that client has left.
+//!
+//! For example, a verdict about a client needs four failures in a row. It ends after three passes, or 30 s after the
+//! last failure.
 
 use std::time::Duration;
 
@@ -23,9 +29,9 @@ pub(crate) enum Scope {
     Node,
     /// New flows avoid a pod. The experiment has a definite answer: a reset, or the silence of the pod's kernel.
     Pod,
-    /// One client of a Service takes a lower step.
+    /// One client of a Service falls back to masquerading or to kube-proxy.
     Client,
-    /// All clients of a Service do. This adds to a verdict about one of them.
+    /// All clients of a Service fall back. This needs a verdict about one of them first.
     Service,
     /// The Services that need a peer return to kube-proxy.
     Path,
@@ -35,23 +41,31 @@ pub(crate) enum Scope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome<F> {
     Passed,
-    /// It failed with this fault, while its control passed.
+    /// The experiment showed this fault, while its control passed.
     Failed(F),
     Inconclusive,
 }
 
-/// The evidence about one subject, and the fault that it has proven.
+/// The evidence about one node, pod, client, Service or path. `F` describes a fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Evidence<F> {
     scope: Scope,
     verdict: Option<F>,
-    confirmed: Duration,
-    /// An outcome that contradicts the verdict, and how many experiments in a row had it.
-    streak: Option<(Option<F>, u32)>,
+    /// When an experiment last agreed with the verdict.
+    confirmed_at: Duration,
+    streak: Streak<F>,
+}
+
+/// The latest experiments in a row that contradict the verdict, but are still too few to change it.
+#[derive(Clone, Copy, Debug)]
+enum Streak<F> {
+    None,
+    Failing { fault: F, count: u32 },
+    Passing { count: u32 },
 }
 
 impl Scope {
-    /// The consecutive experiments that must fail in the same way.
+    /// How many consecutive experiments must fail in the same way to reach a verdict.
     pub(crate) const fn confirmations(self) -> u32 {
         match self {
             Self::Pod => 1,
@@ -61,7 +75,7 @@ impl Scope {
         }
     }
 
-    /// The consecutive experiments that must pass. A firewall that reloads is briefly open.
+    /// How many experiments must pass to end a verdict. One is too few for a firewall, which is open while it reloads.
     const fn recoveries(self) -> u32 {
         match self {
             Self::Node | Self::Pod | Self::Service => 1,
@@ -75,8 +89,8 @@ impl<F: Copy + PartialEq> Evidence<F> {
         Self {
             scope,
             verdict: None,
-            confirmed: Duration::ZERO,
-            streak: None,
+            confirmed_at: Duration::ZERO,
+            streak: Streak::None,
         }
     }
 
@@ -85,8 +99,8 @@ impl<F: Copy + PartialEq> Evidence<F> {
         Self {
             scope,
             verdict: Some(fault),
-            confirmed: now,
-            streak: None,
+            confirmed_at: now,
+            streak: Streak::None,
         }
     }
 
@@ -95,33 +109,60 @@ impl<F: Copy + PartialEq> Evidence<F> {
     }
 
     /// Whether the latest experiment showed a fault that is not yet the verdict.
-    pub(crate) const fn is_mounting(&self) -> bool {
-        matches!(self.streak, Some((Some(_), _)))
+    pub(crate) const fn is_confirming(&self) -> bool {
+        matches!(self.streak, Streak::Failing { .. })
     }
 
+    /// Records the outcome of an experiment.
     pub(crate) fn observe(&mut self, now: Duration, outcome: Outcome<F>) {
-        let (seen, needed) = match outcome {
-            Outcome::Passed => (None, self.scope.recoveries()),
-            Outcome::Failed(fault) => (Some(fault), self.scope.confirmations()),
-            Outcome::Inconclusive => {
-                self.streak.take_if(|(seen, _)| seen.is_some());
-                return self.expire(now);
-            }
-        };
-        let count = match self.streak {
-            Some((last, count)) if last == seen => count + 1,
-            _ => 1,
-        };
-        if seen == self.verdict || count >= needed {
-            (self.verdict, self.confirmed, self.streak) = (seen, now, None);
-        } else {
-            self.streak = Some((seen, count));
-            self.expire(now);
+        match outcome {
+            Outcome::Passed => self.observe_pass(now),
+            Outcome::Failed(fault) => self.observe_failure(now, fault),
+            // An inconclusive experiment interrupts a streak of failures, but not a recovery.
+            Outcome::Inconclusive if self.is_confirming() => self.streak = Streak::None,
+            Outcome::Inconclusive => {}
+        }
+        self.expire(now);
+    }
+
+    /// Ends a verdict that no experiment has confirmed for [`LIFETIME`].
+    pub(crate) fn expire(&mut self, now: Duration) {
+        if now >= self.confirmed_at + LIFETIME {
+            self.verdict = None;
         }
     }
 
-    pub(crate) fn expire(&mut self, now: Duration) {
-        self.verdict.take_if(|_| now >= self.confirmed + LIFETIME);
+    fn observe_pass(&mut self, now: Duration) {
+        let count = match self.streak {
+            Streak::Passing { count } => count + 1,
+            _ => 1,
+        };
+        if self.verdict.is_none() || count >= self.scope.recoveries() {
+            self.conclude(now, None);
+        } else {
+            self.streak = Streak::Passing { count };
+        }
+    }
+
+    fn observe_failure(&mut self, now: Duration, fault: F) {
+        let count = match self.streak {
+            Streak::Failing {
+                fault: previous,
+                count,
+            } if previous == fault => count + 1,
+            _ => 1,
+        };
+        if self.verdict == Some(fault) || count >= self.scope.confirmations() {
+            self.conclude(now, Some(fault));
+        } else {
+            self.streak = Streak::Failing { fault, count };
+        }
+    }
+
+    fn conclude(&mut self, now: Duration, verdict: Option<F>) {
+        self.verdict = verdict;
+        self.confirmed_at = now;
+        self.streak = Streak::None;
     }
 }
 

@@ -1,7 +1,12 @@
 //! Finds out whether a filter that keeps a client from this node's pods is a firewall that only this node has.
 //!
-//! Such a firewall also defeats kube-proxy here. Unlike a NetworkPolicy, it drops packets that are not for a pod, so the
-//! probes are translated to a peer's address. They are datagrams, which the rules drop before they leave.
+//! Such a firewall also defeats kube-proxy here, so the node should give up its VIPs. Unlike a NetworkPolicy, it also
+//! drops packets that are not for a pod. The probes therefore come back from a peer like a client's packets, and are
+//! then translated to that peer's address. They are datagrams, which the rules drop once they have passed the filters.
+//!
+//! For example, n1 forwards only packets from the cluster's own addresses. It drops the probes from the client's
+//! address and from an arbitrary one, and passes the probe from n2's address. n2 does forward a datagram from the
+//! arbitrary address. After four such rounds, [`Firewall::drops_clients`] is true on n1.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -24,18 +29,36 @@ const MAX_PEERS: usize = 4;
 pub(super) struct Firewall {
     evidence: Evidence<()>,
     round: Option<Round>,
+    /// When to start the next round.
     due: Duration,
 }
 
 /// The IDs of one round's probes.
 struct Round {
     started: Duration,
-    /// From the client, and from an arbitrary address. A firewall that blocks a single client passes the second.
-    clients: [u16; 2],
-    /// The control that shows that the source decides.
+    from_client: u16,
+    /// A firewall that blocks only the one client passes this probe.
+    from_arbitrary: u16,
+    /// The control that shows that the filter depends on the source address.
     from_node: u16,
-    /// The control that shows that a peer would do better.
+    /// The control that shows that a peer forwards packets from the arbitrary address.
     through_peers: u16,
+}
+
+impl Round {
+    /// A probe has `Returned` when it reaches this node, and is `Delivered` when it has passed the node's filters.
+    fn judge(&self, results: &Results) -> Outcome<()> {
+        let reached = |id, checkpoint| results.contains(&(id, checkpoint));
+        if reached(self.from_client, Delivered) || reached(self.from_arbitrary, Delivered) {
+            return Outcome::Passed;
+        }
+        let met_filter = reached(self.from_client, Returned) && reached(self.from_arbitrary, Returned);
+        let controls_passed = reached(self.from_node, Delivered) && reached(self.through_peers, Returned);
+        if met_filter && controls_passed {
+            return Outcome::Failed(());
+        }
+        Outcome::Inconclusive
+    }
 }
 
 impl Firewall {
@@ -60,66 +83,102 @@ impl Firewall {
         self.round.is_some()
     }
 
+    /// Ends the running round once its probes have had two ticks to return.
     pub(super) fn evaluate(&mut self, now: Duration, results: &Results) {
         self.evidence.expire(now);
-        let Some(round) = self.round.take_if(|round| now >= round.started + TICK * 2) else {
-            return;
-        };
-        let passed = |id, checkpoint| results.contains(&(id, checkpoint));
-        let outcome = if round.clients.iter().any(|id| passed(*id, Delivered)) {
-            Outcome::Passed
-        } else if round.clients.iter().all(|id| passed(*id, Returned))
-            && passed(round.from_node, Delivered)
-            && passed(round.through_peers, Returned)
-        {
-            Outcome::Failed(())
-        } else {
-            Outcome::Inconclusive
-        };
-        self.evidence.observe(now, outcome);
+        if let Some(round) = self.round.take_if(|round| now >= round.started + TICK * 2) {
+            self.evidence.observe(now, round.judge(results));
+        }
     }
 
-    /// Starts a round if one is due. Without a filtered client, the verdict ends.
+    /// Starts a round if one is due, and returns its probes. The verdict ends if no client is filtered any more, or if
+    /// there is no other node to move the VIPs to.
     pub(super) fn probe(
         &mut self,
         now: Duration,
-        filtered: Option<Subject>,
-        (route, peers): (Route, impl Iterator<Item = IpAddr>),
+        filtered_client: Option<Subject>,
+        route: Route,
+        peers: impl Iterator<Item = IpAddr>,
         ids: &mut Ids,
     ) -> Vec<Probe> {
-        let (Some(Subject { frontend, client }), Some(_)) = (filtered, route.other) else {
-            *self = Self::new();
+        let Subject { frontend, client } = match filtered_client {
+            Some(subject) if route.other.is_some() => subject,
+            _ => {
+                *self = Self::new();
+                return Vec::new();
+            }
+        };
+        if !self.is_due(now) {
+            return Vec::new();
+        }
+        let Some(peer) = route.peer else {
             return Vec::new();
         };
-        let is_due = self.round.is_none() && (now >= self.due || self.evidence.is_mounting());
-        let Some(peer) = route.peer.filter(|_| is_due) else {
-            return Vec::new();
+
+        let round = Round {
+            started: now,
+            from_client: ids.next(),
+            from_arbitrary: ids.next(),
+            from_node: ids.next(),
+            through_peers: ids.next(),
         };
         let arbitrary = foreign_address(Family::of(client));
-        let own = [client, arbitrary, peer].map(|source| Probe {
+        let through_this_node = |source, id| Probe {
             kind: ProbeKind::Masqueraded,
             protocol: Protocol::Udp,
-            source: SocketAddr::new(source, ids.next()),
+            source: SocketAddr::new(source, id),
             destination: SocketAddr::new(frontend.vip, route.port),
             via: peer,
             endpoint: Some(SocketAddr::new(peer, route.port)),
-        });
-        let ([clients @ .., from_node], through_peers) = (own.map(|probe| probe.source.port()), ids.next());
-        let routed = peers.take(MAX_PEERS).map(|via| Probe {
+        };
+        let through_peer = |via| Probe {
             kind: ProbeKind::Routed,
             protocol: Protocol::Udp,
-            source: SocketAddr::new(arbitrary, through_peers),
+            source: SocketAddr::new(arbitrary, round.through_peers),
             destination: SocketAddr::new(route.node, route.port),
             via,
             endpoint: None,
-        });
+        };
+        let mut probes = vec![
+            through_this_node(client, round.from_client),
+            through_this_node(arbitrary, round.from_arbitrary),
+            through_this_node(peer, round.from_node),
+        ];
+        probes.extend(peers.take(MAX_PEERS).map(through_peer));
         self.due = now + INTERVAL;
-        self.round = Some(Round {
-            started: now,
-            clients,
-            from_node,
-            through_peers,
-        });
-        own.into_iter().chain(routed).collect()
+        self.round = Some(round);
+        probes
+    }
+
+    fn is_due(&self, now: Duration) -> bool {
+        self.round.is_none() && (now >= self.due || self.evidence.is_confirming())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_round_fails_only_if_both_clients_are_dropped_here_and_both_controls_pass() {
+        let round = Round {
+            started: Duration::ZERO,
+            from_client: 1,
+            from_arbitrary: 2,
+            from_node: 3,
+            through_peers: 4,
+        };
+        let dropped = Results::from([(1, Returned), (2, Returned), (3, Delivered), (4, Returned)]);
+        assert_eq!(round.judge(&dropped), Outcome::Failed(()));
+        for missing in &dropped {
+            let mut results = dropped.clone();
+            results.remove(missing);
+            assert_eq!(round.judge(&results), Outcome::Inconclusive);
+        }
+        for client in [1, 2] {
+            let mut results = dropped.clone();
+            results.insert((client, Delivered));
+            assert_eq!(round.judge(&results), Outcome::Passed);
+        }
     }
 }

@@ -1,8 +1,12 @@
 //! Decides from probes whether the network between this node and each peer carries steered traffic.
 //!
-//! A round is a SYN and then an ACK to a port of a VIP. Like steered traffic, they have a foreign source, are untracked
-//! in the output hook, and show a firewall one direction only. If only the SYN returns, the cause is a stateful
-//! firewall. If it does not, the cause is a source filter or an eBPF datapath. The liveness probes are the control.
+//! Steered packets have a source address that is not the sending node's, bypass conntrack in the output hook, and show
+//! a firewall only one direction of their connection. A *round* imitates that: it sends a SYN and an ACK for a VIP's
+//! port to the peer, whose rules send both back. A round fails only while the peer answers liveness probes.
+//!
+//! For example, a hypervisor's stateful firewall passes the SYN, but drops the ACK because it saw no SYN-ACK. The
+//! rounds then speed up from one to four a second, and the 16th failure blocks the path with the cause
+//! `StatefulFirewall`. Had the SYN vanished too, the cause would be `SourceFilter`: an IP filter or an eBPF datapath.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,66 +23,101 @@ use crate::steering::{Protocol, foreign_address};
 /// The interval between rounds on a path whose state is not in doubt. Other paths are probed at every tick.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// By this time, the other end of a blocked path has found out too, and has published what it found.
+/// How long the other end of a blocked path may take to notice that too, and to publish it.
 const REPORTED_WITHIN: Duration = Duration::from_secs(5);
 
-/// A peer's address on one network.
+/// What the liveness probes say about the peer at the far end of a path.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
-    /// Whether it answers liveness probes. The silence of a dead node says nothing about the path.
+    /// Whether the peer answers. The silence of a dead node says nothing about the path.
     pub(super) is_alive: bool,
-    /// Whether it has been silent for the grace period. It then gets no traffic, so its path does not matter.
+    /// Whether the peer has been silent for the whole grace period. It then gets no traffic, so its path does not
+    /// matter.
     pub(super) is_dead: bool,
-    /// Set if it seems to have no rules. Probes then only test this node's output filter, which could be hiding the
-    /// peer's answers too, and come from this address so that a refusal goes nowhere else.
+    /// This node's address, set only if the peer seems to have no rules. Probes then test only this node's output
+    /// filter, which could be hiding the peer's answers too. They use this source so that the peer's resets go to no
+    /// other host.
     pub(super) own_source: Option<IpAddr>,
+}
+
+impl Target {
+    const fn has_rules(&self) -> bool {
+        self.own_source.is_none()
+    }
 }
 
 /// A path that does not carry steered traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Blocked {
     pub(crate) cause: Cause,
-    /// Whether it has been blocked for [`REPORTED_WITHIN`], and is not recovering.
+    /// Whether the path has been blocked for [`REPORTED_WITHIN`], and its latest round did not pass.
     pub(super) is_settled: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
+    /// No round has shown the path to be open or blocked.
     New,
     Open,
     Blocked(Blocked),
 }
 
 struct Path {
+    /// The latest value of [`Target::is_dead`].
     is_dead: bool,
     state: State,
     evidence: Evidence<Cause>,
     /// When the path was last seen without a verdict.
-    unblocked: Duration,
+    last_unblocked: Duration,
     /// Selects the port to probe. A firewall may admit only some Services.
-    server: usize,
+    server_index: usize,
     /// The rounds that may still return, the latest last.
     rounds: Vec<Round>,
-    is_waiting: bool,
+    awaits_results: bool,
+    /// When to start the next round.
     due: Duration,
 }
 
+/// One SYN and one ACK.
 #[derive(Clone, Copy)]
 struct Round {
+    /// The source port of both probes, which identifies their results.
     id: u16,
     started: Duration,
-    server: usize,
+    server_index: usize,
+    /// Whether the peer was alive when the round started.
     was_alive: bool,
+    /// Why a probe could not be sent.
     error: Option<SendError>,
 }
 
-/// The paths to the peers, by their addresses.
+impl Round {
+    fn syn_returned(&self, results: &Results) -> bool {
+        results.contains(&(self.id, Checkpoint::Returned))
+    }
+
+    fn both_returned(&self, results: &Results) -> bool {
+        self.syn_returned(results) && results.contains(&(self.id, Checkpoint::AckReturned))
+    }
+}
+
+/// The most that came back of any recent round.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Returned {
+    Nothing,
+    OnlySyn,
+    Both,
+}
+
 #[derive(Default)]
-pub(crate) struct Paths(BTreeMap<IpAddr, Path>);
+pub(crate) struct Paths {
+    /// By the peer's address, called `via`. A peer on several steered networks has a path on each.
+    paths: BTreeMap<IpAddr, Path>,
+}
 
 impl Paths {
     pub(super) fn awaits_results(&self) -> bool {
-        self.0.values().any(|path| path.is_waiting)
+        self.paths.values().any(|path| path.awaits_results)
     }
 
     /// Ends the previous round. Returns whether any path changed state.
@@ -88,50 +127,52 @@ impl Paths {
         targets: &BTreeMap<IpAddr, Target>,
         results: &Results,
     ) -> bool {
-        let states =
-            |paths: &Self| Vec::from_iter(paths.0.iter().map(|(via, path)| (*via, path.state, path.is_dead)));
-        let before = states(self);
-        self.0.retain(|via, _| targets.contains_key(via));
+        let before = self.snapshot();
+        self.paths.retain(|via, _| targets.contains_key(via));
         for (via, target) in targets {
-            let path = self.0.entry(*via).or_insert_with(|| Path::new(now));
+            let path = self.paths.entry(*via).or_insert_with(|| Path::new(now));
             path.is_dead = target.is_dead;
-            if path.is_waiting {
+            if path.awaits_results {
                 path.evaluate(now, target, results);
             }
-            if path.evidence.is_mounting() || target.is_alive && path.state == State::New {
+            if path.is_in_doubt(target) {
                 path.due = Duration::ZERO;
             }
         }
-        states(self) != before
+        self.snapshot() != before
     }
 
-    /// Starts the rounds that are due. Without `servers`, probes go to the peer itself.
+    /// Everything that callers can observe about the paths, for detecting a change.
+    fn snapshot(&self) -> impl PartialEq + use<> {
+        Vec::from_iter(
+            self.paths
+                .iter()
+                .map(|(via, path)| (*via, path.state, path.is_dead)),
+        )
+    }
+
+    /// Starts the rounds that are due, and returns their probes. These are addressed to one of `servers`, which are
+    /// ports of VIPs, or else to the peer's own `probe_port`.
     pub(super) fn probe(
         &mut self,
         now: Duration,
         targets: &BTreeMap<IpAddr, Target>,
         ids: &mut Ids,
-        (servers, probe_port): (&[SocketAddr], u16),
+        servers: &[SocketAddr],
+        probe_port: u16,
     ) -> Vec<Probe> {
         let mut probes = Vec::new();
-        for (via, path) in self.0.iter_mut().filter(|(_, path)| path.due <= now) {
+        for (via, path) in self.paths.iter_mut().filter(|(_, path)| path.due <= now) {
             let Some(target) = targets.get(via) else {
                 continue;
             };
             let id = ids.next();
-            path.rounds.retain(|round| now < round.started + MAX_DELAY);
-            path.rounds.push(Round {
-                id,
-                started: now,
-                server: path.server,
-                was_alive: target.is_alive,
-                error: None,
-            });
-            (path.is_waiting, path.due) = (true, now + INTERVAL);
+            path.start_round(now, id, target);
             let source = target.own_source.unwrap_or(foreign_address(Family::of(*via)));
-            let server = servers.get(path.server % servers.len().max(1)).copied();
-            let server = server.filter(|_| target.own_source.is_none());
-            let destination = server.unwrap_or(SocketAddr::new(*via, probe_port));
+            let destination = match servers.get(path.server_index % servers.len().max(1)) {
+                Some(server) if target.has_rules() => *server,
+                _ => SocketAddr::new(*via, probe_port),
+            };
             probes.extend([ProbeKind::Syn, ProbeKind::Ack].map(|kind| Probe {
                 kind,
                 protocol: Protocol::Tcp,
@@ -144,23 +185,25 @@ impl Paths {
         probes
     }
 
+    /// Records that a probe of the latest round could not be sent.
     pub(super) fn note_unsent(&mut self, via: IpAddr, error: SendError) {
-        if let Some(round) = self.0.get_mut(&via).and_then(|path| path.rounds.last_mut()) {
+        if let Some(round) = self.paths.get_mut(&via).and_then(|path| path.rounds.last_mut()) {
             round.error = Some(error);
         }
     }
 
     /// Whether no round has decided about the path yet.
     pub(crate) fn is_new(&self, via: IpAddr) -> bool {
-        self.0.get(&via).is_none_or(|path| path.state == State::New)
+        self.paths.get(&via).is_none_or(|path| path.state == State::New)
     }
 
     pub(crate) fn is_open(&self, via: IpAddr) -> bool {
-        self.0.get(&via).is_some_and(|path| path.state == State::Open)
+        self.paths.get(&via).is_some_and(|path| path.state == State::Open)
     }
 
+    /// Why a path is blocked. The path to a dead peer counts only if the cause is on this node.
     pub(crate) fn blocked(&self, via: IpAddr) -> Option<Blocked> {
-        let path = self.0.get(&via)?;
+        let path = self.paths.get(&via)?;
         match path.state {
             State::Blocked(blocked) if is_local(blocked.cause) || !path.is_dead => Some(blocked),
             _ => None,
@@ -174,53 +217,114 @@ impl Path {
             is_dead: false,
             state: State::New,
             evidence: Evidence::new(Scope::Path),
-            unblocked: now,
-            server: 0,
+            last_unblocked: now,
+            server_index: 0,
             rounds: Vec::new(),
-            is_waiting: false,
+            awaits_results: false,
             due: Duration::ZERO,
         }
     }
 
+    /// Whether to probe at every tick: the path has begun to fail, or a live peer waits for its first result.
+    fn is_in_doubt(&self, target: &Target) -> bool {
+        self.evidence.is_confirming() || (target.is_alive && self.state == State::New)
+    }
+
+    fn start_round(&mut self, now: Duration, id: u16, target: &Target) {
+        self.rounds.retain(|round| now < round.started + MAX_DELAY);
+        self.rounds.push(Round {
+            id,
+            started: now,
+            server_index: self.server_index,
+            was_alive: target.is_alive,
+            error: None,
+        });
+        self.awaits_results = true;
+        self.due = now + INTERVAL;
+    }
+
     fn evaluate(&mut self, now: Duration, target: &Target, results: &Results) {
-        self.is_waiting = false;
+        self.awaits_results = false;
         let Some(latest) = self.rounds.last().copied() else {
             return;
         };
-        let passed = |round: &Round, checkpoint| results.contains(&(round.id, checkpoint));
-        let has_syn = |round: &Round| passed(round, Checkpoint::Returned);
-        let has_both = |round: &Round| has_syn(round) && passed(round, Checkpoint::AckReturned);
-        let (syn, both) = (
-            self.rounds.iter().rfind(|round| has_syn(round)),
-            self.rounds.iter().rposition(has_both),
-        );
-        self.server = syn.map_or(self.server.wrapping_add(1), |round| round.server);
-        // Each round counts once.
-        self.rounds.drain(..both.map_or(0, |index| index + 1));
-        let outcome = match latest.error {
-            Some(SendError::Forbidden) => Outcome::Failed(Cause::ProbesUnavailable),
-            Some(SendError::Filtered) => Outcome::Failed(Cause::OutputFilter),
-            _ if both.is_some() => Outcome::Passed,
-            None if !target.is_alive && self.evidence.verdict().is_some_and(is_local) => Outcome::Passed,
-            _ if !(latest.was_alive && target.is_alive) => Outcome::Inconclusive,
-            _ if self.rounds.iter().any(has_syn) => Outcome::Failed(Cause::StatefulFirewall),
-            _ => Outcome::Failed(Cause::SourceFilter),
-        };
+        self.choose_server(results);
+        let returned = self.take_returned(results);
+        let outcome = self.judge(latest, returned, target);
         self.evidence.observe(now, outcome);
-        let has_rules = target.own_source.is_none();
-        let verdict = self.evidence.verdict();
-        self.state = match verdict.filter(|cause| has_rules || is_local(*cause)) {
-            Some(cause) => State::Blocked(Blocked {
-                cause,
-                // The other end may find the path open first, and end its isolation.
-                is_settled: now >= self.unblocked + REPORTED_WITHIN && outcome != Outcome::Passed,
-            }),
-            None if has_rules && (both.is_some() || self.state == State::Open) => State::Open,
-            None => State::New,
-        };
-        if verdict.is_none() {
-            self.unblocked = now;
+        self.state = self.next_state(now, outcome, returned, target);
+        if self.evidence.verdict().is_none() {
+            self.last_unblocked = now;
         }
+    }
+
+    /// Stays with a port whose SYN has returned, and otherwise tries the next one.
+    fn choose_server(&mut self, results: &Results) {
+        self.server_index = match self.rounds.iter().rfind(|round| round.syn_returned(results)) {
+            Some(round) => round.server_index,
+            None => self.server_index.wrapping_add(1),
+        };
+    }
+
+    /// Looks at all recent rounds, because a link may be slow. A complete round is removed with those before it, so
+    /// that it counts only once.
+    fn take_returned(&mut self, results: &Results) -> Returned {
+        if let Some(complete) = self.rounds.iter().rposition(|round| round.both_returned(results)) {
+            self.rounds.drain(..=complete);
+            return Returned::Both;
+        }
+        if self.rounds.iter().any(|round| round.syn_returned(results)) {
+            return Returned::OnlySyn;
+        }
+        Returned::Nothing
+    }
+
+    /// What the latest round says about the path.
+    fn judge(&self, latest: Round, returned: Returned, target: &Target) -> Outcome<Cause> {
+        match latest.error {
+            Some(SendError::Forbidden) => return Outcome::Failed(Cause::ProbesUnavailable),
+            Some(SendError::Filtered) => return Outcome::Failed(Cause::OutputFilter),
+            Some(SendError::Other) | None => {}
+        }
+        if returned == Returned::Both {
+            return Outcome::Passed;
+        }
+        // A silent peer returns nothing, but a successful send shows that a fault on this node is gone.
+        let had_local_fault = self.evidence.verdict().is_some_and(is_local);
+        if had_local_fault && latest.error.is_none() && !target.is_alive {
+            return Outcome::Passed;
+        }
+        if !latest.was_alive || !target.is_alive {
+            return Outcome::Inconclusive;
+        }
+        if returned == Returned::OnlySyn {
+            return Outcome::Failed(Cause::StatefulFirewall);
+        }
+        Outcome::Failed(Cause::SourceFilter)
+    }
+
+    /// The state after a round. A peer without rules returns no probes, so only a local fault can block its path.
+    fn next_state(
+        &self,
+        now: Duration,
+        outcome: Outcome<Cause>,
+        returned: Returned,
+        target: &Target,
+    ) -> State {
+        if let Some(cause) = self.evidence.verdict()
+            && (target.has_rules() || is_local(cause))
+        {
+            // On a recovering path, the peer may end its isolation first. This node must not take that over.
+            let is_settled = now >= self.last_unblocked + REPORTED_WITHIN && outcome != Outcome::Passed;
+            return State::Blocked(Blocked { cause, is_settled });
+        }
+        if !target.has_rules() {
+            return State::New;
+        }
+        if returned == Returned::Both || self.state == State::Open {
+            return State::Open;
+        }
+        State::New
     }
 }
 
@@ -232,4 +336,51 @@ pub(crate) const fn is_local(cause: Cause) -> bool {
 /// Whether steered datagrams cross a path that is blocked for this cause.
 pub(crate) const fn passes_udp(cause: Cause) -> bool {
     matches!(cause, Cause::StatefulFirewall | Cause::ProbesUnavailable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Outcome::{Failed, Inconclusive, Passed};
+    use super::*;
+
+    const ALIVE: Target = Target {
+        is_alive: true,
+        is_dead: false,
+        own_source: None,
+    };
+    const SILENT: Target = Target {
+        is_alive: false,
+        ..ALIVE
+    };
+    const SENT: Round = Round {
+        id: 1,
+        started: Duration::ZERO,
+        server_index: 0,
+        was_alive: true,
+        error: None,
+    };
+
+    #[test]
+    fn the_missing_probe_names_the_cause_while_the_peer_is_alive() {
+        let judge = |returned, target| Path::new(Duration::ZERO).judge(SENT, returned, target);
+        assert_eq!(judge(Returned::Both, &ALIVE), Passed);
+        assert_eq!(judge(Returned::OnlySyn, &ALIVE), Failed(Cause::StatefulFirewall));
+        assert_eq!(judge(Returned::Nothing, &ALIVE), Failed(Cause::SourceFilter));
+        assert_eq!(judge(Returned::Nothing, &SILENT), Inconclusive);
+    }
+
+    #[test]
+    fn a_local_fault_is_found_and_cleared_without_the_peer() {
+        let mut path = Path::new(Duration::ZERO);
+        let filtered = Round {
+            error: Some(SendError::Filtered),
+            ..SENT
+        };
+        assert_eq!(
+            path.judge(filtered, Returned::Nothing, &SILENT),
+            Failed(Cause::OutputFilter)
+        );
+        path.evidence = Evidence::inherit(Scope::Path, Duration::ZERO, Cause::OutputFilter);
+        assert_eq!(path.judge(SENT, Returned::Nothing, &SILENT), Passed);
+    }
 }

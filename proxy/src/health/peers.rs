@@ -1,16 +1,26 @@
-//! The liveness of the other nodes.
+//! Detects dead nodes within a fraction of a second, so that new connections avoid their pods.
 //!
-//! A node's nftables rules answer probes, not its proxy. An answer therefore shows that the node forwards
-//! packets, even while its proxy and speaker restart or get no CPU time.
+//! The speakers' membership protocol cannot do this job, because a node whose speaker is dead still serves its
+//! connections. The proxy sends two kinds of UDP packet instead:
 //!
-//! An answer does not show that the node's pods run. Each proxy therefore also sends heartbeats, to its own rules and
-//! to its peers'. Rules that hear none from their own proxy report that, and their node is then on standby.
+//! - A *liveness probe* is answered by the peer's nftables rules, not by its proxy. An answer shows that the node
+//!   forwards packets, even while its proxy and speaker restart or get no CPU time.
+//! - A *heartbeat* shows that programs still run on the sender. A proxy sends heartbeats to its own rules and to its
+//!   peers' rules. Rules that hear none from their own proxy report that, and their node is then on *standby*.
 //!
-//! The speaker's membership would not do, because a node whose speaker is dead still serves its connections.
+//! A dead node is silent, whereas a node without rules refuses probes with an ICMP error. Only a node without rules
+//! makes its Services fall back, because kube-proxy would keep sending connections to a dead one. Two cases count as
+//! lacking a proxy only after two minutes: a node that has never replied, which may have a firewall, and a node that
+//! has lost its rules, which is probably booting.
 //!
-//! A node without rules refuses probes, and a dead one is silent. Only the first leaves its Services to kube-proxy,
-//! which would keep sending connections to the second. A node that has never answered may have a firewall and no proxy,
-//! and counts as lacking one after two minutes. A node that had rules is probably booting, and gets the same time.
+//! # Example
+//!
+//! With the default settings, n2 loses power. Within 200 ms, n1 marks it `Suspect` and sends it no new flows. After the
+//! grace period of 5 s, n2 is `Down`, and its connections are reset. When n2 answers again, it is `Answering` for
+//! 500 ms, then `Joining`, and `Up` after 2 s.
+//!
+//! [`prober`] sends the packets, [`liveness`] derives each peer's state, and [`mod@link`] checks whether this node is
+//! the one that was cut off.
 
 mod link;
 mod liveness;

@@ -1,8 +1,9 @@
-//! Decides whether this node should get new flows: it must route, and not have missed changes that its peers know of.
+//! Decides this node's [`Standing`]: whether it should get new flows.
 //!
-//! An API server outage does not count, because every proxy and kube-proxy is then equally outdated.
+//! A node goes on standby if it cannot route, or if its proxy is *behind*: its watches fail although the API server is
+//! up, so it misses changes that its peers know of. An API server outage does not count, because every proxy and
+//! kube-proxy is then equally outdated.
 
-use std::mem;
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
@@ -10,12 +11,15 @@ use tracing::warn;
 
 use crate::steering::Standing;
 
-/// Proxies notice an outage of the API server or the router, and its end, at slightly different times.
+/// How long a node may be behind, or lack a default route, before it goes on standby. Proxies notice an outage of the
+/// API server or the router, and its end, at slightly different times.
 const STANDBY_AFTER: Duration = Duration::from_secs(2);
 
-/// A peer may take a watch's whole timeout to notice that the API server hangs.
+/// How long a node may be behind before it leaves new flows to kube-proxy. A peer may take a watch's whole timeout to
+/// notice that the API server hangs, and claims until then that its watches work.
 const STALE_AFTER: Duration = Duration::from_secs(70);
 
+/// The reason that logs and the readiness check give while the proxy is behind.
 pub(crate) const BEHIND: &str = "the watches fail, although the API server is up";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,7 +33,7 @@ pub(super) struct OwnStanding {
     family: Family,
     current: Standing,
     behind_since: Option<Duration>,
-    unrouted_since: Option<Duration>,
+    no_default_route_since: Option<Duration>,
 }
 
 impl OwnStanding {
@@ -38,7 +42,7 @@ impl OwnStanding {
             family,
             current: Standing::Serving,
             behind_since: None,
-            unrouted_since: None,
+            no_default_route_since: None,
         }
     }
 
@@ -46,39 +50,78 @@ impl OwnStanding {
         self.current
     }
 
-    /// `is_behind` while this proxy's watches fail although the API server works for others. Returns whether the
-    /// standing changed.
+    /// Records the node's current faults. Returns whether the standing changed.
     pub(super) fn update(&mut self, now: Duration, is_behind: bool, fault: Option<RoutingFault>) -> bool {
-        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now));
-        let is_unrouted = fault == Some(RoutingFault::NoDefaultRoute);
-        self.unrouted_since = is_unrouted.then(|| self.unrouted_since.unwrap_or(now));
-        let (standing, reason) = match self.behind_since {
-            Some(since) if now >= since + STALE_AFTER => (Standing::Stale, Some(BEHIND)),
-            Some(since) if now >= since + STANDBY_AFTER => (Standing::Standby, Some(BEHIND)),
-            _ if fault == Some(RoutingFault::ForwardingOff) => {
-                (Standing::Standby, Some("IP forwarding is off"))
-            }
-            _ if self
-                .unrouted_since
-                .is_some_and(|since| now >= since + STANDBY_AFTER) =>
-            {
-                (
-                    Standing::Standby,
-                    Some("the node lacks the default route that its peers have"),
-                )
-            }
-            _ => (Standing::Serving, None),
-        };
-        let has_changed = mem::replace(&mut self.current, standing) != standing;
-        if has_changed {
-            warn!(
-                event = "standing_changed",
-                family = self.family.as_str(),
-                ?standing,
-                reason,
-                "This node's priority for new connections changed"
+        if is_behind {
+            self.behind_since.get_or_insert(now);
+        } else {
+            self.behind_since = None;
+        }
+        if fault == Some(RoutingFault::NoDefaultRoute) {
+            self.no_default_route_since.get_or_insert(now);
+        } else {
+            self.no_default_route_since = None;
+        }
+        let (standing, reason) = self.decide(now, fault);
+        if standing == self.current {
+            return false;
+        }
+        self.current = standing;
+        warn!(
+            event = "standing_changed",
+            family = self.family.as_str(),
+            ?standing,
+            reason,
+            "This node's priority for new connections changed"
+        );
+        true
+    }
+
+    /// The standing, and the reason if the node does not serve.
+    fn decide(&self, now: Duration, fault: Option<RoutingFault>) -> (Standing, Option<&'static str>) {
+        let has_lasted = |since: Option<Duration>, limit| since.is_some_and(|since| now >= since + limit);
+        if has_lasted(self.behind_since, STALE_AFTER) {
+            return (Standing::Stale, Some(BEHIND));
+        }
+        if has_lasted(self.behind_since, STANDBY_AFTER) {
+            return (Standing::Standby, Some(BEHIND));
+        }
+        if fault == Some(RoutingFault::ForwardingOff) {
+            return (Standing::Standby, Some("IP forwarding is off"));
+        }
+        if has_lasted(self.no_default_route_since, STANDBY_AFTER) {
+            return (
+                Standing::Standby,
+                Some("the node lacks the default route that its peers have"),
             );
         }
-        has_changed
+        (Standing::Serving, None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Standing::{Serving, Stale, Standby};
+    use super::*;
+
+    #[test]
+    fn each_fault_has_its_own_delay_and_ends_at_once() {
+        for (is_behind, fault, expected) in [
+            (true, None, [Serving, Standby, Stale]),
+            (
+                false,
+                Some(RoutingFault::NoDefaultRoute),
+                [Serving, Standby, Standby],
+            ),
+            (false, Some(RoutingFault::ForwardingOff), [Standby; 3]),
+        ] {
+            let mut standing = OwnStanding::new(Family::V4);
+            for (seconds, expected) in [0, 2, 70].into_iter().zip(expected) {
+                standing.update(Duration::from_secs(seconds), is_behind, fault);
+                assert_eq!(standing.current(), expected);
+            }
+            assert!(standing.update(Duration::from_secs(71), false, None));
+            assert_eq!(standing.current(), Serving);
+        }
     }
 }

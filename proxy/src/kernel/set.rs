@@ -118,7 +118,7 @@ pub(super) fn key(set: Set) -> Vec<Operand> {
         | Set::Searches
         | Set::Audiences
         | Set::Pickers => Operand::all(FRONTEND),
-        Set::Holders | Set::Bindable => [Operand::all(FRONTEND), vec![Operand::Priority]].concat(),
+        Set::TrackingNodes | Set::Bindable => [Operand::all(FRONTEND), vec![Operand::Priority]].concat(),
         Set::Heartbeats | Set::Overflows => Operand::all(&[constant(0)]),
         Set::Endpoints => Operand::all(&slot_fields(1)),
         Set::Bindings => Operand::all(&binding_fields(0)),

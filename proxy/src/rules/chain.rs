@@ -7,10 +7,11 @@ use ferrolb_core::net::address::claim_name;
 
 use crate::steering::{Frontend, Protocol};
 
-/// Those up to `Postrouting` have a hook. The planner documents each chain with its rules.
+/// An nftables chain. The variants up to `Postrouting` are base chains, whose hooks `kernel/command.rs` sets. The
+/// others are reached by jumps. `rules/plan/` has the rules of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Chain {
-    /// With the index of its interface.
+    /// The ingress hook of the interface with this index.
     Ingress(u32),
     RawPrerouting,
     BeforeConntrack,
@@ -28,35 +29,65 @@ pub(crate) enum Chain {
     MarkReplies,
     MarkOwnReplies,
     Postrouting,
+    /// Sends the peers' probes back.
     Probed,
+    /// Records this node's probes when they come back.
     Returned,
+    /// Answers liveness probes, and records heartbeats.
     ProbePort,
+    /// Sends a LAN client's request through the BGP router.
     FromLan,
+    /// Forwards a flow whose node is recorded.
     Follow,
+    /// Forwards a packet from the node where it entered.
     FirstHop,
+    /// Lets a peer steer while this node's proxy does not serve.
     Delegate,
+    /// Handles a flow that this node does not track.
     Steer,
+    /// Finds the node of an established TCP connection.
     Segment,
+    /// Finds the node of an existing UDP flow.
     Datagram,
+    /// Forwards to the next node that may track the flow.
     Search,
+    /// Records a flow's node, and forwards to it.
     Assign,
+    /// Takes a new flow on this node.
     Keep,
+    /// Leaves a new flow to kube-proxy.
     Decline,
+    /// Lists a UDP flow that kube-proxy takes for lack of an endpoint.
     Divert,
+    /// Checks the sender of an ICMP error about a liveness probe.
     Refusal,
+    /// Tells the peers that a client on kube-proxy is still active.
     FallbackClient,
+    /// Samples a flow that this node tracks.
     Known,
+    /// Tells the peers that a flow is on this node.
     Announce,
+    /// Records a flow that a peer has announced.
     Learn,
+    /// Samples a pod's reply.
     Reply,
+    /// Marks a connection for the gateway with this number.
     Gateway(u8),
+    /// Forwards to this peer.
     Node(IpAddr),
+    /// Selects the node of a new flow. The field is a hash of the nodes and their weights.
     Group(u64),
-    Holders(u64),
+    /// Selects the next node of a search. The field is a hash of the nodes.
+    NextInSearch(u64),
+    /// Sends a copy of the packet to some peers. The field is a hash of those peers.
     Notify(u64),
+    /// Translates to a random one of this number of local pods.
     Pick(u32),
+    /// Checks a port's source ranges.
     Sources(Frontend),
+    /// Selects the node of a client with session affinity.
     Affinity(Frontend),
+    /// Translates to the pod of a client with session affinity.
     PickBound(Frontend),
 }
 
@@ -104,7 +135,7 @@ impl fmt::Display for Chain {
             Self::Gateway(number) => write!(f, "gateway-{number}"),
             Self::Node(node) => write!(f, "to-{}", claim_name(*node)),
             Self::Group(id) => write!(f, "group-{id:x}"),
-            Self::Holders(id) => write!(f, "holders-{id:x}"),
+            Self::NextInSearch(id) => write!(f, "holders-{id:x}"),
             Self::Notify(id) => write!(f, "notify-{id:x}"),
             Self::Pick(slots) => write!(f, "pick-{slots}"),
             Self::Sources(frontend) => write!(f, "sources-{frontend}"),

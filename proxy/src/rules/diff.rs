@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use super::{Chain, Elements, Key, Role, Rule, Ruleset, Set, Value};
 use crate::steering::Permit;
 
-/// Keeps a command's elements within the 64 KiB of a netlink attribute.
+/// The most elements in one command, which must fit the 64 KiB of a netlink attribute.
 const ELEMENTS_PER_COMMAND: usize = 256;
 
-/// Adding an object that exists has no effect, except for rules.
+/// One change in an nftables transaction. Adding an object that exists has no effect, except for rules.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Command<'a> {
     AddTable,
@@ -55,10 +55,12 @@ pub(crate) fn update<'a>(old: &'a Ruleset, new: &'a Ruleset) -> Vec<Command<'a>>
         }
     }
     for &set in old.sets.keys().chain(new.sets.keys()).collect::<BTreeSet<_>>() {
-        let (old, new) = (old.elements(set), new.elements(set));
+        let old = old.elements(set);
+        let new = new.elements(set);
         if old == new {
             continue;
         }
+        // The elements of the other sets expire, and deleting one that is gone would fail the transaction.
         if set.is_planned() {
             for chunk in difference(old, new).chunks(ELEMENTS_PER_COMMAND) {
                 commands.push(Command::DeleteElements(set, chunk.to_vec()));
@@ -74,7 +76,8 @@ pub(crate) fn update<'a>(old: &'a Ruleset, new: &'a Ruleset) -> Vec<Command<'a>>
     commands
 }
 
-/// Replaces the unknown contents of a table that has these chains. Hooks, and the sets that follow the traffic, stay in place.
+/// Replaces the unknown contents of a table. `chains` names the chains that it has now. Hooks stay in place, and the
+/// sets that the traffic fills keep their elements.
 pub(crate) fn reload(role: Role, mut chains: BTreeSet<String>, new: &Ruleset) -> Vec<Command<'_>> {
     static EMPTY: Ruleset = Ruleset::EMPTY;
     for chain in new.chains.keys() {
@@ -96,7 +99,7 @@ pub(crate) fn recreate(role: Role, new: &Ruleset) -> Vec<Command<'_>> {
     commands
 }
 
-/// Restarts the timeouts of the permits.
+/// Restarts the timeouts of the permits, the set elements without which the rules stop steering.
 pub(crate) fn renew(ruleset: &Ruleset) -> Vec<Command<'_>> {
     let renew = |set| {
         [
@@ -107,6 +110,7 @@ pub(crate) fn renew(ruleset: &Ruleset) -> Vec<Command<'_>> {
     Permit::ALL.into_iter().map(Set::Permit).flat_map(renew).collect()
 }
 
+/// The elements of `these` that `others` lacks, or has with another value.
 fn difference<'a>(these: &'a Elements, others: &Elements) -> Vec<(&'a Key, &'a Value)> {
     these
         .iter()

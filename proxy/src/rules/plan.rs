@@ -1,4 +1,21 @@
-//! Computes one node's nftables rulesets for one IP family. `docs/contributing/datapath.md` follows a packet through them.
+//! Computes one node's nftables rulesets for one IP family, as a pure function of a [`Steering`].
+//!
+//! A connection must survive the loss of any node but its pod's. So the *entry node*, where a client's packet arrives,
+//! forwards it unchanged, and only the pod's node translates it and keeps a conntrack entry. Any other node must be
+//! able to find that node again. `three-nodes.nft` shows the rules, and [`terms`] explains the notation that builds
+//! them.
+//!
+//! # Example
+//!
+//! 1. A SYN arrives on n1. Neither a flow table ([`flows`]) nor conntrack knows it, so it is new ([`pipeline`]).
+//! 2. A hash selects n3 ([`groups`]). n1 records that in its flow table, and forwards the SYN ([`nodes`]).
+//! 3. n3 translates the SYN to a local pod ([`local`]), whose replies go straight to the client.
+//! 4. n1 dies, and the next segment arrives on n2. n2 tries the hash. If that now selects another node, the segment
+//!    visits each node that may track it, in a *search* ([`pipeline`]).
+//! 5. n3 recognizes the segment, and sends a copy to n2 as a *notice*. n2 records n3 in its own flow table.
+//!
+//! [`ports`] and [`affinity`] add what is specific to a Service port. [`clients`] and [`routed`] amend the finished
+//! chains. [`probes`] and [`replies`] plan separate tables.
 
 mod affinity;
 mod clients;
@@ -28,13 +45,37 @@ use crate::steering::{Host, Interface, Permit, Protocol, ServicePort, Standing, 
 /// The steering table.
 pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
     let Steering { host, ports, .. } = steering;
-    let (mut ruleset, everywhere) = Planner::plan(steering);
-    let is_granted = |permit: &Permit| *permit != Permit::New || steering.standing != Standing::Stale;
-    for permit in Permit::ALL.into_iter().filter(is_granted) {
+    let (mut ruleset, search_all_nodes) = Planner::plan(steering);
+    grant_permits(&mut ruleset, steering);
+    add_host_elements(&mut ruleset, steering);
+    ruleset
+        .chains
+        .extend(pipeline::chains(steering, forwarding, search_all_nodes));
+    ruleset.chains.extend(flows::chains(host));
+    ruleset.chains.extend(local::chains(host, ports));
+    nodes::add(&mut ruleset, steering, forwarding);
+    // The remaining steps edit the chains above, so their order matters.
+    clients::add(&mut ruleset, ports);
+    routed::add(&mut ruleset, steering);
+    omit_unused(&mut ruleset);
+    ruleset
+}
+
+/// Enables steering on the host's interfaces. A stale node leaves new flows to kube-proxy.
+fn grant_permits(ruleset: &mut Ruleset, steering: Steering<'_>) {
+    let host = steering.host;
+    for permit in Permit::ALL {
+        if permit == Permit::New && steering.standing == Standing::Stale {
+            continue;
+        }
         for index in host.interfaces().map(|link| &link.index).chain(&host.away) {
             ruleset.insert(Set::Permit(permit), Key::Number(*index), Value::None);
         }
     }
+}
+
+fn add_host_elements(ruleset: &mut Ruleset, steering: Steering<'_>) {
+    let host = steering.host;
     if steering.standing == Standing::Serving {
         // New rules would otherwise be on standby until the next heartbeat.
         ruleset.insert(Set::Heartbeats, Key::Number(node_id(host.address)), Value::None);
@@ -42,27 +83,15 @@ pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
     for address in &host.checkers {
         ruleset.insert(Set::Checkers, Key::Address(*address), Value::None);
     }
-    for index in host
-        .exits
-        .iter()
-        .filter(|index| Some(**index) != host.unproven_exit)
-    {
-        ruleset.insert(Set::Exits, Key::Number(*index), Value::None);
+    for &index in &host.exits {
+        if host.unproven_exit != Some(index) {
+            ruleset.insert(Set::Exits, Key::Number(index), Value::None);
+        }
     }
-    ruleset
-        .chains
-        .extend(pipeline::chains(steering, forwarding, everywhere));
-    ruleset.chains.extend(flows::chains(host));
-    ruleset.chains.extend(local::chains(host, ports));
-    nodes::add(&mut ruleset, steering, forwarding);
-    clients::add(&mut ruleset, ports);
-    routed::add(&mut ruleset, steering);
-    omit_unused(&mut ruleset);
-    ruleset
 }
 
-/// Removes the rules that begin with a lookup in one of the sets that most clusters leave empty. Each would delay every
-/// new flow.
+/// Removes the rules that cannot match because they begin with a lookup in an empty set. Most clusters leave these
+/// three sets empty, and each lookup would delay every new flow.
 fn omit_unused(ruleset: &mut Ruleset) {
     for set in [Set::Firewalls, Set::Fallbacks, Set::Masqueraded] {
         if ruleset.elements(set).is_empty() {
@@ -75,8 +104,8 @@ fn omit_unused(ruleset: &mut Ruleset) {
     }
 }
 
-/// The ingress table. Forwarding sets Don't Fragment, which would lose a datagram that exceeds the pod's MTU.
-/// Newer kernels let only the netdev family clear it.
+/// The ingress table, which clears Don't Fragment in forwarded datagrams. Forwarding sets that flag, which would lose a
+/// datagram that exceeds the pod's MTU. Newer kernels let only a table of the netdev family clear it.
 pub(crate) fn ingress(host: &Host, ports: &[ServicePort]) -> Ruleset {
     let mut ruleset = Ruleset::EMPTY;
     for port in ports

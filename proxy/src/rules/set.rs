@@ -1,22 +1,26 @@
-//! The sets and maps, with their limits and their names in the kernel.
+//! The nftables sets and maps, with their limits and their names in the kernel.
+//!
+//! A *frontend* is a VIP with a protocol and a port. A *search* passes the packet of an unknown flow along the
+//! frontend's *tracking nodes*, those that may have its conntrack entry. A *notice* is a copy of a packet that tells a
+//! peer where its flow is. A *trial* is a set of probes with which the proxy imitates clients.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::steering::Permit;
 
-/// The proxy fills those up to `Endpoints`, and the rules fill the others.
+/// A set or a map. The proxy fills the variants up to `Endpoints`, and the rules fill the others from the traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Set {
-    /// The index of each steered interface.
+    /// The index of each steered interface. The elements expire unless the proxy renews them, which turns steering off.
     Permit(Permit),
     /// The index of each interface that replies can leave by.
     Exits,
-    /// A node's address to its ID.
+    /// Maps a peer's address to its ID.
     Ids,
     /// The source addresses of the speakers' address checks.
     Checkers,
-    /// The selected node to the chain that forwards to it.
+    /// Maps a peer's ID to the chain that forwards to it.
     Nodes,
     /// The peers that packets are sent to.
     Live,
@@ -30,47 +34,49 @@ pub(crate) enum Set {
     Dns,
     /// Frontends whose new flows can go to an endpoint on this node.
     Hosted,
-    /// Those of them that are masqueraded.
+    /// The frontends in [`Self::Hosted`] whose flows are masqueraded.
     Masqueraded,
     /// Frontends whose new flows are left to kube-proxy.
     Fallbacks,
-    /// Single clients of a frontend that are treated as if it were in [`Self::Masqueraded`] or [`Self::Fallbacks`].
+    /// Single clients of a frontend whose flows are masqueraded.
     MasqueradedClients,
+    /// Single clients of a frontend whose new flows are left to kube-proxy.
     FallbackClients,
-    /// A UDP or routed frontend with each of its holders.
-    Holders,
-    /// A frontend with session affinity, with each node that keeps its clients.
+    /// Pairs of a UDP or routed frontend and one of its tracking nodes.
+    TrackingNodes,
+    /// Pairs of a frontend with session affinity and a node that its clients may return to.
     Bindable,
-    /// A frontend to the node of its only endpoint, or to a silent node that has all its endpoints.
+    /// Maps a frontend to the node of its only endpoint, or to a silent node that has all its endpoints.
     OnlyPods,
-    /// Frontend to the chain that checks its source ranges.
+    /// Maps a frontend to the chain that checks its source ranges.
     Firewalls,
-    /// Frontend to the chain that finds a client's node.
+    /// Maps a frontend to the chain that finds a client's node.
     Affinities,
-    /// Frontend to the chain that selects the node of a new flow.
+    /// Maps a frontend to the chain that selects the node of a new flow.
     Groups,
-    /// Frontend, or VIP, to the chain that selects the next node of a search.
+    /// Maps a frontend to the chain that selects the next node of a search.
     Searches,
+    /// Like [`Self::Searches`], but by VIP, for ICMP errors.
     VipSearches,
-    /// VIP to the chain that marks its connections for a gateway.
+    /// Maps a VIP to the chain that marks its connections for a gateway.
     Gateways,
-    /// Frontend to the chain that sends notices.
+    /// Maps a frontend to the chain that sends notices.
     Audiences,
-    /// Frontend to the chain that picks a local endpoint.
+    /// Maps a frontend to the chain that picks a local endpoint.
     Pickers,
-    /// Frontend and slot to a local endpoint.
+    /// Maps a frontend and a slot number to a local endpoint.
     Endpoints,
-    /// Flow table: an open TCP connection to its node.
+    /// Flow table: maps an open TCP connection to its node.
     Connections,
-    /// Flow table: a UDP flow, or a TCP connection that is closing or had a notice, to its node.
+    /// Flow table: maps a UDP flow, or a TCP connection that is closing or had a notice, to its node.
     Recent,
-    /// Flow table: a client and the ID of a Service with session affinity to their node.
+    /// Flow table: maps a client and the ID of a Service with session affinity to their node.
     Clients,
-    /// A peer's MAC address to that peer.
+    /// Maps a peer's MAC address to that peer, which identifies the sender of a notice.
     Senders,
-    /// A client and the ID of its local endpoint.
+    /// Pairs of a client with session affinity and the ID of its local pod.
     Bindings,
-    /// The UDP flows on other nodes that wait for a silent one.
+    /// The UDP flows on other nodes that wait while their node is silent, instead of moving to another pod.
     Sessions,
     /// The flows that were announced or refreshed within the last second.
     Throttled,
@@ -82,17 +88,19 @@ pub(crate) enum Set {
     Retries,
     /// Connections to local endpoints whose SYN got a reset.
     Refusals,
-    /// Clients of a frontend that have lately had a reply, or were left to kube-proxy as one of [`Self::FallbackClients`].
+    /// Clients of a frontend that have lately had a reply, or were left to kube-proxy as one of
+    /// [`Self::FallbackClients`].
     Served,
     /// The positions in [`Self::BOUNDED`] of the sets that have lately lacked room.
     Overflows,
-    /// The IDs of the nodes whose proxies serve. That of the foreign address stands for any whose watches work.
+    /// The IDs of the nodes whose proxies have lately said that they serve. One more ID, derived from
+    /// [`crate::steering::foreign_address`], is present while any peer says that its watches work.
     Heartbeats,
     /// The interfaces on which segments of unknown connections arrive while no peer answers.
     Strays,
     /// The flows of the trials that this node has just sent.
     Trials,
-    /// ID of a path probe and a checkpoint that it passed.
+    /// Pairs of a probe's ID and a checkpoint that the probe has passed.
     Results,
 }
 
@@ -107,6 +115,7 @@ impl Set {
         Self::Clients,
     ];
 
+    /// The sets of the steering table.
     pub(super) const STEERING: [Self; 43] = [
         Self::Permit(Permit::New),
         Self::Permit(Permit::Established),
@@ -125,7 +134,7 @@ impl Set {
         Self::Fallbacks,
         Self::MasqueradedClients,
         Self::FallbackClients,
-        Self::Holders,
+        Self::TrackingNodes,
         Self::Bindable,
         Self::OnlyPods,
         Self::Firewalls,
@@ -153,8 +162,8 @@ impl Set {
         Self::Strays,
     ];
 
-    /// Whether its elements are part of the ruleset. Those of the other sets follow the traffic and expire, and a
-    /// ruleset has at most their initial ones.
+    /// Whether the proxy decides all the set's elements. The other sets follow the traffic, and a ruleset has at most
+    /// their initial elements.
     pub(crate) const fn is_planned(self) -> bool {
         self.capacity().is_none()
     }
@@ -175,7 +184,7 @@ impl Set {
             Self::Connections | Self::Recent | Self::Clients | Self::Bindings => 262_144,
             // Further UDP sessions can move to another pod while their node is silent.
             Self::Sessions | Self::Throttled => 65_536,
-            // Further ones stay with kube-proxy.
+            // Further diverted flows stay with kube-proxy.
             Self::Diverted => 65_536,
             // Several times what the proxy's own probes leave there.
             Self::Trials | Self::Results => 32_768,
@@ -238,7 +247,7 @@ impl fmt::Display for Set {
             Self::Fallbacks => "fallbacks",
             Self::MasqueradedClients => "masqueraded-clients",
             Self::FallbackClients => "fallback-clients",
-            Self::Holders => "holders",
+            Self::TrackingNodes => "holders",
             Self::Bindable => "pinnable",
             Self::OnlyPods => "only-pods",
             Self::Firewalls => "firewalls",

@@ -202,7 +202,7 @@ impl History {
         let mut world = World::new(nodes, &pods, objects(mode, is_local, has_ranges), random);
         world.edit(|objects| objects.owner = (mode == Mode::Layer2).then_some(owner));
         world.start_proxies();
-        // kube-proxy serves until all proxies have rules, so the owner is a holder at first.
+        // kube-proxy serves until all proxies have rules, so the owner is a tracking node at first.
         world.run(Duration::from_secs(15));
         Self {
             mode,

@@ -417,7 +417,7 @@ fn lookup(table: &Ruleset, set: Set, transit: &Transit) -> Option<Value> {
         Set::Nodes | Set::Live | Set::Awaited => Key::Number(node_id(transit.selected?)),
         Set::Vips | Set::Routed | Set::VipSearches => Key::Address(packet.destination.ip()),
         _ if packet.kind == Kind::IcmpError => return None,
-        Set::Holders | Set::Bindable => Key::Slot(packet.flow().frontend, node_id(transit.selected?)),
+        Set::TrackingNodes | Set::Bindable => Key::Slot(packet.flow().frontend, node_id(transit.selected?)),
         Set::MasqueradedClients | Set::FallbackClients => Key::Client(packet.flow().into()),
         _ => Key::Frontend(packet.flow().frontend),
     };

@@ -15,7 +15,7 @@ use super::{Host, Interface};
 /// How long a gateway may be unresolved before it counts as silent. The kernel also drops the entries of working ones.
 const SILENT_AFTER: Duration = Duration::from_secs(4);
 
-/// The marks have five bits for an exit's number.
+/// The most gateways that a node can use, because packet marks have five bits for an exit's number.
 const MAX_EXITS: u8 = 32;
 
 /// A VIP whose pool has a gateway of its family.
@@ -24,7 +24,7 @@ pub(crate) struct Wanted<'a> {
     pub(crate) vip: IpAddr,
     pub(crate) pool: &'a str,
     pub(crate) gateway: IpAddr,
-    /// The gateway is a VIP or a node's address.
+    /// Whether the gateway is a VIP or a node's address, and so cannot be a router.
     pub(crate) is_in_cluster: bool,
 }
 
@@ -36,18 +36,38 @@ pub(crate) struct Exit<'a> {
     pub(crate) vips: Vec<IpAddr>,
 }
 
-/// By a number that selects the marks and the routing table. A restarted proxy derives the same numbers.
+/// The gateways in use, by the number that selects their packet marks and routing table.
 pub(crate) type Exits<'a> = BTreeMap<u8, Exit<'a>>;
 
-/// The history of each gateway, by the index of its interface and its address.
 #[derive(Default)]
-pub(crate) struct Gateways(BTreeMap<(u32, IpAddr), History>);
+pub(crate) struct Gateways {
+    neighbors: BTreeMap<NeighborKey, Neighbor>,
+}
 
+/// The index of a gateway's interface, and the gateway's address.
+type NeighborKey = (u32, IpAddr);
+
+/// Whether a gateway answers ARP or NDP.
 #[derive(Clone, Copy)]
-struct History {
-    has_answered: bool,
-    /// When it was last resolved, or first tried.
-    since: Duration,
+enum Neighbor {
+    NeverResolved { first_tried: Duration },
+    Resolved { last_seen: Duration },
+}
+
+/// A gateway that this node would use if it works.
+struct Candidate<'h, 'w> {
+    exit: Exit<'h>,
+    /// The first VIP that wants the gateway. Messages name its pool.
+    wanted: Wanted<'w>,
+}
+
+impl Neighbor {
+    fn is_silent(self, now: Duration) -> bool {
+        match self {
+            Self::NeverResolved { first_tried } => now >= first_tried + SILENT_AFTER,
+            Self::Resolved { last_seen } => now >= last_seen + SILENT_AFTER,
+        }
+    }
 }
 
 impl Wanted<'_> {
@@ -55,10 +75,11 @@ impl Wanted<'_> {
         format!("pool {} ({} {problem})", self.pool, self.gateway)
     }
 
-    /// Why the gateway cannot be a router on this link.
-    fn mistake(&self, link: &Interface) -> Option<&'static str> {
+    /// Why the gateway cannot be a router on this link, as a phrase that the link's name completes.
+    fn misconfiguration(&self, link: &Interface) -> Option<&'static str> {
         match link.subnet(self.gateway) {
             None => (!is_link_local(self.gateway)).then_some("is outside the subnets of"),
+            // The subnet reserves the address, as it does its broadcast address.
             Some(own) if keeping(own, self.gateway).is_some() => Some("is no host address on"),
             Some(_) => self.is_in_cluster.then_some("belongs to a node or a Service on"),
         }
@@ -66,7 +87,8 @@ impl Wanted<'_> {
 }
 
 impl Gateways {
-    /// Also describes the gateways that cannot be used. `resolve` tells whether the kernel has a neighbor's MAC address.
+    /// Returns the gateways to use, and a message about each that cannot be used. `resolve` takes an interface index
+    /// and an address, and tells whether the kernel has that neighbor's MAC address.
     pub(crate) fn decide<'h>(
         &mut self,
         now: Duration,
@@ -74,51 +96,73 @@ impl Gateways {
         wanted: &[Wanted<'_>],
         mut resolve: impl FnMut(u32, IpAddr) -> bool,
     ) -> (Exits<'h>, BTreeSet<String>) {
-        let mut groups = BTreeMap::new();
-        for wanted in wanted {
-            // Connections to the node's own address are not only a Service's.
-            let is_on = |link: &&Interface| {
-                link.subnet(wanted.vip)
-                    .is_some_and(|own| own.addr() != wanted.vip)
-            };
-            if let Some(link) = host.interfaces().find(is_on) {
-                let (.., vips) =
-                    groups
-                        .entry((link.index, wanted.gateway))
-                        .or_insert((link, wanted, Vec::new()));
-                vips.push(wanted.vip);
-            }
-        }
-        self.0.retain(|key, _| groups.contains_key(key));
-        let (mut exits, mut unused) = (Exits::new(), BTreeSet::new());
-        for (key @ (index, gateway), (link, wanted, vips)) in groups {
-            let describe = |problem| wanted.describe(&format!("{problem} {}", link.name));
-            if let Some(problem) = wanted.mistake(link) {
-                unused.insert(describe(problem));
+        let candidates = candidates(host, wanted);
+        self.neighbors.retain(|key, _| candidates.contains_key(key));
+        let mut exits = Exits::new();
+        let mut problems = BTreeSet::new();
+        for (key, Candidate { exit, wanted }) in candidates {
+            let describe = |problem| wanted.describe(&format!("{problem} {}", exit.link.name));
+            if let Some(problem) = wanted.misconfiguration(exit.link) {
+                problems.insert(describe(problem));
                 continue;
             }
-            let current = History {
-                has_answered: resolve(index, gateway),
-                since: now,
-            };
-            let history = self.0.entry(key).or_insert(current);
-            if current.has_answered {
-                *history = current;
+            let neighbor = self
+                .neighbors
+                .entry(key)
+                .or_insert(Neighbor::NeverResolved { first_tried: now });
+            if resolve(exit.link.index, exit.gateway) {
+                *neighbor = Neighbor::Resolved { last_seen: now };
             }
-            let first = octets(gateway).into_iter().fold(index as u8, u8::wrapping_add);
-            let mut numbers = (0..MAX_EXITS).map(|offset| first.wrapping_add(offset) % MAX_EXITS);
-            match numbers.find(|number| !exits.contains_key(number)) {
-                _ if now >= history.since + SILENT_AFTER => _ = unused.insert(describe("does not answer on")),
-                None => _ = unused.insert(describe("exceeds the node's limit of 32 gateways, on")),
-                Some(number) => exits.extend(
-                    history
-                        .has_answered
-                        .then_some((number, Exit { gateway, link, vips })),
-                ),
+            if neighbor.is_silent(now) {
+                problems.insert(describe("does not answer on"));
+                continue;
+            }
+            let Some(number) = free_number(&exit, &exits) else {
+                problems.insert(describe("exceeds the node's limit of 32 gateways, on"));
+                continue;
+            };
+            if matches!(neighbor, Neighbor::Resolved { .. }) {
+                exits.insert(number, exit);
             }
         }
-        (exits, unused)
+        (exits, problems)
     }
+}
+
+/// Groups the VIPs in this node's subnets by their interface and gateway.
+fn candidates<'h, 'w>(host: &'h Host, wanted: &[Wanted<'w>]) -> BTreeMap<NeighborKey, Candidate<'h, 'w>> {
+    let mut candidates = BTreeMap::new();
+    for &wanted in wanted {
+        let Wanted { vip, gateway, .. } = wanted;
+        // A VIP that is the node's own address is left out, because it also has connections that are not a Service's.
+        let link = host
+            .interfaces()
+            .find(|link| link.subnet(vip).is_some_and(|own| own.addr() != vip));
+        let Some(link) = link else {
+            continue;
+        };
+        let candidate = candidates.entry((link.index, gateway)).or_insert(Candidate {
+            exit: Exit {
+                gateway,
+                link,
+                vips: Vec::new(),
+            },
+            wanted,
+        });
+        candidate.exit.vips.push(vip);
+    }
+    candidates
+}
+
+/// An unused number for an exit. It starts from a checksum of the gateway, so that a restarted proxy derives the same
+/// numbers, and the marks of open connections stay valid.
+fn free_number(exit: &Exit<'_>, taken: &Exits<'_>) -> Option<u8> {
+    let preferred = octets(exit.gateway)
+        .into_iter()
+        .fold(exit.link.index as u8, u8::wrapping_add);
+    (0..MAX_EXITS)
+        .map(|offset| preferred.wrapping_add(offset) % MAX_EXITS)
+        .find(|number| !taken.contains_key(number))
 }
 
 #[cfg(test)]

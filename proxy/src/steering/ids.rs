@@ -9,15 +9,19 @@ pub(crate) fn node_id(address: IpAddr) -> u32 {
     hash(0, address) as u32
 }
 
-/// Names a pod in its clients' bindings.
+/// Names a pod in the set that binds clients with session affinity to their pods.
 pub(crate) fn pod_id(vip: IpAddr, pod: IpAddr) -> u32 {
     hash(hash(0, vip), pod) as u32
 }
 
-/// The same for all ports of a Service, so that a client reaches one pod on all of them.
+/// Names a Service on one VIP. All its ports share the ID, so that a client with affinity reaches one pod on all of
+/// them.
 pub(crate) fn service_id(port: &ServicePort) -> u32 {
-    let add = |seed: u64, byte| hash(seed ^ u64::from(byte), port.frontend.vip);
-    port.service.bytes().fold(0, add) as u32
+    let mut id = 0;
+    for byte in port.service.bytes() {
+        id = hash(id ^ u64::from(byte), port.frontend.vip);
+    }
+    id as u32
 }
 
 /// Names a chain after its nodes, so that the name does not shift when other chains come and go.
@@ -25,7 +29,8 @@ pub(crate) fn chain_id(nodes: &[IpAddr]) -> u64 {
     nodes.iter().copied().fold(0, hash)
 }
 
-/// The same on every architecture and in every version. Built on the finalizer of SplitMix64.
+/// Hashes an address with the finalizer of SplitMix64. The result must be the same on every architecture and in every
+/// version, because IDs appear in probes and outlive the process in the kernel's sets.
 pub(crate) fn hash(seed: u64, address: IpAddr) -> u64 {
     let bits = match address {
         IpAddr::V4(address) => address.to_bits().into(),

@@ -1,4 +1,8 @@
 //! The states of the other nodes, and what each means for their traffic.
+//!
+//! Liveness probes decide the state. A peer that fails goes from `Up` through `Suspect` to `Down`, and returns through
+//! `Answering` and `Joining`. A *search* passes the packet of an unknown flow from node to node, to find the one that
+//! has its conntrack entry. If none has, the connection is reset.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,9 +14,9 @@ pub(crate) type Peers = BTreeMap<IpAddr, PeerState>;
 pub(crate) enum PeerState {
     /// Runs without rules, or has never replied. If it has ready endpoints, it lacks a proxy.
     Absent,
-    /// Has not answered for less than the grace period, and may only be paused.
+    /// Has been silent for less than the grace period, and may only be paused.
     Suspect,
-    /// Has not answered for longer.
+    /// Has been silent for the whole grace period.
     Down,
     /// Does not answer, but the fault may be in this node's own link.
     Unreachable,
@@ -30,7 +34,7 @@ pub(crate) enum PeerState {
 /// New flows go to the nodes with the highest priority among those that have an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
-    /// The node's kube-proxy takes them.
+    /// The last resort: the node's rules leave new flows to its kube-proxy.
     Expired,
     Standby,
     Joining,
@@ -41,26 +45,32 @@ impl PeerState {
     /// The values of [`Self::label`].
     pub(crate) const LABELS: [&str; 5] = ["up", "joining", "standby", "down", "absent"];
 
+    /// Whether packets are forwarded to the peer, and searches visit it.
     pub(crate) const fn is_searched(self) -> bool {
         matches!(self, Self::Joining | Self::Up | Self::Standby | Self::Expired)
     }
 
-    /// Whether it is not searched, but may still have its flows.
+    /// Whether the peer gets no packets now, but its flows wait because it may be back soon.
     pub(crate) const fn is_awaited(self) -> bool {
         matches!(self, Self::Suspect | Self::Answering)
     }
 
-    /// Whether it has been answering for some seconds.
+    /// Whether the peer has been answering for some seconds.
     pub(crate) const fn is_steady(self) -> bool {
         matches!(self, Self::Up | Self::Standby | Self::Expired)
     }
 
-    /// Whether it has stopped answering probes.
+    /// Whether the peer has stopped answering probes.
     pub(crate) const fn is_silent(self) -> bool {
         matches!(self, Self::Suspect | Self::Down | Self::Unreachable)
     }
 
-    /// `None` if it gets no new flows at all.
+    /// Whether the peer can get new flows, and its rules rather than its kube-proxy would handle them.
+    pub(crate) fn steers_new_flows(self) -> bool {
+        self.priority() > Some(Priority::Expired)
+    }
+
+    /// The peer's priority for new flows; `None` if it gets none at all.
     pub(crate) const fn priority(self) -> Option<Priority> {
         match self {
             Self::Up => Some(Priority::Up),

@@ -1,4 +1,7 @@
-//! The frontends in force, with their endpoints on this node.
+//! An index of the Service ports in the current rules, for the detectors that watch this node's pods.
+//!
+//! For each frontend (a VIP with a protocol and a port), it has the endpoints on this node, and the [`Step`] that new
+//! flows take: direct, masquerade or kube-proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -9,71 +12,91 @@ use crate::backend::Stale;
 use crate::steering::{Frontend, Protocol, ServicePort, Subject};
 
 #[derive(Default)]
-pub(crate) struct LocalEndpoints(BTreeMap<Frontend, Port>);
+pub(crate) struct LocalEndpoints {
+    ports: BTreeMap<Frontend, Port>,
+}
 
 struct Port {
+    /// The Service's UID.
     service: String,
     step: Step,
-    lowered_clients: BTreeMap<IpAddr, Step>,
+    /// The single clients that have fallen back because they are blocked, each with the step that serves it.
+    client_steps: BTreeMap<IpAddr, Step>,
     endpoints: Vec<SocketAddr>,
 }
 
 impl LocalEndpoints {
+    /// `node` is this node's address.
     pub(crate) fn new(node: IpAddr, ports: &[ServicePort]) -> Self {
-        let port = |port: &ServicePort| {
+        let entry = |port: &ServicePort| {
             let local = port.endpoints.iter().filter(|endpoint| endpoint.node == node);
-            let known = Port {
+            let indexed = Port {
                 service: port.service.clone(),
                 step: port.step,
-                lowered_clients: port.lowered_clients.clone(),
+                client_steps: port.client_steps.clone(),
                 endpoints: local.map(|endpoint| endpoint.address).collect(),
             };
-            (port.frontend, known)
+            (port.frontend, indexed)
         };
-        Self(ports.iter().map(port).collect())
+        Self {
+            ports: ports.iter().map(entry).collect(),
+        }
     }
 
+    /// Whether this node has no endpoint at all.
     pub(super) fn is_empty(&self) -> bool {
-        self.0.values().all(|port| port.endpoints.is_empty())
+        self.ports.values().all(|port| port.endpoints.is_empty())
     }
 
+    /// A frontend's endpoints on this node.
     pub(super) fn of(&self, frontend: Frontend) -> &[SocketAddr] {
-        self.0.get(&frontend).map_or(&[], |port| &port.endpoints)
+        self.ports.get(&frontend).map_or(&[], |port| &port.endpoints)
     }
 
     /// The UID of a frontend's Service.
     pub(super) fn service(&self, frontend: Frontend) -> Option<&str> {
-        Some(&self.0.get(&frontend)?.service)
+        self.ports.get(&frontend).map(|port| port.service.as_str())
     }
 
     /// Whether the client's new flows take the direct path.
     pub(super) fn is_direct(&self, Subject { frontend, client }: Subject) -> bool {
-        let port = self.0.get(&frontend);
-        port.is_some_and(|port| port.step == Step::Direct && !port.lowered_clients.contains_key(&client))
+        let port = self.ports.get(&frontend);
+        port.is_some_and(|port| port.step == Step::Direct && !port.client_steps.contains_key(&client))
     }
 
-    /// Whether a verdict about this client leaves its new flows to kube-proxy.
+    /// Whether this client in particular has fallen back to kube-proxy, whatever the step of its Service.
     pub(super) fn is_fallback_client(&self, Subject { frontend, client }: Subject) -> bool {
-        let port = self.0.get(&frontend);
-        port.is_some_and(|port| port.lowered_clients.get(&client) == Some(&Step::KubeProxy))
+        let port = self.ports.get(&frontend);
+        port.is_some_and(|port| port.client_steps.get(&client) == Some(&Step::KubeProxy))
     }
 
-    /// A pod's endpoints behind a VIP, those for TCP first.
+    /// A pod's endpoints behind a VIP, each with its frontend. TCP ports come first.
     pub(super) fn of_pod(&self, vip: IpAddr, pod: IpAddr) -> impl Iterator<Item = (Frontend, SocketAddr)> {
-        let frontend = |protocol, port| Frontend { vip, protocol, port };
-        let ports = self
-            .0
-            .range(frontend(Protocol::Tcp, 0)..=frontend(Protocol::Udp, u16::MAX));
-        let all = ports.flat_map(|(at, port)| port.endpoints.iter().map(|endpoint| (*at, *endpoint)));
-        all.filter(move |(_, endpoint)| endpoint.ip() == pod)
+        let first = Frontend {
+            vip,
+            protocol: Protocol::Tcp,
+            port: 0,
+        };
+        let last = Frontend {
+            vip,
+            protocol: Protocol::Udp,
+            port: u16::MAX,
+        };
+        self.ports
+            .range(first..=last)
+            .flat_map(|(frontend, port)| port.endpoints.iter().map(|endpoint| (*frontend, *endpoint)))
+            .filter(move |(_, endpoint)| endpoint.ip() == pod)
     }
 
-    /// Returns the flows of the endpoints that are gone.
+    /// Replaces the index. Returns the flows of the removed endpoints, to be deleted from conntrack.
     pub(super) fn replace(&mut self, new: Self) -> Vec<Stale> {
         let mut stale = Vec::new();
-        for (frontend, port) in &self.0 {
-            let kept = BTreeSet::from_iter(new.of(*frontend));
-            let removed = port.endpoints.iter().filter(|endpoint| !kept.contains(endpoint));
+        for (frontend, port) in &self.ports {
+            let remaining = BTreeSet::from_iter(new.of(*frontend));
+            let removed = port
+                .endpoints
+                .iter()
+                .filter(|endpoint| !remaining.contains(endpoint));
             stale.extend(removed.map(|endpoint| Stale::Endpoint(*frontend, *endpoint)));
         }
         *self = new;

@@ -1,22 +1,27 @@
-//! Converts what the obstacle detector has found to the Lease's format, and back.
+//! Converts a [`Finding`] to the format of the proxy's Lease, and back.
+//!
+//! A finding says which clients of a Service an obstacle, such as a firewall or a route, keeps from this node's pods.
+//! The peers read it to apply the same fallback. A restarted proxy reads its own, so that the fallback stays in force.
 
 use std::net::SocketAddr;
 
 use ferrolb_crds::datapath::{Cause, Clients, FamilyDetails, Obstacle, ServedClient};
 
-use super::obstacles::{Extent, Finding};
+use super::obstacles::{Extent, Fault, Finding};
 use crate::steering::{Frontend, Protocol, Subject};
 
-/// One node's part of the Lease about one Service.
+/// What one node's Lease says about one Service.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Published<'a> {
     /// An obstacle that all clients meet. Older proxies read only this.
     pub(crate) general: Option<Obstacle>,
+    /// The report about single clients.
     pub(crate) clients: Option<&'a Clients>,
 }
 
 impl<'a> Published<'a> {
-    /// Empty if it is about an earlier Service of the same name.
+    /// Looks a Service up by `namespace/name`. The result is empty if the entry is about an earlier Service of that
+    /// name.
     pub(crate) fn read(details: &'a FamilyDetails, name: &str, uid: &str) -> Self {
         let clients = details.clients.get(name);
         if clients.is_some_and(|clients| clients.uid != uid) {
@@ -28,46 +33,63 @@ impl<'a> Published<'a> {
         }
     }
 
-    /// The previous process's finding, unless no probe had confirmed it.
+    /// The finding that was published, unless no probe had confirmed it.
     pub(crate) fn finding(self) -> Option<Finding> {
-        let obstacle = self.general.or_else(|| self.clients?.obstacle)?;
-        let mut clients = self.clients.map(|all| all.steps.clone()).unwrap_or_default();
+        let client_obstacle = self.clients.and_then(|report| report.obstacle);
+        let obstacle = self.general.or(client_obstacle)?;
+        // Older proxies reported this cause from failing traffic alone.
+        if obstacle.cause == Cause::ConnectionsFail {
+            return None;
+        }
+        let mut clients = self
+            .clients
+            .map(|report| report.steps.clone())
+            .unwrap_or_default();
         clients.insert(obstacle.client, obstacle.step);
-        let is_reported = self.clients.is_some_and(|all| all.spares_none);
-        (obstacle.cause != Cause::ConnectionsFail).then(|| Finding {
+        Some(Finding {
             subject: (&obstacle).into(),
-            fault: (obstacle.step, obstacle.cause),
+            fault: Fault {
+                step: obstacle.step,
+                cause: obstacle.cause,
+            },
             clients,
             is_idle: false,
-            extent: match self.general {
-                Some(_) => Some(Extent::All),
-                None => is_reported.then_some(Extent::KnownClients),
-            },
+            extent: self.extent(),
         })
     }
-}
 
-/// What to publish about a Service; `None` if there is nothing.
-pub(crate) fn describe(uid: &str, finding: Option<&Finding>, served: Option<Subject>) -> Option<Clients> {
-    let mut clients = (finding.is_some() || served.is_some()).then(|| Clients::new(uid))?;
-    clients.served = served.map(|subject| {
-        let (server, udp) = server(subject.frontend);
-        ServedClient::new(subject.client, server, udp)
-    });
-    if let Some(finding) = finding {
-        let ((step, cause), (server, udp)) = (finding.fault, server(finding.subject.frontend));
-        // The peers imitate the obstacle's client.
-        clients.obstacle = (!finding.is_idle || finding.extent == Some(Extent::All))
-            .then(|| Obstacle::new(step, cause, finding.subject.client, server, udp));
-        clients.steps.clone_from(&finding.clients);
-        clients.spares_none = finding.extent.is_some();
+    fn extent(self) -> Option<Extent> {
+        if self.general.is_some() {
+            return Some(Extent::All);
+        }
+        if self.clients.is_some_and(|report| report.spares_none) {
+            return Some(Extent::KnownClients);
+        }
+        None
     }
-    Some(clients)
 }
 
-const fn server(frontend: Frontend) -> (SocketAddr, bool) {
-    let is_udp = matches!(frontend.protocol, Protocol::Udp);
-    (SocketAddr::new(frontend.vip, frontend.port), is_udp)
+/// What to publish about a Service; `None` if there is nothing. `served` is a working client for the peers to imitate.
+pub(crate) fn describe(uid: &str, finding: Option<&Finding>, served: Option<Subject>) -> Option<Clients> {
+    if finding.is_none() && served.is_none() {
+        return None;
+    }
+    let mut report = Clients::new(uid);
+    if let Some(subject) = served {
+        let (server, is_udp) = subject.frontend.published();
+        report.served = Some(ServedClient::new(subject.client, server, is_udp));
+    }
+    if let Some(finding) = finding {
+        // The peers imitate the obstacle's client, so an idle one is left out unless the whole Service falls back.
+        if !finding.is_idle || finding.extent == Some(Extent::All) {
+            let Fault { step, cause } = finding.fault;
+            let (server, is_udp) = finding.subject.frontend.published();
+            report.obstacle = Some(Obstacle::new(step, cause, finding.subject.client, server, is_udp));
+        }
+        report.steps.clone_from(&finding.clients);
+        report.spares_none = finding.extent.is_some();
+    }
+    Some(report)
 }
 
 const fn frontend(server: SocketAddr, udp: bool) -> Frontend {

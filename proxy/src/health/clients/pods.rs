@@ -1,10 +1,15 @@
 //! Finds the pods on this node that have exited, before Kubernetes does.
 //!
 //! A kubelet that has stopped, as at the start of a reboot, reports nothing about its pods. A refused or unanswered SYN
-//! therefore starts a trial of each pod behind its port, with the addresses of clients that were served before.
+//! therefore starts a *trial* of each local pod behind its port: SYNs with the addresses of clients that were served
+//! before. Further SYNs go to a closed port as the *control*, which the pod's kernel answers with a reset.
 //!
 //! A pod has exited if it refuses on all tried ports, or if even its kernel is silent. The kernel of a stalled pod, or
-//! of one with a full accept queue, still resets a connection to a closed port. That pod keeps its clients.
+//! of one with a full accept queue, still answers the control. That pod keeps its clients.
+//!
+//! For example, a shutdown kills a web server, and a client's SYN gets a reset. The trial's SYNs to ports 80 and 443
+//! are reset too, so [`PodChecks::failing`] lists both endpoints, and new connections avoid them. The trial is repeated
+//! every second until the pod accepts a SYN or Kubernetes removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -17,15 +22,15 @@ use crate::backend::probe::Checkpoint::{Delivered, Refused, Replied};
 use crate::backend::probe::ProbeKind::{Direct, Masqueraded};
 use crate::backend::probe::{Ids, Probe, Results};
 use crate::health::evidence::{Evidence, LIFETIME, Outcome, Scope};
-use crate::steering::{Flow, Protocol, Subject};
+use crate::steering::{Flow, Frontend, Protocol, Subject};
 
 const MAX_PROBES_PER_TICK: usize = 128;
 
-/// There is no time for a second trial, so the control is repeated within the first. A pod that loses half of its
-/// packets misses them all once in a million trials.
-const CONTROLS: usize = 17;
+/// The number of SYNs to the closed port. There is no time for a second trial, so one must be reliable: a pod that
+/// loses half of its packets misses all probes once in a million trials.
+const CONTROL_PROBES: usize = 17;
 
-/// So many of a pod's ports are tried: those that have had clients, and then the lowest.
+/// The most ports of a pod that a trial tries. Ports that have had clients come first, and then the lowest.
 const MAX_PORTS: usize = 4;
 
 /// The time between two trials of a pod. It bounds the work that a client without access causes.
@@ -40,62 +45,116 @@ struct Pod {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
+    /// Tests one of the application's ports.
     Port(u16),
     /// The control: a port that no application listens on.
     ClosedPort,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
+    /// The pod's kernel resets connections to all tried ports.
     Refuses,
+    /// The pod's address is silent, or the node has no route to it.
     Vanished,
 }
 
+/// The trials of one pod.
 struct Check {
+    /// The Service's UID.
     service: String,
     /// The client whose failure started the check.
     subject: Subject,
     started: Duration,
     evidence: Evidence<Fault>,
-    trial: Option<Trial<Purpose>>,
-    /// When to start the next trial.
+    state: State,
+    /// The earliest time for the pod's next trial.
     due: Duration,
-    /// Whether the pod is still suspected or failing.
-    is_open: bool,
+}
+
+enum State {
+    /// The pod is suspected or has exited, and waits for its next trial.
+    Scheduled,
+    Running(Trial<Purpose>),
+    /// No further trial is needed. The check stays until `due`, so that no new one starts sooner.
+    Closed,
+}
+
+impl Check {
+    fn has_exited(&self) -> bool {
+        self.evidence.verdict().is_some()
+    }
+
+    fn is_due(&self, now: Duration) -> bool {
+        matches!(self.state, State::Scheduled) && now >= self.due
+    }
+
+    fn is_over(&self, now: Duration) -> bool {
+        matches!(self.state, State::Closed) && now >= self.due
+    }
+
+    /// Whether a silent pod should get connections again. If its Service has served no client here yet, a firewall in
+    /// the pod may just drop all the addresses that the trials use.
+    fn deserves_retry(&self, now: Duration, served: &ServedClients) -> bool {
+        self.evidence.verdict() == Some(Fault::Vanished)
+            && served.of(&self.service).next().is_none()
+            && now >= self.started + LIFETIME
+    }
+
+    fn evaluate(&mut self, now: Duration, results: &Results, has_route: impl Fn() -> bool) {
+        self.evidence.expire(now);
+        let State::Running(trial) = &mut self.state else {
+            return;
+        };
+        let outcome = match trial.poll(now, results) {
+            Progress::Waiting => return,
+            Progress::Complete if !has_route() => Outcome::Failed(Fault::Vanished),
+            Progress::Complete => judge(trial, results),
+            Progress::Incomplete | Progress::Lost => Outcome::Inconclusive,
+        };
+        self.evidence.observe(now, outcome);
+        self.state = if self.has_exited() {
+            State::Scheduled
+        } else {
+            State::Closed
+        };
+    }
 }
 
 /// The pods that are in doubt or failing, or were tried a moment ago.
 #[derive(Default)]
-pub(super) struct PodChecks(BTreeMap<Pod, Check>);
+pub(super) struct PodChecks {
+    checks: BTreeMap<Pod, Check>,
+}
 
 impl PodChecks {
     /// The TCP endpoints of the pods that have exited.
     pub(super) fn failing(&self, endpoints: &LocalEndpoints) -> BTreeSet<SocketAddr> {
-        let failing = self
-            .0
+        self.checks
             .iter()
-            .filter(|(_, check)| check.evidence.verdict().is_some());
-        let ports = failing.flat_map(|(pod, _)| endpoints.of_pod(pod.vip, pod.address));
-        let tcp = ports.filter(|(frontend, _)| frontend.protocol == Protocol::Tcp);
-        tcp.map(|(_, endpoint)| endpoint).collect()
+            .filter(|(_, check)| check.has_exited())
+            .flat_map(|(pod, _)| endpoints.of_pod(pod.vip, pod.address))
+            .filter(|(frontend, _)| frontend.protocol == Protocol::Tcp)
+            .map(|(_, endpoint)| endpoint)
+            .collect()
     }
 
+    /// Starts a check of every local pod that one of these failed connections may have gone to.
     pub(super) fn suspect(&mut self, now: Duration, flows: &BTreeSet<Flow>, endpoints: &LocalEndpoints) {
-        let clients = BTreeMap::from_iter(flows.iter().map(|flow| (flow.frontend, *flow)));
-        for (frontend, flow) in clients {
+        let one_flow_per_frontend = BTreeMap::from_iter(flows.iter().map(|flow| (flow.frontend, *flow)));
+        for (frontend, flow) in one_flow_per_frontend {
             for endpoint in endpoints.of(frontend) {
                 let pod = Pod {
                     vip: frontend.vip,
                     address: endpoint.ip(),
                 };
-                self.0.entry(pod).or_insert_with(|| Check {
+                self.checks.entry(pod).or_insert_with(|| Check {
                     service: endpoints.service(frontend).unwrap_or_default().to_owned(),
                     subject: flow.into(),
                     started: now,
                     evidence: Evidence::new(Scope::Pod),
-                    trial: None,
+                    state: State::Scheduled,
                     due: now,
-                    is_open: true,
                 });
             }
         }
@@ -103,7 +162,7 @@ impl PodChecks {
 
     /// Forgets the pods and Services that are gone.
     pub(super) fn retain(&mut self, endpoints: &LocalEndpoints) {
-        self.0.retain(|pod, check| {
+        self.checks.retain(|pod, check| {
             let frontend = check.subject.frontend;
             endpoints.service(frontend) == Some(&check.service)
                 && endpoints
@@ -114,127 +173,162 @@ impl PodChecks {
     }
 
     pub(super) fn awaits_results(&self) -> bool {
-        self.0.values().any(|check| check.trial.is_some())
+        self.checks
+            .values()
+            .any(|check| matches!(check.state, State::Running(_)))
     }
 
-    /// Ends the trials whose probes have returned. `is_routed` tells whether the node has a route to an address.
-    pub(super) fn evaluate(&mut self, now: Duration, results: &Results, is_routed: impl Fn(IpAddr) -> bool) {
-        self.0.retain(|pod, check| {
-            check.evidence.expire(now);
-            if let Some(trial) = &mut check.trial {
-                let outcome = match trial.poll(now, results) {
-                    Progress::Waiting => return true,
-                    Progress::Complete if !is_routed(pod.address) => Outcome::Failed(Fault::Vanished),
-                    Progress::Complete => judge(trial, results),
-                    Progress::Incomplete | Progress::Lost => Outcome::Inconclusive,
-                };
-                check.evidence.observe(now, outcome);
-                (check.trial, check.is_open) = (None, check.evidence.verdict().is_some());
-            }
-            check.is_open || now < check.due
-        });
+    /// Ends the trials whose probes have returned. `has_route` tells whether the node has a route to an address.
+    pub(super) fn evaluate(&mut self, now: Duration, results: &Results, has_route: impl Fn(IpAddr) -> bool) {
+        for (pod, check) in &mut self.checks {
+            check.evaluate(now, results, || has_route(pod.address));
+        }
+        self.checks.retain(|_, check| !check.is_over(now));
     }
 
-    /// Starts the trials that are due, first those of pods that still get connections.
+    /// Starts the trials that are due, and returns their probes. Pods that still get connections come first.
     pub(super) fn probe(
         &mut self,
         now: Duration,
         route: Route,
-        (endpoints, served): (&LocalEndpoints, &ServedClients),
+        endpoints: &LocalEndpoints,
+        served: &ServedClients,
         ids: &mut Ids,
     ) -> Vec<Probe> {
-        // A firewall in a pod that has served no client yet may admit only clients that are still to come.
-        self.0.retain(|_, check| {
-            check.evidence.verdict() != Some(Fault::Vanished)
-                || served.of(&check.service).next().is_some()
-                || now < check.started + LIFETIME
-        });
-        let is_due = |check: &Check| check.is_open && check.trial.is_none() && check.due <= now;
-        let mut due = Vec::from_iter(self.0.iter_mut().filter(|(_, check)| is_due(check)));
-        due.sort_by_key(|(_, check)| (check.evidence.verdict().is_some(), check.due));
+        self.checks.retain(|_, check| !check.deserves_retry(now, served));
+        let mut due = Vec::from_iter(self.checks.iter_mut().filter(|(_, check)| check.is_due(now)));
+        due.sort_by_key(|(_, check)| (check.has_exited(), check.due));
         let mut probes = Vec::new();
         for (pod, check) in due {
             if probes.len() >= MAX_PROBES_PER_TICK {
                 break;
             }
             let attempts = attempts(*pod, check.subject, route, endpoints, served);
-            (check.due, check.is_open) = (now + INTERVAL, !attempts.is_empty());
-            check.trial = check
-                .is_open
-                .then(|| Trial::start(now, attempts, route, ids, &mut probes));
+            check.due = now + INTERVAL;
+            check.state = if attempts.is_empty() {
+                State::Closed
+            } else {
+                State::Running(Trial::start(now, attempts, route, ids, &mut probes))
+            };
         }
         probes
     }
 }
 
-/// Empty if no trial could show that the pod has exited.
+/// The connections that a pod's trial imitates. Empty if no trial could show that the pod has exited.
 fn attempts(
     pod: Pod,
-    suspect: Subject,
+    failed: Subject,
     route: Route,
     endpoints: &LocalEndpoints,
     served: &ServedClients,
 ) -> Vec<Attempt<Purpose>> {
-    let all = endpoints.of_pod(pod.vip, pod.address);
-    let (tcp, udp): (Vec<_>, Vec<_>) = all.partition(|(frontend, _)| frontend.protocol == Protocol::Tcp);
-    let client = |frontend| served.latest(endpoints.service(frontend)?, frontend);
-    let mut ports = Vec::from_iter(tcp.into_iter().map(|(at, endpoint)| (client(at), at, endpoint)));
-    ports.sort_by_key(|(client, ..)| client.is_none());
-    // The pod may serve only UDP.
-    if !udp.is_empty() && ports.iter().all(|(client, ..)| client.is_none()) {
+    let served_client = |frontend: Frontend| {
+        let service = endpoints.service(frontend)?;
+        served.latest(service, frontend)
+    };
+    let (mut tcp_ports, udp_ports): (Vec<_>, Vec<_>) = endpoints
+        .of_pod(pod.vip, pod.address)
+        .partition(|(frontend, _)| frontend.protocol == Protocol::Tcp);
+    // A healthy pod may listen only on its UDP ports.
+    let has_served_tcp = tcp_ports
+        .iter()
+        .any(|(frontend, _)| served_client(*frontend).is_some());
+    if !udp_ports.is_empty() && !has_served_tcp {
         return Vec::new();
     }
+    tcp_ports.sort_by_key(|(frontend, _)| served_client(*frontend).is_none());
+
     let control = Attempt {
         purpose: Purpose::ClosedPort,
         kind: Masqueraded,
-        subject: suspect,
+        subject: failed,
         endpoint: SocketAddr::new(pod.address, route.port),
     };
-    let mut attempts = vec![control; CONTROLS];
-    for (client, frontend, endpoint) in ports.into_iter().take(MAX_PORTS) {
-        let client = client.unwrap_or(suspect.client);
-        let steps = [
-            (Direct, client),
-            (Masqueraded, client),
-            (Direct, route.foreign_node()),
-        ];
-        attempts.extend(steps.map(|(kind, client)| Attempt {
+    let mut attempts = vec![control; CONTROL_PROBES];
+    for (frontend, endpoint) in tcp_ports.into_iter().take(MAX_PORTS) {
+        let attempt = |kind, client| Attempt {
             purpose: Purpose::Port(endpoint.port()),
             kind,
             subject: Subject { frontend, client },
             endpoint,
-        }));
+        };
+        // The pod may admit only one way of reaching it: directly, masqueraded, or from another node's kube-proxy.
+        let client = served_client(frontend).unwrap_or(failed.client);
+        attempts.extend([
+            attempt(Direct, client),
+            attempt(Masqueraded, client),
+            attempt(Direct, route.foreign_node()),
+        ]);
     }
     attempts
 }
 
-/// A probe that a filter on the node has dropped or rejected says nothing about the pod.
+/// What a complete trial says about the pod.
 fn judge(trial: &Trial<Purpose>, results: &Results) -> Outcome<Fault> {
-    let delivered = trial
-        .attempts()
-        .filter(|(_, sent)| sent.passed(results, Delivered));
-    let select = |checkpoint| {
-        let passed = delivered
-            .clone()
-            .filter(move |(_, sent)| sent.passed(results, checkpoint));
-        Vec::from_iter(passed.map(|(purpose, _)| purpose))
+    // A probe that a filter on the node has dropped or rejected says nothing about the pod.
+    let attempts_at = |checkpoint| -> Vec<Purpose> {
+        trial
+            .attempts()
+            .filter(|(_, sent)| sent.passed(results, Delivered) && sent.passed(results, checkpoint))
+            .map(|(purpose, _)| purpose)
+            .collect()
     };
-    let (replied, refused) = (select(Replied), select(Refused));
-    let mut ports = select(Delivered);
-    let has_control = ports.contains(&Purpose::ClosedPort);
-    ports.retain(|purpose| *purpose != Purpose::ClosedPort);
-    let refuses_all = ports.iter().all(|port| refused.contains(port));
+    let delivered = attempts_at(Delivered);
+    let replied = attempts_at(Replied);
+    let refused = attempts_at(Refused);
+    let tried_ports = || {
+        delivered
+            .iter()
+            .filter(|purpose| **purpose != Purpose::ClosedPort)
+    };
+
+    // A reply that is not a reset is a SYN-ACK.
     if replied.len() > refused.len() {
-        Outcome::Passed
-    } else if ports.is_empty() {
-        Outcome::Inconclusive
-    } else if refuses_all {
-        Outcome::Failed(Fault::Refuses)
-    } else if has_control && replied.is_empty() {
-        Outcome::Failed(Fault::Vanished)
-    } else if replied.is_empty() {
-        Outcome::Inconclusive
-    } else {
-        Outcome::Passed
+        return Outcome::Passed;
+    }
+    if tried_ports().next().is_none() {
+        return Outcome::Inconclusive;
+    }
+    if tried_ports().all(|port| refused.contains(port)) {
+        return Outcome::Failed(Fault::Refuses);
+    }
+    // The kernel answers while a port is silent, so the application is only stalled or overloaded.
+    if !replied.is_empty() {
+        return Outcome::Passed;
+    }
+    if delivered.contains(&Purpose::ClosedPort) {
+        return Outcome::Failed(Fault::Vanished);
+    }
+    Outcome::Inconclusive
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::probe::Checkpoint;
+    use crate::health::clients::trial::fixtures::{ANSWERED, FILTERED, RESET, SILENT, finished};
+
+    fn outcome(http: &[Checkpoint], https: &[Checkpoint], control: &[Checkpoint]) -> Outcome<Fault> {
+        let (trial, results) = finished(&[
+            (Purpose::Port(80), http),
+            (Purpose::Port(443), https),
+            (Purpose::ClosedPort, control),
+        ]);
+        judge(&trial, &results)
+    }
+
+    #[test]
+    fn a_pod_has_exited_if_all_ports_refuse_or_its_kernel_is_silent() {
+        assert_eq!(outcome(RESET, RESET, RESET), Outcome::Failed(Fault::Refuses));
+        assert_eq!(outcome(SILENT, SILENT, SILENT), Outcome::Failed(Fault::Vanished));
+        assert_eq!(outcome(RESET, ANSWERED, RESET), Outcome::Passed);
+        assert_eq!(outcome(SILENT, SILENT, RESET), Outcome::Passed);
+    }
+
+    #[test]
+    fn probes_that_the_node_filters_say_nothing_about_the_pod() {
+        assert_eq!(outcome(FILTERED, FILTERED, SILENT), Outcome::Inconclusive);
+        assert_eq!(outcome(SILENT, SILENT, FILTERED), Outcome::Inconclusive);
     }
 }

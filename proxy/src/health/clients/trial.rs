@@ -1,4 +1,16 @@
-//! One round of probes that imitate clients on their way to a local endpoint.
+//! A *trial*: one round of probes that imitate clients on their way to an endpoint on this node.
+//!
+//! Each probe has a client's source address, and its ID as the source port. This node sends it to a peer, which sends
+//! it back, so that it arrives like a steered packet. The rules then record each [`Checkpoint`] that it passes:
+//!
+//! | Checkpoint | Meaning | If it is the last one |
+//! |---|---|---|
+//! | `Returned` | The probe has arrived on this node | The node's firewall drops it: `ForwardFilter` |
+//! | `Delivered` | It has passed the filters toward the pod | No reply comes through the node: `PodRoute` |
+//! | `Replied` | The pod's reply has passed the filters | The reply takes a wrong interface: `NodeRoute` |
+//! | `Answered` | The reply is about to leave by a usable interface | The client would be served |
+//!
+//! The rules drop the reply, so the real client sees nothing.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -14,13 +26,13 @@ use crate::steering::{Protocol, Subject};
 /// How probes get to this node's prerouting hook.
 #[derive(Clone, Copy)]
 pub(crate) struct Route {
-    /// A peer returns them on the interface that clients' packets use.
+    /// A peer that sends probes back, so that they arrive on the interface that clients' packets use.
     pub(crate) peer: Option<IpAddr>,
-    /// Otherwise, this node sends them to itself.
+    /// This node's address. Without a peer, the node sends the probes to itself.
     pub(crate) node: IpAddr,
-    /// Any other node, as the source that its kube-proxy would use.
+    /// The address of any other node, whether or not it is alive.
     pub(crate) other: Option<IpAddr>,
-    /// The port of the VIP that they go to.
+    /// The destination port of probes, which is reserved on every VIP.
     pub(crate) port: u16,
 }
 
@@ -40,9 +52,11 @@ pub(super) struct Sent {
     udp: Option<u16>,
 }
 
+/// A trial whose probes were sent. `P` is the caller's label for the purpose of each attempt.
 pub(super) struct Trial<P> {
     attempts: Vec<(P, Sent)>,
     started: Duration,
+    /// Whether all probes had already returned at an earlier poll.
     had_returned: bool,
 }
 
@@ -51,14 +65,14 @@ pub(super) enum Progress {
     Waiting,
     /// All probes have reached this node, and the endpoint has had time to reply.
     Complete,
-    /// Some were lost on the way to the peer or back.
+    /// Some probes were lost on the way to the peer or back.
     Incomplete,
-    /// All were.
+    /// All probes were lost.
     Lost,
 }
 
 impl<P: Copy> Trial<P> {
-    /// Appends the probes, in the order of the attempts.
+    /// Starts a trial, and appends its probes to `probes` in the order of the attempts.
     pub(super) fn start(
         now: Duration,
         attempts: Vec<Attempt<P>>,
@@ -66,9 +80,10 @@ impl<P: Copy> Trial<P> {
         ids: &mut Ids,
         probes: &mut Vec<Probe>,
     ) -> Self {
-        let start = |attempt: Attempt<P>| {
+        let mut sent = Vec::with_capacity(attempts.len());
+        for attempt in attempts {
             let Subject { frontend, client } = attempt.subject;
-            let mut send = |protocol| {
+            let mut add_probe = |protocol| {
                 let id = ids.next();
                 probes.push(Probe {
                     kind: attempt.kind,
@@ -80,40 +95,47 @@ impl<P: Copy> Trial<P> {
                 });
                 id
             };
-            let sent = Sent {
-                tcp: send(Protocol::Tcp),
-                udp: (frontend.protocol == Protocol::Udp).then(|| send(Protocol::Udp)),
+            let tcp = add_probe(Protocol::Tcp);
+            let udp = match frontend.protocol {
+                Protocol::Udp => Some(add_probe(Protocol::Udp)),
+                Protocol::Tcp => None,
             };
-            (attempt.purpose, sent)
-        };
+            sent.push((attempt.purpose, Sent { tcp, udp }));
+        }
         Self {
-            attempts: attempts.into_iter().map(start).collect(),
+            attempts: sent,
             started: now,
             had_returned: false,
         }
     }
 
-    /// Call this at every tick.
+    /// Checks whether the trial has ended. Call this at every tick.
     pub(super) fn poll(&mut self, now: Duration, results: &Results) -> Progress {
-        let sent = self.attempts.iter().map(|(_, sent)| sent);
-        let mut ids = sent.flat_map(|sent| sent.udp.into_iter().chain([sent.tcp]));
         let has_returned = |id| results.contains(&(id, Returned));
-        if ids.clone().all(has_returned) {
-            // A late probe may have arrived this instant.
-            let is_complete = self.had_returned || now < self.started + TICK * 2;
+        if self.probe_ids().all(has_returned) {
+            // On a slow link, the last probe may have arrived this instant, so the endpoint gets another tick to reply.
+            let is_late = now >= self.started + TICK * 2;
+            let awaits_reply = is_late && !self.had_returned;
             self.had_returned = true;
-            if is_complete {
-                Progress::Complete
-            } else {
+            return if awaits_reply {
                 Progress::Waiting
-            }
-        } else if now < self.started + MAX_DELAY {
-            Progress::Waiting
-        } else if ids.any(has_returned) {
-            Progress::Incomplete
-        } else {
-            Progress::Lost
+            } else {
+                Progress::Complete
+            };
         }
+        if now < self.started + MAX_DELAY {
+            return Progress::Waiting;
+        }
+        if self.probe_ids().any(has_returned) {
+            return Progress::Incomplete;
+        }
+        Progress::Lost
+    }
+
+    fn probe_ids(&self) -> impl Iterator<Item = u16> {
+        self.attempts
+            .iter()
+            .flat_map(|(_, sent)| sent.udp.into_iter().chain([sent.tcp]))
     }
 
     pub(super) fn attempts(&self) -> impl Iterator<Item = (P, Sent)> + Clone {
@@ -134,18 +156,50 @@ impl Sent {
         results.contains(&(self.tcp, checkpoint))
     }
 
-    /// What keeps a client from the endpoint. Any reply will do, also a reset.
+    /// What keeps the imitated client from the endpoint; `None` if nothing does. A reset counts as a reply.
     pub(super) fn failure(self, results: &Results) -> Option<Cause> {
-        let passed = |checkpoint| self.passed(results, checkpoint);
-        if !results.contains(&(self.udp.unwrap_or(self.tcp), Delivered)) {
-            Some(Cause::ForwardFilter)
-        } else if passed(Answered) || !passed(Delivered) {
-            // A policy that admits only the UDP port leaves the way back untested.
-            None
-        } else if passed(Replied) {
-            Some(Cause::NodeRoute)
-        } else {
-            Some(Cause::PodRoute)
+        let request = self.udp.unwrap_or(self.tcp);
+        if !results.contains(&(request, Delivered)) {
+            return Some(Cause::ForwardFilter);
         }
+        // A policy that admits only the UDP port drops the SYN, which leaves the way back untested.
+        if !self.passed(results, Delivered) {
+            return None;
+        }
+        if self.passed(results, Answered) {
+            return None;
+        }
+        if self.passed(results, Replied) {
+            return Some(Cause::NodeRoute);
+        }
+        Some(Cause::PodRoute)
+    }
+}
+
+#[cfg(test)]
+pub(super) mod fixtures {
+    use super::*;
+
+    pub(crate) const FILTERED: &[Checkpoint] = &[Returned];
+    pub(crate) const SILENT: &[Checkpoint] = &[Returned, Delivered];
+    pub(crate) const MISROUTED: &[Checkpoint] = &[Returned, Delivered, Replied];
+    pub(crate) const ANSWERED: &[Checkpoint] = &[Returned, Delivered, Replied, Answered];
+    pub(crate) const RESET: &[Checkpoint] = &[Returned, Delivered, Replied, Answered, Checkpoint::Refused];
+
+    /// A trial of TCP attempts that have passed these checkpoints, and its results.
+    pub(in crate::health::clients) fn finished<P: Copy>(
+        attempts: &[(P, &[Checkpoint])],
+    ) -> (Trial<P>, Results) {
+        let mut trial = Trial {
+            attempts: Vec::new(),
+            started: Duration::ZERO,
+            had_returned: false,
+        };
+        let mut results = Results::new();
+        for (id, (purpose, checkpoints)) in (0..).zip(attempts) {
+            trial.attempts.push((*purpose, Sent { tcp: id, udp: None }));
+            results.extend(checkpoints.iter().map(|checkpoint| (id, *checkpoint)));
+        }
+        (trial, results)
     }
 }

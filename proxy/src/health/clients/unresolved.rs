@@ -7,22 +7,30 @@ use std::time::Duration;
 
 use crate::steering::Subject;
 
-/// The last packets of a client that has vanished leave the samples within this time.
+/// How long a client must keep sending while unresolved. A client that was just switched off is unresolved too, but its
+/// last packets leave the traffic samples within this time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(5);
 
-/// Longer than the pauses between a client's first retries.
+/// How long a client is remembered. This is longer than the pauses between its first retries.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 
-/// When each was first seen unresolved.
 #[derive(Default)]
-pub(super) struct UnresolvedClients(BTreeMap<Subject, Duration>);
+pub(super) struct UnresolvedClients {
+    first_seen: BTreeMap<Subject, Duration>,
+}
 
 impl UnresolvedClients {
-    /// Returns a client of the sample that has kept sending while unresolved.
+    /// Takes the clients whose replies now wait for ARP or NDP. Returns one that has kept sending while unresolved.
     pub(super) fn confirm(&mut self, now: Duration, sample: &BTreeSet<Subject>) -> Option<Subject> {
-        self.0.retain(|_, since| now < *since + FORGET_AFTER);
-        let mut clients = sample.iter().copied();
-        clients.find(|client| now >= *self.0.entry(*client).or_insert(now) + CONFIRM_AFTER)
+        self.first_seen
+            .retain(|_, first_seen| now < *first_seen + FORGET_AFTER);
+        for &client in sample {
+            let first_seen = *self.first_seen.entry(client).or_insert(now);
+            if now >= first_seen + CONFIRM_AFTER {
+                return Some(client);
+            }
+        }
+        None
     }
 }
 

@@ -1,4 +1,10 @@
 //! Decides whether silent peers are dead, or this node is the one that was cut off.
+//!
+//! The connections of a `Down` peer are reset. A node that was only unplugged must not do that when its link returns,
+//! so while it doubts its own link, it treats those peers as `Unreachable`, which resets nothing.
+//!
+//! In a two-node cluster, no third node can settle the question, so *strays* do: TCP segments of connections that this
+//! node does not know. They show that the silent peer's clients reach this node.
 
 use std::time::Duration;
 
@@ -6,21 +12,24 @@ use crate::steering::peers::{PeerState, Peers};
 
 /// What is known about this node's own link.
 pub(crate) struct Link {
+    /// How long a silent peer may only be paused.
     grace: Duration,
     /// Whether a peer has answered since the process started or the carrier was last lost.
     is_proven: bool,
-    clients: Clients,
+    strays: Strays,
 }
 
 /// Whether clients reach this node while no peer does.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Clients {
+enum Strays {
     /// A peer answers, or there is no grace period.
     Irrelevant,
+    /// No peer answers, and no stray has arrived yet.
     Awaited,
-    Since(Duration),
-    /// For the whole grace period. Had the link just come back, a live peer would have answered by now.
-    Lasting,
+    FirstSeen(Duration),
+    /// The first stray arrived a whole grace period ago. Had this node's link just come back, a live peer would have
+    /// answered by now.
+    Conclusive,
 }
 
 impl Link {
@@ -28,7 +37,7 @@ impl Link {
         Self {
             grace,
             is_proven: false,
-            clients: Clients::Irrelevant,
+            strays: Strays::Irrelevant,
         }
     }
 
@@ -36,32 +45,46 @@ impl Link {
         *self = Self::new(self.grace);
     }
 
-    /// Marks down peers as unreachable if no peer answers, and either the link is unproven or several went
-    /// silent. With a single peer, only the carrier and the clients tell its failure from ours.
+    /// Changes the `Down` peers to `Unreachable` if this node may be the one that was cut off.
     pub(crate) fn evaluate(&mut self, peers: &mut Peers, has_carrier: bool) {
-        let hears_any = peers.values().any(|state| state.is_searched());
-        self.is_proven = has_carrier && (self.is_proven || hears_any);
-        if hears_any || peers.is_empty() || self.grace.is_zero() {
-            self.clients = Clients::Irrelevant;
-        } else if self.clients == Clients::Irrelevant {
-            self.clients = Clients::Awaited;
+        let hears_peer = peers.values().any(|state| state.is_searched());
+        if !has_carrier {
+            self.is_proven = false;
+        } else if hears_peer {
+            self.is_proven = true;
         }
-        let is_down = |state: &PeerState| *state == PeerState::Down;
-        let lost_several = peers.values().filter(|state| is_down(state)).count() > 1;
-        let may_be_cut_off = lost_several || matches!(self.clients, Clients::Awaited | Clients::Since(_));
-        if !self.is_proven || (may_be_cut_off && !hears_any) {
-            for state in peers.values_mut().filter(|state| is_down(state)) {
+        if hears_peer || peers.is_empty() || self.grace.is_zero() {
+            self.strays = Strays::Irrelevant;
+        } else if self.strays == Strays::Irrelevant {
+            self.strays = Strays::Awaited;
+        }
+        if self.may_be_cut_off(peers, hears_peer) {
+            for state in peers.values_mut().filter(|state| **state == PeerState::Down) {
                 *state = PeerState::Unreachable;
             }
         }
     }
 
-    /// Watches for clients of a silent peer. Returns whether to evaluate again.
+    fn may_be_cut_off(&self, peers: &Peers, hears_peer: bool) -> bool {
+        if !self.is_proven {
+            return true;
+        }
+        if hears_peer {
+            return false;
+        }
+        // One broken link is more likely than several dead nodes.
+        if peers.values().filter(|state| **state == PeerState::Down).count() > 1 {
+            return true;
+        }
+        matches!(self.strays, Strays::Awaited | Strays::FirstSeen(_))
+    }
+
+    /// Watches for strays. Returns whether [`Self::evaluate`] should run again.
     pub(crate) fn tick(&mut self, now: Duration, has_strays: impl FnOnce() -> bool) -> bool {
-        match self.clients {
-            Clients::Awaited if has_strays() => self.clients = Clients::Since(now),
-            Clients::Since(first) if now >= first + self.grace => {
-                self.clients = Clients::Lasting;
+        match self.strays {
+            Strays::Awaited if has_strays() => self.strays = Strays::FirstSeen(now),
+            Strays::FirstSeen(first) if now >= first + self.grace => {
+                self.strays = Strays::Conclusive;
                 return true;
             }
             _ => {}

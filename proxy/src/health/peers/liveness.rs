@@ -1,4 +1,16 @@
-//! Derives one peer's state from rounds of probes.
+//! Derives one peer's [`PeerState`] from rounds of liveness probes.
+//!
+//! Each probe asks about one [`Permit`], and the peer's rules answer only while they have it. The peer's proxy keeps
+//! renewing both permits. Without a proxy, `New` expires after 30 s, and `Established` ten minutes later.
+//!
+//! | The peer | Its state |
+//! |---|---|
+//! | Answers for both permits | `Up` |
+//! | Also answers heartbeats, as rules do that hear none from their own proxy | `Standby` |
+//! | Answers only for `Established` | `Expired` |
+//! | Has missed four probe intervals, and is *removed* | `Suspect`, and `Down` after the grace period |
+//! | Answers again after being `Down` | `Answering`, then `Joining`, then `Up` |
+//! | Has no rules | `Absent` |
 //!
 //! Time is the sum of the rounds' planned lengths, so a stall of the local process does not count against a peer.
 
@@ -8,44 +20,50 @@ use crate::health::evidence::Scope;
 use crate::steering::Permit;
 use crate::steering::peers::PeerState;
 
-/// A peer gets no new flows once the probes of so many consecutive intervals are unanswered. The last one has half an
-/// interval to return.
-const MAX_MISSED: u32 = Scope::Node.confirmations();
+/// The number of consecutive probe intervals without an answer after which a peer gets no new flows. The last probe has
+/// half an interval to return.
+const MISSED_INTERVALS_TO_REMOVE: u32 = Scope::Node.confirmations();
 
-/// The probes of a round after an unanswered one. On a link that loses 10% in each direction, four single probes
-/// would all be lost about once a minute, and these once a year.
-const REPEATED: [Permit; 4] = [
+/// The probes of a round that follows an unanswered one. On a link that loses 10% in each direction, single probes
+/// would remove a live peer about once a minute. With four per round, that happens about once a year.
+const PROBES_AFTER_A_MISS: [Permit; 4] = [
     Permit::New,
     Permit::Established,
     Permit::Established,
     Permit::Established,
 ];
 
-/// [`Permit::New`] is probed in one of so many intervals.
+/// The number of probe intervals between two probes for [`Permit::New`].
 const NEW_PERMIT_INTERVALS: u32 = 10;
 
-const SEARCHED_AFTER: Duration = Duration::from_millis(500);
+/// How long a returning peer must answer before it gets packets. At first it may believe that all other nodes are down,
+/// and would reset their connections.
+const JOINING_AFTER: Duration = Duration::from_millis(500);
 
-/// Other nodes may notice the peer a second later, when they repeat their ARP request.
+/// How long a returning peer must answer before it gets its share of new flows. Other nodes may notice it a second
+/// later than this one, when they repeat their ARP request.
 const UP_AFTER: Duration = Duration::from_secs(2);
 
-/// Longer than Kubernetes takes to remove the endpoints of a dead node.
+/// How long a peer that may lack a proxy stays `Down` before it is `Absent`. This is longer than Kubernetes takes to
+/// remove the endpoints of a dead node.
 const ABSENT_AFTER: Duration = Duration::from_secs(120);
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(120);
 
-/// The length of a round. While all peers answer, longer rounds save wake-ups. Shorter ones then make up for that, so
-/// that a dead peer is still removed within five intervals.
+/// The length of a round. While all peers answer, longer rounds save wake-ups. Shorter rounds after a missed probe make
+/// up for that, so that a dead peer is still removed within five intervals.
 pub(super) fn round_length(interval: Duration, is_any_in_doubt: bool) -> Duration {
-    match is_any_in_doubt {
-        true => interval / 2,
-        false if interval * 3 <= HEARTBEAT_INTERVAL => interval * 3 / 2,
-        // Longer rounds would delay the heartbeats.
-        false => interval,
+    if is_any_in_doubt {
+        return interval / 2;
     }
+    // Heartbeats are sent at the start of a round, so longer rounds would delay them.
+    if interval * 3 > HEARTBEAT_INTERVAL {
+        return interval;
+    }
+    interval * 3 / 2
 }
 
-/// The interval between heartbeats, given that between probes.
+/// The interval between heartbeats.
 pub(crate) fn heartbeat_interval(probe_interval: Duration) -> Duration {
     HEARTBEAT_INTERVAL.max(probe_interval)
 }
@@ -58,31 +76,47 @@ pub(crate) fn heartbeat_timeout(probe_interval: Duration) -> Duration {
 /// What a round of probes returned.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
+    /// The permits whose probes were answered.
     pub(crate) permits: Vec<Permit>,
     /// An ICMP Port Unreachable: the peer is alive, but has no rules or is behind a router.
     pub(crate) is_refused: bool,
-    /// An answer to a heartbeat.
+    /// Whether the peer answered a heartbeat, which it does only on standby.
     pub(crate) is_standby: bool,
 }
 
+/// The probe history of one peer. A time since an event is [`Duration::MAX`] if the event was never seen.
 pub(crate) struct Liveness {
+    /// The configured interval between probes.
     interval: Duration,
+    /// How long a silent peer may only be paused.
     grace: Duration,
-    /// The time since the last answer.
-    silent: Duration,
-    /// The part of it that counts toward [`ABSENT_AFTER`].
+    presence: Presence,
+    proxy: PeerProxy,
+    since_answer: Duration,
+    /// Like `since_answer`, but it stops growing while a removed peer must not become absent.
     missed: Duration,
-    /// The time since the peer was last down.
-    alive: Duration,
-    /// The part of it since the last answer for [`Permit::New`].
-    unpermitted: Duration,
-    /// The time since the last answer to a heartbeat.
-    serving: Duration,
-    has_answered: bool,
-    /// False if the peer had a proxy when last heard. Its silence then means that it is dead.
-    may_lack_proxy: bool,
-    /// The peer had rules before this process started.
-    had_rules: bool,
+    /// The time since the peer last answered for [`Permit::New`], or since it returned if that was later.
+    since_new_permit: Duration,
+    since_standby_answer: Duration,
+}
+
+#[derive(Clone, Copy)]
+enum Presence {
+    /// The peer has missed too many probes.
+    Removed,
+    /// The time since the peer was last removed.
+    AliveFor(Duration),
+}
+
+/// What the replies so far say about the peer's proxy. That decides what the peer's silence means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PeerProxy {
+    /// The peer has never answered. `had_rules` tells whether it had rules before this process started.
+    Unknown { had_rules: bool },
+    /// The proxy ran at the last answer, so silence means that the node is dead.
+    Running,
+    /// The peer's permit for new flows had expired at the last answer, or it has refused a probe since.
+    Missing,
 }
 
 impl Liveness {
@@ -91,22 +125,20 @@ impl Liveness {
         Self {
             interval,
             grace,
-            silent: Duration::ZERO,
+            presence: Presence::AliveFor(Duration::MAX),
+            proxy: PeerProxy::Unknown { had_rules },
+            since_answer: Duration::ZERO,
             missed: Duration::ZERO,
-            alive: Duration::MAX,
-            unpermitted: Duration::MAX,
-            serving: Duration::MAX,
-            has_answered: false,
-            may_lack_proxy: true,
-            had_rules,
+            since_new_permit: Duration::MAX,
+            since_standby_answer: Duration::MAX,
         }
     }
 
     /// The probes to send in this round.
     pub(crate) fn probes(&self) -> &'static [Permit] {
         if self.is_in_doubt() {
-            &REPEATED
-        } else if self.unpermitted >= self.interval * (NEW_PERMIT_INTERVALS - 1) {
+            &PROBES_AFTER_A_MISS
+        } else if self.since_new_permit >= self.interval * (NEW_PERMIT_INTERVALS - 1) {
             &Permit::ALL
         } else {
             &[Permit::Established]
@@ -115,70 +147,110 @@ impl Liveness {
 
     /// Whether the peer has missed enough probes to get no new flows.
     pub(crate) fn is_removed(&self) -> bool {
-        self.missed >= self.interval * MAX_MISSED - self.interval / 2
+        self.missed >= self.interval * MISSED_INTERVALS_TO_REMOVE - self.interval / 2
     }
 
-    /// Whether the peer has missed a probe, but not enough of them.
+    /// Whether the peer has missed a probe, but is not removed yet.
     pub(super) fn is_in_doubt(&self) -> bool {
         !self.missed.is_zero() && !self.is_removed()
     }
 
-    /// Ends a round. During an API server outage a dead node keeps its endpoints, so it must not become absent.
+    /// Ends a round of this length. `is_api_current` tells whether this proxy's watches work.
     pub(crate) fn record(&mut self, replies: &Replies, length: Duration, is_api_current: bool) {
         let is_answered = !replies.permits.is_empty();
-        if is_answered && self.state() == Some(PeerState::Suspect) {
-            // Within the grace period it resets nothing either, so it can be searched at once.
-            self.alive = SEARCHED_AFTER;
-        }
-        self.silent = if is_answered {
-            Duration::ZERO
-        } else {
-            self.silent.saturating_add(length)
-        };
         if is_answered {
-            self.missed = Duration::ZERO;
-        } else if replies.is_refused && self.state().is_none() && !self.had_rules {
-            // A peer that was silent first, or had rules, is booting, and its proxy is about to start.
+            self.record_answer();
+        } else {
+            self.record_miss(replies.is_refused, length, is_api_current);
+        }
+        self.advance_timers(replies, length);
+
+        if is_answered {
+            self.proxy = PeerProxy::Running;
+            if self.state() == Some(PeerState::Expired) {
+                self.proxy = PeerProxy::Missing;
+            }
+        } else if replies.is_refused && self.proxy == PeerProxy::Running {
+            self.proxy = PeerProxy::Missing;
+        }
+    }
+
+    fn record_answer(&mut self) {
+        if self.state() == Some(PeerState::Suspect) {
+            // The peer's own grace period has not ended either, so it resets no connection and can skip `Answering`.
+            self.presence = Presence::AliveFor(JOINING_AFTER);
+        }
+        self.since_answer = Duration::ZERO;
+        self.missed = Duration::ZERO;
+    }
+
+    fn record_miss(&mut self, is_refused: bool, length: Duration, is_api_current: bool) {
+        self.since_answer = self.since_answer.saturating_add(length);
+        if is_refused && self.is_absent_on_refusal() {
             self.missed = Duration::MAX;
-        } else if !self.is_removed() || (self.may_lack_proxy && is_api_current) {
+        } else if !self.is_removed() || self.may_become_absent(is_api_current) {
             self.missed = self.missed.saturating_add(length);
         }
-        let is_down = self.is_removed();
-        self.alive = if is_down {
+    }
+
+    /// Whether a refused probe makes the peer absent at once. A peer that was silent first, or that had rules, is
+    /// probably booting, and its proxy is about to start.
+    fn is_absent_on_refusal(&self) -> bool {
+        self.state().is_none() && self.proxy == PeerProxy::Unknown { had_rules: false }
+    }
+
+    /// Whether a removed peer's silence counts toward [`ABSENT_AFTER`]. During an API server outage, a dead node keeps
+    /// its endpoints, so kube-proxy would send connections to it.
+    fn may_become_absent(&self, is_api_current: bool) -> bool {
+        self.proxy != PeerProxy::Running && is_api_current
+    }
+
+    fn advance_timers(&mut self, replies: &Replies, length: Duration) {
+        let is_removed = self.is_removed();
+        self.presence = match self.presence {
+            _ if is_removed => Presence::Removed,
+            Presence::Removed => Presence::AliveFor(length),
+            Presence::AliveFor(time) => Presence::AliveFor(time.saturating_add(length)),
+        };
+        self.since_new_permit = if is_removed || replies.permits.contains(&Permit::New) {
             Duration::ZERO
         } else {
-            self.alive.saturating_add(length)
+            self.since_new_permit.saturating_add(length)
         };
-        self.unpermitted = if is_down || replies.permits.contains(&Permit::New) {
+        self.since_standby_answer = if replies.is_standby {
             Duration::ZERO
         } else {
-            self.unpermitted.saturating_add(length)
+            self.since_standby_answer.saturating_add(length)
         };
-        self.serving = if replies.is_standby {
-            Duration::ZERO
-        } else {
-            self.serving.saturating_add(length)
-        };
-        self.has_answered |= is_answered;
-        self.may_lack_proxy |= replies.is_refused;
-        if is_answered {
-            self.may_lack_proxy = self.state() == Some(PeerState::Expired);
-        }
     }
 
     /// `None` until the peer has replied or missed its first probes.
     pub(crate) fn state(&self) -> Option<PeerState> {
-        Some(match self.alive {
-            _ if self.missed >= ABSENT_AFTER => PeerState::Absent,
-            Duration::ZERO if self.silent < self.grace => PeerState::Suspect,
-            Duration::ZERO => PeerState::Down,
-            _ if !self.has_answered => return None,
-            alive if alive < SEARCHED_AFTER => PeerState::Answering,
-            alive if alive < UP_AFTER => PeerState::Joining,
-            _ if self.unpermitted > self.interval * NEW_PERMIT_INTERVALS * MAX_MISSED => PeerState::Expired,
-            _ if self.serving < heartbeat_timeout(self.interval) => PeerState::Standby,
-            _ => PeerState::Up,
-        })
+        if self.missed >= ABSENT_AFTER {
+            return Some(PeerState::Absent);
+        }
+        match self.presence {
+            Presence::Removed if self.since_answer < self.grace => Some(PeerState::Suspect),
+            Presence::Removed => Some(PeerState::Down),
+            Presence::AliveFor(_) if matches!(self.proxy, PeerProxy::Unknown { .. }) => None,
+            Presence::AliveFor(time) => Some(self.state_while_alive(time)),
+        }
+    }
+
+    fn state_while_alive(&self, alive_for: Duration) -> PeerState {
+        if alive_for < JOINING_AFTER {
+            return PeerState::Answering;
+        }
+        if alive_for < UP_AFTER {
+            return PeerState::Joining;
+        }
+        if self.since_new_permit > self.interval * NEW_PERMIT_INTERVALS * MISSED_INTERVALS_TO_REMOVE {
+            return PeerState::Expired;
+        }
+        if self.since_standby_answer < heartbeat_timeout(self.interval) {
+            return PeerState::Standby;
+        }
+        PeerState::Up
     }
 }
 

@@ -1,4 +1,11 @@
-//! Sends probes and heartbeats on a thread of its own, so that a long sync does not delay failure detection.
+//! Sends liveness probes and heartbeats on a thread of its own, so that a long rule update does not delay failure
+//! detection.
+//!
+//! The main thread publishes [`Targets`], and reads back the peers' states. In each round, this thread sends to every
+//! peer, sleeps, reads the replies, and passes them to that peer's [`Liveness`], which makes the decisions.
+//!
+//! Every packet is a UDP datagram with one byte: a [`Permit`] for a probe, or a [`Heartbeat`]. The peer's nftables
+//! rules answer by sending it back.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -14,10 +21,11 @@ use super::liveness::{Liveness, Replies, heartbeat_interval, round_length};
 use crate::steering::peers::{PeerState, Peers};
 use crate::steering::{Heartbeat, Permit};
 
-/// Bounds the work per round during a flood.
+/// The most datagrams to read from one peer in a round. This bounds the work during a flood.
 const MAX_ANSWERS: usize = 64;
 
-/// A shorter interval applies only after a missed probe. That keeps most of its speed, at a fraction of the CPU time.
+/// The shortest round while no peer misses a probe. A shorter configured interval applies only after a miss, which
+/// detects failures almost as fast at a fraction of the CPU time.
 const STEADY_INTERVAL: Duration = Duration::from_millis(40);
 
 /// If the main thread has not confirmed the targets for this long, it hangs, and the node goes on standby.
@@ -29,8 +37,9 @@ pub(crate) struct Targets {
     pub(crate) nodes: BTreeMap<IpAddr, Target>,
     /// What to send from each of this node's addresses.
     pub(crate) heartbeats: BTreeMap<IpAddr, Heartbeat>,
+    /// Whether this proxy's watches work.
     pub(crate) is_api_current: bool,
-    /// When the main thread last confirmed this.
+    /// When the main thread last confirmed these targets.
     pub(crate) at: Duration,
 }
 
@@ -39,7 +48,7 @@ pub(crate) struct Targets {
 pub(crate) struct Target {
     /// This node's address, which some peers need as the source.
     pub(crate) source: IpAddr,
-    /// The peer last reported rules in force, and this node reported no obstacle on the way to them.
+    /// Whether the peer last reported rules in force, and this node reported no obstacle on the path to it.
     pub(crate) had_rules: bool,
 }
 
@@ -51,21 +60,22 @@ pub(crate) struct Prober {
 
 impl Prober {
     pub(crate) fn start(port: u16, interval: Duration, grace: Duration) -> io::Result<Self> {
-        let (targets, wanted) = watch::channel(Targets::default());
-        let (found, peers) = watch::channel(Peers::new());
+        let (targets, targets_receiver) = watch::channel(Targets::default());
+        let (peers_sender, peers) = watch::channel(Peers::new());
         thread::Builder::new()
             .name("prober".to_owned())
-            .spawn(move || run(port, interval, grace, &wanted, &found))?;
+            .spawn(move || run(port, interval, grace, &targets_receiver, &peers_sender))?;
         Ok(Self { targets, peers })
     }
 }
 
+/// The thread's loop. Each iteration is one round.
 fn run(
     port: u16,
     interval: Duration,
     grace: Duration,
     targets: &watch::Receiver<Targets>,
-    found: &watch::Sender<Peers>,
+    peers: &watch::Sender<Peers>,
 ) {
     let mut sessions = BTreeMap::<IpAddr, Session>::new();
     let mut heartbeats = Heartbeats {
@@ -74,47 +84,70 @@ fn run(
         due: Duration::ZERO,
         loopback: BTreeMap::new(),
     };
-    while !found.is_closed() {
-        let (beats, is_api_current) = {
-            let targets = targets.borrow();
-            sessions
-                .retain(|node, session| targets.nodes.get(node).map(|it| it.source) == Some(session.source));
-            for (&node, &Target { source, had_rules }) in &targets.nodes {
-                sessions.entry(node).or_insert_with(|| Session {
-                    peer: SocketAddr::new(node, port),
-                    source,
-                    socket: None,
-                    replies: Replies::default(),
-                    liveness: Liveness::new(interval, grace, had_rules),
-                });
-            }
-            (heartbeats.poll(&targets), targets.is_api_current)
-        };
+    while !peers.is_closed() {
+        let current = targets.borrow();
+        update_sessions(&mut sessions, &current, port, interval, grace);
+        let due_heartbeats = heartbeats.poll(&current);
+        let is_api_current = current.is_api_current;
+        // The borrow is a lock, which would block the main thread.
+        drop(current);
+
         for session in sessions.values_mut() {
-            session.send(beats.get(&session.source).copied());
+            session.send(due_heartbeats.get(&session.source).copied());
         }
-        let wait = round_length(interval, sessions.values().any(|it| it.liveness.is_in_doubt()));
-        sleep(wait);
+        let is_any_in_doubt = sessions.values().any(|session| session.liveness.is_in_doubt());
+        let reply_timeout = round_length(interval, is_any_in_doubt);
+        sleep(reply_timeout);
         sessions.values_mut().for_each(Session::read);
-        let is_steady = sessions.values().all(Session::is_steady);
-        let length = if is_steady {
-            wait.max(STEADY_INTERVAL)
+
+        let length = if sessions.values().all(Session::is_steady) {
+            reply_timeout.max(STEADY_INTERVAL)
         } else {
-            wait
+            reply_timeout
         };
         for session in sessions.values_mut() {
             session.end_round(length, is_api_current);
         }
-        let states = sessions
-            .iter()
-            .filter_map(|(node, session)| Some((*node, session.liveness.state()?)));
-        if !states
-            .clone()
-            .eq(found.borrow().iter().map(|(node, state)| (*node, *state)))
-        {
-            found.send_replace(states.collect());
-        }
-        sleep(length - wait);
+        publish_states(&sessions, peers);
+        sleep(length - reply_timeout);
+    }
+}
+
+/// Keeps one session for each target. A session starts over when this node's address changes.
+fn update_sessions(
+    sessions: &mut BTreeMap<IpAddr, Session>,
+    targets: &Targets,
+    port: u16,
+    interval: Duration,
+    grace: Duration,
+) {
+    sessions.retain(|node, session| {
+        targets
+            .nodes
+            .get(node)
+            .is_some_and(|target| target.source == session.source)
+    });
+    for (&node, target) in &targets.nodes {
+        sessions.entry(node).or_insert_with(|| Session {
+            peer: SocketAddr::new(node, port),
+            source: target.source,
+            socket: None,
+            replies: Replies::default(),
+            liveness: Liveness::new(interval, grace, target.had_rules),
+        });
+    }
+}
+
+/// Wakes the main thread if a peer's state has changed.
+fn publish_states(sessions: &BTreeMap<IpAddr, Session>, peers: &watch::Sender<Peers>) {
+    let states = sessions
+        .iter()
+        .filter_map(|(node, session)| session.liveness.state().map(|state| (*node, state)));
+    let is_unchanged = states
+        .clone()
+        .eq(peers.borrow().iter().map(|(node, state)| (*node, *state)));
+    if !is_unchanged {
+        peers.send_replace(states.collect());
     }
 }
 
@@ -129,34 +162,50 @@ struct Heartbeats {
     /// The interval between probes.
     interval: Duration,
     due: Duration,
-    /// By this node's address.
+    /// The sockets that send to this node's own rules, by this node's address.
     loopback: BTreeMap<IpAddr, UdpSocket>,
 }
 
 impl Heartbeats {
-    /// Returns the heartbeats that are due, for the peers.
+    /// If heartbeats are due, sends them to this node's own rules, and returns them by source address for the peers.
     fn poll(&mut self, targets: &Targets) -> BTreeMap<IpAddr, Heartbeat> {
         let now = clock::boottime();
+        // Sending up to half an interval early is better than a whole round late.
         if now + self.interval / 2 < self.due {
             return BTreeMap::new();
         }
         self.due = now + heartbeat_interval(self.interval);
-        let mut beats = targets.heartbeats.clone();
+        let mut heartbeats = targets.heartbeats.clone();
         if now > targets.at + TARGETS_TIMEOUT {
-            beats.values_mut().for_each(|beat| *beat = Heartbeat::Standby);
+            for heartbeat in heartbeats.values_mut() {
+                *heartbeat = Heartbeat::Standby;
+            }
         }
+        self.send_to_own_rules(&heartbeats);
+        heartbeats
+    }
+
+    /// Keeps only the sockets that were used and worked.
+    fn send_to_own_rules(&mut self, heartbeats: &BTreeMap<IpAddr, Heartbeat>) {
         let mut sockets = mem::take(&mut self.loopback);
-        for (&own, &beat) in beats.iter().filter(|(_, beat)| **beat != Heartbeat::Standby) {
+        for (&own, &heartbeat) in heartbeats {
+            // The rules go on standby when they hear nothing.
+            if heartbeat == Heartbeat::Standby {
+                continue;
+            }
             let open = || connect(own, SocketAddr::new(own, self.port)).ok();
-            let socket = sockets.remove(&own).or_else(open);
-            let working = socket.filter(|socket| socket.send(&[beat as u8]).is_ok());
-            self.loopback.extend(working.map(|socket| (own, socket)));
+            let Some(socket) = sockets.remove(&own).or_else(open) else {
+                continue;
+            };
+            if socket.send(&[heartbeat as u8]).is_ok() {
+                self.loopback.insert(own, socket);
+            }
         }
-        beats
     }
 }
 
-/// Each peer has its own socket, because probes that wait for ARP would fill a shared send buffer.
+/// The probing of one peer. Each peer has its own socket, because probes that wait for ARP would fill a shared send
+/// buffer.
 struct Session {
     peer: SocketAddr,
     source: IpAddr,
@@ -174,6 +223,7 @@ impl Session {
                 Some(Ok(_)) => {
                     let answered = Permit::ALL.into_iter().find(|permit| payload == [*permit as u8]);
                     replies.permits.extend(answered);
+                    // All payloads from this value up are heartbeats.
                     replies.is_standby |= payload >= [Heartbeat::Standby as u8];
                 }
                 // An ICMP error, which any host can send, must not hide the answers behind it.
@@ -185,7 +235,7 @@ impl Session {
         }
     }
 
-    /// Whether this round's replies are as expected, so that the next rounds would have the same.
+    /// Whether the next round is not urgent: the peer has answered, or is already known to be silent.
     fn is_steady(&self) -> bool {
         !self.replies.permits.is_empty() || self.liveness.is_removed()
     }
@@ -194,48 +244,46 @@ impl Session {
         let before = self.liveness.state().map(PeerState::label);
         self.liveness.record(&self.replies, length, is_api_current);
         self.replies.permits.clear();
-        (self.replies.is_refused, self.replies.is_standby) = (false, false);
-        if let Some(state) = self
-            .liveness
-            .state()
-            .map(PeerState::label)
-            .filter(|it| Some(*it) != before)
+        self.replies.is_refused = false;
+        self.replies.is_standby = false;
+        let after = self.liveness.state().map(PeerState::label);
+        if after != before
+            && let Some(state) = after
         {
             info!(event = "peer_changed", peer = %self.peer.ip(), state, "Peer changed state");
         }
     }
 
-    /// A probe that cannot be sent counts as unanswered. A send that reports an earlier probe's refusal is repeated.
+    /// Sends this round's probes and heartbeat. A probe that cannot be sent counts as unanswered.
     fn send(&mut self, heartbeat: Option<Heartbeat>) {
-        let Ok(socket) = self
-            .socket
-            .take()
-            .map_or_else(|| connect(self.source, self.peer), Ok)
-        else {
+        if self.socket.is_none() {
+            self.socket = connect(self.source, self.peer).ok();
+        }
+        let Some(socket) = &self.socket else {
             return;
         };
         let probes = self.liveness.probes().iter().map(|permit| *permit as u8);
-        for payload in probes.chain(heartbeat.map(|beat| beat as u8)) {
-            let send = || socket.send(&[payload]);
-            let sent = send().or_else(|error| {
-                self.replies.is_refused |= is_refusal(&error);
-                send()
-            });
-            // The socket's source address may be gone.
-            if sent.is_err() {
+        for payload in probes.chain(heartbeat.map(|heartbeat| heartbeat as u8)) {
+            let Err(error) = socket.send(&[payload]) else {
+                continue;
+            };
+            // The error may be about an earlier probe, so try once more.
+            self.replies.is_refused |= is_refusal(&error);
+            if socket.send(&[payload]).is_err() {
+                // The socket's source address may be gone. The next round opens a new socket.
+                self.socket = None;
                 return;
             }
         }
-        self.socket = Some(socket);
     }
 }
 
-/// The kernel reports an ICMP error to the next call on the socket, whichever that is.
+/// Whether an error is an ICMP Port Unreachable. The kernel reports that to the next send or receive on the socket.
 fn is_refusal(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::ConnectionRefused
 }
 
-/// Peers answer only probes with a TTL of 255, which have crossed no router (RFC 5082).
+/// Opens a socket to a peer. Peers answer only probes with a TTL of 255, which have crossed no router (RFC 5082).
 fn connect(source: IpAddr, peer: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(peer), Type::DGRAM.nonblocking(), None)?;
     match peer {

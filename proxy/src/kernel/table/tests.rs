@@ -34,7 +34,7 @@ fn ruleset_for(forwarding: Forwarding, family: Family, pods: &[usize], states: &
     special.sources = vec![ipnet::IpNet::new(fixtures::address(family, 3, 0), 23).unwrap()];
     let clients =
         [Step::Masquerade, Step::KubeProxy].map(|step| (fixtures::address(family, 3, step as usize), step));
-    (special.lowered_clients, special.audience) = (clients.into(), vec![fixtures::address(family, 0, 1)]);
+    (special.client_steps, special.audience) = (clients.into(), vec![fixtures::address(family, 0, 1)]);
     let mut udp = fixtures::port(family, 0, &[1]);
     (udp.frontend.protocol, udp.step) = (Protocol::Udp, Step::Masquerade);
     let subnet = |network| {

@@ -1,24 +1,34 @@
-//! The chains of a port with session affinity.
+//! The chains of a port with ClientIP session affinity.
 //!
-//! The pod's node binds the client to its pod, and the other nodes record that node. While it is awaited, they
-//! serve the client without binding it, so that it returns to its pod after a pause.
+//! A client must reach the same pod whichever node its packets enter on. Two nftables sets achieve that:
+//!
+//! - On the pod's node, a *binding* ties the client to its pod (`Bind`, `Bound`, `Unbind`).
+//! - On the other nodes, a *record* names that node (`RefreshClient`, `SelectClient`, `RemoveClient`).
+//!
+//! For example, a new client enters on n1, which selects n3 by a hash and records that ([`Affinity::find_node`]). n3
+//! binds the client to a pod, and sends its peers a copy of the packet as a *notice* ([`Affinity::pick_pod`]). n2 then
+//! records n3 too ([`Affinity::learn`]). If n3 goes silent, it is *awaited* for the grace period. The others then serve
+//! the client without binding it, so that it returns to its pod after a pause.
+//!
+//! Each rule runs from left to right until a statement does not match or finds a set full. `IS_LIVE`, `In(Awaited)` and
+//! `In(Bindable)` test the node that was last selected. A node is *bindable* while it has a usable pod of the port.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::flows::NOTICE_INTERVAL;
-use super::terms::{ANY_HOLDER, FROM_PEER, IS_LIVE, RETURN, jump, phase};
+use super::terms::{FROM_PEER, IS_LIVE, NEEDS_SEARCH, RETURN, jump, phase};
 use crate::rules::Phase::{Notice, Search};
 use crate::rules::Set::{Awaited, Bindable, Bindings, Clients, Senders};
 use crate::rules::Statement::{
     Bind, Bound, Deselect, Dnat, In, NotBound, NotIn, NoteFull, RefreshClient, RemoveClient, Select,
     SelectClient, SelectNode, Share, SourcePort, Unbind,
 };
-use crate::rules::{Chain, FlowHash, Rule};
+use crate::rules::{Chain, FlowHash, Rule, Statement};
 use crate::steering::ids::{pod_id, service_id};
 use crate::steering::{BINDING_PORT, Protocol, ServicePort, Steering};
 
-/// Independent of the hashes that have selected the node.
+/// The hash that picks a client's pod. Its seed differs from those of the hashes that have selected the node.
 const POD_HASH: FlowHash = FlowHash {
     includes_port: false,
     seed: 2,
@@ -32,94 +42,135 @@ pub(super) struct Affinity<'a> {
 }
 
 impl Affinity<'_> {
-    /// Records a notice, or selects the node of a new flow's client. It jumps to no chain with a verdict map, because
-    /// many kernels validate every path through the chains.
-    pub(super) fn find(&self, steering: Steering<'_>, group: Chain) -> Vec<Rule> {
-        let (service, own) = (service_id(self.port), steering.host.address);
+    /// Records a notice, or selects the node of a new flow's client. `group` is the chain that selects a node by hash.
+    ///
+    /// The caller forwards the packet. This chain jumps to none with a verdict map, because many kernels validate every
+    /// path through the chains.
+    pub(super) fn find_node(&self, steering: Steering<'_>, group: Chain) -> Vec<Rule> {
+        let service = service_id(self.port);
         let record = || RefreshClient(service, self.timeout);
-        let mut rules = self.learn();
+        let mut rules = self.learn(service);
         rules.extend([
-            vec![SelectClient(service), In(Bindable), IS_LIVE, record(), RETURN],
+            self.keep_valid_record(service),
+            // Any other record is outdated, unless its node may only be paused.
             vec![SelectClient(service), NotIn(Awaited), RemoveClient(service)],
             vec![Deselect],
         ]);
-        rules.extend(self.pods().map(|pod| vec![Bound(pod), SelectNode(own), RETURN]));
+        for pod in self.pod_ids() {
+            rules.push(vec![Bound(pod), SelectNode(steering.host.address), RETURN]);
+        }
+        // The client is unknown here. If this node has missed notices, a peer may have bound it all the same.
         if steering.lacks_notices {
-            rules.push(vec![SelectNode(ANY_HOLDER)]);
-        } else {
-            rules.extend([
-                vec![phase(Search), SelectNode(ANY_HOLDER)],
-                vec![FROM_PEER, RETURN],
-                vec![jump(group)],
-                vec![IS_LIVE, record(), RETURN],
-                vec![IS_LIVE, NoteFull(Clients)],
-            ]);
+            rules.push(vec![SelectNode(NEEDS_SEARCH)]);
+            return rules;
         }
+        rules.extend([
+            // Continue a search that a peer has started.
+            vec![phase(Search), SelectNode(NEEDS_SEARCH)],
+            // Only the entry node chooses and records the node of a new client.
+            vec![FROM_PEER, RETURN],
+            vec![jump(group)],
+            vec![IS_LIVE, record(), RETURN],
+            vec![IS_LIVE, NoteFull(Clients)],
+        ]);
         rules
     }
 
-    /// Translates to the client's pod. The choice depends only on the client's address, so that it also holds while
-    /// there is no room for a binding.
-    pub(super) fn pick(&self, notify: Chain) -> Vec<Rule> {
+    /// Translates a new flow to its client's pod on this node. `notify` is the chain that sends notices.
+    pub(super) fn pick_pod(&self, notify: Chain) -> Vec<Rule> {
         let service = service_id(self.port);
-        let (mut meanwhile, mut overflow) =
-            (vec![vec![SelectClient(service)]], vec![vec![NoteFull(Bindings)]]);
-        let (mut bound, mut unbound) = (Vec::new(), Vec::new());
-        for (index, pod) in (0..).zip(self.local) {
-            let share = || Share(POD_HASH, index..index + 1, self.local.len() as u32);
-            let (id, dnat) = (self.id(*pod), || Dnat(self.port.frontend.protocol, *pod));
-            meanwhile.push(vec![In(Awaited), share(), Deselect, dnat()]);
-            bound.push(vec![Bound(id), Bind(id, self.timeout), dnat()]);
-            unbound.push(vec![share(), Bind(id, self.timeout), dnat()]);
-            overflow.push(vec![share(), dnat()]);
-        }
-        // A brief binding to the Service's own ID limits the rate of notices.
-        let announce = vec![
-            vec![Deselect, RemoveClient(service)],
-            vec![NotBound(service), Bind(service, NOTICE_INTERVAL), jump(notify)],
-        ];
-        [meanwhile, announce, bound, unbound, overflow].concat()
-    }
+        let pods = || (0..).zip(self.local.iter().copied());
+        let hash_selects = |index: u32| Share(POD_HASH, index..index + 1, self.local.len() as u32);
+        let bind = |pod| Bind(self.pod_id(pod), self.timeout);
+        let dnat = |pod| Dnat(self.port.frontend.protocol, pod);
 
-    /// A copied datagram may belong to a session that is older than the client's binding, so it moves no client.
-    fn learn(&self) -> Vec<Rule> {
-        let (service, is_udp) = (
-            service_id(self.port),
-            self.port.frontend.protocol == Protocol::Udp,
-        );
-        let record = || RefreshClient(service, self.timeout);
-        let (any, replace) = (
-            [Select(Senders), In(Bindable)],
-            [RemoveClient(service), record(), RETURN],
-        );
-        let about_binding = [is_udp.then_some(SourcePort(BINDING_PORT)).as_slice(), &any].concat();
-        let mut rules = vec![vec![SelectClient(service), In(Awaited), RETURN]];
-        rules.extend(
-            self.pods()
-                .map(|pod| [&about_binding[..], &[Unbind(pod)]].concat()),
-        );
-        rules.push([&about_binding[..], &replace].concat());
-        if is_udp {
-            rules.extend(self.pods().map(|pod| vec![Bound(pod), RETURN]));
-            rules.push(vec![
-                SelectClient(service),
-                In(Bindable),
-                IS_LIVE,
-                record(),
-                RETURN,
-            ]);
-            rules.push([&any[..], &replace].concat());
+        // While the client's own node is awaited, serve the client without binding it.
+        let mut rules = vec![vec![SelectClient(service)]];
+        for (index, pod) in pods() {
+            rules.push(vec![In(Awaited), hash_selects(index), Deselect, dnat(pod)]);
         }
-        rules.extend([[&any[..], &[NoteFull(Clients)]].concat(), vec![RETURN]]);
-        rules.iter_mut().for_each(|rule| rule.insert(0, phase(Notice)));
+        // Otherwise the client belongs to this node. A brief binding to the Service's own ID limits the rate of
+        // notices.
+        rules.push(vec![Deselect, RemoveClient(service)]);
+        rules.push(vec![
+            NotBound(service),
+            Bind(service, NOTICE_INTERVAL),
+            jump(notify),
+        ]);
+        // A bound client renews its binding.
+        for &pod in self.local {
+            rules.push(vec![Bound(self.pod_id(pod)), bind(pod), dnat(pod)]);
+        }
+        // A new client gets one.
+        for (index, pod) in pods() {
+            rules.push(vec![hash_selects(index), bind(pod), dnat(pod)]);
+        }
+        // There is no room for a binding. The hash still keeps the client on one pod while the pods stay the same.
+        rules.push(vec![NoteFull(Bindings)]);
+        for (index, pod) in pods() {
+            rules.push(vec![hash_selects(index), dnat(pod)]);
+        }
         rules
     }
 
-    fn pods(&self) -> impl Iterator<Item = u32> {
-        self.local.iter().map(|pod| self.id(*pod))
+    /// The rules for notices, which record the sender as the client's node.
+    fn learn(&self, service: u32) -> Vec<Rule> {
+        let is_udp = self.port.frontend.protocol == Protocol::Udp;
+        let from_bindable_node: &[Statement] = &[Select(Senders), In(Bindable)];
+        let record_sender: &[Statement] = &[
+            RemoveClient(service),
+            RefreshClient(service, self.timeout),
+            RETURN,
+        ];
+        // A copied SYN always announces a binding. A datagram does only if the peer's proxy has sent it for that
+        // purpose.
+        let mut announces_binding = from_bindable_node.to_vec();
+        if is_udp {
+            announces_binding.insert(0, SourcePort(BINDING_PORT));
+        }
+
+        // No notice takes a client away from an awaited node.
+        let mut rules = vec![vec![SelectClient(service), In(Awaited), RETURN]];
+        // A peer's binding replaces the local binding and the record.
+        for pod in self.pod_ids() {
+            rules.push([&announces_binding[..], &[Unbind(pod)]].concat());
+        }
+        rules.push([&announces_binding[..], record_sender].concat());
+        // Any other datagram may belong to a session that is older than the client's binding. It counts only if the
+        // client has neither a binding here nor a valid record.
+        if is_udp {
+            for pod in self.pod_ids() {
+                rules.push(vec![Bound(pod), RETURN]);
+            }
+            rules.push(self.keep_valid_record(service));
+            rules.push([from_bindable_node, record_sender].concat());
+        }
+        // A valid notice gets this far only if there was no room for its record.
+        rules.push([from_bindable_node, &[NoteFull(Clients)]].concat());
+        rules.push(vec![RETURN]);
+
+        for rule in &mut rules {
+            rule.insert(0, phase(Notice));
+        }
+        rules
     }
 
-    fn id(&self, pod: SocketAddr) -> u32 {
+    /// If the client is recorded on a live, bindable peer, renews the record and returns with that peer selected.
+    fn keep_valid_record(&self, service: u32) -> Rule {
+        vec![
+            SelectClient(service),
+            In(Bindable),
+            IS_LIVE,
+            RefreshClient(service, self.timeout),
+            RETURN,
+        ]
+    }
+
+    fn pod_ids(&self) -> impl Iterator<Item = u32> {
+        self.local.iter().map(|pod| self.pod_id(*pod))
+    }
+
+    fn pod_id(&self, pod: SocketAddr) -> u32 {
         pod_id(self.port.frontend.vip, pod.ip())
     }
 }

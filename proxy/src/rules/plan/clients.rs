@@ -1,4 +1,10 @@
-//! The rules for single clients that take a lower step than their Service. They exist only while there are such clients.
+//! The rules for single clients that are masqueraded or left to kube-proxy, because a firewall or route blocks them.
+//!
+//! The main chains handle such fallbacks only for whole Service ports, by the sets `Masqueraded` and `Fallbacks`. While
+//! there are blocked clients, this file rewrites those chains to look at `MasqueradedClients` and `FallbackClients`
+//! too. Other clusters do not pay for the extra lookups.
+
+use std::mem;
 
 use ferrolb_crds::datapath::Step;
 
@@ -8,10 +14,10 @@ use crate::rules::Statement::{Add, Dispatch, In, MidStream, NotIn, Sample};
 use crate::rules::{Chain, Key, Phase, Rule, Ruleset, Set, Value};
 use crate::steering::{ServicePort, Subject};
 
-/// Extends a ruleset that has the shared chains.
+/// Amends a ruleset that already has the main chains.
 pub(super) fn add(ruleset: &mut Ruleset, ports: &[ServicePort]) {
     for port in ports {
-        for (&client, step) in &port.lowered_clients {
+        for (&client, step) in &port.client_steps {
             let set = match step {
                 Step::KubeProxy => Set::FallbackClients,
                 Step::Masquerade if port.step == Step::Direct => Set::MasqueradedClients,
@@ -22,20 +28,40 @@ pub(super) fn add(ruleset: &mut Ruleset, ports: &[ServicePort]) {
         }
     }
     if ruleset.sets.contains_key(&Set::MasqueradedClients) {
-        extend(ruleset, Set::Masqueraded, Set::MasqueradedClients);
+        apply_to_clients(ruleset, Set::Masqueraded, Set::MasqueradedClients);
     }
     if ruleset.sets.contains_key(&Set::FallbackClients) {
-        extend(ruleset, Set::Fallbacks, Set::FallbackClients);
+        apply_to_clients(ruleset, Set::Fallbacks, Set::FallbackClients);
         watch_fallback_clients(ruleset);
     }
 }
 
-/// Tells the holders that a client on kube-proxy is still active, so that its verdict lasts.
-///
-/// Its flows are not sampled, because their replies may arrive through a tunnel. The exception is a flow that a peer
-/// still sends here.
+/// Tells the pods' nodes that a client on kube-proxy is still active. They no longer see its traffic, and would
+/// otherwise end its fallback.
 fn watch_fallback_clients(ruleset: &mut Ruleset) {
-    let rules = vec![
+    ruleset.chains.insert(Chain::FallbackClient, report_activity());
+    let for_fallback_client =
+        |action: &[_]| [&[In(Set::FallbackClients), In(ESTABLISHED_PERMIT)], action].concat();
+    // The entry node sees the client's tracked flows in the first chain, and its new ones in the second.
+    for chain in [Chain::Known, Chain::Translate] {
+        ruleset
+            .rules_mut(chain)
+            .insert(0, for_fallback_client(&[goto(Chain::FallbackClient)]));
+    }
+    // The pod's node gets the notice. Those about the client's older TCP connections must still be recorded first.
+    let learn = ruleset.rules_mut(Chain::Learn);
+    let after_connections = learn
+        .iter()
+        .position(|rule| *rule == [MidStream, DROP])
+        .map_or(0, |index| index + 1);
+    learn.insert(after_connections, for_fallback_client(&[Add(Set::Served), DROP]));
+}
+
+/// Handles a packet of a client that is left to kube-proxy.
+fn report_activity() -> Vec<Rule> {
+    vec![
+        // Watch for missing replies only in a UDP flow that a peer still steers here. The replies of the client's other
+        // flows may arrive through a tunnel, and would look missing.
         vec![
             UDP,
             phase(Phase::Direct),
@@ -44,38 +70,27 @@ fn watch_fallback_clients(ruleset: &mut Ruleset) {
             Add(Set::Attempts),
             THROTTLE,
         ],
+        // Send the peers a copy of the packet as a notice, whenever the client's element in `Served` has expired.
         vec![NotIn(Set::Served), Add(Set::Served), Dispatch(Set::Audiences)],
-    ];
-    ruleset.chains.insert(Chain::FallbackClient, rules);
-    let is_client = [In(Set::FallbackClients), In(ESTABLISHED_PERMIT)];
-    for (chain, action) in [
-        (Chain::Known, vec![goto(Chain::FallbackClient)]),
-        (Chain::Translate, vec![goto(Chain::FallbackClient)]),
-        (Chain::Learn, vec![Add(Set::Served), DROP]),
-    ] {
-        let rules = ruleset.chains.entry(chain).or_default();
-        let at = rules
-            .iter()
-            .position(|rule| *rule == [MidStream, DROP])
-            .map_or(0, |at| at + 1);
-        rules.insert(at, [&is_client[..], &action].concat());
-    }
+    ]
 }
 
-/// Makes every rule treat the clients in one set like all clients of the frontends in another.
-fn extend(ruleset: &mut Ruleset, frontends: Set, clients: Set) {
-    let variants = |mut rule: Rule| {
-        if let Some(at) = rule.iter().position(|statement| *statement == NotIn(frontends)) {
-            rule.insert(at, NotIn(clients));
-        }
-        let replace = |statement: &_| match *statement {
-            In(set) if set == frontends => In(clients),
-            _ => Clone::clone(statement),
-        };
-        let copy = Some(Rule::from_iter(rule.iter().map(replace))).filter(|copy| *copy != rule);
-        [rule].into_iter().chain(copy)
-    };
+/// Makes every rule treat a client in the set `clients` as if its Service port were in the set `frontends`.
+fn apply_to_clients(ruleset: &mut Ruleset, frontends: Set, clients: Set) {
     for rules in ruleset.chains.values_mut() {
-        *rules = rules.drain(..).flat_map(variants).collect();
+        for mut rule in mem::take(rules) {
+            // "In neither set" is two matches in one rule.
+            if let Some(index) = rule.iter().position(|statement| *statement == NotIn(frontends)) {
+                rule.insert(index, NotIn(clients));
+            }
+            // "In either set" needs a second rule.
+            if rule.contains(&In(frontends)) {
+                rules.push(rule.clone());
+                for statement in rule.iter_mut().filter(|statement| **statement == In(frontends)) {
+                    *statement = In(clients);
+                }
+            }
+            rules.push(rule);
+        }
     }
 }

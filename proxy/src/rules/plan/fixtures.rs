@@ -70,9 +70,9 @@ pub(crate) fn port(family: Family, service: usize, pods: &[usize]) -> ServicePor
         },
         service: service.to_string(),
         step: Step::Direct,
-        lowered_clients: [].into(),
+        client_steps: [].into(),
         searches_blocked: false,
-        holders: Vec::from_iter(
+        tracking_nodes: Vec::from_iter(
             (0..pods.len())
                 .filter(|node| pods[*node] > 0)
                 .map(|node| address(family, 0, node)),

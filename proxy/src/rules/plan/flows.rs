@@ -1,17 +1,29 @@
-//! The chains that fill and follow the flow tables, which say on which peer a flow is.
+//! The chains that fill and follow the *flow tables*, the nftables maps that say on which peer a flow is.
 //!
-//! The entry node records where it sends a new flow. The other nodes learn that from notices. An element is added with
-//! its set's timeout and then shortened, because `nft` cannot restore one that expires later than its own timeout.
+//! | Table | Contents |
+//! |---|---|
+//! | `Connections` | The node of each open TCP connection |
+//! | `Recent` | The node of each UDP flow, and briefly of a TCP connection that is closing or was announced |
+//! | `Sessions` | The UDP flows that wait for a silent node instead of moving to another pod |
+//! | `Throttled` | The flows that were announced or refreshed within the last second |
+//!
+//! For example, a client's first datagram enters on n1, which records n3 and forwards it there ([`assign`]). n3 takes
+//! the flow ([`keep`]), and n1 forwards further datagrams by its record ([`follow`]). Once a second, n3 sends its peers
+//! a copy of a datagram, called a *notice* ([`announce`]). n2 records the sender ([`learn`]), so it can record_selected
+//! n1.
+//!
+//! Each rule runs from left to right until a statement does not match or finds a table full. `Select` looks a node up,
+//! and later statements test, record or forward to that selected node. `ACCEPT` passes the packet on within this node.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use super::terms::{
-    ACCEPT, DROP, ESTABLISHED_PERMIT, FROM_PEER, IS_LIVE, NEW_PERMIT, RETURN, SEND, TCP, UDP, goto, jump,
-    phase,
+    ACCEPT, DROP, ESTABLISHED_PERMIT, FROM_PEER, IS_LIVE, NEW_PERMIT, RETURN, SEND, TCP, UDP, accept_without,
+    goto, jump, phase,
 };
 use crate::rules::Phase::{Direct, Final, Notice};
-use crate::rules::Set::{Audiences, Connections, Dns, Holders, Recent, Senders, Sessions, Throttled};
+use crate::rules::Set::{Audiences, Connections, Dns, Recent, Senders, Sessions, Throttled, TrackingNodes};
 use crate::rules::Statement::{
     self, Add, Copy, Deselect, Dispatch, Enter, In, MidStream, NotHeard, NotIn, NoteFull, Refresh,
     RefreshFor, Remove, Select, Tcp,
@@ -20,31 +32,32 @@ use crate::rules::{Chain, Rule, Set, TcpFlags};
 use crate::steering::Host;
 
 /// How long a flow is remembered after its first packet. Conntrack does the same for UDP.
-const UNCONFIRMED: Duration = Duration::from_secs(30);
+const NEW_FLOW_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long an idle TCP connection is remembered; its hash or a search finds it later. The entry node does not see the
 /// server's reset, so a connection that ends that way takes up room for as long.
-const IDLE: Duration = Duration::from_secs(300);
+const IDLE_TCP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long [`Recent`] has a TCP connection.
-const BRIEFLY: Duration = Duration::from_secs(10);
+const RECENT_TCP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a new UDP flow counts as a session. An outage can begin just before its first renewal, and last for the
 /// default grace period.
-const NEW_SESSION: Duration = Duration::from_secs(6);
+const NEW_SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
+/// The shortest time between two notices about one flow or client.
 pub(super) const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Suppresses the flow's notices and refreshes for one interval.
 pub(super) const THROTTLE: Statement = RefreshFor(Throttled, NOTICE_INTERVAL);
 
+/// Forwards a packet from its entry node to the selected node.
+const TO_SELECTED: Statement = goto(Chain::FirstHop);
+
 pub(super) fn chains(host: &Host) -> [(Chain, Vec<Rule>); 6] {
-    let first_hop = vec![
-        vec![NotHeard(host.address), jump(Chain::Delegate)],
-        vec![Enter(Direct), SEND],
-    ];
     [
         (Chain::Follow, follow()),
-        (Chain::FirstHop, first_hop),
+        (Chain::FirstHop, first_hop(host)),
         (Chain::Assign, assign()),
         (Chain::Keep, keep()),
         (Chain::Announce, announce()),
@@ -52,111 +65,158 @@ pub(super) fn chains(host: &Host) -> [(Chain, Vec<Rule>); 6] {
     ]
 }
 
-/// Sends a notice to each of these peers.
+/// Sends a notice to each of these peers. The last rule changes the TTL again, so that the original is no notice.
 pub(super) fn notify(audience: &[IpAddr]) -> Vec<Rule> {
     let copies = audience.iter().map(|peer| vec![Enter(Notice), Copy(*peer)]);
     copies.chain([vec![Enter(Final)]]).collect()
 }
 
-/// Forwards a known flow on its entry node. This precedes conntrack, so the flow needs no room there.
-fn follow() -> Vec<Rule> {
-    let send = || goto(Chain::FirstHop);
+/// Forwards to the selected node. Rules that do not hear their own proxy may be outdated, and try to delegate first.
+fn first_hop(host: &Host) -> Vec<Rule> {
     vec![
+        vec![NotHeard(host.address), jump(Chain::Delegate)],
+        vec![Enter(Direct), SEND],
+    ]
+}
+
+/// Forwards a recorded flow on its entry node. This precedes conntrack, so the flow needs no room there.
+fn follow() -> Vec<Rule> {
+    let mut rules = vec![
         vec![phase(Notice), goto(Chain::Learn)],
-        vec![NotIn(ESTABLISHED_PERMIT), NotIn(ESTABLISHED_PERMIT), ACCEPT],
+        accept_without(ESTABLISHED_PERMIT),
+    ];
+    rules.extend(follow_tcp());
+    rules.extend(follow_udp());
+    rules
+}
+
+fn follow_tcp() -> Vec<Rule> {
+    vec![
+        // A SYN starts over, so that a retry can go to another node.
         vec![Tcp(TcpFlags::Syn), Remove(Connections), Remove(Recent), ACCEPT],
+        // A closing connection moves to `Recent`, where it expires soon.
         vec![
             Tcp(TcpFlags::FinOrReset),
             Select(Connections),
             Remove(Connections),
-            RefreshFor(Recent, BRIEFLY),
+            RefreshFor(Recent, RECENT_TCP_TIMEOUT),
         ],
         vec![
             TCP,
             Select(Connections),
             IS_LIVE,
-            RefreshFor(Connections, IDLE),
-            send(),
+            RefreshFor(Connections, IDLE_TCP_TIMEOUT),
+            TO_SELECTED,
         ],
-        vec![TCP, Select(Recent), IS_LIVE, RefreshFor(Recent, BRIEFLY), send()],
+        vec![
+            TCP,
+            Select(Recent),
+            IS_LIVE,
+            RefreshFor(Recent, RECENT_TCP_TIMEOUT),
+            TO_SELECTED,
+        ],
         vec![TCP, Deselect, ACCEPT],
+    ]
+}
+
+fn follow_udp() -> Vec<Rule> {
+    vec![
         vec![Select(Recent)],
-        // Unlike a TCP connection, a UDP flow ends with its endpoint.
-        vec![NotIn(Holders), Deselect, ACCEPT],
+        // Unlike a TCP connection, a UDP flow ends with its endpoint. The record counts only while its node has flows
+        // of the port and is alive, and while a proxy keeps these rules current.
+        vec![NotIn(TrackingNodes), Deselect, ACCEPT],
         vec![NotIn(Set::Live), Deselect, ACCEPT],
         vec![NotIn(NEW_PERMIT), Deselect, ACCEPT],
-        vec![In(Dns), RefreshFor(Recent, UNCONFIRMED), send()],
+        // A DNS flow never becomes a session.
+        vec![In(Dns), RefreshFor(Recent, NEW_FLOW_TIMEOUT), TO_SELECTED],
         vec![NotIn(Throttled), Refresh(Recent), Refresh(Sessions), THROTTLE],
-        vec![send()],
+        vec![TO_SELECTED],
     ]
 }
 
 /// Forwards a flow to the selected node if that is a live peer, and otherwise keeps it.
 fn assign() -> Vec<Rule> {
-    let send = || vec![goto(Chain::FirstHop)];
+    let record_in = |map| record_selected(map, NEW_FLOW_TIMEOUT);
     vec![
         vec![NotIn(Set::Live), goto(Chain::Keep)],
+        // Only the entry node records its choice.
         vec![FROM_PEER, Enter(Final), SEND],
-        [vec![TCP], replace(Connections, UNCONFIRMED), send()].concat(),
-        vec![TCP, NoteFull(Connections), goto(Chain::FirstHop)],
-        [vec![In(Dns)], replace(Recent, UNCONFIRMED), send()].concat(),
-        [replace(Recent, UNCONFIRMED), begin_session(), vec![THROTTLE]].concat(),
-        vec![Select(Recent), goto(Chain::FirstHop)],
-        vec![NoteFull(Recent), goto(Chain::FirstHop)],
+        // TCP. The second rule is reached only if the table is full.
+        [vec![TCP], record_in(Connections), vec![TO_SELECTED]].concat(),
+        vec![TCP, NoteFull(Connections), TO_SELECTED],
+        // UDP. The last rule is reached only if the table is full.
+        [vec![In(Dns)], record_in(Recent), vec![TO_SELECTED]].concat(),
+        [record_in(Recent), begin_session(), vec![THROTTLE]].concat(),
+        vec![Select(Recent), TO_SELECTED],
+        vec![NoteFull(Recent), TO_SELECTED],
     ]
 }
 
-/// Takes a new flow on this node. If another node has sent it directly, that node's table has it, and the first notice
-/// can wait for the flow to last.
+/// Takes a new flow on this node, and removes the records that name a peer. Only UDP flows other than DNS are
+/// announced.
 fn keep() -> Vec<Rule> {
     vec![
         vec![Deselect, Remove(Recent)],
         vec![TCP, Remove(Connections), ACCEPT],
         vec![In(Dns), ACCEPT],
+        // An entry node that sent the flow here has recorded it, so the first notice can wait until the flow has
+        // lasted.
         vec![Remove(Sessions), phase(Direct), THROTTLE],
+        // Without a local endpoint, kube-proxy takes the flow.
         vec![NotIn(Set::Hosted), ACCEPT],
         vec![Remove(Set::Diverted), goto(Chain::Announce)],
     ]
 }
 
-/// Tells the audience that a flow is on this node.
+/// Tells the port's audience, the peers that may get its packets, that a flow is on this node.
 fn announce() -> Vec<Rule> {
     vec![
         vec![In(Throttled), RETURN],
         vec![Remove(Connections), Remove(Recent), UDP, Remove(Sessions)],
         vec![THROTTLE, Dispatch(Audiences)],
+        // The previous rule has added the flow, unless the set is full.
         vec![NotIn(Throttled), NoteFull(Throttled)],
     ]
 }
 
-/// Records a notice. A UDP flow that was known before becomes a session.
+/// Records that a notice's flow is on its sender, and drops the notice. `Senders` knows a peer by its MAC address.
 fn learn() -> Vec<Rule> {
-    let from_sender = |map, timeout| [vec![Select(Senders)], replace(map, timeout)].concat();
+    let record_sender = |map, timeout| [vec![Select(Senders)], record_selected(map, timeout)].concat();
     vec![
         vec![NotIn(ESTABLISHED_PERMIT), DROP],
+        // A client can forge a notice, so the Service's source ranges apply.
         vec![Dispatch(Set::Firewalls)],
-        [vec![MidStream], from_sender(Connections, UNCONFIRMED)].concat(),
-        [vec![MidStream], from_sender(Recent, BRIEFLY)].concat(),
+        // A TCP connection that a search has found.
+        [vec![MidStream], record_sender(Connections, NEW_FLOW_TIMEOUT)].concat(),
+        [vec![MidStream], record_sender(Recent, RECENT_TCP_TIMEOUT)].concat(),
         vec![MidStream, DROP],
+        // A client with session affinity. A SYN or a DNS query announces nothing else.
         vec![Dispatch(Set::Affinities)],
         vec![TCP, DROP],
         vec![In(Dns), DROP],
+        // A UDP flow is a session: for the full timeout if it was known before, and otherwise briefly.
         vec![In(Sessions), Refresh(Sessions)],
         vec![Select(Recent), Refresh(Sessions)],
         begin_session(),
         vec![NotIn(Sessions), NoteFull(Sessions)],
+        // Its node is likewise recorded for the full timeout only if the flow was known before.
         vec![Select(Recent), Select(Senders), Remove(Recent), Add(Recent), DROP],
-        [from_sender(Recent, UNCONFIRMED), vec![DROP]].concat(),
+        [record_sender(Recent, NEW_FLOW_TIMEOUT), vec![DROP]].concat(),
         vec![Select(Senders), NoteFull(Recent)],
         vec![DROP],
     ]
 }
 
-/// Records the selected node for the flow.
-fn replace(map: Set, timeout: Duration) -> Rule {
+/// Records the selected node for the flow, in place of any other. The element is added with its map's timeout and then
+/// shortened, because `nft` cannot restore an element that a later refresh has extended beyond its own timeout.
+fn record_selected(map: Set, timeout: Duration) -> Rule {
     vec![Remove(map), Add(map), RefreshFor(map, timeout)]
 }
 
 fn begin_session() -> Rule {
-    vec![NotIn(Sessions), Add(Sessions), RefreshFor(Sessions, NEW_SESSION)]
+    vec![
+        NotIn(Sessions),
+        Add(Sessions),
+        RefreshFor(Sessions, NEW_SESSION_TIMEOUT),
+    ]
 }

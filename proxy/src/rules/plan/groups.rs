@@ -1,4 +1,10 @@
-//! Selects the node of a new flow by its hash. Ports with equal weights share a chain.
+//! Selects the node of a new flow by a hash of its client.
+//!
+//! A [`Group`] is the nodes of a Service port, weighted by their numbers of pods. Ports with equal groups share a
+//! chain.
+//!
+//! For example, with one pod on n1, two on n2 and one on n3, the hash has four values: 0 selects n1, 1 and 2 select n2,
+//! and 3 selects n3. If n2 dies, 0 and 3 keep their nodes, and a second hash divides the rest between n1 and n3.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,7 +16,7 @@ use crate::steering::ids::hash;
 use crate::steering::peers::Priority;
 use crate::steering::{Endpoint, Protocol, ServicePort, Steering};
 
-/// The resolution of weights that are fractions.
+/// The sum to which fractional weights are scaled.
 const PARTS: u32 = 4096;
 
 /// Each node's share of the flows.
@@ -18,21 +24,25 @@ type Weights = BTreeMap<IpAddr, u32>;
 
 pub(super) struct Group {
     weights: Weights,
+    /// Whether the client's port is hashed along with its address. With session affinity, it is not.
     includes_port: bool,
 }
 
 impl Group {
-    /// Spreads flows over the nodes in proportion to their endpoints.
+    /// Spreads flows over the nodes in proportion to their `usable` endpoints.
     pub(super) fn new(steering: Steering<'_>, port: &ServicePort, usable: &[&Endpoint]) -> Self {
-        let (own, mut weights) = (steering.host.address, Weights::new());
+        let own = steering.host.address;
         let is_up = |node: IpAddr| steering.priority(node) == Some(Priority::Up);
-        let can_wait = usable.iter().any(|pod| !pod.is_new && is_up(pod.node));
-        for endpoint in usable.iter().filter(|pod| !(pod.is_new && can_wait)) {
-            *weights.entry(endpoint.node).or_default() += 1;
+        // A node that has only just got a pod waits until its peers know that, unless no other node can serve.
+        let skips_new_nodes = usable.iter().any(|pod| !pod.is_new && is_up(pod.node));
+        let mut weights = Weights::new();
+        for pod in usable {
+            if pod.is_new && skips_new_nodes {
+                continue;
+            }
+            *weights.entry(pod.node).or_default() += 1;
         }
-        // A UDP flow or a client that has had no notice is found only if all nodes have the same weights.
-        let may_differ = port.frontend.protocol == Protocol::Tcp && port.affinity.is_none();
-        if port.arrives_at_endpoints && may_differ && weights.contains_key(&own) && is_up(own) {
+        if prefers_local_pods(port) && weights.contains_key(&own) && is_up(own) {
             weights.retain(|node, _| is_up(*node));
             weights = keep_own_share(own, &weights);
         }
@@ -42,63 +52,93 @@ impl Group {
         }
     }
 
+    /// The group's chain, which is named after a hash of the group.
     pub(super) fn chain(&self) -> Chain {
-        let add = |seed: u64, (node, weight): (&IpAddr, &u32)| {
-            hash(seed.rotate_left(32) ^ u64::from(*weight), *node)
-        };
-        Chain::Group(self.weights.iter().fold(self.includes_port.into(), add))
+        let mut id = u64::from(self.includes_port);
+        for (&node, &weight) in &self.weights {
+            id = hash(id.rotate_left(32) ^ u64::from(weight), node);
+        }
+        Chain::Group(id)
     }
 
-    /// When a node goes down, only its own share moves: a second hash divides that among the others.
+    /// The rules of the group's chain. When a node goes down, only its own share of the flows moves.
     pub(super) fn rules(&self, steering: Steering<'_>) -> Vec<Rule> {
-        let best = self
+        let Some(best) = self
             .weights
             .keys()
             .filter_map(|node| steering.priority(*node))
-            .max();
-        let mut usable = self.weights.clone();
-        usable.retain(|node, _| best.is_some() && steering.priority(*node) == best);
-        let rounds: &[&Weights] = match usable.len() {
-            1 => &[&usable],
-            all if all == self.weights.len() => &[&usable],
-            _ => &[&self.weights, &usable],
+            .max()
+        else {
+            return Vec::new();
         };
+        let mut eligible = self.weights.clone();
+        eligible.retain(|node, _| steering.priority(*node) == Some(best));
+        if eligible.len() == 1 || eligible.len() == self.weights.len() {
+            return self.select_by_hash(0, &eligible, &eligible);
+        }
+        let mut rules = self.select_by_hash(0, &self.weights, &eligible);
+        rules.extend(self.select_by_hash(1, &eligible, &eligible));
+        rules
+    }
+
+    /// Divides a hash's values by `weights`. Only `eligible` nodes get a rule, so the others' flows fall through.
+    fn select_by_hash(&self, seed: u8, weights: &Weights, eligible: &Weights) -> Vec<Rule> {
+        let hash = FlowHash {
+            includes_port: self.includes_port,
+            seed,
+        };
+        let total = weights.values().sum();
         let mut rules = Vec::new();
-        for (seed, weights) in (0..).zip(rounds) {
-            let (includes_port, total, mut end) = (self.includes_port, weights.values().sum(), 0);
-            for (node, weight) in *weights {
-                end += weight;
-                let share = Share(FlowHash { includes_port, seed }, end - weight..end, total);
-                rules.extend(
-                    usable
-                        .contains_key(node)
-                        .then(|| vec![share, SelectNode(*node), RETURN]),
-                );
+        let mut start = 0;
+        for (node, weight) in weights {
+            let end = start + weight;
+            if eligible.contains_key(node) {
+                rules.push(vec![Share(hash, start..end, total), SelectNode(*node), RETURN]);
             }
+            start = end;
         }
         rules
     }
 }
 
-/// The weights for a node that gets as many flows as each of the others. It keeps what its endpoints' share allows, and
-/// passes the rest to the nodes whose share is larger than what they get.
-fn keep_own_share(own: IpAddr, weights: &Weights) -> Weights {
-    // In these units, each node gets `arriving`.
-    let (arriving, nodes) = (weights.values().sum::<u32>(), weights.len() as u64);
-    let (arriving, share) = (u64::from(arriving), |weight: &u32| u64::from(*weight) * nodes);
-    let room = |weight: &u32| share(weight).saturating_sub(arriving);
-    let kept = weights.get(&own).map_or(0, share).min(arriving);
-    let all_room = weights.values().map(room).sum::<u64>().max(1);
-    let parts = weights.iter().map(|(node, weight)| {
-        let part = if *node == own {
-            kept * all_room
+/// Whether a node should keep the flows that it gets, because a router has already spread them over the pods' nodes.
+///
+/// Each node then has different weights. That rules out UDP and session affinity, where only the common hash finds a
+/// flow or client that was not announced yet.
+fn prefers_local_pods(port: &ServicePort) -> bool {
+    port.arrives_at_endpoints && port.frontend.protocol == Protocol::Tcp && port.affinity.is_none()
+}
+
+/// The weights for node `own` if a router sends each node equally many flows. The node keeps its pods' fair share, and
+/// passes the excess to the nodes that get less than theirs.
+///
+/// For example, n1 has one pod and n2 has three. Of eight flows, four arrive on each node, but the fair shares are two
+/// and six. So n1 passes half of its flows to n2, and n2 keeps all of its own.
+fn keep_own_share(own: IpAddr, pods_by_node: &Weights) -> Weights {
+    // Assume a total of (nodes × pods) flows, which makes all of these whole numbers.
+    let node_count = pods_by_node.len() as u64;
+    let arriving_per_node = u64::from(pods_by_node.values().sum::<u32>());
+    let fair_share = |pods: &u32| u64::from(*pods) * node_count;
+    let shortfall = |pods: &u32| fair_share(pods).saturating_sub(arriving_per_node);
+    let total_shortfall = pods_by_node.values().map(shortfall).sum::<u64>().max(1);
+    let local = pods_by_node
+        .get(&own)
+        .map_or(0, fair_share)
+        .min(arriving_per_node);
+    let excess = arriving_per_node - local;
+
+    let mut weights = Weights::new();
+    let denominator = arriving_per_node * total_shortfall;
+    for (&node, pods) in pods_by_node {
+        let numerator = if node == own {
+            local * total_shortfall
         } else {
-            (arriving - kept) * room(weight)
+            excess * shortfall(pods)
         };
-        (
-            *node,
-            (part * u64::from(PARTS)).div_ceil(arriving * all_room) as u32,
-        )
-    });
-    parts.filter(|(_, part)| *part > 0).collect()
+        let weight = (numerator * u64::from(PARTS)).div_ceil(denominator) as u32;
+        if weight > 0 {
+            weights.insert(node, weight);
+        }
+    }
+    weights
 }

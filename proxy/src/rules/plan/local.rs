@@ -1,9 +1,22 @@
-//! The chains for flows on this node: their translation, and the samples that the detectors read.
+//! The chains for the flows that stay on this node: their translation to a pod, and the samples that the detectors
+//! read.
+//!
+//! | Sample | Contents |
+//! |---|---|
+//! | `Attempts` | Flows to local pods. A reply removes its flow, so those that remain are unanswered |
+//! | `Retries` | Connections whose SYN came again |
+//! | `Refusals` | Connections that the pod has reset at once |
+//! | `Served` | Clients that have had a reply |
+//!
+//! Each rule runs from left to right until a statement does not match. `Sample` is a rate limit, and `In(Set::Hosted)`
+//! matches the Service ports that have a usable pod on this node.
 
 use ferrolb_crds::datapath::Step;
 
 use super::flows::THROTTLE;
-use super::terms::{ACCEPT, ESTABLISHED_PERMIT, NEW_PERMIT, RETURN, SKIP_CHECK, TCP, UDP, goto, jump};
+use super::terms::{
+    ACCEPT, ESTABLISHED_PERMIT, NEW_PERMIT, RETURN, SKIP_CHECK, TCP, UDP, accept_without, goto, jump,
+};
 use crate::rules::Statement::{
     Add, AddRefusal, AddServed, Dispatch, FromVip, HasMark, IcmpError, In, LeavesWith, Masquerade, NotIn,
     NotToChecker, OriginallyToUdpPort, OriginallyToVip, Refresh, RemoveAttempt, RepliesToFlowIn, Sample,
@@ -13,28 +26,29 @@ use crate::rules::{Chain, Rule, Set, TcpFlags};
 use crate::steering::{Host, Permit, ServicePort};
 
 pub(super) fn chains(host: &Host, ports: &[ServicePort]) -> Vec<(Chain, Vec<Rule>)> {
-    let masquerades = |port: &ServicePort| {
-        let mut steps = port.lowered_clients.values().chain([&port.step]);
-        steps.any(|step| *step == Step::Masquerade)
-    };
-    let mark = ports.iter().any(masquerades).then_some(host.masquerade_mark);
+    let masquerades = ports.iter().any(masquerades_any_client);
     let mut chains = vec![
-        (Chain::Known, known(host, mark)),
+        (Chain::Known, known(host, masquerades)),
         (Chain::Translate, translate(host)),
         (Chain::Postrouting, postrouting()),
         (Chain::Reply, reply()),
     ];
-    if let Some(mark) = mark {
-        // kube-proxy has done it by now, unless it uses another mark.
-        let rule = vec![HasMark(mark), OriginallyToVip, Masquerade];
+    if masquerades {
+        // kube-proxy masquerades marked flows before this chain, unless it is configured with another mark.
+        let rule = vec![HasMark(host.masquerade_mark), OriginallyToVip, Masquerade];
         chains.push((Chain::Masquerade, vec![rule]));
     }
     chains
 }
 
-/// A further SYN or datagram of a flow that this node tracks. An obstacle can appear in the middle of a UDP session.
-fn known(host: &Host, mark: Option<u32>) -> Vec<Rule> {
+fn masquerades_any_client(port: &ServicePort) -> bool {
+    port.step == Step::Masquerade || port.client_steps.values().any(|step| *step == Step::Masquerade)
+}
+
+/// Handles a repeated SYN, a datagram or an ICMP error of a flow that this node tracks.
+fn known(host: &Host, masquerades: bool) -> Vec<Rule> {
     let mut rules = vec![
+        // An error about one of this node's liveness probes.
         vec![
             IcmpError,
             OriginallyToUdpPort(host.probe_port),
@@ -42,6 +56,7 @@ fn known(host: &Host, mark: Option<u32>) -> Vec<Rule> {
         ],
         vec![NotIn(Set::Frontends), ACCEPT],
         vec![NotIn(ESTABLISHED_PERMIT), ACCEPT],
+        // A repeated SYN, unless it comes from a node, as a speaker's address check does.
         vec![
             Tcp(TcpFlags::Syn),
             In(Set::Hosted),
@@ -50,11 +65,24 @@ fn known(host: &Host, mark: Option<u32>) -> Vec<Rule> {
             Add(Set::Retries),
         ],
     ];
-    // Until a reply makes the flow established, a forward policy admits only its marked packets.
-    rules.extend(mark.map(|mark| vec![Unreplied, In(Set::Masqueraded), SetMark(mark)]));
-    rules.extend([
-        // Each flow is sampled once a second, because the kernel is slow to collect many deleted copies of one element.
+    if masquerades {
+        // Until a reply makes the flow established, a forward policy admits only its marked packets.
+        rules.push(vec![
+            Unreplied,
+            In(Set::Masqueraded),
+            SetMark(host.masquerade_mark),
+        ]);
+    }
+    rules.extend(known_datagram());
+    rules
+}
+
+/// Samples a UDP flow, because an obstacle can appear in the middle of it, and tells the peers that it is on this node.
+fn known_datagram() -> Vec<Rule> {
+    vec![
+        // Each flow is handled once a second, because the kernel is slow to collect many deleted copies of one element.
         vec![UDP, In(Set::Throttled), ACCEPT],
+        // Announcing a flow throttles it. DNS flows are not announced, so this rule throttles them.
         vec![
             UDP,
             In(Set::Hosted),
@@ -63,24 +91,23 @@ fn known(host: &Host, mark: Option<u32>) -> Vec<Rule> {
             In(Set::Dns),
             THROTTLE,
         ],
-        // After a notice, the peers would keep sending it back here.
+        // kube-proxy took this flow for lack of an endpoint. If it were announced, the peers would keep sending it
+        // here.
         vec![UDP, In(Set::Diverted), Refresh(Set::Diverted), ACCEPT],
-    ]);
-    rules.push(vec![
-        UDP,
-        NotIn(Set::Dns),
-        NotIn(Set::Fallbacks),
-        Translated,
-        goto(Chain::Announce),
-    ]);
-    rules
+        vec![
+            UDP,
+            NotIn(Set::Dns),
+            NotIn(Set::Fallbacks),
+            Translated,
+            goto(Chain::Announce),
+        ],
+    ]
 }
 
-/// The first packet of a flow that stays on this node.
+/// The NAT hook, just before kube-proxy's. It picks a local pod for the first packet of a flow.
 fn translate(host: &Host) -> Vec<Rule> {
     vec![
-        // A single lookup can miss while the permit is renewed.
-        vec![NotIn(NEW_PERMIT), NotIn(NEW_PERMIT), ACCEPT],
+        accept_without(NEW_PERMIT),
         SKIP_CHECK.into(),
         vec![In(Set::Hosted), Sample, Add(Set::Attempts)],
         vec![In(Set::Masqueraded), SetMark(host.masquerade_mark)],
@@ -88,7 +115,7 @@ fn translate(host: &Host) -> Vec<Rule> {
     ]
 }
 
-/// Selects first replies. A firewall's reset belongs to no tracked flow, unlike a pod's.
+/// Passes SYN-ACKs, resets and datagrams from a VIP to [`reply`]. `Tracked` excludes the resets that a firewall sends.
 fn postrouting() -> Vec<Rule> {
     vec![
         vec![Tcp(TcpFlags::SynOrReset), Tracked, FromVip, jump(Chain::Reply)],
@@ -96,17 +123,19 @@ fn postrouting() -> Vec<Rule> {
     ]
 }
 
-/// A reply counts only if it leaves by an Ethernet interface, and a client only on a steered one, because pods are
-/// clients too. Each protocol has a sampling limit of its own.
+/// Updates the samples for a pod's reply.
 fn reply() -> Vec<Rule> {
-    let served = |replies: &[_]| [replies, &[Sample, LeavesWith(Permit::New), AddServed]].concat();
+    // Only clients behind a steered interface count, which excludes pods. Each use has its own rate limit.
+    let record_served_if =
+        |condition: &[_]| [condition, &[Sample, LeavesWith(Permit::New), AddServed]].concat();
     vec![
         vec![Tcp(TcpFlags::Reset), RepliesToFlowIn(Set::Attempts), AddRefusal],
+        // A reply that leaves by another interface, such as a tunnel, may not reach the client.
         vec![NotIn(Set::Exits), RETURN],
-        // A pod may keep sending to a client that has vanished.
-        served(&[UDP, RepliesToFlowIn(Set::Attempts)]),
+        // A datagram must answer a recent request, because a pod may keep sending to a client that has vanished.
+        record_served_if(&[UDP, RepliesToFlowIn(Set::Attempts)]),
         vec![RemoveAttempt],
         vec![Tcp(TcpFlags::Reset), RETURN],
-        served(&[TCP, NotToChecker]),
+        record_served_if(&[TCP, NotToChecker]),
     ]
 }

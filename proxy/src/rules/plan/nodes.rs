@@ -1,7 +1,11 @@
-//! The rules about other nodes: forwarding to them, answering their probes, and delegating to them.
+//! The rules about other nodes: forwarding to them, answering their liveness probes, and delegating to them.
 //!
-//! Rules that hear no heartbeat from their own proxy may be outdated, and the node's pods may have stopped. They leave
-//! every decision to a peer whose heartbeats they do hear.
+//! Every proxy sends heartbeats to its own rules and to its peers'. `Hear` records one, and `Heard` matches until it
+//! expires. Rules that hear none from their own proxy are on *standby*: they may be outdated, and the node's pods may
+//! have stopped. They then *delegate*: they pass clients' packets to a peer that they do hear, which steers them.
+//!
+//! Each rule runs from left to right until a statement does not match. `Select(Set::Ids)` matches only a packet from a
+//! peer's address, and selects that peer as the target of `SEND`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -17,23 +21,16 @@ use crate::rules::{Action, Chain, Forwarding, Key, Phase, Rule, Ruleset, Set, Va
 use crate::steering::ids::node_id;
 use crate::steering::{Heartbeat, Permit, Steering, foreign_address};
 
+/// Adds the chains and set elements for every other node.
 pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>, forwarding: Forwarding) {
     let Steering { host, peers, .. } = steering;
     let nodes = host.nodes.iter().chain(peers.keys()).chain(steering.delegates);
     for &node in nodes.filter(|node| **node != host.address) {
-        let (id, chain) = (Key::Number(node_id(node)), Chain::Node(node));
+        let id = Key::Number(node_id(node));
+        let chain = Chain::Node(node);
         ruleset.insert(Set::Ids, Key::Address(node), Value::Node(node));
         ruleset.insert(Set::Nodes, id, Value::Action(Action::Goto(chain)));
-        // With TEE, the answers to the node's probes take this way too.
-        let answer =
-            (forwarding == Forwarding::Tee).then(|| vec![Ttl(u8::MAX..=u8::MAX), Prioritize, Forward(node)]);
-        ruleset.chains.insert(
-            chain,
-            answer
-                .into_iter()
-                .chain([vec![Deselect, Forward(node)]])
-                .collect(),
-        );
+        ruleset.chains.insert(chain, forward_to(node, forwarding));
         match peers.get(&node) {
             Some(state) if state.is_searched() => ruleset.insert(Set::Live, id, Value::None),
             Some(state) if state.is_awaited() => ruleset.insert(Set::Awaited, id, Value::None),
@@ -47,29 +44,53 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>, forwarding: For
     ]);
 }
 
-/// Answers liveness probes, and records heartbeats. Those are answered only while this node is on standby.
-/// Both have a TTL of 255, which no routed packet has (RFC 5082).
+fn forward_to(node: IpAddr, forwarding: Forwarding) -> Vec<Rule> {
+    let forward = vec![Deselect, Forward(node)];
+    match forwarding {
+        Forwarding::Dup => vec![forward],
+        // With TEE, the answers to the node's probes use this chain too. They must not queue behind clients' traffic.
+        Forwarding::Tee => vec![vec![Ttl(u8::MAX..=u8::MAX), Prioritize, Forward(node)], forward],
+    }
+}
+
+/// Handles the packets to the probe port: trials, which imitate clients, liveness probes and heartbeats.
 fn probe_port(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
     let host = steering.host;
     let own = SocketAddr::new(host.address, host.probe_port);
-    let answer = |condition: Rule| match forwarding {
-        Forwarding::Dup => [condition, vec![Reflect(own), Prioritize, ForwardToDestination]].concat(),
-        Forwarding::Tee => [condition, vec![Select(Set::Ids), Reflect(own), SEND]].concat(),
-    };
-    let probe = |permit| vec![Probe(own, permit), In(Set::Permit(permit))];
-    let hear = |node| Hear(node, host.heartbeat_timeout);
     let mut rules = vec![
         [is_own_trial(host), vec![RETURN]].concat(),
         // A trial leaves a conntrack entry to a pod, which the client that it imitated must not use.
         vec![TCP, In(Set::Vips), In(ESTABLISHED_PERMIT), DROP],
+        // Liveness probes and heartbeats have a TTL of 255, which no routed packet has (RFC 5082).
         vec![NotTtl(u8::MAX..=u8::MAX), RETURN],
         [vec![UDP], LEARN_SENDER.into()].concat(),
     ];
-    rules.extend([Permit::Established, Permit::New].map(probe).map(answer));
+    rules.extend(liveness_probes(own, forwarding));
+    rules.extend(heartbeats(steering, own, forwarding));
+    rules
+}
+
+/// Answers a liveness probe while the permit that it asks about has not expired.
+fn liveness_probes(own: SocketAddr, forwarding: Forwarding) -> Vec<Rule> {
+    let probe_for = |permit| vec![Probe(own, permit), In(Set::Permit(permit))];
+    let mut rules = vec![
+        answer_if(probe_for(Permit::Established), own, forwarding),
+        answer_if(probe_for(Permit::New), own, forwarding),
+    ];
     if forwarding == Forwarding::Tee {
-        // A refusal would tell a node that these rules do not know yet that there are none.
-        rules.extend(Permit::ALL.map(|permit| [probe(permit), vec![DROP]].concat()));
+        // TEE cannot answer an unknown node. Drop its probe, because an ICMP error would mean that this node has no
+        // rules.
+        rules.extend(Permit::ALL.map(|permit| [probe_for(permit), vec![DROP]].concat()));
     }
+    rules
+}
+
+/// Records heartbeats, and answers them only on standby. `HeartbeatTo` matches the given kind and all better ones, so
+/// `Standby` matches every heartbeat.
+fn heartbeats(steering: Steering<'_>, own: SocketAddr, forwarding: Forwarding) -> Vec<Rule> {
+    let host = steering.host;
+    let hear = |node| Hear(node, host.heartbeat_timeout);
+    let mut rules = Vec::new();
     for &node in [&host.address].into_iter().chain(steering.delegates) {
         rules.push(vec![
             SourceIn(node.into()),
@@ -77,20 +98,36 @@ fn probe_port(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
             hear(node),
         ]);
     }
+    // One element, for an address that no host has, stands for any peer whose watches work.
+    let any_current_peer = foreign_address(Family::of(host.address));
     rules.extend([
         vec![
             HeartbeatTo(own, Heartbeat::Current),
             Select(Set::Ids),
             Deselect,
-            hear(foreign_address(Family::of(host.address))),
+            hear(any_current_peer),
         ],
-        answer(vec![HeartbeatTo(own, Heartbeat::Standby), NotHeard(host.address)]),
+        answer_if(
+            vec![HeartbeatTo(own, Heartbeat::Standby), NotHeard(host.address)],
+            own,
+            forwarding,
+        ),
         vec![HeartbeatTo(own, Heartbeat::Standby), DROP],
     ]);
     rules
 }
 
-/// An ICMP error about a liveness probe says that a peer runs without rules, so only a node may send one.
+/// Sends a matching packet back to its sender. TEE's next hop is a constant, so it needs the sender's chain.
+fn answer_if(condition: Rule, own: SocketAddr, forwarding: Forwarding) -> Rule {
+    let answer = match forwarding {
+        Forwarding::Dup => vec![Reflect(own), Prioritize, ForwardToDestination],
+        Forwarding::Tee => vec![Select(Set::Ids), Reflect(own), SEND],
+    };
+    [condition, answer].concat()
+}
+
+/// Drops an ICMP error about a liveness probe unless a node has sent it. Such an error means that the peer has no
+/// rules.
 fn refusal() -> Vec<Rule> {
     vec![
         vec![Select(Set::Ids), Deselect, RETURN],
@@ -98,16 +135,24 @@ fn refusal() -> Vec<Rule> {
     ]
 }
 
-/// Passes a client's packet to a peer whose proxy serves, if there is one, unless its flow is recorded on such a peer.
+/// Passes a client's packet to the first peer whose heartbeats are heard. Without one, the chain returns to its caller.
 fn delegate(peers: &[IpAddr]) -> Vec<Rule> {
-    let exceptions = [Ttl(Phase::FORWARDED), In(Set::Fallbacks)].map(|condition| vec![condition, RETURN]);
-    let to = |peer: &IpAddr| vec![Heard(*peer), Enter(Phase::Delegated), goto(Chain::Node(*peer))];
-    let is_there = peers
-        .iter()
-        .map(|peer| vec![Selected(*peer), Heard(*peer), RETURN]);
-    exceptions
-        .into_iter()
-        .chain(is_there)
-        .chain(peers.iter().map(to))
-        .collect()
+    let mut rules = vec![
+        // Delegating a forwarded packet could make it loop.
+        vec![Ttl(Phase::FORWARDED), RETURN],
+        // This node's own kube-proxy serves the ports that have fallen back.
+        vec![In(Set::Fallbacks), RETURN],
+    ];
+    // A flow that is recorded on a working peer needs no detour.
+    for &peer in peers {
+        rules.push(vec![Selected(peer), Heard(peer), RETURN]);
+    }
+    for &peer in peers {
+        rules.push(vec![
+            Heard(peer),
+            Enter(Phase::Delegated),
+            goto(Chain::Node(peer)),
+        ]);
+    }
+    rules
 }

@@ -1,4 +1,11 @@
-//! The set elements and chains of each Service port.
+//! Adds each Service port to the ruleset.
+//!
+//! The main chains are the same for all ports. They look a packet's *frontend* (VIP, protocol and port) up in sets, and
+//! in verdict maps that jump to small chains. This file fills those sets and maps. Ports with the same nodes share
+//! their small chains.
+//!
+//! A port's *tracking nodes* are those that may have conntrack entries of its flows. A *search* passes the packet of an
+//! unknown flow along them. The port's *audience* are the peers that this node tells about its own flows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +21,7 @@ use crate::rules::Statement::{DnatToSlot, Refresh, SourceIn};
 use crate::rules::{Chain, Key, Rule, Ruleset, Set, Value};
 use crate::steering::ids::{chain_id, node_id};
 use crate::steering::peers::{PeerState, Priority};
-use crate::steering::{Frontend, Protocol, ServicePort, Steering};
+use crate::steering::{Endpoint, Frontend, Protocol, ServicePort, Steering};
 
 pub(super) struct Planner<'a> {
     steering: Steering<'a>,
@@ -22,36 +29,45 @@ pub(super) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    /// Also returns the chain that searches all known nodes.
+    /// Plans all ports. Also returns the chain that selects the next node of a search among all known nodes.
     pub(super) fn plan(steering: Steering<'a>) -> (Ruleset, Chain) {
-        let (ruleset, mut vips) = (Ruleset::EMPTY, BTreeMap::<IpAddr, Vec<IpAddr>>::new());
-        let mut planner = Self { steering, ruleset };
+        let mut planner = Self {
+            steering,
+            ruleset: Ruleset::EMPTY,
+        };
+        let mut nodes_by_vip = BTreeMap::<IpAddr, Vec<IpAddr>>::new();
         for port in steering.ports {
             planner.add_established(port);
             planner.add_new(port);
-            vips.entry(port.frontend.vip).or_default().extend(&port.holders);
+            nodes_by_vip
+                .entry(port.frontend.vip)
+                .or_default()
+                .extend(&port.tracking_nodes);
         }
-        let mut all = BTreeSet::from_iter(steering.delegates.iter().copied());
-        for (vip, mut holders) in vips {
-            holders.sort_unstable();
-            holders.dedup();
-            let search = Value::Action(Jump(planner.search(&holders)));
-            planner
-                .ruleset
-                .insert(Set::VipSearches, Key::Address(vip), search);
-            planner.ruleset.insert(Set::Vips, Key::Address(vip), Value::None);
-            all.extend(holders);
+        let mut all_nodes = BTreeSet::from_iter(steering.delegates.iter().copied());
+        for (vip, mut nodes) in nodes_by_vip {
+            nodes.sort_unstable();
+            nodes.dedup();
+            planner.add_vip(vip, &nodes);
+            all_nodes.extend(nodes);
         }
-        let everywhere = planner.search(&Vec::from_iter(all));
-        (planner.ruleset, everywhere)
+        let search_all_nodes = planner.search(&Vec::from_iter(all_nodes));
+        (planner.ruleset, search_all_nodes)
     }
 
-    /// What finds the flows that exist, on every step.
+    /// Adds a VIP with the tracking nodes of all its ports, which ICMP errors visit because they have no port.
+    fn add_vip(&mut self, vip: IpAddr, tracking_nodes: &[IpAddr]) {
+        let search = Value::Action(Jump(self.search(tracking_nodes)));
+        self.ruleset.insert(Set::VipSearches, Key::Address(vip), search);
+        self.ruleset.insert(Set::Vips, Key::Address(vip), Value::None);
+    }
+
+    /// Adds what is needed to find a port's existing flows. They are steered even while new ones go to kube-proxy.
     fn add_established(&mut self, port: &ServicePort) {
         let frontend = port.frontend;
         self.include(Set::Frontends, frontend);
         self.restrict_sources(port);
-        let search = self.search(&port.holders);
+        let search = self.search(&port.tracking_nodes);
         self.dispatch(Set::Searches, frontend, search);
         if !port.audience.is_empty() {
             let notify = self.notify(port);
@@ -60,8 +76,9 @@ impl<'a> Planner<'a> {
         if port.is_dns {
             self.include(Set::Dns, frontend);
         }
+        // For these ports, the rules follow a flow's record only while it names a tracking node.
         if frontend.protocol == Protocol::Udp || self.steering.routed.vips.contains(&frontend.vip) {
-            self.include_nodes(Set::Holders, frontend, port.holders.iter().copied());
+            self.include_nodes(Set::TrackingNodes, frontend, port.tracking_nodes.iter().copied());
         }
         if let Some(node) = self.only_node(port) {
             self.ruleset
@@ -69,58 +86,89 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The node of a port's only endpoint, or a silent node that has all its endpoints.
+    /// The node that gets the segments of unknown connections, which would otherwise be reset: the node of a port's
+    /// only endpoint, or a silent node that has all its endpoints.
     fn only_node(&self, port: &ServicePort) -> Option<IpAddr> {
         let (first, others) = port.endpoints.split_first()?;
         let state = self.steering.peers.get(&first.node).copied();
         let is_only = match others {
             [] => state != Some(PeerState::Absent),
-            _ => state.is_some_and(PeerState::is_silent) && others.iter().all(|it| it.node == first.node),
+            _ => state.is_some_and(PeerState::is_silent) && others.iter().all(|pod| pod.node == first.node),
         };
         is_only.then_some(first.node)
     }
 
-    /// What takes new flows to their pods.
+    /// Adds what takes a port's new flows to their pods.
     fn add_new(&mut self, port: &ServicePort) {
-        let (steering, frontend) = (self.steering, port.frontend);
+        let steering = self.steering;
+        let frontend = port.frontend;
         if port.endpoints.is_empty() {
             self.record_diverted(port);
         }
         if port.is_fallback() {
-            return self.include(Set::Fallbacks, frontend);
+            self.include(Set::Fallbacks, frontend);
+            return;
         }
+
         let usable = steering.usable(port);
         let group = Group::new(steering, port, &usable);
-        let group = self.chain(group.chain(), || group.rules(steering));
-        self.dispatch(Set::Groups, frontend, group);
-        let local = usable.iter().filter(|pod| pod.node == steering.host.address);
-        let local = &Vec::from_iter(local.map(|pod| pod.address));
-        let affinity = port.affinity.map(|timeout| Affinity { port, timeout, local });
+        let select_node = self.chain(group.chain(), || group.rules(steering));
+        self.dispatch(Set::Groups, frontend, select_node);
+
+        let local: Vec<SocketAddr> = usable
+            .iter()
+            .filter(|pod| pod.node == steering.host.address)
+            .map(|pod| pod.address)
+            .collect();
+        let affinity = port.affinity.map(|timeout| Affinity {
+            port,
+            timeout,
+            local: &local,
+        });
         if let Some(affinity) = &affinity {
-            let nodes = usable.iter().filter(|pod| !pod.is_new).map(|pod| pod.node);
-            let has_bindings = |node: &IpAddr| steering.priority(*node) != Some(Priority::Expired);
-            self.include_nodes(Set::Bindable, frontend, nodes.filter(has_bindings));
-            let find = self.chain(Chain::Affinity(frontend), || affinity.find(steering, group));
-            self.dispatch(Set::Affinities, frontend, find);
+            self.add_affinity(affinity, &usable, select_node);
         }
         if local.is_empty() {
-            return self.record_diverted(port);
+            self.record_diverted(port);
+        } else {
+            self.add_local_pods(port, &local, affinity.as_ref());
         }
+    }
+
+    /// Adds what returns a client with session affinity to its node.
+    fn add_affinity(&mut self, affinity: &Affinity<'_>, usable: &[&Endpoint], select_node: Chain) {
+        let steering = self.steering;
+        let frontend = affinity.port.frontend;
+        // A node that has only just got a pod may have outdated bindings, and one with expired rules applies none.
+        let bindable = usable
+            .iter()
+            .filter(|pod| !pod.is_new && steering.priority(pod.node) != Some(Priority::Expired))
+            .map(|pod| pod.node);
+        self.include_nodes(Set::Bindable, frontend, bindable);
+        let find_node = self.chain(Chain::Affinity(frontend), || {
+            affinity.find_node(steering, select_node)
+        });
+        self.dispatch(Set::Affinities, frontend, find_node);
+    }
+
+    /// Adds the translation to the pods on this node.
+    fn add_local_pods(&mut self, port: &ServicePort, local: &[SocketAddr], affinity: Option<&Affinity<'_>>) {
+        let frontend = port.frontend;
         self.include(Set::Hosted, frontend);
         if port.step == Step::Masquerade {
             self.include(Set::Masqueraded, frontend);
         }
-        let pick = if let Some(affinity) = affinity {
+        let pick_pod = if let Some(affinity) = affinity {
             let notify = self.notify(port);
-            self.chain(Chain::PickBound(frontend), || affinity.pick(notify))
+            self.chain(Chain::PickBound(frontend), || affinity.pick_pod(notify))
         } else {
             self.pick_randomly(frontend, local)
         };
-        self.dispatch(Set::Pickers, frontend, pick);
+        self.dispatch(Set::Pickers, frontend, pick_pod);
     }
 
-    /// Our DNAT precedes kube-proxy's, which therefore cannot enforce the ranges. They also keep denied clients out of the
-    /// flow tables.
+    /// Enforces `loadBalancerSourceRanges`. kube-proxy cannot, because this table's DNAT comes first. The check also
+    /// keeps denied clients out of the flow tables.
     fn restrict_sources(&mut self, port: &ServicePort) {
         if !port.sources.is_empty() {
             let allow = port.sources.iter().map(|range| vec![SourceIn(*range), RETURN]);
@@ -131,7 +179,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// kube-proxy gets a new flow that stays on a node without an endpoint.
+    /// Lists the UDP flows that kube-proxy takes because this node has no endpoint. The proxy moves them back to the
+    /// direct path once a pod is available.
     fn record_diverted(&mut self, port: &ServicePort) {
         if port.frontend.protocol == Protocol::Udp && !port.is_dns {
             let divert = self.chain(Chain::Divert, || vec![vec![Refresh(Set::Diverted)]]);
@@ -139,6 +188,7 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// The chain that translates to a random one of the local endpoints.
     fn pick_randomly(&mut self, frontend: Frontend, local: &[SocketAddr]) -> Chain {
         for (slot, endpoint) in (0..).zip(local) {
             self.ruleset.insert(
@@ -151,13 +201,15 @@ impl<'a> Planner<'a> {
         self.chain(Chain::Pick(slots), || vec![vec![DnatToSlot(slots)]])
     }
 
-    fn search(&mut self, holders: &[IpAddr]) -> Chain {
+    /// The chain that selects the next of these nodes in a search.
+    fn search(&mut self, tracking_nodes: &[IpAddr]) -> Chain {
         let steering = self.steering;
-        self.chain(Chain::Holders(chain_id(holders)), || {
-            pipeline::next_holder(steering, holders)
+        self.chain(Chain::NextInSearch(chain_id(tracking_nodes)), || {
+            pipeline::next_in_search(steering, tracking_nodes)
         })
     }
 
+    /// The chain that sends a copy of a packet to the port's audience.
     fn notify(&mut self, port: &ServicePort) -> Chain {
         let steering = self.steering;
         let live = port
@@ -170,8 +222,8 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Adds a chain unless another port has. Its name does not depend on the peers' states, so that a node's death
-    /// changes no element.
+    /// Adds a chain unless another port already has. A chain's name does not depend on the peers' states, so a node's
+    /// death changes a few shared chains instead of every port's map elements.
     fn chain(&mut self, chain: Chain, rules: impl FnOnce() -> Vec<Rule>) -> Chain {
         self.ruleset.chains.entry(chain).or_insert_with(rules);
         chain
@@ -188,6 +240,7 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Makes a verdict map jump to a chain for a frontend's packets.
     fn dispatch(&mut self, map: Set, frontend: Frontend, chain: Chain) {
         self.ruleset
             .insert(map, Key::Frontend(frontend), Value::Action(Jump(chain)));

@@ -1,9 +1,21 @@
-//! The table that returns other nodes' path probes and records the way of this node's.
+//! The nftables table that sends other nodes' probes back, and records how far this node's probes get.
 //!
-//! It is separate from the steering table, so that a new process can probe while the previous one's rules steer.
+//! It is separate from the steering table, so that a new process can probe while the previous one's rules steer. A
+//! probe carries its [`ProbeKind`] and its sender's node ID. `Pass` records that it has reached a checkpoint.
+//!
+//! | Probe | Kinds | Way |
+//! |---|---|---|
+//! | Path probe | `Syn`, `Ack` | To a peer, whose rules send it back |
+//! | Trial, which imitates a client | `Direct`, `Masqueraded` | The same, and then on to a local pod |
+//! | Firewall control | `Routed` | To a peer, whose kernel routes it back |
+//!
+//! For example, n1 sends a trial with the TTL of [`Phase::Probe`] ([`sent`]). n2 sends it back with the TTL of
+//! [`Phase::Returned`] ([`probed`]). n1 admits it ([`returned`]), translates it to a pod ([`translate`]), sees it pass
+//! the firewall ([`delivered`]), and records and drops the pod's reply ([`replied`]).
 //!
 //! Any client can copy a probe's headers, and have a peer return the copy. A packet with this node's ID is therefore
-//! dropped, unless it has a source that no client has, or is the first to return of a flow that this node has just sent.
+//! dropped, unless it has a source that no client has, or is the first to return of a flow that this node has just
+//! sent.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,40 +34,47 @@ use crate::rules::{Chain, NOTICE_TAG, Phase, Rule, Ruleset, Set, TcpFlags};
 use crate::steering::ids::node_id;
 use crate::steering::{Heartbeat, Host, Protocol, foreign_address};
 
-const TRIAL: Statement = kinds(Direct, Masqueraded);
+// `PathProbe` matches an inclusive range of kinds.
+const TRIAL: Statement = PathProbe(Direct, Masqueraded);
+const PATH_PROBE_OR_TRIAL: Statement = PathProbe(Syn, Masqueraded);
+const ANY_PROBE: Statement = PathProbe(Syn, Routed);
+
+/// The TTL of a returned probe after this node has routed it toward a pod.
+const TTL_AFTER_ROUTING: u8 = Phase::Returned as u8 - 1;
+const HAS_PROBE_TTL: Statement = Ttl(TTL_AFTER_ROUTING..=Phase::Probe as u8);
 
 /// Matches a trial's probe after this table has admitted it.
 pub(super) fn is_own_trial(host: &Host) -> Rule {
-    vec![phase(Phase::Returned), from(host), TRIAL]
+    vec![phase(Phase::Returned), sent_by(host), TRIAL]
 }
 
-/// `targets` are the endpoints of recent trials, with the numbers that their probes carry. Further trials of these need
-/// no transaction, each of which makes other programs start their reading of the rules again.
+/// The probe table. `targets` are the endpoints of recent trials, each with the number by which its probes name it.
+/// Keeping recent ones saves nftables transactions, each of which interrupts other programs' reading of the rules.
 ///
-/// Every hooked chain costs every packet some time, so those for trials exist only while there are targets.
+/// Every hooked chain costs every packet some time, so the chains for trials exist only while there are targets.
 pub(crate) fn ruleset(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Ruleset {
     let has_trials = !targets.is_empty();
-    // One less than a returned probe's TTL is what it has after routing.
-    let either = || Ttl(Phase::Returned as u8 - 1..=Phase::Probe as u8);
     let mut chains = vec![
         (Chain::RawOutput, sent(host)),
         (
             Chain::RawPrerouting,
-            vec![vec![either(), kinds(Syn, Routed), goto(Chain::Probed)]],
+            vec![vec![HAS_PROBE_TTL, ANY_PROBE, goto(Chain::Probed)]],
         ),
         (Chain::Probed, probed(host)),
         (Chain::Returned, returned(host, has_trials)),
     ];
     if host.has_ipvs {
-        let hide = || vec![vec![either(), Untracked, kinds(Syn, Masqueraded), TogglePort]];
+        // Scramble the destination port while the probe passes kube-proxy's IPVS service, which would capture it.
+        let hide = || vec![vec![HAS_PROBE_TTL, Untracked, PATH_PROBE_OR_TRIAL, TogglePort]];
         chains.extend([(Chain::BeforeIpvs, hide()), (Chain::AfterIpvs, hide())]);
     }
     if has_trials {
         chains.extend([
             (Chain::Translate, translate(host, targets)),
+            // A pod on the host network gets the probe without routing.
             (Chain::AfterInput, delivered(host, Phase::Returned as u8)),
-            // Only routed probes. Those that this node returns to a peer pass here too.
-            (Chain::AfterForward, delivered(host, Phase::Returned as u8 - 1)),
+            // The TTL excludes the probes that this node returns to a peer, which pass this hook too.
+            (Chain::AfterForward, delivered(host, TTL_AFTER_ROUTING)),
             (Chain::Postrouting, replied(host)),
         ]);
     }
@@ -65,36 +84,38 @@ pub(crate) fn ruleset(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Rules
     }
 }
 
+/// Keeps the proxy's own packets out of conntrack, and lists its trials so that only they are admitted back.
 fn sent(host: &Host) -> Vec<Rule> {
     let own = SocketAddr::new(host.address, host.probe_port);
     vec![
-        // Untracked, like every packet that a node forwards to another.
+        // Every probe is untracked, like a packet that a node forwards. The rule continues only for trials.
         vec![
             phase(Phase::Probe),
-            from(host),
-            kinds(Syn, Routed),
+            sent_by(host),
+            ANY_PROBE,
             NoTrack,
             TRIAL,
             Add(Set::Trials),
         ],
         vec![phase(Phase::Notice), ProbeFrom(NOTICE_TAG), NoTrack],
-        // It gets no reply, so a full conntrack table would evict its entry.
+        // A heartbeat to this node's own rules gets no reply, so a full conntrack table would evict its entry.
         vec![HeartbeatTo(own, Heartbeat::Serving), NoTrack],
     ]
 }
 
-/// Returns the peers' probes. A packet without a node's ID goes on, unless it is the path probe of an unknown node.
+/// Handles an arriving packet that looks like a probe, and sends the peers' probes back.
 fn probed(host: &Host) -> Vec<Rule> {
     let mut rules = vec![
         vec![
-            kinds(Routed, Routed),
-            from(host),
-            is_foreign(host),
+            is_kind(Routed),
+            sent_by(host),
+            has_foreign_source(host),
             Pass(Returned),
             DROP,
         ],
-        vec![kinds(Routed, Routed), RETURN],
-        vec![from(host), goto(Chain::Returned)],
+        // A peer's firewall control must take the kernel's normal forward path.
+        vec![is_kind(Routed), RETURN],
+        vec![sent_by(host), goto(Chain::Returned)],
     ];
     for &node in host.nodes.iter().filter(|node| **node != host.address) {
         rules.push(vec![
@@ -104,18 +125,21 @@ fn probed(host: &Host) -> Vec<Rule> {
             Forward(node),
         ]);
     }
-    rules.push(vec![is_foreign(host), DROP]);
+    // Drop the path probes of unknown nodes. Anything else may be a real client's packet, and goes on.
+    rules.push(vec![has_foreign_source(host), DROP]);
     rules
 }
 
 /// Records this node's probes. Only genuine trials go on, so the later chains can trust the node's ID.
 fn returned(host: &Host, has_trials: bool) -> Vec<Rule> {
     let mut rules = vec![vec![NotTtl(Phase::Returned.only()), DROP]];
-    // The node's own address would prove nothing, because kube-proxy masquerades clients with it.
-    let record = |(kind, at)| vec![is_foreign(host), kinds(kind, kind), Pass(at)];
-    rules.extend([(Syn, Returned), (Ack, AckReturned)].map(record));
+    // A path probe from the node's own address does not count, because kube-proxy masquerades clients with that
+    // address.
+    rules.push(vec![has_foreign_source(host), is_kind(Syn), Pass(Returned)]);
+    rules.push(vec![has_foreign_source(host), is_kind(Ack), Pass(AckReturned)]);
     if has_trials {
         rules.extend([
+            // Only the first packet with a probe's ID may go on.
             vec![HasPassed(Returned), DROP],
             // A trial without a peer skips the output hook.
             vec![TRIAL, FromLoopback, Add(Set::Trials)],
@@ -132,51 +156,58 @@ fn returned(host: &Host, has_trials: bool) -> Vec<Rule> {
     rules
 }
 
+/// Translates a trial to the endpoint that it names, and drops one that names none.
 fn translate(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Vec<Rule> {
     let mut rules = vec![
         vec![NotTtl(Phase::Returned.only()), RETURN],
-        vec![
-            from(host),
-            kinds(Masqueraded, Masqueraded),
-            SetMark(host.masquerade_mark),
-        ],
+        vec![sent_by(host), is_kind(Masqueraded), SetMark(host.masquerade_mark)],
     ];
     for (endpoint, number) in targets {
-        let to = |protocol| vec![ProbeTo(*number), from(host), TRIAL, Dnat(protocol, *endpoint)];
+        let to = |protocol| vec![ProbeTo(*number), sent_by(host), TRIAL, Dnat(protocol, *endpoint)];
         rules.extend([Protocol::Tcp, Protocol::Udp].map(to));
     }
-    rules.push(vec![from(host), TRIAL, DROP]);
+    rules.push(vec![sent_by(host), TRIAL, DROP]);
     rules
 }
 
-/// An application sees neither a datagram nor a finished handshake.
+/// Records that a trial has passed the node's filters. A datagram ends here, so that no application sees it.
 fn delivered(host: &Host, ttl: u8) -> Vec<Rule> {
     vec![
-        vec![Ttl(ttl..=ttl), from(host), TRIAL, Pass(Delivered)],
-        vec![Ttl(ttl..=ttl), Proto(Protocol::Udp), from(host), TRIAL, DROP],
+        vec![Ttl(ttl..=ttl), sent_by(host), TRIAL, Pass(Delivered)],
+        vec![Ttl(ttl..=ttl), Proto(Protocol::Udp), sent_by(host), TRIAL, DROP],
     ]
 }
 
-/// The client sees neither the reply nor its retransmissions.
+/// Records the pod's reply to a trial. The imitated client must see neither that reply nor its retransmissions.
 fn replied(host: &Host) -> Vec<Rule> {
-    let is_reply = [SourcePort(host.probe_port), ProbeReply];
-    let answered = host
-        .exits
-        .iter()
-        .map(|index| vec![LeavesBy(*index), Pass(Answered)]);
-    let records = answered.chain([vec![Tcp(TcpFlags::Reset), Pass(Refused)], vec![Pass(Replied)]]);
-    let records = records.map(|record| [&is_reply[..], &[RepliesToFlowIn(Set::Trials)], &record].concat());
-    records.chain([[&is_reply[..], &[DROP]].concat()]).collect()
+    let is_reply = [
+        SourcePort(host.probe_port),
+        ProbeReply,
+        RepliesToFlowIn(Set::Trials),
+    ];
+    let on_reply = |statements: &[Statement]| [&is_reply[..], statements].concat();
+    let mut rules = Vec::new();
+    for &index in &host.exits {
+        rules.push(on_reply(&[LeavesBy(index), Pass(Answered)]));
+    }
+    rules.extend([
+        on_reply(&[Tcp(TcpFlags::Reset), Pass(Refused)]),
+        on_reply(&[Pass(Replied)]),
+        // Retransmissions outlast the trial's element in the set.
+        vec![SourcePort(host.probe_port), ProbeReply, DROP],
+    ]);
+    rules
 }
 
-fn is_foreign(host: &Host) -> Statement {
+/// Matches the source address of path probes, which no host has.
+fn has_foreign_source(host: &Host) -> Statement {
     SourceIn(foreign_address(Family::of(host.address)).into())
 }
 
-fn from(host: &Host) -> Statement {
+fn sent_by(host: &Host) -> Statement {
     ProbeFrom(node_id(host.address))
 }
 
-const fn kinds(first: ProbeKind, last: ProbeKind) -> Statement {
-    PathProbe(first, last)
+const fn is_kind(kind: ProbeKind) -> Statement {
+    PathProbe(kind, kind)
 }

@@ -34,7 +34,7 @@ struct View {
     is_expired: bool,
     /// The clients, by number, that it leaves to kube-proxy.
     fallback_clients: Vec<usize>,
-    /// The holders without a pod.
+    /// The tracking nodes without a pod.
     retaining: Vec<usize>,
     lacks_notices: bool,
 }
@@ -117,10 +117,11 @@ fn rulesets(views: &[View]) -> Nodes {
             .fallback_clients
             .iter()
             .map(|client| fixtures::address(V4, 3, *client));
-        port.lowered_clients = clients.map(|client| (client, Step::KubeProxy)).collect();
-        port.holders.extend(view.retaining.iter().copied().map(node));
-        port.holders.sort();
-        port.audience.clone_from(&port.holders);
+        port.client_steps = clients.map(|client| (client, Step::KubeProxy)).collect();
+        port.tracking_nodes
+            .extend(view.retaining.iter().copied().map(node));
+        port.tracking_nodes.sort();
+        port.audience.clone_from(&port.tracking_nodes);
         let mut udp = port.clone();
         udp.frontend.protocol = Protocol::Udp;
         let others = Vec::from_iter((0..views.len()).filter(|other| *other != number).map(node));
@@ -627,7 +628,7 @@ fn a_node_that_lacks_notices_or_a_proxy_searches_for_a_flow() {
 
 #[test]
 fn a_search_that_proves_nothing_ends_with_a_drop() {
-    // The entry node is the only live holder, or another one comes last and awaits no peer.
+    // The entry node is the only live tracking node, or another one comes last and awaits no peer.
     for pods in [[2, 0, 1], [1, 1, 1]] {
         let mut views = agreed(&[Up, Up, Down], &pods);
         let nodes = rulesets(&views);

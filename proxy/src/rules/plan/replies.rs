@@ -1,10 +1,15 @@
-//! The marks and the policy routing that send replies to a pool's gateway.
+//! The marks and the policy routing that send replies to a pool's gateway instead of the node's default route.
 //!
-//! A request from outside marks its connection, and that marks the replies. Pods and the node reach a VIP by other
-//! interfaces, so their traffic is not marked.
+//! Each gateway in use is an *exit*, whose number selects its marks and its routing table. For example, with exit 5:
 //!
-//! A request on the gateway's link is marked too, so that a reverse path check finds that link. Its own lookup skips the
-//! gateway's table, as does the reverse path check of a reply.
+//! 1. A request for one of its VIPs arrives on a steered interface, and its connection gets the mark `0x1305`. Pods and
+//!    the node reach a VIP by other interfaces, so their connections are not marked.
+//! 2. Each reply in that connection gets the packet mark `0x1005`.
+//! 3. A routing rule looks that mark up in table `0xfe05`, whose default route is the gateway.
+//!
+//! A request that arrives on the gateway's link gets the packet mark too, so that the reverse path check finds that
+//! link. [`Entry::Skip`] keeps the request itself out of the gateway's table, and also the reverse path check of a
+//! reply.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,98 +19,97 @@ use ipnet::IpNet;
 use crate::rules::Statement::{ArrivesBy, Dispatch, ReplaceConnectionMark, ReplaceMark, RepliesTo};
 use crate::rules::{Action, Chain, Key, MARK_MASK, Ruleset, Set, Statement, Value};
 use crate::steering::Host;
-use crate::steering::gateways::Exits;
+use crate::steering::gateways::{Exit, Exits};
 
-/// The exit's number is added to each of these. A connection's mark selects no route, because some VPNs copy it to packets.
-const PACKET_MARK: u32 = 0x1000;
-const CONNECTION_MARK: u32 = 0x1300;
-const TABLE: u32 = 0xfe00;
+/// The packet mark of exit 0.
+const FIRST_PACKET_MARK: u32 = 0x1000;
+/// The connection mark of exit 0. It differs from the packet mark, because some VPNs copy it to all packets.
+const FIRST_CONNECTION_MARK: u32 = 0x1300;
+/// The routing table of exit 0.
+const FIRST_TABLE: u32 = 0xfe00;
 
-/// Added for a reply that arrives on the gateway's link, which must not be taken for a request.
-const TURNS: u32 = 0x100;
-const ROUTED_MASK: u32 = MARK_MASK & !TURNS;
+/// Marks a reply that arrives on the gateway's own link, so that [`Entry::Skip`] does not take it for a request.
+const HAIRPIN_BIT: u32 = 0x100;
+/// The bits of the packet mark that select a routing table.
+const LOOKUP_MASK: u32 = MARK_MASK & !HAIRPIN_BIT;
 
-/// A part of the node's policy routing. Each depends only on those before it.
+/// A part of the node's policy routing. The variants sort in the order in which they can be installed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Entry {
-    OnLink {
-        table: u32,
-        link: u32,
-        subnet: IpNet,
-    },
-    Default {
-        table: u32,
-        link: u32,
-        gateway: IpAddr,
-    },
-    /// The rule at which a skipping lookup continues.
+    /// A route to a subnet of the gateway's link, whose clients need no gateway.
+    OnLink { table: u32, link: u32, subnet: IpNet },
+    /// The default route through the gateway.
+    Default { table: u32, link: u32, gateway: IpAddr },
+    /// The routing rule that [`Self::Skip`] jumps to.
     End,
-    Skip {
-        link: String,
-        mark: u32,
-        mask: u32,
-    },
-    Lookup {
-        table: u32,
-        mark: u32,
-        mask: u32,
-    },
-    /// IPv4's reverse path check considers marks on this interface.
+    /// A routing rule that jumps over the lookups, for marked packets that arrive on this link.
+    Skip { link: String, mark: u32, mask: u32 },
+    /// A routing rule that looks marked packets up in an exit's table.
+    Lookup { table: u32, mark: u32, mask: u32 },
+    /// The sysctl that makes IPv4's reverse path check consider marks on this interface.
     SourceMarks(String),
 }
 
+/// The nftables table that sets the marks.
 pub(crate) fn ruleset(host: &Host, exits: &Exits<'_>) -> Ruleset {
     let mut ruleset = Ruleset::EMPTY;
-    let requests = host
+    let requests: Vec<_> = host
         .interfaces()
-        .map(|link| vec![ArrivesBy(link.index), Dispatch(Set::Gateways)]);
-    let requests = Vec::from_iter(requests);
+        .map(|link| vec![ArrivesBy(link.index), Dispatch(Set::Gateways)])
+        .collect();
+    // Requests are marked before firewalls check the reverse path, and again after wg-quick has overwritten the mark.
     ruleset.chains.insert(Chain::MarkRequests, requests.clone());
     ruleset.chains.insert(Chain::MarkRequestsAgain, requests);
     for (&number, exit) in exits {
-        let [packet, connection] = [PACKET_MARK, CONNECTION_MARK].map(|base| base + u32::from(number));
-        let (own, link) = (Chain::Gateway(number), exit.link.index);
-        for vip in &exit.vips {
-            ruleset.insert(
-                Set::Gateways,
-                Key::Address(*vip),
-                Value::Action(Action::Goto(own)),
-            );
-        }
-        for (chain, rule) in [
-            (own, vec![ReplaceConnectionMark(connection)]),
-            (own, vec![ArrivesBy(link), ReplaceMark(packet)]),
-            (
-                Chain::MarkReplies,
-                vec![
-                    RepliesTo(connection),
-                    ReplaceMark(packet),
-                    ArrivesBy(link),
-                    ReplaceMark(packet + TURNS),
-                ],
-            ),
-            (
-                Chain::MarkOwnReplies,
-                vec![RepliesTo(connection), ReplaceMark(packet)],
-            ),
-            // A tunnel would route its outer packet by the mark.
-            (
-                Chain::Postrouting,
-                vec![Statement::Marked(packet, ROUTED_MASK), ReplaceMark(0)],
-            ),
-        ] {
-            ruleset.chains.entry(chain).or_default().push(rule);
-        }
+        add_exit(&mut ruleset, number, exit);
     }
     ruleset
 }
 
-/// `is_strict` tells whether an interface has strict `rp_filter`.
+fn add_exit(ruleset: &mut Ruleset, number: u8, exit: &Exit<'_>) {
+    let packet_mark = FIRST_PACKET_MARK + u32::from(number);
+    let connection_mark = FIRST_CONNECTION_MARK + u32::from(number);
+    let link = exit.link.index;
+
+    let mark_request = Chain::Gateway(number);
+    for vip in &exit.vips {
+        ruleset.insert(
+            Set::Gateways,
+            Key::Address(*vip),
+            Value::Action(Action::Goto(mark_request)),
+        );
+    }
+    ruleset.rules_mut(mark_request).extend([
+        vec![ReplaceConnectionMark(connection_mark)],
+        vec![ArrivesBy(link), ReplaceMark(packet_mark)],
+    ]);
+    // The first half of this rule applies to every forwarded reply, and the second only to those from the gateway's
+    // link.
+    ruleset.rules_mut(Chain::MarkReplies).push(vec![
+        RepliesTo(connection_mark),
+        ReplaceMark(packet_mark),
+        ArrivesBy(link),
+        ReplaceMark(packet_mark + HAIRPIN_BIT),
+    ]);
+    // The replies of pods on the host network pass the output hook instead.
+    ruleset
+        .rules_mut(Chain::MarkOwnReplies)
+        .push(vec![RepliesTo(connection_mark), ReplaceMark(packet_mark)]);
+    // Clear the mark after routing, because a tunnel would route its outer packet by it.
+    ruleset
+        .rules_mut(Chain::Postrouting)
+        .push(vec![Statement::Marked(packet_mark, LOOKUP_MASK), ReplaceMark(0)]);
+}
+
+/// The routes, rules and sysctls that act on the marks. `is_strict` tells whether an interface has strict `rp_filter`.
 pub(crate) fn routing(exits: &Exits<'_>, is_strict: impl Fn(&str) -> bool) -> BTreeSet<Entry> {
     let mut entries = BTreeSet::new();
     for (&number, exit) in exits {
-        let [mark, table] = [PACKET_MARK, TABLE].map(|base| base + u32::from(number));
-        let (link, name, gateway) = (exit.link.index, &exit.link.name, exit.gateway);
+        let mark = FIRST_PACKET_MARK + u32::from(number);
+        let table = FIRST_TABLE + u32::from(number);
+        let link = exit.link.index;
+        let name = &exit.link.name;
+        let gateway = exit.gateway;
         let subnets = exit.link.addresses.iter().map(IpNet::trunc);
         entries.extend(subnets.map(|subnet| Entry::OnLink { table, link, subnet }));
         entries.extend([
@@ -119,10 +123,12 @@ pub(crate) fn routing(exits: &Exits<'_>, is_strict: impl Fn(&str) -> bool) -> BT
             Entry::Lookup {
                 table,
                 mark,
-                mask: ROUTED_MASK,
+                mask: LOOKUP_MASK,
             },
         ]);
-        entries.extend((gateway.is_ipv4() && is_strict(name)).then(|| Entry::SourceMarks(name.clone())));
+        if gateway.is_ipv4() && is_strict(name) {
+            entries.insert(Entry::SourceMarks(name.clone()));
+        }
     }
     entries
 }

@@ -1,20 +1,21 @@
-//! The rules for VIPs that arrive through a router.
+//! The rules for *routed* VIPs: those outside the nodes' subnets, which a BGP router sends to the nodes.
 //!
 //! A router that drops invalid packets must see both directions of a connection. A client on the nodes' LAN would get
-//! its replies directly, and after an ICMP redirect also send directly. The node therefore passes both on to the router.
+//! its replies directly, and after an ICMP redirect also send directly. The node therefore passes both on to the
+//! router.
 //!
-//! That drops the original packet, which TCP takes as a failure to send if the server runs on the node itself. The
-//! traffic of pods on the host network therefore takes the same way as with kube-proxy.
+//! Pods on the host network are exempt, and their traffic takes the same way as with kube-proxy. Forwarding sends a
+//! copy and drops the original, which the node's own TCP stack would take as a failure to send.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::rules::Action::{Accept, Drop, Jump, Return};
+use super::terms::{ACCEPT, DROP, RETURN, jump};
 use crate::rules::Statement::{
-    Action, Deselect, DestinationIn, Enter, Forward, FromOutside, FromRouted, FromVip, In, LeavesBy,
-    LeavesWith, NotIn, Remove, Select, SourceIn, Tracked, Translated, Ttl,
+    Deselect, DestinationIn, Enter, Forward, FromOutside, FromRouted, FromVip, In, LeavesBy, LeavesWith,
+    NotIn, Remove, Select, SourceIn, Tracked, Translated, Ttl,
 };
 use crate::rules::{Chain, Key, Phase, Rule, Ruleset, Set, Value};
 use crate::steering::{Host, Permit, Routed, ServicePort, Steering};
@@ -22,13 +23,12 @@ use crate::steering::{Host, Permit, Routed, ServicePort, Steering};
 /// The TTLs that hosts start with. A packet that still has one has passed no router.
 const INITIAL_TTLS: [u8; 3] = [64, 128, 255];
 
+/// The rules that redirect or drop packets need this permit, so that they stop working after an uninstall.
 const PERMIT: Permit = Permit::Established;
 
-/// Extends a ruleset that has the shared chains.
+/// Amends a ruleset that already has the main chains.
 pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>) {
-    let Steering {
-        host, routed, ports, ..
-    } = steering;
+    let Steering { host, routed, .. } = steering;
     if routed.vips.is_empty() {
         return;
     }
@@ -36,39 +36,50 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>) {
         ruleset.insert(Set::Routed, Key::Address(*vip), Value::None);
     }
     ruleset.chains.insert(Chain::Forward, drop_unserved(host, routed));
-    // An entry node without a pod gets no notices, so its record may name a former holder that only relayed the flow.
-    let outdated = [
+    ruleset
+        .rules_mut(Chain::Follow)
+        .splice(..0, forget_outdated_record());
+    if let Some(router) = routed.router {
+        keep_lan_clients_on_router(ruleset, steering, router);
+    }
+}
+
+/// Removes a connection from the flow tables if its recorded node no longer has flows of the port.
+///
+/// An entry node without a pod is not told where connections are, so it may have recorded a node that only relayed one.
+fn forget_outdated_record() -> [Rule; 2] {
+    [
         vec![
             In(Set::Routed),
             Select(Set::Connections),
-            NotIn(Set::Holders),
+            NotIn(Set::TrackingNodes),
             Remove(Set::Connections),
             Remove(Set::Recent),
         ],
         vec![Deselect],
-    ];
-    ruleset
-        .chains
-        .entry(Chain::Follow)
-        .or_default()
-        .splice(..0, outdated);
-    let Some(router) = routed.router else {
-        return;
-    };
+    ]
+}
+
+/// Sends the requests and replies of clients on the node's own subnets through the router.
+fn keep_lan_clients_on_router(ruleset: &mut Ruleset, steering: Steering<'_>, router: IpAddr) {
+    let lan = &steering.host.primary;
     // An IPv4 router drops packets with its own source address, so its LAN address must be known to exempt them.
-    let returns_requests = router.is_ipv6() || host.primary.subnet(router).is_some();
-    let from_lan = returns_requests.then(|| from_lan(router, ports));
-    ruleset
-        .chains
-        .insert(Chain::FromLan, from_lan.unwrap_or_default());
-    for subnet in host.primary.addresses.iter().map(IpNet::trunc) {
+    let redirects_requests = router.is_ipv6() || lan.subnet(router).is_some();
+    let rules = if redirects_requests {
+        from_lan(router, steering.ports)
+    } else {
+        Vec::new()
+    };
+    ruleset.chains.insert(Chain::FromLan, rules);
+    for subnet in lan.addresses.iter().map(IpNet::trunc) {
         let request = vec![
             SourceIn(subnet),
             In(Set::Routed),
             In(Set::Permit(PERMIT)),
-            Action(Jump(Chain::FromLan)),
+            jump(Chain::FromLan),
         ];
-        // The forwarded copy is not tracked.
+        ruleset.rules_mut(Chain::Follow).insert(0, request);
+        // `Tracked` excludes the forwarded copy, which passes this hook again. `FromOutside` excludes the host network.
         let reply = vec![
             DestinationIn(subnet),
             FromRouted,
@@ -78,43 +89,41 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>) {
             LeavesWith(PERMIT),
             Forward(router),
         ];
-        ruleset
-            .chains
-            .entry(Chain::Follow)
-            .or_default()
-            .insert(0, request);
-        ruleset.chains.entry(Chain::Postrouting).or_default().push(reply);
+        ruleset.rules_mut(Chain::Postrouting).push(reply);
     }
 }
 
-/// Drops what no Service has taken, which would circle between the node and the router.
+/// Drops the packets that no Service has taken, which would circle between the node and the router.
 fn drop_unserved(host: &Host, routed: &Routed) -> Vec<Rule> {
-    let destinations = routed
-        .aggregates
-        .iter()
-        .copied()
-        .map(DestinationIn)
-        .chain([In(Set::Routed)]);
-    let drop = |to| {
+    let drop_if = |destination| {
         vec![
             LeavesBy(host.primary.index),
-            to,
+            destination,
             In(Set::Permit(PERMIT)),
-            Action(Drop),
+            DROP,
         ]
     };
-    let served = vec![Translated, Action(Accept)];
-    std::iter::once(served).chain(destinations.map(drop)).collect()
+    let mut rules = vec![vec![Translated, ACCEPT]];
+    for &prefix in &routed.aggregates {
+        rules.push(drop_if(DestinationIn(prefix)));
+    }
+    rules.push(drop_if(In(Set::Routed)));
+    rules
 }
 
-/// Forwards direct requests to the router, unless the router is the client.
+/// Forwards a request that has bypassed the router to it, unless the router is the client.
 fn from_lan(router: IpAddr, ports: &[ServicePort]) -> Vec<Rule> {
-    let is_on_host = |port: &&ServicePort| port.endpoints.iter().any(|pod| pod.address.ip() == pod.node);
-    let vips = BTreeSet::from_iter(ports.iter().filter(is_on_host).map(|port| port.frontend.vip));
-    let on_host = vips
-        .into_iter()
-        .map(|vip| vec![DestinationIn(vip.into()), Action(Return)]);
-    let own = vec![SourceIn(router.into()), Action(Return)];
-    let direct = INITIAL_TTLS.map(|ttl| vec![Ttl(ttl..=ttl), Enter(Phase::ToRouter), Forward(router)]);
-    std::iter::once(own).chain(on_host).chain(direct).collect()
+    let host_network_vips: BTreeSet<IpAddr> = ports
+        .iter()
+        .filter(|port| port.endpoints.iter().any(|pod| pod.address.ip() == pod.node))
+        .map(|port| port.frontend.vip)
+        .collect();
+    let mut rules = vec![vec![SourceIn(router.into()), RETURN]];
+    for vip in host_network_vips {
+        rules.push(vec![DestinationIn(vip.into()), RETURN]);
+    }
+    for ttl in INITIAL_TTLS {
+        rules.push(vec![Ttl(ttl..=ttl), Enter(Phase::ToRouter), Forward(router)]);
+    }
+    rules
 }

@@ -48,7 +48,7 @@ impl Forgeries {
             check_other_traffic(world, node, host);
         }
         let service = world.objects.services.choose(&mut world.random).unwrap();
-        // Flows on arbitrary nodes would make all of them holders, and leave D9 nothing to check.
+        // Flows on arbitrary nodes would make all of them tracking nodes, and leave D9 nothing to check.
         if !is_on_lan(host) || service.admits(host) {
             node = *entries.choose(&mut world.random).unwrap();
         }

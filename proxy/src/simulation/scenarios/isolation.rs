@@ -218,7 +218,7 @@ fn a_stalled_or_overloaded_pod_keeps_its_clients_and_its_step() {
         lan.run(2);
         lan.pod(1).overload = (overload, if drops_on_all_ports { overload } else { 0 });
         run_undisturbed(&mut lan, sized(30, if drops_on_all_ports { 600 } else { 120 }));
-        assert_eq!(lan.port(1).lowered_clients, [].into(), "{overload}%");
+        assert_eq!(lan.port(1).client_steps, [].into(), "{overload}%");
     }
 }
 
@@ -281,7 +281,7 @@ fn a_blocked_node_costs_only_the_services_that_have_a_pod_on_it() {
             assert_eq!([0, open].map(|node| lan.port(node).step), [Direct; 2]);
         }
         assert_eq!(
-            [0, open].map(|node| lan.port(node).holders),
+            [0, open].map(|node| lan.port(node).tracking_nodes),
             [[0, open].map(address); 2]
         );
         assert!(lan.report(blocked).1.all.is_some());
@@ -321,7 +321,7 @@ fn all_nodes_leave_out_the_same_end_of_a_single_blocked_path() {
     lan.run(12);
     for _ in 0..30 {
         assert_eq!(
-            [0, 1].map(|node| lan.port(node).holders),
+            [0, 1].map(|node| lan.port(node).tracking_nodes),
             [[0, 1].map(address); 2]
         );
         lan.run(1);

@@ -224,7 +224,7 @@ impl Lan {
     /// The step that a node gives a client's new flows.
     pub(super) fn step(&self, node: usize, client: IpAddr) -> Step {
         self.calls(node).ports.first().map_or(KubeProxy, |port| {
-            let own = port.lowered_clients.get(&client);
+            let own = port.client_steps.get(&client);
             own.map_or(port.step, |own| port.step.max(*own))
         })
     }

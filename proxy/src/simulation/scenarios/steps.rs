@@ -358,16 +358,16 @@ fn a_pod_on_the_33rd_node_is_steered_unless_an_older_proxy_runs() {
     lan.restart(5);
     lan.run(3);
     assert_eq!(lan.fallback(), Some(Fallback::TooManyNodes(32)));
-    assert!(lan.port(0).holders.contains(&address(5)));
+    assert!(lan.port(0).tracking_nodes.contains(&address(5)));
 }
 
 #[test]
 fn a_node_is_searched_and_probed_for_as_long_as_it_has_flows() {
     let mut lan = Lan::steady(6);
-    let is_holder = |lan: &Lan| {
+    let is_tracking_node = |lan: &Lan| {
         let calls = lan.calls(4);
         [
-            calls.ports[0].holders.contains(&address(1)),
+            calls.ports[0].tracking_nodes.contains(&address(1)),
             calls.peers.contains_key(&address(1)),
         ]
     };
@@ -378,14 +378,14 @@ fn a_node_is_searched_and_probed_for_as_long_as_it_has_flows() {
             lan.restart(1);
         }
         lan.run(1);
-        assert_eq!(is_holder(&lan), [true; 2]);
+        assert_eq!(is_tracking_node(&lan), [true; 2]);
     }
     lan.send(Packet {
         kind: Kind::Reset,
         ..segment
     });
     lan.run(15);
-    assert_eq!(is_holder(&lan), [false; 2]);
+    assert_eq!(is_tracking_node(&lan), [false; 2]);
     let scans = lan.calls(1).scans;
     lan.run(30);
     assert_eq!(lan.calls(1).scans, scans, "conntrack is read without a reason");
@@ -397,7 +397,7 @@ fn a_node_whose_proxy_hangs_is_searched_although_it_reports_no_flows() {
     lan.world.nodes[1].is_hung = true;
     lan.set_pods(&[0, 2]);
     lan.run(60);
-    assert!(lan.port(0).holders.contains(&address(1)));
+    assert!(lan.port(0).tracking_nodes.contains(&address(1)));
 }
 
 #[test]

@@ -1,4 +1,12 @@
-//! The trial that shows which step would serve a client, and whether other clients need it too.
+//! Designs and reads the trial that shows which step would serve a client, and whether other clients need it too.
+//!
+//! A trial is a set of probes to a local pod. This one imitates the client on each step: with its own address (direct),
+//! masqueraded, and with another node's address, as that node's kube-proxy would send it. The last two are the
+//! *controls*: a failure of the direct probe counts only if one of them gets a reply.
+//!
+//! For example, under Docker's forward policy the direct probe is dropped and the masqueraded one is answered, so the
+//! [`Fault`] is `ForwardFilter` with the step masquerade. If the direct probes of the served clients and of an
+//! arbitrary address are dropped too, the [`Extent`] is `All`.
 
 use std::net::SocketAddr;
 
@@ -11,42 +19,60 @@ use crate::health::clients::trial::{Attempt, Route, Trial};
 use crate::health::evidence::Outcome;
 use crate::steering::{Subject, foreign_address};
 
-/// A busy pod drops probes at random. While a fault is being confirmed, each probe that must fail is therefore sent so
-/// many times before the one that must pass, and as often after it.
+/// How often each tested probe is sent before the controls, and again after them, while a fault is being confirmed. A
+/// busy pod drops probes at random, but is unlikely to drop all of these and answer the control between them.
 const REPEATS: usize = 3;
 
-/// The highest step that serves a client, and what is wrong with the direct path.
-pub(super) type Fault = (Step, Cause);
+/// Why a client cannot use the direct path, and what it needs instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fault {
+    /// The best step that serves the client.
+    pub(crate) step: Step,
+    pub(crate) cause: Cause,
+}
 
-/// Which clients meet an obstacle, given that no known client is spared.
+/// A client to imitate, and the local endpoint that its probes go to.
+#[derive(Clone, Copy)]
+pub(super) struct Imitation {
+    pub(super) subject: Subject,
+    pub(super) endpoint: SocketAddr,
+}
+
+/// How far an obstacle reaches that blocks every real client that was tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// An arbitrary address is spared.
+    /// A probe from an arbitrary address passes, so clients that are still unknown may be served.
     KnownClients,
+    /// Every client counts as blocked.
     All,
 }
 
+/// The role of an attempt in the trial.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
+    /// The suspected client on the direct path.
     Client,
     /// The control for the step masquerade.
     Masqueraded,
-    /// Shows that the control did not fail by chance.
+    /// A repetition that shows that the masqueraded control did not fail by chance.
     MasqueradedAgain,
     /// The control for the step kube-proxy, which would masquerade the client as another node.
     FromNode,
     /// An address that no client has.
     Arbitrary,
+    /// Another client, which this node or a peer has served.
     Served(Subject),
 }
 
-/// `others` are further clients with their endpoints. With `Some`, the trial also tests the obstacle's extent.
+/// The flows that a trial of `suspect` imitates. If `others` is `Some`, even an empty list, the trial also tests the
+/// obstacle's extent, with those clients and an arbitrary address.
 pub(super) fn attempts(
-    (subject, endpoint): (Subject, SocketAddr),
-    others: Option<Vec<(Subject, SocketAddr)>>,
+    suspect: Imitation,
+    others: Option<Vec<Imitation>>,
     route: Route,
     is_confirming: bool,
 ) -> Vec<Attempt<Purpose>> {
+    let Imitation { subject, endpoint } = suspect;
     let attempt = |purpose, kind, client| Attempt {
         purpose,
         kind,
@@ -57,7 +83,7 @@ pub(super) fn attempts(
     if let Some(others) = others {
         let arbitrary = foreign_address(Family::of(subject.client));
         tested.push(attempt(Purpose::Arbitrary, Direct, arbitrary));
-        tested.extend(others.into_iter().map(|(subject, endpoint)| Attempt {
+        tested.extend(others.into_iter().map(|Imitation { subject, endpoint }| Attempt {
             purpose: Purpose::Served(subject),
             kind: Direct,
             subject,
@@ -75,52 +101,117 @@ pub(super) fn attempts(
     [tested.repeat(REPEATS), controls, tested.repeat(REPEATS)].concat()
 }
 
+/// What a complete trial says about the suspected client.
 pub(super) fn fault(trial: &Trial<Purpose>, results: &Results) -> Outcome<Fault> {
-    let passed = |purpose| passed(trial, results).any(|other| other == purpose);
-    let own = trial
-        .attempts()
-        .filter(|(purpose, _)| *purpose == Purpose::Client);
-    // The cause of the probe that got furthest.
-    match own.filter_map(|(_, sent)| sent.failure(results)).max() {
-        Some(cause) if !passed(Purpose::Client) => {
-            if passed(Purpose::Masqueraded) {
-                Outcome::Failed((Step::Masquerade, cause))
-            } else if passed(Purpose::FromNode) && !passed(Purpose::MasqueradedAgain) {
-                Outcome::Failed((Step::KubeProxy, cause))
-            } else {
-                Outcome::Inconclusive
-            }
-        }
-        _ => Outcome::Passed,
+    let has_passed = |purpose| passed(trial, results).any(|other| other == purpose);
+    if has_passed(Purpose::Client) {
+        return Outcome::Passed;
     }
+    // The causes are ordered along the packet's way, so the greatest belongs to the probe that got furthest.
+    let causes = trial
+        .attempts()
+        .filter(|(purpose, _)| *purpose == Purpose::Client)
+        .filter_map(|(_, sent)| sent.failure(results));
+    let Some(cause) = causes.max() else {
+        return Outcome::Passed;
+    };
+    if has_passed(Purpose::Masqueraded) {
+        return Outcome::Failed(Fault {
+            step: Step::Masquerade,
+            cause,
+        });
+    }
+    if has_passed(Purpose::FromNode) && !has_passed(Purpose::MasqueradedAgain) {
+        return Outcome::Failed(Fault {
+            step: Step::KubeProxy,
+            cause,
+        });
+    }
+    Outcome::Inconclusive
 }
 
 /// Another client that the direct path serves.
-pub(super) fn spared(trial: &Trial<Purpose>, results: &Results) -> Option<Subject> {
+pub(super) fn unaffected_client(trial: &Trial<Purpose>, results: &Results) -> Option<Subject> {
     passed(trial, results).find_map(|purpose| match purpose {
         Purpose::Served(subject) => Some(subject),
         _ => None,
     })
 }
 
-/// `None` if the trial did not test the extent.
+/// What a complete trial says about the Service's other clients; `None` if it did not test them.
 pub(super) fn extent(trial: &Trial<Purpose>, results: &Results) -> Option<Outcome<Extent>> {
-    trial
-        .attempts()
-        .find(|(purpose, _)| *purpose == Purpose::Arbitrary)?;
-    let spares_any = passed(trial, results).any(|purpose| purpose == Purpose::Arbitrary);
-    Some(match fault(trial, results) {
-        _ if spared(trial, results).is_some() => Outcome::Passed,
-        Outcome::Failed(_) if spares_any => Outcome::Failed(Extent::KnownClients),
-        Outcome::Failed(_) => Outcome::Failed(Extent::All),
-        // The verdict about the client ends first, and this one with it.
-        Outcome::Passed | Outcome::Inconclusive => Outcome::Inconclusive,
-    })
+    if !trial.attempts().any(|(purpose, _)| purpose == Purpose::Arbitrary) {
+        return None;
+    }
+    if unaffected_client(trial, results).is_some() {
+        return Some(Outcome::Passed);
+    }
+    // If the suspected client recovers, the end of its own verdict also ends the verdict about the extent.
+    if !matches!(fault(trial, results), Outcome::Failed(_)) {
+        return Some(Outcome::Inconclusive);
+    }
+    if passed(trial, results).any(|purpose| purpose == Purpose::Arbitrary) {
+        return Some(Outcome::Failed(Extent::KnownClients));
+    }
+    Some(Outcome::Failed(Extent::All))
 }
 
+/// The purposes of the attempts that met no obstacle.
 fn passed(trial: &Trial<Purpose>, results: &Results) -> impl Iterator<Item = Purpose> {
     let passed = trial
         .attempts()
         .filter(|(_, sent)| sent.failure(results).is_none());
     passed.map(|(purpose, _)| purpose)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::clients::trial::fixtures::{ANSWERED, FILTERED, MISROUTED, SILENT, finished};
+    use crate::rules::plan::fixtures;
+
+    #[test]
+    fn a_client_needs_the_best_step_whose_control_passes() {
+        let outcome = |client, masqueraded, again, from_node| {
+            let (trial, results) = finished(&[
+                (Purpose::Client, client),
+                (Purpose::Masqueraded, masqueraded),
+                (Purpose::MasqueradedAgain, again),
+                (Purpose::FromNode, from_node),
+            ]);
+            fault(&trial, &results)
+        };
+        let failed = |step, cause| Outcome::Failed(Fault { step, cause });
+        assert_eq!(outcome(ANSWERED, SILENT, SILENT, SILENT), Outcome::Passed);
+        assert_eq!(
+            outcome(FILTERED, ANSWERED, ANSWERED, ANSWERED),
+            failed(Step::Masquerade, Cause::ForwardFilter)
+        );
+        assert_eq!(
+            outcome(MISROUTED, MISROUTED, MISROUTED, ANSWERED),
+            failed(Step::KubeProxy, Cause::NodeRoute)
+        );
+        assert_eq!(outcome(SILENT, SILENT, ANSWERED, ANSWERED), Outcome::Inconclusive);
+        assert_eq!(outcome(SILENT, SILENT, SILENT, SILENT), Outcome::Inconclusive);
+    }
+
+    #[test]
+    fn an_obstacle_affects_all_only_if_served_clients_and_an_arbitrary_address_fail() {
+        let other = Subject {
+            frontend: fixtures::port(Family::V4, 0, &[]).frontend,
+            client: fixtures::address(Family::V4, 3, 0),
+        };
+        let outcome = |served, arbitrary| {
+            let (trial, results) = finished(&[
+                (Purpose::Client, FILTERED),
+                (Purpose::Masqueraded, ANSWERED),
+                (Purpose::Served(other), served),
+                (Purpose::Arbitrary, arbitrary),
+            ]);
+            extent(&trial, &results).unwrap()
+        };
+        assert_eq!(outcome(ANSWERED, FILTERED), Outcome::Passed);
+        assert_eq!(outcome(FILTERED, ANSWERED), Outcome::Failed(Extent::KnownClients));
+        assert_eq!(outcome(FILTERED, FILTERED), Outcome::Failed(Extent::All));
+    }
 }
