@@ -44,7 +44,7 @@ pub(super) enum Change {
 impl LocalNode {
     /// `None` while the datapath is off.
     pub(super) fn host(&self) -> Option<&Host> {
-        self.host.as_ref().filter(|_| self.is_on)
+        if self.is_on { self.host.as_ref() } else { None }
     }
 
     pub(super) const fn network(&self) -> &Network {
