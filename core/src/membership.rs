@@ -1,5 +1,15 @@
 //! Group membership, failure detection and gossip encryption, without I/O.
 //!
+//! Speakers must learn quickly, and without the API server, that the owner of a VIP has failed. For example:
+//!
+//! 1. n2 starts and sends `Hello` to a seed address, where n1 replies with `Welcome`. After this handshake, n2 joins
+//!    the group through n1, and both emit [`Output::Up`].
+//! 2. n1 becomes the owner of a VIP, and sends n2 a heartbeat every 50 ms.
+//! 3. n1 loses power. After 125 ms of silence, n2 probes n1 directly, through other members and by Ethernet broadcast.
+//! 4. After 175 ms, n2 emits [`Output::Down`], and the election can move the VIP.
+//!
+//! A *boot* is one run of a speaker, and later runs have higher boot IDs. The *roster* lists the peers that are up.
+//!
 //! [`Membership`] takes datagrams, time and seed addresses, and produces datagrams and events. SWIM (the foca
 //! crate) tracks members, heartbeats detect failed owners sooner, and a join loop discovers peers. Ownership
 //! messages pass through as opaque bytes.
@@ -67,13 +77,13 @@ use swim::Swim;
 /// The maximum size of an ownership message: a datagram minus the envelope, packet kind and length.
 pub const MAX_MESSAGE: usize = MAX_DATAGRAM - OVERHEAD - 3;
 
-/// How long a SWIM timer may be delayed to share a wake-up with a heartbeat timer. It is below the lateness that
-/// pauses the run clock.
+/// How long a SWIM timer may be delayed to share a wake-up with a heartbeat timer. A delay of 20 ms would count as a
+/// stall of this process (see `clock.rs`).
 const TIMER_SLACK: Duration = Duration::from_millis(10);
 
-/// SWIM is suspended while every member has been heard within this time. It exceeds the interval of the election's
-/// digests, which members without VIPs send too.
-const QUIET: Duration = Duration::from_millis(420);
+/// SWIM is suspended while every member has been heard within this time. The value exceeds the interval of the
+/// election's periodic digest messages, so members that send no heartbeats are heard often enough too.
+const RECENTLY_HEARD: Duration = Duration::from_millis(420);
 
 /// While SWIM is suspended, timers other than the heartbeats' wait up to this long for another wake-up.
 const IDLE_SLACK: Duration = Duration::from_millis(80);
@@ -118,7 +128,7 @@ pub enum Output {
         name: NodeName,
         /// The boot that ended or became unreachable.
         boot: Boot,
-        /// Why.
+        /// Whether the member left or timed out.
         departure: Departure,
     },
     /// An ownership message. The sender need not be up.
@@ -141,19 +151,22 @@ pub enum Output {
 pub struct Membership {
     keys: Keys,
     boot: Boot,
+    /// This node's ID in envelope headers.
     own: SenderId,
+    /// Encrypts outgoing packets.
     sealer: Sealer,
+    /// Decrypts incoming datagrams, and knows when each sender was last heard.
     opener: Opener,
     swim: Swim,
     /// When SWIM resumes unless the members are heard again; `None` while it runs.
-    idle_until: Option<Time>,
+    swim_suspended_until: Option<Time>,
     heartbeats: Heartbeats,
     join: Join,
     ethernet: EthernetFallback,
     has_left: bool,
     roster: Roster,
     /// The roster changed since it was last passed to the heartbeat detector.
-    is_roster_new: bool,
+    has_roster_changed: bool,
     reply_limiter: ReplyLimiter,
     outputs: VecDeque<Output>,
 }
@@ -190,13 +203,13 @@ impl Membership {
             sealer: Sealer::new(own, boot),
             opener: Opener::new(own),
             swim: Swim::new(identity, detection.profile(), seed),
-            idle_until: None,
+            swim_suspended_until: None,
             heartbeats,
             join: Join::new(now),
             ethernet: EthernetFallback::new(now),
             has_left: false,
             roster: Roster::default(),
-            is_roster_new: false,
+            has_roster_changed: false,
             reply_limiter: ReplyLimiter::default(),
             outputs: VecDeque::new(),
         }
@@ -233,14 +246,14 @@ impl Membership {
             let is_active = member.state() != State::Down;
             (member.id().address, is_active)
         });
-        let greetings = self.join.poll_hellos(known, now);
-        for address in greetings {
+        let hello_targets = self.join.poll_hellos(known, now);
+        for address in hello_targets {
             let hello = Packet::Hello(self.swim.identity().clone());
-            self.send_back(&[Peer::Socket(address)], &hello);
+            self.send_to_addresses(&[Peer::Socket(address)], &hello);
         }
         self.ethernet.expire(now);
         self.search(now);
-        self.settle(now);
+        self.flush(now);
     }
 
     /// When to call `handle_timeout`; `None` after leaving.
@@ -255,7 +268,7 @@ impl Membership {
         let swim = self.swim.poll_timeout().filter(|due| !can_coalesce(*due));
         let searches = self.join.poll_timeout().min(self.ethernet.poll_timeout());
         Some(
-            [heartbeats, swim, self.idle_until]
+            [heartbeats, swim, self.swim_suspended_until]
                 .into_iter()
                 .flatten()
                 .fold(searches, Time::min),
@@ -265,7 +278,7 @@ impl Membership {
     /// [`Self::poll_timeout`], or later if the timer can wait for the next wake-up.
     pub(crate) fn wake_at(&self) -> Option<Time> {
         let due = self.poll_timeout()?;
-        let Some(until) = self.idle_until else {
+        let Some(until) = self.swim_suspended_until else {
             return Some(due);
         };
         [
@@ -281,7 +294,10 @@ impl Membership {
     /// The time until which reading should be delayed. Members send heartbeats at the same time, and reading them
     /// in one batch is several times cheaper than waking for each.
     pub fn reads_after(&self) -> Option<Time> {
-        self.heartbeats.batch_until().filter(|_| !self.has_left)
+        if self.has_left {
+            return None;
+        }
+        self.heartbeats.batch_until()
     }
 
     /// The next datagram or event.
@@ -294,7 +310,7 @@ impl Membership {
     /// Returns false and sends nothing if the member is down or the message exceeds [`MAX_MESSAGE`].
     pub fn send(&mut self, to: &NodeName, message: &[u8]) -> bool {
         match self.roster.get(to).map(|member| (member.id, member.address)) {
-            Some((id, address)) => self.send_for(id, address, &Packet::Ownership(message)),
+            Some((id, address)) => self.send_to_member(id, address, &Packet::Ownership(message)),
             None => false,
         }
     }
@@ -307,7 +323,7 @@ impl Membership {
         // Sent directly to all members. foca would gossip it through three, and a relayed leave looks like a
         // failure.
         self.has_left = true;
-        self.send_to(&self.roster.receivers(), &Packet::Leave);
+        self.send_to_members(&self.roster.receivers(), &Packet::Leave);
     }
 
     /// The peers that are up.
@@ -317,7 +333,9 @@ impl Membership {
 
     /// The peers that are heard only over Ethernet, because UDP is blocked.
     pub fn heard_in_frames(&self, now: Time) -> impl Iterator<Item = &NodeName> {
-        self.ethernet.alone(now).filter_map(|id| self.roster.name_of(id))
+        self.ethernet
+            .heard_only_in_frames(now)
+            .filter_map(|id| self.roster.name_of(id))
     }
 
     /// The known node named in a datagram's header. This does not authenticate the datagram: use it after
@@ -337,19 +355,16 @@ impl Membership {
     }
 
     /// Converts the pending actions of SWIM and the heartbeat detector into outputs.
-    fn settle(&mut self, now: Time) {
+    fn flush(&mut self, now: Time) {
         self.flush_heartbeats(now);
         self.flush_swim();
         while let Some(notification) = self.swim.poll_notification() {
-            let news = match notification {
+            let event = match notification {
                 OwnedNotification::MemberUp(identity) => {
                     self.heartbeats.settle(&identity.name);
                     self.roster.mark_up(identity)
                 }
-                OwnedNotification::MemberDown(identity) => {
-                    let is_down = self.confirm_down(&identity.name, now);
-                    is_down.then(|| self.roster.mark_down(&identity.name)).flatten()
-                }
+                OwnedNotification::MemberDown(identity) => self.handle_swim_down(&identity.name, now),
                 OwnedNotification::Rename(_, new) => self.roster.rename(new),
                 OwnedNotification::Active => {
                     self.join.set_settled(true, now);
@@ -360,46 +375,48 @@ impl Membership {
                     None
                 }
             };
-            self.report(news, now);
+            self.report(event, now);
         }
-        if std::mem::take(&mut self.is_roster_new) {
+        if std::mem::take(&mut self.has_roster_changed) {
             let names = self.roster.members().map(|member| member.name.clone());
             self.heartbeats.set_members(names.collect());
         }
         // Tell new members whether to monitor this one.
         self.flush_heartbeats(now);
-        self.idle_until = self.all_heard_until().filter(|until| now < *until);
-        self.swim.set_suspended(self.idle_until.is_some(), now);
+        self.swim_suspended_until = self.all_heard_until().filter(|until| now < *until);
+        self.swim.set_suspended(self.swim_suspended_until.is_some(), now);
     }
 
-    /// Until when the members' other datagrams make SWIM's probes redundant.
+    /// Until when the members' other datagrams make SWIM's probes redundant. `None` if SWIM must run.
     fn all_heard_until(&self) -> Option<Time> {
         if !self.heartbeats.is_small_group() || !self.swim.is_settled() || self.suspects().next().is_some() {
             return None;
         }
         let members = self.roster.members();
-        members
-            .map(|member| Some(self.opener.latest(member.id)?.1 + QUIET))
-            .min()?
+        let last_heard = members.map(|member| self.opener.last_heard(member.id));
+        // A member that was never heard yields `None`, which is less than any time.
+        let oldest = last_heard.min().flatten()?;
+        Some(oldest + RECENTLY_HEARD)
     }
 
     /// Emits a roster change, if there is one.
-    fn report(&mut self, news: Option<Output>, now: Time) {
-        if let Some(Output::Down { departure, .. }) = &news
+    fn report(&mut self, event: Option<Output>, now: Time) {
+        if let Some(Output::Down { departure, .. }) = &event
             && *departure == Departure::Silent
             && self.roster.members().next().is_none()
         {
             self.ethernet.note_isolated(now);
         }
-        self.is_roster_new |= news.is_some();
-        self.outputs.extend(news);
+        self.has_roster_changed |= event.is_some();
+        self.outputs.extend(event);
     }
 
+    /// Sends the messages that SWIM has queued.
     fn flush_swim(&mut self) {
         while let Some((to, bytes)) = self.swim.poll_send() {
             let known = self.roster.get(&to.name).map(|member| member.id);
             let id = known.unwrap_or_else(|| SenderId::of(&to.name));
-            self.send_for(id, to.address, &Packet::Swim(&bytes));
+            self.send_to_member(id, to.address, &Packet::Swim(&bytes));
         }
     }
 

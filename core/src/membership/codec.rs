@@ -16,9 +16,9 @@ wire_types! {
         Leave,
         Superseded { target: u64, known: u64, echo: u64 },
         Heartbeat { next: u16 },
-        Ask(sign: LastSeen),
-        Heard { sign: LastSeen, ago: u16 },
-        Silent(sign: LastSeen),
+        Ask(last_seen: LastSeen),
+        Heard { last_seen: LastSeen, ago: u16 },
+        Silent(last_seen: LastSeen),
         Reached,
     }
     struct Identity for identity::Identity { name: String, boot: u64, renewal: u32, address: SocketAddr }

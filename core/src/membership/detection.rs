@@ -22,8 +22,8 @@ pub struct Detection {
 pub struct DetectionError;
 
 impl Detection {
-    /// Heartbeats every 15 ms, so that an owner is down after 53 ms. SWIM keeps the pace of `fast`: it would cost
-    /// more CPU than the heartbeats, and no client waits for it.
+    /// Heartbeats every 15 ms, so that an owner is down after 53 ms. SWIM keeps the pace of `fast`, because faster
+    /// SWIM probes would cost more CPU than the heartbeats, and no failover waits for them.
     pub const RAPID: Self = Self {
         profile: FailoverProfile::Fast,
         heartbeat: Duration::from_millis(15),
@@ -38,7 +38,7 @@ impl Detection {
         has_grace: true,
     };
 
-    /// Whether this member asks its peers for grace periods.
+    /// Whether this member asks its peers to delay a takeover while it may only be slow. See [`Self::AUTO`].
     pub const fn has_grace(self) -> bool {
         self.has_grace
     }
@@ -80,9 +80,10 @@ impl FromStr for Detection {
     type Err = DetectionError;
 
     fn from_str(text: &str) -> Result<Self, DetectionError> {
-        let profile = text.parse::<FailoverProfile>().ok().map(Self::from);
-        profile
-            .or_else(|| (text == "rapid").then_some(Self::RAPID))
-            .ok_or(DetectionError)
+        if text == "rapid" {
+            return Ok(Self::RAPID);
+        }
+        let profile: FailoverProfile = text.parse().map_err(|_| DetectionError)?;
+        Ok(profile.into())
     }
 }

@@ -10,8 +10,11 @@
 //! ```
 //!
 //! The XChaCha20-Poly1305 nonce consists of sender, boot ID and counter. It also identifies replays, and is unique
-//! as long as a node never reuses a boot ID (invariant G4). Datagrams are decrypted in place, and nothing is stored
-//! or allocated before authentication (G1, G3).
+//! as long as a node never reuses a boot ID (invariant G4 in `docs/contributing/invariants.md`). Datagrams are
+//! decrypted in place, and nothing is stored or allocated before authentication (G1, G3).
+//!
+//! A receiver that has just started cannot tell a replay from a new datagram. It therefore trusts a sender's counters
+//! only after a handshake, in which the sender echoes the receiver's own boot ID (see `receive.rs`).
 
 use std::collections::BTreeMap;
 
@@ -32,15 +35,15 @@ const VERSION: u8 = 1;
 const SENDER_AT: usize = 2;
 const BOOT_AT: usize = 10;
 const COUNTER_AT: usize = 18;
-const HEADER: usize = 26;
-const TAG: usize = 16;
+const HEADER_LENGTH: usize = 26;
+const TAG_LENGTH: usize = 16;
 
 /// The longest datagram sent: the IPv6 minimum MTU of 1280 less the IPv6 and UDP headers, so that
 /// no path needs to fragment it.
 pub const MAX_DATAGRAM: usize = 1232;
 
 /// What the envelope adds to a packet.
-pub(super) const OVERHEAD: usize = HEADER + TAG;
+pub(super) const OVERHEAD: usize = HEADER_LENGTH + TAG_LENGTH;
 
 /// Maximum authenticated senders tracked. Beyond it, the least recently heard is evicted and later gets a new
 /// replay window.
@@ -60,12 +63,12 @@ pub(super) struct Sealer {
 #[derive(Debug)]
 pub(super) struct Opener {
     own: SenderId,
-    senders: BTreeMap<SenderId, Known>,
+    senders: BTreeMap<SenderId, KnownSender>,
 }
 
 /// The state of a sender that completed the handshake.
 #[derive(Debug)]
-struct Known {
+struct KnownSender {
     /// Its latest boot ID.
     boot: Boot,
     /// The counters accepted from that boot.
@@ -74,7 +77,7 @@ struct Known {
     heard: Time,
 }
 
-/// An authentic, fresh datagram.
+/// An authentic datagram that is not a known replay.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Opened<'a> {
     pub(super) sender: SenderId,
@@ -107,7 +110,7 @@ impl Sealer {
     /// Encrypts a packet, bound to one receiver if `to` is set. Returns `None` if it does not fit in a datagram.
     pub(super) fn seal(&mut self, keys: &Keys, packet: &Packet<'_>, to: Option<SenderId>) -> Option<Vec<u8>> {
         let Key { id, cipher } = &keys.sealing;
-        // Never reused, not even when sealing fails below.
+        // Advance the counter first, so that no nonce is reused even if sealing fails below.
         self.counter = self.counter.checked_add(1)?;
         let mut datagram = Vec::with_capacity(256);
         datagram.extend([VERSION, *id]);
@@ -115,10 +118,10 @@ impl Sealer {
         datagram.extend(self.boot.0.to_be_bytes());
         datagram.extend(self.counter.to_be_bytes());
         let mut datagram = packet.append_to(datagram);
-        if datagram.len() + TAG > MAX_DATAGRAM {
+        if datagram.len() + TAG_LENGTH > MAX_DATAGRAM {
             return None;
         }
-        let (header, payload) = datagram.split_at_mut_checked(HEADER)?;
+        let (header, payload) = datagram.split_at_mut_checked(HEADER_LENGTH)?;
         let nonce = nonce(header)?;
         let tag = cipher
             .encrypt_inout_detached(&nonce, &associated(header, to), payload.into())
@@ -143,8 +146,10 @@ impl Opener {
         datagram: &'a mut [u8],
         now: Time,
     ) -> Result<Opened<'a>, Rejected> {
-        let (header, sealed) = datagram.split_at_mut_checked(HEADER).ok_or(Rejected::Truncated)?;
-        let length = sealed.len().checked_sub(TAG).ok_or(Rejected::Truncated)?;
+        let (header, sealed) = datagram
+            .split_at_mut_checked(HEADER_LENGTH)
+            .ok_or(Rejected::Truncated)?;
+        let length = sealed.len().checked_sub(TAG_LENGTH).ok_or(Rejected::Truncated)?;
         let (payload, tag) = sealed.split_at_mut_checked(length).ok_or(Rejected::Truncated)?;
         let &[version, key_id, ..] = &*header else {
             return Err(Rejected::Truncated);
@@ -152,14 +157,12 @@ impl Opener {
         if version != VERSION {
             return Err(Rejected::Version(version));
         }
-        unseal(keys, key_id, (header, self.own), payload, tag)?;
+        unseal(keys, key_id, header, self.own, payload, tag)?;
 
         let number = |at| number(header, at).ok_or(Rejected::Truncated);
-        let (sender, boot, counter) = (
-            SenderId(number(SENDER_AT)?),
-            Boot(number(BOOT_AT)?),
-            number(COUNTER_AT)?,
-        );
+        let sender = SenderId(number(SENDER_AT)?);
+        let boot = Boot(number(BOOT_AT)?);
+        let counter = number(COUNTER_AT)?;
         // Decode before advancing the window, so that an error changes no state.
         let packet = Packet::decode(payload).ok_or(Rejected::Malformed)?;
         if sender == self.own {
@@ -180,7 +183,7 @@ impl Opener {
         if !self.senders.contains_key(&sender) && self.senders.len() >= MAX_SENDERS {
             self.evict_oldest();
         }
-        let known = Known {
+        let known = KnownSender {
             boot,
             window: Window::starting_at(counter),
             heard: now,
@@ -190,13 +193,18 @@ impl Opener {
 
     /// A sender's latest datagram and its arrival time.
     pub(super) fn latest(&self, of: SenderId) -> Option<(LastSeen, Time)> {
-        let Known { boot, window, heard } = self.senders.get(&of)?;
-        let sign = LastSeen {
+        let KnownSender { boot, window, heard } = self.senders.get(&of)?;
+        let last_seen = LastSeen {
             of,
             boot: *boot,
             counter: window.highest(),
         };
-        Some((sign, *heard))
+        Some((last_seen, *heard))
+    }
+
+    /// When a sender's latest datagram arrived.
+    pub(super) fn last_heard(&self, sender: SenderId) -> Option<Time> {
+        self.senders.get(&sender).map(|known| known.heard)
     }
 
     /// Checks the boot ID and the replay window. Stores nothing for an unknown boot.
@@ -237,7 +245,8 @@ impl Opener {
 fn unseal(
     keys: &Keys,
     id: u8,
-    (header, own): (&[u8], SenderId),
+    header: &[u8],
+    own: SenderId,
     payload: &mut [u8],
     tag: &[u8],
 ) -> Result<(), Rejected> {
@@ -281,9 +290,10 @@ pub(super) fn sender(datagram: &[u8]) -> Option<SenderId> {
 
 /// The sender, boot ID and counter from the header.
 fn nonce(header: &[u8]) -> Option<XNonce> {
-    XNonce::try_from(header.get(SENDER_AT..HEADER)?).ok()
+    XNonce::try_from(header.get(SENDER_AT..HEADER_LENGTH)?).ok()
 }
 
+/// Reads the big-endian `u64` at an offset in the header.
 fn number(header: &[u8], at: usize) -> Option<u64> {
     let bytes = header.get(at..at + 8)?;
     Some(u64::from_be_bytes(bytes.try_into().ok()?))

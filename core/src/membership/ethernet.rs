@@ -6,10 +6,14 @@
 //! - A member that gets a hello or probe over Ethernet duplicates its traffic to the sender there, for 8 s or until
 //!   the sender confirms that UDP works.
 //! - A member that hears a peer only over Ethernet keeps renewing that request.
-//! - A member that repeats an unanswered offer probes its target, which it may not be monitoring.
+//! - A member that repeats an unanswered handover offer probes the receiver, which it may not be monitoring.
 //! - A member that is alone or misses peers periodically broadcasts for them.
 //!
-//! The rest of the protocol treats both transports alike.
+//! For example, a firewall starts to drop UDP from n1 to n2. n2 misses n1's heartbeats and broadcasts a probe. n1
+//! replies in a frame, and from then on sends n2 each packet both ways, so n2 never marks it down.
+//!
+//! A *frame* here is a gossip datagram sent directly over Ethernet. The rest of the protocol treats both transports
+//! alike.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,8 +25,8 @@ use crate::k8s::node::NodeName;
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::time::Time;
 
-/// How long a request for frames lasts. In a group of 100 this spans two digests, either of which triggers a
-/// renewal.
+/// How long a peer's request for frames lasts. In a group of 100, the peer gets two of the election's periodic digest
+/// messages in this time, and either makes it renew the request.
 const REQUEST_TTL: Duration = Duration::from_secs(8);
 /// The UDP and Ethernet copies of a packet arrive within this time, unless the receiver is starved of CPU.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(20);
@@ -32,20 +36,24 @@ const UDP_RECENT: Duration = Duration::from_millis(100);
 const FEEDBACK_INTERVAL: Duration = Duration::from_millis(500);
 /// UDP counts as blocked after this long with only frames. Peers send several packets in that time.
 const UDP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Requests within this time of the first are parts of one batch, not retransmissions.
+/// How long a peer has to reply to a message. Further messages within this time belong to the same batch, and are not
+/// retransmissions.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(10);
 /// A silent peer's state expires after this time.
 const PEER_TTL: Duration = Duration::from_secs(10);
 /// The interval between discovery broadcasts of the whole group, and how long a new member tries only UDP.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
-/// A member that loses its last peer searches more often, because its announcements misdirect clients from the moment
-/// that its port works again. The interval is this share of the time alone, within the two limits.
-const REJOIN_SHARE: u32 = 250;
+/// An isolated member (one whose last peer timed out) broadcasts at an interval of its time in isolation divided by
+/// this, up to [`DISCOVERY_INTERVAL`]. It must find its peers quickly, because its announcements misdirect clients
+/// from the moment that its switch port works again.
+const REJOIN_BACKOFF_DIVISOR: u32 = 250;
+/// The shortest interval between the discovery broadcasts of an isolated member.
 const MIN_REJOIN_INTERVAL: Duration = Duration::from_millis(20);
-/// The limit grows with every so many lost peers, since all of them may be searching.
-const REJOIN_GROUP: usize = 16;
-/// The pause before that search. Peers count a broadcast as a sign of life, and must first mark a member down that
-/// can send but not receive.
+/// The number of lost peers that lengthen the shortest interval by another [`MIN_REJOIN_INTERVAL`]. All of those
+/// peers may be isolated and broadcasting too.
+const LOST_PEERS_PER_STEP: usize = 16;
+/// The delay before an isolated member's first discovery broadcast. If the member can send but not receive, its peers
+/// need this time to mark it down, because they count each broadcast as a sign of life.
 const REJOIN_DELAY: Duration = Duration::from_millis(600);
 /// How long a new member waits for seed addresses before it broadcasts.
 const SEED_TIMEOUT: Duration = Duration::from_millis(25);
@@ -71,31 +79,33 @@ pub struct Neighbor {
 /// Tracks the working transports of each peer, and schedules discovery broadcasts.
 #[derive(Debug)]
 pub(super) struct EthernetFallback {
-    heard: BTreeMap<SenderId, Heard>,
-    since: Time,
+    peers: BTreeMap<SenderId, PeerTransports>,
+    started_at: Time,
+    /// When the next discovery broadcast is due.
     search_at: Time,
     /// When the last peer timed out; `None` once a peer is up.
     isolated_at: Option<Time>,
     /// The target of the last discovery broadcast.
-    sought: Option<NodeName>,
+    last_searched: Option<NodeName>,
 }
 
 /// The transport state of one peer.
 #[derive(Debug, Default)]
-struct Heard {
+struct PeerTransports {
     /// When the latest datagram came by UDP.
-    socket_at: Option<Time>,
+    last_udp_at: Option<Time>,
     /// Where the latest frame came from, and when.
     frame: Option<(Neighbor, Time)>,
     /// When the peer's request for frames expires.
-    wanted_until: Option<Time>,
+    wants_frames_until: Option<Time>,
     /// Since when only frames have arrived; `None` if the last datagram came over UDP.
-    alone_since: Option<Time>,
-    /// When the first request since the peer's latest datagram was sent.
+    only_frames_since: Option<Time>,
+    /// When this member sent the oldest message that the peer has yet to reply to.
     awaited_since: Option<Time>,
-    /// When the peer was last told to start, and to stop, sending frames.
-    asked: Option<Time>,
-    spared: Option<Time>,
+    /// When the peer was last told to send frames.
+    told_to_send_at: Option<Time>,
+    /// When the peer was last told to stop sending frames.
+    told_to_stop_at: Option<Time>,
 }
 
 /// Feedback for a peer that sends frames.
@@ -119,17 +129,17 @@ pub(super) enum Search {
 impl EthernetFallback {
     pub(super) fn new(now: Time) -> Self {
         Self {
-            heard: BTreeMap::new(),
-            since: now,
+            peers: BTreeMap::new(),
+            started_at: now,
             search_at: now + SEED_TIMEOUT,
             isolated_at: None,
-            sought: None,
+            last_searched: None,
         }
     }
 
     /// Postpones discovery broadcasts, because seeds are known and UDP is tried first.
     pub(super) fn note_seeds(&mut self) {
-        self.search_at = self.search_at.max(self.since + DISCOVERY_INTERVAL);
+        self.search_at = self.search_at.max(self.started_at + DISCOVERY_INTERVAL);
     }
 
     /// Records that the last peer timed out.
@@ -142,31 +152,33 @@ impl EthernetFallback {
         self.search_at
     }
 
-    /// Records a packet from a peer; `is_for_all` if it may be a broadcast. Returns the feedback that is due.
+    /// Records the transport of a packet from the peer `of`. Returns the feedback to send to that peer, if any is
+    /// due.
     pub(super) fn note_heard(
         &mut self,
         of: SenderId,
         from: Peer,
-        is_for_all: bool,
+        may_be_broadcast: bool,
         now: Time,
     ) -> Option<Need> {
-        let heard = self.heard.entry(of).or_default();
+        let heard = self.peers.entry(of).or_default();
         heard.awaited_since = None;
         let neighbor = match from {
             Peer::Socket(_) => {
-                (heard.socket_at, heard.alone_since) = (Some(now), None);
+                heard.last_udp_at = Some(now);
+                heard.only_frames_since = None;
                 return None;
             }
             Peer::Neighbor(neighbor) => neighbor,
         };
         heard.frame = Some((neighbor, now));
-        let (need, told) = match heard.socket_at {
+        let (need, told) = match heard.last_udp_at {
             // Broadcasts have no UDP copy.
-            Some(at) if now < at + UDP_RECENT && is_for_all => return None,
-            Some(at) if now < at + DUPLICATE_WINDOW => (Need::Nothing, &mut heard.spared),
+            Some(at) if now < at + UDP_RECENT && may_be_broadcast => return None,
+            Some(at) if now < at + DUPLICATE_WINDOW => (Need::Nothing, &mut heard.told_to_stop_at),
             _ => {
-                heard.alone_since.get_or_insert(now);
-                (Need::Frames, &mut heard.asked)
+                heard.only_frames_since.get_or_insert(now);
+                (Need::Frames, &mut heard.told_to_send_at)
             }
         };
         if told.is_some_and(|told| now < told + FEEDBACK_INTERVAL) {
@@ -176,87 +188,95 @@ impl EthernetFallback {
         Some(need)
     }
 
-    /// Records a request to a peer. Returns whether the peer is silent: since an earlier request, or for long.
+    /// Records a message that a peer must reply to. Returns whether the peer is unresponsive: its reply to an earlier
+    /// message is overdue, or it has not been heard for [`PEER_TTL`].
     pub(super) fn note_request(&mut self, to: SenderId, now: Time) -> bool {
-        let heard = self.heard.get_mut(&to);
-        heard.is_none_or(|heard| *heard.awaited_since.get_or_insert(now) + REPLY_TIMEOUT <= now)
+        let Some(peer) = self.peers.get_mut(&to) else {
+            return true;
+        };
+        let awaited_since = *peer.awaited_since.get_or_insert(now);
+        awaited_since + REPLY_TIMEOUT <= now
     }
 
     /// The peers that are heard only over Ethernet.
-    pub(super) fn alone(&self, now: Time) -> impl Iterator<Item = SenderId> {
-        let alone = self.heard.iter().filter(move |(_, heard)| heard.is_alone(now));
-        alone.map(|(id, _)| *id)
+    pub(super) fn heard_only_in_frames(&self, now: Time) -> impl Iterator<Item = SenderId> {
+        self.peers
+            .iter()
+            .filter(move |(_, peer)| peer.is_udp_blocked(now))
+            .map(|(id, _)| *id)
     }
 
     /// Records a peer's request for frames.
-    pub(super) fn want(&mut self, of: SenderId, now: Time) {
-        if let Some(heard) = self.heard.get_mut(&of) {
-            heard.wanted_until = Some(now + REQUEST_TTL);
+    pub(super) fn start_frames(&mut self, of: SenderId, now: Time) {
+        if let Some(heard) = self.peers.get_mut(&of) {
+            heard.wants_frames_until = Some(now + REQUEST_TTL);
         }
     }
 
     /// Stops frames to a peer that confirmed that UDP works.
     pub(super) fn stop_frames(&mut self, of: SenderId) {
-        if let Some(heard) = self.heard.get_mut(&of) {
-            heard.wanted_until = None;
+        if let Some(heard) = self.peers.get_mut(&of) {
+            heard.wants_frames_until = None;
         }
     }
 
     /// A peer's Ethernet address, if it requested frames.
     pub(super) fn neighbor(&self, of: SenderId) -> Option<Neighbor> {
-        let heard = self.heard.get(&of)?;
-        heard
-            .frame
-            .filter(|_| heard.wanted_until.is_some())
-            .map(|(neighbor, _)| neighbor)
+        let heard = self.peers.get(&of)?;
+        let (neighbor, _) = heard.frame?;
+        heard.wants_frames_until.is_some().then_some(neighbor)
     }
 
     /// Expires requests and silent peers.
     pub(super) fn expire(&mut self, now: Time) {
-        self.heard.retain(|_, heard| {
-            heard.wanted_until = heard.wanted_until.filter(|until| now < *until);
-            let last = heard.socket_at.max(heard.frame.map(|(_, at)| at));
+        self.peers.retain(|_, heard| {
+            heard.wants_frames_until = heard.wants_frames_until.filter(|until| now < *until);
+            let last = heard.last_udp_at.max(heard.frame.map(|(_, at)| at));
             last.is_some_and(|last| now < last + PEER_TTL)
         });
     }
 
-    /// The discovery broadcast that is due, if any. The interval grows with the group, so the total rate is
-    /// constant.
+    /// The discovery broadcast that is due, if any, given the number of peers that are `up` and the names of those
+    /// that are `down`. The interval grows with the group, so the total rate is constant.
     pub(super) fn poll_search<'a>(
         &mut self,
         up: usize,
         down: impl Iterator<Item = &'a NodeName>,
         now: Time,
     ) -> Option<Search> {
-        self.isolated_at = self.isolated_at.filter(|_| up == 0);
+        if up > 0 {
+            self.isolated_at = None;
+        }
         if now < self.search_at {
             return None;
         }
-        let turns = u32::try_from(up + 1).unwrap_or(u32::MAX);
-        self.search_at = now + DISCOVERY_INTERVAL.saturating_mul(turns);
+        let group_size = u32::try_from(up + 1).unwrap_or(u32::MAX);
+        self.search_at = now + DISCOVERY_INTERVAL.saturating_mul(group_size);
         if let Some(isolated_at) = self.isolated_at {
-            let groups = u32::try_from(down.count() / REJOIN_GROUP + 1).unwrap_or(u32::MAX);
-            let interval =
-                ((now - isolated_at) / REJOIN_SHARE).max(MIN_REJOIN_INTERVAL.saturating_mul(groups));
+            let steps = u32::try_from(down.count() / LOST_PEERS_PER_STEP + 1).unwrap_or(u32::MAX);
+            let shortest = MIN_REJOIN_INTERVAL.saturating_mul(steps);
+            let interval = ((now - isolated_at) / REJOIN_BACKOFF_DIVISOR).max(shortest);
             self.search_at = self.search_at.min(now + interval);
             return Some(Search::AnyMember);
         }
         if up == 0 {
             return Some(Search::AnyMember);
         }
+        // Search for one member at a time, round-robin in the order of their names.
         let down: Vec<_> = down.collect();
         let next = down
             .iter()
-            .filter(|name| Some(**name) > self.sought.as_ref())
+            .filter(|name| Some(**name) > self.last_searched.as_ref())
             .min();
-        self.sought = next.or_else(|| down.iter().min()).map(|name| (*name).clone());
-        self.sought.clone().map(Search::For)
+        self.last_searched = next.or_else(|| down.iter().min()).map(|name| (*name).clone());
+        self.last_searched.clone().map(Search::For)
     }
 }
 
-impl Heard {
-    fn is_alone(&self, now: Time) -> bool {
-        self.alone_since.is_some_and(|since| since + UDP_TIMEOUT <= now)
+impl PeerTransports {
+    fn is_udp_blocked(&self, now: Time) -> bool {
+        self.only_frames_since
+            .is_some_and(|since| since + UDP_TIMEOUT <= now)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Heartbeats, which detect a failed owner several times faster than SWIM.
 //!
-//! A member that owns VIPs sends a small datagram to its watchers every 50 ms. Each heartbeat states when the next
-//! is due, and its receivers monitor the sender:
+//! A member that owns VIPs sends a small datagram every 50 ms to its *watchers*: all peers in a small group, and four
+//! in a large one. Each heartbeat states when the next is due, and its receivers monitor the sender:
 //!
 //! ```text
 //!  heard    three missed heartbeats    direct and indirect probes            down
@@ -32,7 +32,7 @@ use monitor::Monitor;
 
 /// In groups up to this size, every member watches every owner. In larger groups, each owner picks [`WATCHERS`].
 const SMALL_GROUP: usize = 16;
-/// Enough watchers that they do not all fail at once.
+/// The number of watchers of each owner in a large group: enough that they do not all fail at once.
 const WATCHERS: usize = 4;
 /// Peers asked for an indirect probe in each round.
 const INDIRECT_PROBES: usize = 3;
@@ -40,7 +40,8 @@ const INDIRECT_PROBES: usize = 3;
 const BROADCAST_EVERY: usize = 3;
 /// Peers' aligned heartbeats arrive within this time after the local one.
 const BATCH_WINDOW: Duration = Duration::from_micros(1_500);
-/// With fewer senders, the timer for a batch costs more than it saves.
+/// The fewest monitored peers whose heartbeats are read in a batch. With fewer, the extra timer costs more than it
+/// saves.
 const MIN_BATCH: usize = 4;
 
 /// Sends this member's heartbeats and monitors those of its peers.
@@ -55,7 +56,9 @@ pub(super) struct Heartbeats {
     next_heartbeat: Option<Time>,
     /// When the last heartbeat was sent, on the driver's clock.
     last_heartbeat: Option<Time>,
+    /// The peers that get this member's heartbeats.
     watchers: BTreeSet<NodeName>,
+    /// The timeouts of the peers that send heartbeats to this member, or that were reported down.
     monitors: BTreeMap<NodeName, Monitor>,
     actions: VecDeque<Action>,
 }
@@ -65,7 +68,7 @@ pub(super) struct Heartbeats {
 pub(super) enum Action {
     /// Send a heartbeat with the time until the next; zero means that none follows.
     Heartbeat { to: Vec<NodeName>, next: Duration },
-    /// Probe a member, directly or through a peer.
+    /// Ask `peer` whether the member `about` is alive. The probe is direct if both are the same.
     Ask { peer: NodeName, about: NodeName },
     /// Probe a member by Ethernet broadcast, in case UDP is blocked.
     BroadcastProbe { node: NodeName },
@@ -118,9 +121,12 @@ impl Heartbeats {
                 .expect_next(next);
             self.remove_idle_monitor(from);
             // Align with the sender. A heartbeat may be sent early, but never late.
-            self.next_heartbeat = self
+            if self
                 .next_heartbeat
-                .map(|at| if at <= now + self.interval / 2 { now } else { at });
+                .is_some_and(|at| at <= now + self.interval / 2)
+            {
+                self.next_heartbeat = Some(now);
+            }
         }
     }
 
@@ -138,7 +144,7 @@ impl Heartbeats {
         self.monitor(node, heard_ago, now).is_disputed = true;
     }
 
-    /// Records that SWIM considers a member up.
+    /// Records that SWIM considers a member up, which undoes [`Self::dispute`].
     pub(super) fn settle(&mut self, node: &NodeName) {
         if let Some(monitor) = self.monitors.get_mut(node) {
             monitor.is_disputed = false;
@@ -165,7 +171,7 @@ impl Heartbeats {
         self.members.len() < SMALL_GROUP
     }
 
-    /// Replies to a probe with a heartbeat.
+    /// Sends one peer a heartbeat at once, as in reply to a probe. Only a watcher is told to expect another.
     pub(super) fn answer(&mut self, peer: NodeName) {
         let next = if self.watchers.contains(&peer) {
             self.interval
@@ -185,16 +191,21 @@ impl Heartbeats {
 
     /// Fires due timers. The socket must have been drained.
     pub(super) fn handle_timeout(&mut self, now: Time) {
-        let wall = now;
+        let driver_now = now;
         let now = self.clock(now);
         if self.next_heartbeat.is_some_and(|at| at <= now) {
-            self.last_heartbeat = Some(wall);
+            self.last_heartbeat = Some(driver_now);
             self.next_heartbeat = Some(now + self.interval);
             self.actions.push_back(Action::Heartbeat {
                 to: self.watchers.iter().cloned().collect(),
                 next: self.interval,
             });
         }
+        self.check_monitors(now);
+    }
+
+    /// Probes the overdue members, and marks those down whose probe has timed out. `now` is on the run clock.
+    fn check_monitors(&mut self, now: Time) {
         let is_large = !self.is_small_group();
         let Self {
             members,
@@ -214,14 +225,12 @@ impl Heartbeats {
                     peer: peer.clone(),
                     about: node.clone(),
                 };
-                let is_spared = is_large && round % BROADCAST_EVERY != 0;
+                actions.push_back(ask(node));
                 if monitor.is_only_reported() {
                     // The reporting watcher has already tried indirect probes.
-                    actions.push_back(ask(node));
                     return true;
                 }
-                actions.push_back(ask(node));
-                if !is_spared {
+                if !is_large || round % BROADCAST_EVERY == 0 {
                     actions.push_back(Action::BroadcastProbe { node: node.clone() });
                 }
                 // Rotate through the peers, asking each twice: the first request triggers its probe, and the second
@@ -242,8 +251,10 @@ impl Heartbeats {
 
     /// The time until which reading is delayed, to batch heartbeats.
     pub(super) fn batch_until(&self) -> Option<Time> {
-        let sent = self.last_heartbeat.filter(|_| self.monitors.len() >= MIN_BATCH);
-        sent.map(|at| at + BATCH_WINDOW)
+        if self.monitors.len() < MIN_BATCH {
+            return None;
+        }
+        self.last_heartbeat.map(|at| at + BATCH_WINDOW)
     }
 
     /// The next action.
@@ -283,11 +294,13 @@ impl Heartbeats {
         }
     }
 
+    /// The earliest timer, on the run clock.
     fn deadline(&self) -> Option<Time> {
         let monitors = self.monitors.values().map(Monitor::due);
         monitors.chain(self.next_heartbeat).min()
     }
 
+    /// Converts the driver's time to the run clock, which leaves out stalls of this process.
     fn clock(&mut self, now: Time) -> Time {
         let deadline = self.deadline();
         self.clock.read(now, deadline)

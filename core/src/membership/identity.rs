@@ -1,4 +1,4 @@
-//! Member identities, for foca and for the envelope header.
+//! Member identities, for foca (the SWIM library) and for the envelope header.
 //!
 //! foca keys members by name, so a node that returns with another address replaces its old entry. The boot ID
 //! distinguishes restarts. The renewal counter lets one boot rejoin after it was wrongly declared down, and is

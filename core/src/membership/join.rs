@@ -3,6 +3,9 @@
 //! foca does not announce itself again once it has no peers, so one lost datagram could isolate a member
 //! permanently. The loop sends Hello to the seeds and all former members until one is active. It then keeps
 //! contacting a few missing addresses at a time, so that separately formed groups merge.
+//!
+//! foca is the SWIM library. *Seeds* are the addresses where speakers may run, and this member is *settled* while
+//! foca has an active peer.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,16 +13,18 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// Interval and fanout without peers.
-const ALONE: Duration = Duration::from_millis(300);
+/// The time between rounds of Hellos while this member has no peer.
+const ALONE_INTERVAL: Duration = Duration::from_millis(300);
+/// The most addresses contacted per round while this member has no peer.
 const ALONE_FANOUT: usize = 32;
-/// Interval and fanout with peers.
-const SETTLED: Duration = Duration::from_millis(500);
+/// The time between rounds of Hellos while this member has peers.
+const SETTLED_INTERVAL: Duration = Duration::from_millis(500);
+/// The most addresses contacted per round while this member has peers.
 const SETTLED_FANOUT: usize = 3;
 /// Minimum time between rounds.
-const PAUSE: Duration = Duration::from_millis(50);
+const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// After this long, peers are assumed to be absent or unreachable.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The join loop.
 #[derive(Debug)]
@@ -31,9 +36,10 @@ pub(super) struct Join {
     has_settled: bool,
     /// When the loop started.
     since: Time,
+    /// When the next round is due.
     next: Time,
     /// The time of the last round.
-    greeted: Option<Time>,
+    last_round: Option<Time>,
     /// The last address contacted; the next round continues after it.
     last: Option<SocketAddr>,
 }
@@ -46,16 +52,16 @@ impl Join {
             has_settled: false,
             since: now,
             next: now,
-            greeted: None,
+            last_round: None,
             last: None,
         }
     }
 
     /// Replaces the seeds.
     pub(super) fn set_seeds(&mut self, seeds: BTreeSet<SocketAddr>, now: Time) {
-        let grows = !seeds.is_subset(&self.seeds);
+        let has_new_seeds = !seeds.is_subset(&self.seeds);
         self.seeds = seeds;
-        if grows && !self.is_settled {
+        if has_new_seeds && !self.is_settled {
             self.next = self.next.min(now);
         }
     }
@@ -64,7 +70,9 @@ impl Join {
     pub(super) fn set_settled(&mut self, is_settled: bool, now: Time) {
         // Retry at once, because a member that was wrongly declared down is isolated until it is heard.
         if !is_settled {
-            let earliest = self.greeted.map_or(now, |greeted| greeted + PAUSE);
+            let earliest = self
+                .last_round
+                .map_or(now, |last_round| last_round + MIN_ROUND_INTERVAL);
             self.next = self.next.min(now.max(earliest));
         }
         self.is_settled = is_settled;
@@ -73,7 +81,7 @@ impl Join {
 
     /// Whether joining has succeeded once or timed out.
     pub(super) fn is_attempted(&self, now: Time) -> bool {
-        self.has_settled || now.saturating_since(self.since) >= ATTEMPT
+        self.has_settled || now.saturating_since(self.since) >= JOIN_TIMEOUT
     }
 
     pub(super) const fn poll_timeout(&self) -> Time {
@@ -90,12 +98,12 @@ impl Join {
             return Vec::new();
         }
         let (interval, fanout) = if self.is_settled {
-            (SETTLED, SETTLED_FANOUT)
+            (SETTLED_INTERVAL, SETTLED_FANOUT)
         } else {
-            (ALONE, ALONE_FANOUT)
+            (ALONE_INTERVAL, ALONE_FANOUT)
         };
         self.next = now + interval;
-        self.greeted = Some(now);
+        self.last_round = Some(now);
 
         let mut missing = self.seeds.clone();
         let mut active = BTreeSet::new();
@@ -108,8 +116,8 @@ impl Join {
         }
         let mut missing: Vec<_> = missing.difference(&active).copied().collect();
         // Go on where the last round stopped, so that a long list is worked through.
-        let behind_last = missing.partition_point(|address| Some(*address) <= self.last);
-        missing.rotate_left(behind_last);
+        let resume_at = missing.partition_point(|address| Some(*address) <= self.last);
+        missing.rotate_left(resume_at);
         missing.truncate(fanout);
         if let Some(last) = missing.last() {
             self.last = Some(*last);
@@ -139,9 +147,9 @@ mod tests {
         for now in [0, 300, 600] {
             let now = Time::from_millis(now);
             assert_eq!(join.poll_timeout(), now);
-            let mut greeted = join.poll_hellos(std::iter::empty(), now);
-            greeted.sort();
-            assert_eq!(greeted, all);
+            let mut last_round = join.poll_hellos(std::iter::empty(), now);
+            last_round.sort();
+            assert_eq!(last_round, all);
             assert_eq!(join.poll_hellos(std::iter::empty(), now), [], "once per round");
         }
     }

@@ -10,7 +10,7 @@ use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
 use hkdf::Hkdf;
 use sha2::Sha256;
 
-/// Shorter secrets can be guessed offline from one recorded datagram.
+/// The minimum length of a secret, in characters. A shorter one can be guessed offline from one recorded datagram.
 const MIN_SECRET: usize = 32;
 
 /// Separates this protocol from any other that might be given the same secret.
@@ -21,6 +21,7 @@ const ID_LABEL: &[u8] = b"ferrolb gossip v1 key id";
 /// The encryption key and the accepted decryption keys.
 #[derive(Clone)]
 pub struct Keys {
+    /// The key of the first secret, which both encrypts and decrypts.
     pub(super) sealing: Key,
     /// A second secret, accepted during rotation.
     accepted: Option<Key>,

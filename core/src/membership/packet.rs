@@ -1,4 +1,6 @@
 //! The packet kinds inside the encrypted envelope.
+//!
+//! A *boot* is one run of a speaker, and later runs have higher boot IDs.
 
 use super::identity::{Identity, SenderId};
 use crate::k8s::node::Boot;
@@ -22,7 +24,7 @@ pub(super) enum Packet<'a> {
     },
     /// The sender leaves the group on purpose.
     Leave,
-    /// The sender knows a later boot of the receiver: its clock went back, or two speakers share a name.
+    /// The sender knows a later boot of the receiver: the receiver's clock went back, or two speakers share a name.
     Superseded {
         /// The intended receiver. Other nodes ignore the packet.
         target: SenderId,
@@ -36,12 +38,13 @@ pub(super) enum Packet<'a> {
         /// Milliseconds until the next heartbeat; 0 if none follows.
         next: u16,
     },
-    /// A probe: asks for a later datagram of a member. That member replies with `Heartbeat`, others with `Heard`.
+    /// A probe: asks for evidence that a member has sent anything after this datagram. That member itself replies
+    /// with `Heartbeat`, and any other member that has such evidence with `Heard`.
     Ask(LastSeen),
     /// The reply to an indirect probe.
     Heard {
         /// The member's latest datagram.
-        sign: LastSeen,
+        last_seen: LastSeen,
         /// How many milliseconds ago.
         ago: u16,
     },

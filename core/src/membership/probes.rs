@@ -1,18 +1,22 @@
 //! Connects the heartbeat detector to the network: executes its actions, and answers direct and indirect probes.
+//!
+//! A probe (`Packet::Ask`) names the latest datagram that the prober has from a member. For example, n1 has had
+//! nothing from n2 since counter 40, and asks both n2 and n3. n2 replies with a heartbeat if it can. n3 has received
+//! counter 42 from n2, and replies with `Packet::Heard`. Either reply shows n1 that n2 is alive.
 
 use std::time::Duration;
 
-use super::Membership;
 use super::heartbeats::Action;
 use super::identity::SenderId;
 use super::packet::{LastSeen, Packet};
 use super::send::Receiver;
+use super::{Membership, Output};
 use crate::k8s::node::{Boot, NodeName};
 use crate::time::Time;
 
 /// An indirect probe is not forwarded if its target was heard within this time, or one heartbeat interval if that
 /// is shorter.
-const FRESH: Duration = Duration::from_millis(50);
+const RECENTLY_HEARD: Duration = Duration::from_millis(50);
 
 impl Membership {
     /// Sets whether this member owns any VIP, and therefore sends heartbeats. Call it before answering for the
@@ -20,14 +24,18 @@ impl Membership {
     pub fn set_owner(&mut self, is_owner: bool, now: Time) {
         if !self.has_left {
             self.heartbeats.set_sending(is_owner, now);
-            self.settle(now);
+            self.flush(now);
         }
     }
 
-    /// Notes that a member must reply to the next message at once. If it has not replied to an earlier one, UDP from
-    /// it may be blocked, and a probe by broadcast makes it send frames.
+    /// Notes that a member must reply to the next message at once. If the member has not replied to an earlier one,
+    /// its UDP packets may be blocked, so a broadcast probe asks it to send Ethernet frames too.
     pub(crate) fn expect_reply(&mut self, from: &NodeName, now: Time) {
-        if self.roster.get(from).is_some() && self.ethernet.note_request(SenderId::of(from), now) {
+        if self.roster.get(from).is_none() {
+            return;
+        }
+        let is_unresponsive = self.ethernet.note_request(SenderId::of(from), now);
+        if is_unresponsive {
             self.broadcast(&Packet::Ask(self.last_seen(from)));
         }
     }
@@ -42,17 +50,16 @@ impl Membership {
         let names = self.roster.members().map(|member| &member.name);
         let others = names.filter(|name| !suspects.contains(name)).take(count);
         for name in Vec::from_iter(others.cloned()) {
-            self.tell(&name, &Packet::Ask(self.last_seen(&name)));
+            self.send_to_node(&name, &Packet::Ask(self.last_seen(&name)));
         }
     }
 
     /// Whether a datagram from any member that is up has arrived after `since`.
     pub(crate) fn has_heard_member_after(&self, since: Time) -> bool {
-        let mut latest = self
-            .roster
+        self.roster
             .members()
-            .filter_map(|member| self.opener.latest(member.id));
-        latest.any(|(_, heard)| heard > since)
+            .filter_map(|member| self.opener.last_heard(member.id))
+            .any(|heard| heard > since)
     }
 
     /// Handles a probe for this member or, indirectly, for another.
@@ -61,30 +68,29 @@ impl Membership {
             self.heartbeats.answer(from.clone());
             return;
         }
-        match self.opener.latest(asked.of) {
-            Some((sign, heard)) if sign > asked => {
-                let ago = to_millis(now - heard);
-                self.tell(from, &Packet::Heard { sign, ago });
-                if now - heard < FRESH.min(self.heartbeats.interval()) {
-                    return;
-                }
+        if let Some((last_seen, heard)) = self.opener.latest(asked.of)
+            && last_seen > asked
+        {
+            let ago = to_millis(now - heard);
+            self.send_to_node(from, &Packet::Heard { last_seen, ago });
+            if now - heard < RECENTLY_HEARD.min(self.heartbeats.interval()) {
+                return;
             }
-            _ => {}
         }
         // Forward the probe, so that the result is here when the request is repeated.
         if let Some(about) = self.roster.name_of(asked.of).cloned() {
-            self.tell(&about, &Packet::Ask(asked));
+            self.send_to_node(&about, &Packet::Ask(asked));
         }
     }
 
     /// Handles the reply to an indirect probe.
-    pub(super) fn handle_heard(&mut self, sign: LastSeen, ago: u16, now: Time) {
-        let is_news = self
+    pub(super) fn handle_heard(&mut self, last_seen: LastSeen, ago: u16, now: Time) {
+        let is_newer = self
             .opener
-            .latest(sign.of)
-            .is_none_or(|(latest, _)| latest < sign);
-        if let Some(name) = self.roster.name_of(sign.of)
-            && is_news
+            .latest(last_seen.of)
+            .is_none_or(|(latest, _)| latest < last_seen);
+        if let Some(name) = self.roster.name_of(last_seen.of)
+            && is_newer
         {
             let ago = Duration::from_millis(ago.into());
             self.heartbeats.note_alive(name, ago, now);
@@ -100,16 +106,19 @@ impl Membership {
         }
     }
 
-    /// Whether SWIM's verdict that a member is down needs no verification. Otherwise starts monitoring the member.
-    pub(super) fn confirm_down(&mut self, name: &NodeName, now: Time) -> bool {
-        let heard = self.opener.latest(SenderId::of(name)).map(|(_, heard)| heard);
-        match heard {
-            Some(heard) if self.roster.get(name).is_some() && !self.roster.is_leaving(name) => {
-                self.heartbeats.dispute(name, now - heard, now);
-                false
-            }
-            _ => true,
+    /// Handles SWIM's verdict that a member is down, and returns the roster's event, if any.
+    ///
+    /// The verdict may come from a peer that cannot receive, so the heartbeat detector verifies it first, unless the
+    /// member has announced its exit or was never heard.
+    pub(super) fn handle_swim_down(&mut self, name: &NodeName, now: Time) -> Option<Output> {
+        if let Some(heard) = self.opener.last_heard(SenderId::of(name))
+            && self.roster.get(name).is_some()
+            && !self.roster.is_leaving(name)
+        {
+            self.heartbeats.dispute(name, now - heard, now);
+            return None;
         }
+        self.roster.mark_down(name)
     }
 
     /// Executes the heartbeat detector's pending actions.
@@ -120,11 +129,11 @@ impl Membership {
                     let members = to.iter().filter_map(|name| self.roster.get(name));
                     let receivers: Vec<_> = members.map(Receiver::from).collect();
                     let next = to_millis(next);
-                    self.send_to(&receivers, &Packet::Heartbeat { next });
+                    self.send_to_members(&receivers, &Packet::Heartbeat { next });
                 }
                 Action::Ask { peer, about } => {
                     let asked = Packet::Ask(self.last_seen(&about));
-                    self.tell(&peer, &asked);
+                    self.send_to_node(&peer, &asked);
                 }
                 Action::BroadcastProbe { node } => self.broadcast(&Packet::Ask(self.last_seen(&node))),
                 Action::MarkDown { node, notify_peers } => self.mark_down(&node, notify_peers, now),
@@ -134,22 +143,22 @@ impl Membership {
 
     /// Marks a member down, and informs all peers if `notify_peers` is set.
     pub(super) fn mark_down(&mut self, name: &NodeName, notify_peers: bool, now: Time) {
-        let sign = self.last_seen(name);
-        let news = self.roster.mark_down(name);
-        self.report(news, now);
+        let last_seen = self.last_seen(name);
+        let event = self.roster.mark_down(name);
+        self.report(event, now);
         if let Some(identity) = self.swim.identity_of(name).cloned() {
             // Cannot fail, because foca knows the identity.
             let _known = self.swim.mark_down(identity, now);
         }
         if notify_peers {
-            self.send_to(&self.roster.receivers(), &Packet::Silent(sign));
+            self.send_to_members(&self.roster.receivers(), &Packet::Silent(last_seen));
         }
     }
 
     /// A member's latest datagram, or a value below all datagrams if none was received.
     pub(super) fn last_seen(&self, of: &NodeName) -> LastSeen {
         let of = SenderId::of(of);
-        let latest = self.opener.latest(of).map(|(sign, _)| sign);
+        let latest = self.opener.latest(of).map(|(last_seen, _)| last_seen);
         latest.unwrap_or(LastSeen {
             of,
             boot: Boot::default(),
@@ -157,9 +166,10 @@ impl Membership {
         })
     }
 
-    fn tell(&mut self, peer: &NodeName, packet: &Packet<'_>) {
+    /// Sends a packet to a member, if it is up.
+    fn send_to_node(&mut self, peer: &NodeName, packet: &Packet<'_>) {
         if let Some(receiver) = self.roster.get(peer).map(Receiver::from) {
-            self.send_to(&[receiver], packet);
+            self.send_to_members(&[receiver], packet);
         }
     }
 }

@@ -1,14 +1,25 @@
 //! Authenticates incoming datagrams, performs the handshake and dispatches packets.
+//!
+//! An authentic datagram may still be a replay from before this speaker started. Each *boot* (run) of a sender is
+//! therefore *unproven* until it completes a handshake: this speaker sends `Hello` with its own boot ID, and the
+//! sender echoes that ID in `Welcome`, which no older recording can do.
 
 use std::time::Duration;
 
-use super::envelope::Freshness;
+use super::envelope::{Freshness, Opened};
 use super::ethernet::{Need, Peer};
-use super::identity::SenderId;
-use super::packet::Packet;
+use super::identity::{Identity, SenderId};
+use super::packet::{LastSeen, Packet};
 use super::{Membership, Output, Rejected};
-use crate::k8s::node::Boot;
+use crate::k8s::node::{Boot, NodeName};
 use crate::time::Time;
+
+/// Whether the boot that sent a packet has completed the handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Handshake {
+    Pending,
+    Complete,
+}
 
 impl Membership {
     /// Handles a datagram from either transport, decrypting it in place.
@@ -16,16 +27,8 @@ impl Membership {
         let opened = match self.opener.open(&self.keys, datagram, now) {
             Ok(opened) => opened,
             Err(rejected) => {
-                if let Rejected::StaleBoot { sender, boot, known } = rejected
-                    && self.reply_limiter.may_answer(sender, known, now)
-                {
-                    // Only authenticated senders get this reply. All stale boots of a speaker share one rate limit.
-                    let packet = Packet::Superseded {
-                        target: sender,
-                        known,
-                        echo: boot,
-                    };
-                    self.send_back(&[from], &packet);
+                if let Rejected::StaleBoot { sender, boot, known } = rejected {
+                    self.reply_superseded(from, sender, boot, known, now);
                 }
                 return Err(rejected);
             }
@@ -33,131 +36,164 @@ impl Membership {
         if self.has_left {
             return Ok(());
         }
-        let (sender, boot) = (opened.sender, opened.boot);
-        let mut is_proven = opened.freshness != Freshness::Unproven;
-        let is_in_frame = matches!(from, Peer::Neighbor(_));
+        let handshake = self.check_handshake(&opened, from, now)?;
+        if handshake == Handshake::Complete {
+            self.record_transport(&opened.packet, opened.sender, from, now);
+        }
+        let name = self.roster.name_of(opened.sender).cloned();
+        // Any new datagram shows that its sender is alive, not only a heartbeat.
+        if opened.freshness == Freshness::Latest
+            && let Some(name) = &name
+            && let Some(member) = self.roster.get(name)
+            && member.boot == opened.boot
+        {
+            self.heartbeats.note_alive(&member.name, Duration::ZERO, now);
+        }
+        let result = self.dispatch(opened, name, from, handshake, now);
+        self.flush(now);
+        result.map_err(|_| Rejected::Malformed)
+    }
+
+    /// Tells an authenticated sender with the boot ID `stale` that the later boot `known` has replaced it.
+    fn reply_superseded(&mut self, to: Peer, sender: SenderId, stale: Boot, known: Boot, now: Time) {
+        // All stale boots of a speaker share the rate limit of its latest boot.
+        if self.reply_limiter.may_answer(sender, known, now) {
+            let packet = Packet::Superseded {
+                target: sender,
+                known,
+                echo: stale,
+            };
+            self.send_to_addresses(&[to], &packet);
+        }
+    }
+
+    /// Advances the handshake with a packet's sender. Fails if the packet must be dropped as a possible replay.
+    fn check_handshake(&mut self, opened: &Opened<'_>, from: Peer, now: Time) -> Result<Handshake, Rejected> {
+        if opened.freshness != Freshness::Unproven {
+            return Ok(Handshake::Complete);
+        }
+        let Opened { sender, boot, .. } = *opened;
         match opened.packet {
-            Packet::Hello(_) if !is_proven && !self.reply_limiter.may_answer(sender, boot, now) => {
-                return Err(Rejected::Unproven);
-            }
-            Packet::Hello(_) | Packet::Superseded { .. } => {}
-            Packet::Welcome { echo, .. } if echo == self.boot => {
-                if !is_proven {
-                    self.opener.prove(sender, boot, opened.counter, now);
-                    is_proven = true;
+            Packet::Hello(_) => {
+                if self.reply_limiter.may_answer(sender, boot, now) {
+                    Ok(Handshake::Pending)
+                } else {
+                    Err(Rejected::Unproven)
                 }
             }
-            _ if is_proven => {}
+            Packet::Welcome { echo, .. } if echo == self.boot => {
+                self.opener.prove(sender, boot, opened.counter, now);
+                Ok(Handshake::Complete)
+            }
+            // Peers refuse a handshake with a superseded boot, so this packet has its own echo, which `dispatch` checks.
+            Packet::Superseded { .. } => Ok(Handshake::Pending),
             _ => {
                 if self.reply_limiter.may_answer(sender, boot, now) {
                     self.start_handshake(from, sender);
                 }
-                return Err(Rejected::Unproven);
+                Err(Rejected::Unproven)
             }
         }
-        // Ethernet probes are broadcast, so members other than the target receive them too.
-        let is_for_another =
-            is_in_frame && matches!(&opened.packet, Packet::Ask(asked) if asked.of != self.own);
-        if is_proven {
-            self.record_transport(&opened.packet, sender, from, now);
-        }
-        let name = self.roster.name_of(sender).cloned();
-        let member = name.as_ref().and_then(|name| self.roster.get(name));
-        if let Some(member) =
-            member.filter(|member| member.boot == boot && opened.freshness == Freshness::Latest)
-        {
-            self.heartbeats.note_alive(&member.name, Duration::ZERO, now);
-        }
-        let result = match opened.packet {
-            Packet::Swim(bytes) => self.swim.handle_data(bytes, now),
+    }
+
+    /// Passes a packet to its handler. `name` is the sender's node, if SWIM has introduced it yet.
+    fn dispatch(
+        &mut self,
+        opened: Opened<'_>,
+        name: Option<NodeName>,
+        from: Peer,
+        handshake: Handshake,
+        now: Time,
+    ) -> Result<(), foca::Error> {
+        let Opened { sender, boot, .. } = opened;
+        match opened.packet {
+            Packet::Swim(bytes) => self.swim.handle_data(bytes, now)?,
             Packet::Ownership(bytes) => {
-                // Drop messages from a sender whose name is unknown; foca will introduce it.
                 if let Some(from) = name {
                     let bytes = bytes.to_vec();
                     self.outputs.push_back(Output::Message { from, boot, bytes });
                 }
-                Ok(())
             }
-            Packet::Hello(greeting) => {
-                let identity = self.swim.identity().clone();
-                let mut to = vec![Peer::Socket(greeting.address)];
-                to.extend(Some(from).filter(|_| is_in_frame));
-                if !is_proven {
-                    self.send_back(&to, &Packet::Hello(identity.clone()));
-                }
-                let echo = greeting.boot;
-                self.send_back(&to, &Packet::Welcome { identity, echo });
-                Ok(())
-            }
+            Packet::Hello(identity) => self.handle_hello(&identity, from, handshake),
             Packet::Welcome { identity, .. } => {
-                if self.swim.is_active(&identity) {
-                    Ok(())
-                } else {
-                    self.swim.join(identity, now)
+                if !self.swim.is_active(&identity) {
+                    self.swim.join(identity, now)?;
                 }
             }
-            Packet::Leave => self.handle_leave(sender, boot, now),
+            Packet::Leave => self.handle_leave(sender, boot, now)?,
             Packet::Superseded { target, known, echo } => {
                 if target == self.own && known >= self.boot && echo == self.boot {
                     self.outputs.push_back(Output::Superseded { known });
                 }
-                Ok(())
             }
             Packet::Heartbeat { next } => {
-                if let Some(from) = name {
-                    self.heartbeats
-                        .receive_heartbeat(&from, Duration::from_millis(next.into()), now);
+                if let Some(name) = name {
+                    let next = Duration::from_millis(next.into());
+                    self.heartbeats.receive_heartbeat(&name, next, now);
                 }
-                Ok(())
             }
-            Packet::Ask(_) if is_for_another => Ok(()),
-            Packet::Ask(asked) => {
-                match name.filter(|name| self.roster.get(name).is_some()) {
-                    Some(name) => self.handle_ask(&name, asked, now),
-                    // Reply even though the sender is considered down here.
-                    None if asked.of == self.own => {
-                        self.send_back(&[from], &Packet::Heartbeat { next: 0 });
-                    }
-                    None => {}
-                }
-                Ok(())
-            }
-            Packet::Heard { sign, ago } => {
-                self.handle_heard(sign, ago, now);
-                Ok(())
-            }
-            Packet::Silent(sign) => {
-                self.handle_silent(sign.of, now);
-                Ok(())
-            }
-            Packet::Reached => {
-                self.ethernet.stop_frames(sender);
-                Ok(())
-            }
-        };
-        self.settle(now);
-        result.map_err(|_| Rejected::Malformed)
+            Packet::Ask(asked) => self.handle_probe(asked, name.as_ref(), from, now),
+            Packet::Heard { last_seen, ago } => self.handle_heard(last_seen, ago, now),
+            Packet::Silent(last_seen) => self.handle_silent(last_seen.of, now),
+            Packet::Reached => self.ethernet.stop_frames(sender),
+        }
+        Ok(())
     }
 
-    /// Sends Hello to an unverified sender, at both its source address and its known address.
+    /// Replies with `Welcome`. An unproven sender also gets a `Hello`, for the handshake in the other direction.
+    fn handle_hello(&mut self, sender: &Identity, from: Peer, handshake: Handshake) {
+        let identity = self.swim.identity().clone();
+        let mut to = vec![Peer::Socket(sender.address)];
+        if matches!(from, Peer::Neighbor(_)) {
+            to.push(from);
+        }
+        if handshake == Handshake::Pending {
+            self.send_to_addresses(&to, &Packet::Hello(identity.clone()));
+        }
+        let echo = sender.boot;
+        self.send_to_addresses(&to, &Packet::Welcome { identity, echo });
+    }
+
+    /// Handles a probe, which asks whether the member `asked.of` is alive.
+    fn handle_probe(&mut self, asked: LastSeen, sender: Option<&NodeName>, from: Peer, now: Time) {
+        let is_about_us = asked.of == self.own;
+        // Ethernet probes are broadcast, so members other than the target receive them too.
+        if matches!(from, Peer::Neighbor(_)) && !is_about_us {
+            return;
+        }
+        if let Some(sender) = sender
+            && self.roster.get(sender).is_some()
+        {
+            self.handle_ask(sender, asked, now);
+        } else if is_about_us {
+            // Reply even though the sender is considered down here.
+            self.send_to_addresses(&[from], &Packet::Heartbeat { next: 0 });
+        }
+    }
+
+    /// Sends Hello to an unproven sender, at both its source address and its known address.
     fn start_handshake(&mut self, from: Peer, sender: SenderId) {
         let known = self.roster.name_of(sender).and_then(|name| self.roster.get(name));
         let known = known.map(|member| Peer::Socket(member.address));
         let known = known.filter(|known| *known != from);
         let hello = Packet::Hello(self.swim.identity().clone());
         let to: Vec<_> = [from].into_iter().chain(known).collect();
-        self.send_back(&to, &hello);
+        self.send_to_addresses(&to, &hello);
     }
 
     /// Records the transport that a packet arrived on, and negotiates the Ethernet fallback.
     fn record_transport(&mut self, packet: &Packet<'_>, sender: SenderId, from: Peer, now: Time) {
-        let is_for_all = matches!(packet, Packet::Hello(_) | Packet::Ask(_));
-        let told = match self.ethernet.note_heard(sender, from, is_for_all, now) {
-            Some(Need::Frames) => self.opener.latest(sender).map(|(sign, _)| Packet::Ask(sign)),
+        let may_be_broadcast = matches!(packet, Packet::Hello(_) | Packet::Ask(_));
+        let feedback = match self.ethernet.note_heard(sender, from, may_be_broadcast, now) {
+            // A probe that arrives over Ethernet also serves as a request for frames.
+            Some(Need::Frames) => self
+                .opener
+                .latest(sender)
+                .map(|(last_seen, _)| Packet::Ask(last_seen)),
             Some(Need::Nothing) => Some(Packet::Reached),
             None => None,
         };
-        if let Some(packet) = told {
+        if let Some(packet) = feedback {
             self.reply(from, sender, &packet);
         }
         let is_for_us = match packet {
@@ -166,7 +202,7 @@ impl Membership {
             _ => false,
         };
         if is_for_us && matches!(from, Peer::Neighbor(_)) {
-            self.ethernet.want(sender, now);
+            self.ethernet.start_frames(sender, now);
         }
     }
 

@@ -31,8 +31,10 @@ impl Window {
 
     /// Accepts a counter once. On an error nothing has changed.
     pub(super) fn accept(&mut self, counter: u64) -> Result<(), Rejected> {
-        if let Some(ahead) = counter.checked_sub(self.highest).filter(|ahead| *ahead > 0) {
-            self.seen = if ahead < WIDTH { self.seen << ahead } else { 0 } | 1;
+        if counter > self.highest {
+            let ahead = counter - self.highest;
+            let shifted = if ahead < WIDTH { self.seen << ahead } else { 0 };
+            self.seen = shifted | 1;
             self.highest = counter;
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! Rate-limits replies to senders that have not completed the handshake.
 //!
-//! Captured datagrams can be replayed at line rate, and each would trigger a reply. Every boot has its own budget,
-//! so replays of one cannot block the handshake of another that has just started.
+//! Captured datagrams can be replayed at line rate, and each would trigger a reply. Every boot (one run of a speaker)
+//! has its own budget, so replays from an old boot cannot block the handshake of one that has just started.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,9 +41,11 @@ impl ReplyLimiter {
             .get_mut(&(sender, boot))
             .filter(|budget| is_recent(budget))
         {
-            let has_more = budget.answers < MAX_REPLIES;
-            budget.answers += u8::from(has_more);
-            return has_more;
+            if budget.answers >= MAX_REPLIES {
+                return false;
+            }
+            budget.answers += 1;
+            return true;
         }
         if self.answered.len() >= MAX_BOOTS {
             self.answered.retain(|_, budget| is_recent(budget));

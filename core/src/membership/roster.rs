@@ -1,6 +1,7 @@
 //! The members that are up, and the mapping from sender IDs to node names.
 //!
-//! Turns foca's identity changes into `Up` and `Down` events, and hides renewals.
+//! Turns the identity changes of foca, the SWIM library, into `Up` and `Down` events. A renewal, by which a member
+//! rejoins after it was wrongly declared down, causes no event of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -41,7 +42,7 @@ pub(super) struct Roster {
     members: BTreeMap<NodeName, Member>,
     /// Members that announced their exit, until foca reports them down.
     leaving: BTreeSet<NodeName>,
-    /// Includes members that are down.
+    /// The node of each sender ID, including members that are down.
     names: BTreeMap<SenderId, NodeName>,
 }
 
@@ -131,6 +132,7 @@ impl Roster {
         })
     }
 
+    /// Records a node's name under its sender ID. At the limit, first forgets the members that are down.
     fn remember(&mut self, identity: &Identity) {
         if self.names.len() >= MAX_NAMES {
             let members = &self.members;

@@ -28,18 +28,18 @@ use crate::time::Time;
 
 /// Periodic timers fall due this long before a heartbeat and share its wake-up. A direct probe goes with every
 /// second heartbeat, and its indirect probes with the next.
-const LEAD: Duration = Duration::from_millis(5);
+const HEARTBEAT_LEAD: Duration = Duration::from_millis(5);
 /// The suspicion timeout. Below 300 ms, groups of 50 have false positives.
-const SUSPICION: Duration = Duration::from_millis(300);
+const SUSPICION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Members that receive updates in each heartbeat interval.
 const GOSSIP_FANOUT: usize = 3;
 /// Transmissions per update. foca's default for small groups loses some updates.
 const TRANSMISSIONS: u8 = 20;
 /// Interval and fanout of announcements to members that are down, which heal partitions.
-const GREET_DOWN: Duration = Duration::from_secs(1);
-const GREET_DOWN_FANOUT: usize = 3;
+const ANNOUNCE_TO_DOWN_INTERVAL: Duration = Duration::from_secs(1);
+const ANNOUNCE_TO_DOWN_FANOUT: usize = 3;
 /// The anti-entropy interval: how often one member is asked for its member list.
-const GREET_ACTIVE: Duration = Duration::from_secs(5);
+const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a Down member is remembered.
 const FORGET_DOWN: Duration = Duration::from_secs(3600);
 
@@ -52,6 +52,7 @@ pub(super) struct Swim {
     runtime: AccumulatingRuntime<Identity>,
     /// Ordered by deadline on foca's clock, then by foca's own order of kinds, then by age.
     timers: BTreeMap<(Time, u8, u64), Timer<Identity>>,
+    /// The sequence number of the next timer, which keeps the keys of `timers` unique.
     next_timer: u64,
     /// While probing is suspended, the periodic timers that have fallen due.
     suspended: Option<Vec<Timer<Identity>>>,
@@ -144,7 +145,11 @@ impl Swim {
     pub(super) fn handle_timeout(&mut self, now: Time) -> Result<(), foca::Error> {
         let now = self.clock(now);
         let mut result = Ok(());
-        while let Some(entry) = self.timers.first_entry().filter(|entry| entry.key().0 <= now) {
+        while let Some(entry) = self.timers.first_entry() {
+            let (deadline, ..) = *entry.key();
+            if deadline > now {
+                break;
+            }
             let timer = entry.remove();
             if let Some(held) = &mut self.suspended
                 && matches!(timer, Timer::ProbeRandomMember(_) | Timer::PeriodicGossip(_))
@@ -202,6 +207,7 @@ impl Swim {
         })
     }
 
+    /// Starts the timers that foca has requested.
     fn schedule(&mut self, now: Time) {
         while let Some((after, timer)) = self.runtime.to_schedule() {
             self.insert(now + after, timer);
@@ -209,7 +215,8 @@ impl Swim {
     }
 
     fn insert(&mut self, at: Time, timer: Timer<Identity>) {
-        self.timers.insert((at, urgency(&timer), self.next_timer), timer);
+        self.timers
+            .insert((at, firing_order(&timer), self.next_timer), timer);
         self.next_timer += 1;
     }
 }
@@ -219,16 +226,16 @@ fn config(profile: FailoverProfile) -> Config {
     // foca recommends starting from `new_lan`. Its group size affects only fields that are overridden below.
     let lan = Config::new_lan(NonZeroU32::MIN);
     Config {
-        probe_period: interval * 2 - LEAD,
-        probe_rtt: interval - LEAD,
+        probe_period: interval * 2 - HEARTBEAT_LEAD,
+        probe_rtt: interval - HEARTBEAT_LEAD,
         max_transmissions: NonZeroU8::new(TRANSMISSIONS).unwrap_or(NonZeroU8::MAX),
-        suspect_to_down_after: SUSPICION * profile.factor(),
+        suspect_to_down_after: SUSPICION_TIMEOUT * profile.factor(),
         remove_down_after: Some(FORGET_DOWN),
         max_packet_size: NonZeroUsize::new(MAX_DATAGRAM - OVERHEAD - FRAMING).unwrap_or(NonZeroUsize::MAX),
         notify_down_members: true,
-        periodic_announce: periodic(GREET_ACTIVE, 1),
-        periodic_announce_to_down_members: periodic(GREET_DOWN, GREET_DOWN_FANOUT),
-        periodic_gossip: periodic(interval - LEAD, GOSSIP_FANOUT),
+        periodic_announce: periodic(ANTI_ENTROPY_INTERVAL, 1),
+        periodic_announce_to_down_members: periodic(ANNOUNCE_TO_DOWN_INTERVAL, ANNOUNCE_TO_DOWN_FANOUT),
+        periodic_gossip: periodic(interval - HEARTBEAT_LEAD, GOSSIP_FANOUT),
         ..lan
     }
 }
@@ -241,9 +248,9 @@ fn periodic(frequency: Duration, members: usize) -> Option<PeriodicParams> {
     })
 }
 
-/// foca's order of timers that are due at once; its `Ord` disagrees with its `Eq`, so it cannot be
-/// a key.
-const fn urgency(timer: &Timer<Identity>) -> u8 {
+/// foca's order of timers that are due at the same time. A `Timer` cannot itself be a map key, because its `Ord`
+/// disagrees with its `Eq`.
+const fn firing_order(timer: &Timer<Identity>) -> u8 {
     match timer {
         Timer::SendIndirectProbe { .. } => 0,
         Timer::ProbeRandomMember(_) => 1,

@@ -29,18 +29,18 @@ fn identities() -> [Identity; 3] {
 #[rustfmt::skip]
 fn packets() -> [(&'static str, Packet<'static>); 11] {
     let [n1, n2, _] = identities();
-    let sign = LastSeen { of: SenderId::of(&n1.name), boot: n1.boot, counter: 1 << 40 };
+    let last_seen = LastSeen { of: SenderId::of(&n1.name), boot: n1.boot, counter: 1 << 40 };
     [
         ("swim", Packet::Swim(b"x")),
         ("ownership", Packet::Ownership(b"hello")),
         ("hello", Packet::Hello(n1)),
         ("welcome", Packet::Welcome { identity: n2, echo: Boot(300) }),
         ("leave", Packet::Leave),
-        ("superseded", Packet::Superseded { target: sign.of, known: Boot(301), echo: Boot(300) }),
+        ("superseded", Packet::Superseded { target: last_seen.of, known: Boot(301), echo: Boot(300) }),
         ("beat", Packet::Heartbeat { next: 1000 }),
-        ("ask", Packet::Ask(sign)),
-        ("heard", Packet::Heard { sign, ago: 400 }),
-        ("silent", Packet::Silent(sign)),
+        ("ask", Packet::Ask(last_seen)),
+        ("heard", Packet::Heard { last_seen, ago: 400 }),
+        ("silent", Packet::Silent(last_seen)),
         ("reached", Packet::Reached),
     ]
 }

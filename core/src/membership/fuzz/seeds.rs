@@ -16,20 +16,20 @@ const TICK: Duration = Duration::from_millis(5);
 
 /// The seed corpus.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let sign = |of, counter| LastSeen {
+    let last_seen = |of, counter| LastSeen {
         of: SenderId::of(&name(of)),
         boot: Boot(1),
         counter,
     };
     let packets = [
         Packet::Ownership(b"message"),
-        Packet::Ask(sign(0, 1)),
-        Packet::Ask(sign(2, 1)),
+        Packet::Ask(last_seen(0, 1)),
+        Packet::Ask(last_seen(2, 1)),
         Packet::Heard {
-            sign: sign(2, 1),
+            last_seen: last_seen(2, 1),
             ago: 1,
         },
-        Packet::Silent(sign(2, 1)),
+        Packet::Silent(last_seen(2, 1)),
         Packet::Reached,
         Packet::Superseded {
             target: SenderId::of(&name(0)),

@@ -10,7 +10,7 @@ use crate::time::Time;
 /// Probe rounds within the one interval of probing.
 const PROBE_ROUNDS: u32 = 5;
 
-/// Monitors one member. Times are on the detector's run clock.
+/// Monitors one member. Times are on the heartbeat detector's run clock, which leaves out stalls of this process.
 #[derive(Debug)]
 pub(super) struct Monitor {
     /// The member's heartbeat interval.
@@ -48,11 +48,13 @@ impl Monitor {
     /// Starts monitoring a member that was last alive at `alive`. Probes at once if it is overdue.
     pub(super) fn since(alive: Time, now: Time, interval: Duration) -> Self {
         let mut monitor = Self::new(alive, interval);
-        monitor.probe = (monitor.probes_at() <= now).then_some(Probe {
-            since: now,
-            next: now,
-            rounds: 0,
-        });
+        if monitor.probes_at() <= now {
+            monitor.probe = Some(Probe {
+                since: now,
+                next: now,
+                rounds: 0,
+            });
+        }
         monitor
     }
 
@@ -119,10 +121,12 @@ impl Monitor {
         Some(probe.rounds - 1)
     }
 
+    /// When a probe times out. The member gets a full interval to reply, even if probing started late.
     fn ends_at(&self, probe: Probe) -> Time {
         probe.since.max(self.probes_at()) + self.interval
     }
 
+    /// When the member is overdue, and probing starts.
     fn probes_at(&self) -> Time {
         self.alive + self.interval * 5 / 2
     }

@@ -79,7 +79,7 @@ fn foca_still_needs_the_refuted_suspicion_workaround() {
         let at = a.poll_timeout().unwrap();
         a.handle_timeout(at).unwrap();
         exchange(&mut a, &mut b, at);
-        assert!(at < now + SUSPICION, "the suspicion was never refuted");
+        assert!(at < now + SUSPICION_TIMEOUT, "the suspicion was never refuted");
     }
 
     let timer = a
@@ -110,7 +110,7 @@ fn member_that_refuted_a_suspicion_keeps_its_identity() {
     let (mut a, mut b) = mk_pair();
     let start = suspect(&mut a);
     let mut now = start;
-    while now < start + SUSPICION * 3 {
+    while now < start + SUSPICION_TIMEOUT * 3 {
         now = a.poll_timeout().unwrap().min(b.poll_timeout().unwrap());
         for swim in [&mut a, &mut b] {
             if swim.poll_timeout().is_some_and(|at| at <= now) {
@@ -138,7 +138,7 @@ fn suspicion_does_not_expire_during_a_local_stall() {
     }
     assert_eq!(state(&a), State::Down);
     assert!(
-        now - resumed <= SUSPICION,
+        now - resumed <= SUSPICION_TIMEOUT,
         "the rest of the suspicion took {:?}",
         now - resumed
     );
