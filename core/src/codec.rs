@@ -41,7 +41,19 @@ pub(crate) fn decode_exact<'a, W: Deserialize<'a>>(bytes: &'a [u8]) -> Option<W>
 
 /// Declares wire structs and enums. `for Internal` also implements [`Wire`], matching fields and variants
 /// by name; omit it and implement the trait separately when the two types differ in shape.
+///
+/// For example, this declares a serializable `LastSeen` with three `u64` fields, and converts each field from and to
+/// the field of the same name in `packet::LastSeen`:
+///
+/// ```text
+/// wire_types! {
+///     struct LastSeen for packet::LastSeen { of: u64, boot: u64, counter: u64 }
+/// }
+/// ```
+///
+/// The items of a tuple variant need names, as in `Hello(identity: Identity)`, so that the conversions can bind them.
 macro_rules! wire_types {
+    // The entry point: passes each declaration to the internal rules below. Brackets hold the optional parts.
     ($($vis:vis $kind:ident $name:ident $(<$life:lifetime>)? $(for $internal:ty)? { $($body:tt)* })*) => {$(
         wire_types!(@declare $kind [$vis] $name [$($life)?] $($body)*);
         wire_types!(@map $kind [$($internal)?] $name [$($life)?] $($body)*);
@@ -49,6 +61,7 @@ macro_rules! wire_types {
         $crate::codec::coverage::impl_cover!($kind $name [$($life)?] $($body)*);
     )*};
 
+    // `@declare` emits the wire type itself.
     (@declare struct [$vis:vis] $name:ident [] $($fields:tt)*) => {
         #[derive(PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
         $vis struct $name { $($fields)* }
@@ -60,6 +73,8 @@ macro_rules! wire_types {
         $vis enum $name<$($life)?> { $($variant $(($($ty),*))? $({ $($fields)* })?),* }
     };
 
+    // `@map` emits its `impl Wire`, or nothing without a `for` clause. The alias `Internal` is needed because a macro
+    // cannot use a `ty` fragment as the path of a struct literal or pattern.
     (@map $kind:ident [] $($unused:tt)*) => {};
     (@map struct [$internal:ty] $name:ident [] $($field:ident: $ty:ty),* $(,)?) => {
         impl Wire<$internal> for $name {
@@ -147,7 +162,8 @@ impl Wire<ServiceKey> for (String, String) {
     }
 
     fn into_internal(self) -> ServiceKey {
-        ServiceKey::new(self.0, self.1)
+        let (namespace, name) = self;
+        ServiceKey::new(namespace, name)
     }
 }
 

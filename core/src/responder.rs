@@ -11,6 +11,43 @@
 //! and duplicate address detection. Replies, this node's own frames, and frames for other hosts or VLANs get
 //! none.
 //!
+//! # Example
+//!
+//! A VIP is on no interface, so the kernel does not answer for it. The responder does, while this node owns the VIP:
+//!
+//! ```
+//! use std::collections::BTreeMap;
+//! use std::net::Ipv4Addr;
+//!
+//! use ferrolb_core::net::interface::MacAddress;
+//! use ferrolb_core::responder::burst::Pacing;
+//! use ferrolb_core::responder::plan::AnnounceTrigger;
+//! use ferrolb_core::responder::{Handled, PacketType, Responder};
+//! use ferrolb_core::time::Time;
+//! use ferrolb_core::wire::{DropReason, arp};
+//!
+//! let node = MacAddress([2, 0, 0, 0, 0, 1]);
+//! let client = MacAddress([2, 0, 0, 0, 0, 2]);
+//! let vip = Ipv4Addr::new(192, 0, 2, 10);
+//! let now = Time::from_millis(1_000);
+//! let mut responder = Responder::new(node, Pacing::default(), 0);
+//!
+//! // The node becomes the owner, and updates its neighbors' caches at once.
+//! responder.converge(now, node, BTreeMap::from([(vip.into(), AnnounceTrigger::default())]));
+//! assert_eq!(responder.poll_frame(now), Some(arp::gratuitous_request(node, vip)));
+//!
+//! // A client asks who has the VIP, and gets a reply.
+//! let request = arp::probe(client, vip);
+//! let handled = responder.handle_frame(request.as_bytes(), PacketType::Broadcast);
+//! assert!(matches!(handled, Handled::Reply(_)));
+//!
+//! // The VIP moves away. The node stops replying, and cancels its remaining announcements.
+//! responder.converge(now, node, BTreeMap::new());
+//! let handled = responder.handle_frame(request.as_bytes(), PacketType::Broadcast);
+//! assert_eq!(handled, Handled::Dropped(DropReason::NotAnnounced));
+//! assert_eq!(responder.poll_timeout(), None);
+//! ```
+//!
 //! # Deviations from the RFCs
 //!
 //! Most of them shorten a failover or the wait for a new Service.
@@ -34,6 +71,7 @@ pub mod plan;
 mod probes;
 mod receive;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -64,7 +102,7 @@ pub struct Responder {
     vacant: BTreeSet<IpAddr>,
     /// Pending results of [`Self::poll_asked`].
     asked: BTreeMap<IpAddr, MacAddress>,
-    /// The VIPs that only one host has requested in this refresh interval.
+    /// The VIPs that only one host has requested since their last burst or refresh, with that host's MAC.
     only_askers: BTreeMap<IpAddr, MacAddress>,
     probes: Probes,
     /// See [`Self::poll_sender_conflict`].
@@ -163,8 +201,8 @@ impl Responder {
         self.mac = mac;
         self.retain(|vip| announced.contains_key(vip));
         for (&vip, trigger) in &announced {
-            let previous = self.announced.get(&vip).filter(|_| !has_new_mac);
-            if previous.is_none_or(|previous| previous.burst != trigger.burst) {
+            let previous = self.announced.get(&vip);
+            if has_new_mac || previous.is_none_or(|previous| previous.burst != trigger.burst) {
                 let urgency = self.urgency(vip, *trigger);
                 self.schedule.start(now, vip, urgency);
             } else if previous.is_some_and(|previous| previous.defenses != trigger.defenses) {
@@ -203,10 +241,10 @@ impl Responder {
         self.vacant
             .retain(|vip| watched.contains(vip) || self.probes.purpose(*vip).is_some());
         for vip in watched {
-            self.watched.entry(*vip).or_insert_with(|| {
+            if let Entry::Vacant(entry) = self.watched.entry(*vip) {
+                entry.insert(0);
                 self.schedule.probe(now, *vip);
-                0
-            });
+            }
         }
     }
 
@@ -244,6 +282,7 @@ impl Responder {
         }
     }
 
+    /// The priority of a VIP's first announcement.
     fn urgency(&self, vip: IpAddr, trigger: AnnounceTrigger) -> Urgency {
         match self.probes.purpose(vip) {
             Some(ProbePurpose::FirstUse) => Urgency::FirstUse,
@@ -252,8 +291,9 @@ impl Responder {
         }
     }
 
-    /// Returns the next announced VIP that a client requested, and the client's MAC. Each VIP is reported
-    /// for two hosts per refresh interval, because the first may be the peer that checks it.
+    /// Returns the next announced VIP that a client requested, and the client's MAC. Between two refresh
+    /// announcements of a VIP, its first two requesters are reported, because the first may only be a peer that
+    /// checks the VIP.
     pub fn poll_asked(&mut self) -> Option<(IpAddr, MacAddress)> {
         self.asked.pop_first()
     }
@@ -278,7 +318,8 @@ impl Responder {
         handled
     }
 
-    /// The second result of the last frame, if that got a reply and its sender address conflicts with another VIP.
+    /// The conflict that the last frame revealed, if [`Self::handle_frame`] returned a reply instead. That happens
+    /// when a host requests one VIP while it uses another VIP as its sender address.
     pub const fn poll_sender_conflict(&mut self) -> Option<Handled> {
         self.sender_conflict.take()
     }
@@ -296,8 +337,10 @@ impl Responder {
 
     /// The next announcement or probe that is due.
     pub fn poll_frame(&mut self, now: Time) -> Option<Frame> {
-        let (vip, form) = self.schedule.poll(now)?;
-        self.counters.announcements += u64::from(!matches!(form, FrameKind::Probe | FrameKind::Inquiry));
+        let (vip, kind) = self.schedule.poll(now)?;
+        if !matches!(kind, FrameKind::Probe | FrameKind::Inquiry) {
+            self.counters.announcements += 1;
+        }
         if let Some(unanswered) = self.watched.get_mut(&vip) {
             if *unanswered == PROBES {
                 self.vacant.insert(vip);
@@ -305,7 +348,11 @@ impl Responder {
             *unanswered = unanswered.saturating_add(1);
         }
         self.probes.note_sent(now, vip);
-        Some(match (vip, form) {
+        Some(self.build_frame(vip, kind))
+    }
+
+    fn build_frame(&self, vip: IpAddr, kind: FrameKind) -> Frame {
+        match (vip, kind) {
             // Unlike a DAD probe, this gets a unicast reply.
             (IpAddr::V6(vip), FrameKind::Inquiry)
                 if self.probes.purpose(vip.into()) == Some(ProbePurpose::Check) =>
@@ -322,7 +369,7 @@ impl Responder {
                 IpAddr::V6(vip),
                 FrameKind::GratuitousRequest | FrameKind::GratuitousReply | FrameKind::Unsolicited,
             ) => ndp::unsolicited(self.mac, vip),
-        })
+        }
     }
 
     /// Records that the frames from [`Self::poll_frame`] have been transmitted.
@@ -332,7 +379,8 @@ impl Responder {
 
     /// Builds a probe for a conflicting host. Probe and reply are unicast, so they arrive even if a snooping
     /// switch has not seen the host join the VIP's group.
-    pub fn question(&self, ForeignClaim { vip, mac, .. }: ForeignClaim) -> Frame {
+    pub fn question(&self, claim: ForeignClaim) -> Frame {
+        let ForeignClaim { vip, mac, .. } = claim;
         match vip {
             IpAddr::V4(vip) => arp::question(self.mac, vip, mac),
             IpAddr::V6(vip) => ndp::question(self.mac, vip, mac),

@@ -1,7 +1,8 @@
 //! Says which nodes serve an address, and why the others do not.
 //!
-//! The speakers decide that, in [`crate::placement`] and [`crate::bgp::plan`]. This module combines their results as an
-//! observer sees them. [`Address::node`] gives the plugin its table of nodes, and the controller its condition.
+//! The speakers decide that, in [`crate::placement`] and [`crate::bgp::plan`]. This module reconstructs the result
+//! for an *observer*: the controller or the kubectl plugin, which see only API objects. [`Address::node`] gives the
+//! plugin its table of nodes, and [`Address::verdict`] gives the controller the claim's `Announced` condition.
 
 use crate::reason::{Reason, Unannounced, Withheld};
 
@@ -13,7 +14,7 @@ pub struct Address {
     pub has_layer2: bool,
     /// A BGPAdvertisement applies to the address, or may do so.
     pub has_bgp: bool,
-    /// The pool says that another program advertises the addresses that have neither.
+    /// The pool says that another program advertises the addresses that no `layer2` entry or BGPAdvertisement covers.
     pub is_external: bool,
     /// A conflict probe found another host that uses the address.
     pub is_in_use: bool,
@@ -82,7 +83,8 @@ pub enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verdict {
-    /// The reason that the claim's condition should have. One about layer 2 stays while BGP serves the address.
+    /// The reason that the claim's condition should have. A speaker's reason for a failure on layer 2 is kept even
+    /// while BGP serves the address.
     pub reason: Option<Unannounced>,
     /// Whether a node or another program serves the address; `None` if that is unknown.
     pub is_served: Option<bool>,
@@ -104,47 +106,85 @@ impl Address {
         Serving { role, route }
     }
 
-    /// Sums up [`Self::node`]. One entry can stand for several nodes that the observer cannot tell apart.
+    /// Combines [`Self::node`] for all nodes. One entry can stand for several nodes that the observer cannot tell
+    /// apart.
     pub fn verdict(&self, nodes: &[Node]) -> Verdict {
         let any_route = |route| nodes.iter().any(|node| self.node(node).route == route);
-        let diagnosis = self.reported.filter(|reason| reason.is_from_speaker());
-        let (reason, is_served) = match nodes.iter().find(|node| node.is_owner) {
-            Some(owner) if owner.outage.is_some() => (Some(Unannounced::NoSpeakerReady), Some(false)),
-            Some(_) => (None, Some(true)),
-            None if self.is_in_use => (Some(Unannounced::InUse), Some(false)),
-            None if any_route(Ok(())) => (diagnosis, Some(true)),
-            None if self.is_external && !self.has_layer2 && !self.has_bgp => (diagnosis, Some(true)),
-            None if any_route(Err(Reason::Unknown)) => (self.reported, None),
-            None if self.has_bgp && !self.has_layer2 => {
-                (diagnosis.or(Some(Unannounced::NoBGPSession)), Some(false))
-            }
-            None => (diagnosis.or(Some(Unannounced::NoSpeaker)), Some(false)),
+        let speakers_reason = self.reported.filter(|reason| reason.is_from_speaker());
+        let served = |reason| Verdict {
+            reason,
+            is_served: Some(true),
         };
-        Verdict { reason, is_served }
+        let unserved = |reason| Verdict {
+            reason: Some(reason),
+            is_served: Some(false),
+        };
+
+        if let Some(owner) = nodes.iter().find(|node| node.is_owner) {
+            if owner.outage.is_some() {
+                return unserved(Unannounced::NoSpeakerReady);
+            }
+            return served(None);
+        }
+        if self.is_in_use {
+            return unserved(Unannounced::InUse);
+        }
+        let is_left_to_another_program = self.is_external && !self.has_layer2 && !self.has_bgp;
+        if any_route(Ok(())) || is_left_to_another_program {
+            return served(speakers_reason);
+        }
+        if any_route(Err(Reason::Unknown)) {
+            return Verdict {
+                reason: self.reported,
+                is_served: None,
+            };
+        }
+        if self.has_bgp && !self.has_layer2 {
+            return unserved(speakers_reason.unwrap_or(Unannounced::NoBGPSession));
+        }
+        unserved(speakers_reason.unwrap_or(Unannounced::NoSpeaker))
     }
 
-    /// The configuration comes first, then the speaker, then its session, and last the node's eligibility.
+    /// Whether a node advertises the address by BGP. Of several reasons why not, the first of these is returned: the
+    /// configuration, the speaker, its session, and the node's eligibility.
     fn route(&self, node: &Node) -> Result<(), Reason> {
         use Withheld::{NoAdvertisement, NodeNotSelected, NodeUnknown};
-        match (node.plan, node.has_session, node.outage) {
-            (Plan::Sent, ..) => Ok(()),
-            _ if !self.has_bgp => Err(Reason::NoAdvertisement),
-            (_, None, _) => Err(Reason::Unknown),
-            (Plan::Withheld(NodeNotSelected | NoAdvertisement), ..) => Err(Reason::NodeNotSelected),
-            (Plan::Withheld(NodeUnknown), ..) => Err(Reason::NodeUnknown),
-            (.., Some(outage)) => Err(outage),
-            (Plan::Unsent, ..) | (_, Some(false), _) => Err(Reason::NoBGPSession),
-            (Plan::Withheld(withheld), ..) => Err(withheld.reason()),
-            (Plan::Unknown, ..) => self
-                .reported_about_bgp()
-                .map_or(Ok(()), |reported| Err(reported.reason())),
+        if node.plan == Plan::Sent {
+            return Ok(());
+        }
+        if !self.has_bgp {
+            return Err(Reason::NoAdvertisement);
+        }
+        let Some(has_session) = node.has_session else {
+            return Err(Reason::Unknown);
+        };
+        match node.plan {
+            Plan::Withheld(NodeNotSelected | NoAdvertisement) => return Err(Reason::NodeNotSelected),
+            Plan::Withheld(NodeUnknown) => return Err(Reason::NodeUnknown),
+            _ => {}
+        }
+        if let Some(outage) = node.outage {
+            return Err(outage);
+        }
+        if !has_session || node.plan == Plan::Unsent {
+            return Err(Reason::NoBGPSession);
+        }
+        if let Plan::Withheld(withheld) = node.plan {
+            return Err(withheld.reason());
+        }
+        // The plan is unknown, so rely on what the speakers report.
+        match self.reported_about_bgp() {
+            Some(reported) => Err(reported.reason()),
+            None => Ok(()),
         }
     }
 
-    /// If the address has both modes, [`crate::bgp::plan::Planner::combined_reason`] has chosen the reason.
+    /// The claim's reason, if it implies that no node advertises the address by BGP. For an address that also uses
+    /// layer 2, [`crate::bgp::plan::Planner::combined_reason`] chooses the reason so that this can be inferred.
     fn reported_about_bgp(&self) -> Option<Unannounced> {
-        self.reported
-            .filter(|reason| reason.covers_bgp() || *reason == Unannounced::SpeakerDown && !self.has_layer2)
+        let reason = self.reported?;
+        let is_bgp_speaker_down = reason == Unannounced::SpeakerDown && !self.has_layer2;
+        (reason.covers_bgp() || is_bgp_speaker_down).then_some(reason)
     }
 }
 

@@ -1,5 +1,8 @@
 //! BFD in asynchronous mode, without echo or authentication (RFC 5880, RFC 5881, RFC 5883).
 //!
+//! BGP's hold timer takes seconds to detect a failure. With BFD, the node and the router exchange small packets: for
+//! example, with an interval of 300 ms and a multiplier of 3, each declares the other down after 900 ms of silence.
+//!
 //! A session outlives a restart of the speaker, which RFC 5880 does not provide for. FRR and BIRD treat `AdminDown` as
 //! a failure and flush the routes that graceful restart would keep. So the old process [suspends](Session::suspend)
 //! the session by announcing a long detection time. The new process listens before it sends, and resumes a session
@@ -81,11 +84,13 @@ pub struct Session {
     announced: Intervals,
     /// During a Poll Sequence, the intervals that the router may still be using.
     superseded: Option<Intervals>,
+    /// The router has sent a Poll, which still needs a reply with the Final bit.
     owes_final: bool,
     /// The earliest time to send unprompted. `None` once the router has been heard.
     listen_until: Option<Time>,
     /// The router's last packet, until the detection time ends.
     received: Option<Received>,
+    /// The last packet sent, apart from replies to a Poll.
     sent: Option<Sent>,
     rng: StdRng,
 }
@@ -104,7 +109,7 @@ struct Received {
 
 #[derive(Clone, Copy, Debug)]
 struct Sent {
-    /// Without the Poll bit.
+    /// The packet without its Poll bit, for detecting a change of contents.
     packet: Packet,
     at: Time,
     /// The share of the transmit interval after which the next packet is due.
@@ -196,6 +201,7 @@ impl Session {
             return Err(Discard::Ttl(ttl));
         }
         let packet = Packet::parse(datagram)?;
+        // If the router's first packet says Up, it still has the session that the previous process suspended.
         let is_resumed = self.listen_until.is_some() && packet.state == State::Up;
         if is_resumed {
             self.discriminator = packet.your_discriminator;
@@ -210,12 +216,12 @@ impl Session {
         }
         match (self.state, packet.state) {
             (State::Down, State::Down) => self.state = State::Init,
-            (State::Down, State::Init) | (State::Init, State::Init | State::Up) => self.go_up(),
-            (State::Down, State::Up) if is_resumed => self.go_up(),
-            (State::Init | State::Up, State::AdminDown) => self.go_down(Diagnostic::NEIGHBOR_DOWN),
+            (State::Down, State::Init) | (State::Init, State::Init | State::Up) => self.enter_up(),
+            (State::Down, State::Up) if is_resumed => self.enter_up(),
+            (State::Init | State::Up, State::AdminDown) => self.enter_down(Diagnostic::NEIGHBOR_DOWN),
             (State::Up, State::Down) => {
                 self.failures += 1;
-                self.go_down(Diagnostic::NEIGHBOR_DOWN);
+                self.enter_down(Diagnostic::NEIGHBOR_DOWN);
             }
             _ => {}
         }
@@ -230,8 +236,10 @@ impl Session {
         }
         self.received = None;
         if self.state != State::Down {
-            self.failures += u64::from(self.state == State::Up);
-            self.go_down(Diagnostic::DETECTION_TIME_EXPIRED);
+            if self.state == State::Up {
+                self.failures += 1;
+            }
+            self.enter_down(Diagnostic::DETECTION_TIME_EXPIRED);
             self.update_intervals();
         }
     }
@@ -243,9 +251,11 @@ impl Session {
             packet.is_final = true;
             return Some(packet.encode());
         }
-        if now < self.next_transmission()? {
+        let due = self.next_transmission()?;
+        if now < due {
             return None;
         }
+        // The RFC requires a jitter of up to 25%, and of at least 10% if one late packet would end the session.
         let longest = if packet.multiplier == 1 { 90 } else { 100 };
         self.sent = Some(Sent {
             packet,
@@ -276,7 +286,10 @@ impl Session {
     /// Ends the session for a restart. Returns the packet that keeps the router's side up for 30 s, unless the session
     /// is down.
     pub fn suspend(self) -> Option<Datagram> {
-        let router = self.received.filter(|_| self.state != State::Down)?.packet;
+        if self.state == State::Down {
+            return None;
+        }
+        let router = self.received?.packet;
         let mut packet = self.packet();
         packet.is_poll = true;
         packet.desired_min_tx = packet.desired_min_tx.max(SLOW_INTERVAL);
@@ -287,7 +300,7 @@ impl Session {
         Some(packet.encode())
     }
 
-    /// RFC 5881, section 5.
+    /// The lowest TTL that is accepted. A single-hop session requires 255 (RFC 5881, section 5).
     fn minimum_ttl(&self) -> u8 {
         if self.is_multihop {
             self.settings.minimum_ttl.unwrap_or(0)
@@ -296,14 +309,14 @@ impl Session {
         }
     }
 
-    fn go_up(&mut self) {
+    fn enter_up(&mut self) {
         self.state = State::Up;
         self.diagnostic = Diagnostic::NONE;
         // Polls even if the intervals stay the same: a resumed session may have had others.
         self.start_poll();
     }
 
-    fn go_down(&mut self, diagnostic: Diagnostic) {
+    fn enter_down(&mut self, diagnostic: Diagnostic) {
         self.state = State::Down;
         self.diagnostic = diagnostic;
     }
@@ -341,6 +354,7 @@ impl Session {
         Some(at + self.effective().receive.max(packet.desired_min_tx) * u32::from(packet.multiplier))
     }
 
+    /// When the next periodic packet is due. `None` while none may be sent (RFC 5880, section 6.8.7).
     fn next_transmission(&self) -> Option<Time> {
         if self.settings.is_passive && self.received.is_none() {
             return None;

@@ -49,7 +49,8 @@ pub struct Peer {
     pub next_hops: BTreeSet<IpAddr>,
     /// BFD, if enabled.
     pub bfd: Option<Bfd>,
-    /// Whether routes carry the MED by which the surviving nodes replace a failed one.
+    /// Whether routes carry a MED. The surviving nodes lower it after a failure, so that the router prefers their
+    /// routes to the failed node's.
     pub has_med_failover: bool,
     /// Whether to offer graceful restart.
     pub has_graceful_restart: bool,
@@ -168,9 +169,10 @@ impl Advertisement {
         }
     }
 
-    /// Whether it applies to an address of its pools, given the advertisements that the claim's holders list.
+    /// Whether this advertisement applies to an address of its pools. The controller evaluates the Service selectors,
+    /// and `listed` has the advertisements that it recorded in the address's claim.
     pub fn applies_to<'a>(&self, mut listed: impl Iterator<Item = &'a String>) -> bool {
-        self.service_selectors.is_empty() || listed.any(|it| bgp_name(it) == Some(&self.name))
+        self.service_selectors.is_empty() || listed.any(|entry| bgp_name(entry) == Some(&self.name))
     }
 
     /// Whether a node with these labels advertises.

@@ -67,10 +67,12 @@ pub enum Failure {
 impl Failure {
     /// The stable reason code, for status, metrics and logs.
     pub const fn reason(&self) -> &'static str {
-        self.texts().0
+        let (code, _) = self.texts();
+        code
     }
 
-    /// The code and the fix. The `const` blocks keep the rest of the table out of the speaker.
+    /// The reason code and the fix. The `const` blocks look both up at compile time, so that the texts of all other
+    /// reasons are not linked into the speaker.
     const fn texts(&self) -> (&'static str, &'static str) {
         const fn of(reason: Reason) -> (&'static str, &'static str) {
             (reason.as_str(), reason.fix())
@@ -95,7 +97,8 @@ impl Failure {
         }
     }
 
-    /// Whether an established session can have the failure with this reason code. The speaker removes it when it ends.
+    /// Whether a session can stay established despite the failure with this reason code. The speaker stops reporting
+    /// such a failure once its cause is gone.
     pub fn is_survivable(reason: &str) -> bool {
         let survivable = [
             Reason::PasswordMissing,
@@ -109,7 +112,10 @@ impl Failure {
     pub const fn fix(&self) -> &'static str {
         match self {
             Self::Notification { code, subcode, .. } => notification_fix(Code(*code, *subcode)),
-            _ => self.texts().1,
+            _ => {
+                let (_, fix) = self.texts();
+                fix
+            }
         }
     }
 }

@@ -1,7 +1,10 @@
 //! Chooses the next hops of a node's routes, and enters floating next hops in the election.
 //!
-//! A floating next hop is elected like a VIP, and requests a home node as `ferrolb.io/move-to` does. That spreads the
-//! next hops one per node, and returns each to its node after a failure, with the usual damping.
+//! A *floating next hop* is a spare address on the router's segment, which a node advertises in place of its own. If the
+//! node fails, another one answers ARP and NDP for that address, so the router's existing routes keep working.
+//!
+//! The speakers elect its owner as for a VIP. Each floating next hop has a *home*: a node that it requests as if by
+//! `ferrolb.io/move-to`. That spreads the next hops one per node, and returns each to its home after a failure.
 //!
 //! Homes depend only on API objects, so all speakers agree on them. A speaker that does not know a next hop
 //! refuses its offers and ignores its records, as for any unknown address.
@@ -25,7 +28,8 @@ use crate::placement::cluster_state::{ClusterState, NodeInfo};
 use crate::placement::eligibility::out_of_service;
 use crate::placement::rank::hash;
 
-/// The `MULTI_EXIT_DISC` of a node without a floating next hop. Routes without one count as 0 and are preferred.
+/// The `MULTI_EXIT_DISC` (MED) of a node without a floating next hop. The other nodes send no MED, which counts as 0,
+/// so routers prefer their routes.
 const BACKUP_METRIC: u32 = 100;
 
 /// Enters each floating next hop that is not a VIP in the election, and returns these addresses.
@@ -42,7 +46,10 @@ pub fn add_claims(config: &Config, cluster: &mut ClusterState) -> BTreeSet<IpAdd
         };
         for family in Family::ALL {
             let is_new = |address: &IpAddr| !cluster.claims.contains_key(address);
-            let of_family = addresses.iter().copied().filter(|it| Family::of(*it) == family);
+            let of_family = addresses
+                .iter()
+                .copied()
+                .filter(|address| Family::of(*address) == family);
             let new: Vec<_> = of_family.filter(is_new).collect();
             let mut homes = homes(&new, config, &peers, cluster);
             for address in new {
@@ -59,7 +66,8 @@ pub fn add_claims(config: &Config, cluster: &mut ClusterState) -> BTreeSet<IpAdd
     added
 }
 
-/// The floating next hops that a node answers for. Those at home come first, because the others will move on.
+/// The floating next hops that a node answers for. Those whose home is this node come first, because the others will
+/// move away again.
 pub fn answered(
     peer: &Peer,
     node: &NodeName,
@@ -74,10 +82,11 @@ pub fn answered(
 
 /// A session's local address, and an address of the other family on the same interface.
 ///
-/// An address that the Node lists is preferred, since it is not temporary. A single address may belong to a VIP.
+/// An address in the Node's status is preferred, since it is not temporary. Next comes one with a subnet, since a /32
+/// or /128 may be a VIP.
 pub fn own_addresses(local: IpAddr, interfaces: &[Interface], node: Option<&NodeInfo>) -> Vec<IpAddr> {
     let is_listed = |address: IpAddr| node.is_some_and(|node| node.addresses.contains(&address));
-    let other = addresses_beside(local, interfaces)
+    let other = addresses_on_same_interface(local, interfaces)
         .iter()
         .filter(|net| Family::of(net.addr()) != Family::of(local) && !is_link_local(net.addr()))
         .min_by_key(|net| Reverse((is_listed(net.addr()), net.prefix_len() < net.max_prefix_len())));
@@ -91,21 +100,27 @@ pub fn select(peer: &Peer, floating: &[IpAddr], own: &[IpAddr]) -> NextHops {
         if let Some(address) = floating.iter().find(is_of_family) {
             return Some((family, Attributes::via(*address)));
         }
-        let mut attributes = Attributes::via(*own.iter().find(is_of_family)?);
-        attributes.metric = peer.next_hops.iter().find(is_of_family).map(|_| BACKUP_METRIC);
+        let own_address = own.iter().find(is_of_family)?;
+        let mut attributes = Attributes::via(*own_address);
+        // Other nodes have a floating next hop, and their routes should win because they can fail over.
+        if peer.next_hops.iter().any(|hop| Family::of(*hop) == family) {
+            attributes.metric = Some(BACKUP_METRIC);
+        }
         Some((family, attributes))
     };
     Family::ALL.into_iter().filter_map(select).collect()
 }
 
-/// Adds the speakers' common metric to the families without floating next hops, and the link-local address of an
-/// IPv6 next hop that is the node's own.
+/// Adds two attributes to the result of [`select`]. Families without floating next hops get `metric`, the MED that
+/// all speakers share. An IPv6 next hop that is the node's own address on the router's segment gets its link-local
+/// address.
 pub fn complete(next_hops: &mut NextHops, peer: &Peer, metric: Option<u32>, interfaces: &[Interface]) {
     for (family, attributes) in next_hops {
-        if peer.has_med_failover && peer.next_hops.iter().all(|it| Family::of(*it) != *family) {
+        let has_floating = |family| peer.next_hops.iter().any(|hop| Family::of(*hop) == family);
+        if peer.has_med_failover && !has_floating(*family) {
             attributes.metric = metric;
         }
-        let own = addresses_beside(attributes.next_hop, interfaces);
+        let own = addresses_on_same_interface(attributes.next_hop, interfaces);
         if *family == Family::V6
             && !peer.is_multihop
             && own.iter().any(|net| net.contains(&peer.address.ip()))
@@ -118,18 +133,18 @@ pub fn complete(next_hops: &mut NextHops, peer: &Peer, metric: Option<u32>, inte
     }
 }
 
-/// Whether other routers lie between a router and the interface that has the address `local`. An interface with only
-/// single addresses reaches its neighbors by routes, so it does not show that.
+/// Whether the peer is configured as multihop, or is outside the subnets of the interface that has the address
+/// `local`. If `local` is a /32 or /128, even neighbors are outside its subnet, so only the configuration counts.
 pub fn is_multihop(peer: &Peer, local: IpAddr, interfaces: &[Interface]) -> bool {
-    let own = addresses_beside(local, interfaces);
+    let own = addresses_on_same_interface(local, interfaces);
     let has_subnet = own
         .iter()
         .any(|net| net.addr() == local && net.prefix_len() < net.max_prefix_len());
     peer.is_multihop || (has_subnet && !own.iter().any(|net| net.contains(&peer.address.ip())))
 }
 
-/// The addresses of the interface that has this one.
-fn addresses_beside(address: IpAddr, interfaces: &[Interface]) -> &[IpNet] {
+/// All addresses of the interface that has `address`.
+fn addresses_on_same_interface(address: IpAddr, interfaces: &[Interface]) -> &[IpNet] {
     let mut all = interfaces.iter().map(|link| link.addresses.as_slice());
     let found = all.find(|own| own.iter().any(|net| net.addr() == address));
     found.unwrap_or_default()
@@ -148,7 +163,7 @@ pub fn router_id(own: &[IpAddr], node: &NodeName) -> Ipv4Addr {
     })
 }
 
-/// Gives each node at most one address.
+/// Chooses the home of each floating next hop, and gives each node at most one.
 ///
 /// The first round includes the nodes that are out of service, so that a drain or a failure affects no other node's
 /// address. Their addresses then go to the nodes that got none.
@@ -168,7 +183,11 @@ fn homes(
     };
     let mut pairs = Vec::new();
     for (name, _) in cluster.nodes.iter().filter(|(_, node)| advertises(node)) {
-        pairs.extend(addresses.iter().map(|it| (hash(*it, name), *it, name)));
+        pairs.extend(
+            addresses
+                .iter()
+                .map(|&address| (hash(address, name), address, name)),
+        );
     }
     pairs.sort_unstable();
     let mut homes = BTreeMap::new();
@@ -179,7 +198,8 @@ fn homes(
     homes
 }
 
-/// Accepts each pair whose address and node are both free. As in rendezvous hashing, few change with the nodes.
+/// Goes through `(hash, address, node)` in order, and accepts each pair whose address and node are both free. As in
+/// rendezvous hashing, few homes change when a node is added or removed.
 fn assign(pairs: &[(u64, IpAddr, &NodeName)], homes: &mut BTreeMap<IpAddr, NodeName>) {
     let mut taken: BTreeSet<NodeName> = homes.values().cloned().collect();
     for &(_, address, node) in pairs {

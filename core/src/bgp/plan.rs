@@ -61,9 +61,11 @@ pub struct Plan {
 pub struct Planner<'a> {
     cluster: &'a ClusterState,
     speakers: &'a Speakers,
+    /// See [`Self::with_substitutes`].
     substitutes: &'a Speakers,
-    /// By pool.
+    /// The exports that select each pool, by pool name and IP family.
     exports: BTreeMap<(&'a str, Family), Vec<Export<'a>>>,
+    /// The addresses of all Nodes, to tell quickly whether a VIP is one of them.
     node_addresses: BTreeSet<IpAddr>,
 }
 
@@ -78,7 +80,16 @@ struct Export<'a> {
 #[derive(Clone, Copy)]
 struct Vip<'a> {
     eligibility: Eligibility<'a>,
+    /// The exports of the VIP's pool and family, including those that select none of its Services.
     pool_exports: &'a [Export<'a>],
+}
+
+/// How ready a node's service proxy is to forward a VIP's traffic. Greater is better, and health counts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ProxyReadiness {
+    is_healthy: bool,
+    /// The proxy has had time to program the node's local endpoints.
+    knows_endpoints: bool,
 }
 
 impl Config {
@@ -86,7 +97,7 @@ impl Config {
     pub fn advertises(&self, pool: &str) -> bool {
         self.pools.get(pool).is_some_and(|labels| {
             let mut advertisements = self.advertisements.iter();
-            advertisements.any(|it| it.pools.includes(pool, labels))
+            advertisements.any(|advertisement| advertisement.pools.includes(pool, labels))
         })
     }
 
@@ -94,7 +105,9 @@ impl Config {
     pub fn covers(&self, claim: &ClaimInfo) -> bool {
         self.pools.get(&claim.pool).is_some_and(|labels| {
             let mut advertisements = self.advertisements.iter();
-            advertisements.any(|it| it.pools.includes(&claim.pool, labels) && applies(it, claim))
+            advertisements.any(|advertisement| {
+                advertisement.pools.includes(&claim.pool, labels) && applies(advertisement, claim)
+            })
         })
     }
 
@@ -112,7 +125,7 @@ impl Config {
     fn exports_to<'a>(&'a self, peer: &'a Peer) -> impl Iterator<Item = Export<'a>> {
         let advertisements = self.advertisements.iter();
         advertisements
-            .filter(move |it| it.peers.includes(&peer.name, &peer.labels))
+            .filter(move |advertisement| advertisement.peers.includes(&peer.name, &peer.labels))
             .map(move |advertisement| Export { advertisement, peer })
     }
 }
@@ -140,7 +153,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Sets the speakers that keep an excluded or drained node out of service, if they are not just the running ones.
+    /// Sets the speakers that can stand in for an excluded or drained node, which advertises a VIP only if none of
+    /// them can. The default is the running speakers.
     #[must_use]
     pub fn with_substitutes(self, substitutes: &'a Speakers) -> Self {
         Self { substitutes, ..self }
@@ -148,7 +162,8 @@ impl<'a> Planner<'a> {
 
     /// The routes of a node for a router.
     pub fn plan(&self, node: &NodeName, peer: &Peer, next_hops: &NextHops) -> Plan {
-        let (mut plan, mut interned) = (Plan::default(), BTreeSet::new());
+        let mut plan = Plan::default();
+        let mut interned = BTreeSet::new();
         for vip in self.vips() {
             let family = Family::of(vip.eligibility.vip);
             for advertisement in self.advertised(vip, node, |to| to.name == peer.name) {
@@ -176,12 +191,17 @@ impl<'a> Planner<'a> {
         let is_same_router = |to: &Peer| to.address.ip() == peer.address.ip();
         for vip in self.vips() {
             for other in self.speakers.keys().filter(|other| *other != node) {
-                let mut prefixes = vip.exports().flat_map(|it| vip.prefixes(it.advertisement));
+                let mut prefixes = vip
+                    .exports()
+                    .flat_map(|export| vip.prefixes(export.advertisement));
                 if !prefixes.any(|prefix| routes.contains_key(&prefix)) {
                     break;
                 }
                 let advertised = self.advertised(vip, other, is_same_router);
-                for prefix in advertised.into_iter().flat_map(|it| vip.prefixes(it)) {
+                for prefix in advertised
+                    .into_iter()
+                    .flat_map(|advertisement| vip.prefixes(advertisement))
+                {
                     routes.remove(&prefix);
                 }
             }
@@ -199,26 +219,28 @@ impl<'a> Planner<'a> {
     /// latter, because there is no session then.
     pub fn unannounced(&self, address: IpAddr) -> Option<Unannounced> {
         let vip = self.vip(address).ok()?;
-        let reason = self.obstacle(vip)?;
+        let reason = self.why_all_withhold(vip)?;
         let is_eligible = |node| self.check_eligible(vip, node).is_ok();
-        Some(match self.cluster.nodes.keys().any(is_eligible) {
-            true => Unannounced::SpeakerDown,
-            false => reason,
-        })
+        if self.cluster.nodes.keys().any(is_eligible) {
+            return Some(Unannounced::SpeakerDown);
+        }
+        Some(reason)
     }
 
-    /// The reason to report for an address that has no owner on layer 2, given the election's diagnosis.
+    /// The reason to report for an address that has no owner on layer 2, given the election's reason `layer2`.
     ///
-    /// A claim has one reason for both modes, and the controller sees only the BGP sessions. So while there is a
-    /// session, the reason is `NoLocalEndpoint` or `NoEligibleNode` exactly if no speaker advertises the address.
+    /// A claim has one reason for both layer 2 and BGP. The controller sees BGP sessions but not their routes, and
+    /// infers the routes from this reason. While there is a session, the reason must therefore be `NoLocalEndpoint`
+    /// or `NoEligibleNode` if no speaker advertises the address, and any other reason if one does.
     pub fn combined_reason(&self, address: IpAddr, layer2: Unannounced) -> Unannounced {
         let Ok(vip) = self.vip(address) else {
             return layer2;
         };
         if !layer2.covers_bgp() {
-            return self.obstacle(vip).unwrap_or(layer2);
+            return self.why_all_withhold(vip).unwrap_or(layer2);
         }
-        // An advertiser is eligible and has a speaker, so it is either not selected for layer 2 or lacks an interface.
+        // `layer2` would imply that BGP fails too, so replace it if any node advertises the VIP. Such a node is eligible
+        // and has a speaker, so it is either not selected for layer 2 or lacks an interface.
         let rules = EligibilityRules::new(self.cluster, |node| self.speakers.contains_key(node));
         let unknown = Links {
             usable: &[],
@@ -234,37 +256,43 @@ impl<'a> Planner<'a> {
     }
 
     /// Why the selected speakers withhold a VIP. `None` if one advertises it, or none is selected.
-    fn obstacle(&self, vip: Vip<'_>) -> Option<Unannounced> {
+    fn why_all_withhold(&self, vip: Vip<'_>) -> Option<Unannounced> {
         let mut reasons = BTreeSet::new();
         for node in self.speakers.keys() {
-            reasons.extend(match self.check(vip, node).err()? {
-                Withheld::NodeUnknown | Withheld::NodeNotSelected => None,
-                Withheld::NoLocalEndpoint => Some(Unannounced::NoLocalEndpoint),
-                _ => Some(Unannounced::NoEligibleNode),
-            });
+            let reason = match self.check(vip, node) {
+                Ok(()) => return None,
+                Err(Withheld::NodeUnknown | Withheld::NodeNotSelected) => continue,
+                Err(Withheld::NoLocalEndpoint) => Unannounced::NoLocalEndpoint,
+                Err(_) => Unannounced::NoEligibleNode,
+            };
+            reasons.insert(reason);
         }
         reasons.pop_first()
     }
 
+    /// The VIPs that some node may advertise.
     fn vips(&self) -> impl Iterator<Item = Vip<'_>> {
         let claims = self.cluster.claims.iter();
-        claims.filter_map(|(vip, claim)| self.claimed(*vip, claim).ok())
+        claims.filter_map(|(vip, claim)| self.vip_of_claim(*vip, claim).ok())
     }
 
     fn vip(&self, vip: IpAddr) -> Result<Vip<'_>, Withheld> {
-        self.claimed(vip, self.cluster.claims.get(&vip).ok_or(Withheld::NoHolder)?)
+        let claim = self.cluster.claims.get(&vip).ok_or(Withheld::NoHolder)?;
+        self.vip_of_claim(vip, claim)
     }
 
-    fn claimed<'v>(&'v self, vip: IpAddr, claim: &'v ClaimInfo) -> Result<Vip<'v>, Withheld> {
+    /// Looks up a VIP's exports, or returns the reason why all nodes withhold it.
+    fn vip_of_claim<'v>(&'v self, vip: IpAddr, claim: &'v ClaimInfo) -> Result<Vip<'v>, Withheld> {
         let exports = self.exports.get(&(claim.pool.as_str(), Family::of(vip)));
         let exports = exports.ok_or(Withheld::NoAdvertisement)?;
         if claim.holders.is_empty() {
             return Err(Withheld::NoHolder);
         }
-        if !exports.iter().any(|it| applies(it.advertisement, claim)) {
+        if !exports.iter().any(|export| applies(export.advertisement, claim)) {
             return Err(Withheld::NoAdvertisement);
         }
-        // Unlike on layer 2, the router may have another route to the address, as with anycast.
+        // A VIP without endpoints stays announced on layer 2. BGP withdraws it, because the router may have another
+        // route to the address, as with anycast.
         if self.cluster.lacks_endpoints(vip) {
             return Err(Withheld::NoLocalEndpoint);
         }
@@ -289,37 +317,42 @@ impl<'a> Planner<'a> {
         node: &NodeName,
         is_receiver: impl Fn(&Peer) -> bool,
     ) -> Vec<&'v Advertisement> {
-        let info = self
-            .cluster
-            .nodes
-            .get(node)
-            .filter(|_| self.check(vip, node).is_ok());
-        let exports = vip.exports();
-        exports
-            .filter(|export| is_receiver(export.peer) && info.is_some_and(|info| export.selects(info)))
+        let Some(info) = self.cluster.nodes.get(node) else {
+            return Vec::new();
+        };
+        if self.check(vip, node).is_err() {
+            return Vec::new();
+        }
+        vip.exports()
+            .filter(|export| is_receiver(export.peer) && export.selects(info))
             .map(|export| export.advertisement)
             .collect()
     }
 
-    /// A node is a last resort while its proxy is unhealthy, or may not have its endpoint yet.
+    /// Checks that a node should advertise a VIP. An eligible node still leaves the VIP to a better one, if any,
+    /// while its service proxy is unhealthy or may not have programmed a new local endpoint yet.
     fn check(&self, vip: Vip<'_>, node: &NodeName) -> Result<(), Withheld> {
         self.check_eligible(vip, node)?;
-        let rank = |node: &NodeName| {
-            (
-                self.speakers.get(node) == Some(&true),
-                !vip.eligibility.is_fresh(node),
-            )
+        let rank = |node: &NodeName| ProxyReadiness {
+            is_healthy: self.speakers.get(node) == Some(&true),
+            knows_endpoints: !vip.eligibility.is_fresh(node),
         };
         let own = rank(node);
+        if own.is_healthy && own.knows_endpoints {
+            return Ok(());
+        }
         let is_better = |other: &NodeName| rank(other) > own && self.check_eligible(vip, other).is_ok();
-        match own {
-            (true, true) => Ok(()),
-            _ if !self.speakers.keys().any(is_better) => Ok(()),
-            (false, _) => Err(Withheld::ProxyUnhealthy),
-            (true, false) => Err(Withheld::NoLocalEndpoint),
+        if !self.speakers.keys().any(is_better) {
+            return Ok(());
+        }
+        if own.is_healthy {
+            Err(Withheld::NoLocalEndpoint)
+        } else {
+            Err(Withheld::ProxyUnhealthy)
         }
     }
 
+    /// Checks the node selectors, and the eligibility rules that BGP shares with layer 2.
     fn check_eligible(&self, vip: Vip<'_>, node: &NodeName) -> Result<(), Withheld> {
         let is_selected = |node: &NodeInfo| vip.exports().any(|export| export.selects(node));
         // An endpoint on a node that does not advertise cannot replace a terminating one.
@@ -343,10 +376,11 @@ impl<'a> Vip<'a> {
     fn exports(self) -> impl Iterator<Item = &'a Export<'a>> {
         self.pool_exports
             .iter()
-            .filter(move |it| applies(it.advertisement, self.eligibility.claim))
+            .filter(move |export| applies(export.advertisement, self.eligibility.claim))
     }
 
-    /// With policy Local, the host route keeps the traffic away from the other nodes that advertise the aggregate.
+    /// The prefixes to advertise for this VIP: the aggregate and, with policy Local, also the host route. The host
+    /// route keeps the traffic away from nodes that advertise the aggregate but have no endpoint.
     fn prefixes(self, advertisement: &Advertisement) -> impl Iterator<Item = IpNet> + use<> {
         let Eligibility { vip, claim, .. } = self.eligibility;
         let length = match Family::of(vip) {
@@ -355,12 +389,13 @@ impl<'a> Vip<'a> {
         };
         let host = IpNet::from(vip);
         let aggregate = IpNet::new(vip, length).map_or(host, |prefix| prefix.trunc());
-        std::iter::once(aggregate).chain((aggregate != host && is_local(claim)).then_some(host))
+        let needs_host_route = aggregate != host && is_local(claim);
+        std::iter::once(aggregate).chain(needs_host_route.then_some(host))
     }
 }
 
 fn applies(advertisement: &Advertisement, claim: &ClaimInfo) -> bool {
-    advertisement.applies_to(claim.holders.iter().flat_map(|it| &it.advertisements))
+    advertisement.applies_to(claim.holders.iter().flat_map(|holder| &holder.advertisements))
 }
 
 fn is_local(claim: &ClaimInfo) -> bool {
@@ -368,7 +403,8 @@ fn is_local(claim: &ClaimInfo) -> bool {
     holders.any(|holder| holder.traffic_policy == TrafficPolicy::Local)
 }
 
-/// The attributes of an advertisement's route, combined with those that the prefix already has.
+/// The attributes of an advertisement's route, combined with those that the prefix already has: the highest local
+/// preference, and all communities.
 fn merge(
     next_hop: &Attributes,
     advertisement: &Advertisement,
@@ -386,6 +422,7 @@ fn merge(
     }
 }
 
+/// Returns a shared copy of the attributes, so that routes with equal ones need one allocation.
 fn intern(interned: &mut BTreeSet<Arc<Attributes>>, attributes: Attributes) -> Arc<Attributes> {
     if let Some(known) = interned.get(&attributes) {
         return Arc::clone(known);

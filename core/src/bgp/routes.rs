@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
-/// As many large communities as always leave room in an UPDATE for the other attributes and one prefix.
+/// The most communities on one route. Even if all are large, an UPDATE has room for the other attributes and one
+/// prefix.
 pub(crate) const MAX_COMMUNITIES: usize = 330;
 
 /// Routes by prefix. Routes with equal attributes share them.

@@ -2,6 +2,10 @@
 //!
 //! The driver connects, creates a [`Session`], and moves bytes and time through it until its state is
 //! [`State::Idle`]. It then writes the remaining output and closes the connection.
+//!
+//! For example, a session sends OPEN, accepts the router's OPEN, and is established at the router's first KEEPALIVE.
+//! It then sends the routes from [`Session::set_routes`] and End-of-RIB. If the router stays silent for the hold
+//! time, the session sends a NOTIFICATION and ends with [`Failure::HoldTimerExpired`].
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -29,7 +33,7 @@ use timer::Timer;
 
 /// How long to wait for the router's OPEN. The RFC's 4 minutes would delay the diagnosis and the next attempt.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-/// RFC 4271, section 4.4.
+/// The shortest interval between KEEPALIVEs (RFC 4271, section 4.4).
 const MIN_KEEPALIVE: Duration = Duration::from_secs(1);
 /// The send hold time is twice the hold time, but at least this. RFC 9687 suggests 8 minutes, during which no route
 /// could be withdrawn.
@@ -39,6 +43,7 @@ const MIN_SEND_HOLD_TIME: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
+    /// The OPEN that this node sends.
     open: Open,
     peer_asn: u32,
     keepalive: Option<Duration>,
@@ -98,6 +103,7 @@ pub struct Session {
     send_hold: Timer,
 }
 
+/// The internal form of [`State`], which also distinguishes the two ways of ending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     OpenSent,
@@ -203,7 +209,7 @@ impl Session {
                 }
             }
             self.rib.tick(now);
-            self.watch_output(now);
+            self.start_send_hold_if_pending(now);
         }
     }
 
@@ -225,7 +231,7 @@ impl Session {
             self.rib.write(&self.encoder, &mut self.output);
             self.unwritten_updates = self.output.len();
         }
-        self.watch_output(now);
+        self.start_send_hold_if_pending(now);
         &self.output
     }
 
@@ -235,7 +241,7 @@ impl Session {
             self.output.drain(..written.min(self.output.len()));
             self.unwritten_updates = self.unwritten_updates.saturating_sub(written);
             self.send_hold.stop();
-            self.watch_output(now);
+            self.start_send_hold_if_pending(now);
         }
     }
 
@@ -318,7 +324,8 @@ impl Session {
     /// Accepts or rejects the router's OPEN (RFC 4271, section 6.2).
     fn negotiate(&mut self, theirs: &Open, now: Time) {
         let ours = &self.settings.open;
-        let (expected, actual) = (self.settings.peer_asn, theirs.asn);
+        let expected = self.settings.peer_asn;
+        let actual = theirs.asn;
         let is_internal = actual == ours.asn;
         let families = &ours.families & &theirs.families;
         if actual != expected {
@@ -358,7 +365,7 @@ impl Session {
         self.send_hold = Timer::stopped(MIN_SEND_HOLD_TIME.max(self.hold_time * 2));
     }
 
-    fn watch_output(&mut self, now: Time) {
+    fn start_send_hold_if_pending(&mut self, now: Time) {
         if !self.output.is_empty() && self.send_hold.deadline().is_none() {
             self.send_hold.restart(now);
         }

@@ -34,7 +34,7 @@ pub(crate) enum Message {
     Update,
     Notification(Notification),
     Keepalive,
-    /// RFC 2918. Without a family, it asks for routes other than IPv4 or IPv6 unicast.
+    /// A request to send a family's routes again (RFC 2918). `None` if the family is not IPv4 or IPv6 unicast.
     RouteRefresh(Option<Family>),
 }
 
@@ -70,6 +70,7 @@ impl Reader {
         Ok(Some(message))
     }
 
+    /// Moves bytes from the front of `bytes` to the buffer, until it holds `length` bytes or the input ends.
     fn fill(&mut self, length: usize, bytes: &mut &[u8]) {
         let missing = length.saturating_sub(self.buffer.len());
         let (head, rest) = bytes.split_at(missing.min(bytes.len()));

@@ -1,8 +1,8 @@
-//! The kinds of address that the election elects.
+//! The kinds of address whose owner the speakers elect.
 //!
-//! Every source of cluster state enters its addresses with [`ClusterState::insert`]. Speakers send each other that state
-//! in a released format, which describes an address as a [`ClaimInfo`] in a pool. Only this module knows how the other
-//! kinds are written in that format.
+//! Every source of cluster state enters its addresses with [`ClusterState::insert`]. Speakers send each other that
+//! state in a frozen wire format, which knows only a Service's VIP: a [`ClaimInfo`] in a pool. This module therefore
+//! represents each other kind as a synthetic claim, with a synthetic pool and holder.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,11 +12,12 @@ use crate::k8s::selector::Selector;
 use crate::k8s::service::{ServiceKey, TrafficPolicy};
 use crate::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, HolderInfo};
 
-/// Starts the pool name of a next hop. No object's name contains a colon.
-const NEXT_HOP: &str = "bgp:";
+/// The prefix of a next hop's synthetic pool. It cannot clash with a real pool, whose name contains no colon.
+const NEXT_HOP_POOL_PREFIX: &str = "bgp:";
 
-/// The `move_to` of a node's own address, which cannot move.
-const NODE_ADDRESS: &str = "node:own";
+/// The value of [`ClaimInfo::move_to`] that marks a node's own address. Such an address cannot move, so the field is
+/// free, and no node has this name.
+const NODE_ADDRESS_MARKER: &str = "node:own";
 
 /// An address that needs an owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +38,7 @@ pub enum Address {
     ControlPlane {
         /// The nodes that may own it, and their interfaces.
         advertisements: Vec<Advertisement>,
-        /// Whether it is left to another host that uses it.
+        /// Whether to probe first, and not announce the VIP while another host uses it.
         detects_conflicts: bool,
         /// The node that should own it now.
         move_to: Option<NodeName>,
@@ -47,42 +48,58 @@ pub enum Address {
 impl ClusterState {
     /// Enters an address in the election.
     pub fn insert(&mut self, ip: IpAddr, address: Address) {
-        let (pool, advertisements, detects_conflicts, move_to) = match address {
-            Address::Service(claim) => return drop(self.claims.insert(ip, claim)),
+        match address {
+            Address::Service(claim) => {
+                self.claims.insert(ip, claim);
+            }
             Address::NextHop {
                 peer,
                 node_selectors,
                 home,
             } => {
-                let pool = format!("{NEXT_HOP}{peer}");
+                let pool = format!("{NEXT_HOP_POOL_PREFIX}{peer}");
                 let advertisement = Advertisement {
                     name: pool.clone(),
                     node_selectors,
                     interfaces: Vec::new(),
                     preferred_nodes: Vec::new(),
                 };
-                (pool, vec![advertisement], true, home)
+                let detects_conflicts = true;
+                self.insert_synthetic(ip, pool, vec![advertisement], detects_conflicts, home);
             }
             Address::ControlPlane {
                 advertisements,
                 detects_conflicts,
                 move_to,
-            } => (
-                format!("control-plane:{ip}"),
-                advertisements,
-                detects_conflicts,
-                move_to,
-            ),
-        };
+            } => {
+                let pool = format!("control-plane:{ip}");
+                self.insert_synthetic(ip, pool, advertisements, detects_conflicts, move_to);
+            }
+        }
+    }
+
+    /// Adds a claim and a pool for an address that has neither in the Kubernetes API.
+    fn insert_synthetic(
+        &mut self,
+        ip: IpAddr,
+        pool: String,
+        advertisements: Vec<Advertisement>,
+        detects_conflicts: bool,
+        move_to: Option<NodeName>,
+    ) {
         let claim = ClaimInfo {
-            // Version 0 leaves no tombstone, which would block the address if it is configured again.
+            // The election remembers the last version of a released claim, and that would block the address if it is
+            // configured again. Version 0 is exempt.
             version: 0,
             pool: pool.clone(),
-            // An address without a holder is only probed.
+            // The claim needs a holder, or its address would be probed but never announced.
             holders: vec![HolderInfo {
                 service: ServiceKey::new("", &pool),
                 traffic_policy: TrafficPolicy::Cluster,
-                advertisements: advertisements.iter().map(|it| it.name.clone()).collect(),
+                advertisements: advertisements
+                    .iter()
+                    .map(|advertisement| advertisement.name.clone())
+                    .collect(),
             }],
             detects_conflicts,
             status_epoch: 0,
@@ -95,22 +112,23 @@ impl ClusterState {
 }
 
 impl ClaimInfo {
-    /// Marks the address as a node's own. Only a Node that lists it is then eligible, even if there is none.
+    /// Marks the address as a node's own. Only a Node whose status lists the address is then eligible. If no Node
+    /// lists it, it has no owner.
     pub fn set_node_address(&mut self) {
-        // A vacant claim has an owner only to detect the end of a conflict.
+        // The owner of a claim without holders only probes for the end of a conflict, which any node can do.
         if !self.holders.is_empty() {
-            self.move_to = Some(NODE_ADDRESS.into());
+            self.move_to = Some(NODE_ADDRESS_MARKER.into());
         }
     }
 
     pub(super) fn is_node_address(&self) -> bool {
         self.move_to
             .as_ref()
-            .is_some_and(|it| it.as_str() == NODE_ADDRESS)
+            .is_some_and(|target| target.as_str() == NODE_ADDRESS_MARKER)
     }
 
     /// Whether only an interface on the address's subnet can announce it. A router resolves a next hop nowhere else.
     pub(super) fn needs_subnet(&self) -> bool {
-        self.pool.starts_with(NEXT_HOP)
+        self.pool.starts_with(NEXT_HOP_POOL_PREFIX)
     }
 }

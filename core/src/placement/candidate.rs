@@ -40,7 +40,7 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         }
     }
 
-    /// Sets [`Eligibility::substitutes`].
+    /// Sets the speakers that can stand in for an excluded or drained node, each with whether its node is healthy.
     pub(crate) fn with_substitutes(self, speakers: &'a BTreeMap<NodeName, bool>) -> Self {
         Self {
             substitutes: Some(speakers),
@@ -74,9 +74,10 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         match self.check(host, vip, claim, node) {
             Ok(()) => self.allowed_interfaces(vip, claim, node, links),
             // A missing interface is reported first, because a new endpoint would not help.
-            Err(withheld @ Withheld::NoLocalEndpoint) => self
-                .allowed_interfaces(vip, claim, node, links)
-                .and(Err(withheld)),
+            Err(Withheld::NoLocalEndpoint) => {
+                self.allowed_interfaces(vip, claim, node, links)?;
+                Err(Withheld::NoLocalEndpoint)
+            }
             Err(Withheld::NodeNotSelected) if self.advertisements_of(claim).next().is_none() => {
                 Err(Withheld::NoAdvertisement)
             }
@@ -89,10 +90,15 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
 
     /// Whether a node would be eligible with a suitable interface.
     pub(crate) fn is_allowed(&self, vip: IpAddr, node: &NodeName) -> bool {
-        let (claim, host) = (self.cluster.claims.get(&vip), self.cluster.node_with_address(vip));
-        claim.is_some_and(|claim| self.check(host, vip, claim, node).is_ok())
+        let Some(claim) = self.cluster.claims.get(&vip) else {
+            return false;
+        };
+        let host = self.cluster.node_with_address(vip);
+        self.check(host, vip, claim, node).is_ok()
     }
 
+    /// Applies the eligibility rules that do not concern interfaces. `host` is the Node whose own address the VIP is,
+    /// if any.
     fn check(
         &self,
         host: Option<&NodeName>,
@@ -107,29 +113,42 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
             host,
             substitutes: self.substitutes,
         };
-        let is_selected = |node: &NodeInfo| self.advertisements_of(claim).any(|it| selects(it, node));
+        let is_selected = |node: &NodeInfo| {
+            self.advertisements_of(claim)
+                .any(|advertisement| selects(advertisement, node))
+        };
         eligibility.check(node, is_selected, &self.is_live)
     }
 
     /// Whether a node is on the VIP's subnet or has explicitly configured interfaces. Other nodes would
     /// announce on their default route, where there may be no clients.
     pub fn is_near(&self, vip: IpAddr, node: &NodeName, links: Links<'_>) -> bool {
-        let is_chosen = || {
-            let (claim, info) = (self.cluster.claims.get(&vip)?, self.cluster.nodes.get(node)?);
-            let mut selecting = self.advertisements_of(claim).filter(|it| selects(it, info));
-            Some(selecting.any(|advertisement| interfaces::chooses(&advertisement.interfaces)))
+        if links.usable.iter().any(|link| interfaces::contains(link, vip)) {
+            return true;
+        }
+        let Some(claim) = self.cluster.claims.get(&vip) else {
+            return false;
         };
-        links.usable.iter().any(|link| interfaces::contains(link, vip)) || is_chosen().unwrap_or_default()
+        let Some(info) = self.cluster.nodes.get(node) else {
+            return false;
+        };
+        self.advertisements_of(claim)
+            .filter(|advertisement| selects(advertisement, info))
+            .any(|advertisement| interfaces::chooses(&advertisement.interfaces))
     }
 
     /// The interfaces from which an ineligible node can check a VIP: those on the VIP's subnet that its
     /// advertisements allow. Empty if the node is drained or its network is unavailable.
     pub fn observes_on(&self, vip: IpAddr, node: &NodeName, links: Links<'_>) -> SmallSet<IfIndex> {
-        let known = self.cluster.claims.get(&vip).zip(self.cluster.nodes.get(node));
-        let Some((claim, info)) = known.filter(|(_, info)| !info.network_unavailable && !info.is_drained)
-        else {
+        let Some(claim) = self.cluster.claims.get(&vip) else {
             return SmallSet::default();
         };
+        let Some(info) = self.cluster.nodes.get(node) else {
+            return SmallSet::default();
+        };
+        if info.network_unavailable || info.is_drained {
+            return SmallSet::default();
+        }
         let selecting = self
             .advertisements_of(claim)
             .filter(|advertisement| selects(advertisement, info));
@@ -137,7 +156,9 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         let observing = links.usable.iter().filter(|link| {
             let mut selecting = selecting.iter();
             interfaces::contains(link, vip)
-                && selecting.any(|it| interfaces::admits_link(&it.interfaces, link, info.internal_ip))
+                && selecting.any(|advertisement| {
+                    interfaces::admits_link(&advertisement.interfaces, link, info.internal_ip)
+                })
         });
         observing.map(|link| link.index).collect()
     }
@@ -200,6 +221,7 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         Ok(allowed)
     }
 
+    /// The `layer2` advertisements of a claim's pool that apply to the claim.
     fn advertisements_of<'b>(
         &self,
         claim: &'b ClaimInfo,
@@ -211,18 +233,27 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
     }
 }
 
-/// A node's link to the network of a VIP: the one with its subnet, or else the only one that its pool names.
+/// A node's link to the network of a VIP: an allowed link on the VIP's subnet, or else the link that the pool's
+/// interface patterns name. `None` if they name several.
 pub fn network_link<'a>(cluster: &ClusterState, vip: IpAddr, links: Links<'a>) -> Option<&'a Interface> {
     let claim = cluster.claims.get(&vip)?;
     let advertisements = cluster.pools.get(&claim.pool)?;
-    let allowed = links.usable.iter().filter(|link| {
-        advertisements.iter().filter(|it| applies(it, claim)).any(|it| {
-            (interfaces::contains(link, vip) || interfaces::chooses(&it.interfaces))
-                && interfaces::admits(&it.interfaces, &link.name)
-        })
+    let leads_to_vip = |advertisement: &Advertisement, link: &Interface| {
+        let patterns = &advertisement.interfaces;
+        let is_on_subnet_or_named = interfaces::contains(link, vip) || interfaces::chooses(patterns);
+        is_on_subnet_or_named && interfaces::admits(patterns, &link.name)
+    };
+    let mut allowed = links.usable.iter().filter(|link| {
+        advertisements
+            .iter()
+            .any(|advertisement| applies(advertisement, claim) && leads_to_vip(advertisement, link))
     });
-    let on_subnet = allowed.clone().find(|link| interfaces::contains(link, vip));
-    on_subnet.or_else(|| allowed.clone().next().filter(|_| allowed.count() == 1))
+    if let Some(on_subnet) = allowed.clone().find(|link| interfaces::contains(link, vip)) {
+        return Some(on_subnet);
+    }
+    let named = allowed.next()?;
+    let is_only_one = allowed.next().is_none();
+    is_only_one.then_some(named)
 }
 
 /// Whether an advertisement applies to any holder. All apply to a conflicted address without holders.

@@ -50,8 +50,8 @@ pub struct ClaimInfo {
     pub version: u64,
     /// The pool that the address was allocated from.
     pub pool: String,
-    /// Empty for an address that another host uses. Its owner does not announce it, but probes until that
-    /// host is gone.
+    /// The Services that the address is allocated to. Empty if another host uses the address: the owner then does not
+    /// announce it, but probes until that host is gone.
     pub holders: Vec<HolderInfo>,
     /// Whether to probe for conflicts before first use.
     pub detects_conflicts: bool,
@@ -145,9 +145,13 @@ impl ClusterState {
     /// The Node whose own address this is. `None` also if several machines list it, as with a shared ExternalIP.
     /// Nodes with the same InternalIP are one machine that was renamed, and the Ready one is returned.
     pub fn node_with_address(&self, address: IpAddr) -> Option<&NodeName> {
-        let mut all = self.nodes.iter().filter(|it| it.1.addresses.contains(&address));
-        let (name, host) = all.clone().max_by_key(|(_, node)| node.ready)?;
-        all.all(|it| it.1.internal_ip == host.internal_ip).then_some(name)
+        let mut matching = self
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.addresses.contains(&address));
+        let (name, host) = matching.clone().max_by_key(|(_, node)| node.ready)?;
+        let is_one_machine = matching.all(|(_, node)| node.internal_ip == host.internal_ip);
+        is_one_machine.then_some(name)
     }
 
     /// A node's first InternalIP.
@@ -165,8 +169,8 @@ impl ClusterState {
         found.next().is_none().then_some(name)
     }
 
-    /// The nodes that host a serving endpoint for a VIP of a Service of policy Local; `None` when
-    /// there is none.
+    /// The nodes with a serving endpoint of a Service, in the VIP's family. `None` if the Service's endpoints are not
+    /// tracked, as under policy Cluster.
     pub fn hosts_of(&self, service: &ServiceKey, vip: IpAddr) -> Option<&Hosts> {
         self.hosts_in(Family::of(vip), service)
     }

@@ -3,10 +3,12 @@
 use crate::net::address::Family;
 use crate::net::interface::Interface;
 
-/// Whether a node with the links `own` has no default route, although one of `others` has one on a LAN that both share.
+/// Whether a node lacks a default route that it should have: none of its links (`own`) has one, but a link of another
+/// node (`others`) on the same LAN does.
 ///
-/// A peer's uplink to another network does not show that the LAN has a router. Either family identifies the LAN, because
-/// a node that ignores router advertisements may have no IPv6 subnet.
+/// The LAN must be shared, because a peer's uplink to another network does not show that this LAN has a router. A
+/// common subnet of either family identifies the LAN, because a node that ignores router advertisements may have no
+/// IPv6 subnet.
 pub fn is_missing<'a>(
     family: Family,
     own: &[Interface],
@@ -15,7 +17,7 @@ pub fn is_missing<'a>(
     let has_route = |link: &Interface| link.default_routes.contains(&family);
     let is_shared = |other| {
         own.iter()
-            .any(|link| Family::ALL.iter().any(|it| link.shares_lan(other, *it)))
+            .any(|link| Family::ALL.iter().any(|family| link.shares_lan(other, *family)))
     };
     !own.iter().any(has_route) && others.into_iter().any(|link| has_route(link) && is_shared(link))
 }

@@ -3,8 +3,9 @@
 //! An excluded or drained Node is eligible only if no other Node could serve the VIP. That substitute needs a speaker,
 //! and a service proxy that is no less healthy.
 //!
-//! A Node's own address has no other candidate, because that Node's kernel answers for it in any case. Once its claim
-//! records that, it has none after the Node loses it either, because DHCP may give it to another host.
+//! If the VIP is a Node's own address, only that Node is eligible, because its kernel answers for the address in any
+//! case. If the claim marks the VIP as such an address and the Node loses it, no Node is eligible, because DHCP may
+//! give the address to another host.
 //!
 //! Traffic policy Local requires a local endpoint, because proxies without one drop the traffic. If the
 //! Service has no endpoints at all, any node is eligible, so that clients get a fast rejection instead of a
@@ -28,9 +29,11 @@ pub(crate) struct Eligibility<'a> {
     pub(crate) cluster: &'a ClusterState,
     pub(crate) vip: IpAddr,
     pub(crate) claim: &'a ClaimInfo,
-    /// [`ClusterState::node_with_address`], which is slow enough to look up once for many nodes.
+    /// The Node whose own address the VIP is, if any. [`ClusterState::node_with_address`] scans all Nodes, so the
+    /// caller looks it up once.
     pub(crate) host: Option<&'a NodeName>,
-    /// The speakers that count as substitutes, and whether each node is healthy. Without it, the live ones count.
+    /// The speakers that can stand in for an excluded or drained Node, each with whether its node is healthy. With
+    /// `None`, every live speaker can.
     pub(crate) substitutes: Option<&'a BTreeMap<NodeName, bool>>,
 }
 
@@ -42,28 +45,30 @@ impl Eligibility<'_> {
         is_selected: impl Fn(&NodeInfo) -> bool,
         is_live: impl Fn(&NodeName) -> bool,
     ) -> Result<(), Withheld> {
-        let is_own = self.host.is_some() || self.claim.is_node_address();
+        let is_node_address = self.host.is_some() || self.claim.is_node_address();
         let info = self.cluster.nodes.get(node).ok_or(Withheld::NodeUnknown)?;
-        if is_own && !info.addresses.contains(&self.vip) {
+        if is_node_address && !info.addresses.contains(&self.vip) {
             return Err(Withheld::OtherNodesAddress);
         }
         if let Some(withheld) = out_of_service(info)
-            && !is_own
+            && !is_node_address
             && self.has_substitute(node, &is_selected, &is_live)
         {
-            Err(withheld)
-        } else if info.network_unavailable {
-            Err(Withheld::NetworkUnavailable)
-        } else if !is_selected(info) {
-            Err(Withheld::NodeNotSelected)
-        } else if !self
+            return Err(withheld);
+        }
+        if info.network_unavailable {
+            return Err(Withheld::NetworkUnavailable);
+        }
+        if !is_selected(info) {
+            return Err(Withheld::NodeNotSelected);
+        }
+        if !self
             .local_endpoints()
             .all(|hosts| can_forward(node, hosts, &is_live))
         {
-            Err(Withheld::NoLocalEndpoint)
-        } else {
-            Ok(())
+            return Err(Withheld::NoLocalEndpoint);
         }
+        Ok(())
     }
 
     /// Whether a node's proxy may not have its local endpoint yet.
@@ -79,17 +84,24 @@ impl Eligibility<'_> {
         is_selected: impl Fn(&NodeInfo) -> bool,
         is_live: impl Fn(&NodeName) -> bool,
     ) -> bool {
-        let is_running = |node: &NodeName| match self.substitutes {
-            Some(health) => health.get(node) >= health.get(own).or(Some(&false)),
-            None => is_live(node),
+        let has_fit_speaker = |node: &NodeName| {
+            let Some(health) = self.substitutes else {
+                return is_live(node);
+            };
+            let Some(&is_healthy) = health.get(node) else {
+                return false;
+            };
+            // An unhealthy node does not replace a healthy one.
+            is_healthy || health.get(own) != Some(&true)
         };
         self.cluster.nodes.iter().any(|(node, other)| {
-            let is_sure = |hosts: &Hosts| hosts.is_empty() || hosts.get(node) == Some(&EndpointState::Ready);
+            let can_serve =
+                |hosts: &Hosts| hosts.is_empty() || hosts.get(node) == Some(&EndpointState::Ready);
             out_of_service(other).is_none()
                 && !other.network_unavailable
-                && is_running(node)
+                && has_fit_speaker(node)
                 && is_selected(other)
-                && self.local_endpoints().all(is_sure)
+                && self.local_endpoints().all(can_serve)
         })
     }
 

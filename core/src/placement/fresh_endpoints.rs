@@ -1,4 +1,6 @@
 //! Tracks the endpoints that became ready so recently that their node's proxy may still drop their traffic.
+//!
+//! Such an endpoint is *fresh* during a grace period, in which nodes with older endpoints are preferred.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,9 @@ use crate::placement::cluster_state::{ClusterState, EndpointState, Hosts};
 /// The grace periods of endpoints, on a clock whose instants have type `T`.
 #[derive(Clone, Debug)]
 pub struct FreshEndpoints<T> {
+    /// The endpoints at the last call of [`Self::observe`].
     known: BTreeMap<Family, BTreeMap<ServiceKey, Hosts>>,
+    /// When the grace period of each fresh endpoint ends.
     until: BTreeMap<(Family, ServiceKey, NodeName), T>,
 }
 
@@ -50,8 +54,9 @@ impl<T: Copy + Ord> FreshEndpoints<T> {
         self.known.clone_from(&new.local_endpoints);
     }
 
-    /// Ends the grace periods of each Service that has only fresh endpoints. BGP already uses all of them, and would
-    /// withdraw the younger ones when the oldest one's period ends.
+    /// Ends the grace periods of each Service that has only fresh endpoints. For lack of a better node, all their
+    /// nodes already advertise the VIP by BGP. If one period ended first, the other nodes would briefly withdraw
+    /// their routes.
     pub fn expire_without_alternative(&mut self) {
         let fresh = self.until.clone();
         self.until.retain(|(family, service, _), _| {

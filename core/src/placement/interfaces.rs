@@ -63,20 +63,23 @@ pub fn allowed_interfaces(patterns: &[String], vip: IpAddr, links: Links<'_>) ->
     allowed_on_node(patterns, vip, links, None)
 }
 
-/// [`allowed_interfaces`] for a node with this InternalIP, whose link is never taken for a container's.
+/// Like [`allowed_interfaces`], but the link that has `node_ip`, the node's InternalIP, is never excluded as a
+/// container or tunnel interface.
 pub fn allowed_on_node(
     patterns: &[String],
     vip: IpAddr,
     links: Links<'_>,
     node_ip: Option<IpAddr>,
 ) -> SmallSet<IfIndex> {
-    let choice = PatternSet::parse(patterns);
+    let patterns = PatternSet::parse(patterns);
     let admitted: Vec<_> = links
         .usable
         .iter()
-        .filter(|interface| choice.admits_link(interface, node_ip) && (vip.is_ipv4() || interface.has_ipv6()))
+        .filter(|interface| {
+            patterns.admits_link(interface, node_ip) && (vip.is_ipv4() || interface.has_ipv6())
+        })
         .collect();
-    if !choice.chosen.is_empty() {
+    if !patterns.chosen.is_empty() {
         return indexes(&admitted, |_| true);
     }
     let on_link = indexes(&admitted, |interface| contains(interface, vip));
@@ -102,7 +105,7 @@ pub fn allowed_on_node(
 pub fn one_per_lan(
     vip: IpAddr,
     allowed: SmallSet<IfIndex>,
-    present: &SmallSet<IfIndex>,
+    answering: &SmallSet<IfIndex>,
     links: Links<'_>,
 ) -> SmallSet<IfIndex> {
     if allowed.len() < 2 {
@@ -117,18 +120,20 @@ pub fn one_per_lan(
     allowed.sort_by_key(|interface| {
         let is_default = interface.default_routes.contains(&family);
         let routes = Reverse((is_default, interface.default_routes.len()));
-        (routes, !present.contains(&interface.index), interface.index)
+        (routes, !answering.contains(&interface.index), interface.index)
     });
     let mut taken = BTreeSet::new();
-    let first = allowed.into_iter().filter(|interface| {
+    let mut selected = SmallSet::default();
+    for interface in allowed {
         let subnets =
             subnet::of_lans(&interface.addresses).filter(|subnet| Family::of(subnet.addr()) == family);
         let subnets: Vec<_> = subnets.collect();
-        let is_first = subnets.iter().all(|subnet| !taken.contains(subnet));
+        if subnets.iter().all(|subnet| !taken.contains(subnet)) {
+            selected.insert(interface.index);
+        }
         taken.extend(subnets);
-        is_first
-    });
-    first.map(|interface| interface.index).collect()
+    }
+    selected
 }
 
 /// Whether an advertisement with these patterns announces on an interface of this name, if its

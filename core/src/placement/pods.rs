@@ -10,46 +10,54 @@ use super::check_target::{CheckTarget, MAX_PORTS};
 use crate::k8s::node::NodeName;
 use crate::util::small::SmallSet;
 
-/// The state of a pod. A VIP prefers the node with the greatest.
+/// The state of a pod, from worst to best. A VIP prefers the node with the best pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum PodState {
-    /// It still serves.
+    /// The pod is terminating but still serves, or its Service publishes it before it is ready.
     Terminating,
-    /// It is starting or restarting, and does not serve.
+    /// The pod is starting or restarting, and does not serve.
     Unready,
-    /// It serves.
+    /// The pod serves.
     Ready,
 }
 
 /// An endpoint of a Service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pod {
+    /// A hash of the pod's UID.
     pub(crate) id: u32,
+    /// A hash of the pod's IP address.
     pub(crate) address: u32,
     node: Option<NodeName>,
-    /// `None` if it is terminating and no longer serves.
+    /// `None` if the pod is terminating and no longer serves.
     state: Option<PodState>,
-    /// kube-proxy may send it new connections.
+    /// kube-proxy may send new connections to the pod.
     pub(crate) is_used: bool,
     pub(crate) is_terminating: bool,
 }
 
 impl Pod {
-    /// Takes hashes of its UID and its address, and its conditions in the EndpointSlice.
+    /// Creates a pod from the hashes of its UID and its address, in that order, and its conditions in the
+    /// EndpointSlice.
     pub fn new(
-        (id, address): (u32, u32),
+        hashes: (u32, u32),
         node: Option<NodeName>,
         ready: bool,
         serving: bool,
         terminating: bool,
     ) -> Self {
+        let (id, address) = hashes;
         // With `publishNotReadyAddresses`, every endpoint is ready.
-        let is_used = ready || serving && terminating;
-        let state = match is_used {
-            true if serving && !terminating => Some(PodState::Ready),
-            true => Some(PodState::Terminating),
-            false => (!terminating).then_some(PodState::Unready),
+        let is_used = ready || (serving && terminating);
+        let state = if ready && serving && !terminating {
+            Some(PodState::Ready)
+        } else if is_used {
+            Some(PodState::Terminating)
+        } else if terminating {
+            None
+        } else {
+            Some(PodState::Unready)
         };
         Self {
             id,
@@ -76,16 +84,15 @@ impl Pods {
         self.by_vip.entry(vip).or_default().insert(pod);
     }
 
-    /// Like [`Self::add`], but all pods of a node count as the same.
+    /// Like [`Self::add`], for a caller without pod UIDs. The pod's ID is derived from its node.
     pub fn insert(&mut self, vip: IpAddr, node: Option<NodeName>, state: PodState) {
         let id = node
             .as_ref()
             .map_or(0, |node| super::rank::hash(vip, node) as u32);
-        let (ready, terminating) = (state == PodState::Ready, state == PodState::Terminating);
-        self.add(
-            vip,
-            Pod::new((id, 0), node, ready, ready || terminating, terminating),
-        );
+        let ready = state == PodState::Ready;
+        let terminating = state == PodState::Terminating;
+        let serving = ready || terminating;
+        self.add(vip, Pod::new((id, 0), node, ready, serving, terminating));
     }
 
     /// Records what the address check may connect to.
@@ -109,6 +116,7 @@ impl Pods {
         self.is_outdated
     }
 
+    /// The pods behind a VIP.
     pub(crate) fn of(&self, vip: IpAddr) -> impl Iterator<Item = &Pod> {
         self.by_vip.get(&vip).into_iter().flatten()
     }
@@ -119,6 +127,7 @@ impl Pods {
         local.filter_map(|pod| pod.state).max()
     }
 
+    /// Whether another node has a pod in a better state than any pod on `node`.
     pub(crate) fn is_better_elsewhere(&self, vip: IpAddr, node: &NodeName) -> bool {
         let own = self.on(vip, node);
         self.of(vip).any(|pod| pod.node.is_some() && pod.state > own)

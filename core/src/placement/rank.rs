@@ -108,6 +108,7 @@ impl Load {
         Some(Rank { first, place })
     }
 
+    /// The sort key among equally preferred candidates: load, then hash, then name.
     fn key<'a>(&self, vip: IpAddr, node: &'a NodeName, candidates: usize) -> (usize, u64, &'a NodeName) {
         let held = self.of(node);
         let tie = if candidates > 1 { hash(vip, node) } else { 0 };

@@ -1,7 +1,9 @@
-//! A node's own decision about a VIP, in a group without an API server.
+//! A node's own decision about a VIP, called its *stance*. The control plane VIP uses it, since its group has no API
+//! server.
 //!
-//! Such nodes are configured one by one, so a stance is neither cluster state nor gossiped. For the same reason, this
-//! node's interface patterns do not exclude a peer from the election of a VIP that has a stance.
+//! Each node of such a group has its own configuration, so a stance is neither cluster state nor gossiped. A peer may
+//! also have other interface patterns, so for a VIP with a stance, the election does not apply this node's patterns
+//! to peers.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

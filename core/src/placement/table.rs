@@ -4,6 +4,9 @@
 //! a range of versions, so a [`Replica`] that is complete up to the start of the range becomes complete up to
 //! its end. Instance ID and version therefore determine a replica's content. Lost, duplicated or reordered
 //! datagrams only delay convergence.
+//!
+//! For example, a replica is complete up to version 3, and the datagram with version 4 is lost. The replica applies
+//! version 5 when it arrives, but stays complete only up to 3 until it gets the changes after 3.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -55,7 +58,7 @@ pub struct Entry {
     pub version: Version,
     /// The epoch of the record, or of the last one.
     pub epoch: Epoch,
-    /// A member's published state for one VIP.
+    /// Whether the member owns the VIP.
     pub standing: RecordState,
 }
 
@@ -75,7 +78,9 @@ pub struct Changes {
 pub struct Table {
     version: Version,
     entries: BTreeMap<IpAddr, Entry>,
+    /// The VIP of each entry, by the version of its latest change.
     by_version: BTreeMap<Version, IpAddr>,
+    /// The number of entries for VIPs that this member owns.
     held: usize,
 }
 
@@ -83,9 +88,9 @@ pub struct Table {
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
     /// The replica is complete up to this version, and may have later entries.
-    held_version: Version,
+    complete_up_to: Version,
     held: BTreeMap<IpAddr, Entry>,
-    /// Tombstones newer than `held_version`, which stop a delayed datagram from restoring a released VIP.
+    /// Tombstones newer than `complete_up_to`, which stop a delayed datagram from restoring a released VIP.
     tombstones: BTreeMap<IpAddr, Version>,
 }
 
@@ -173,7 +178,9 @@ impl Table {
     pub fn set(&mut self, vip: IpAddr, epoch: Epoch, state: RecordState) {
         self.forget(vip);
         self.version = self.version.next();
-        self.held += usize::from(state.is_held());
+        if state.is_held() {
+            self.held += 1;
+        }
         self.by_version.insert(self.version, vip);
         self.entries.insert(
             vip,
@@ -190,7 +197,9 @@ impl Table {
     pub fn forget(&mut self, vip: IpAddr) {
         if let Some(old) = self.entries.remove(&vip) {
             self.by_version.remove(&old.version);
-            self.held -= usize::from(old.standing.is_held());
+            if old.standing.is_held() {
+                self.held -= 1;
+            }
         }
     }
 
@@ -240,7 +249,7 @@ impl Table {
 impl Replica {
     /// The version up to which the replica is complete.
     pub const fn version(&self) -> Version {
-        self.held_version
+        self.complete_up_to
     }
 
     /// How many VIPs the member owns.
@@ -271,8 +280,8 @@ impl Replica {
                 applied.push(*entry);
             }
         }
-        if changes.after <= self.held_version && changes.upto > self.held_version {
-            self.held_version = changes.upto;
+        if changes.after <= self.complete_up_to && changes.upto > self.complete_up_to {
+            self.complete_up_to = changes.upto;
             self.tombstones.retain(|_, version| *version > changes.upto);
         }
         applied
@@ -283,7 +292,7 @@ impl Replica {
         let held = self.held.get(&vip).map(|entry| entry.version);
         let tombstones = self.tombstones.get(&vip).copied();
         // `None` is less than any version.
-        held.max(tombstones).unwrap_or_default().max(self.held_version)
+        held.max(tombstones).unwrap_or_default().max(self.complete_up_to)
     }
 
     fn insert(&mut self, entry: Entry) {

@@ -24,11 +24,12 @@ mod rate_limit;
 
 /// The number of gratuitous ARP pairs in a burst.
 const ARP_ROUNDS: u8 = 5;
-/// Above 1 s, because some equipment ignores a repeat within a second.
+/// The time between the gratuitous ARP pairs of a burst. It exceeds 1 s, because some equipment ignores a repeat
+/// within a second.
 const ARP_INTERVAL: Duration = Duration::from_millis(1100);
-/// `MAX_NEIGHBOR_ADVERTISEMENT` of RFC 4861 section 10.
+/// The number of unsolicited NAs in a burst: `MAX_NEIGHBOR_ADVERTISEMENT` of RFC 4861 section 10.
 const NDP_ROUNDS: u8 = 3;
-/// `RETRANS_TIMER` of RFC 4861 section 10.
+/// The time between the unsolicited NAs of a burst: `RETRANS_TIMER` of RFC 4861 section 10.
 const NDP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval between probes of a competing owner.
@@ -39,15 +40,16 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const CONFLICT_PROBES: u8 = 3;
 const CONFLICT_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// An address is unused if no reply arrives within this time of the first conflict probe.
-pub(crate) const INQUIRY: Duration = Duration::from_millis(600);
+pub(crate) const CONFLICT_PROBE_TIMEOUT: Duration = Duration::from_millis(600);
 /// The delay before conflict probing repeats.
 const CONFLICT_PROBE_PAUSE: Duration = Duration::from_secs(60);
 
-/// Keeps a VIP within the 300 s MAC aging time of switches, even if two of three frames are lost.
+/// The default of [`Pacing::refresh`]. It keeps a VIP within the 300 s MAC aging time of switches, even if two of
+/// three frames are lost.
 const DEFAULT_REFRESH: Duration = Duration::from_secs(100);
 
-/// Some switches disable a port at 15 ARP frames per second, but few nodes take over enough VIPs to reach
-/// that.
+/// The default of [`Pacing::rate`]. Some switches disable a port at 15 ARP frames per second, but few nodes take over
+/// enough VIPs to reach that.
 const DEFAULT_RATE: NonZeroU32 = NonZeroU32::new(50).expect("50 is not zero");
 
 /// Configurable limits for announcements.
@@ -89,8 +91,8 @@ pub enum Urgency {
 /// The queue of announcements and probes for one interface.
 #[derive(Debug)]
 pub struct BurstSchedule {
-    by_vip: BTreeMap<IpAddr, Next>,
-    /// The same as `by_vip`, in the order in which frames are due.
+    by_vip: BTreeMap<IpAddr, NextFrame>,
+    /// The entries of `by_vip`, ordered by priority class and then by due time.
     queue: BTreeSet<(Class, Time, IpAddr)>,
     rate_limit: RateLimit,
     refresh: Duration,
@@ -99,11 +101,11 @@ pub struct BurstSchedule {
 
 /// The next frame of one VIP.
 #[derive(Clone, Copy, Debug)]
-struct Next {
-    form: FrameKind,
+struct NextFrame {
+    kind: FrameKind,
     /// How many rounds of the burst are complete; frames after the last are refreshes.
     round: u8,
-    /// [`Time::ZERO`] puts the frame at the front of its class.
+    /// When to send the frame. [`Time::ZERO`] puts it at the front of its class, because clients are waiting.
     due: Time,
     /// The VIP has not been used before.
     is_new: bool,
@@ -155,25 +157,25 @@ impl BurstSchedule {
 
     /// Starts or restarts the burst for a VIP.
     pub fn start(&mut self, now: Time, vip: IpAddr, urgency: Urgency) {
-        let form = match Family::of(vip) {
+        let kind = match Family::of(vip) {
             Family::V4 => FrameKind::GratuitousRequest,
             Family::V6 => FrameKind::Unsolicited,
         };
         let before = self.by_vip.get(&vip);
         let is_waited_for = before.is_some_and(|next| next.is_requested || next.due == Time::ZERO);
-        let is_first = is_waited_for || urgency == Urgency::InDemand;
-        let next = Next {
+        let is_urgent = is_waited_for || urgency == Urgency::InDemand;
+        let next = NextFrame {
             is_new: urgency == Urgency::FirstUse && !is_waited_for,
-            ..Next::new(form, if is_first { Time::ZERO } else { now })
+            ..NextFrame::new(kind, if is_urgent { Time::ZERO } else { now })
         };
-        self.put(vip, next);
+        self.schedule(vip, next);
     }
 
     /// Defends a VIP against a conflicting host. Its next announcement gets priority, and is due immediately
     /// unless a burst is in progress.
     pub fn contradict(&mut self, now: Time, vip: IpAddr) {
         if let Some(&next) = self.by_vip.get(&vip) {
-            let next = Next {
+            let next = NextFrame {
                 due: if next.is_refresh() {
                     next.due.min(now)
                 } else {
@@ -183,24 +185,24 @@ impl BurstSchedule {
                 has_conflict: true,
                 ..next
             };
-            self.put(vip, next);
+            self.schedule(vip, next);
         }
     }
 
     /// Probes a VIP once a second instead of announcing it.
     pub fn probe(&mut self, now: Time, vip: IpAddr) {
-        self.put(vip, Next::new(FrameKind::Probe, now + PROBE_INTERVAL));
+        self.schedule(vip, NextFrame::new(FrameKind::Probe, now + PROBE_INTERVAL));
     }
 
     /// Sends conflict probes for a VIP now and every minute, instead of announcing it.
     pub fn inquire(&mut self, now: Time, vip: IpAddr) {
         // A restarted probe keeps its priority.
         let is_requested = self.by_vip.get(&vip).is_some_and(|next| next.is_requested);
-        self.put(
+        self.schedule(
             vip,
-            Next {
+            NextFrame {
                 is_requested,
-                ..Next::new(FrameKind::Inquiry, now)
+                ..NextFrame::new(FrameKind::Inquiry, now)
             },
         );
     }
@@ -216,9 +218,9 @@ impl BurstSchedule {
         } else {
             next.due
         };
-        self.put(
+        self.schedule(
             vip,
-            Next {
+            NextFrame {
                 due,
                 is_requested: true,
                 ..next
@@ -249,10 +251,10 @@ impl BurstSchedule {
     pub fn poll(&mut self, now: Time) -> Option<(IpAddr, FrameKind)> {
         let (_, vip) = self.heads().find(|(at, _)| *at <= now)?;
         let sent = *self.by_vip.get(&vip)?;
-        let next = self.following(sent, now);
-        self.put(vip, next);
+        let next = self.frame_after(sent, now);
+        self.schedule(vip, next);
         self.rate_limit.note_sent(now);
-        Some((vip, sent.form))
+        Some((vip, sent.kind))
     }
 
     /// When to call [`Self::poll`] next.
@@ -263,7 +265,8 @@ impl BurstSchedule {
     /// The earliest send time and VIP of each class, in priority order.
     fn heads(&self) -> impl Iterator<Item = (Time, IpAddr)> {
         const FIRST_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
-        let (free_at, free_for_others_at) = (self.rate_limit.free_at(false), self.rate_limit.free_at(true));
+        let urgent_at = self.rate_limit.next_urgent_at();
+        let non_urgent_at = self.rate_limit.next_non_urgent_at();
         [
             Class::First,
             Class::Requested,
@@ -277,40 +280,41 @@ impl BurstSchedule {
         .filter_map(move |class| {
             let (found, due, vip) = *self.queue.range((class, Time::ZERO, FIRST_ADDRESS)..).next()?;
             let free_at = match class {
-                Class::First | Class::Conflict => free_at,
+                Class::First | Class::Conflict => urgent_at,
                 Class::Requested | Class::New | Class::FirstProbe | Class::Second | Class::Repeat => {
-                    free_for_others_at
+                    non_urgent_at
                 }
             };
             (found == class).then_some((due.max(free_at), vip))
         })
     }
 
-    fn following(&mut self, sent: Next, now: Time) -> Next {
-        let (rounds, interval) = match sent.form {
+    /// The frame that follows `sent` for the same VIP.
+    fn frame_after(&mut self, sent: NextFrame, now: Time) -> NextFrame {
+        let (rounds, interval) = match sent.kind {
             FrameKind::GratuitousRequest if sent.round < ARP_ROUNDS => {
-                return Next {
-                    form: FrameKind::GratuitousReply,
+                return NextFrame {
+                    kind: FrameKind::GratuitousReply,
                     ..sent
                 };
             }
             FrameKind::GratuitousRequest | FrameKind::GratuitousReply => (ARP_ROUNDS, ARP_INTERVAL),
             FrameKind::Unsolicited => (NDP_ROUNDS, NDP_INTERVAL),
             FrameKind::Probe => {
-                return Next {
+                return NextFrame {
                     due: now + PROBE_INTERVAL,
                     ..sent
                 };
             }
             FrameKind::Inquiry => {
-                // Never wraps to 0, so only the very first probe has priority.
+                // The round counts 1, 2, 3, 1 and never returns to 0, so only the very first probe has priority.
                 let round = sent.round % CONFLICT_PROBES + 1;
                 let pause = if round == CONFLICT_PROBES {
                     CONFLICT_PROBE_PAUSE
                 } else {
                     CONFLICT_PROBE_INTERVAL
                 };
-                return Next {
+                return NextFrame {
                     round,
                     due: now + pause,
                     ..sent
@@ -323,13 +327,13 @@ impl BurstSchedule {
         } else {
             self.rng.random_range(self.refresh * 3 / 5..=self.refresh)
         };
-        let form = match sent.form {
+        let kind = match sent.kind {
             // A refresh sends only the request, which every stack accepts. This halves the traffic.
             FrameKind::GratuitousRequest | FrameKind::GratuitousReply => FrameKind::GratuitousRequest,
-            FrameKind::Unsolicited | FrameKind::Probe | FrameKind::Inquiry => sent.form,
+            FrameKind::Unsolicited | FrameKind::Probe | FrameKind::Inquiry => sent.kind,
         };
-        Next {
-            form,
+        NextFrame {
+            kind,
             round,
             due: now + pause,
             is_requested: sent.is_requested && !sent.is_refresh(),
@@ -338,17 +342,18 @@ impl BurstSchedule {
         }
     }
 
-    fn put(&mut self, vip: IpAddr, next: Next) {
+    /// Replaces a VIP's next frame.
+    fn schedule(&mut self, vip: IpAddr, next: NextFrame) {
         self.stop(vip);
         self.queue.insert((next.class(), next.due, vip));
         self.by_vip.insert(vip, next);
     }
 }
 
-impl Next {
-    const fn new(form: FrameKind, due: Time) -> Self {
+impl NextFrame {
+    const fn new(kind: FrameKind, due: Time) -> Self {
         Self {
-            form,
+            kind,
             round: 0,
             due,
             is_new: false,
@@ -357,8 +362,9 @@ impl Next {
         }
     }
 
+    /// Whether the burst is over, so that this frame is a periodic refresh.
     const fn is_refresh(&self) -> bool {
-        match self.form {
+        match self.kind {
             FrameKind::GratuitousRequest => self.round >= ARP_ROUNDS,
             FrameKind::Unsolicited => self.round >= NDP_ROUNDS,
             FrameKind::GratuitousReply | FrameKind::Probe | FrameKind::Inquiry => false,
@@ -366,7 +372,7 @@ impl Next {
     }
 
     const fn class(&self) -> Class {
-        match (self.round, self.form) {
+        match (self.round, self.kind) {
             (0, FrameKind::GratuitousRequest | FrameKind::Unsolicited) if self.is_new => Class::New,
             (0, FrameKind::GratuitousRequest | FrameKind::Unsolicited) => Class::First,
             (_, FrameKind::Probe) => Class::Conflict,

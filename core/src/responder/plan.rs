@@ -12,7 +12,7 @@ use crate::reason::{MoveReason, Withheld};
 use crate::util::small::SmallSet;
 
 /// Maximum VIPs probed per competing node. Probes for all of them would queue behind the rate limit.
-const PROBED: usize = 3;
+const MAX_PROBED_PER_NODE: usize = 3;
 
 /// All announcements and probes of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,10 @@ pub struct Plan {
     pub silenced: BTreeMap<IpAddr, Withheld>,
     /// New VIPs to probe for conflicts before announcing them, with their interfaces.
     pub trials: BTreeMap<IpAddr, SmallSet<IfIndex>>,
-    /// Peers' VIPs to check for a reply from the owner, with their interfaces. The election leaves it empty.
+    /// Peers' VIPs to check for an ARP or NDP reply from the owner, with their interfaces.
+    ///
+    /// This old owner check is kept only for compatibility with the released API. The election always leaves the
+    /// field empty, because [`crate::address_check`] checks VIPs instead.
     pub checks: BTreeMap<IpAddr, SmallSet<IfIndex>>,
     /// VIPs yielded to a competing owner, per interface. Announcers detect when that node stops replying.
     pub yielded: BTreeMap<IpAddr, BTreeMap<IfIndex, NodeName>>,
@@ -34,7 +37,7 @@ pub struct Plan {
 pub enum ProbePurpose {
     /// To detect a conflict before the first announcement.
     FirstUse,
-    /// To verify that the VIP's owner replies.
+    /// To verify that the VIP's owner replies. Unused, and kept only for compatibility: see [`Plan::checks`].
     Check,
 }
 
@@ -77,13 +80,21 @@ impl Plan {
 
     /// The VIPs to probe for conflicts or to check on an interface.
     pub fn asked_on(&self, index: IfIndex) -> BTreeMap<IpAddr, ProbePurpose> {
-        let probes = self.trials.iter().map(|asked| (asked, ProbePurpose::FirstUse));
-        let checks = self.checks.iter().map(|asked| (asked, ProbePurpose::Check));
         // Skip VIPs that this node has taken over in the meantime.
         let is_taken = |vip| self.announcements.contains_key(vip) || self.yielded.contains_key(vip);
-        let all = checks.chain(probes);
-        let here = all.filter(|((vip, interfaces), _)| interfaces.contains(&index) && !is_taken(vip));
-        here.map(|((vip, _), purpose)| (*vip, purpose)).collect()
+        let mut asked = BTreeMap::new();
+        // If a VIP has both purposes, the later one wins.
+        for (vips, purpose) in [
+            (&self.checks, ProbePurpose::Check),
+            (&self.trials, ProbePurpose::FirstUse),
+        ] {
+            for (vip, interfaces) in vips {
+                if interfaces.contains(&index) && !is_taken(vip) {
+                    asked.insert(*vip, purpose);
+                }
+            }
+        }
+        asked
     }
 
     /// The yielded VIPs to probe on an interface: a sample for each competing node.
@@ -92,7 +103,7 @@ impl Plan {
         for (vip, links) in &self.yielded {
             if let Some(node) = links.get(&index) {
                 let probed = by_node.entry(node).or_default();
-                if probed.len() < PROBED {
+                if probed.len() < MAX_PROBED_PER_NODE {
                     probed.insert(*vip);
                 }
             }

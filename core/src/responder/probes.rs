@@ -1,10 +1,11 @@
 //! Tracks the replies and deadlines of conflict probes and owner checks.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::responder::burst::INQUIRY;
+use crate::responder::burst::CONFLICT_PROBE_TIMEOUT;
 use crate::responder::plan::ProbePurpose;
 use crate::time::Time;
 
@@ -51,10 +52,14 @@ impl Probes {
         let ended = self.by_vip.extract_if(.., is_over);
         let ended = ended.map(|(vip, _)| vip).collect();
         self.deadlines.retain(|(_, vip)| self.by_vip.contains_key(vip));
-        let new = wanted.iter().filter(|(vip, _)| !self.by_vip.contains_key(vip));
-        let new: Vec<_> = new.map(|(vip, purpose)| (*vip, Probe::new(*purpose))).collect();
-        self.by_vip.extend(new.iter().copied());
-        (ended, new.into_iter().map(|(vip, _)| vip).collect())
+        let mut added = Vec::new();
+        for (&vip, &purpose) in wanted {
+            if let Entry::Vacant(entry) = self.by_vip.entry(vip) {
+                entry.insert(Probe::new(purpose));
+                added.push(vip);
+            }
+        }
+        (ended, added)
     }
 
     /// Starts the reply deadline, unless one is pending.
@@ -62,8 +67,9 @@ impl Probes {
         if let Some(probe) = self.by_vip.get_mut(&vip)
             && !probe.is_sent
         {
-            (probe.is_sent, probe.is_answered) = (true, false);
-            self.deadlines.push_back((now + INQUIRY, vip));
+            probe.is_sent = true;
+            probe.is_answered = false;
+            self.deadlines.push_back((now + CONFLICT_PROBE_TIMEOUT, vip));
         }
     }
 

@@ -13,10 +13,11 @@ use crate::wire::{DropReason, Frame, dhcp, echo};
 impl Responder {
     /// Rewrites an echo request for an announced VIP into its reply, and returns the length.
     pub fn answer_ping(&self, bytes: &mut [u8], packet_type: PacketType) -> Option<usize> {
-        let target = self
-            .admit(bytes, packet_type)
-            .and_then(|frame| echo::target(&frame));
-        target.ok().filter(|vip| self.is_announced(*vip))?;
+        let frame = self.admit(bytes, packet_type).ok()?;
+        let target = echo::target(&frame).ok()?;
+        if !self.is_announced(target) {
+            return None;
+        }
         echo::turn(bytes, self.mac)
     }
 
@@ -29,9 +30,10 @@ impl Responder {
                 let lease = dhcp::Lease::parse(frame.payload)?;
                 let address = lease.address.into();
                 let is_vip = self.is_announced(address);
-                match is_vip || self.pooled.contains(address) {
-                    true => Ok(Handled::Leased { lease, is_vip }),
-                    false => Err(DropReason::NotAnnounced),
+                if is_vip || self.pooled.contains(address) {
+                    Ok(Handled::Leased { lease, is_vip })
+                } else {
+                    Err(DropReason::NotAnnounced)
                 }
             }
             _ => Err(DropReason::EtherType),
@@ -94,8 +96,10 @@ impl Responder {
         })
     }
 
-    /// Handles the sender's address and the requested address independently, so that a host in conflict over one VIP can
-    /// still resolve the others.
+    /// Handles an ARP or NDP packet. `sender` has the address that the sender uses, which need not be a VIP, and
+    /// `target` is the address that it requests, if any.
+    ///
+    /// The two are handled independently, so that a host in conflict over one VIP can still resolve the others.
     fn receive_packet(
         &mut self,
         sender: ForeignClaim,
@@ -106,7 +110,8 @@ impl Responder {
         let conflict = self.detect_conflict(sender);
         // A request for the sender's own address is an announcement. Replying would make two defending hosts loop.
         if let Some(vip) = target.filter(|target| *target != sender.vip) {
-            if !sender.vip.is_unspecified() {
+            let is_probe = sender.vip.is_unspecified();
+            if !is_probe {
                 self.note_asked(vip, sender.mac);
             } else if self.is_about_to_use(vip) {
                 // RFC 5227 section 2.1.1, RFC 4862 section 5.4.3: a simultaneous probe is a conflict.
@@ -122,9 +127,11 @@ impl Responder {
         conflict.ok_or(DropReason::NotAnnounced)
     }
 
-    /// Records a client's request for an address.
+    /// Records a client's request for an address. The first two distinct requesters are queued for
+    /// [`Self::poll_asked`].
     fn note_asked(&mut self, vip: IpAddr, by: MacAddress) {
-        if self.schedule.note_asked(vip) && self.is_announced(vip) {
+        let is_first_request = self.schedule.note_asked(vip);
+        if is_first_request && self.is_announced(vip) {
             self.only_askers.insert(vip, by);
             self.asked.insert(vip, by);
         } else if self.only_askers.get(&vip).is_some_and(|first| *first != by) {

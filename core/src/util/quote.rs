@@ -1,6 +1,6 @@
 //! Quoting of user input in conditions, Events and logs.
 
-/// Enough for two IPv6 addresses with prefix lengths.
+/// The most characters quoted: enough for two IPv6 addresses with prefix lengths.
 const MAX_CHARS: usize = 100;
 
 /// Puts `text` in double quotes, escapes invisible characters and truncates long input.

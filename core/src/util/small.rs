@@ -39,7 +39,8 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         let index = self.find(key).ok()?;
-        Some(self.0.remove(index).1)
+        let (_, value) = self.0.remove(index);
+        Some(value)
     }
 
     /// The value of a key.

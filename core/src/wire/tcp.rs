@@ -16,7 +16,8 @@ const HEADER_LENGTH: usize = 20;
 const IPV4_HEADER_LENGTH: usize = 20;
 const HOP_LIMIT: u8 = 64;
 
-/// No client opens a connection with this window, so the datapath knows the check by it.
+/// The receive window of every segment. No client opens a connection with this value, so the datapath recognizes the
+/// address check by it.
 const WINDOW: u16 = 1;
 
 /// The fields that the check sets and reads.
@@ -36,17 +37,18 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// Ignores checksums, which virtual adapters leave incomplete.
+    /// Parses the TCP header in a frame, if it has one. Ignores checksums, which virtual adapters leave incomplete.
     pub fn parse(frame: &EthernetFrame<'_>) -> Option<Self> {
-        let (source, destination, protocol, length): (IpAddr, IpAddr, _, _) = match frame.ether_type {
+        let (source, destination, protocol, ip_header_length): (IpAddr, IpAddr, _, _) = match frame.ether_type
+        {
             ETHER_TYPE_IPV4 => {
                 let ip = Ipv4Packet::new(frame.payload).filter(|ip| ip.get_fragment_offset() == 0)?;
-                let length = usize::from(ip.get_header_length()) * 4;
+                let ip_header_length = usize::from(ip.get_header_length()) * 4;
                 (
                     ip.get_source().into(),
                     ip.get_destination().into(),
                     ip.get_next_level_protocol(),
-                    length,
+                    ip_header_length,
                 )
             }
             ETHER_TYPE_IPV6 => {
@@ -60,7 +62,11 @@ impl Segment {
             }
             _ => return None,
         };
-        let tcp = TcpPacket::new(frame.payload.get(length..)?).filter(|_| protocol == Tcp)?;
+        if protocol != Tcp {
+            return None;
+        }
+        let ip_payload = frame.payload.get(ip_header_length..)?;
+        let tcp = TcpPacket::new(ip_payload)?;
         Some(Self {
             source: (source, tcp.get_source()).into(),
             destination: (destination, tcp.get_destination()).into(),
@@ -70,7 +76,7 @@ impl Segment {
         })
     }
 
-    /// `None` if the addresses are of different families.
+    /// Encodes the segment as an Ethernet frame. `None` if the addresses are of different families.
     pub fn frame(&self, from: MacAddress, to: MacAddress) -> Option<Vec<u8>> {
         let mut segment = [0; HEADER_LENGTH];
         let mut tcp = MutableTcpPacket::new(&mut segment)?;

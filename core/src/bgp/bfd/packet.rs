@@ -12,8 +12,8 @@ const LENGTH: u8 = 24;
 
 const POLL: u8 = 0x20;
 const FINAL: u8 = 0x10;
-/// Always sent. Without it, a router may take a failure for a restart and keep a dead node's routes (RFC 5882, section
-/// 4.3.2). A planned restart suspends the session and causes no failure.
+/// The C bit, which is always set. Without it, a router may take a failure for a restart and keep a dead node's
+/// routes (RFC 5882, section 4.3.2). A planned restart suspends the session and causes no failure.
 const CONTROL_PLANE_INDEPENDENT: u8 = 0x08;
 const AUTHENTICATION_PRESENT: u8 = 0x04;
 const DEMAND: u8 = 0x02;
@@ -48,7 +48,8 @@ impl Diagnostic {
 impl Packet {
     /// Applies the checks of RFC 5880, section 6.8.6, that do not depend on a session.
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, Discard> {
-        let &[header, my, your, tx, rx, _echo, ..] = datagram.as_chunks::<4>().0 else {
+        let (words, _) = datagram.as_chunks::<4>();
+        let &[header, my, your, tx, rx, _echo, ..] = words else {
             return Err(Discard::Malformed);
         };
         let [first, flags, multiplier, length] = header;
@@ -70,14 +71,13 @@ impl Packet {
             desired_min_tx: interval(tx),
             required_min_rx: interval(rx),
         };
-        if first >> 5 != VERSION
-            || length < LENGTH
-            || usize::from(length) > datagram.len()
-            || multiplier == 0
-            || flags & MULTIPOINT != 0
-            || packet.my_discriminator == 0
-            || (packet.your_discriminator == 0 && matches!(packet.state, State::Init | State::Up))
-        {
+        let has_valid_length = length >= LENGTH && usize::from(length) <= datagram.len();
+        let has_valid_header = first >> 5 == VERSION && multiplier != 0 && flags & MULTIPOINT == 0;
+        let has_discriminators = match packet.state {
+            State::Init | State::Up => packet.my_discriminator != 0 && packet.your_discriminator != 0,
+            State::AdminDown | State::Down => packet.my_discriminator != 0,
+        };
+        if !has_valid_length || !has_valid_header || !has_discriminators {
             return Err(Discard::Malformed);
         }
         if flags & AUTHENTICATION_PRESENT != 0 {

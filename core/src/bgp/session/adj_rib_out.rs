@@ -16,7 +16,7 @@ use crate::bgp::wire::{Action, Encoder, MAX_MESSAGE};
 use crate::net::address::Family;
 use crate::time::Time;
 
-/// The most that one call of [`AdjRibOut::write`] generates.
+/// The most bytes that one call of [`AdjRibOut::write`] generates.
 pub(super) const MAX_OUTPUT: usize = 4 * MAX_MESSAGE;
 /// The shortest time between two answers to route refresh requests.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,17 +28,18 @@ pub(super) struct AdjRibOut {
     desired: Option<Arc<Routes>>,
     /// The routes of the latest pass.
     sent: Option<Arc<Routes>>,
-    /// The rest of the latest pass.
+    /// The announcements and withdrawals of the latest pass that are not written yet.
     queue: VecDeque<(Action, VecDeque<IpNet>)>,
     /// The number of advertised routes after the latest pass.
     planned: usize,
     /// The number of advertised routes after the latest complete pass.
     advertised: usize,
     /// Families whose refresh waits for `next_refresh`.
-    requested: BTreeSet<Family>,
+    refresh_requested: BTreeSet<Family>,
+    /// The earliest time to answer another route refresh request.
     next_refresh: Time,
     /// Families that the next pass sends in full.
-    refreshed: BTreeSet<Family>,
+    refresh_due: BTreeSet<Family>,
 }
 
 impl AdjRibOut {
@@ -48,16 +49,16 @@ impl AdjRibOut {
     }
 
     pub(super) fn request_refresh(&mut self, family: Family) {
-        self.requested.insert(family);
+        self.refresh_requested.insert(family);
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        (!self.requested.is_empty()).then_some(self.next_refresh)
+        (!self.refresh_requested.is_empty()).then_some(self.next_refresh)
     }
 
     pub(super) fn tick(&mut self, now: Time) {
         if self.deadline().is_some_and(|deadline| deadline <= now) {
-            self.refreshed.append(&mut self.requested);
+            self.refresh_due.append(&mut self.refresh_requested);
             self.next_refresh = now + REFRESH_INTERVAL;
         }
     }
@@ -89,11 +90,14 @@ impl AdjRibOut {
         }
     }
 
+    /// Queues the difference between the sent and the desired routes, and all routes of the families that are due a
+    /// refresh.
     fn start_pass(&mut self, encoder: &Encoder) {
-        let refreshed = mem::take(&mut self.refreshed);
-        let unchanged = self.sent.clone().filter(|_| !refreshed.is_empty());
-        let Some(new) = self.desired.take().or(unchanged) else {
-            return;
+        let refresh_due = mem::take(&mut self.refresh_due);
+        let new = match (self.desired.take(), &self.sent) {
+            (Some(desired), _) => desired,
+            (None, Some(sent)) if !refresh_due.is_empty() => Arc::clone(sent),
+            (None, _) => return,
         };
         let previous = self.sent.replace(Arc::clone(&new));
         let is_first = previous.is_none();
@@ -103,16 +107,16 @@ impl AdjRibOut {
         self.planned = 0;
         for (prefix, attributes) in carried(&new, encoder) {
             self.planned += 1;
-            if old.get(prefix) != Some(attributes) || refreshed.contains(&Family::of(prefix.addr())) {
+            if old.get(prefix) != Some(attributes) || refresh_due.contains(&Family::of(prefix.addr())) {
                 announced.entry(attributes).or_default().push_back(*prefix);
             }
         }
         let mut withdrawn: BTreeMap<Family, VecDeque<IpNet>> = BTreeMap::new();
         for (prefix, _) in carried(&old, encoder) {
-            if !new
+            let is_still_advertised = new
                 .get(prefix)
-                .is_some_and(|attributes| encoder.carries(prefix, attributes))
-            {
+                .is_some_and(|attributes| encoder.carries(prefix, attributes));
+            if !is_still_advertised {
                 withdrawn
                     .entry(Family::of(prefix.addr()))
                     .or_default()
@@ -135,6 +139,7 @@ impl AdjRibOut {
     }
 }
 
+/// The routes that the session can carry.
 fn carried<'a>(
     routes: &'a Routes,
     encoder: &Encoder,

@@ -31,7 +31,8 @@ pub(crate) struct Open {
     pub(crate) router_id: Ipv4Addr,
     pub(crate) families: BTreeSet<Family>,
     pub(crate) has_four_octet_as: bool,
-    /// It is only offered, because the speaker keeps no routes of the router.
+    /// Whether to offer graceful restart. Always false in a parsed OPEN: the speaker keeps none of the router's
+    /// routes, so the router's capability does not matter.
     pub(crate) has_graceful_restart: bool,
 }
 

@@ -52,11 +52,15 @@ impl Encoder {
     /// Appends one UPDATE, and removes the prefixes that fit into it from the front of `prefixes`.
     pub(crate) fn write(&self, action: &Action, prefixes: &mut VecDeque<IpNet>, out: &mut Vec<u8>) {
         let mut length = self.message(action, &[]).len();
-        let fitting = prefixes.iter().take_while(|prefix| {
+        let mut count = 0;
+        for prefix in &*prefixes {
+            // A prefix takes one byte for its length, and then only its significant bytes.
             length += 1 + usize::from(prefix.prefix_len().div_ceil(8));
-            length <= MAX_MESSAGE
-        });
-        let count = fitting.count();
+            if length > MAX_MESSAGE {
+                break;
+            }
+            count += 1;
+        }
         let taken: Vec<_> = prefixes.drain(..count).collect();
         write(&self.message(action, &taken), out);
     }
@@ -91,15 +95,16 @@ impl Encoder {
         };
         let (path, as4_path) = self.paths();
         let metric = attributes.metric.map(MultiExitDiscriminator::new);
-        let (origin, preference) = match attributes.is_last_resort {
-            true => (Origin::Incomplete, 0),
-            false => (
-                Origin::IGP,
-                attributes.local_preference.unwrap_or(DEFAULT_LOCAL_PREFERENCE),
-            ),
+        let (origin, preference) = if attributes.is_last_resort {
+            (Origin::Incomplete, 0)
+        } else {
+            let preference = attributes.local_preference.unwrap_or(DEFAULT_LOCAL_PREFERENCE);
+            (Origin::IGP, preference)
         };
-        let preference = self.path.is_none().then_some(LocalPreference::new(preference));
-        let (mut standard, mut large) = (Vec::new(), Vec::new());
+        let is_ibgp = self.path.is_none();
+        let preference = is_ibgp.then_some(LocalPreference::new(preference));
+        let mut standard = Vec::new();
+        let mut large = Vec::new();
         for community in &attributes.communities {
             match *community {
                 Community::Standard(value) => standard.push(StandardCommunity::new(value)),
@@ -138,7 +143,8 @@ impl Encoder {
     }
 }
 
-/// Adds the flags that the attribute's type requires, which therefore cannot be rejected.
+/// Adds the flags that the attribute's type requires. Never `None` in practice, since the library rejects only wrong
+/// flags.
 fn with_flags(value: Value) -> Option<PathAttribute> {
     let is_extended = match &value {
         Value::MpReach(_) | Value::MpUnreach(_) => true,

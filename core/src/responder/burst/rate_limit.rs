@@ -37,16 +37,26 @@ impl RateLimit {
         }
     }
 
-    /// The earliest time for the next frame. Replies count only against a frame that `can_wait`.
-    pub(super) fn free_at(&self, can_wait: bool) -> Time {
-        let answered = self.answered.iter().filter(|_| can_wait);
-        let count = self.sent.len() + if can_wait { self.answered.len() } else { 0 };
-        let Some(over) = count.checked_sub(self.rate) else {
+    /// The earliest time for an urgent frame, which does not yield to replies.
+    pub(super) fn next_urgent_at(&self) -> Time {
+        self.free_at(&VecDeque::new())
+    }
+
+    /// The earliest time for a frame that yields to replies.
+    pub(super) fn next_non_urgent_at(&self) -> Time {
+        self.free_at(&self.answered)
+    }
+
+    /// When enough of the sent frames and these `replies` have left the window to make room for one more frame.
+    fn free_at(&self, replies: &VecDeque<Time>) -> Time {
+        let count = self.sent.len() + replies.len();
+        let Some(excess) = count.checked_sub(self.rate) else {
             return Time::ZERO;
         };
-        let mut counted: Vec<_> = self.sent.iter().chain(answered).copied().collect();
-        let (_, last, _) = counted.select_nth_unstable(over);
-        *last + WINDOW
+        // The oldest `excess + 1` entries must expire.
+        let mut times: Vec<_> = self.sent.iter().chain(replies).copied().collect();
+        let (_, last_to_expire, _) = times.select_nth_unstable(excess);
+        *last_to_expire + WINDOW
     }
 
     /// Counts a frame that is about to be sent.
@@ -57,8 +67,9 @@ impl RateLimit {
 
     /// Updates the unconfirmed frames with their actual transmission time.
     pub(super) fn note_left(&mut self, now: Time) {
-        let unconfirmed = self.sent.iter_mut().rev().take(self.unconfirmed);
-        unconfirmed.for_each(|at| *at = now);
+        for sent_at in self.sent.iter_mut().rev().take(self.unconfirmed) {
+            *sent_at = now;
+        }
         self.unconfirmed = 0;
     }
 
