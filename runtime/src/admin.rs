@@ -112,6 +112,7 @@ pub async fn serve(listener: TcpListener, pages: Pages) -> anyhow::Result<()> {
                 continue;
             }
         };
+        // Reap the tasks of closed connections.
         while tasks.try_join_next().is_some() {}
         let pages = pages.clone();
         tasks.spawn(async move {
@@ -131,7 +132,8 @@ pub async fn serve(listener: TcpListener, pages: Pages) -> anyhow::Result<()> {
     }
 }
 
-/// Connections are limited, so one stays open only on request, as for the speaker's frequent health checks.
+/// Answers one request. Connections are limited, so the connection is then closed unless the client explicitly asks
+/// for keep-alive, as the speaker's frequent health checks do.
 async fn respond(pages: Pages, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     let stays_open = request
         .headers()
@@ -157,7 +159,7 @@ async fn route(pages: Pages, request: Request<Incoming>) -> Response<Full<Bytes>
     let readiness = pages.readiness.as_ref();
     let page = match request.uri().path() {
         "/livez" => readiness.map(|_| text(StatusCode::OK, "ok\n".to_owned())),
-        "/readyz" => readiness.map(|it| ready(it, request.uri().query())),
+        "/readyz" => readiness.map(|readiness| ready(readiness, request.uri().query())),
         "/metrics" => Some(metrics(&pages.registry)),
         "/debug/state" => match &pages.state {
             Some(source) => Some(state(source).await),
@@ -168,9 +170,10 @@ async fn route(pages: Pages, request: Request<Incoming>) -> Response<Full<Bytes>
     page.unwrap_or_else(|| not_found(&pages))
 }
 
-/// As in kube-apiserver, `?exclude=NAME` ignores one prerequisite.
+/// The response to `/readyz`. As in kube-apiserver, `?exclude=NAME` ignores one prerequisite.
 fn ready(readiness: &Readiness, query: Option<&str>) -> Response<Full<Bytes>> {
-    let status = if readiness.is_ready_except(query.and_then(|it| it.strip_prefix("exclude="))) {
+    let excluded = query.and_then(|query| query.strip_prefix("exclude="));
+    let status = if readiness.is_ready_except(excluded) {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE

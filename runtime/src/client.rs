@@ -19,7 +19,7 @@ use tower::util::{MapErrLayer, MapResultLayer, option_layer};
 use crate::args::ClientArgs;
 use crate::{error, throttle};
 
-/// Allows one SYN retransmission, which happens after 1 s.
+/// Time allowed for the TCP handshake. It covers one SYN retransmission, which happens after 1 s.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The kernel closes a connection after about this long without an ACK for data or keepalives.

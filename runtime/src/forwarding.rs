@@ -2,17 +2,43 @@
 
 use std::fs;
 
-/// The sysctl that keeps the kernel from routing the packets that arrive on a link, if there is one.
+/// The name of the sysctl that keeps the kernel from routing the packets that arrive on a link, if there is one.
 pub fn disabled_by(is_ipv6: bool, link: &str) -> Option<String> {
-    let read = |path: &str| fs::read_to_string(format!("/proc/sys/{path}")).unwrap_or_default();
-    // Writing net.ipv4.ip_forward sets the value of every link. For IPv6, only the global value counts, unless a link
-    // overrides it, as it can from Linux 6.17.
-    let path = match is_ipv6 {
-        false => format!("net/ipv4/conf/{link}/forwarding"),
-        true => "net/ipv6/conf/all/forwarding".to_owned(),
+    let path = if is_ipv6 {
+        ipv6_disabled_by(link)
+    } else {
+        ipv4_disabled_by(link)
     };
-    let is_forced = || is_ipv6 && read(&format!("net/ipv6/conf/{link}/force_forwarding")).trim() == "1";
-    let is_off = |path: &str| read(path).trim() == "0";
-    let global = || Some("net/ipv4/ip_forward").filter(|global| !is_ipv6 && is_off(global));
-    (is_off(&path) && !is_forced()).then(|| global().unwrap_or(&path).replace('/', "."))
+    path.map(|path| path.replace('/', "."))
+}
+
+/// For IPv4, the link's own value counts. Writing `ip_forward` sets the value of every link, so that is the sysctl
+/// to fix if it is off too.
+fn ipv4_disabled_by(link: &str) -> Option<String> {
+    let global = "net/ipv4/ip_forward";
+    let per_link = format!("net/ipv4/conf/{link}/forwarding");
+    if !has_value(&per_link, "0") {
+        return None;
+    }
+    if has_value(global, "0") {
+        return Some(global.to_owned());
+    }
+    Some(per_link)
+}
+
+/// For IPv6, only the global value counts, unless the link overrides it, as it can from Linux 6.17.
+fn ipv6_disabled_by(link: &str) -> Option<String> {
+    let global = "net/ipv6/conf/all/forwarding";
+    if !has_value(global, "0") {
+        return None;
+    }
+    if has_value(&format!("net/ipv6/conf/{link}/force_forwarding"), "1") {
+        return None;
+    }
+    Some(global.to_owned())
+}
+
+/// Whether the sysctl at this path below `/proc/sys` is readable and has this value.
+fn has_value(path: &str, value: &str) -> bool {
+    fs::read_to_string(format!("/proc/sys/{path}")).is_ok_and(|text| text.trim() == value)
 }

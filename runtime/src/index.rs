@@ -1,4 +1,4 @@
-//! A cache of the projected objects of one kind.
+//! A cache of the Kubernetes objects of one kind, each reduced to the fields that the caller uses.
 //!
 //! Updates return only actual differences, so an edit to an unused field or an unchanged relist causes no
 //! work.
@@ -145,7 +145,8 @@ impl<V: PartialEq> Index<V> {
         objects: BTreeMap<ObjectKey, V>,
         unreadable: &BTreeSet<ObjectKey>,
     ) -> Vec<Difference<V>> {
-        (self.is_listed, self.is_outdated) = (true, false);
+        self.is_listed = true;
+        self.is_outdated = false;
         let known = std::mem::replace(&mut self.objects, objects);
         let mut different: BTreeMap<ObjectKey, Option<V>> = BTreeMap::new();
         let mut unchanged = BTreeSet::new();

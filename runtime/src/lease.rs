@@ -7,6 +7,9 @@
 //! Clocks are never compared between hosts. A Lease expires when the observer has seen no change for its
 //! duration.
 //!
+//! For example, the leader renews at 0 s and then loses the API server. It steps down at 3 s. A standby that first read
+//! that renewal at 0.4 s takes the Lease at 4.4 s.
+//!
 //! kube-runtime has no leader election, and kubert and kube-leader-election require an older kube.
 
 mod election;
@@ -114,12 +117,10 @@ impl Elector {
     async fn tick(&mut self) -> Duration {
         let now = clock::boottime();
         // A leader's request must time out by its deadline for stepping down.
-        let time_left = self
-            .election
-            .deadline()
-            .map_or(self.election.scaled(RENEW_DEADLINE), |until| {
-                until.saturating_sub(now)
-            });
+        let time_left = match self.election.deadline() {
+            Some(until) => until.saturating_sub(now),
+            None => self.election.scaled(RENEW_DEADLINE),
+        };
         let mut retry_after = Duration::ZERO;
         match timeout(time_left, self.request()).await {
             Ok(Ok(())) => self.last_error = None,
@@ -136,6 +137,7 @@ impl Elector {
         self.election.next_poll(now).max(retry_after)
     }
 
+    /// Reads the Lease if necessary, and then acquires or renews it if this replica may.
     async fn request(&mut self) -> Result<(), ApiError> {
         if !self.election.can_skip_read() {
             let name = self.election.name();
@@ -144,7 +146,7 @@ impl Elector {
                 .get_opt(name)
                 .await
                 .map_err(|error| ApiError::of(&error))?;
-            // Use the response time: the holder may have renewed while the request was in flight.
+            // Use the response time: the leader may have renewed while the request was in flight.
             self.election.observe(seen, clock::boottime());
         }
         // The term counts from the earliest time at which the write can take effect.
@@ -175,6 +177,7 @@ impl Elector {
         }
     }
 
+    /// Updates the shared term. Receivers wake when leadership changes, but not for a renewal.
     fn publish(&mut self) {
         let until = self.election.deadline();
         self.term.send_if_modified(|term| match (&term, until) {
@@ -206,6 +209,7 @@ impl Elector {
         });
     }
 
+    /// Logs an error, unless it repeats the previous one.
     fn report(&mut self, error: ApiError) {
         if self.last_error.as_ref() != Some(&error) {
             warn!(

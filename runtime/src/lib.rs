@@ -1,5 +1,5 @@
-//! Infrastructure shared by the controller and the speaker: flags, logging, clocks, the API client, watches,
-//! leader election, the admin server and graceful shutdown.
+//! Infrastructure shared by the controller, the speaker and the proxy: flags, logging, clocks, the API client,
+//! watches, leader election, the admin server, graceful shutdown and the nftables encoder.
 //!
 //! This crate contains no load balancer logic.
 

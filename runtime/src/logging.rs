@@ -16,19 +16,22 @@ use tracing_subscriber::{Layer, fmt, registry};
 
 use crate::args::{LogArgs, LogFormat};
 
-/// Default directives, which the user's override. FerroLB logs failed requests itself, without repetition.
-const LIBRARIES: &str = "kube_client=off,kube_runtime=off,hyper_util=warn,rustls=warn";
+/// The default log levels of libraries, which `--log-level` can override. kube is silenced because FerroLB logs
+/// failed requests itself, without repetition.
+const LIBRARY_DIRECTIVES: &str = "kube_client=off,kube_runtime=off,hyper_util=warn,rustls=warn";
 
 /// How long a line waits for a full pipe. It is shorter than the stall that makes peers take a speaker's VIPs.
 const WRITE_TIMEOUT_MS: u8 = 40;
 
-/// Drops lines while nothing reads them, as when the container runtime is stopped. They would block the program.
-struct Unblocked<W> {
+/// A writer that drops lines while its pipe is full, as when the container runtime is stopped. An ordinary write
+/// would block the program.
+struct LossyWriter<W> {
     output: W,
+    /// The last write found the pipe full, so the next one does not wait.
     is_full: AtomicBool,
 }
 
-impl<W> Unblocked<W> {
+impl<W> LossyWriter<W> {
     const fn new(output: W) -> Self {
         Self {
             output,
@@ -37,25 +40,22 @@ impl<W> Unblocked<W> {
     }
 }
 
-impl<W: AsFd> io::Write for &Unblocked<W> {
+impl<W: AsFd> io::Write for &LossyWriter<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let timeout = if self.is_full.load(Ordering::Relaxed) {
             0
         } else {
             WRITE_TIMEOUT_MS
         };
-        let is_full = poll(
-            &mut [PollFd::new(self.output.as_fd(), PollFlags::POLLOUT)],
-            timeout,
-        ) == Ok(0);
+        let mut writable = [PollFd::new(self.output.as_fd(), PollFlags::POLLOUT)];
+        let is_full = poll(&mut writable, timeout) == Ok(0);
         self.is_full.store(is_full, Ordering::Relaxed);
-        // A pipe that has room takes this much without blocking.
+        if is_full {
+            return Ok(line.len());
+        }
+        // A pipe that has room takes `PIPE_BUF` bytes without blocking.
         let part = line.get(..nix::libc::PIPE_BUF).unwrap_or(line);
-        Ok(if is_full {
-            line.len()
-        } else {
-            nix::unistd::write(&self.output, part)?
-        })
+        Ok(nix::unistd::write(&self.output, part)?)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -85,7 +85,7 @@ pub enum LoggingError {
 /// If the level is invalid or logging is already initialized.
 pub fn init(args: &LogArgs) -> Result<(), LoggingError> {
     let filter = filter(&args.log_level)?;
-    let lines = fmt::layer().with_writer(Arc::new(Unblocked::new(io::stderr())));
+    let lines = fmt::layer().with_writer(Arc::new(LossyWriter::new(io::stderr())));
     let lines = match args.log_format {
         LogFormat::Text => lines.with_ansi(false).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_current_span(false).boxed(),
@@ -94,13 +94,14 @@ pub fn init(args: &LogArgs) -> Result<(), LoggingError> {
     subscriber.try_init().map_err(|_| LoggingError::Twice)
 }
 
-/// Targets and levels only: filters by field would bring a whole regular expression engine.
+/// Parses `--log-level`. Only targets and levels are supported, because filters by field would link a regular
+/// expression engine.
 fn filter(level: &str) -> Result<Targets, LoggingError> {
     let invalid = |reason: String| LoggingError::Level {
         level: level.to_owned(),
         reason,
     };
-    let mut directives = vec![LIBRARIES.to_owned()];
+    let mut directives = vec![LIBRARY_DIRECTIVES.to_owned()];
     for directive in level.split(',') {
         directives.push(match directive.split_once('=') {
             Some((target, name)) => format!("{}={}", target.trim(), parse_level(name).map_err(invalid)?),
@@ -115,7 +116,7 @@ fn filter(level: &str) -> Result<Targets, LoggingError> {
         .map_err(|error| invalid(error.to_string()))
 }
 
-/// The chart's schema for `logLevel` must accept no more than this.
+/// Parses the name of a level. The chart's schema for `logLevel` must accept no name that this function rejects.
 fn parse_level(name: &str) -> Result<LevelFilter, String> {
     match name.trim() {
         name if name.eq_ignore_ascii_case("warning") => Ok(LevelFilter::WARN),
@@ -132,7 +133,7 @@ mod tests {
         use std::io::{Read as _, Write as _};
 
         let (mut reader, writer) = io::pipe().unwrap();
-        let log = Unblocked::new(writer);
+        let log = LossyWriter::new(writer);
         (0..1_000).for_each(|_| (&log).write_all(&[b'.'; 2_000]).unwrap());
         assert!(reader.read(&mut vec![0; 2_000_000]).unwrap() < 2_000_000);
         (&log).write_all(b"later").unwrap();

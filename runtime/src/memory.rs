@@ -13,8 +13,7 @@ use nix::libc;
 /// Call it before dropping `IPC_LOCK`. `mlockall` would also lock the stack, which then could not grow without that
 /// capability.
 pub fn lock_code() {
-    let maps = fs::read_to_string("/proc/self/maps");
-    if let Err(error) = maps.and_then(|maps| maps.lines().filter_map(file_mapping).try_for_each(lock)) {
+    if let Err(error) = lock_file_mappings() {
         tracing::info!(
             event = "code_not_locked",
             %error,
@@ -24,17 +23,25 @@ pub fn lock_code() {
     }
 }
 
+fn lock_file_mappings() -> io::Result<()> {
+    let maps = fs::read_to_string("/proc/self/maps")?;
+    maps.lines().filter_map(file_mapping).try_for_each(lock)
+}
+
 /// The addresses in a line of `/proc/self/maps`, if it maps a file. The gaps in a shared library are unreadable, and
 /// cannot be locked.
 fn file_mapping(line: &str) -> Option<Range<usize>> {
+    // The fields are: start-end, permissions, offset, device, inode and path.
     let mut fields = line.split_whitespace();
     let (start, end) = fields.next()?.split_once('-')?;
-    let address = |hex| usize::from_str_radix(hex, 16).ok();
-    fields.next().filter(|access| access.starts_with('r'))?;
-    fields
-        .nth(3)?
-        .starts_with('/')
-        .then_some(address(start)?..address(end)?)
+    let permissions = fields.next()?;
+    let path = fields.nth(3)?;
+    if !permissions.starts_with('r') || !path.starts_with('/') {
+        return None;
+    }
+    let start = usize::from_str_radix(start, 16).ok()?;
+    let end = usize::from_str_radix(end, 16).ok()?;
+    Some(start..end)
 }
 
 #[expect(unsafe_code, reason = "mlock has no safe wrapper")]

@@ -1,6 +1,7 @@
 //! A netfilter netlink socket, and the encoders for nftables rules, sets and raw packets. The kernel handles a request
 //! within the system call, so nothing here waits.
 
+mod attributes;
 pub mod conntrack;
 mod dump;
 mod field;
@@ -100,6 +101,7 @@ impl Socket {
         self.exchange(message, flags, |frame| decode(frame, &mut visit))
     }
 
+    /// Sends a message and passes each reply to `visit`, undecoded.
     fn exchange(
         &self,
         message: NetfilterMessageInner,
@@ -130,13 +132,14 @@ impl Socket {
             0,
             0,
         );
-        // A batch is one datagram. In a user namespace this fails, and only a large batch then does.
+        // A batch is one datagram, so it must fit the send buffer. A user namespace may not force the buffer's size.
+        // That error is ignored, because a small batch fits anyway.
         let _ = setsockopt(&self.socket, sockopt::SndBufForce, &bytes.len());
         self.socket.send(&bytes, 0)?;
         self.receive(|frame| decode(frame, drop))
     }
 
-    /// A number that changes with every transaction of any program.
+    /// The ruleset's generation ID, which changes with every nftables transaction of any program.
     pub fn generation(&self) -> Option<u32> {
         let mut generation = None;
         let request = NfTables(Message::GetGen(GenMessage {
@@ -152,6 +155,7 @@ impl Socket {
         sent.ok().and(generation)
     }
 
+    /// Encodes a message with its netlink header at the end of `bytes`.
     fn append(&self, bytes: &mut Vec<u8>, message: NetfilterMessageInner, flags: u16, sequence: u32) {
         let is_delimiter = matches!(message, NetfilterMessageInner::None(_));
         let subsystem = if is_delimiter {
@@ -190,11 +194,13 @@ impl Socket {
     }
 }
 
+/// Decodes one reply and passes it to `visit`, or returns the error that it reports.
 fn decode(bytes: &[u8], visit: impl FnOnce(NetfilterMessageInner)) -> Result<(), Failure> {
     let message = NetlinkMessage::<NetfilterMessage>::deserialize(bytes).map_err(io::Error::other)?;
     match message.payload {
         NetlinkPayload::InnerMessage(reply) => visit(reply.inner),
         NetlinkPayload::Error(error) if error.code.is_some() => {
+            // `Socket::batch` numbers its messages from 1. All other messages have the number 0.
             let index = (message.header.sequence_number as usize).checked_sub(1);
             return Err(Failure {
                 index,
@@ -219,7 +225,7 @@ pub fn expression(name: &str, attributes: Vec<DefaultNla>) -> Expressions {
     }
 }
 
-/// Attributes by their numbers in `linux/netfilter/nf_tables.h`.
+/// Encodes 32-bit netlink attributes from pairs of type and value. `linux/netfilter/nf_tables.h` defines the types.
 pub fn numbers(attributes: &[(u16, u32)]) -> Vec<DefaultNla> {
     attributes
         .iter()

@@ -1,7 +1,7 @@
 //! Tracks the prerequisites that `/readyz` reports.
 //!
-//! Each prerequisite has a guard, which blocks readiness until it is marked ready. Notices inform the
-//! operator without affecting readiness.
+//! Each prerequisite has a guard, which blocks readiness until it is marked ready. The page can also show
+//! informational messages, on lines that start with `notice:`, which do not affect readiness.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -27,7 +27,7 @@ pub struct Guard {
 struct State {
     /// Unmet prerequisites, each with its latest error.
     missing: BTreeMap<&'static str, Option<String>>,
-    notices: BTreeMap<&'static str, String>,
+    messages: BTreeMap<&'static str, String>,
 }
 
 impl Readiness {
@@ -59,12 +59,12 @@ impl Readiness {
             .all(|what| Some(*what) == excluded)
     }
 
-    /// Sets or clears a notice, and returns whether it changed.
+    /// Sets or clears the informational message about a topic, and returns whether it changed.
     pub fn notice(&self, topic: &'static str, text: Option<String>) -> bool {
         let mut state = self.state.lock();
         match text {
-            Some(text) => state.notices.insert(topic, text.clone()) != Some(text),
-            None => state.notices.remove(topic).is_some(),
+            Some(text) => state.messages.insert(topic, text.clone()) != Some(text),
+            None => state.messages.remove(topic).is_some(),
         }
     }
 
@@ -82,7 +82,7 @@ impl Readiness {
                 None => writeln!(report, "missing: {what}"),
             };
         }
-        for (topic, text) in &state.notices {
+        for (topic, text) in &state.messages {
             let _ = writeln!(report, "notice: {topic}: {text}");
         }
         report

@@ -2,8 +2,12 @@
 //! serves, and does not wait for nodes that are down.
 //!
 //! A new pod cannot bind its ports until the old one exits, and Kubernetes deletes the old one only once the new one
-//! is ready. The new pod therefore waits in [`standby`], where it counts as ready. That says nothing about how it
-//! will serve, so the next node's init container holds the rollout in [`await_turn`] until it does.
+//! is ready. The new pod therefore waits in [`standby`], where it counts as ready. Kubernetes then goes on to the next
+//! node before this pod has shown that it works, so an init container, [`await_turn`], paces the rollout instead.
+//!
+//! For example, n1's new pod enters standby, and Kubernetes deletes n1's old pod and creates a new one on n2. The init
+//! container on n2 waits until n1's new pod has replaced the old one and stayed ready. If that pod fails, n2 keeps
+//! its old pod.
 
 mod turn;
 
@@ -35,12 +39,12 @@ use crate::{client, error, logging, shutdown};
 /// The first argument of the init container.
 pub const COMMAND: &str = "await-turn";
 
-/// Names the file in which the init container leaves the old pod's admin port.
+/// The environment variable with the path of the file in which the init container leaves the old pod's admin port.
 const FILE_VARIABLE: &str = "FERROLB_OLD_POD_FILE";
 
-const API_INTERVAL: Duration = Duration::from_secs(2);
+const API_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const API_TIMEOUT: Duration = Duration::from_secs(10);
-const PORT_INTERVAL: Duration = Duration::from_millis(100);
+const PORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time for an exiting process to close its other sockets after its admin port.
 const EXIT_MARGIN: Duration = Duration::from_millis(200);
@@ -66,6 +70,15 @@ struct Args {
     log: LogArgs,
 }
 
+/// What the init container does after one look at the DaemonSet's pods.
+enum Decision {
+    Proceed,
+    Wait {
+        /// The obstacle or error to log. `None` while the updated pods only have to stay ready for longer.
+        cause: Option<String>,
+    },
+}
+
 /// Runs the init container. `arguments` start with [`COMMAND`].
 ///
 /// # Errors
@@ -76,52 +89,73 @@ pub async fn await_turn(arguments: impl Iterator<Item = OsString>) -> Result<()>
     let shutdown = shutdown::on_signals()?;
     let client = client::connect(&args.client).await?;
     let old_port = tokio::select! {
-        port = poll(&client, &args) => port,
+        port = poll_until_turn(&client, &args) => port,
         () = shutdown.requested() => bail!("stopped before this pod's turn"),
     };
-    let path = &args.old_pod_file;
-    old_port
-        .map_or(Ok(()), |port| fs::write(path, port.to_string()))
-        .with_context(|| format!("cannot write {}", path.display()))
+    if let Some(port) = old_port {
+        let path = &args.old_pod_file;
+        fs::write(path, port.to_string()).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    Ok(())
 }
 
-/// Returns the admin port of the node's other pod, if it has one.
-async fn poll(client: &Client, args: &Args) -> Option<u16> {
-    let (mut turn, mut old_port, mut logged) = (Turn::default(), None, None);
+/// Waits until this pod's turn has come, or no old pod listens on this node. Returns the old pod's admin port, if
+/// there is one.
+async fn poll_until_turn(client: &Client, args: &Args) -> Option<u16> {
+    let mut turn = Turn::default();
+    let mut old_port = None;
+    let mut logged = None;
     loop {
         // A node without a running pod must not wait long for the API server.
-        let limit = match is_listening(old_port.unwrap_or(args.admin_port)).await {
-            true => API_TIMEOUT,
-            false => API_INTERVAL,
+        let has_old_pod = is_listening(old_port.unwrap_or(args.admin_port)).await;
+        let limit = if has_old_pod {
+            API_TIMEOUT
+        } else {
+            API_POLL_INTERVAL
         };
         let round = async {
             let pods = list_pods(client, args).await?;
             old_port = pods.predecessor().and_then(|old| old.admin_port);
-            if pods.predecessor().is_none_or(|old| old.is_terminating) {
-                return anyhow::Ok((true, None));
-            }
-            let obstacle = find_obstacle(client, &pods).await?;
-            Ok((turn.has_come(Instant::now(), &pods, obstacle.is_some()), obstacle))
+            decide(client, &pods, &mut turn).await
         };
         let result = timeout(limit, round)
             .await
             .context("the API server does not respond");
-        let (has_come, obstacle) = result.flatten().unwrap_or_else(|error| {
-            turn = Turn::default();
-            (false, Some(error::chain(error.as_ref())))
-        });
-        if has_come || !is_listening(old_port.unwrap_or(args.admin_port)).await {
+        let obstacle = match result.flatten() {
+            Ok(Decision::Proceed) => return old_port,
+            Ok(Decision::Wait { cause }) => cause,
+            Err(error) => {
+                // The other pods may fail unseen during the error, so their time of being ready starts over.
+                turn = Turn::default();
+                Some(error::chain(error.as_ref()))
+            }
+        };
+        if !is_listening(old_port.unwrap_or(args.admin_port)).await {
             return old_port;
         }
-        if let Some(cause) = obstacle.as_ref().filter(|_| obstacle != logged) {
+        if let Some(cause) = &obstacle
+            && obstacle != logged
+        {
             info!(
                 event = "rollout_waiting",
                 cause, "Leaving this node to its old pod"
             );
         }
         logged = obstacle;
-        sleep(API_INTERVAL).await;
+        sleep(API_POLL_INTERVAL).await;
     }
+}
+
+async fn decide(client: &Client, pods: &Pods, turn: &mut Turn) -> Result<Decision> {
+    // Waiting is useful only while an old pod keeps serving this node.
+    if pods.predecessor().is_none_or(|old| old.is_terminating) {
+        return Ok(Decision::Proceed);
+    }
+    let obstacle = find_obstacle(client, pods).await?;
+    if turn.has_come(Instant::now(), pods, obstacle.is_some()) {
+        return Ok(Decision::Proceed);
+    }
+    Ok(Decision::Wait { cause: obstacle })
 }
 
 async fn list_pods(client: &Client, args: &Args) -> Result<Pods> {
@@ -133,8 +167,7 @@ async fn list_pods(client: &Client, args: &Args) -> Result<Pods> {
 /// Describes a pod that holds up the rollout.
 async fn find_obstacle(client: &Client, pods: &Pods) -> Result<Option<String>> {
     for (pod, obstacle) in pods.obstacles() {
-        let named = ListParams::default().fields(&format!("metadata.name={}", pod.node));
-        if obstacle.outlasts_node() || list(client, "/api/v1/nodes", &named).await?.iter().any(is_ready) {
+        if obstacle.applies_on_unready_node() || is_node_ready(client, &pod.node).await? {
             return Ok(Some(format!(
                 "pod {} on node {} {}",
                 pod.name,
@@ -146,7 +179,13 @@ async fn find_obstacle(client: &Client, pods: &Pods) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Untyped, because typed pods would link the deserializers of a whole pod spec.
+async fn is_node_ready(client: &Client, node: &str) -> Result<bool> {
+    let named = ListParams::default().fields(&format!("metadata.name={node}"));
+    let nodes = list(client, "/api/v1/nodes", &named).await?;
+    Ok(nodes.iter().any(is_ready))
+}
+
+/// Lists objects as plain JSON, because typed pods would link the deserializers of a whole pod spec.
 async fn list(client: &Client, path: &str, params: &ListParams) -> Result<Vec<Value>> {
     let mut list: Value = client.request(Request::new(path).list(params)?).await?;
     match list.get_mut("items").map(Value::take) {
@@ -174,7 +213,8 @@ pub async fn standby(admin_bind: SocketAddr) -> Result<bool> {
             () = shutdown.requested() => return Ok(false),
         }
     }
-    // Another program may reuse a former port. Otherwise the file stays, in case another pod binds the ports first.
+    // A restarted container reads the file again. If the admin port has changed, remove the file, because an unrelated
+    // program may reuse the old port. Otherwise keep it, in case another pod binds the ports before this one.
     if port != admin_bind.port()
         && let Err(error) = fs::remove_file(path)
     {
@@ -183,6 +223,7 @@ pub async fn standby(admin_bind: SocketAddr) -> Result<bool> {
     Ok(true)
 }
 
+/// Waits until the old pod has closed its ports, and meanwhile makes sure that this pod's probes succeed.
 async fn await_exit(old_port: u16, admin_bind: SocketAddr) -> Result<()> {
     // The old pod answers the kubelet's probes, unless the update changes their port.
     let mut server = JoinSet::new();
@@ -198,15 +239,20 @@ async fn await_exit(old_port: u16, admin_bind: SocketAddr) -> Result<()> {
         ));
     }
     while is_listening(old_port).await {
-        sleep(PORT_INTERVAL).await;
+        sleep(PORT_POLL_INTERVAL).await;
     }
     server.shutdown().await;
     sleep(EXIT_MARGIN).await;
     Ok(())
 }
 
-/// A stalled process with a full backlog still holds its ports.
+/// Whether a process listens on a loopback port. Only a refused connection means no, because connecting to a stalled
+/// process with a full backlog times out.
 async fn is_listening(port: u16) -> bool {
-    let result = timeout(PORT_INTERVAL, TcpStream::connect((Ipv4Addr::LOCALHOST, port))).await;
+    let result = timeout(
+        PORT_POLL_INTERVAL,
+        TcpStream::connect((Ipv4Addr::LOCALHOST, port)),
+    )
+    .await;
     !matches!(result, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }

@@ -3,6 +3,8 @@
 //! Objects are projected as they arrive, so at most one page of complete objects is in memory. An object that
 //! fails to parse is logged and counted, and keeps its last valid state. A failed watch is retried within
 //! 1.5 s, and the receiver is notified once failures have lasted 2 s.
+//!
+//! To *project* an object is to reduce it to the fields that the caller uses.
 
 mod connection;
 mod health;
@@ -30,7 +32,8 @@ use crate::index::{Change, ObjectKey};
 use crate::parsed::{Parsed, Unreadable};
 use crate::readiness::Guard;
 
-/// A complete Service takes about 9 KB of memory, so a page takes about 1 MB. The heap keeps its peak size.
+/// The number of objects per page of a list. A complete Service takes about 9 KB of memory, so a page takes about 1
+/// MB. Larger pages would cost memory for good, because the heap keeps its peak size.
 const PAGE_SIZE: u32 = 100;
 
 /// The server-side timeout, after which the watch is resumed.
@@ -96,6 +99,7 @@ impl<K> Watch<K> {
 
 /// Lists and watches, sending every change until the receiver is dropped.
 ///
+/// `project` reduces each object, and `wrap` converts each change to the channel's message type.
 /// A full channel applies backpressure. Dropping the future closes the watch.
 pub async fn follow<K, V, M>(
     watch: Watch<K>,
@@ -170,15 +174,16 @@ struct Follower<K, V, M, P, W> {
     connection: Connection<Parsed<K>>,
     health: Health,
     guard: Guard,
-    /// Cleared once a list has been sent.
+    /// Whether to send an empty list if the kind is unknown or forbidden. Cleared once a list has been sent.
     is_optional: bool,
     project: P,
     wrap: W,
     sink: mpsc::Sender<M>,
     /// The objects of the list in progress.
     listing: BTreeMap<ObjectKey, V>,
-    /// `None` while a list is in progress.
+    /// When the last list completed. `None` while a list is in progress.
     listed_at: Option<Instant>,
+    /// The objects whose latest version failed to parse.
     unreadable: BTreeSet<ObjectKey>,
 }
 
@@ -193,22 +198,24 @@ where
         config: watcher::Config,
         kind: K::DynamicType,
     ) -> Result<Infallible, SendError<M>> {
+        // The watcher's HTTP requests come back to this loop, so that `Connection` can delay and check reconnects.
         let (client, mut requests) = connection::intercept();
         let api = Api::<Parsed<K>>::all_with(client, &kind);
         let start = || watcher(api.clone(), config.clone()).boxed();
         let mut events = start();
         loop {
-            let quiet_period = self
-                .health
-                .quiet_period()
-                .filter(|_| self.connection.age().is_some());
+            // After an outage, a reopened watch has caught up once no event arrives for the quiet period.
+            let is_open = self.connection.age().is_some();
+            let quiet_period = if is_open { self.health.quiet_period() } else { None };
             tokio::select! {
                 biased;
                 Some(event) = events.next() => match event {
                     Ok(event) => self.handle_event(event).await?,
                     Err(error) => {
-                        // The watcher relists only after a 410 event, and would skip an invalid event.
-                        if let Reason::Stale | Reason::Unexpected = self.handle_error(error).await? {
+                        let reason = self.handle_error(error).await?;
+                        // Force a relist. The watcher itself relists only after a 410 event, and would skip an
+                        // invalid event.
+                        if matches!(reason, Reason::Stale | Reason::Unexpected) {
                             events = start();
                         }
                     }
@@ -225,7 +232,7 @@ where
 
     async fn handle_event(&mut self, event: Event<Parsed<K>>) -> Result<(), SendError<M>> {
         self.connection.observe(&event);
-        // A busy watch may never be quiet.
+        // A busy watch may never be quiet, so it also counts as caught up once it has stayed open for a while.
         if self.connection.age() > Some(STABLE_AFTER) {
             self.catch_up().await?;
         }
@@ -240,19 +247,20 @@ where
                 self.listing.extend(entry);
             }
             Event::InitDone => {
-                let (objects, unreadable) = (mem::take(&mut self.listing), self.unreadable.clone());
+                let objects = mem::take(&mut self.listing);
+                let unreadable = self.unreadable.clone();
                 self.listed_at = Some(Instant::now());
                 self.is_optional = false;
-                self.health.listed(objects.len(), unreadable.len());
+                self.health.record_list(objects.len(), unreadable.len());
                 self.send(Change::Reset { objects, unreadable }).await?;
                 self.guard.ready();
             }
             Event::Apply(object) => {
                 if let Parsed::Whole(_) = object {
-                    self.health.event("apply");
+                    self.health.count_event("apply");
                 }
                 let entry = self.project(object);
-                self.health.unreadable(self.unreadable.len());
+                self.health.set_unreadable(self.unreadable.len());
                 if let Some((key, value)) = entry {
                     self.send(Change::Apply(key, value)).await?;
                 }
@@ -260,8 +268,8 @@ where
             Event::Delete(object) => {
                 let key = ObjectKey::of(object.meta());
                 self.unreadable.remove(&key);
-                self.health.event("delete");
-                self.health.unreadable(self.unreadable.len());
+                self.health.count_event("delete");
+                self.health.set_unreadable(self.unreadable.len());
                 self.send(Change::Delete(key)).await?;
             }
         }
@@ -271,25 +279,33 @@ where
     /// Reports an error and waits until the next attempt is due.
     async fn handle_error(&mut self, error: watcher::Error) -> Result<Reason, SendError<M>> {
         let error = ApiError::of_watcher(&error);
-        let (reason, delay) = (error.reason, self.connection.failed(&error));
-        self.health.failed(error);
-        if matches!(reason, Reason::NotFound | Reason::Forbidden) && mem::take(&mut self.is_optional) {
-            let (objects, unreadable) = (BTreeMap::new(), BTreeSet::new());
-            self.send(Change::Reset { objects, unreadable }).await?;
+        let reason = error.reason;
+        let delay = self.connection.record_failure(&error);
+        self.health.record_failure(error);
+        if matches!(reason, Reason::NotFound | Reason::Forbidden) && self.is_optional {
+            self.is_optional = false;
+            let empty_list = Change::Reset {
+                objects: BTreeMap::new(),
+                unreadable: BTreeSet::new(),
+            };
+            self.send(empty_list).await?;
         }
         // The API server is back after a restart. Relist at once, unless that could start a relist storm.
         if reason == Reason::Stale && self.listed_at.is_some_and(|at| at.elapsed() > STABLE_AFTER) {
             return Ok(reason);
         }
-        if self.health.falls_behind() {
+        let became_outdated = self.health.mark_outdated_if_due();
+        if became_outdated {
             self.send(Change::Following(false)).await?;
         }
         sleep(delay).await;
         Ok(reason)
     }
 
+    /// Ends an outage, and tells the receiver if the watch had been reported as outdated.
     async fn catch_up(&mut self) -> Result<(), SendError<M>> {
-        if self.health.catches_up() {
+        let was_outdated = self.health.end_outage();
+        if was_outdated {
             self.send(Change::Following(true)).await?;
         }
         Ok(())
@@ -310,7 +326,8 @@ where
         } else {
             self.unreadable.remove(&key);
         }
-        Some((key, (self.project)(object)?))
+        let value = (self.project)(object)?;
+        Some((key, value))
     }
 
     async fn send(&mut self, change: Change<V>) -> Result<(), SendError<M>> {

@@ -1,4 +1,6 @@
 //! The leader election state machine, without I/O.
+//!
+//! Points in time are `Duration`s since boot, from `clock::boottime`.
 
 use std::time::Duration;
 
@@ -28,7 +30,7 @@ pub(super) struct Election {
     seen: Seen,
     /// The Lease's resource version and when it was first observed.
     unchanged: Option<(String, Duration)>,
-    /// Set while this replica leads.
+    /// When this replica must step down unless it renews the Lease. `None` on a standby.
     deadline: Option<Duration>,
 }
 
@@ -87,7 +89,7 @@ impl Election {
         if self.unchanged.as_ref().is_none_or(|(known, _)| *known != version) {
             self.unchanged = Some((version, now));
         }
-        if holder(&lease) != self.identity {
+        if holder_identity(&lease) != self.identity {
             self.deadline = None;
         }
         self.seen = Seen::Present(Box::new(lease));
@@ -97,8 +99,10 @@ impl Election {
     pub(super) fn step(&self, now: Duration) -> Step {
         match &self.seen {
             Seen::Unknown => Step::Wait,
-            Seen::Absent => Step::Create(self.record(None)),
-            Seen::Present(lease) if self.is_free(lease, now) => Step::Replace(self.record(Some(lease))),
+            Seen::Absent => Step::Create(self.lease_to_write(None)),
+            Seen::Present(lease) if self.is_free(lease, now) => {
+                Step::Replace(self.lease_to_write(Some(lease)))
+            }
             Seen::Present(_) => Step::Wait,
         }
     }
@@ -158,8 +162,9 @@ impl Election {
         Some(lease)
     }
 
+    /// Whether this replica may write the Lease: it is released, expired, or already this replica's.
     fn is_free(&self, lease: &Lease, now: Duration) -> bool {
-        let holder = holder(lease);
+        let holder = holder_identity(lease);
         let has_expired = self
             .unchanged
             .as_ref()
@@ -167,14 +172,18 @@ impl Election {
         holder.is_empty() || holder == self.identity || has_expired
     }
 
-    fn record(&self, last: Option<&Lease>) -> Lease {
+    /// The Lease that names this replica as the leader, as an update of `last` if there is one.
+    fn lease_to_write(&self, last: Option<&Lease>) -> Lease {
         let now = MicroTime(clock::timestamp());
         let last_spec = last.and_then(|lease| lease.spec.as_ref());
-        let is_renewal = last.is_some_and(|lease| holder(lease) == self.identity);
-        let transitions = last_spec.and_then(|spec| spec.lease_transitions).unwrap_or(0);
-        let acquired = last_spec
-            .and_then(|spec| spec.acquire_time.clone())
-            .filter(|_| is_renewal);
+        let is_renewal = last.is_some_and(|lease| holder_identity(lease) == self.identity);
+        let mut transitions = last_spec.and_then(|spec| spec.lease_transitions).unwrap_or(0);
+        let mut acquired = None;
+        if is_renewal {
+            acquired = last_spec.and_then(|spec| spec.acquire_time.clone());
+        } else if last.is_some() {
+            transitions += 1;
+        }
         Lease {
             metadata: last.map_or_else(
                 || ObjectMeta {
@@ -188,18 +197,14 @@ impl Election {
                 lease_duration_seconds: i32::try_from(self.duration.as_secs()).ok(),
                 acquire_time: acquired.or_else(|| Some(now.clone())),
                 renew_time: Some(now),
-                lease_transitions: Some(if is_renewal || last.is_none() {
-                    transitions
-                } else {
-                    transitions + 1
-                }),
+                lease_transitions: Some(transitions),
                 ..LeaseSpec::default()
             }),
         }
     }
 }
 
-fn holder(lease: &Lease) -> &str {
+fn holder_identity(lease: &Lease) -> &str {
     let spec = lease.spec.as_ref();
     spec.and_then(|spec| spec.holder_identity.as_deref())
         .unwrap_or_default()
@@ -209,7 +214,7 @@ fn version(lease: &Lease) -> String {
     lease.metadata.resource_version.clone().unwrap_or_default()
 }
 
-/// The holder's duration, which may differ between FerroLB versions.
+/// The duration that the leader wrote into the Lease, which may differ from this replica's.
 fn duration(lease: &Lease) -> Duration {
     let seconds = lease.spec.as_ref().and_then(|spec| spec.lease_duration_seconds);
     let seconds = seconds
@@ -250,7 +255,7 @@ mod tests {
         match step {
             Step::Wait => panic!("expected a write"),
             Step::Create(lease) | Step::Replace(lease) => (
-                holder(lease).to_owned(),
+                holder_identity(lease).to_owned(),
                 lease.spec.as_ref().and_then(|spec| spec.lease_transitions),
             ),
         }
@@ -350,7 +355,7 @@ mod tests {
         assert_eq!(election.released(), None);
         election.written(mk_lease("me", "2"), at(4000));
         let released = election.released().expect("a record");
-        assert_eq!(holder(&released), "");
+        assert_eq!(holder_identity(&released), "");
         assert_eq!(version(&released), "2");
         assert_eq!(election.deadline(), None);
     }
@@ -359,7 +364,7 @@ mod tests {
     fn a_longer_lease_is_renewed_less_often_and_given_up_before_it_expires() {
         let mut election = Election::new("lease".into(), "a".into());
         election.set_duration(Duration::from_secs(20));
-        let lease = election.record(None);
+        let lease = election.lease_to_write(None);
         assert_eq!(duration(&lease), Duration::from_secs(20));
         election.written(lease, Duration::ZERO);
         assert_eq!(election.next_poll(Duration::ZERO), Duration::from_secs(5));

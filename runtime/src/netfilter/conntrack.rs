@@ -12,7 +12,7 @@ use netlink_packet_netfilter::conntrack::{
 
 use super::{Family, Socket};
 
-/// Tells an entry from a later one with the same tuple.
+/// The attribute with an entry's ID, which distinguishes the entry from a later one with the same tuple.
 const CTA_ID: u16 = 12;
 
 /// Values of `enum tcp_conntrack`.
@@ -28,9 +28,9 @@ pub struct Entry {
     pub protocol: Protocol,
     /// The source of the first packet.
     pub client: SocketAddr,
-    /// Its destination.
+    /// The destination of the first packet, before DNAT.
     pub server: SocketAddr,
-    /// That destination after translation.
+    /// The destination after DNAT.
     pub endpoint: SocketAddr,
     /// The status bits.
     pub status: Status,
@@ -40,8 +40,9 @@ pub struct Entry {
 
 /// Deletes the matching entries. It reads the whole table, which can be slow.
 pub fn delete(family: Family, matches: impl Fn(&Entry) -> bool) -> io::Result<()> {
-    // With a socket of its own, each entry is deleted as it is read, and memory does not grow with their number.
-    let (reader, writer) = (Socket::open(family.into())?, Socket::open(family.into())?);
+    // A second socket deletes each entry during the dump, so that the matches need not be collected in memory.
+    let reader = Socket::open(family.into())?;
+    let writer = Socket::open(family.into())?;
     let mut deleted = Ok(());
     let dumped = reader.request(Request(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
         if let Request(Message::New(mut attributes)) = reply
@@ -64,13 +65,16 @@ impl Entry {
         matches!(self.tcp_state, Some(LAST_ACK | TIME_WAIT | CLOSE))
     }
 
-    /// `None` for a flow without ports.
+    /// Decodes an entry. `None` for a flow without ports.
     pub fn parse(attributes: &[Attribute]) -> Option<Self> {
-        let (mut original, mut reply, mut status, mut tcp_state) = (None, None, Status::empty(), None);
+        let mut original = None;
+        let mut reply = None;
+        let mut status = Status::empty();
+        let mut tcp_state = None;
         for attribute in attributes {
             match attribute {
-                Attribute::CtaTupleOrig(tuple) => original = parse(tuple),
-                Attribute::CtaTupleReply(tuple) => reply = parse(tuple),
+                Attribute::CtaTupleOrig(tuple) => original = parse_tuple(tuple),
+                Attribute::CtaTupleReply(tuple) => reply = parse_tuple(tuple),
                 Attribute::CtaStatus(found) => status = *found,
                 Attribute::CtaProtoInfo(info) => {
                     if let [ProtoInfo::TCP(tcp)] = info.as_slice()
@@ -82,7 +86,8 @@ impl Entry {
                 _ => {}
             }
         }
-        let ((protocol, client, server), (_, endpoint, _)) = (original?, reply?);
+        let (protocol, client, server) = original?;
+        let (_, endpoint, _) = reply?;
         Some(Self {
             protocol,
             client,
@@ -95,7 +100,7 @@ impl Entry {
 }
 
 /// Returns protocol, source and destination, which the kernel always emits in this order.
-fn parse(tuple: &[Tuple]) -> Option<(Protocol, SocketAddr, SocketAddr)> {
+fn parse_tuple(tuple: &[Tuple]) -> Option<(Protocol, SocketAddr, SocketAddr)> {
     use IPTuple::{DestinationAddress, SourceAddress};
     use ProtoTuple::{DestinationPort, SourcePort};
 

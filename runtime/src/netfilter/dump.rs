@@ -1,7 +1,7 @@
-//! Reads set elements and rules.
+//! Reads the set elements and rules of nftables.
 //!
-//! The netlink library formats a whole list as an error message for each of its items, which takes quadratic time.
-//! Lists are therefore split here.
+//! For each item of a list that it parses, the netlink library eagerly formats an error message that contains the
+//! whole list, which takes quadratic time. This module therefore splits lists itself.
 
 use std::io;
 use std::time::Duration;
@@ -35,9 +35,13 @@ impl Socket {
         })
     }
 
-    /// The keys of a set that expire within this time. Empty after an error.
+    /// The keys of a set, except those that expire later than `within` from now. Errors are ignored, so keys may be
+    /// missing.
     pub fn keys(&self, set: SetElementMessage, within: Duration) -> Vec<Vec<u8>> {
-        let expires_later = |attribute: &SetElementAttribute| matches!(attribute, SetElementAttribute::Expiration(millis) if Duration::from_millis(*millis) > within);
+        let expires_later = |attribute: &SetElementAttribute| match attribute {
+            SetElementAttribute::Expiration(millis) => Duration::from_millis(*millis) > within,
+            _ => false,
+        };
         let mut keys = Vec::new();
         let _ = self.elements(set, |element| {
             if !element.iter().any(expires_later) {
@@ -59,6 +63,7 @@ impl Socket {
     fn dump(&self, request: Message, kind: u16, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
         self.exchange(NfTables(request), NLM_F_DUMP, |bytes| {
             let frame = NetlinkBuffer::new(bytes);
+            // Control messages report an error or the end of the dump.
             if i32::from(frame.message_type()) < libc::NLMSG_MIN_TYPE {
                 return decode(bytes, drop);
             }

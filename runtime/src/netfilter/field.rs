@@ -1,15 +1,20 @@
 //! The values that rules read from a packet, and the nftables expressions that load them.
+//!
+//! An expression loads its value into consecutive 32-bit registers. A `word` is the index of such a register.
 
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::nftables::{Expressions, Meta, MetaKey, Payload};
 
+use super::attributes::{ct, hash, numgen};
 use super::{Family, expression, numbers, register};
 
-/// The first register of the fields that are hashed.
+/// The first of the scratch registers into which the inputs of an [`Operand::Hash`] are loaded.
 const HASH_INPUT: u32 = 4;
 
+/// A header field of a packet, or metadata that the kernel keeps about the packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field {
+    /// The index of the input interface.
     Interface,
     OutputInterface,
     EtherType,
@@ -33,15 +38,15 @@ pub enum Field {
     ConntrackDirection,
     ConntrackState,
     ConntrackStatus,
-    /// A random number from `first` up to `first + count`. It is also the only way to put a constant into a key
-    /// that `nft` can list.
+    /// A random number in `first..first + count`. With a count of 1 it is a constant, which is the only way to put a
+    /// constant into a set key that `nft` can list.
     Number {
         first: u32,
         count: u32,
     },
 }
 
-/// A [`Field`], or one of the values that its closed list lacks.
+/// Any value that a rule can load. New kinds go here, because [`Field`] is released as an exhaustive enum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Operand {
@@ -50,7 +55,8 @@ pub enum Operand {
     Priority,
     SourceMac,
     ConntrackMark,
-    /// A hash of the fields that is less than `modulus`. It must be within the first four registers.
+    /// A hash of the fields, modulo `modulus`. Load it into one of the first four registers, because its inputs
+    /// overwrite the later ones.
     Hash {
         fields: &'static [Field],
         seed: u32,
@@ -72,6 +78,7 @@ impl Operand {
         }
     }
 
+    /// Appends the expressions that load the value into the registers from `word` on.
     pub(super) fn load(self, family: Family, word: u32, expressions: &mut Vec<Expressions>) {
         let to = register(word);
         let last = match self {
@@ -86,23 +93,22 @@ impl Operand {
                     expressions.push(field.load(family, HASH_INPUT + words));
                     words += field.words(family);
                 }
-                // NFTA_HASH_SREG, _DREG, _LEN, _MODULUS, _SEED
                 let attributes = [
-                    (1, register(HASH_INPUT).into()),
-                    (2, to.into()),
-                    (3, words * 4),
-                    (4, modulus),
-                    (5, seed),
+                    (hash::SREG, register(HASH_INPUT).into()),
+                    (hash::DREG, to.into()),
+                    (hash::LEN, words * 4),
+                    (hash::MODULUS, modulus),
+                    (hash::SEED, seed),
                 ];
                 expression("hash", numbers(&attributes))
             }
             Self::Priority => {
                 Expressions::Meta(vec![Meta::DestinationRegister(to), Meta::Key(MetaKey::Priority)])
             }
-            // NFTA_CT_DREG, _KEY
-            Self::ConntrackMark => {
-                expression("ct", numbers(&[(1, to.into()), (2, libc::NFT_CT_MARK as u32)]))
-            }
+            Self::ConntrackMark => expression(
+                "ct",
+                numbers(&[(ct::DREG, to.into()), (ct::KEY, libc::NFT_CT_MARK as u32)]),
+            ),
             Self::SourceMac => Expressions::Payload(vec![
                 Payload::Base(libc::NFT_PAYLOAD_LL_HEADER as u32),
                 Payload::Offset(6),
@@ -123,6 +129,7 @@ impl Field {
         Self::Transport { offset, bytes }
     }
 
+    /// The size of the value in bytes.
     pub const fn bytes(self, family: Family) -> u32 {
         match (self, family) {
             (Self::Transport { bytes, .. }, _) => bytes,
@@ -140,10 +147,8 @@ impl Field {
 
     /// The position of a header field; empty for metadata.
     pub(super) fn position(self, family: Family) -> Vec<Payload> {
-        let (network, transport) = (
-            libc::NFT_PAYLOAD_NETWORK_HEADER,
-            libc::NFT_PAYLOAD_TRANSPORT_HEADER,
-        );
+        let network = libc::NFT_PAYLOAD_NETWORK_HEADER;
+        let transport = libc::NFT_PAYLOAD_TRANSPORT_HEADER;
         let (base, offset) = match (self, family) {
             (Self::Fragmentation, _) => (network, 6),
             (Self::Ttl, Family::V4) => (network, 8),
@@ -165,21 +170,23 @@ impl Field {
         ]
     }
 
+    /// The expression that loads the field into the registers from `word` on.
     pub(super) fn load(self, family: Family, word: u32) -> Expressions {
         let to = register(word);
         let meta = |key| Expressions::Meta(vec![Meta::DestinationRegister(to), Meta::Key(key)]);
-        // NFTA_CT_DREG, _KEY
-        let conntrack = |key: i32| expression("ct", numbers(&[(1, to.into()), (2, key as u32)]));
+        let conntrack = |key: i32| expression("ct", numbers(&[(ct::DREG, to.into()), (ct::KEY, key as u32)]));
         match self {
             Self::Interface => meta(MetaKey::Iif),
             Self::OutputInterface => meta(MetaKey::Oif),
             Self::EtherType => meta(MetaKey::EtherTypeProtocol),
             Self::Mark => meta(MetaKey::Mark),
             Self::OriginalDestination => {
-                // NFT_CT_DST_IP or _DST_IP6, with NFTA_CT_DIRECTION
-                let key = if family == Family::V4 { 20 } else { 22 };
-                let mut attributes = numbers(&[(1, to.into()), (2, key)]);
-                attributes.push(DefaultNla::new(3, vec![0]));
+                let key = match family {
+                    Family::V4 => ct::KEY_DST_IP,
+                    Family::V6 => ct::KEY_DST_IP6,
+                };
+                let mut attributes = numbers(&[(ct::DREG, to.into()), (ct::KEY, key)]);
+                attributes.push(DefaultNla::new(ct::DIRECTION, vec![ct::DIRECTION_ORIGINAL]));
                 expression("ct", attributes)
             }
             // IPv6 may have extension headers. IPv4 rules read the header field, which is faster.
@@ -188,12 +195,11 @@ impl Field {
             Self::ConntrackState => conntrack(libc::NFT_CT_STATE),
             Self::ConntrackStatus => conntrack(libc::NFT_CT_STATUS),
             Self::Number { first, count } => {
-                // NFTA_NG_DREG, _MODULUS, _TYPE, _OFFSET
                 let attributes = [
-                    (1, to.into()),
-                    (2, count),
-                    (3, libc::NFT_NG_RANDOM as u32),
-                    (4, first),
+                    (numgen::DREG, to.into()),
+                    (numgen::MODULUS, count),
+                    (numgen::TYPE, libc::NFT_NG_RANDOM as u32),
+                    (numgen::OFFSET, first),
                 ];
                 expression("numgen", numbers(&attributes))
             }

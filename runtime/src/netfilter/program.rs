@@ -1,5 +1,9 @@
 //! Builds the expressions of an nftables rule.
 //!
+//! The kernel runs a rule's expressions in order, and leaves the rule at the first one that does not match. They pass
+//! data in 32-bit registers. The *loaded* value is the one that starts in the first register. For example,
+//! `.load(&[Field::Destination]).is_in("vips", true)` is `ip daddr @vips`.
+//!
 //! Use only sequences that the `nft` language can express, or `nft list ruleset` fails on the node.
 
 use std::fmt::Display;
@@ -14,6 +18,7 @@ use netlink_packet_netfilter::nftables::{
     Register, RuleAttribute,
 };
 
+use super::attributes::{dup, dynset, nat, reject, target};
 use super::{Family, Field, Operand, expression, numbers, octets, register};
 
 pub const TCP: u8 = libc::IPPROTO_TCP as u8;
@@ -47,7 +52,7 @@ pub enum Forwarding {
     Tee,
 }
 
-/// Each step works on the value that starts in the first register.
+/// A builder for one rule. Each method appends expressions.
 #[derive(Clone, Debug)]
 pub struct Program {
     family: Family,
@@ -77,52 +82,58 @@ impl Program {
         }
         let mut info = octets(node);
         info.resize(TEE_INFO_BYTES, 0);
-        // NFTA_TARGET_REV, _NAME, _INFO
-        let mut attributes = numbers(&[(2, 1)]);
-        attributes.extend([DefaultNla::new(1, b"TEE\0".into()), DefaultNla::new(3, info)]);
+        let mut attributes = numbers(&[(target::REV, 1)]);
+        attributes.push(DefaultNla::new(target::NAME, b"TEE\0".into()));
+        attributes.push(DefaultNla::new(target::INFO, info));
         self.then(expression("target", attributes))
     }
 
-    /// [`Self::copy_to`] the loaded address. It needs [`Forwarding::Dup`].
+    /// Like [`Self::copy_to`], with the loaded address as the next hop. The kernel must support [`Forwarding::Dup`].
     pub fn copy(self) -> Self {
-        // NFTA_DUP_SREG_ADDR
-        self.then(expression("dup", numbers(&[(1, register(0).into())])))
+        self.then(expression(
+            "dup",
+            numbers(&[(dup::SREG_ADDR, register(0).into())]),
+        ))
     }
 
+    /// Loads a constant address and port, as the input of [`Self::dnat`].
     pub fn endpoint(self, endpoint: SocketAddr) -> Self {
-        let port = Field::Destination.words(self.family);
+        let port_word = Field::Destination.words(self.family);
         self.constant(0, &octets(endpoint.ip()))
-            .constant(port, &endpoint.port().to_be_bytes())
+            .constant(port_word, &endpoint.port().to_be_bytes())
     }
 
     /// Translates the destination to the loaded address and, with `has_port`, to the port after it.
     pub fn dnat(self, has_port: bool) -> Self {
         let family = u8::from(NetfilterProtoFamily::from(self.family)).into();
-        // NFTA_NAT_TYPE, _FAMILY, _REG_ADDR_MIN, _REG_PROTO_MIN
         let mut attributes = vec![
-            (1, libc::NFT_NAT_DNAT as u32),
-            (2, family),
-            (3, register(0).into()),
+            (nat::TYPE, libc::NFT_NAT_DNAT as u32),
+            (nat::FAMILY, family),
+            (nat::REG_ADDR_MIN, register(0).into()),
         ];
-        attributes.extend(has_port.then(|| (5, register(Field::Destination.words(self.family)).into())));
+        if has_port {
+            let port_word = Field::Destination.words(self.family);
+            attributes.push((nat::REG_PROTO_MIN, register(port_word).into()));
+        }
         self.then(expression("nat", numbers(&attributes)))
     }
 
-    /// Adds, refreshes or deletes the loaded key.
+    /// Changes a set: `operation` is [`ADD`], [`UPDATE`] or [`DELETE`], and applies to the loaded key.
     pub fn change(self, set: impl Display, operation: u32, timeout: Option<Duration>) -> Self {
         self.dynset(set, operation, timeout, None)
     }
 
-    /// The same in a map. The value of an element that exists does not change.
+    /// Like [`Self::change`] for a map, and loads the key and value in `element` first. An existing key keeps its value.
     ///
     /// The key must not exceed 16 bytes, or `nft` 1.0.6 crashes when it loads a saved copy of the rule.
     pub fn change_map(
         self,
         map: impl Display,
-        (key, value): (&[Operand], Operand),
+        element: (&[Operand], Operand),
         operation: u32,
         timeout: Option<Duration>,
     ) -> Self {
+        let (key, value) = element;
         let words = key.iter().map(|part| part.words(self.family)).sum();
         self.load_operands(&[key, &[value]].concat())
             .dynset(map, operation, timeout, Some(register(words)))
@@ -135,27 +146,32 @@ impl Program {
         timeout: Option<Duration>,
         value: Option<Register>,
     ) -> Self {
-        // NFTA_DYNSET_OP, _SREG_KEY, _SREG_DATA, _SET_NAME, _TIMEOUT
-        let mut attributes = numbers(&[(3, operation), (4, register(0).into())]);
-        attributes.extend(numbers(value.map(|value| (5, value.into())).as_slice()));
-        attributes.push(DefaultNla::new(1, format!("{set}\0").into()));
-        let millis = timeout.map(|timeout| timeout.as_millis() as u64);
-        attributes.extend(millis.map(|millis| DefaultNla::new(6, millis.to_be_bytes().into())));
+        let mut attributes = numbers(&[(dynset::OP, operation), (dynset::SREG_KEY, register(0).into())]);
+        if let Some(value) = value {
+            attributes.extend(numbers(&[(dynset::SREG_DATA, value.into())]));
+        }
+        attributes.push(DefaultNla::new(dynset::SET_NAME, format!("{set}\0").into()));
+        if let Some(timeout) = timeout {
+            let millis = timeout.as_millis() as u64;
+            attributes.push(DefaultNla::new(dynset::TIMEOUT, millis.to_be_bytes().into()));
+        }
         self.then(expression("dynset", attributes))
     }
 
+    /// Rejects a TCP packet with a reset.
     pub fn reset(self) -> Self {
-        // NFTA_REJECT_TYPE
         self.protocol(TCP).then(expression(
             "reject",
-            numbers(&[(1, libc::NFT_REJECT_TCP_RST as u32)]),
+            numbers(&[(reject::TYPE, libc::NFT_REJECT_TCP_RST as u32)]),
         ))
     }
 
+    /// Matches a transport protocol.
     pub fn protocol(self, protocol: u8) -> Self {
         self.equals(Field::Protocol, &[protocol])
     }
 
+    /// Matches TCP, and loads the flags in `mask` for a comparison.
     pub fn tcp_flags(self, mask: u8) -> Self {
         self.protocol(TCP).masked(Field::TCP_FLAGS, &[mask])
     }
@@ -164,6 +180,7 @@ impl Program {
         self.load(&[field]).compare(Equal, value)
     }
 
+    /// Matches if a field is in `low..=high`.
     pub fn within(self, field: Field, low: &[u8], high: &[u8]) -> Self {
         if low == high {
             return self.equals(field, low);
@@ -173,15 +190,17 @@ impl Program {
             .compare(LessThanEqual, high)
     }
 
+    /// Matches if a bit is set in a 32-bit field of host byte order.
     pub fn has_bit(self, field: Field, bit: u32) -> Self {
         self.masked(field, &bit.to_ne_bytes()).compare(NotEqual, &[0; 4])
     }
 
+    /// Loads `field & mask`.
     pub fn masked(self, field: Field, mask: &[u8]) -> Self {
         self.load(&[field]).bitwise(mask, &vec![0; mask.len()])
     }
 
-    /// Concatenates fields.
+    /// Loads the concatenation of the fields. Each starts in a new register.
     pub fn load(self, fields: &[Field]) -> Self {
         self.load_operands(&Operand::all(fields))
     }
@@ -205,6 +224,7 @@ impl Program {
         self.then(Expressions::Payload(attributes))
     }
 
+    /// Puts a constant into the registers from index `word` on.
     pub fn constant(self, word: u32, value: &[u8]) -> Self {
         self.immediate(register(word), DataAttribute::Value(value.into()))
     }
@@ -216,6 +236,7 @@ impl Program {
         ]))
     }
 
+    /// Matches if the comparison of the loaded value with `value` holds.
     pub fn compare(self, operator: Operator, value: &[u8]) -> Self {
         let data = Cmp::Data(DataAttribute::Value(value.into()));
         self.then(Expressions::Cmp(vec![
@@ -225,6 +246,7 @@ impl Program {
         ]))
     }
 
+    /// Replaces the loaded value with `(loaded & mask) ^ xor`.
     pub fn bitwise(self, mask: &[u8], xor: &[u8]) -> Self {
         self.then(Expressions::Bitwise(vec![
             Bitwise::SourceRegister(register(0)),
@@ -235,11 +257,12 @@ impl Program {
         ]))
     }
 
-    /// Replaces a key with its value.
+    /// Replaces the loaded key with its value in a map. Does not match if the key is absent.
     pub fn map(self, set: impl Display) -> Self {
         self.lookup(set, Some(Lookup::DestinationRegister(register(0))))
     }
 
+    /// Looks up the loaded key in a set. `option` is a further attribute, such as the register for the result.
     pub fn lookup(self, set: impl Display, option: Option<Lookup>) -> Self {
         let attributes = [Lookup::Set(set.to_string()), Lookup::SourceRegister(register(0))];
         self.then(Expressions::Lookup(
@@ -247,6 +270,7 @@ impl Program {
         ))
     }
 
+    /// Appends any expression.
     pub fn then(mut self, expression: Expressions) -> Self {
         self.expressions.push(expression);
         self
@@ -256,6 +280,7 @@ impl Program {
         self.immediate(Register::Verdict, data)
     }
 
+    /// Matches if the loaded key is in a set or, if `is_member` is false, if it is not.
     pub fn is_in(self, set: impl Display, is_member: bool) -> Self {
         self.lookup(
             set,

@@ -7,31 +7,59 @@ use netlink_packet_netfilter::nftables::SetAttribute;
 
 use super::{Family, Field, Operand};
 
+/// The type of a concatenation packs the data types of its parts into one number, with this many bits for each.
 const BITS_PER_TYPE: u32 = 6;
 
+// Data types.
+const TYPE_INTEGER: u32 = 4;
+const TYPE_IPADDR: u32 = 7;
+const TYPE_IP6ADDR: u32 = 8;
+const TYPE_ETHERADDR: u32 = 9;
+const TYPE_INET_PROTOCOL: u32 = 12;
+const TYPE_INET_SERVICE: u32 = 13;
+const TYPE_IFINDEX: u32 = 20;
+const TYPE_CLASSID: u32 = 23;
+
+// Byte orders.
+const NO_BYTE_ORDER: u32 = 0;
+const HOST_ENDIAN: u32 = 1;
+const BIG_ENDIAN: u32 = 2;
+
+// The tags of the records in a set's user data.
 const KEY_BYTE_ORDER: u8 = 0;
 const VALUE_BYTE_ORDER: u8 = 1;
 const KEY_TYPEOF: u8 = 3;
 const VALUE_TYPEOF: u8 = 4;
 
+// The kinds of expression in a `typeof`.
 const PAYLOAD: u32 = 7;
 const META: u32 = 9;
 const CONCAT: u32 = 13;
 const NUMGEN: u32 = 23;
 
+// The arguments of a payload expression: nft's number for the protocol, and for the field in its header.
+const IP_SADDR: [u32; 2] = [12, 11];
+const IP_DADDR: [u32; 2] = [12, 12];
+const IP6_SADDR: [u32; 2] = [13, 8];
+const IP6_DADDR: [u32; 2] = [13, 9];
+const TH_SPORT: [u32; 2] = [11, 1];
+const TH_DPORT: [u32; 2] = [11, 2];
+const TCP_SEQUENCE: [u32; 2] = [8, 3];
+const TCP_ACKSEQ: [u32; 2] = [8, 4];
+
 /// The attributes that every set needs, except its table.
 pub fn declaration(family: Family, name: String, key: &[Field], value: &[Field]) -> Vec<SetAttribute> {
-    common(family, name, &Operand::all(key), &Operand::all(value))
+    key_attributes(family, name, &Operand::all(key), &Operand::all(value))
 }
 
-/// The same, and the type of the value unless that is empty.
+/// Like [`declaration`], plus the type and length of a map's value. An empty `value` declares a plain set.
 pub fn declaration_with_value(
     family: Family,
     name: String,
     key: &[Operand],
     value: &[Operand],
 ) -> Vec<SetAttribute> {
-    let mut attributes = common(family, name, key, value);
+    let mut attributes = key_attributes(family, name, key, value);
     if !value.is_empty() {
         attributes.push(SetAttribute::DataType(type_of(family, value)));
         attributes.push(SetAttribute::DataLen(length_of(family, value)));
@@ -49,7 +77,7 @@ pub fn id(family: Family, fields: &[Field]) -> u32 {
     type_of(family, &Operand::all(fields))
 }
 
-fn common(family: Family, name: String, key: &[Operand], value: &[Operand]) -> Vec<SetAttribute> {
+fn key_attributes(family: Family, name: String, key: &[Operand], value: &[Operand]) -> Vec<SetAttribute> {
     vec![
         SetAttribute::Name(name),
         // Required, although rules refer to the set by name.
@@ -69,21 +97,22 @@ fn length_of(family: Family, operands: &[Operand]) -> u32 {
 
 fn type_of(family: Family, operands: &[Operand]) -> u32 {
     let id = |operand: &Operand| match operand {
-        Operand::Field(Field::Source | Field::Destination) if family == Family::V4 => 7,
-        Operand::Field(Field::Source | Field::Destination) => 8,
-        Operand::SourceMac => 9,
-        Operand::Field(Field::Protocol) => 12,
-        Operand::Field(Field::SourcePort | Field::DestinationPort) => 13,
-        Operand::Field(Field::Interface | Field::OutputInterface) => 20,
-        Operand::Priority => 23,
-        _integer => 4,
+        Operand::Field(Field::Source | Field::Destination) if family == Family::V4 => TYPE_IPADDR,
+        Operand::Field(Field::Source | Field::Destination) => TYPE_IP6ADDR,
+        Operand::SourceMac => TYPE_ETHERADDR,
+        Operand::Field(Field::Protocol) => TYPE_INET_PROTOCOL,
+        Operand::Field(Field::SourcePort | Field::DestinationPort) => TYPE_INET_SERVICE,
+        Operand::Field(Field::Interface | Field::OutputInterface) => TYPE_IFINDEX,
+        Operand::Priority => TYPE_CLASSID,
+        _integer => TYPE_INTEGER,
     };
     operands
         .iter()
         .fold(0, |all, operand| all << BITS_PER_TYPE | id(operand))
 }
 
-/// Byte orders, and `typeof` expressions if the key has an integer, whose type has no fixed size.
+/// Encodes a set's user data: the byte orders of key and value. If the key contains an integer, whose data type has
+/// no fixed size, `nft` also needs a `typeof` expression for both.
 fn user_data(family: Family, key: &[Operand], value: &[Operand]) -> Vec<u8> {
     let needs_typeof = key.iter().any(|part| {
         matches!(
@@ -101,36 +130,37 @@ fn user_data(family: Family, key: &[Operand], value: &[Operand]) -> Vec<u8> {
             [
                 Operand::Priority
                 | Operand::Field(Field::Interface | Field::OutputInterface | Field::Number { .. }),
-            ] => 1,
-            [_big_endian] => 2,
-            _mixed => 0,
+            ] => HOST_ENDIAN,
+            [_big_endian] => BIG_ENDIAN,
+            _mixed => NO_BYTE_ORDER,
         };
         data.extend(tagged(order_tag, &order.to_ne_bytes()));
         if needs_typeof {
-            data.extend(tagged(typeof_tag, &expression(family, fields)));
+            data.extend(tagged(typeof_tag, &typeof_expression(family, fields)));
         }
     }
     data
 }
 
-fn expression(family: Family, fields: &[Operand]) -> Vec<u8> {
+/// Encodes the expression that `nft` prints after `typeof`, such as `ip saddr . th sport`.
+fn typeof_expression(family: Family, fields: &[Operand]) -> Vec<u8> {
     let numbers = |values: &[u32]| list(values.iter().map(|value| value.to_ne_bytes().into()));
-    // A payload is identified by its protocol and field.
     let (kind, arguments) = match (fields, family) {
-        ([Operand::Field(Field::Source)], Family::V4) => (PAYLOAD, numbers(&[12, 11])),
-        ([Operand::Field(Field::Destination)], Family::V4) => (PAYLOAD, numbers(&[12, 12])),
-        ([Operand::Field(Field::Source)], Family::V6) => (PAYLOAD, numbers(&[13, 8])),
-        ([Operand::Field(Field::Destination)], Family::V6) => (PAYLOAD, numbers(&[13, 9])),
-        ([Operand::Field(Field::SourcePort)], _) => (PAYLOAD, numbers(&[11, 1])),
-        ([Operand::Field(Field::DestinationPort)], _) => (PAYLOAD, numbers(&[11, 2])),
-        ([Operand::Field(Field::TCP_SEQUENCE)], _) => (PAYLOAD, numbers(&[8, 3])),
-        ([Operand::Field(Field::TCP_ACKNOWLEDGMENT)], _) => (PAYLOAD, numbers(&[8, 4])),
+        ([Operand::Field(Field::Source)], Family::V4) => (PAYLOAD, numbers(&IP_SADDR)),
+        ([Operand::Field(Field::Destination)], Family::V4) => (PAYLOAD, numbers(&IP_DADDR)),
+        ([Operand::Field(Field::Source)], Family::V6) => (PAYLOAD, numbers(&IP6_SADDR)),
+        ([Operand::Field(Field::Destination)], Family::V6) => (PAYLOAD, numbers(&IP6_DADDR)),
+        ([Operand::Field(Field::SourcePort)], _) => (PAYLOAD, numbers(&TH_SPORT)),
+        ([Operand::Field(Field::DestinationPort)], _) => (PAYLOAD, numbers(&TH_DPORT)),
+        ([Operand::Field(Field::TCP_SEQUENCE)], _) => (PAYLOAD, numbers(&TCP_SEQUENCE)),
+        ([Operand::Field(Field::TCP_ACKNOWLEDGMENT)], _) => (PAYLOAD, numbers(&TCP_ACKSEQ)),
         ([Operand::Field(Field::Protocol)], _) => (META, numbers(&[libc::NFT_META_L4PROTO as u32])),
         ([Operand::Priority], _) => (META, numbers(&[libc::NFT_META_PRIORITY as u32])),
+        // Any other operand is described as `numgen random mod 1 offset 0`, whose type is a 32-bit integer.
         ([_integer], _) => (NUMGEN, numbers(&[libc::NFT_NG_RANDOM as u32, 1, 0])),
         _ => (
             CONCAT,
-            list(fields.chunks(1).map(|field| expression(family, field))),
+            list(fields.chunks(1).map(|field| typeof_expression(family, field))),
         ),
     };
     list([kind.to_ne_bytes().into(), arguments].into_iter())
@@ -144,6 +174,7 @@ fn list(items: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
         .collect()
 }
 
+/// Encodes one type-length-value record.
 fn tagged(tag: u8, value: &[u8]) -> Vec<u8> {
     [&[tag, value.len() as u8], value].concat()
 }

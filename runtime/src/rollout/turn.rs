@@ -1,4 +1,8 @@
 //! Decides when a new pod may replace the old one on its node.
+//!
+//! During a DaemonSet's rollout with `maxSurge`, a node has an old pod that holds the host ports and a new pod that
+//! waits for them. The new pod's *turn* comes when the pods on the other nodes serve, so that a broken version stops
+//! at the first node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,9 +10,11 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::Instant;
 
-/// A pod that fails after its standby still counts as ready for three of the chart's readiness probes, or 8 s.
-const SETTLE: Duration = Duration::from_secs(9);
+/// How long the other nodes must be free of obstacles. A new pod that fails on taking over still counts as ready for
+/// three of the chart's readiness probes, or 8 s.
+const SETTLE_TIME: Duration = Duration::from_secs(9);
 
+/// The fields of a pod that the decision needs.
 #[derive(Debug)]
 pub(super) struct Pod {
     pub(super) name: String,
@@ -16,8 +22,11 @@ pub(super) struct Pod {
     pub(super) admin_port: Option<u16>,
     pub(super) is_terminating: bool,
     is_ready: bool,
+    /// The pod is Running, so its init container has stopped waiting.
     has_started: bool,
+    /// The creation time in RFC 3339, which sorts chronologically.
     created: String,
+    /// The hash of the DaemonSet's template that the pod was created from.
     revision: String,
 }
 
@@ -42,6 +51,7 @@ impl Pod {
         }
     }
 
+    /// The sort key: started pods first, then the oldest, then by name.
     fn order(&self) -> (bool, &str, &str) {
         (!self.has_started, &self.created, &self.name)
     }
@@ -50,24 +60,27 @@ impl Pod {
 /// Whether a pod or a Node is Ready.
 pub(super) fn is_ready(object: &Value) -> bool {
     let conditions = object.pointer("/status/conditions").and_then(Value::as_array);
-    let has = |it: &Value, key, value| it.get(key).and_then(Value::as_str) == Some(value);
+    let has = |condition: &Value, key, value| condition.get(key).and_then(Value::as_str) == Some(value);
     let mut conditions = conditions.into_iter().flatten();
-    conditions.any(|it| has(it, "type", "Ready") && has(it, "status", "True"))
+    conditions.any(|condition| has(condition, "type", "Ready") && has(condition, "status", "True"))
 }
 
 /// Why a pod on another node holds up the rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
+    /// The pod that should serve the node is terminating or not ready.
     Unavailable,
-    /// Kubernetes exceeds `maxSurge` for old pods that have only just become ready.
+    /// Another new pod is earlier in line. Several can wait at once, because Kubernetes exceeds `maxSurge` for old
+    /// pods that have only just become ready.
     Ahead,
+    /// The node's new pod has started, and its old pod is still terminating.
     TakingOver,
 }
 
 impl Obstacle {
-    /// Whether it counts on a NotReady node too. If a node goes silent just as the new version starts there, that
-    /// version may be the cause.
-    pub(super) fn outlasts_node(self) -> bool {
+    /// Whether the obstacle counts on a NotReady node too. If a node goes silent just as the new version starts
+    /// there, that version may be the cause.
+    pub(super) fn applies_on_unready_node(self) -> bool {
         self == Self::TakingOver
     }
 
@@ -83,11 +96,12 @@ impl Obstacle {
 /// The pods of a DaemonSet, as one of them sees them.
 pub(super) struct Pods {
     own: Pod,
-    /// By node. The first holds the ports: the oldest that has started.
+    /// All other pods, by node and in [`Pod::order`]. Each node's first pod is the one that holds the ports.
     others: BTreeMap<String, Vec<Pod>>,
 }
 
 impl Pods {
+    /// Groups the pods by node. `None` if none has the name `own`.
     pub(super) fn new(own: &str, pods: impl Iterator<Item = Pod>) -> Option<Self> {
         let (mut own, mut rest): (Vec<_>, Vec<_>) = pods.partition(|pod| pod.name == own);
         rest.sort_by(|a, b| a.order().cmp(&b.order()));
@@ -101,10 +115,12 @@ impl Pods {
         })
     }
 
+    /// The old pod on this pod's node.
     pub(super) fn predecessor(&self) -> Option<&Pod> {
         self.others.get(&self.own.node)?.first()
     }
 
+    /// The pods that hold up the rollout, at most one for each other node.
     pub(super) fn obstacles(&self) -> impl Iterator<Item = (&Pod, Obstacle)> {
         let elsewhere = self.others.iter().filter(|(node, _)| **node != self.own.node);
         elsewhere.filter_map(|(_, pods)| {
@@ -118,26 +134,33 @@ impl Pods {
         })
     }
 
+    /// Whether a pod has the same revision as this one, and is not being deleted.
     fn is_updated(&self, pod: &Pod) -> bool {
         pod.revision == self.own.revision && !pod.is_terminating
     }
 }
 
+/// Tracks how long the rollout has been free of obstacles.
 #[derive(Default)]
 pub(super) struct Turn {
     unblocked_since: Option<Instant>,
 }
 
 impl Turn {
+    /// Records whether there is an obstacle now, and returns whether this pod may proceed. The first pod of a
+    /// revision skips [`SETTLE_TIME`], because there is no updated pod that could still fail.
     pub(super) fn has_come(&mut self, now: Instant, pods: &Pods, is_blocked: bool) -> bool {
+        if is_blocked {
+            self.unblocked_since = None;
+            return false;
+        }
+        let unblocked_since = *self.unblocked_since.get_or_insert(now);
         let is_first = !pods
             .others
             .values()
             .flatten()
             .any(|pod| pod.has_started && pods.is_updated(pod));
-        self.unblocked_since = self.unblocked_since.or(Some(now)).filter(|_| !is_blocked);
-        self.unblocked_since
-            .is_some_and(|since| is_first || since + SETTLE <= now)
+        is_first || unblocked_since + SETTLE_TIME <= now
     }
 }
 

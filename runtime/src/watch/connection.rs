@@ -1,4 +1,4 @@
-//! Sends the watcher's HTTP requests, adding timeouts, reconnect backoff and the restore check.
+//! Sends the watcher's HTTP requests, adding timeouts, reconnect backoff and a check for an etcd restore.
 //!
 //! kube-runtime's `watcher` reopens a closed watch immediately and silently, and keeps its resource version
 //! private. Its requests are the only place where a reconnect can be observed or delayed.
@@ -84,6 +84,7 @@ impl<K: Resource + DeserializeOwned + Clone + fmt::Debug> Connection<K> {
         }
     }
 
+    /// Updates the restore detector and the backoff with an event of the watcher.
     pub(super) fn observe(&mut self, event: &Event<K>) {
         match event {
             Event::Init => self.restore = RestoreDetector::default(),
@@ -99,7 +100,7 @@ impl<K: Resource + DeserializeOwned + Clone + fmt::Debug> Connection<K> {
 
     /// Records an error, and returns the delay before the next attempt. Adding the backoff to `Retry-After`
     /// spreads out throttled clients.
-    pub(super) fn failed(&mut self, error: &ApiError) -> Duration {
+    pub(super) fn record_failure(&mut self, error: &ApiError) -> Duration {
         self.close();
         if let Reason::Unreachable | Reason::Busy = error.reason {
             self.state = State::Interrupted;
@@ -114,7 +115,8 @@ impl<K: Resource + DeserializeOwned + Clone + fmt::Debug> Connection<K> {
         let is_watch = parameter("watch=").is_some();
         if is_watch {
             self.prepare_watch(parameter("resourceVersion=")).await?;
-            // An API server that has lost its etcd ends watches normally. Only a new connection leads to another one.
+            // Do not reuse the connection. An API server that has lost its etcd ends watches normally, and only a new
+            // connection can reach a different API server.
             request
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));
@@ -122,12 +124,14 @@ impl<K: Resource + DeserializeOwned + Clone + fmt::Debug> Connection<K> {
         // The watcher's `Api` is always cluster-wide, but the caller's may have a namespace.
         let uri = format!("{}?{query}", self.api.resource_url());
         let client = self.api.clone().into_client();
-        let response = within(if is_watch { START_TIMEOUT } else { LIST_TIMEOUT }, async {
+        let limit = if is_watch { START_TIMEOUT } else { LIST_TIMEOUT };
+        let response = with_timeout(limit, async {
             *request.uri_mut() = Uri::try_from(uri).map_err(|error| kube::Error::HttpError(error.into()))?;
             let (head, mut body) = client.send(request).await?.into_parts();
             if is_watch && head.status.is_success() {
                 self.state = State::Open(Instant::now());
             } else {
+                // Read the body here, so that the timeout covers it.
                 body = body.collect_bytes().await?.into();
             }
             Ok(Response::from_parts(head, body))
@@ -157,7 +161,7 @@ impl<K: Resource + DeserializeOwned + Clone + fmt::Debug> Connection<K> {
                 limit: Some(1),
                 ..ListParams::default()
             };
-            let list = within(LIST_TIMEOUT, self.api.list(&params)).await?;
+            let list = with_timeout(LIST_TIMEOUT, self.api.list(&params)).await?;
             self.restore.check(version, &list)?;
             self.state = State::Closed;
         }
@@ -175,7 +179,10 @@ impl<K: Resource + DeserializeOwned + Clone + fmt::Debug> Connection<K> {
     }
 }
 
-async fn within<T>(limit: Duration, request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
+async fn with_timeout<T>(
+    limit: Duration,
+    request: impl Future<Output = kube::Result<T>>,
+) -> Result<T, ApiError> {
     let result = timeout(limit, request).await.map_err(|_| ApiError::timed_out())?;
     result.map_err(|error| ApiError::of(&error))
 }

@@ -57,6 +57,7 @@ struct KindLabels {
 #[derive(Debug)]
 pub(super) struct Health {
     kind: String,
+    /// The advice to log if the API server does not serve the kind.
     hint: Option<&'static str>,
     metrics: WatchMetrics,
     outage: Option<Outage>,
@@ -117,7 +118,7 @@ impl Health {
         &self.kind
     }
 
-    pub(super) fn event(&self, verb: &'static str) {
+    pub(super) fn count_event(&self, verb: &'static str) {
         let kind = self.kind.clone();
         self.metrics
             .events
@@ -125,7 +126,7 @@ impl Health {
             .inc();
     }
 
-    pub(super) fn unreadable(&self, count: usize) {
+    pub(super) fn set_unreadable(&self, count: usize) {
         let kind = self.kind.clone();
         let count = i64::try_from(count).unwrap_or(i64::MAX);
         self.metrics
@@ -134,22 +135,29 @@ impl Health {
             .set(count);
     }
 
-    pub(super) fn listed(&mut self, count: usize, unreadable: usize) {
+    /// Records a complete list. The data is current again, so an outage's timer restarts, but the outage ends only
+    /// once the watch works too.
+    pub(super) fn record_list(&mut self, count: usize, unreadable: usize) {
         self.is_behind = false;
         if let Some(outage) = &mut self.outage {
             outage.since = Instant::now();
         }
         let kind = self.kind.clone();
         self.metrics.lists.get_or_create(&KindLabels { kind }).inc();
-        self.unreadable(unreadable);
+        self.set_unreadable(unreadable);
         debug!(kind = self.kind, count, unreadable, "Listed");
     }
 
-    /// Returns true once per outage, when the watch becomes outdated.
-    pub(super) fn falls_behind(&mut self) -> bool {
-        let outage = self.outage.as_ref();
-        outage.is_some_and(|outage| outage.since.elapsed() >= OUTDATED_AFTER)
-            && !std::mem::replace(&mut self.is_behind, true)
+    /// Marks the watch as outdated if its outage has lasted [`OUTDATED_AFTER`]. Returns whether this call did so.
+    pub(super) fn mark_outdated_if_due(&mut self) -> bool {
+        let Some(outage) = &self.outage else {
+            return false;
+        };
+        if self.is_behind || outage.since.elapsed() < OUTDATED_AFTER {
+            return false;
+        }
+        self.is_behind = true;
+        true
     }
 
     /// How long a resumed watch must be quiet to have caught up, or `None` if it is healthy.
@@ -158,7 +166,7 @@ impl Health {
     }
 
     /// Ends the outage, and returns whether the watch was outdated.
-    pub(super) fn catches_up(&mut self) -> bool {
+    pub(super) fn end_outage(&mut self) -> bool {
         if let Some(Outage { since, .. }) = self.outage.take() {
             let after_ms = since.elapsed().as_millis();
             info!(
@@ -171,7 +179,8 @@ impl Health {
         std::mem::take(&mut self.is_behind)
     }
 
-    pub(super) fn failed(&mut self, mut error: ApiError) {
+    /// Counts a failed request, starts an outage if there is none, and logs the error if it is new.
+    pub(super) fn record_failure(&mut self, mut error: ApiError) {
         if error.reason == Reason::NotFound
             && let Some(hint) = self.hint
         {

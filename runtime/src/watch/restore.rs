@@ -30,11 +30,11 @@ struct Latest {
 impl RestoreDetector {
     /// Records an object if it is the newest so far.
     pub(super) fn observe(&mut self, object: &ObjectMeta, is_deleted: bool) {
-        let latest = self.latest.as_ref().map(|latest| latest.version);
         // Non-numeric versions cannot be compared.
-        if let Some(version) =
-            number(object.resource_version.as_deref()).filter(|version| Some(*version) > latest)
-        {
+        let Some(version) = parse_version(object.resource_version.as_deref()) else {
+            return;
+        };
+        if self.latest.as_ref().is_none_or(|latest| version > latest.version) {
             self.latest = Some(Latest {
                 key: ObjectKey::of(object),
                 version,
@@ -59,8 +59,8 @@ impl RestoreDetector {
         }
     }
 
-    /// Fails with [`Reason::Stale`] unless `list`, fetched with [`Self::selector`], can follow from the state
-    /// observed up to `version`.
+    /// Checks that a watch may resume from `version`. Fails with [`Reason::Stale`] if `list`, fetched with
+    /// [`Self::selector`], may be older than what the watch has seen.
     pub(super) fn check<K: Resource + Clone>(
         &self,
         version: Option<&str>,
@@ -68,16 +68,19 @@ impl RestoreDetector {
     ) -> Result<(), ApiError> {
         let object = list.items.first();
         let object = object.and_then(|object| object.meta().resource_version.as_deref());
-        let [seen, now, object] = [version, list.metadata.resource_version.as_deref(), object].map(number);
-        let is_object_known = match (&self.latest, object) {
-            // No object existed, so any object must be newer.
-            (None, object) => object.is_none() || object > seen,
+        let object_version = parse_version(object);
+        let watch_version = parse_version(version);
+        let server_version = parse_version(list.metadata.resource_version.as_deref());
+        let is_object_consistent = match (&self.latest, object_version) {
+            (None, None) => true,
+            // No object existed, so this one must have been created after the watch ended.
+            (None, Some(_)) => object_version > watch_version,
             (Some(latest), Some(version)) if latest.is_deleted => version > latest.version,
             (Some(latest), Some(version)) => version >= latest.version,
             // Either deleted since or lost in a restore. Only a relist can tell.
             (Some(latest), None) => latest.is_deleted,
         };
-        if now >= seen && is_object_known {
+        if server_version >= watch_version && is_object_consistent {
             return Ok(());
         }
         let message = "the last observed state is gone: etcd was restored from a backup, or the most \
@@ -86,6 +89,6 @@ impl RestoreDetector {
     }
 }
 
-fn number(version: Option<&str>) -> Option<u64> {
+fn parse_version(version: Option<&str>) -> Option<u64> {
     version?.parse().ok()
 }
