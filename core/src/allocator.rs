@@ -13,6 +13,86 @@
 //! [`Allocator`] connects them: `ingest` passes new object versions to the components, and
 //! `dispatch` passes tasks and outcomes to the reconcilers.
 //!
+//! # Example
+//!
+//! The allocator gives a new Service the first address of a pool. It creates the claim first, and writes the
+//! Service's status only after the API server has stored that claim.
+//!
+//! ```
+//! use ferrolb_core::allocator::{Allocator, Call, Event, Outcome, Stored};
+//! use ferrolb_core::resources::claim::Claim;
+//! use ferrolb_core::time::Now;
+//! # use ferrolb_core::k8s::service::ServiceKey;
+//! # use ferrolb_core::resources::pool::{DEFAULT_QUARANTINE, Pool, PoolSpec};
+//! # use ferrolb_core::resources::request::{Eligibility, Service, ServiceRequest};
+//! # let pool = |range: &str| Pool {
+//! #     name: "lan".into(),
+//! #     uid: "pool-uid".into(),
+//! #     resource_version: "1".into(),
+//! #     created: Default::default(),
+//! #     spec: PoolSpec {
+//! #         addresses: vec![range.to_owned()],
+//! #         exclude: Vec::new(),
+//! #         auto_assign: true,
+//! #         avoid_buggy_ips: false,
+//! #         quarantine: DEFAULT_QUARANTINE,
+//! #         detects_conflicts: true,
+//! #         allocation: Default::default(),
+//! #         sharing: Default::default(),
+//! #         advertisements: ["default".to_owned()].into(),
+//! #     },
+//! #     unreadable: None,
+//! #     status: None,
+//! # };
+//! # let service = |name: &str| Service {
+//! #     key: ServiceKey::new("default", name),
+//! #     uid: "service-uid".into(),
+//! #     resource_version: "2".into(),
+//! #     created: Default::default(),
+//! #     request: ServiceRequest {
+//! #         eligibility: Eligibility::Eligible,
+//! #         cluster_ips: vec![[10, 96, 0, 20].into()],
+//! #         family_policy: Default::default(),
+//! #         primary_family: None,
+//! #         addresses: Default::default(),
+//! #         pool: None,
+//! #         labels: Default::default(),
+//! #         ports: Vec::new(),
+//! #         traffic_policy: Default::default(),
+//! #         sharing_key: None,
+//! #         selector: Default::default(),
+//! #     },
+//! #     status: Default::default(),
+//! # };
+//!
+//! let now = Now::default();
+//! let mut allocator = Allocator::default();
+//! allocator.apply(Event::PoolApplied(pool("192.0.2.10-192.0.2.20")), now);
+//! allocator.apply(Event::ServiceApplied(service("web")), now);
+//! allocator.apply(Event::Synced, now);
+//!
+//! let Some((id, Call::CreateClaim(spec))) = allocator.poll_call(now) else {
+//!     panic!("the first call creates the claim");
+//! };
+//! assert_eq!(spec.address.to_string(), "192.0.2.10");
+//!
+//! // The API server stores the claim.
+//! let claim = Claim {
+//!     uid: "claim-uid".into(),
+//!     resource_version: "3".into(),
+//!     spec: (*spec).clone(),
+//!     has_owner: false,
+//!     subnet: None,
+//!     conflict: None,
+//! };
+//! allocator.handle_outcome(id, Outcome::Done(Box::new(Stored::Claim(claim))), now);
+//!
+//! let Some((_, Call::PatchService(patch))) = allocator.poll_call(now) else {
+//!     panic!("the second call writes the Service's status");
+//! };
+//! assert_eq!(patch.ingress, Some(vec![spec.address]));
+//! ```
+//!
 //! # Driving it
 //!
 //! ```text
@@ -146,11 +226,13 @@ impl Allocator {
         }
     }
 
-    /// Like [`Event::ServiceApplied`], with the hints of that version.
+    /// Like [`Event::ServiceApplied`], with the Service's `spec.externalIPs` and address record.
     ///
-    /// With each patch that publishes addresses, the driver must also write them to the address record.
+    /// The address record is an annotation that lets the addresses survive a backup. The driver must write it with
+    /// each patch that publishes addresses.
     pub fn apply_hinted_service(&mut self, service: Service, hints: ServiceHints) {
-        let (key, version) = (service.key.clone(), service.resource_version.clone());
+        let key = service.key.clone();
+        let version = service.resource_version.clone();
         self.apply_service(service);
         self.ipam.apply_hints(&key, &version, hints);
     }
@@ -158,12 +240,13 @@ impl Allocator {
     /// Like [`Event::ClaimApplied`], for a claim that was recreated from a backup at `created`. It waits for its
     /// Services and its pool, which may be restored later.
     pub fn apply_restored_claim(&mut self, claim: Claim, created: Timestamp, now: Now) {
-        let (address, uid) = (claim.spec.address, claim.uid.clone());
+        let address = claim.spec.address;
+        let uid = claim.uid.clone();
         self.apply_watched_claim(claim);
         self.ipam.await_restore(address, uid, created, now);
     }
 
-    /// Like [`Event::PoolApplied`], with the other settings of that version.
+    /// Like [`Event::PoolApplied`], with the pool's settings that [`Pool`] has no field for.
     pub fn apply_configured_pool(&mut self, pool: Pool, config: PoolConfig, now: Now) {
         self.ipam.configure_pool(&pool.name, config);
         self.ipam.await_other_pools(&pool.name, now.time);
@@ -182,23 +265,24 @@ impl Allocator {
             .configure_pool(pool, PoolConfig::default().with_layer2_selectors(entries));
     }
 
-    /// Replaces the BGPAdvertisements that have selectors. Until the first call, claims keep those that they list.
+    /// Replaces the BGPAdvertisements that have Service selectors. Until the first call, each claim keeps the
+    /// BGPAdvertisements that it already lists.
     pub fn set_bgp_selectors(&mut self, advertisements: ServiceSelectors) {
         self.ipam.set_bgp_selectors(advertisements);
     }
 
-    /// The prefix that replaces a pool's written one, as of the last [`Self::poll_call`].
+    /// The IPv6 prefix in which a pool with `followPrefix` allocates, as of the last [`Self::poll_call`].
     pub fn prefix(&self, pool: &PoolName) -> Option<Prefix> {
         self.ipam.prefix(pool)
     }
 
-    /// Keeps a control plane VIP from every Service that does not have it already. This cannot be undone.
+    /// Stops allocating a control plane VIP. A Service that already has the address keeps it. This cannot be undone.
     pub fn exclude_control_plane_vip(&mut self, address: IpAddr) {
         self.ipam.exclude_control_plane_vip(address);
     }
 
-    /// Replaces the addresses of BGP routers and next hops, which are kept from every Service that does not have
-    /// them already.
+    /// Replaces the addresses of BGP routers and next hops. They are not allocated, but a Service that already has
+    /// one keeps it.
     pub fn set_bgp_addresses(&mut self, addresses: &BTreeSet<IpAddr>) {
         self.ipam.set_bgp_addresses(addresses);
     }
@@ -222,31 +306,34 @@ impl Allocator {
                 "objects requeue each other in a loop: {task:?}"
             );
             if let Some(call) = self.reconcile(&task, now) {
-                return Some((self.start_call(task, call.clone()), call));
+                let id = self.start_call(task, call.clone());
+                return Some((id, call));
             }
         }
     }
 
-    /// If the call that [`Self::poll_call`] just returned takes an address from a Service and leaves it others, the
-    /// condition that records when and why.
+    /// The `Renumbered` condition to write along with a call that [`Self::poll_call`] just returned.
+    ///
+    /// `None` unless the call removes an address from a Service that still has an address afterwards.
     pub fn renumbering(&self, call: &Call, now: Now) -> Option<Condition> {
         let Call::PatchService(patch) = call else {
             return None;
         };
-        let condition = self.ipam.renumbering(&patch.key, patch.ingress.as_deref()?)?;
+        let addresses = patch.ingress.as_deref()?;
+        let condition = self.ipam.renumbering(&patch.key, addresses)?;
         Some(condition.begin(None, now.wall))
     }
 
     /// Handles the result of a call. Every call must get exactly one outcome.
     pub fn handle_outcome(&mut self, id: CallId, outcome: Outcome, now: Now) {
-        let Some(request) = self.in_flight.remove(&id) else {
+        let Some((task, call)) = self.in_flight.remove(&id) else {
             return;
         };
         match outcome {
             Outcome::Throttled(retry_after) => self.throttle.slow_down(retry_after, now.time),
             _ => self.throttle.speed_up(),
         }
-        self.finish_call(id, request, outcome, now);
+        self.finish_call(id, task, call, outcome, now);
     }
 
     /// The next Kubernetes Event to publish.
@@ -256,19 +343,22 @@ impl Allocator {
 
     /// The deadline for the next [`Self::poll_call`].
     pub fn poll_timeout(&self) -> Option<Time> {
-        let pause = self.throttle.pause_ends();
-        pause
-            .or(self.queue.next_deadline())
-            .filter(|_| self.ipam.is_synced())
+        if !self.ipam.is_synced() {
+            return None;
+        }
+        self.throttle.pause_ends().or(self.queue.next_deadline())
     }
 
     /// Current object counts.
     pub fn sizes(&self) -> Sizes {
-        let (mut waiting, mut refused) = (0, BTreeMap::new());
+        let mut waiting = 0;
+        let mut refused = BTreeMap::new();
         for entry in self.ipam.services().values() {
             if let Some(reason) = self.services.refusal_reason(entry, &self.ipam, &self.claims) {
                 *refused.entry(reason).or_default() += 1;
-                waiting += usize::from(entry.service.status.ingress.is_empty());
+                if entry.service.status.ingress.is_empty() {
+                    waiting += 1;
+                }
             }
         }
         Sizes {
@@ -292,7 +382,11 @@ impl Allocator {
     /// The addresses whose claims the allocator believes to exist. An interrupted watch can miss a claim
     /// entirely, so after a relist the driver must report each one that the list lacks as deleted.
     pub fn claims(&self) -> impl Iterator<Item = IpAddr> {
-        let claimed = self.ipam.table().iter().filter(|(_, state)| state.live.is_some());
+        let claimed = self
+            .ipam
+            .table()
+            .iter()
+            .filter(|(_, state)| state.claim.is_some());
         claimed.map(|(address, _)| address)
     }
 

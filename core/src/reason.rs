@@ -30,7 +30,7 @@ pub enum Severity {
 }
 
 impl Reason {
-    /// The first reason with this code. `None` for that of a newer release.
+    /// The first reason in the table with this code. `None` for an unknown code, such as one from a newer release.
     pub fn from_code(code: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|reason| reason.as_str() == code)
     }
@@ -70,17 +70,17 @@ subset! {
         NoHolder,
         NoAdvertisement,
         NodeNotSelected,
-        /// The current owner stays, and no new one is elected.
+        /// While a selector is invalid, the current owner stays, and no new owner is elected.
         InvalidSelector,
         NodeUnknown,
-        /// Only if another node could serve the VIP.
+        /// The exclusion applies only if another node could serve the VIP.
         NodeExcluded,
-        /// Only if another node could serve the VIP.
+        /// The drain applies only if another node could serve the VIP.
         NodeDrained,
         NetworkUnavailable,
         Draining,
         NoInterface,
-        /// A terminating endpoint counts only while no other is ready.
+        /// A terminating endpoint counts as a local endpoint only while the Service has no ready one.
         NoLocalEndpoint,
         ProxyUnhealthy,
         NotSynced,

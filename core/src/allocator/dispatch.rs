@@ -30,6 +30,7 @@ impl Allocator {
 
     /// Returns the next call for one object, if it needs one.
     pub(super) fn reconcile(&mut self, task: &Task, now: Now) -> Option<Call> {
+        // Some tasks first advance a wait in the allocation, which says when to check it again.
         let recheck = match task {
             Task::Claim(address) => self.ipam.update_conflict(*address, now.time),
             Task::PoolGrace(name) => self.ipam.expire_pool(name, now.time),
@@ -58,6 +59,7 @@ impl Allocator {
         match &task {
             Task::Service(key) => self.services.start(key, id),
             Task::Departed(key) => self.services.start_departed(key, id),
+            // The call may create the claim, so the address must not become free before the outcome is known.
             Task::Claim(address) => self.ipam.pin(*address, true),
             Task::Pool(_) | Task::Sweep | Task::PoolGrace(_) | Task::PoolWait(_) | Task::SharingGrace(_) => {}
         }
@@ -66,9 +68,9 @@ impl Allocator {
     }
 
     /// Passes an outcome to its reconciler and stores the returned object.
-    pub(super) fn finish_call(&mut self, id: CallId, request: (Task, Call), outcome: Outcome, now: Now) {
+    pub(super) fn finish_call(&mut self, id: CallId, task: Task, call: Call, outcome: Outcome, now: Now) {
         let cx = &mut Context::new(&self.ipam, &mut self.queue, now);
-        match request {
+        match (task, call) {
             (Task::Claim(address), call) => self.finish_claim_call(address, &call, outcome, now),
             (Task::Service(key), Call::PatchService(patch)) => {
                 if let Some((service, write)) = self.services.finish(cx, id, &patch, outcome) {
@@ -98,6 +100,7 @@ impl Allocator {
         }
     }
 
+    /// Stores the result of a call for a claim, and requeues the Services that may be waiting for that claim.
     fn finish_claim_call(&mut self, address: IpAddr, call: &Call, outcome: Outcome, now: Now) {
         self.queue.push(Task::Claim(address));
         if let Outcome::Done(stored) = outcome {

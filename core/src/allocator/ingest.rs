@@ -42,16 +42,16 @@ impl Allocator {
     /// Stores a Service, unless this version or a newer one is known.
     pub(super) fn apply_service(&mut self, mut service: Service) {
         let known = self.ipam.services().get(&service.key).map(|entry| &entry.service);
-        if known.is_some_and(|it| {
-            it.uid == service.uid && is_stale(&service.resource_version, &it.resource_version)
+        if known.is_some_and(|known| {
+            known.uid == service.uid && is_stale(&service.resource_version, &known.resource_version)
         }) {
             return;
         }
         self.ipam.translate_request(&mut service);
         let table = self.ipam.table();
         let known = self.ipam.services().get(&service.key).map(|entry| &entry.service);
-        if known.is_some_and(|it| it.uid == service.uid && it.request != service.request) {
-            // The edit may have fixed the cause of a rejection.
+        if known.is_some_and(|known| known.uid == service.uid && known.request != service.request) {
+            // The edit may have fixed the reason for which the API server rejected the Service's claims.
             for address in table.addresses_of(&service.key) {
                 self.claims.desired_changed(address);
             }
@@ -67,8 +67,10 @@ impl Allocator {
         self.route_changes();
     }
 
+    /// Stores a claim from the watch, and notes whether the watch has reached the newest known version.
     pub(super) fn apply_watched_claim(&mut self, claim: Claim) {
-        let (address, version) = (claim.spec.address, claim.resource_version.clone());
+        let address = claim.spec.address;
+        let version = claim.resource_version.clone();
         self.apply_claim(claim);
         if self.claim_version(address) == Some(&version) {
             self.claims.watch_caught_up(address, &mut self.queue);
@@ -90,7 +92,8 @@ impl Allocator {
         let address = claim.spec.address;
         let known = self.ipam.claim(address).filter(|known| known.uid == claim.uid);
         let is_known = known.is_some_and(|known| is_stale(&claim.resource_version, &known.resource_version));
-        if !self.claims.check_tombstone(address, &claim.uid) && !is_known {
+        let is_deleted = self.claims.check_tombstone(address, &claim.uid);
+        if !is_deleted && !is_known {
             self.replace_claim(address, Some(claim));
         }
     }
@@ -110,6 +113,7 @@ impl Allocator {
         }
     }
 
+    /// Stores a new version of a claim, or its deletion, and notifies every component.
     fn replace_claim(&mut self, address: IpAddr, claim: Option<Claim>) {
         self.queue.push(Task::Claim(address));
         let claim = claim.map(Arc::new);
@@ -117,11 +121,14 @@ impl Allocator {
             .ipam
             .table()
             .get(address)
-            .and_then(|state| state.live.clone());
-        let (before, after) = (previous.as_deref(), claim.as_deref());
+            .and_then(|state| state.claim.clone());
+        let before = previous.as_deref();
+        let after = claim.as_deref();
         self.pools.observe_claim(before, after, &mut self.queue);
         // The previous leader reported the conflicts that exist at startup.
-        if let Some(after) = after.filter(|_| self.ipam.is_synced()) {
+        if self.ipam.is_synced()
+            && let Some(after) = after
+        {
             events::report_conflict(before, after, || self.pools.node_with(address), &mut self.queue);
         }
         if before.map(|claim| &claim.spec) == after.map(|claim| &claim.spec) {
@@ -155,7 +162,8 @@ impl Allocator {
         expected.is_none_or(|expected| expected == uid).then_some(uid)
     }
 
-    /// Forwards the changes that [`Ipam`](super::Ipam) has recorded. Must follow each update that records any.
+    /// Queues work for the changes that [`Ipam`](super::Ipam) has recorded. Call this after each update of the
+    /// allocation that can record a change.
     pub(super) fn route_changes(&mut self) {
         for change in self.ipam.drain_changes() {
             match change {

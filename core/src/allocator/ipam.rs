@@ -2,6 +2,17 @@
 //!
 //! The inputs are Services, pools, namespace labels and claims. The outputs are a decision per
 //! Service and a list of [`Change`]s. API calls, retries and the work queue are unknown here.
+//!
+//! An input that may affect a Service *requeues* it. [`Ipam::step`] then decides one queued Service at a time, and
+//! commits the decision to the address table.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | layout | Which address belongs to which pool |
+//! | holder | A Service that an address is allocated to |
+//! | terms | A Service's sharing key, ports, traffic policy and pod selector, which decide whether it can share |
+//! | hints | A Service's `spec.externalIPs`, and the annotation that records its addresses for backups |
+//! | withheld | Skipped by automatic allocation, because a Service asks for the address |
 
 mod advertisements;
 mod claims;
@@ -38,7 +49,7 @@ use crate::time::{Now, Time};
 use crate::util::small::SmallSet;
 use advertisements::Advertisements;
 use conflicts::ConflictedAddresses;
-use decide::requested::{Stage, outstanding};
+use decide::requested::{Stage, addresses_to_withhold};
 use decide::sharing::Neighbors;
 use decide::{Inputs, decide};
 use decision_queue::DecisionQueue;
@@ -59,7 +70,9 @@ const RETAINED_CHANGES: usize = 64;
 /// The allocation state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ipam {
+    /// Whether the initial lists are complete. No decision is made before that.
     is_synced: bool,
+    /// Whether the layout has been compiled at least once.
     has_layout: bool,
     /// The pools changed since the layout was compiled.
     is_layout_stale: bool,
@@ -73,7 +86,9 @@ pub(crate) struct Ipam {
     restored: RestoredClaims,
     sharing_grace: SharingGrace,
     swaps: Swaps,
+    /// The Services that are queued for a decision.
     undecided: DecisionQueue,
+    /// The Services whose last decision left them waiting for an address.
     pending: PendingServices,
     /// Pools and namespaces whose quota usage changed, so that refusal messages may be out of date.
     changed_quotas: BTreeSet<(PoolName, Arc<str>)>,
@@ -90,7 +105,8 @@ pub(crate) enum Change {
     Decision(ServiceKey),
     /// The Service's decision expires, because it waits for a pool to be restored.
     AwaitsPool(ServiceKey),
-    /// The Service's decision expires at this time, unless the others on its address are edited too.
+    /// The Service's edit conflicts with the other holders of its address. Its decision expires at this time,
+    /// unless those holders are edited to match.
     AwaitsSharers(ServiceKey, Time),
     /// A Service that is associated with the address changed.
     Address(IpAddr),
@@ -148,7 +164,8 @@ impl Ipam {
         self.is_synced = true;
         self.is_layout_stale = true;
         let mut missing = BTreeMap::new();
-        // A restored claim waits for its pool without putting the address into a status.
+        // A restored claim whose address is in no status has its own wait for the pool. A grace period would let
+        // the address enter a status while the pool is still missing.
         let is_waiting =
             |address| self.restored.contains(address) && !self.table.in_status().contains(address);
         let allocated = self
@@ -175,7 +192,8 @@ impl Ipam {
         self.requeue_matching(|key| key.namespace() == name);
     }
 
-    /// Stops granting an address. Requeues every Service, which is acceptable because a cluster has at most two.
+    /// Stops granting an address. Requeues every Service, which is acceptable because a cluster has at most two
+    /// control plane VIPs.
     pub(super) fn exclude_control_plane_vip(&mut self, address: IpAddr) {
         if self.table.set_excluded(address, Exclusion::ControlPlaneVip, true) {
             self.requeue_matching(|_| true);
@@ -208,7 +226,7 @@ impl Ipam {
         }
     }
 
-    /// The advertisements that a claim should list for a Service, for which it now lists `recorded`.
+    /// The advertisements that a claim should list for a Service. `recorded` is the claim's current list.
     pub(super) fn advertisements(
         &self,
         pool: &PoolName,
@@ -234,7 +252,7 @@ impl Ipam {
         Some(end)
     }
 
-    /// Ends the grace period of a deleted pool. Returns the new end if it was recreated and deleted again.
+    /// Ends the grace period of a deleted pool, if it is over. Otherwise returns when to call again.
     pub(super) fn expire_pool(&mut self, name: &PoolName, now: Time) -> Option<Time> {
         self.is_layout_stale |= self.pools.end_grace(name, now);
         self.pools.grace_of(name)
@@ -262,7 +280,7 @@ impl Ipam {
         } else {
             if let Some(replaced) = self.services.insert(key.clone(), ServiceEntry::new(service)) {
                 self.table
-                    .list_external(&key, &replaced.hints().external_ips, &[]);
+                    .set_external_ips(&key, &replaced.hints().external_ips, &[]);
             }
             self.requeue(&key);
         }
@@ -289,7 +307,7 @@ impl Ipam {
             return;
         }
         self.table
-            .list_external(key, &entry.hints().external_ips, &hints.external_ips);
+            .set_external_ips(key, &entry.hints().external_ips, &hints.external_ips);
         entry.set_hints(hints);
         self.requeue(key);
     }
@@ -311,7 +329,7 @@ impl Ipam {
         self.swaps.remove(key);
         self.prefixes.forget(key);
         self.table.withhold(key, SmallSet::default());
-        self.table.list_external(key, &entry.hints().external_ips, &[]);
+        self.table.set_external_ips(key, &entry.hints().external_ips, &[]);
         let addresses: SmallSet<IpAddr> = self.table.addresses_of(key).collect();
         for address in addresses {
             self.drop_holder(address, key);
@@ -330,12 +348,14 @@ impl Ipam {
     ///
     /// The cost is linear in the number of objects, which is acceptable because pools rarely change.
     pub(super) fn update_layout(&mut self) -> bool {
-        if !std::mem::take(&mut self.is_layout_stale) {
+        if !self.is_layout_stale {
             return false;
         }
+        self.is_layout_stale = false;
         self.compile_layout();
         self.requeue_matching(|_| true);
-        if !std::mem::replace(&mut self.has_layout, true) {
+        if !self.has_layout {
+            self.has_layout = true;
             self.restore_conflicts();
         }
         let names: Vec<PoolName> = self.pools.names().cloned().collect();
@@ -354,7 +374,7 @@ impl Ipam {
             self.changes.push(Change::Pool(pool.clone()));
         }
         for address in &dirty.addresses {
-            let keys = self.table.in_status().by(*address);
+            let keys = self.table.in_status().services_with(*address);
             self.changes.extend(keys.cloned().map(Change::Service));
         }
         self.sharing_grace.observe(&dirty.addresses);
@@ -365,19 +385,24 @@ impl Ipam {
             self.requeue_unblocked(&dirty);
             self.changed_quotas.extend(dirty.quotas);
         }
-        match self.undecided.pop() {
-            Some(key) => {
-                self.decision_count += 1;
-                self.decide_service(key, now);
-            }
-            None if self.accept_agreed_terms() || self.start_swaps(now.time) => {}
-            None if self.changed_quotas.is_empty() => return false,
-            // Refusals are refreshed last, so that they describe the final state.
-            None => {
-                for (pool, namespace) in std::mem::take(&mut self.changed_quotas) {
-                    self.refresh_quota_refusals(&pool, &namespace);
-                }
-            }
+        if let Some(key) = self.undecided.pop() {
+            self.decision_count += 1;
+            self.decide_service(key, now);
+            return true;
+        }
+        // Every Service is decided. What remains are changes that several Services must make together.
+        if self.accept_agreed_terms() {
+            return true;
+        }
+        if self.start_swaps(now.time) {
+            return true;
+        }
+        if self.changed_quotas.is_empty() {
+            return false;
+        }
+        // Refusals are refreshed last, so that they describe the final state.
+        for (pool, namespace) in std::mem::take(&mut self.changed_quotas) {
+            self.refresh_quota_refusals(&pool, &namespace);
         }
         true
     }
@@ -400,8 +425,9 @@ impl Ipam {
             now: now.wall,
         };
         let (decision, needs) = decide(&mut self.table, inputs, entry);
-        // The Service may not have taken the address that it was requeued for.
-        for need in self.pending.insert(&key, entry.service.created, needs) {
+        // The Service may not have taken the address that it was requeued for, so the next in line gets a turn.
+        let dropped_needs = self.pending.insert(&key, entry.service.created, needs);
+        for need in dropped_needs {
             self.requeue_next(&need);
         }
         self.commit(&key, &decision, &previous_terms);
@@ -415,7 +441,7 @@ impl Ipam {
         let Some(entry) = self.services.get_mut(&key) else {
             return;
         };
-        let requested = outstanding(
+        let requested = addresses_to_withhold(
             &entry.service,
             Stage::Decided,
             &self.table,
@@ -426,10 +452,11 @@ impl Ipam {
         if decision.awaits_pool_until.is_some() {
             self.changes.push(Change::AwaitsPool(key.clone()));
         }
-        self.changes.push(match entry.decision == decision {
-            true => Change::Service(key),
-            false => Change::Decision(key),
-        });
+        if entry.decision == decision {
+            self.changes.push(Change::Service(key));
+        } else {
+            self.changes.push(Change::Decision(key));
+        }
         entry.decision = decision;
         entry.is_decided = true;
         self.swaps.update(entry, &self.table);
@@ -489,6 +516,7 @@ impl Ipam {
             .update_status(key, after.is_foreign, &before.addresses, &after.addresses);
     }
 
+    /// Records which families of a pool have free addresses, so that searches can skip a full pool.
     fn update_vacancies(&mut self, pool: &PoolName) {
         let (v4, v6) = self.table.available(pool);
         self.pools.update_vacancies(pool, v4 > 0, v6 > 0);

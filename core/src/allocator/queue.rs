@@ -17,6 +17,7 @@ use crate::k8s::service::ServiceKey;
 use crate::resources::pool::PoolName;
 use crate::time::Time;
 
+/// The number of priority levels, each with its own FIFO queue. See [`Task::lane`].
 const LANES: usize = 4;
 
 /// An object to reconcile.
@@ -36,7 +37,7 @@ pub(crate) enum Task {
     PoolGrace(PoolName),
     /// The end of a restored Service's wait for its pool.
     PoolWait(ServiceKey),
-    /// The end of an edited Service's wait for the others on its address.
+    /// The end of an edited Service's wait for the Services that share its address to be edited too.
     SharingGrace(ServiceKey),
 }
 
@@ -47,7 +48,7 @@ pub(crate) struct WorkQueue {
     queued: HashSet<Task>,
     timers: BTreeSet<(Time, Task)>,
     timer_by_task: HashMap<Task, Time>,
-    /// Bounded, because each input adds only a few and the driver drains them after each.
+    /// The Kubernetes Events to publish. The queue stays short, because the driver drains it after each input.
     events: VecDeque<KubernetesEvent>,
 }
 

@@ -28,7 +28,8 @@ impl Condition {
         }
     }
 
-    /// Sets the transition time: that of `before` if the status is unchanged, otherwise `now`.
+    /// Sets the transition time to `now`, unless the previous condition `before` has the same status. In that case
+    /// the previous transition time stays.
     #[must_use]
     pub fn begin(self, before: Option<&Self>, now: Timestamp) -> Self {
         let before = before.filter(|before| before.status == self.status);

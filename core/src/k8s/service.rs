@@ -60,7 +60,8 @@ pub enum TrafficPolicy {
 impl ServiceKey {
     /// The key of `namespace/name`.
     pub fn new(namespace: impl AsRef<str>, name: impl AsRef<str>) -> Self {
-        let (namespace, name) = (namespace.as_ref(), name.as_ref());
+        let namespace = namespace.as_ref();
+        let name = name.as_ref();
         let text: Arc<str> = format!("{namespace}/{name}").into();
         Self {
             slash: u32::try_from(namespace.len()).expect("a namespace is shorter than 4 GiB"),
@@ -101,7 +102,8 @@ impl ServiceKey {
 
 impl PartialEq for ServiceKey {
     fn eq(&self, other: &Self) -> bool {
-        (self.hash, self.slash) == (other.hash, other.slash)
+        self.hash == other.hash
+            && self.slash == other.slash
             && (Arc::ptr_eq(&self.text, &other.text) || self.text == other.text)
     }
 }

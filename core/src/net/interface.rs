@@ -31,7 +31,8 @@ pub struct Interface {
     pub port_macs: Vec<MacAddress>,
     /// Addresses with their prefix lengths.
     pub addresses: Vec<IpNet>,
-    /// Families whose default route leaves by this interface, unless another one on its LAN has a lower metric.
+    /// The families whose default route leaves by this interface. If several interfaces on one LAN have a default
+    /// route, only the one with the lowest metric lists the family.
     pub default_routes: Vec<Family>,
 }
 
@@ -45,7 +46,7 @@ pub struct Links<'a> {
 }
 
 impl Interface {
-    /// Every link-layer address that its frames may have.
+    /// Every source MAC address that the interface's frames may have.
     pub fn macs(&self) -> impl Iterator<Item = MacAddress> {
         self.port_macs.iter().copied().chain([self.mac])
     }

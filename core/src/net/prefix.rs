@@ -1,4 +1,4 @@
-//! The part of an IPv6 address that a provider can change.
+//! The /64 prefix of a global IPv6 address. An ISP can change it, and pools with `followPrefix` then move along.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -11,44 +11,52 @@ use super::range::AddressRange;
 pub struct Prefix(u64);
 
 impl Prefix {
-    /// `None` for IPv4, unique local and link-local addresses.
+    /// The prefix of an address. `None` for IPv4, unique local and link-local addresses.
     pub fn of(address: IpAddr) -> Option<Self> {
         let IpAddr::V6(address) = address else { return None };
         let bits = (address.to_bits() >> 64) as u64;
-        (bits >> 61 == 1).then_some(Self(bits))
+        // The first three bits of 2000::/3 are 001.
+        let is_global_unicast = bits >> 61 == 0b001;
+        is_global_unicast.then_some(Self(bits))
     }
 
     /// Parses the form that `Display` writes.
     pub fn parse(text: &str) -> Option<Self> {
-        Self::of(text.strip_suffix("/64")?.parse().ok()?)
+        let address = text.strip_suffix("/64")?.parse().ok()?;
+        Self::of(address)
     }
 
     /// The prefix that contains a whole range.
     pub(crate) fn of_range(range: AddressRange) -> Option<Self> {
-        let is_narrow = range.family() == Family::V6 && range.first() >> 64 == range.last() >> 64;
-        Self::of(Ipv6Addr::from_bits(range.first()).into()).filter(|_| is_narrow)
+        let spans_several_prefixes = range.first() >> 64 != range.last() >> 64;
+        if range.family() != Family::V6 || spans_several_prefixes {
+            return None;
+        }
+        Self::of(Ipv6Addr::from_bits(range.first()).into())
     }
 
-    /// Replaces the prefix of an address that has one.
+    /// Moves a global IPv6 address into this prefix. Returns any other address unchanged.
     pub fn apply(self, address: IpAddr) -> IpAddr {
-        match (address, Self::of(address)) {
-            (IpAddr::V6(bits), Some(old)) => {
-                Ipv6Addr::from_bits(bits.to_bits() ^ u128::from(old.0 ^ self.0) << 64).into()
+        match address {
+            IpAddr::V6(v6) if Self::of(address).is_some() => {
+                let interface_id = v6.to_bits() & u128::from(u64::MAX);
+                Ipv6Addr::from_bits((u128::from(self.0) << 64) | interface_id).into()
             }
             _ => address,
         }
     }
 
-    /// Replaces the prefix of a pool entry that has one, and keeps its notation.
+    /// Moves a pool entry into this prefix, and keeps its CIDR or range notation. An entry that is not within one
+    /// global /64 is returned unchanged.
     pub fn apply_to_entry(self, entry: &str) -> String {
         if entry.parse().ok().and_then(Self::of_range).is_none() {
             return entry.to_owned();
         }
         let separator = if entry.contains('/') { "/" } else { "-" };
-        let replace = |part: &str| {
-            part.trim()
-                .parse()
-                .map_or_else(|_| part.to_owned(), |it| self.apply(it).to_string())
+        let replace = |part: &str| match part.trim().parse() {
+            Ok(address) => self.apply(address).to_string(),
+            // This part is the prefix length of a CIDR.
+            Err(_) => part.to_owned(),
         };
         Vec::from_iter(entry.split(separator).map(replace)).join(separator)
     }

@@ -118,7 +118,8 @@ impl AddressRange {
     }
 
     fn parse_ends(entry: &str, first: &str, last: &str) -> Result<Self, RangeError> {
-        let (first, last) = (parse_address(entry, first)?, parse_address(entry, last)?);
+        let first = parse_address(entry, first)?;
+        let last = parse_address(entry, last)?;
         let family = Family::of(first);
         if family != Family::of(last) {
             return Err(RangeError::MixedFamilies(entry.to_owned()));
@@ -198,6 +199,7 @@ pub(crate) fn from_number(family: Family, number: u128) -> IpAddr {
     }
 }
 
+/// The highest address of a family, as a number.
 fn greatest(family: Family) -> u128 {
     match family {
         Family::V4 => u128::from(u32::MAX),
@@ -212,8 +214,14 @@ fn parse_address(entry: &str, text: &str) -> Result<IpAddr, RangeError> {
 
 /// How many numbers below `end` are 0 or 255 modulo 256.
 fn buggy_below(end: u128) -> u128 {
+    // Each full block of 256 has both numbers. A partial block has the 0, but ends before the 255.
+    let in_full_blocks = end / 256 * 2;
     let rest = end % 256;
-    end / 256 * 2 + u128::from(rest > 0)
+    if rest > 0 {
+        in_full_blocks + 1
+    } else {
+        in_full_blocks
+    }
 }
 
 #[cfg(test)]

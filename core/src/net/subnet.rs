@@ -20,10 +20,15 @@ pub enum ReservedRole {
     Routers,
 }
 
-/// The addresses that a subnet reserves, in ascending order.
+/// The addresses that a subnet reserves ("keeps" from its hosts), in ascending order, each with its role.
 pub fn kept(subnet: IpNet) -> impl Iterator<Item = (IpAddr, ReservedRole)> {
+    reserved_addresses(subnet)
+}
+
+/// Implements [`kept`], whose released name cannot change.
+pub(crate) fn reserved_addresses(subnet: IpNet) -> impl Iterator<Item = (IpAddr, ReservedRole)> {
     let [first, last] = match subnet {
-        _ if !has_room(subnet) => [None, None],
+        _ if !is_lan_sized(subnet) => [None, None],
         IpNet::V4(subnet) => [
             Some((subnet.network().into(), ReservedRole::Network)),
             Some((subnet.broadcast().into(), ReservedRole::Broadcast)),
@@ -33,27 +38,29 @@ pub fn kept(subnet: IpNet) -> impl Iterator<Item = (IpAddr, ReservedRole)> {
     first.into_iter().chain(last)
 }
 
-/// The role of an address in a subnet, or `None` for an ordinary host address.
+/// The role for which a subnet reserves an address, or `None` for an ordinary host address.
 pub fn keeping(subnet: IpNet, address: IpAddr) -> Option<ReservedRole> {
-    let mut kept = kept(subnet);
-    kept.find(|(kept, _)| *kept == address)
-        .map(|(_, keeping)| keeping)
+    reserved_addresses(subnet)
+        .find(|(reserved, _)| *reserved == address)
+        .map(|(_, role)| role)
 }
 
 /// The longest prefix that contains an address, without host bits. Prefixes of one or two addresses are
 /// ignored, because they usually denote a secondary address rather than a LAN.
 pub fn smallest(subnets: impl IntoIterator<Item = IpNet>, address: IpAddr) -> Option<IpNet> {
-    let around = subnets
+    let containing = subnets
         .into_iter()
-        .filter(|subnet| has_room(*subnet) && subnet.contains(&address));
-    around.max_by_key(IpNet::prefix_len).map(|subnet| subnet.trunc())
+        .filter(|subnet| is_lan_sized(*subnet) && subnet.contains(&address));
+    containing
+        .max_by_key(IpNet::prefix_len)
+        .map(|subnet| subnet.trunc())
 }
 
 /// The subnets that identify a LAN, without host bits. Link-local subnets do not, since every LAN has them.
 pub fn of_lans(subnets: &[IpNet]) -> impl Iterator<Item = IpNet> {
     let subnets = subnets
         .iter()
-        .filter(|subnet| has_room(**subnet) && !is_link_local(subnet.addr()));
+        .filter(|subnet| is_lan_sized(**subnet) && !is_link_local(subnet.addr()));
     subnets.map(IpNet::trunc)
 }
 
@@ -71,7 +78,8 @@ pub fn parse(text: &str, address: IpAddr) -> Option<IpNet> {
     subnet.contains(&address).then(|| subnet.trunc())
 }
 
-fn has_room(subnet: IpNet) -> bool {
+/// Whether the subnet has more than two addresses, unlike a point-to-point subnet or a single address.
+fn is_lan_sized(subnet: IpNet) -> bool {
     subnet.max_prefix_len() - subnet.prefix_len() > 1
 }
 

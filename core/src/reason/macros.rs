@@ -1,9 +1,11 @@
-//! The syntax of the table, and of the enums that list some of its reasons.
+//! Two macros: `reasons!` turns the table in `table.rs` into the `Reason` enum, and `subset!` defines a smaller
+//! enum that lists some of those reasons.
 
 /// Defines `Reason` and `TOPICS` from titled groups of rows: `Name: Severity, "Meaning.", "Fix.";`.
 ///
 /// Each column is a function of its own, so the linker drops the texts from a program that does not print them.
 macro_rules! reasons {
+    // Expands to its first argument, which gives an optional column a default.
     (@first $text:expr $(, $default:expr)?) => { $text };
     ($($title:literal: $intro:literal {
         $($name:ident $(= $code:literal)?: $severity:ident, $meaning:literal $(, $fix:literal)?;)*
@@ -44,7 +46,8 @@ macro_rules! reasons {
                 }
             }
 
-            /// What the user can do; empty without general advice. Call it like [`Self::meaning`].
+            /// What the user can do, or an empty string if there is no general advice. Call it in a `const` block
+            /// to link only this reason's text.
             pub const fn fix(self) -> &'static str {
                 match self {
                     $($(Self::$name => reasons!(@first $($fix,)? ""),)*)*
@@ -63,7 +66,7 @@ macro_rules! subset {
         }
 
         impl $subset {
-            /// The row of the table.
+            /// The [`Reason`] of the same name.
             pub const fn reason(self) -> Reason {
                 match self {
                     $(Self::$name => Reason::$name,)*

@@ -40,8 +40,8 @@ subset! {
 pub struct Refusal {
     /// The reason.
     pub reason: Refused,
-    /// Depends only on current state, so that a restarted controller produces the same text and needs no
-    /// write.
+    /// The cause and the fix. The text depends only on the current state, so that a restarted controller produces
+    /// the same text and needs no write.
     pub message: String,
 }
 

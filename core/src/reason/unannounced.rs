@@ -48,8 +48,8 @@ impl Unannounced {
         known.copied().unwrap_or(Self::NoEligibleNode)
     }
 
-    /// Whether speakers write this reason. The controller writes the others, and replaces a speaker's only
-    /// with [`Self::InUse`].
+    /// Whether speakers write this reason. The controller writes all other reasons, and overwrites a speaker's
+    /// reason only with [`Self::InUse`].
     pub const fn is_from_speaker(self) -> bool {
         !matches!(
             self,
@@ -57,7 +57,8 @@ impl Unannounced {
         )
     }
 
-    /// Whether this reason, on a claim with both layer 2 and BGP, means that no session carries the address either.
+    /// Whether this reason also rules out BGP. An address can use both layer 2 and BGP, and most layer 2 reasons
+    /// say nothing about its routes.
     pub(crate) const fn covers_bgp(self) -> bool {
         matches!(self, Self::NoLocalEndpoint | Self::NoEligibleNode)
     }

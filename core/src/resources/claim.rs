@@ -132,7 +132,8 @@ impl ClaimSpec {
 
     /// The Services that the address is reserved for.
     pub fn beneficiaries(&self) -> impl Iterator<Item = &ServiceKey> {
-        self.reserved_for.iter().filter(|_| self.reserved)
+        let services: &[ServiceKey] = if self.reserved { &self.reserved_for } else { &[] };
+        services.iter()
     }
 
     /// The text of `held_by` for a list of holders.

@@ -11,9 +11,9 @@ use super::request::{Eligibility, Service};
 pub struct ServiceHints {
     /// `spec.externalIPs`, in its order.
     pub(crate) external_ips: Vec<IpAddr>,
-    /// The recorded addresses, unless they are the ones in the status.
+    /// The addresses in the address record. Empty if they equal the addresses in the status.
     pub(crate) recorded: Vec<IpAddr>,
-    /// The status has addresses, and the record is missing or has others.
+    /// Whether the status has addresses, and the address record is missing or differs from them.
     pub(crate) is_record_outdated: bool,
 }
 
@@ -28,12 +28,12 @@ impl ServiceHints {
     /// Creates the hints for one version of a Service. `recorded` has at most one address per family, IPv4 first.
     pub fn new(service: &Service, external_ips: Vec<IpAddr>, recorded: Vec<IpAddr>) -> Self {
         let in_status = || service.status.ingress.iter().filter_map(|entry| entry.address);
-        let differs =
-            service.request.eligibility == Eligibility::Eligible && in_status().ne(recorded.iter().copied());
+        let is_managed = service.request.eligibility == Eligibility::Eligible;
+        let record_differs = is_managed && in_status().ne(recorded.iter().copied());
         Self {
             external_ips,
-            recorded: if differs { recorded } else { Vec::new() },
-            is_record_outdated: differs && in_status().next().is_some(),
+            recorded: if record_differs { recorded } else { Vec::new() },
+            is_record_outdated: record_differs && in_status().next().is_some(),
         }
     }
 

@@ -37,7 +37,7 @@ pub struct Service {
 pub struct ServiceRequest {
     /// Whether FerroLB manages the Service.
     pub eligibility: Eligibility,
-    /// Its cluster IPs, in their order; none = headless.
+    /// The Service's cluster IPs, in their order. Empty for a headless Service.
     pub cluster_ips: Vec<IpAddr>,
     /// `spec.ipFamilyPolicy`.
     pub family_policy: FamilyPolicy,
@@ -130,8 +130,7 @@ impl Service {
 impl ServiceStatus {
     /// Whether the `AddressAssigned` condition is True.
     pub fn says_assigned(&self) -> bool {
-        let mut condition = self.condition.iter();
-        condition.any(|condition| condition.status)
+        self.condition.as_ref().is_some_and(|condition| condition.status)
     }
 }
 

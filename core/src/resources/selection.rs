@@ -12,7 +12,7 @@ pub const NAME_KEY: &str = "io.kubernetes.service.name";
 /// The selector key that stands for a Service's namespace, as in Cilium.
 pub const NAMESPACE_KEY: &str = "io.kubernetes.service.namespace";
 
-/// No name of a `layer2` entry contains a colon.
+/// Marks a BGPAdvertisement in a holder's list. The name of a `layer2` entry cannot contain a colon.
 pub(crate) const BGP_PREFIX: &str = "bgp:";
 
 /// The name and the `serviceSelectors` of each advertisement.
@@ -36,5 +36,5 @@ pub fn bgp_name(listed: &str) -> Option<&str> {
 
 /// Whether a holder's list names a `layer2` entry.
 pub fn lists_layer2(listed: &[String]) -> bool {
-    listed.iter().any(|it| bgp_name(it).is_none())
+    listed.iter().any(|name| bgp_name(name).is_none())
 }

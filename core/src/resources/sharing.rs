@@ -1,6 +1,6 @@
 //! The rules for sharing an address between Services.
 //!
-//! Both Services need the same sharing key and disjoint ports. The owner must also be able to serve both:
+//! Both Services need the same sharing key and disjoint ports. One node must also be able to serve both:
 //! either both have traffic policy Cluster, or both have Local and the same pod selector.
 
 use std::fmt;

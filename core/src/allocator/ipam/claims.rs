@@ -1,4 +1,7 @@
 //! Applies stored claims to the allocation: displaced holders, reservations and address conflicts.
+//!
+//! An *intended holder* is a Service that a decision has given the address. The stored claim can disagree, for
+//! example because another leader wrote it first. An intended holder that loses the address this way is *displaced*.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,12 +18,12 @@ use crate::util::small::SmallSet;
 impl Ipam {
     /// The last known version of an address's claim.
     pub(crate) fn claim(&self, address: IpAddr) -> Option<&Claim> {
-        self.table.get(address)?.live.as_deref()
+        self.table.get(address)?.claim.as_deref()
     }
 
     /// Stores a version of a claim whose spec is unchanged.
     pub(crate) fn set_claim_status(&mut self, address: IpAddr, claim: Option<Arc<Claim>>) {
-        self.table.update(address, |state| state.live = claim);
+        self.table.update(address, |state| state.claim = claim);
     }
 
     /// Stores or removes a claim. Requeues and returns the affected Services.
@@ -29,12 +32,12 @@ impl Ipam {
         let before = self.table.get(address);
         let mut affected = before.map(AddressState::related).unwrap_or_default();
         let unaffected = before.zip(claim).map(|(state, claim)| state.unaffected_by(claim));
-        let created = claim.filter(|_| before.is_none_or(|state| state.live.is_none()));
+        let is_new_claim = before.is_none_or(|state| state.claim.is_none());
         let displaced = claim
             .map(|claim| self.displaced(address, claim))
             .unwrap_or_default();
         self.table.update(address, |state| {
-            state.live = claim.cloned();
+            state.claim = claim.cloned();
             for key in &displaced {
                 state.drop_holder(key);
             }
@@ -47,22 +50,25 @@ impl Ipam {
         self.move_reservation(address);
         self.report_if_freed(address);
 
-        affected.retain(|key| unaffected.as_ref().is_none_or(|keys| !keys.contains(key)));
+        if let Some(unaffected) = &unaffected {
+            affected.retain(|key| !unaffected.contains(key));
+        }
         for key in &affected {
-            let is_served = |claim: &Arc<Claim>| {
-                self.services
-                    .get(key)
-                    .is_some_and(|it| it.is_unaffected_by_claim(claim))
-            };
-            match created.is_some_and(is_served) {
-                true => self.report_service(key),
-                false => self.requeue(key),
+            if is_new_claim
+                && let Some(claim) = claim
+                && let Some(entry) = self.services.get(key)
+                && entry.is_unaffected_by_claim(claim)
+            {
+                self.report_service(key);
+            } else {
+                self.requeue(key);
             }
         }
         affected
     }
 
-    /// Rechecks a claim after its address left a status. The two watch events can arrive in either order.
+    /// Drops the displaced holders of an address that has just left a Service's status. The watch events of the
+    /// claim and of the Service can arrive in either order, so both trigger this check.
     pub(super) fn drop_displaced(&mut self, address: IpAddr) {
         let displaced = self.claim(address).map(|claim| self.displaced(address, claim));
         for key in &displaced.unwrap_or_default() {
@@ -73,45 +79,59 @@ impl Ipam {
 
     /// The intended holders that lose the address because of a claim.
     ///
-    /// A claim that lists an incompatible Service wins, with one exception: it listed this holder before,
-    /// and the address is in the holder's status but not in the other Service's. In that case another
-    /// client edited the claim, and it is repaired.
+    /// A claim that gives the address to an incompatible Service wins, with one exception: the claim listed the
+    /// holder before, and the address is in the holder's status but not in the other Service's. In that case another
+    /// client edited the claim, so the holder stays and the claim is repaired.
     fn displaced(&self, address: IpAddr, claim: &Claim) -> SmallSet<ServiceKey> {
         let Some(state) = self.table.get(address) else {
             return SmallSet::default();
         };
         let has_in_status = |key: &ServiceKey| self.has_in_status(key, address);
-        let share = self.table.pool_of(address);
-        let share = share.and_then(|pool| self.table.layout().share(pool));
-        let sharing = share.map(|share| share.sharing).unwrap_or_default();
-        let others = claim.spec.holders.iter();
-        let others: Vec<(&ServiceKey, SharingSpec)> = others
+        let pool = self.table.pool_of(address);
+        let pool_addresses = pool.and_then(|pool| self.table.layout().pool_addresses(pool));
+        let sharing = pool_addresses
+            .map(|pool_addresses| pool_addresses.sharing)
+            .unwrap_or_default();
+        // The Services that the claim lists, but that no decision has given the address.
+        let others: Vec<(&ServiceKey, SharingSpec)> = claim
+            .spec
+            .holders
+            .iter()
             .filter(|holder| !state.holders.contains_key(&holder.service))
             .map(|holder| (&holder.service, SharingSpec::of_holder(holder)))
             .collect();
-        let is_lost = |(key, terms): &(&ServiceKey, &Arc<SharingSpec>)| {
+        let is_displaced = |key: &ServiceKey, terms: &SharingSpec| {
             if claim.names(key) {
                 return false;
             }
-            let is_confirmed = state.confirmed.contains(*key);
-            let is_incompatible = |(other, theirs): &&(&ServiceKey, SharingSpec)| {
-                let may_meet = is_confirmed || sharing.may_meet(key.namespace(), other.namespace()).is_ok();
-                terms.may_share(theirs).is_err() || !may_meet
-            };
-            let mut incompatible = others.iter().filter(is_incompatible).peekable();
-            let is_others = if claim.is_idle_reservation() {
-                claim.spec.is_reserved_from(key)
+            let was_listed = state.confirmed.contains(key);
+            let mut incompatible = others
+                .iter()
+                .filter(|(other, other_terms)| {
+                    let namespaces_fit =
+                        was_listed || sharing.may_meet(key.namespace(), other.namespace()).is_ok();
+                    terms.may_share(other_terms).is_err() || !namespaces_fit
+                })
+                .peekable();
+            let belongs_to_others = if claim.spec.is_reserved_from(key) {
+                true
+            } else if claim.is_idle_reservation() {
+                false
             } else if claim.is_vacant() {
-                let last = claim.spec.last_holder.as_ref();
-                claim.spec.is_reserved_from(key) || last.is_some_and(|last| last != *key)
+                claim.spec.last_holder.as_ref().is_some_and(|last| last != key)
             } else {
-                claim.spec.is_reserved_from(key) || incompatible.peek().is_some()
+                incompatible.peek().is_some()
             };
             let is_in_other_status = incompatible.any(|(other, _)| has_in_status(other));
-            is_others && !(is_confirmed && has_in_status(key) && !is_in_other_status)
+            let was_edited_by_other_client = was_listed && has_in_status(key) && !is_in_other_status;
+            belongs_to_others && !was_edited_by_other_client
         };
-        let lost = state.holders.iter().filter(is_lost);
-        lost.map(|(key, _)| key.clone()).collect()
+        state
+            .holders
+            .iter()
+            .filter(|(key, terms)| is_displaced(key, terms))
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 
     /// Requeues an address's Services when a conflict with an external host begins or ends. Returns when
@@ -126,12 +146,8 @@ impl Ipam {
         } else if let Err(time) = self.conflicted.try_insert(address, now) {
             return Some(time);
         }
-        for key in &self
-            .table
-            .get(address)
-            .map(AddressState::services)
-            .unwrap_or_default()
-        {
+        let services = self.table.get(address).map(AddressState::services);
+        for key in &services.unwrap_or_default() {
             self.requeue(key);
         }
         None
@@ -150,8 +166,8 @@ impl Ipam {
     /// meanwhile.
     pub(super) fn restore_conflicts(&mut self) {
         let states = self.table.iter();
-        let live = states.filter_map(|(_, state)| state.live.as_deref());
-        let conflicted = live.filter(|claim| self.is_conflicted(claim));
+        let claims = states.filter_map(|(_, state)| state.claim.as_deref());
+        let conflicted = claims.filter(|claim| self.is_conflicted(claim));
         self.conflicted = ConflictedAddresses::new(conflicted.map(|claim| claim.spec.address).collect());
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// `MAX_CONFLICTS` of RFC 5227 section 1.1.
+/// The number of conflicts from which the rate limit applies (RFC 5227 section 1.1).
 const MAX_CONFLICTS: usize = 10;
 
 /// `RATE_LIMIT_INTERVAL`: the minimum time between reallocations after [`MAX_CONFLICTS`].
@@ -20,7 +20,7 @@ const RATE_LIMIT_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConflictedAddresses {
     addresses: BTreeSet<IpAddr>,
-    /// When the last one was found.
+    /// When the latest conflict was added.
     last: Option<Time>,
 }
 

@@ -3,11 +3,11 @@
 //! 1. Addresses reserved for it.
 //! 2. Its current addresses, while they satisfy its request and are in a pool.
 //! 3. The requested addresses.
-//! 4. Its recorded addresses, if they are available.
+//! 4. The addresses in its address record (an annotation that survives a backup), if they are available.
 //! 5. The addresses in `spec.externalIPs` that are in a pool.
 //! 6. Addresses from the requested pool.
-//! 7. Addresses from restricted pools that admit it, by priority, then name.
-//! 8. Addresses from open pools, by priority, then name.
+//! 7. Addresses from restricted pools (those for certain Services only) that admit it, by priority, then name.
+//! 8. Addresses from open pools (those for every Service), by priority, then name.
 //!
 //! Within a pool, it gets its own quarantined address; else the first compatible address with its sharing
 //! key; else the first free address, in listed order, that no pending Service requests. A control plane VIP
@@ -37,7 +37,7 @@ use super::service::{Decision, ServiceEntry};
 use super::sharing_grace::PreviousTerms;
 use super::swaps::Swap;
 use super::table::AddressTable;
-use super::table::address::Bucket;
+use super::table::address::{AddressState, Bucket};
 use crate::k8s::selector::Labels;
 use crate::net::address::Family;
 use crate::reason::Refusal;
@@ -60,7 +60,9 @@ pub(crate) struct Inputs<'a> {
     pub(crate) conflicted: &'a ConflictedAddresses,
     /// An address whose restored claim waits for the Service.
     pub(crate) restored: Option<IpAddr>,
+    /// The Service's sharing terms from before an edit, for the addresses where the new terms do not fit yet.
     pub(crate) previous_terms: &'a PreviousTerms,
+    /// The Service's part in an exchange of addresses with other Services.
     pub(crate) swap: Option<&'a Swap>,
     pub(crate) now: Timestamp,
 }
@@ -72,17 +74,23 @@ struct Decider<'a> {
     neighbors: Neighbors<'a>,
     conflicted: &'a ConflictedAddresses,
     service: &'a Service,
+    /// The Service's sharing key, ports, traffic policy and pod selector.
     terms: Arc<SharingSpec>,
     applicant: Applicant<'a>,
+    /// The addresses that the Service holds or has a prior right to.
     candidates: Vec<Candidate>,
+    /// The addresses in the address record, if the status has none.
     former: &'a [IpAddr],
     external_ips: &'a [IpAddr],
     restored: Option<IpAddr>,
     swap: Option<&'a Swap>,
     now: Timestamp,
-    wanted: u32,
+    /// The minimum number of addresses that satisfies the Service.
+    min_addresses: u32,
+    /// Set if the Service is refused because it waits for a pool to be restored.
     awaits_pool_until: Option<Timestamp>,
-    /// What would let a pending Service have its recorded addresses, whose pool it may not search otherwise.
+    /// What a refused Service must wait for to get its recorded addresses. Their pool may be one that the Service
+    /// does not search otherwise.
     record_needs: Vec<Need>,
 }
 
@@ -93,7 +101,8 @@ pub(crate) fn decide(
     entry: &ServiceEntry,
 ) -> (Decision, Vec<Need>) {
     let service = &entry.service;
-    let (former, external_ips) = (entry.former_addresses(), entry.hints().external_ips.as_slice());
+    let former = entry.former_addresses();
+    let external_ips = entry.hints().external_ips.as_slice();
     let Inputs {
         pools,
         namespace_labels,
@@ -110,10 +119,10 @@ pub(crate) fn decide(
             return Default::default();
         }
     }
-    let wants = match Requirements::read(&service.request) {
-        Ok(Some(wants)) => Ok(wants),
+    let requirements = match Requirements::read(&service.request) {
+        Ok(Some(requirements)) => Ok(requirements),
         Ok(None) => return Default::default(),
-        Err(refusal) => Err((refusal, Vec::new())),
+        Err(refusal) => Err(Denied::from(refusal)),
     };
     let applicant = Applicant {
         namespace: service.key.namespace(),
@@ -121,7 +130,10 @@ pub(crate) fn decide(
         labels: &service.request.labels,
     };
     let terms = Arc::new(SharingSpec::of_request(&service.request));
-    let asked = wants.as_ref().ok().and_then(|wants| wants.exactly.as_deref());
+    let asked = requirements
+        .as_ref()
+        .ok()
+        .and_then(|requirements| requirements.requested.as_deref());
     let finder = Finder {
         table,
         pools,
@@ -150,28 +162,26 @@ pub(crate) fn decide(
         restored,
         swap,
         now,
-        wanted: 0,
+        min_addresses: 0,
         awaits_pool_until: None,
         record_needs: Vec::new(),
     };
-    let granted = wants.and_then(|wants| decider.grant_with_reservations(wants, &service.key));
-    let (addresses, refusal, needs) = granted.unwrap_or_else(|(refusal, mut needs)| {
-        needs.append(&mut decider.record_needs);
-        needs.extend(
-            swap.iter()
-                .flat_map(|swap| &swap.takes)
-                .copied()
-                .map(Need::Address),
-        );
-        let families = cluster_families(&service.request);
-        let is_given = |address| swap.is_some_and(|swap| swap.gives.contains(&address));
-        let kept = decider.held(|candidate| {
-            families.contains(&Family::of(candidate.address)) && !is_given(candidate.address)
-        });
-        (kept, Some(refusal), needs)
-    });
-    let (wanted, awaits_pool_until) = (decider.wanted, decider.awaits_pool_until);
-    let is_over = |pool: &&PoolName| table.is_over_quota(pool, &service.key, wanted);
+    let result =
+        requirements.and_then(|requirements| decider.grant_with_reservations(requirements, &service.key));
+    let Verdict {
+        addresses,
+        refusal,
+        needs,
+    } = match result {
+        Ok(verdict) => verdict,
+        Err(denied) => decider.keep_current_addresses(denied),
+    };
+    let Decider {
+        min_addresses,
+        awaits_pool_until,
+        ..
+    } = decider;
+    let is_over = |pool: &&PoolName| table.is_over_quota(pool, &service.key, min_addresses);
     let over_quota = needs
         .iter()
         .filter_map(Need::pool)
@@ -182,40 +192,87 @@ pub(crate) fn decide(
         addresses,
         refusal,
         terms,
-        wanted,
+        min_addresses,
         over_quota,
         awaits_pool_until,
     };
     (decision, needs)
 }
 
+/// Addresses for a Service, at most one per family, each with its pool.
 type Granted = SmallMap<IpAddr, PoolName>;
-type Denied = (Refusal, Vec<Need>);
+
+/// Why a request cannot be granted now.
+struct Denied {
+    refusal: Refusal,
+    /// What the Service waits for. Empty if no released address would help.
+    needs: Vec<Need>,
+}
+
+/// The addresses that a Service ends up with, whether or not they satisfy its request.
+struct Verdict {
+    addresses: Granted,
+    /// Why the addresses are not what the Service requests.
+    refusal: Option<Refusal>,
+    /// What the Service still waits for.
+    needs: Vec<Need>,
+}
+
+impl From<Refusal> for Denied {
+    fn from(refusal: Refusal) -> Self {
+        Self {
+            refusal,
+            needs: Vec::new(),
+        }
+    }
+}
 
 impl<'a> Decider<'a> {
+    /// Lets a refused Service keep the addresses that it can still use, except those that it gives up in a swap.
+    fn keep_current_addresses(&mut self, denied: Denied) -> Verdict {
+        let Denied { refusal, mut needs } = denied;
+        needs.append(&mut self.record_needs);
+        if let Some(swap) = self.swap {
+            needs.extend(swap.takes.iter().copied().map(Need::Address));
+        }
+        let families = cluster_families(&self.service.request);
+        let is_given_up = |address| self.swap.is_some_and(|swap| swap.gives.contains(&address));
+        let addresses = self.held(|candidate| {
+            families.contains(&Family::of(candidate.address)) && !is_given_up(candidate.address)
+        });
+        Verdict {
+            addresses,
+            refusal: Some(refusal),
+            needs,
+        }
+    }
+
     /// Returns the granted addresses, and what to wait for if a preferred family is missing.
-    fn grant(&mut self, wants: &Requirements) -> Result<(Granted, Vec<Need>), Denied> {
-        self.wanted = wants.least();
-        let held = self.held(|candidate| wants.allows(candidate.address, &candidate.pool));
-        if let Some(exactly) = &wants.exactly {
-            return self.grant_requested(exactly, &held, wants);
+    fn grant(&mut self, requirements: &Requirements) -> Result<(Granted, Vec<Need>), Denied> {
+        self.min_addresses = requirements.min_addresses();
+        let held = self.held(|candidate| requirements.allows(candidate.address, &candidate.pool));
+        if let Some(requested) = &requirements.requested {
+            return self.grant_requested(requested, &held, requirements);
         }
         let families: BTreeSet<Family> = held.keys().copied().map(Family::of).collect();
-        if wants.need.is_met_by(&families) {
-            return Ok(match self.leave_shrunk_pool(&held, wants) {
+        if requirements.need.is_met_by(&families) {
+            return Ok(match self.leave_shrunk_pool(&held, requirements) {
                 Some(both) => (both, Vec::new()),
-                None => self.complete(held, wants),
+                None => self.complete(held, requirements),
             });
         }
         if held.is_empty()
-            && let Some(granted) = self.grant_hinted(wants)?
+            && let Some(granted) = self.grant_hinted(requirements)?
         {
             return Ok(granted);
         }
-        let order = self.order(wants)?;
-        match self.take_from(&order, wants) {
-            Some(granted) => Ok(self.complete(granted, wants)),
-            None => Err((self.exhausted(&order, wants), self.needs(&order, wants))),
+        let order = self.order(requirements)?;
+        match self.take_from(&order, requirements) {
+            Some(granted) => Ok(self.complete(granted, requirements)),
+            None => Err(Denied {
+                refusal: self.exhausted(&order, requirements),
+                needs: self.needs(&order, requirements),
+            }),
         }
     }
 
@@ -223,14 +280,15 @@ impl<'a> Decider<'a> {
     /// from the same pool, if possible.
     fn grant_requested(
         &mut self,
-        exactly: &[IpAddr],
+        requested: &[IpAddr],
         held: &Granted,
-        wants: &Requirements,
+        requirements: &Requirements,
     ) -> Result<(Granted, Vec<Need>), Denied> {
-        let with_pool = |address: &IpAddr| Some((*address, held.get(address)?.clone()));
-        let Some(requested) = exactly.iter().map(with_pool).collect::<Option<Granted>>() else {
-            let granted = self.grant_exactly(exactly, wants)?;
-            return Ok(self.complete(granted, wants));
+        let with_pool = |address: &IpAddr| held.get(address).map(|pool| (*address, pool.clone()));
+        let Some(already_held) = requested.iter().map(with_pool).collect::<Option<Granted>>() else {
+            // The Service lacks at least one of the requested addresses.
+            let granted = self.grant_exactly(requested, requirements)?;
+            return Ok(self.complete(granted, requirements));
         };
         // A pair that is already in the status stays, even if its pool was split since.
         let ingress = &self.service.status.ingress;
@@ -238,78 +296,96 @@ impl<'a> Decider<'a> {
         let kept = if held.keys().all(is_in_status) {
             held.clone()
         } else {
-            requested
+            already_held
         };
-        Ok(self.complete(kept, wants))
+        Ok(self.complete(kept, requirements))
     }
 
     /// What to wait for when no pool can serve the Service.
-    fn needs(&self, order: &PoolOrder, wants: &Requirements) -> Vec<Need> {
-        let of_pool = |pool: &PoolName| Need::Pool(pool.clone(), self.need_of(pool, wants));
+    fn needs(&self, order: &PoolOrder, requirements: &Requirements) -> Vec<Need> {
+        let of_pool = |pool: &PoolName| Need::Pool(pool.clone(), self.need_of(pool, requirements));
         let mut needs: Vec<Need> = order.first.iter().map(of_pool).collect();
         if order.then_open {
-            needs.push(Need::Open(wants.need));
+            needs.push(Need::Open(requirements.need));
             // `Need::Open` does not cover pools in which the Service has an address, or pools with a
             // quota.
             let related = self.related_open(order).into_iter().map(|rank| &rank.pool);
             needs.extend(related.chain(self.pools.open_with_quota()).map(of_pool));
         }
-        needs.extend(self.join(order, wants.need));
+        needs.extend(self.sharing_need(order, requirements.need));
         needs
     }
 
-    /// What to wait for if the Service has a sharing key.
-    fn join(&self, order: &PoolOrder, need: FamilyNeed) -> Option<Need> {
-        self.terms.key.as_ref()?;
+    /// The need for an address to share, or `None` if the Service has no sharing key.
+    fn sharing_need(&self, order: &PoolOrder, need: FamilyNeed) -> Option<Need> {
+        if !self.has_sharing_key() {
+            return None;
+        }
         Some(Need::Join(Box::new(Join {
             terms: Arc::clone(&self.terms),
             namespace: self.service.key.namespace().into(),
             need,
             pools: order.first.clone(),
             then_open: order.then_open,
-            related: self.candidates.iter().map(|it| it.address).collect(),
+            related: self
+                .candidates
+                .iter()
+                .map(|candidate| candidate.address)
+                .collect(),
         })))
     }
 
-    fn exhausted(&self, order: &PoolOrder, wants: &Requirements) -> Refusal {
-        let open = self.pools.open().filter(|_| order.then_open);
-        let mut tried: Vec<&PoolName> = order.first.iter().chain(open).collect();
+    fn has_sharing_key(&self) -> bool {
+        self.terms.key.is_some()
+    }
+
+    /// The refusal for a Service that none of the pools in `order` can serve.
+    fn exhausted(&self, order: &PoolOrder, requirements: &Requirements) -> Refusal {
+        let mut tried: Vec<&PoolName> = order.first.iter().collect();
+        if order.then_open {
+            tried.extend(self.pools.open());
+        }
         if tried.len() > messages::MAX_LISTED {
             // The message is truncated. List pools with a quota first, since the others are simply full.
             let limited: BTreeSet<&PoolName> = self.pools.open_with_quota().collect();
             tried.sort_by_key(|pool| !limited.contains(pool));
         }
         let mut notes = Vec::new();
-        if wants.pool.is_none() {
+        if requirements.pool.is_none() {
             notes.extend(messages::label_mismatches(self.pools, self.applicant));
         }
         notes.extend(self.terms.key.as_deref().map(messages::none_to_share));
-        messages::exhausted(self.table, wants.need, &tried, &self.service.key, notes)
+        messages::exhausted(self.table, requirements.need, &tried, &self.service.key, notes)
     }
 
-    /// The families needed from a pool, without one that the Service already has there.
-    fn need_of(&self, pool: &PoolName, wants: &Requirements) -> FamilyNeed {
-        let is_missing = |family: &&Family| self.related(pool, **family, wants).is_none();
-        let mut missing = wants.need.families().iter().filter(is_missing);
-        match (wants.need, missing.next(), missing.next()) {
-            (FamilyNeed::Both, Some(family), None) => FamilyNeed::One(*family),
-            (need, ..) => need,
+    /// The families to wait for in a pool. A Service that needs both, and already has a candidate of one family
+    /// there, waits only for the other family.
+    fn need_of(&self, pool: &PoolName, requirements: &Requirements) -> FamilyNeed {
+        let is_missing = |family: &&Family| self.related(pool, **family, requirements).is_none();
+        let mut missing = requirements.need.families().iter().filter(is_missing);
+        if requirements.need == FamilyNeed::Both
+            && let Some(family) = missing.next()
+            && missing.next().is_none()
+        {
+            return FamilyNeed::One(*family);
         }
+        requirements.need
     }
 
-    /// Adds the second family for PreferDualStack from the pool of the first, if it is available.
-    fn complete(&mut self, granted: Granted, wants: &Requirements) -> (Granted, Vec<Need>) {
+    /// Adds an address of a dual-stack Service's missing family, from the pool of the granted address. If there is
+    /// none, returns `granted` unchanged, and what to wait for.
+    fn complete(&mut self, granted: Granted, requirements: &Requirements) -> (Granted, Vec<Need>) {
         let has = |family| {
             granted
                 .keys()
                 .copied()
                 .any(|address| Family::of(address) == family)
         };
-        let missing = wants.need.families().iter().find(|family| !has(**family));
+        let missing = requirements.need.families().iter().find(|family| !has(**family));
         let (Some(missing), Some(pool)) = (missing.copied(), granted.values().next().cloned()) else {
             return (granted, Vec::new());
         };
-        match self.extend(granted.clone(), &pool, &[missing], wants) {
+        match self.extend(granted.clone(), &pool, &[missing], requirements) {
             Some(both) => (both, Vec::new()),
             None => {
                 let missing = FamilyNeed::One(missing);
@@ -317,8 +393,8 @@ impl<'a> Decider<'a> {
                     first: vec![pool.clone()],
                     then_open: false,
                 };
-                let join = self.join(&order, missing);
-                let needs = [Need::Pool(pool, missing)].into_iter().chain(join);
+                let sharing_need = self.sharing_need(&order, missing);
+                let needs = [Need::Pool(pool, missing)].into_iter().chain(sharing_need);
                 (granted, needs.collect())
             }
         }
@@ -357,107 +433,152 @@ impl<'a> Decider<'a> {
             .unwrap_or(held)
     }
 
-    fn grant_exactly(&self, exactly: &[IpAddr], wants: &Requirements) -> Result<Granted, Denied> {
+    /// Grants all the requested addresses, or none of them.
+    fn grant_exactly(&self, requested: &[IpAddr], requirements: &Requirements) -> Result<Granted, Denied> {
         let mut granted = Granted::default();
-        for address in exactly {
-            if let Some(why) = self.table.exclusion(*address)
-                && !self.is_candidate(*address)
-            {
-                return Err((messages::excluded(why).of_requested(*address), Vec::new()));
-            }
-            let pool = self.table.layout().pool_of(*address);
-            let pool = pool.ok_or_else(|| (messages::not_in_pool(*address, self.pools), Vec::new()))?;
-            if let Some(asked) = wants.pool.as_ref().filter(|asked| *asked != pool) {
-                return Err((messages::in_other_pool(*address, pool, asked), Vec::new()));
-            }
-            if let Some(unadmitted) = self.unadmitted(pool) {
-                let what = format!("requested address {address}");
-                return Err((
-                    messages::not_admitted(&what, pool, unadmitted, self.applicant),
-                    Vec::new(),
-                ));
-            }
+        for address in requested {
+            let pool = self.pool_of_requested(*address, requirements)?;
             granted.insert(*address, pool.clone());
         }
         let pools: BTreeSet<&PoolName> = granted.values().collect();
         if pools.len() > 1 {
-            return Err((messages::in_two_pools(&granted), Vec::new()));
+            return Err(messages::in_two_pools(&granted).into());
         }
-        // Wait for all of them, because the refusal names the first that is unavailable.
-        let needs = || -> Vec<Need> { granted.keys().copied().map(Need::Address).collect() };
+        // A refused Service waits for every requested address, because the refusal names the first unavailable one.
+        let address_needs = || -> Vec<Need> { granted.keys().copied().map(Need::Address).collect() };
         for (address, pool) in &granted {
-            if self.is_candidate(*address) {
-                continue;
-            }
-            let in_status = self.table.in_status();
-            if let Some(state) = self.table.get(*address) {
-                if let Some(reservation) = state.reservation()
-                    && state.bucket() != Bucket::Assigned
-                {
-                    return Err((messages::reserved(*address, reservation), needs()));
-                }
-                // The holders that leave in a swap need no advice about sharing.
-                let is_swapped =
-                    state.holders.is_empty() && self.swap.is_some_and(|swap| swap.takes.contains(address));
-                let objection = self.may_join(pool, state).err().filter(|_| !is_swapped);
-                // An address that is being released cannot be joined.
-                if objection.is_some() || state.holders.is_empty() {
-                    let usage = messages::usage(state, objection.as_ref(), pool, self.pools);
-                    return Err((usage.of_requested(*address), needs()));
-                }
-                if state.is_blocked_by_release(&self.service.key, &self.terms) {
-                    return Err((messages::unavailable().of_requested(*address), needs()));
-                }
-                if let Some(other) = in_status.by_foreign(*address) {
-                    return Err((messages::in_status_of(other).of_requested(*address), needs()));
-                }
-            } else {
-                let mut others = in_status.by(*address).filter(|other| **other != self.service.key);
-                if let Some(other) = in_status.by_foreign(*address).or(others.next()) {
-                    return Err((messages::in_status_of(other).of_requested(*address), needs()));
-                }
-                if let Some(other) = self.table.external_of_other(*address, &self.service.key) {
-                    return Err((messages::external_ip_of(other).of_requested(*address), needs()));
-                }
-            }
-            let share = self.table.layout().share(pool);
-            if let Some(share) = share.filter(|share| share.is_frozen()) {
-                return Err((messages::frozen(pool, share), needs()));
+            if let Err(refusal) = self.check_available(*address, pool) {
+                let needs = address_needs();
+                return Err(Denied { refusal, needs });
             }
         }
         // All addresses are in one pool.
         if let Some(pool) = granted.values().next()
-            && !self.fits_quota(pool, &granted, wants)
+            && !self.fits_quota(pool, &granted, requirements)
         {
-            let share = self.table.layout().share(pool);
-            let refusal = messages::quota(share, pool, &self.service.key, wants.least());
+            let pool_addresses = self.table.layout().pool_addresses(pool);
+            let refusal = messages::quota(
+                pool_addresses,
+                pool,
+                &self.service.key,
+                requirements.min_addresses(),
+            );
             // The refusal changes if another Service takes one of the addresses meanwhile.
-            let of_pool = Need::Pool(pool.clone(), wants.need);
-            return Err((refusal, needs().into_iter().chain([of_pool]).collect()));
+            let mut needs = address_needs();
+            needs.push(Need::Pool(pool.clone(), requirements.need));
+            return Err(Denied { refusal, needs });
         }
         Ok(granted)
     }
 
-    /// Moves a PreferDualStack Service that had both families to another pool, if its own lost a family.
-    fn leave_shrunk_pool(&mut self, held: &Granted, wants: &Requirements) -> Option<Granted> {
-        let (FamilyNeed::Prefer(_), 1) = (wants.need, held.len()) else {
-            return None;
+    /// The pool of a requested address, or why the Service may not have the address even if it is free.
+    fn pool_of_requested(&self, address: IpAddr, requirements: &Requirements) -> Result<&PoolName, Refusal> {
+        if let Some(why) = self.table.exclusion(address)
+            && !self.is_candidate(address)
+        {
+            return Err(messages::excluded(why).of_requested(address));
+        }
+        let Some(pool) = self.table.layout().pool_of(address) else {
+            return Err(messages::not_in_pool(address, self.pools));
         };
+        if let Some(asked) = &requirements.pool
+            && asked != pool
+        {
+            return Err(messages::in_other_pool(address, pool, asked));
+        }
+        if let Some(unadmitted) = self.unadmitted(pool) {
+            let subject = format!("requested address {address}");
+            return Err(messages::not_admitted(&subject, pool, unadmitted, self.applicant));
+        }
+        Ok(pool)
+    }
+
+    /// Checks that the Service can take a requested address now.
+    fn check_available(&self, address: IpAddr, pool: &PoolName) -> Result<(), Refusal> {
+        if self.is_candidate(address) {
+            return Ok(());
+        }
+        match self.table.get(address) {
+            Some(state) => self.check_shareable(address, pool, state)?,
+            None => self.check_unused(address)?,
+        }
+        if let Some(pool_addresses) = self.table.layout().pool_addresses(pool)
+            && pool_addresses.is_frozen()
+        {
+            return Err(messages::frozen(pool, pool_addresses));
+        }
+        Ok(())
+    }
+
+    /// Checks that the Service can join the holders of a requested address that is not free.
+    fn check_shareable(&self, address: IpAddr, pool: &PoolName, state: &AddressState) -> Result<(), Refusal> {
+        if let Some(reservation) = state.reservation()
+            && state.bucket() != Bucket::Assigned
+        {
+            return Err(messages::reserved(address, reservation));
+        }
+        // If the holders are leaving in a swap, advice about sharing with them would mislead.
+        let is_swapped =
+            state.holders.is_empty() && self.swap.is_some_and(|swap| swap.takes.contains(&address));
+        let objection = if is_swapped {
+            None
+        } else {
+            self.may_join(pool, state).err()
+        };
+        // An address without holders is being released or in quarantine, and cannot be joined.
+        if objection.is_some() || state.holders.is_empty() {
+            let usage = messages::usage(state, objection.as_ref(), pool, self.pools);
+            return Err(usage.of_requested(address));
+        }
+        if state.is_blocked_by_release(&self.service.key, &self.terms) {
+            return Err(messages::unavailable().of_requested(address));
+        }
+        if let Some(other) = self.table.in_status().foreign_service_with(address) {
+            return Err(messages::in_status_of(other).of_requested(address));
+        }
+        Ok(())
+    }
+
+    /// Checks that no other Service has an unclaimed address in its status or its `spec.externalIPs`.
+    fn check_unused(&self, address: IpAddr) -> Result<(), Refusal> {
+        let in_status = self.table.in_status();
+        let first_other = in_status
+            .services_with(address)
+            .find(|other| **other != self.service.key);
+        if let Some(other) = in_status.foreign_service_with(address).or(first_other) {
+            return Err(messages::in_status_of(other).of_requested(address));
+        }
+        if let Some(other) = self.table.other_with_external_ip(address, &self.service.key) {
+            return Err(messages::external_ip_of(other).of_requested(address));
+        }
+        Ok(())
+    }
+
+    /// Moves a PreferDualStack Service that had both families to another pool, if its current pool no longer has
+    /// addresses of one family. Returns the new pair.
+    fn leave_shrunk_pool(&mut self, held: &Granted, requirements: &Requirements) -> Option<Granted> {
+        if !matches!(requirements.need, FamilyNeed::Prefer(_)) || held.len() != 1 {
+            return None;
+        }
         let (only, pool) = held.first_key_value()?;
         let other = Family::of(*only).other();
         if self.table.covers_any(pool, other) {
             return None;
         }
-        let had = |address| {
+        let is_claimed_in_other_family = |address| {
             let state = self.table.get(address);
-            Family::of(address) == other && state.is_some_and(|state| state.names(&self.service.key))
+            Family::of(address) == other && state.is_some_and(|state| state.claim_lists(&self.service.key))
         };
-        if !self.table.addresses_of(&self.service.key).any(had) {
+        if !self
+            .table
+            .addresses_of(&self.service.key)
+            .any(is_claimed_in_other_family)
+        {
             return None;
         }
-        let order = self.order(wants).ok()?;
-        self.take_first(&order.first, &Family::ALL, wants)
-            .or_else(|| self.take_open(&order, &Family::ALL, wants))
+        let order = self.order(requirements).ok()?;
+        self.take_first(&order.first, &Family::ALL, requirements)
+            .or_else(|| self.take_open(&order, &Family::ALL, requirements))
     }
 
     fn is_candidate(&self, address: IpAddr) -> bool {

@@ -12,11 +12,11 @@ use crate::time::Timestamp;
 pub(crate) enum Priority {
     /// A claim names the Service.
     Holding,
-    /// It has an address in its status.
+    /// The Service has an address in its status.
     InStatus,
-    /// It has no address, and its former one is free.
+    /// The Service has no address, and its former one is free.
     Returning,
-    /// It has no address, and a valid request for a specific one.
+    /// The Service has no address, and a valid request for a specific one.
     Requesting,
     /// Any other Service.
     Pending,
@@ -31,14 +31,12 @@ pub(super) struct DecisionQueue {
 
 impl DecisionQueue {
     pub(super) fn push(&mut self, key: &ServiceKey, priority: Priority, created: Timestamp) {
-        match self.by_key.get(key) {
-            Some(place) if *place == (priority, created) => {}
-            Some(_) | None => {
-                self.remove(key);
-                self.by_key.insert(key.clone(), (priority, created));
-                self.ordered.insert((priority, created, key.clone()));
-            }
+        if self.by_key.get(key) == Some(&(priority, created)) {
+            return;
         }
+        self.remove(key);
+        self.by_key.insert(key.clone(), (priority, created));
+        self.ordered.insert((priority, created, key.clone()));
     }
 
     pub(super) fn remove(&mut self, key: &ServiceKey) {

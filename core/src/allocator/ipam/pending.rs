@@ -24,7 +24,7 @@ pub(crate) enum Need {
     Address(IpAddr),
     /// Addresses of a pool.
     Pool(PoolName, FamilyNeed),
-    /// Addresses of any open pool without a quota.
+    /// Addresses of any open pool (one that admits every Service) without a quota.
     Open(FamilyNeed),
     /// An address to share.
     Join(Box<Join>),
@@ -34,7 +34,8 @@ pub(crate) enum Need {
 /// cannot be served, none can.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Join {
-    /// Sorts by sharing key first, which the range queries rely on.
+    /// The Service's sharing key, ports and policy. This field comes first, so that needs sort by sharing key,
+    /// which the range queries rely on.
     pub(crate) terms: Arc<SharingSpec>,
     pub(crate) namespace: Arc<str>,
     pub(crate) need: FamilyNeed,
@@ -42,10 +43,11 @@ pub(crate) struct Join {
     pub(crate) pools: Vec<PoolName>,
     /// Whether the open pools are searched next.
     pub(crate) then_open: bool,
-    /// The Service's candidate addresses.
+    /// The addresses that the Service already holds or has a prior right to.
     pub(crate) related: SmallSet<IpAddr>,
 }
 
+/// The Services that wait for addresses. Each timestamp is the Service's creation time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PendingServices {
     by_need: BTreeMap<Need, BTreeSet<(Timestamp, ServiceKey)>>,
@@ -65,17 +67,17 @@ impl Need {
 impl PendingServices {
     /// Replaces a Service's needs. Returns those that it no longer has.
     pub(super) fn insert(&mut self, key: &ServiceKey, since: Timestamp, needs: Vec<Need>) -> Vec<Need> {
-        let mut left = self.remove(key);
-        left.retain(|need| !needs.contains(need));
+        let mut dropped = self.remove(key);
+        dropped.retain(|need| !needs.contains(need));
         if needs.is_empty() {
-            return left;
+            return dropped;
         }
         for need in &needs {
             let queue = self.by_need.entry(need.clone()).or_default();
             queue.insert((since, key.clone()));
         }
         self.by_service.insert(key.clone(), (since, needs));
-        left
+        dropped
     }
 
     /// Removes a Service and returns its needs.
@@ -120,7 +122,7 @@ impl PendingServices {
         keys.filter(move |key| key.namespace() == namespace)
     }
 
-    /// Like [`Self::first`], but with at most `room` Services per namespace.
+    /// Like [`Self::first`], but with at most `room(namespace)` Services of each namespace.
     pub(super) fn first_with_room(
         &self,
         need: &Need,
@@ -136,8 +138,8 @@ impl PendingServices {
             }
             let namespace = key.namespace();
             let left = rooms.entry(namespace).or_insert_with(|| room(namespace));
-            if let Some(less) = left.checked_sub(1) {
-                *left = less;
+            if *left > 0 {
+                *left -= 1;
                 found.push(key.clone());
             }
         }
@@ -155,7 +157,9 @@ impl PendingServices {
         self.joins_from(None).filter(|join| join.need == FamilyNeed::Both)
     }
 
+    /// The sharing needs in sort order, starting at a sharing key. `None` starts at the beginning.
     fn joins_from(&self, key: Option<&str>) -> impl Iterator<Item = &Join> {
+        // The lowest possible value with this key.
         let first = Join {
             terms: Arc::new(SharingSpec {
                 key: key.map(str::to_owned),

@@ -18,8 +18,8 @@ use crate::time::{Time, Timestamp};
 /// How long a deleted pool keeps its claims: longer than `kubectl replace --force` takes.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
 
-/// Pools that are restored together arrive within 30 s of each other. The rest allows for truncated creation times
-/// and the watch's delay.
+/// How long after one restored pool the next may still arrive. Pools that are restored together arrive within 30 s
+/// of each other, and two more seconds allow for truncated creation times and the watch's delay.
 const RESTORE_GAP_SECONDS: u32 = 32;
 
 #[derive(Clone, Debug, Default)]
@@ -41,6 +41,7 @@ pub(crate) struct Pools {
 /// A pool's position in the search order: by priority, then name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
+    /// Makes pools without a priority sort last.
     has_no_priority: bool,
     priority: u32,
     pub(crate) pool: PoolName,
@@ -102,16 +103,17 @@ impl Pools {
         self.stored().map(|pool| pool.created).min()
     }
 
-    /// Until when further pools may follow one that was just created. Ignores creation times from a wrong clock.
+    /// If a pool was just created, the time until which more pools of the same restore may arrive. Creation times
+    /// far in the future come from a wrong clock, and are ignored.
     pub(super) fn expects_more_until(&self, now: Timestamp) -> Option<Timestamp> {
         let created = self.stored().map(|pool| pool.created.0);
         let newest = created
-            .filter(|it| it.abs_diff(now.0) < RESTORE_GAP_SECONDS.into())
+            .filter(|seconds| seconds.abs_diff(now.0) < RESTORE_GAP_SECONDS.into())
             .max()?;
         Some(Timestamp(newest.saturating_add(RESTORE_GAP_SECONDS.into())))
     }
 
-    /// Gives the pools in their grace period time to follow one that was just restored.
+    /// Extends the grace period of every deleted pool, because it may follow a pool that was just restored.
     pub(super) fn extend_graces(&mut self, now: Time) {
         for end in self.deleted.values_mut() {
             *end = now + Duration::from_secs(RESTORE_GAP_SECONDS.into());
@@ -122,7 +124,7 @@ impl Pools {
         !self.deleted.is_empty()
     }
 
-    /// Forgets a deleted pool if its grace period is over. Returns whether it was.
+    /// Forgets a deleted pool if its grace period is over. Returns whether the pool was forgotten.
     pub(super) fn end_grace(&mut self, name: &PoolName, now: Time) -> bool {
         let is_over = self.deleted.get(name).is_some_and(|end| *end <= now);
         if is_over {
@@ -172,7 +174,8 @@ impl Pools {
             .is_some_and(|allocation| allocation.admits(applicant))
     }
 
-    /// Whether a Service may keep its addresses. An invalid selector or a just-deleted pool revokes none.
+    /// Whether a Service may keep its addresses in a pool. A pool that has an invalid selector, or was just
+    /// deleted, revokes no address.
     pub(super) fn lets_keep(&self, name: &PoolName, applicant: Applicant<'_>) -> bool {
         self.allocation(name)
             .is_none_or(|allocation| allocation.admits(applicant) || allocation.invalid_selector().is_some())
@@ -204,11 +207,14 @@ impl Pools {
     }
 
     /// Records which families have free addresses in a pool.
-    pub(super) fn update_vacancies(&mut self, name: &PoolName, v4: bool, v6: bool) {
+    pub(super) fn update_vacancies(&mut self, name: &PoolName, has_free_v4: bool, has_free_v6: bool) {
         let Some(rank) = self.open_rank(name).cloned() else {
             return;
         };
-        for (vacancies, is_vacant) in [(&mut self.vacant_v4, v4), (&mut self.vacant_v6, v6)] {
+        for (vacancies, is_vacant) in [
+            (&mut self.vacant_v4, has_free_v4),
+            (&mut self.vacant_v6, has_free_v6),
+        ] {
             if is_vacant {
                 vacancies.insert(rank.clone());
             } else {
@@ -261,7 +267,8 @@ impl Pools {
         let Some(pool) = self.by_name.get(name) else {
             return;
         };
-        let (spec, rank) = (&pool.spec, Rank::of(pool));
+        let spec = &pool.spec;
+        let rank = Rank::of(pool);
         if !spec.auto_assign {
             return;
         }
@@ -275,6 +282,7 @@ impl Pools {
         self.open.insert(rank);
     }
 
+    /// Removes a pool from the search order.
     fn unrank(&mut self, name: &PoolName) {
         let Some(pool) = self.by_name.get(name) else {
             return;

@@ -1,8 +1,11 @@
 //! Moves the allocation into the current prefix of each pool with `followPrefix`.
 //!
-//! Requests and reservations name addresses as the pool's spec does, and are translated. When the prefix changes, each
-//! Service is granted its suffix in the new one before any decision. The rest is an ordinary renumbering, which a new
-//! leader resumes from the old claims.
+//! Such a pool has a *written* IPv6 prefix in its spec, and allocates in the *current* prefix that routers advertise.
+//! Requests and reservations use the written prefix, and are translated into the current one.
+//!
+//! For example, the prefix changes from 2001:db8:1::/64 to 2001:db8:2::/64. Before any decision is made, the holder
+//! of 2001:db8:1::80 is granted that address's *successor*, 2001:db8:2::80. The rest is an ordinary change of
+//! address, which a new leader resumes from the old claims.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,15 +24,15 @@ use crate::resources::pool::{PoolName, Sharing};
 use crate::resources::request::{AddressRequest, Service};
 use crate::resources::sharing::SharingSpec;
 
-/// Empty unless a pool follows the prefix.
+/// The state of prefix translation. Empty unless a pool has `followPrefix`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Prefixes {
     modes: BTreeMap<PoolName, PrefixMode>,
-    /// The prefixes in the table's layout.
+    /// Each pool's current prefix, as compiled into the table's layout.
     current: BTreeMap<PoolName, Prefix>,
-    /// The layout as the specs have it.
+    /// The pools' addresses in their written prefixes.
     written: Layout,
-    /// The originals of the translated requests.
+    /// The requested addresses as the user wrote them, for each Service whose request was translated.
     requests: BTreeMap<ServiceKey, Vec<IpAddr>>,
 }
 
@@ -38,7 +41,7 @@ impl Prefixes {
         self.requests.remove(key);
     }
 
-    /// The address that a written one stands for.
+    /// Moves an address from its pool's written prefix into the current one. Other addresses stay unchanged.
     fn translate(&self, address: IpAddr) -> IpAddr {
         let prefix = self
             .written
@@ -47,30 +50,46 @@ impl Prefixes {
         prefix.map_or(address, |prefix| prefix.apply(address))
     }
 
+    /// Translates a Service's requested addresses in place, and remembers the originals for the next prefix change.
     fn translate_request(&mut self, service: &mut Service) {
         self.forget(&service.key);
         if let AddressRequest::Exactly(addresses) = &mut service.request.addresses
-            && addresses.iter().any(|it| self.translate(*it) != *it)
+            && addresses
+                .iter()
+                .any(|address| self.translate(*address) != *address)
         {
-            let translated = addresses.iter().map(|it| self.translate(*it)).collect();
-            self.requests
-                .insert(service.key.clone(), std::mem::replace(addresses, translated));
+            let translated = addresses.iter().map(|address| self.translate(*address)).collect();
+            let written = std::mem::replace(addresses, translated);
+            self.requests.insert(service.key.clone(), written);
         }
     }
 
-    /// The address record of a Service without addresses may be from any earlier prefix.
+    /// Moves the IPv6 address in a Service's address record (its backup annotation) into the current prefix. The
+    /// record of a Service without addresses may date from any earlier prefix.
     pub(super) fn translate_record(&self, service: &Service, hints: &mut ServiceHints) {
+        if !service.status.ingress.is_empty() {
+            return;
+        }
         let named = service
             .status
             .allocated_from
             .as_ref()
             .or(service.request.pool.as_ref());
-        let pool = named.or_else(|| self.written.pool_of(*hints.recorded.first()?));
-        if let Some((pool, prefix)) = pool.and_then(|pool| self.current.get_key_value(pool))
-            && service.status.ingress.is_empty()
-            && let Some(address) = hints.recorded.last_mut()
-            && self.written.pool_of(*address).is_none_or(|other| other == pool)
-        {
+        // A record lists IPv4 first, which identifies the pool in any prefix, and IPv6 last.
+        let pool = named.or_else(|| {
+            hints
+                .recorded
+                .first()
+                .and_then(|first| self.written.pool_of(*first))
+        });
+        let Some((pool, prefix)) = pool.and_then(|pool| self.current.get_key_value(pool)) else {
+            return;
+        };
+        let Some(address) = hints.recorded.last_mut() else {
+            return;
+        };
+        let is_in_other_pool = self.written.pool_of(*address).is_some_and(|other| other != pool);
+        if !is_in_other_pool {
             *address = prefix.apply(*address);
         }
     }
@@ -89,30 +108,26 @@ impl Ipam {
         self.prefixes.current.get(pool).copied()
     }
 
-    /// Must precede [`Self::apply_service`].
+    /// Moves a Service's requested addresses into the current prefix. Call this before [`Self::apply_service`].
     pub(crate) fn translate_request(&mut self, service: &mut Service) {
         self.prefixes.translate_request(service);
     }
 
     /// Compiles the layout in the current prefixes, and moves requests, holders and reservations there.
     pub(super) fn compile_layout(&mut self) {
-        let current = self.prefixes.modes.iter().filter_map(|(pool, mode)| match mode {
-            PrefixMode::Following(prefix) => Some((pool.clone(), *prefix)),
-            PrefixMode::Unknown | PrefixMode::Written => {
-                let written = self
-                    .pools
-                    .stored()
-                    .find(|it| it.name == *pool)?
-                    .written_prefix()?;
-                Some((pool.clone(), self.claimed_prefix(pool).unwrap_or(written)))
+        let mut current = BTreeMap::new();
+        for (pool, mode) in &self.prefixes.modes {
+            if let Some(prefix) = self.effective_prefix(pool, *mode) {
+                current.insert(pool.clone(), prefix);
             }
-        });
-        let current: BTreeMap<_, _> = current.collect();
+        }
         let written = Layout::compile(self.pools.stored());
         if current.is_empty() && self.prefixes.current.is_empty() {
-            return self.table.set_layout(written);
+            self.table.set_layout(written);
+            return;
         }
-        (self.prefixes.current, self.prefixes.written) = (current, written);
+        self.prefixes.current = current;
+        self.prefixes.written = written;
         let pools = self
             .pools
             .stored()
@@ -126,7 +141,7 @@ impl Ipam {
                 .map(|(address, _)| address)
                 .filter(IpAddr::is_ipv6),
         );
-        // A reservation never displaces a holder, so the holders move first.
+        // A reservation never displaces a holder, so the reservations are unlinked until the holders have moved.
         for address in &addresses {
             self.set_alias(*address, Alias::None);
         }
@@ -138,20 +153,32 @@ impl Ipam {
         }
     }
 
-    /// The prefix of a pool's latest allocation. A recreated pool has claims, but no status.
+    /// The prefix that a pool should allocate in: from its status, else from its claims, else from its spec.
+    fn effective_prefix(&self, pool: &PoolName, mode: PrefixMode) -> Option<Prefix> {
+        match mode {
+            PrefixMode::Following(prefix) => Some(prefix),
+            PrefixMode::Unknown | PrefixMode::Written => {
+                let written = self.pools.get(pool)?.written_prefix()?;
+                Some(self.claimed_prefix(pool).unwrap_or(written))
+            }
+        }
+    }
+
+    /// The prefix of a pool's latest claim, preferring claims with holders. A recreated pool has lost its status, so
+    /// only its claims show which prefix it used.
     fn claimed_prefix(&self, pool: &PoolName) -> Option<Prefix> {
-        let claims = self.table.iter().filter_map(|(_, state)| state.live.as_deref());
+        let claims = self.table.iter().filter_map(|(_, state)| state.claim.as_deref());
         let own = claims.filter(|claim| claim.spec.pool.as_ref() == Some(pool));
         let rank = |claim: &Claim| {
-            Some((
-                !claim.is_vacant(),
-                claim.spec.state_since?,
-                Prefix::of(claim.spec.address)?,
-            ))
+            let has_holders = !claim.is_vacant();
+            let since = claim.spec.state_since?;
+            let prefix = Prefix::of(claim.spec.address)?;
+            Some((has_holders, since, prefix))
         };
         own.filter_map(rank).max().map(|(.., prefix)| prefix)
     }
 
+    /// Translates every Service's request and address record again, after the current prefixes changed.
     fn translate_services(&mut self) {
         for entry in self.services.values_mut() {
             if let Some(written) = self.prefixes.requests.remove(&entry.service.key) {
@@ -164,7 +191,7 @@ impl Ipam {
         }
     }
 
-    /// The address that replaces a claimed one in a former prefix, and its pool.
+    /// For a claimed address in a former prefix, the same address in the current prefix, and its pool.
     pub(super) fn successor(&self, address: IpAddr) -> Option<(IpAddr, PoolName)> {
         let pool = self.claim(address)?.spec.pool.as_ref()?;
         let successor = self.prefix(pool)?.apply(address);
@@ -174,14 +201,20 @@ impl Ipam {
 
     /// Grants an address's successor to the Services that have not moved yet. Their next decision confirms or drops it.
     fn move_holders(&mut self, address: IpAddr) {
-        let Some(((successor, pool), claim)) = self.successor(address).zip(self.claim(address)) else {
+        let Some((successor, pool)) = self.successor(address) else {
             return;
         };
-        if self.table.is_excluded(successor) || self.table.in_status().by_foreign(successor).is_some() {
+        let Some(claim) = self.claim(address) else {
+            return;
+        };
+        if self.table.is_excluded(successor)
+            || self.table.in_status().foreign_service_with(successor).is_some()
+        {
             return;
         }
         for holder in claim.spec.holders.clone() {
-            let (key, terms) = (&holder.service, SharingSpec::of_holder(&holder));
+            let key = &holder.service;
+            let terms = SharingSpec::of_holder(&holder);
             let joiner = Joiner {
                 key,
                 terms: &terms,
@@ -196,22 +229,27 @@ impl Ipam {
         }
     }
 
-    /// Makes the reservation of a written address, or its absence, apply to the current one.
+    /// Makes a reservation in the written prefix apply to the same address in the current prefix, by linking the
+    /// two addresses with an [`Alias`]. Removes the link if there is no reservation.
     pub(super) fn move_reservation(&mut self, written: IpAddr) {
         let current = self.prefixes.translate(written);
         if current == written {
             return;
         }
-        let claim = self.table.get(written).and_then(|state| state.live.clone());
-        let reservation = claim.filter(|claim| claim.spec.reserved);
-        self.set_alias(
-            written,
-            reservation.as_ref().map_or(Alias::None, |_| Alias::Written),
-        );
-        self.set_alias(current, reservation.map_or(Alias::None, Alias::Current));
+        let claim = self.table.get(written).and_then(|state| state.claim.clone());
+        if let Some(claim) = claim
+            && claim.spec.reserved
+        {
+            self.set_alias(written, Alias::Written);
+            self.set_alias(current, Alias::Current(claim));
+        } else {
+            self.set_alias(written, Alias::None);
+            self.set_alias(current, Alias::None);
+        }
         self.report_if_freed(current);
     }
 
+    /// Changes the alias of an address, and requeues the Services that are related to it before or after.
     fn set_alias(&mut self, address: IpAddr, alias: Alias) {
         if *self.table.get(address).map_or(&Alias::None, |state| &state.alias) == alias {
             return;

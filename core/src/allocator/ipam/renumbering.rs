@@ -15,13 +15,20 @@ use crate::reason::Reason;
 use crate::resources::pool::allocation::Applicant;
 use crate::resources::request::Service;
 
-/// A reason, and the end of the message.
+/// The most addresses that a message lists. Another load balancer may have written any number into a status.
+const MAX_LISTED: usize = 8;
+
+/// A reason code, and the clause that explains it in the message.
 type Cause = (Reason, String);
 
 impl Ipam {
-    /// The condition for a Service that is about to get these addresses, if it loses one of its former ones.
+    /// The `Renumbered` condition for a Service that is about to get the addresses `after`. `None` if the Service
+    /// loses no address, or is left without any.
     pub(crate) fn renumbering(&self, key: &ServiceKey, after: &[IpAddr]) -> Option<Condition> {
-        let entry = self.services.get(key).filter(|_| !after.is_empty())?;
+        if after.is_empty() {
+            return None;
+        }
+        let entry = self.services.get(key)?;
         let before = self.published(entry);
         let lost = *before.iter().find(|address| !after.contains(address))?;
         let is_gained = |address: &IpAddr| after.contains(address) && !before.contains(address);
@@ -41,8 +48,10 @@ impl Ipam {
         Some(Condition::new(true, reason.as_str(), message))
     }
 
-    /// The addresses that the Service had last. If status and record disagree, another client edited one of them,
-    /// and the claims tell which.
+    /// The addresses that the controller last gave the Service.
+    ///
+    /// They are in the status, and repeated in an annotation, the address record. If the two disagree, another
+    /// client edited one of them. The status is then trusted only as far as claims confirm it.
     fn published(&self, entry: &ServiceEntry) -> Vec<IpAddr> {
         let in_status = StatusAddresses::of(&entry.service).addresses.into_iter();
         let recorded = &entry.hints().recorded;
@@ -51,7 +60,7 @@ impl Ipam {
         }
         let is_claimed = |address: &IpAddr| {
             self.claim(*address)
-                .is_some_and(|it| it.names(&entry.service.key))
+                .is_some_and(|claim| claim.names(&entry.service.key))
         };
         let claimed: Vec<IpAddr> = in_status.filter(is_claimed).collect();
         if claimed.is_empty() {
@@ -66,14 +75,14 @@ impl Ipam {
         let Some(pool) = self.table.layout().pool_of(address) else {
             return (Reason::AddressNotInPool, format!("no pool contains {address}"));
         };
-        let wants = Requirements::read(request).ok().flatten();
+        let requirements = Requirements::read(request).ok().flatten();
         let no_labels = Labels::new();
         let applicant = Applicant {
             namespace: key.namespace(),
             namespace_labels: self.namespaces.get(key.namespace()).unwrap_or(&no_labels),
             labels: &request.labels,
         };
-        if wants.is_none_or(|wants| !wants.allows(address, pool)) {
+        if requirements.is_none_or(|requirements| !requirements.allows(address, pool)) {
             let cause = format!("{address} does not match the requested address, pool or IP families");
             (Reason::RequestChanged, cause)
         } else if self.conflicted.contains(address) {
@@ -102,7 +111,7 @@ impl Ipam {
         }
     }
 
-    /// How other Services keep this one from an address.
+    /// The cause, if the Service lost the address to a reservation, to another Service or to a quarantine.
     fn other_use(&self, key: &ServiceKey, address: IpAddr) -> Option<Cause> {
         let state = self.table.get(address);
         if state.is_some_and(|state| state.is_reserved_for_others(key)) {
@@ -111,10 +120,10 @@ impl Ipam {
                 format!("{address} is reserved, and not for the Service"),
             ));
         }
-        let is_listed = state.is_some_and(|state| state.names(key));
+        let is_listed = state.is_some_and(|state| state.claim_lists(key));
         let users = state.into_iter().flat_map(AddressState::users);
         match users
-            .chain(self.table.in_status().by(address))
+            .chain(self.table.in_status().services_with(address))
             .find(|other| *other != key)
         {
             Some(other) if is_listed => Some((
@@ -122,20 +131,20 @@ impl Ipam {
                 format!("the Service can no longer share {address} with {other}"),
             )),
             Some(other) => Some((Reason::AddressInUse, format!("Service {other} has {address}"))),
-            None => state
-                .filter(|state| !is_listed && !state.is_quarantined_for(key))
-                .map(|_| {
-                    (
-                        Reason::AddressInUse,
-                        format!("{address} is quarantined after use by another Service"),
-                    )
-                }),
+            None if !is_listed && state.is_some_and(|state| !state.is_quarantined_for(key)) => Some((
+                Reason::AddressInUse,
+                format!("{address} is quarantined after use by another Service"),
+            )),
+            None => None,
         }
     }
 }
 
 fn join(addresses: &[IpAddr]) -> String {
-    // Another load balancer may have written any number of them.
-    let texts: Vec<String> = addresses.iter().take(8).map(ToString::to_string).collect();
+    let texts: Vec<String> = addresses
+        .iter()
+        .take(MAX_LISTED)
+        .map(ToString::to_string)
+        .collect();
     texts.join(" and ")
 }

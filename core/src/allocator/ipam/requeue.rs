@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use super::Ipam;
-use super::decide::requested::{Stage, outstanding};
+use super::decide::requested::{Stage, addresses_to_withhold};
 use super::decision_queue::Priority;
 use super::pending::{Join, Need};
 use super::requirements::FamilyNeed;
@@ -20,20 +20,27 @@ impl Ipam {
     /// Queues a decision for a known Service. Does nothing before the initial sync, which queues them
     /// all.
     pub(super) fn requeue(&mut self, key: &ServiceKey) {
-        let Some(entry) = self.services.get(key).filter(|_| self.is_synced) else {
+        if !self.is_synced {
+            return;
+        }
+        let Some(entry) = self.services.get(key) else {
             return;
         };
-        let requested = outstanding(
+        let requested = addresses_to_withhold(
             &entry.service,
             Stage::Queued,
             &self.table,
             &self.pools,
             &self.namespaces,
         );
-        let named = |address| self.table.get(address).is_some_and(|state| state.names(key));
+        let is_listed_in_claim = |address| {
+            self.table
+                .get(address)
+                .is_some_and(|state| state.claim_lists(key))
+        };
         let is_unclaimed =
             |address: &IpAddr| self.table.get(*address).is_none() && self.table.pool_of(*address).is_some();
-        let priority = if self.table.addresses_of(key).any(named) {
+        let priority = if self.table.addresses_of(key).any(is_listed_in_claim) {
             Priority::Holding
         } else if entry
             .service
@@ -50,8 +57,8 @@ impl Ipam {
         } else {
             Priority::Pending
         };
-        // Services that have an address are decided first, and may need another one.
-        // A Service that is decided earlier must not take a recorded address.
+        // Services that are ahead in the queue may need a new address. They must not take one that this Service
+        // requests or had before.
         let recorded = entry.former_addresses().iter().copied();
         let wanted = requested.into_iter().flatten().chain(recorded).collect();
         self.table.withhold(key, entry.withheld(Some(wanted)));
@@ -97,15 +104,15 @@ impl Ipam {
         let has_quota = self
             .table
             .layout()
-            .share(pool)
-            .is_some_and(|share| share.quota.is_some());
+            .pool_addresses(pool)
+            .is_some_and(|pool_addresses| pool_addresses.quota.is_some());
         let is_open = !has_quota && self.pools.open_rank(pool).is_some();
         for need in FamilyNeed::ALL {
             let of_pool = Need::Pool(pool.clone(), need);
             let servable = need.servable(v4, v6);
             let mut unblocked = if has_quota {
                 // The oldest Service may be over its quota.
-                let room = |namespace: &str| self.table.quota_left(pool, namespace) / need.least();
+                let room = |namespace: &str| self.table.quota_left(pool, namespace) / need.min_addresses();
                 self.pending.first_with_room(&of_pool, servable, room)
             } else {
                 self.pending.first(&of_pool, servable)
@@ -125,7 +132,7 @@ impl Ipam {
         for need in FamilyNeed::ALL {
             let room = |other: &str| {
                 if other == namespace {
-                    left / need.least()
+                    left / need.min_addresses()
                 } else {
                     0
                 }
@@ -142,7 +149,7 @@ impl Ipam {
         let is_wrong = |key: &&ServiceKey| {
             self.services.get(key).is_some_and(|entry| {
                 let decision = &entry.decision;
-                let is_over = self.table.is_over_quota(pool, key, decision.wanted);
+                let is_over = self.table.is_over_quota(pool, key, decision.min_addresses);
                 is_over != decision.over_quota.contains(pool)
             })
         };
@@ -162,13 +169,15 @@ impl Ipam {
         self.requeue_oldest(servable.cloned().collect());
     }
 
-    /// The same for Services that may get one family from the pool's free addresses and share the other.
+    /// Like [`Self::requeue_sharers`], for dual-stack Services that may now take a free address of one family from
+    /// the pool, and share an address of the other family.
     fn requeue_dual_stack_sharers(&mut self, pool: &PoolName) {
         let is_concerned = |join: &&Join| self.may_use_pool(pool, join) && self.may_serve(join);
         let servable = self.pending.joins_of_both().filter(is_concerned);
         self.requeue_oldest(servable.cloned().collect());
     }
 
+    /// Requeues the oldest Service of each of these sharing needs.
     fn requeue_oldest(&mut self, joins: Vec<Join>) {
         for join in joins {
             for key in self.pending.first(&Need::Join(Box::new(join)), 1) {
@@ -177,40 +186,55 @@ impl Ipam {
         }
     }
 
+    /// Whether the Services with a sharing need search this pool.
     fn may_use_pool(&self, pool: &PoolName, join: &Join) -> bool {
-        join.pools.contains(pool) || join.then_open && self.pools.open_rank(pool).is_some()
+        if join.pools.contains(pool) {
+            return true;
+        }
+        join.then_open && self.pools.open_rank(pool).is_some()
     }
 
-    /// Whether a pool can meet the need with at least one shared address.
+    /// Whether any pool can meet a sharing need.
     fn may_serve(&self, join: &Join) -> bool {
+        let key = join.terms.key.as_deref().unwrap_or_default();
+        self.table
+            .pools_of_key(key)
+            .any(|pool| self.may_use_pool(pool, join) && self.may_serve_from(pool, join))
+    }
+
+    /// Whether a pool has an address to share for this need, and can also supply a required second family.
+    fn may_serve_from(&self, pool: &PoolName, join: &Join) -> bool {
         let requester = Requester {
             namespace: &join.namespace,
             terms: &join.terms,
         };
-        let key = join.terms.key.as_deref().unwrap_or_default();
-        let pools = self.table.pools_of_key(key);
-        pools.filter(|pool| self.may_use_pool(pool, join)).any(|pool| {
-            let is_shared = |family: &Family| {
-                let found = self.table.first_shared(pool, *family, requester, |_| true);
-                found.is_some()
+        let can_share = |family: &Family| {
+            self.table
+                .first_shared(pool, *family, requester, |_| true)
+                .is_some()
+        };
+        let families = join.need.families();
+        if !families.iter().any(can_share) {
+            return false;
+        }
+        if join.need != FamilyNeed::Both {
+            return true;
+        }
+        let (free_v4, free_v6) = self.table.available(pool);
+        families.iter().all(|family| {
+            let free = match family {
+                Family::V4 => free_v4,
+                Family::V6 => free_v6,
             };
-            let (v4, v6) = self.table.available(pool);
-            let is_available = |family: &Family| {
-                let free = match family {
-                    Family::V4 => v4,
-                    Family::V6 => v6,
-                };
-                let mut related = join.related.iter();
-                free > 0 || related.any(|address| Family::of(*address) == *family) || is_shared(family)
-            };
-            let mut families = join.need.families().iter();
-            families.clone().any(is_shared) && (join.need != FamilyNeed::Both || families.all(is_available))
+            let has_own_address = join.related.iter().any(|address| Family::of(*address) == *family);
+            free > 0 || has_own_address || can_share(family)
         })
     }
 
     /// Passes the turn to the next Service with this need, if it may be served.
     pub(super) fn requeue_next(&mut self, need: &Need) {
         match need {
+            // All Services that wait for one address are requeued together.
             Need::Address(_) => {}
             Need::Pool(pool, _) => self.table.touch_pool(pool),
             Need::Join(join) => {

@@ -14,7 +14,7 @@ use crate::util::small::SmallSet;
 pub(crate) struct Requirements {
     pub(crate) need: FamilyNeed,
     /// The requested addresses, IPv4 first. With PreferDualStack, one family may be left out.
-    pub(crate) exactly: Option<Vec<IpAddr>>,
+    pub(crate) requested: Option<Vec<IpAddr>>,
     /// The requested pool.
     pub(crate) pool: Option<PoolName>,
     /// Reserved addresses, at most one per family. Each excludes all others of its family.
@@ -61,7 +61,7 @@ impl FamilyNeed {
     }
 
     /// The minimum number of addresses that satisfies the Service.
-    pub(super) const fn least(self) -> u32 {
+    pub(super) const fn min_addresses(self) -> u32 {
         match self {
             Self::One(_) | Self::Prefer(_) => 1,
             Self::Both => 2,
@@ -81,11 +81,11 @@ impl FamilyNeed {
 
 impl Requirements {
     /// The minimum number of addresses that satisfies the Service.
-    pub(super) fn least(&self) -> u32 {
-        let asked = self.exactly.as_ref().map(Vec::len);
-        asked.map_or(self.need.least(), |asked| {
-            u32::try_from(asked).unwrap_or(u32::MAX)
-        })
+    pub(super) fn min_addresses(&self) -> u32 {
+        match &self.requested {
+            Some(addresses) => u32::try_from(addresses.len()).unwrap_or(u32::MAX),
+            None => self.need.min_addresses(),
+        }
     }
 
     /// Parses a request. Returns `None` for a headless Service.
@@ -96,7 +96,7 @@ impl Requirements {
         let Some(need) = read_families(request)? else {
             return Ok(None);
         };
-        let exactly = match &request.addresses {
+        let requested = match &request.addresses {
             AddressRequest::Any => None,
             AddressRequest::Exactly(addresses) => {
                 check_families(need, addresses)?;
@@ -106,7 +106,7 @@ impl Requirements {
         };
         Ok(Some(Self {
             need,
-            exactly,
+            requested,
             pool: request.pool.clone(),
             reserved: BTreeSet::new(),
         }))
@@ -115,7 +115,7 @@ impl Requirements {
     /// Whether an address of a pool meets the constraints.
     pub(super) fn allows(&self, address: IpAddr, pool: &PoolName) -> bool {
         self.need.families().contains(&Family::of(address))
-            && !displaces(self.exactly.iter().flatten(), address)
+            && !displaces(self.requested.iter().flatten(), address)
             && self.pool.as_ref().is_none_or(|asked| asked == pool)
             && !displaces(&self.reserved, address)
     }
@@ -127,8 +127,9 @@ impl Requirements {
     }
 
     /// The requested and the reserved addresses together; `None` without a request, or if they conflict.
-    pub(super) fn exactly_with(&self, reserved: &BTreeSet<IpAddr>) -> Option<Vec<IpAddr>> {
-        let all: SmallSet<IpAddr> = self.exactly.as_ref()?.iter().chain(reserved).copied().collect();
+    pub(super) fn requested_with(&self, reserved: &BTreeSet<IpAddr>) -> Option<Vec<IpAddr>> {
+        let requested = self.requested.as_ref()?;
+        let all: SmallSet<IpAddr> = requested.iter().chain(reserved).copied().collect();
         let conflicts = all.iter().any(|address| displaces(&all, *address));
         (!conflicts).then(|| all.into_iter().collect())
     }
@@ -145,6 +146,7 @@ pub(super) fn cluster_families(request: &ServiceRequest) -> BTreeSet<Family> {
     request.cluster_ips.iter().copied().map(Family::of).collect()
 }
 
+/// The families that a Service needs, or `None` for a headless Service.
 fn read_families(request: &ServiceRequest) -> Result<Option<FamilyNeed>, Refusal> {
     let Some(first) = request.cluster_ips.first().copied().map(Family::of) else {
         return Ok(None);
@@ -170,6 +172,7 @@ fn read_families(request: &ServiceRequest) -> Result<Option<FamilyNeed>, Refusal
     Ok(Some(need))
 }
 
+/// Checks that the requested addresses cover the required families, and no others.
 fn check_families(need: FamilyNeed, addresses: &[IpAddr]) -> Result<(), Refusal> {
     let asked: BTreeSet<Family> = addresses.iter().copied().map(Family::of).collect();
     let wanted: BTreeSet<Family> = need.families().iter().copied().collect();
@@ -254,8 +257,8 @@ mod tests {
             wants
                 .map(|wants| {
                     wants
-                        .and_then(|wants| wants.exactly)
-                        .map_or(0, |exactly| exactly.len())
+                        .and_then(|wants| wants.requested)
+                        .map_or(0, |requested| requested.len())
                 })
                 .map_err(|refusal| refusal.reason)
         };

@@ -34,12 +34,10 @@ struct Restored {
 }
 
 impl RestoredClaims {
-    /// Forgets a claim that was deleted or replaced.
+    /// Forgets a restored claim that was deleted or replaced. `uid` identifies the address's current claim, if any.
     pub(super) fn observe(&mut self, address: IpAddr, uid: Option<&Uid>) {
-        if self
-            .by_address
-            .get(&address)
-            .is_some_and(|it| Some(&it.uid) != uid)
+        if let Some(restored) = self.by_address.get(&address)
+            && Some(&restored.uid) != uid
         {
             self.by_address.remove(&address);
         }
@@ -53,8 +51,8 @@ impl RestoredClaims {
         let awaits = |address: &IpAddr| {
             self.by_address
                 .get(address)
-                .is_some_and(|it| it.awaited.contains(key))
-                && table.get(*address).is_some_and(|state| state.names(key))
+                .is_some_and(|restored| restored.awaited.contains(key))
+                && table.get(*address).is_some_and(|state| state.claim_lists(key))
         };
         table.addresses_of(key).find(awaits)
     }
@@ -79,10 +77,13 @@ impl RestoredClaims {
 impl Ipam {
     /// Marks a stored claim as restored, unless its wait is over.
     pub(crate) fn await_restore(&mut self, address: IpAddr, uid: Uid, created: Timestamp, now: Now) {
-        let claim = self
-            .claim(address)
-            .filter(|claim| claim.uid == uid && !self.restored.contains(address));
-        let Some((claim, until)) = claim.zip(next_check(deadline(created), now)) else {
+        let Some(claim) = self.claim(address) else {
+            return;
+        };
+        if claim.uid != uid || self.restored.contains(address) {
+            return;
+        }
+        let Some(until) = next_check(deadline(created), now) else {
             return;
         };
         let holders = claim.spec.holders.iter().map(|holder| holder.service.clone());
@@ -95,7 +96,8 @@ impl Ipam {
             .insert(address, Restored { uid, until, awaited });
     }
 
-    /// Until when a restored claim keeps a holder because the Service or the pool is missing. The time may have passed.
+    /// The time until which a restored claim keeps listing a holder, because that Service or the address's pool has
+    /// not been restored yet. The time may be in the past.
     pub(crate) fn awaited_until(&self, key: &ServiceKey, address: IpAddr) -> Option<Time> {
         let restored = self.restored.by_address.get(&address)?;
         let is_incomplete = self.services.get(key).is_none_or(|entry| {
@@ -105,24 +107,27 @@ impl Ipam {
         (is_incomplete && restored.awaited.contains(key)).then_some(restored.until)
     }
 
-    /// If a pool that is about to be stored was deleted recently, waits longer for the other deleted pools.
+    /// Extends the grace periods of all deleted pools when one deleted pool returns, because a restore is probably
+    /// under way. Call this before storing the pool `name`.
     pub(crate) fn await_other_pools(&mut self, name: &PoolName, now: Time) {
         let has_claims = || {
             self.table
                 .iter()
                 .any(|(_, state)| state.recorded_pool() == Some(name))
         };
-        if self.pools.is_any_in_grace()
-            && !self.pools.contains(name)
-            && (self.pools.grace_of(name).is_some() || has_claims())
-        {
+        if !self.pools.is_any_in_grace() || self.pools.contains(name) {
+            return;
+        }
+        let existed_before = self.pools.grace_of(name).is_some() || has_claims();
+        if existed_before {
             self.pools.extend_graces(now);
         }
     }
 
     /// Requeues a Service whose wait for a pool is over. Otherwise returns when to call again.
     pub(crate) fn expire_pool_wait(&mut self, key: &ServiceKey, now: Now) -> Option<Time> {
-        let next = next_check(self.services.get(key)?.decision.awaits_pool_until?, now);
+        let until = self.services.get(key)?.decision.awaits_pool_until?;
+        let next = next_check(until, now);
         if next.is_none() {
             self.requeue(key);
         }
@@ -130,7 +135,7 @@ impl Ipam {
     }
 }
 
-/// The end of a wait.
+/// The end of a restored object's wait that begins at `start`.
 pub(super) fn deadline(start: Timestamp) -> Timestamp {
     Timestamp(start.0.saturating_add(WINDOW_SECONDS.into()))
 }

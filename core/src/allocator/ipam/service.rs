@@ -20,7 +20,8 @@ pub(crate) struct ServiceEntry {
     pub(crate) decision: Decision,
     /// False until the first decision after startup.
     pub(super) is_decided: bool,
-    /// Boxed, because most Services have none.
+    /// `spec.externalIPs` and the address record, an annotation that lets the addresses survive a backup. Boxed,
+    /// because most Services need neither.
     hints: Option<Box<ServiceHints>>,
 }
 
@@ -32,10 +33,11 @@ pub(crate) struct Decision {
     /// Why the request is not satisfied.
     pub(crate) refusal: Option<Refusal>,
 
-    /// Its current sharing terms. During a grace period, the table still has the previous ones.
+    /// The Service's current sharing key, ports and policy. If an edit made them conflict with other holders, the
+    /// address table keeps the previous terms for a grace period.
     pub(crate) terms: Arc<SharingSpec>,
     /// The minimum number of addresses that satisfies the Service.
-    pub(crate) wanted: u32,
+    pub(crate) min_addresses: u32,
     /// The awaited pools that the refusal reports as over quota rather than exhausted.
     pub(crate) over_quota: SmallSet<PoolName>,
     /// Until when a restored Service waits for the pool of its recorded addresses.
@@ -68,13 +70,15 @@ impl ServiceEntry {
         self.hints = (!hints.is_empty()).then(|| Box::new(hints));
     }
 
-    /// The recorded addresses of a Service that has none in its status. A record never moves a Service.
+    /// The addresses in the Service's address record. Empty if its status has an address, because the record must
+    /// never move a Service.
     pub(super) fn former_addresses(&self) -> &[IpAddr] {
         let recorded = self.hints().recorded.as_slice();
         let mut ingress = self.service.status.ingress.iter();
-        match recorded.is_empty() || ingress.any(|entry| entry.address.is_some()) {
-            true => &[],
-            false => recorded,
+        if recorded.is_empty() || ingress.any(|entry| entry.address.is_some()) {
+            &[]
+        } else {
+            recorded
         }
     }
 

@@ -1,4 +1,7 @@
-//! Lets the Services on one address change their sharing terms one at a time, as an apply writes them.
+//! Lets the Services on one address change their sharing terms one at a time, as `kubectl apply` writes them.
+//!
+//! A Service's *terms* are its sharing key, ports, traffic policy and pod selector. For example, a user changes the
+//! sharing key of two Services. Between the two writes the keys differ, yet neither Service should lose the address.
 //!
 //! A holder whose edit conflicts with the others keeps the address under its previous terms, so the claim never lists
 //! incompatible holders. Once all new terms agree, they take effect together. Otherwise the edited holder leaves when
@@ -18,6 +21,7 @@ use crate::resources::sharing::SharingSpec;
 use crate::time::Time;
 use crate::util::small::SmallMap;
 
+/// How long an edited holder waits for the other holders to be edited too.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// The addresses that a Service may keep only under its previous terms, and those terms.
@@ -27,7 +31,7 @@ pub(crate) type PreviousTerms = SmallMap<IpAddr, Arc<SharingSpec>>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct SharingGrace {
     deadlines: BTreeMap<ServiceKey, Time>,
-    /// Addresses whose holders may agree now.
+    /// The addresses to check for whether their holders' new terms are now compatible.
     to_check: BTreeSet<IpAddr>,
 }
 
@@ -47,10 +51,10 @@ impl SharingGrace {
         previous: &PreviousTerms,
         now: Time,
     ) -> Option<Time> {
-        let deadline = if previous
+        let needs_previous_terms = previous
             .keys()
-            .any(|address| decision.addresses.contains_key(address))
-        {
+            .any(|address| decision.addresses.contains_key(address));
+        let deadline = if needs_previous_terms {
             Some(*self.deadlines.entry(key.clone()).or_insert(now + GRACE))
         } else {
             self.remove(key);
@@ -66,24 +70,26 @@ impl SharingGrace {
 }
 
 impl Ipam {
-    /// Empty unless an edit conflicts with other holders, and the grace period has not ended.
+    /// The addresses that a Service keeps under its previous terms. Empty unless an edit conflicts with other
+    /// holders and the grace period has not ended.
     pub(super) fn previous_terms(&self, entry: &ServiceEntry, now: Time) -> PreviousTerms {
         let key = &entry.service.key;
-        if self
-            .sharing_grace
-            .deadlines
-            .get(key)
-            .is_some_and(|end| *end <= now)
+        if let Some(end) = self.sharing_grace.deadlines.get(key)
+            && *end <= now
         {
             return PreviousTerms::default();
         }
         let previous_on = |address: IpAddr| {
             let state = self.table.get(address)?;
-            state.users().find(|user| *user != key)?;
+            let is_shared = state.users().any(|user| user != key);
+            if !is_shared {
+                return None;
+            }
             let previous = match state.holders.get(key) {
                 Some(terms) => Arc::clone(terms),
                 None if entry.is_decided => return None,
-                None => Arc::new(SharingSpec::of_holder(state.record_of(key)?)),
+                // Before the first decision after a restart, only the claim has the previous terms.
+                None => Arc::new(SharingSpec::of_holder(state.claim_entry_of(key)?)),
             };
             let fits = |terms: &SharingSpec| {
                 let sharing = Sharing::CrossNamespace;
@@ -96,12 +102,14 @@ impl Ipam {
         };
         let ingress = entry.service.status.ingress.iter();
         ingress
-            .filter_map(|ingress| previous_on(ingress.address?))
+            .filter_map(|ingress| ingress.address)
+            .filter_map(previous_on)
             .collect()
     }
 
-    /// Applies the new terms on the next address whose holders agree, and returns whether there was one. No decision
-    /// may be queued.
+    /// Applies the new terms on the next address whose holders agree. Returns whether there was such an address.
+    ///
+    /// Call this only while the decision queue is empty, so that every holder's terms are up to date.
     pub(super) fn accept_agreed_terms(&mut self) -> bool {
         while let Some(address) = self.sharing_grace.to_check.pop_first() {
             let Some(holders) = self.agreed_terms(address) else {
@@ -120,9 +128,12 @@ impl Ipam {
     /// The holders' current terms, if they are compatible and not yet in effect.
     fn agreed_terms(&self, address: IpAddr) -> Option<SmallMap<ServiceKey, Arc<SharingSpec>>> {
         let holders = &self.table.get(address)?.holders;
-        holders
+        let is_any_waiting = holders
             .keys()
-            .find(|key| self.sharing_grace.deadlines.contains_key(*key))?;
+            .any(|key| self.sharing_grace.deadlines.contains_key(key));
+        if !is_any_waiting {
+            return None;
+        }
         let mut agreed: SmallMap<ServiceKey, Arc<SharingSpec>> = SmallMap::default();
         for key in holders.keys() {
             let terms = &self.services.get(key)?.decision.terms;

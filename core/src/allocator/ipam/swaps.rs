@@ -5,7 +5,10 @@
 //! usual release, so none has two holders, but they skip the quarantine. Services that wait for each other's part of a
 //! quota form a cycle too.
 //!
-//! Nothing is stored. A new leader finds either the cycle or a released address, from which the rest follows.
+//! For example, Service A holds .1 and requests .2, while B holds .2 and requests .1. Both are *blocked*. The swap
+//! makes A give up .1 and B give up .2, and each takes the other's address once it is released.
+//!
+//! No swap is stored in the API. A new leader finds either the cycle or a released address, and continues from there.
 
 mod moves;
 mod pool_requests;
@@ -25,22 +28,23 @@ use crate::time::Time;
 use crate::util::small::SmallSet;
 use moves::Move;
 
-/// Ends the right to skip a quarantine if a further edit keeps the swap from completing.
+/// How long a swap stays in effect. The limit ends a Service's right to skip the quarantine if a further edit keeps
+/// the swap from completing.
 const VALIDITY: Duration = Duration::from_secs(60);
 
 /// One Service's part in a cycle.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Swap {
-    /// The addresses that it does not keep while it waits.
+    /// The addresses that the Service gives up, although its request is still refused.
     pub(super) gives: SmallSet<IpAddr>,
-    /// The addresses that other members release for it.
+    /// The addresses that other members of the cycle release for the Service.
     pub(super) takes: SmallSet<IpAddr>,
     until: Time,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Swaps {
-    /// The Services that hold addresses while their request or reservation for others is refused.
+    /// The Services that hold addresses, and are refused the different addresses or pool that they should move to.
     blocked: BTreeSet<ServiceKey>,
     /// Whether a cycle may have formed since the last search.
     needs_search: bool,
@@ -52,7 +56,7 @@ impl Swaps {
         self.started.get(key).filter(|swap| swap.until > now)
     }
 
-    /// Notes a change to a Service or an address.
+    /// Schedules a search for cycles after a Service or an address changed. A cycle needs two blocked Services.
     pub(super) fn invalidate(&mut self) {
         self.needs_search = self.blocked.len() > 1;
     }
@@ -65,14 +69,15 @@ impl Swaps {
         let is_refused = decision
             .refusal
             .as_ref()
-            .is_some_and(|it| it.reason != Refused::RequestOverridden);
+            .is_some_and(|refusal| refusal.reason != Refused::RequestOverridden);
         let has_target = || {
             matches!(service.request.addresses, AddressRequest::Exactly(_))
                 || service.request.pool.is_some()
                 || table.reserved_for(&service.key).next().is_some()
         };
         if !is_refused || !has_target() {
-            return self.remove(&service.key);
+            self.remove(&service.key);
+            return;
         }
         if decision.addresses.is_empty() {
             self.blocked.remove(&service.key);
@@ -88,30 +93,33 @@ impl Swaps {
         self.invalidate();
     }
 
-    /// Starts or extends a Service's part.
+    /// Starts a Service's part in a swap, or extends one that has not expired.
     fn start(&mut self, key: &ServiceKey, now: Time) -> &mut Swap {
-        let earlier = self.of(key, now).cloned();
-        let (gives, takes) = earlier.map(|swap| (swap.gives, swap.takes)).unwrap_or_default();
-        let until = now + VALIDITY;
+        let mut swap = self.of(key, now).cloned().unwrap_or_default();
+        swap.until = now + VALIDITY;
         self.started.remove(key);
-        self.started
-            .entry(key.clone())
-            .or_insert(Swap { gives, takes, until })
+        self.started.entry(key.clone()).or_insert(swap)
     }
 }
 
 impl Ipam {
-    /// Requeues the Services that wait only for each other, and returns whether there are any. No decision may be
-    /// queued.
+    /// Starts swaps for the Services that wait only for each other, and requeues them. Returns whether any started.
+    ///
+    /// Call this only while the decision queue is empty, so that every refusal is up to date.
     pub(super) fn start_swaps(&mut self, now: Time) -> bool {
-        if !std::mem::take(&mut self.swaps.needs_search) {
+        if !self.swaps.needs_search {
             return false;
         }
+        self.swaps.needs_search = false;
         let mut chosen = self.choose_targets();
-        let blocked = self.swaps.blocked.iter();
-        let mut moves = blocked
-            .filter_map(|key| Some((key.clone(), self.move_of(key, chosen.remove(key))?)))
-            .collect();
+        let mut moves = BTreeMap::new();
+        for key in &self.swaps.blocked {
+            let chosen_targets = chosen.remove(key);
+            if let Some(planned) = self.move_of(key, chosen_targets) {
+                moves.insert(key.clone(), planned);
+            }
+        }
+        // Dropping a move that might fail can block further moves, so repeat until all remaining ones are safe.
         let mut leaving = loop {
             retain_deadlocked(&mut moves);
             let mut quotas = self.check_quotas(&moves);
@@ -144,7 +152,10 @@ fn retain_deadlocked(moves: &mut BTreeMap<ServiceKey, Move>) {
     let mut staying = Vec::new();
     for (key, planned) in &*moves {
         for (holder, address) in &planned.blockers {
-            if moves.get(holder).is_some_and(|it| it.leaves.contains(address)) {
+            if moves
+                .get(holder)
+                .is_some_and(|holder_move| holder_move.leaves.contains(address))
+            {
                 waiting_for.entry(holder.clone()).or_default().push(key.clone());
             } else {
                 staying.push(key.clone());

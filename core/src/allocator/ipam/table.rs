@@ -2,6 +2,9 @@
 //!
 //! Addresses change through [`AddressTable::update`], which maintains the derived data incrementally.
 //! Only a pool change requires a full scan.
+//!
+//! An address's *charge* names the pool counter that it counts toward. Its *offer* states the terms on which another
+//! Service may share it. Its *summary* holds both, and everything else that the derived data depends on.
 
 pub(crate) mod address;
 mod availability;
@@ -28,7 +31,7 @@ use crate::util::small::SmallSet;
 use address::AddressState;
 use by_service::ByService;
 use excluded::Exclusion;
-use inventory::Inventory;
+use inventory::{Adjustment, Inventory};
 use requested::Requested;
 use sharing_index::SharingIndex;
 use status_index::StatusIndex;
@@ -39,15 +42,20 @@ pub(crate) struct AddressTable {
     layout: Layout,
     states: Registry<IpAddr, AddressState>,
     in_status: StatusIndex,
+    /// The addresses that are withheld from automatic allocation.
     requested: Requested,
     /// The Services that have each address in `spec.externalIPs`.
     external: BTreeMap<IpAddr, SmallSet<ServiceKey>>,
+    /// The addresses that have a use outside Services, such as a control plane VIP.
     excluded: BTreeSet<(IpAddr, Exclusion)>,
+    /// The addresses that each Service holds or held last.
     by_service: ByService,
+    /// The addresses that are reserved for each Service.
     reservations: ByService,
+    /// Each pool's free list and counters.
     inventories: BTreeMap<PoolName, Inventory>,
     sharers: SharingIndex,
-    /// A `Cell`, because searches take `&self`.
+    /// The steps spent searching for addresses to share, for metrics. A `Cell`, because searches take `&self`.
     steps: Cell<u64>,
     dirty: Dirty,
 }
@@ -75,41 +83,49 @@ impl AddressTable {
     pub(super) fn set_layout(&mut self, layout: Layout) {
         self.inventories = layout
             .shares()
-            .map(|(name, share)| (name.clone(), Inventory::of(share)))
+            .map(|(name, pool_addresses)| (name.clone(), Inventory::of(pool_addresses)))
             .collect();
         self.layout = layout;
         self.sharers.clear();
         let states = std::mem::take(&mut self.states);
         for (address, state) in states.iter() {
-            self.take_from_free(*address);
+            self.take_from_free_list(*address);
             let charge = self.charge_of(*address, state);
-            self.charge_namespaces(charge.as_ref(), &self.namespaces(state, charge.as_ref()), true);
-            self.charge(*address, charge, true);
-            self.index_offer(*address, self.offer_of(*address, state).as_ref(), true);
+            self.charge_namespaces(
+                charge.as_ref(),
+                &self.namespaces(state, charge.as_ref()),
+                Adjustment::Add,
+            );
+            self.charge(*address, charge, Adjustment::Add);
+            self.index_offer(*address, self.offer_of(*address, state).as_ref(), Adjustment::Add);
         }
         self.states = states;
         let known = self.in_status.addresses().chain(self.requested.addresses());
-        let unclaimed: BTreeSet<IpAddr> = known.filter(|it| !self.states.contains_key(it)).collect();
+        let unclaimed: BTreeSet<IpAddr> = known
+            .filter(|address| !self.states.contains_key(address))
+            .collect();
         for address in unclaimed {
-            self.take_from_free(address);
-            self.charge(address, self.charge_of_unclaimed(address), true);
+            self.take_from_free_list(address);
+            self.charge(address, self.charge_of_unclaimed(address), Adjustment::Add);
         }
     }
 
     /// Replaces the addresses that are withheld from automatic allocation for a Service.
     pub(super) fn withhold(&mut self, service: &ServiceKey, addresses: SmallSet<IpAddr>) {
-        for address in self.requested.replace(service, addresses) {
+        let added_or_removed = self.requested.replace(service, addresses);
+        for address in added_or_removed {
             if self.states.contains_key(&address) || self.in_status.contains(address) {
                 continue;
             }
             // Not recorded in `dirty.addresses`: that would requeue the requesting Service forever.
-            let is_withheld = self.requested.contains(address);
-            if is_withheld {
-                self.take_from_free(address);
+            let charge = self.charge_of_unclaimed(address);
+            if self.requested.contains(address) {
+                self.take_from_free_list(address);
+                self.charge(address, charge, Adjustment::Add);
             } else {
-                self.give_to_free(address);
+                self.return_to_free_list(address);
+                self.charge(address, charge, Adjustment::Remove);
             }
-            self.charge(address, self.charge_of_unclaimed(address), is_withheld);
         }
     }
 
@@ -158,7 +174,7 @@ impl AddressTable {
         self.states.iter().map(|(address, state)| (*address, state))
     }
 
-    /// The addresses of which a Service is an intended, listed or last holder.
+    /// The addresses that a Service was granted, or whose claims list it as a holder or as the last holder.
     pub(crate) fn addresses_of(&self, key: &ServiceKey) -> impl Iterator<Item = IpAddr> + use<'_> {
         self.by_service.of(key)
     }
@@ -180,7 +196,8 @@ impl AddressTable {
         result
     }
 
-    /// Pins or unpins an address in use. Returns whether that freed it.
+    /// Pins an address in use, which keeps it in the table even without holders or a claim, or unpins it. Returns
+    /// whether the address became free.
     pub(crate) fn pin(&mut self, address: IpAddr, is_pinned: bool) -> bool {
         let Some(state) = self.states.get_mut(&address) else {
             return false;
@@ -188,16 +205,20 @@ impl AddressTable {
         state.is_pinned = is_pinned;
         let is_free = state.is_free();
         if is_free {
+            // The empty update removes the address and updates the indexes.
             self.update(address, |_| ());
         }
         is_free
     }
 
-    /// The pool that contains an address, else the recorded pool if an invalid entry may have covered it.
+    /// The pool that contains an address. An allocated address also stays in its pool while that pool has an invalid
+    /// entry that may have been meant to cover it.
     pub(crate) fn pool_of(&self, address: IpAddr) -> Option<&PoolName> {
-        self.layout
-            .pool_of(address)
-            .or_else(|| self.kept_by_record(address, self.states.get(&address)?))
+        if let Some(pool) = self.layout.pool_of(address) {
+            return Some(pool);
+        }
+        let state = self.states.get(&address)?;
+        self.pool_with_invalid_entry(address, state)
     }
 
     /// The pools that have an address with this sharing key.

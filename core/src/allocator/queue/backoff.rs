@@ -76,10 +76,12 @@ impl Backoff {
         });
     }
 
+    /// Records a call that the API server accepted. The backoff ends only if the call had its intended effect.
     pub(crate) fn on_accepted(&mut self, is_effective: bool, now: Time) {
-        match is_effective {
-            true => self.reset(),
-            false => self.on_ineffective(now),
+        if is_effective {
+            self.reset();
+        } else {
+            self.on_ineffective(now);
         }
     }
 

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// The delay without Retry-After, as in other Kubernetes clients.
+/// The pause after a 429 without Retry-After, as in other Kubernetes clients.
 const DEFAULT_DELAY: Duration = Duration::from_secs(1);
-/// Prevents a busy loop on `Retry-After: 0`.
+/// The shortest pause, which prevents a busy loop on `Retry-After: 0`.
 const MIN_DELAY: Duration = Duration::from_millis(100);
-/// Prevents a proxy from stalling the controller with a very long Retry-After.
+/// The longest pause, so that an HTTP proxy cannot stall the controller with a very long Retry-After.
 const MAX_DELAY: Duration = Duration::from_secs(10);
-/// Above any driver's own limit, so throttling ends here.
+/// The concurrency at which throttling ends. It is above any driver's own limit.
 const MAX_CONCURRENCY: usize = 64;
 
 /// The global limit on calls.
@@ -28,13 +28,13 @@ pub(crate) struct Throttle {
 
 impl Throttle {
     /// Records a 429.
-    pub(crate) fn slow_down(&mut self, asked: Option<Duration>, now: Time) {
-        let end = now + asked.unwrap_or(DEFAULT_DELAY).clamp(MIN_DELAY, MAX_DELAY);
+    pub(crate) fn slow_down(&mut self, retry_after: Option<Duration>, now: Time) {
+        let end = now + retry_after.unwrap_or(DEFAULT_DELAY).clamp(MIN_DELAY, MAX_DELAY);
         self.not_before = self.not_before.max(Some(end));
         self.concurrency = Some(1);
     }
 
-    /// Records any other outcome.
+    /// Records an outcome other than a 429.
     pub(crate) fn speed_up(&mut self) {
         self.concurrency = self
             .concurrency

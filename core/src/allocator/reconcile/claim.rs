@@ -2,6 +2,9 @@
 //!
 //! The write order prevents double allocation: an address enters a Service's status only after the
 //! claim lists the Service, and the claim drops the Service only after the address left its status.
+//!
+//! A write that timed out, or one from a previous leader, may still arrive at the API server. A claim is *fenced*
+//! once a newer write of ours has been applied, because such a delayed write then fails its version check.
 
 pub(crate) mod events;
 mod held;
@@ -61,8 +64,11 @@ impl ClaimReconciler {
         let call = if progress.must_read {
             Call::ReadClaim(address)
         } else {
-            let write = match &state.live {
-                None => Call::CreateClaim(Arc::new(held::spec(cx, address, state, &[])?)),
+            let write = match &state.claim {
+                None => {
+                    let spec = held::spec(cx, address, state, &[])?;
+                    Call::CreateClaim(Arc::new(spec))
+                }
                 Some(claim) => next_write(cx, claim, state, progress, gate)?,
             };
             if let Some(time) = check_reverts(cx, address, &mut progress.reverts) {
@@ -100,7 +106,10 @@ impl ClaimReconciler {
             }
             Outcome::Unknown => {
                 progress.must_read = true;
-                progress.is_fenced &= matches!(call, Call::ReadClaim(_) | Call::CreateClaim(_));
+                // An update or deletion that may still be applied has to be fenced again.
+                if !matches!(call, Call::ReadClaim(_) | Call::CreateClaim(_)) {
+                    progress.is_fenced = false;
+                }
                 if !matches!(call, Call::ReadClaim(_)) {
                     progress.reverts.on_unknown_outcome();
                 }
@@ -108,7 +117,8 @@ impl ClaimReconciler {
             }
             // The Service reports this in its condition. The claim, if it exists, gets an Event.
             Outcome::Rejected(message) => {
-                if progress.backoff.on_rejected(now) && cx.ipam.claim(address).is_some() {
+                let is_first_rejection = progress.backoff.on_rejected(now);
+                if is_first_rejection && cx.ipam.claim(address).is_some() {
                     let reason = Refused::ClaimRejected.as_str();
                     cx.queue
                         .warn(Regarding::Claim { address }, reason, message.clone());
@@ -130,7 +140,7 @@ impl ClaimReconciler {
     }
 
     /// Takes over a claim at startup. Nothing records which Events the previous leader published, so a
-    /// misplaced reservation is assumed to have been reported.
+    /// reservation outside its pool is assumed to have been reported.
     pub(crate) fn adopt(&mut self, address: IpAddr, table: &AddressTable) {
         if events::misplaced(table, address).is_some() {
             self.progress.get_or_default(&address).is_misplaced = true;
@@ -155,10 +165,12 @@ impl ClaimReconciler {
         self.progress.get_or_default(&address).is_ahead_of_watch = true;
     }
 
+    /// Ends the wait that [`Self::await_watch`] began.
     pub(crate) fn watch_caught_up(&mut self, address: IpAddr, queue: &mut WorkQueue) {
         if let Some(progress) = self.progress.get_mut(&address)
-            && std::mem::take(&mut progress.is_ahead_of_watch)
+            && progress.is_ahead_of_watch
         {
+            progress.is_ahead_of_watch = false;
             queue.push(Task::Claim(address));
         }
     }
@@ -184,15 +196,20 @@ impl ClaimReconciler {
     pub(crate) fn is_uncertain(&self, address: IpAddr) -> bool {
         self.progress
             .get(&address)
-            .is_some_and(|it| it.is_in_flight || it.must_read)
+            .is_some_and(|progress| progress.is_in_flight || progress.must_read)
     }
 
     pub(super) fn is_fenced(&self, address: IpAddr) -> bool {
-        self.progress.get(&address).is_some_and(|it| it.is_fenced)
+        self.progress
+            .get(&address)
+            .is_some_and(|progress| progress.is_fenced)
     }
 
+    /// Whether the owner of a released address has stopped announcing it, or the wait for that has timed out.
     pub(super) fn is_withdrawn(&self, address: IpAddr) -> bool {
-        self.progress.get(&address).is_some_and(|it| it.is_withdrawn)
+        self.progress
+            .get(&address)
+            .is_some_and(|progress| progress.is_withdrawn)
     }
 
     pub(super) fn rejection(&self, address: IpAddr) -> Option<&str> {
@@ -209,23 +226,16 @@ fn next_write(
     gate: &mut impl ReleaseGate,
 ) -> Option<Call> {
     let address = claim.spec.address;
-    // A former holder stays listed until it has released the address and been cleaned up. While the
-    // watch lags, this replica may be a deposed leader that does not know the Service's status.
-    let is_staying = |holder: &&Holder| {
-        let key = &holder.service;
-        !state.holders.contains_key(key)
-            && (progress.is_ahead_of_watch
-                || !gate.may_begin_release(cx, key, address)
-                || !gate.may_end_release(cx, key, address))
-    };
-    let staying: Vec<Holder> = claim.spec.holders.iter().filter(is_staying).cloned().collect();
+    let staying = staying_holders(cx, claim, state, progress, gate);
     if !state.holders.is_empty() {
         let mut spec = held::spec(cx, address, state, &staying)?;
-        let must_fence = !progress.is_fenced
-            && !state
+        let is_published = || {
+            state
                 .holders
                 .keys()
-                .all(|key| cx.ipam.has_in_status(key, address));
+                .all(|key| cx.ipam.has_in_status(key, address))
+        };
+        let must_fence = !progress.is_fenced && !is_published();
         if must_fence {
             // A release may still be in flight. Any write makes it fail its version check.
             spec.state_since = Some(cx.now.wall);
@@ -240,6 +250,32 @@ fn next_write(
     }
 }
 
+/// The former holders that the claim must keep listing, until they have released the address and been cleaned up.
+fn staying_holders(
+    cx: &mut Context<'_>,
+    claim: &Claim,
+    state: &AddressState,
+    progress: &ClaimProgress,
+    gate: &mut impl ReleaseGate,
+) -> Vec<Holder> {
+    let address = claim.spec.address;
+    let mut staying = Vec::new();
+    for holder in &claim.spec.holders {
+        let key = &holder.service;
+        if state.holders.contains_key(key) {
+            continue;
+        }
+        // While the watch lags, this replica may be a deposed leader that does not know the Service's status.
+        let may_leave = !progress.is_ahead_of_watch
+            && gate.may_begin_release(cx, key, address)
+            && gate.may_end_release(cx, key, address);
+        if !may_leave {
+            staying.push(holder.clone());
+        }
+    }
+    staying
+}
+
 /// Counts a revert by another client, and returns until when to delay the repair.
 ///
 /// The delay is safe: no Service that the claim does not list gets the address into its status, and
@@ -247,7 +283,8 @@ fn next_write(
 fn check_reverts(cx: &mut Context<'_>, address: IpAddr, reverts: &mut RevertTracker) -> Option<Time> {
     let now = cx.now.time;
     reverts.expire(now);
-    if !reverts.detect(Fields::CLAIM, None, now).is_empty()
+    let reverted = reverts.detect(Fields::CLAIM, None, now);
+    if !reverted.is_empty()
         && reverts.just_became_contested()
         && let Some(message) = reverts.warning()
     {

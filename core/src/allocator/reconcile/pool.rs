@@ -39,7 +39,8 @@ struct PoolProgress {
     is_in_flight: bool,
     next_write: Option<Time>,
     backoff: Backoff,
-    /// During a write, the status that Events last reported.
+    /// The status from before the pending write, which Events have already reported. The outer `None` means that no
+    /// write is pending, and the inner one that the pool had no status.
     reported: Option<Option<PoolStatus>>,
 }
 
@@ -101,9 +102,10 @@ impl PoolReconciler {
 
     /// Returns the next patch for a pool, if its status is out of date.
     pub(crate) fn reconcile(&mut self, cx: &mut Context<'_>, name: &PoolName) -> Option<Call> {
-        let (ipam, now) = (cx.ipam, cx.now);
+        let ipam = cx.ipam;
+        let now = cx.now;
         let (v4, v6) = ipam.table().capacity(name);
-        let share = ipam.table().layout().share(name)?;
+        let pool_addresses = ipam.table().layout().pool_addresses(name)?;
         let pool = ipam.pools().get(name)?;
         let progress = self.progress.get_mut(name)?;
         if progress.is_in_flight {
@@ -112,18 +114,18 @@ impl PoolReconciler {
         let before = pool.status.as_ref();
         let paced = progress.next_write.filter(|time| *time > now.time);
         let pause = paced.max(progress.backoff.blocked_until(now.time));
-        let counts_the_same = before.is_some_and(|before| before.v4 == v4 && before.v6 == v6);
-        if let Some(time) = pause.filter(|_| !counts_the_same) {
+        let has_same_counts = before.is_some_and(|before| before.v4 == v4 && before.v6 == v6);
+        if !has_same_counts && let Some(time) = pause {
             // A write is due anyway, so skip computing the conditions, which scans every Node.
             return cx.defer(Task::Pool(name.clone()), time);
         }
         let was_ready = before.and_then(|status| status.ready.as_ref());
         let did_overlap = before.and_then(|status| status.overlap.as_ref());
-        let overlap = overlap(share, &self.nodes, &self.subnets);
+        let overlap = overlap(pool_addresses, &self.nodes, &self.subnets);
         let status = PoolStatus {
             v4,
             v6,
-            ready: Some(ready(share, &pool.spec.allocation).begin(was_ready, now.wall)),
+            ready: Some(ready(pool_addresses, &pool.spec.allocation).begin(was_ready, now.wall)),
             overlap: Some(overlap.begin(did_overlap, now.wall)),
         };
         if before.is_some_and(|before| says_same(before, &status)) {
@@ -157,7 +159,8 @@ impl PoolReconciler {
                 if let Stored::Pool(pool) = *stored {
                     let is_effective = pool.status.iter().any(|status| says_same(status, &patch.status));
                     progress.backoff.on_accepted(is_effective, cx.now.time);
-                    report_conditions(cx.queue, progress.reported.take().flatten().as_ref(), &pool);
+                    let reported = progress.reported.take().flatten();
+                    report_conditions(cx.queue, reported.as_ref(), &pool);
                     return Some(pool);
                 }
             }
@@ -176,38 +179,42 @@ impl PoolReconciler {
 /// Publishes an Event for each condition that changed.
 fn report_conditions(queue: &mut WorkQueue, before: Option<&PoolStatus>, pool: &Pool) {
     let Some(after) = &pool.status else { return };
-    let pairs = [
-        (
-            before.and_then(|status| status.ready.as_ref()),
-            &after.ready,
-            true,
-        ),
-        (
-            before.and_then(|status| status.overlap.as_ref()),
-            &after.overlap,
-            false,
-        ),
-    ];
-    for (before, after, good) in pairs {
-        let Some(after) = after else { continue };
-        let warns = |condition: &Condition| condition.status != good || condition.reason == HOST_BITS_SET;
-        let is_same = before.is_some_and(|before| {
-            warns(before) == warns(after) && (!warns(after) || before.message == after.message)
-        });
-        // A new, healthy pool needs no Event.
-        if is_same || (before.is_none() && !warns(after)) {
-            continue;
-        }
-        queue.publish(KubernetesEvent {
-            regarding: Regarding::Pool {
-                name: pool.name.clone(),
-                uid: pool.uid.clone(),
-            },
-            is_warning: warns(after),
-            reason: after.reason.clone(),
-            message: after.message.clone(),
-        });
+    if let Some(ready) = &after.ready {
+        let previous = before.and_then(|status| status.ready.as_ref());
+        report_condition(queue, pool, previous, ready, |ready| !ready.status);
     }
+    if let Some(overlap) = &after.overlap {
+        let previous = before.and_then(|status| status.overlap.as_ref());
+        report_condition(queue, pool, previous, overlap, |overlap| overlap.status);
+    }
+}
+
+/// Publishes an Event if a warning begins, ends or changes its message.
+fn report_condition(
+    queue: &mut WorkQueue,
+    pool: &Pool,
+    before: Option<&Condition>,
+    after: &Condition,
+    is_unhealthy: fn(&Condition) -> bool,
+) {
+    let warns = |condition: &Condition| is_unhealthy(condition) || condition.reason == HOST_BITS_SET;
+    let needs_event = match before {
+        Some(before) if warns(before) => !warns(after) || before.message != after.message,
+        // A pool that is new or was healthy needs an Event only for a warning.
+        Some(_) | None => warns(after),
+    };
+    if !needs_event {
+        return;
+    }
+    queue.publish(KubernetesEvent {
+        regarding: Regarding::Pool {
+            name: pool.name.clone(),
+            uid: pool.uid.clone(),
+        },
+        is_warning: warns(after),
+        reason: after.reason.clone(),
+        message: after.message.clone(),
+    });
 }
 
 /// Whether two statuses are equal apart from transition times.

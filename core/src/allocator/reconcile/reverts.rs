@@ -18,12 +18,13 @@ use fields::Fields;
 const INITIAL_DELAY: Duration = Duration::from_secs(1);
 /// The maximum delay between repairs of a status.
 const MAX_DELAY: Duration = Duration::from_secs(300);
-/// The maximum for a claim. Speakers act on claims, so the repair must follow soon after the reverts
-/// stop.
+/// The maximum delay between repairs of a claim. Speakers act on claims, so the repair must follow soon after the
+/// reverts stop.
 const MAX_CLAIM_DELAY: Duration = Duration::from_secs(15);
 /// The number of reverts that raises a warning. One or two may be accidental.
 const CONTESTED_AFTER: u32 = 3;
-/// Reverts are forgotten after a quiet period of this many times the delay after the next.
+/// The length of the quiet period after which reverts are forgotten, as a multiple of the delay that two more
+/// reverts would cause.
 const EXPIRY_FACTOR: u32 = 2;
 
 /// The revert state of one object.
@@ -41,10 +42,13 @@ pub(crate) struct RevertTracker {
 #[derive(Clone, Debug)]
 struct History {
     reverts: u32,
+    /// The earliest time for the next repair.
     not_before: Time,
-    /// The time of the last or the next repair.
+    /// The start of the quiet period: the time of the last repair, or of the next one if it is still pending.
     since: Time,
+    /// Every field that has been reverted.
     fields: Fields,
+    /// The field manager that reverts the ingress, if it is known.
     manager: Option<String>,
 }
 
@@ -71,8 +75,8 @@ impl RevertTracker {
         }
     }
 
-    /// Returns which of the fields that differ from the desired state were reverted. `manager` is the
-    /// field manager that may have changed the ingress.
+    /// Counts a revert if a field that changed since our write is in `diff`, the fields that differ from the desired
+    /// state. Returns the reverted fields. `manager` is the field manager that may have changed the ingress.
     pub(super) fn detect(&mut self, diff: Fields, manager: Option<&str>, now: Time) -> Fields {
         let reverted = std::mem::take(&mut self.changed) & diff;
         if reverted.is_empty() {
@@ -97,7 +101,10 @@ impl RevertTracker {
         history.since = history.not_before;
         // Keep naming one of several alternating managers, so that the message is stable.
         let is_named = history.manager.is_some() && history.reverts > CONTESTED_AFTER;
-        if let Some(manager) = manager.filter(|_| reverted.contains(Fields::INGRESS) && !is_named) {
+        if reverted.contains(Fields::INGRESS)
+            && !is_named
+            && let Some(manager) = manager
+        {
             history.manager = Some(manager.to_owned());
         }
         reverted
@@ -124,8 +131,9 @@ impl RevertTracker {
 
     /// Whether the last revert reached the warning threshold.
     pub(super) fn just_became_contested(&self) -> bool {
-        let mut history = self.history.iter();
-        history.any(|history| history.reverts == CONTESTED_AFTER)
+        self.history
+            .as_ref()
+            .is_some_and(|history| history.reverts == CONTESTED_AFTER)
     }
 
     /// The message for a contested object.
@@ -143,16 +151,18 @@ impl RevertTracker {
 
     /// Whether the reverts have reached the warning threshold.
     pub(super) fn is_contested(&self) -> bool {
-        let mut history = self.history.iter();
-        history.any(|history| history.reverts >= CONTESTED_AFTER)
+        self.history
+            .as_ref()
+            .is_some_and(|history| history.reverts >= CONTESTED_AFTER)
     }
 }
 
 impl History {
     fn delay_after(&self, doublings: u32) -> Duration {
-        let longest = match self.fields.contains(Fields::CLAIM) {
-            true => MAX_CLAIM_DELAY,
-            false => MAX_DELAY,
+        let longest = if self.fields.contains(Fields::CLAIM) {
+            MAX_CLAIM_DELAY
+        } else {
+            MAX_DELAY
         };
         exponential(INITIAL_DELAY, longest, doublings)
     }

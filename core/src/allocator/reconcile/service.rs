@@ -1,6 +1,10 @@
 //! Reconciles the status, annotation and finalizer of Services.
 //!
-//! FerroLB's condition and annotation identify a Service that needs cleanup.
+//! FerroLB's condition and annotation identify a Service that needs cleanup. A *departed* Service is one that has
+//! left the watch or now has another class, so that only a direct read can tell its state.
+//!
+//! A patch that timed out, or one from a previous leader, may still arrive at the API server. To *fence* it is to
+//! write the Service again, so that the delayed patch fails its version check.
 
 mod departed;
 mod finalizer;
@@ -42,8 +46,9 @@ pub(crate) struct ServiceReconciler {
 
 /// A successful patch, to pass to [`ServiceReconciler::record_write`] once the response is stored.
 pub(crate) struct Written {
-    /// What another client changed since, if the watch was faster than the response.
+    /// The fields that another client changed after our patch, if the watch delivered that change before the response.
     overwritten: Fields,
+    /// The condition as we wrote it, if another client has changed it since. The inner `None` means no condition.
     reported: Option<Option<Box<Condition>>>,
 }
 
@@ -91,39 +96,50 @@ impl ServiceReconciler {
         patch: &ServicePatch,
         outcome: Outcome,
     ) -> Option<(Service, Written)> {
-        let (key, now) = (&patch.key, cx.now.time);
+        let key = &patch.key;
+        let now = cx.now.time;
         let known = &cx.ipam.services().get(key)?.service;
         let progress = self.progress.get_mut(key)?;
-        progress.call.take_if(|call| *call == id)?;
+        if progress.call != Some(id) {
+            return None;
+        }
+        progress.call = None;
         cx.queue.push(Task::Service(key.clone()));
         if known.uid != patch.uid {
             return None;
         }
         // Once the watch has a newer version, the patch has either been applied or can no longer be.
-        let is_at_base = known.resource_version == patch.resource_version;
+        let is_version_unchanged = known.resource_version == patch.resource_version;
         match outcome {
             Outcome::Done(stored) => {
                 if let Stored::Service(service) = *stored {
                     let is_as_patched = status::diff_from_patch(patch, &service.status).is_empty();
                     progress.succeed(patch, &service, is_as_patched, now);
-                    report_condition(cx.queue, progress.reported.take().flatten().as_deref(), &service);
+                    let reported = progress.reported.take().flatten();
+                    report_condition(cx.queue, reported.as_deref(), &service);
                     let written = Written::new(&service, known);
                     return Some((service, written));
                 }
             }
             Outcome::AlreadyExists | Outcome::Conflict | Outcome::NotFound => {
-                progress.awaits_newer |= is_at_base;
+                if is_version_unchanged {
+                    progress.awaits_newer = true;
+                }
                 progress.backoff.on_error(now);
             }
             Outcome::Unknown => {
-                progress.must_write |= is_at_base;
+                if is_version_unchanged {
+                    progress.must_write = true;
+                }
                 progress.backoff.on_error(now);
                 progress.reverts.on_unknown_outcome();
             }
             Outcome::Throttled(_) => {}
             Outcome::Rejected(message) => {
-                if progress.backoff.on_rejected(now) {
-                    let (key, uid) = (key.clone(), patch.uid.clone());
+                let is_first_rejection = progress.backoff.on_rejected(now);
+                if is_first_rejection {
+                    let key = key.clone();
+                    let uid = patch.uid.clone();
                     cx.queue.warn(
                         Regarding::Service { key, uid },
                         Reason::StatusRejected.as_str(),
@@ -162,7 +178,8 @@ impl ServiceReconciler {
                 };
             }
             Some(before) => {
-                if std::mem::take(&mut progress.awaits_newer) {
+                if progress.awaits_newer {
+                    progress.awaits_newer = false;
                     progress.backoff.skip_delay();
                     queue.push(Task::Service(after.key.clone()));
                 }
@@ -173,7 +190,10 @@ impl ServiceReconciler {
 
     /// Handles a Service that left the watch, and that `ipam` still has.
     pub(crate) fn remove(&mut self, key: &ServiceKey, ipam: &Ipam, queue: &mut WorkQueue) {
-        let Some((entry, progress)) = ipam.services().get(key).zip(self.progress.remove(key)) else {
+        let Some(progress) = self.progress.remove(key) else {
+            return;
+        };
+        let Some(entry) = ipam.services().get(key) else {
             return;
         };
         self.departed.forget(key, ipam.table(), queue);
@@ -196,7 +216,8 @@ impl ServiceReconciler {
         ipam: &Ipam,
         claims: &ClaimReconciler,
     ) -> Option<Refused> {
-        ServiceView { ipam, claims, entry }.reason(self.progress.get(&entry.service.key)?)
+        let progress = self.progress.get(&entry.service.key)?;
+        ServiceView { ipam, claims, entry }.reason(progress)
     }
 
     /// Queues a read of a Service that may need cleanup, unless the watch has it.
@@ -241,10 +262,9 @@ impl ServiceReconciler {
 
 impl ReleaseGate for ServiceReconciler {
     fn may_begin_release(&mut self, cx: &mut Context<'_>, key: &ServiceKey, address: IpAddr) -> bool {
-        if let Some(until) = cx
-            .ipam
-            .awaited_until(key, address)
-            .filter(|until| *until > cx.now.time)
+        // A claim that was restored from a backup waits for its Service and its pool.
+        if let Some(until) = cx.ipam.awaited_until(key, address)
+            && until > cx.now.time
         {
             cx.queue.schedule(Task::Claim(address), until);
             return false;
@@ -260,7 +280,7 @@ impl ReleaseGate for ServiceReconciler {
                     .ipam
                     .table()
                     .get(address)
-                    .and_then(|state| state.record_of(key));
+                    .and_then(|state| state.claim_entry_of(key));
                 let must_fence = progress.needs_fence(&entry.service, holder);
                 if must_fence {
                     progress.must_write = true;
@@ -268,9 +288,10 @@ impl ReleaseGate for ServiceReconciler {
                 }
                 !must_fence
             }
+            // The Service has another class now, but may still have the address from us.
             Some((entry, progress)) if progress.may_have_published(entry, address) => false,
-            // An unmarked Service of another class is never patched, so only a read can rule out that the
-            // watch lags and the Service is ours again.
+            // The Service is missing from the watch, or has another class and is not patched. Only a direct read can
+            // rule out that the watch lags and the Service is ours again.
             Some(_) | None => match self.departed.track(key, cx.queue) {
                 Lookup::Gone | Lookup::Clean | Lookup::NeedsCleanup(_) => true,
                 Lookup::Unread | Lookup::Present => false,
@@ -282,8 +303,9 @@ impl ReleaseGate for ServiceReconciler {
         match cx.ipam.services().get(key).zip(self.progress.get(key)) {
             Some((entry, progress)) if entry.service.request.eligibility != Eligibility::ForeignClass => {
                 let is_eligible = entry.service.request.eligibility == Eligibility::Eligible;
+                let awaits_cleanup = !is_eligible && entry.service.has_condition_or_annotation();
                 progress.has_released(entry, address)
-                    && (is_eligible || !entry.service.has_condition_or_annotation())
+                    && !awaits_cleanup
                     && !finalizer::blocks_release(cx.ipam.table(), entry, self.uses_finalizer)
             }
             Some((entry, progress)) if progress.may_have_condition_or_annotation(&entry.service) => false,
@@ -294,9 +316,10 @@ impl ReleaseGate for ServiceReconciler {
 
 impl Written {
     fn new(response: &Service, known: &Service) -> Self {
-        let overwritten = match response.resource_version.is_older_than(&known.resource_version) {
-            true => Fields::between(&response.status, &known.status),
-            false => Fields::empty(),
+        let overwritten = if response.resource_version.is_older_than(&known.resource_version) {
+            Fields::between(&response.status, &known.status)
+        } else {
+            Fields::empty()
         };
         let condition = || response.status.condition.clone().map(Box::new);
         Self {
@@ -306,6 +329,7 @@ impl Written {
     }
 }
 
+/// The patch that brings a Service to its desired state, unless none is needed or it has to wait.
 fn next_patch(
     cx: &mut Context<'_>,
     view: ServiceView<'_>,
@@ -313,7 +337,8 @@ fn next_patch(
     uses_finalizer: bool,
 ) -> Option<Call> {
     let ServiceView { ipam, claims, entry } = view;
-    let (service, now) = (&entry.service, cx.now.time);
+    let service = &entry.service;
+    let now = cx.now.time;
     if progress.call.is_some() {
         return None;
     }
@@ -322,15 +347,17 @@ fn next_patch(
     } else if view.rejected_claim().is_some() {
         FinalizerEdit::Keep
     } else {
+        // The claims must list the Service before its addresses enter the status.
         return None;
     };
     let mut desired = view.status_to_write(progress, finalizer);
-    let diff = desired
-        .as_ref()
-        .map_or(Fields::empty(), |it| it.diff(&service.status))
-        | Fields::FINALIZER.when(finalizer != FinalizerEdit::Keep);
+    let mut diff = Fields::FINALIZER.when(finalizer != FinalizerEdit::Keep);
+    if let Some(desired) = &desired {
+        diff |= desired.diff(&service.status);
+    }
     let manager = service.status.other_manager.as_deref();
-    if !progress.reverts.detect(diff, manager, now).is_empty() {
+    let reverted = progress.reverts.detect(diff, manager, now);
+    if !reverted.is_empty() {
         // The condition may now have to report the reverts.
         desired = view.status_to_write(progress, finalizer);
     }

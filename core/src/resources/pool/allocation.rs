@@ -40,7 +40,7 @@ pub enum AdmissionError {
 }
 
 impl Allocation {
-    /// Whether the pool is restricted to certain Services, which try it before unrestricted pools.
+    /// Whether the pool is restricted ("pinned") to certain Services. Those Services try it before the open pools.
     pub fn is_pinned(&self) -> bool {
         !(self.namespaces.is_empty()
             && self.namespace_selectors.is_empty()

@@ -1,9 +1,10 @@
-//! The settings of a pool that the released [`PoolSpec`](super::PoolSpec) has no field for.
+//! Pool settings that were added after [`PoolSpec`](super::PoolSpec) was released. That struct cannot get more
+//! fields without breaking the public API.
 
 use super::prefix::PrefixMode;
 use crate::resources::selection::ServiceSelectors;
 
-/// Settings for the allocator. An omitted one keeps its previous value.
+/// Further settings of a pool, for the allocator. A setting that is omitted keeps its previous value.
 ///
 /// The fields are private, so that a release can add more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

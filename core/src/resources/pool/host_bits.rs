@@ -28,7 +28,7 @@ impl HostBits {
                 .chain(warnings("exclude", &spec.exclude))
                 .collect(),
             skipped: subnets
-                .flat_map(subnet::kept)
+                .flat_map(subnet::reserved_addresses)
                 .map(|(address, _)| address)
                 .collect(),
         }

@@ -33,8 +33,8 @@ pub struct PoolAddresses {
     pub invalid: Vec<InvalidEntry>,
     /// The pools that overlap this one.
     pub overlaps: BTreeMap<PoolName, Overlap>,
-    /// Includes .0 and .255 addresses even with `avoidBuggyIPs`, because removing them from a /8 would create
-    /// 65,536 intervals.
+    /// The pool's addresses. The set includes .0 and .255 addresses even with `avoidBuggyIPs`, because removing
+    /// them from a /8 would create 65,536 intervals.
     belongs: AddressSet,
     excluded: AddressSet,
     avoids_buggy: bool,
@@ -97,12 +97,17 @@ impl Layout {
         self.by_pool.is_empty()
     }
 
-    /// The addresses of one pool.
+    /// The addresses of one pool: its share of the address space. The name is unrelated to sharing keys.
     pub fn share(&self, pool: &PoolName) -> Option<&PoolAddresses> {
+        self.pool_addresses(pool)
+    }
+
+    /// Implements [`Self::share`], whose released name cannot change.
+    pub(crate) fn pool_addresses(&self, pool: &PoolName) -> Option<&PoolAddresses> {
         self.by_pool.get(pool)
     }
 
-    /// All pools, sorted by name.
+    /// Every pool with its addresses, sorted by name.
     pub fn shares(&self) -> impl Iterator<Item = (&PoolName, &PoolAddresses)> {
         self.by_pool.iter()
     }
@@ -110,43 +115,46 @@ impl Layout {
     /// The pool that covers an address.
     pub fn pool_of(&self, address: IpAddr) -> Option<&PoolName> {
         let name = self.family(Family::of(address)).get(&to_number(address))?;
-        self.share(name)?.covers(address).then_some(name)
+        self.pool_addresses(name)?.covers(address).then_some(name)
     }
 
+    /// Adds a pool. All older pools must have been added already.
     fn add(&mut self, pool: &Pool) {
-        let mut share = PoolAddresses::read(pool);
+        let mut pool_addresses = PoolAddresses::read(pool);
         for family in Family::ALL {
-            let listed: Vec<AddressRange> = share.belongs.ranges(family).collect();
+            let listed: Vec<AddressRange> = pool_addresses.belongs.ranges(family).collect();
             for range in listed {
-                self.resolve_overlaps(&pool.name, &mut share, range);
+                self.resolve_overlaps(&pool.name, &mut pool_addresses, range);
             }
             let map = self.family_mut(family);
-            for range in share.belongs.ranges(family) {
+            for range in pool_addresses.belongs.ranges(family) {
                 map.insert(range.first()..=range.last(), pool.name.clone());
             }
         }
-        self.by_pool.insert(pool.name.clone(), share);
+        self.by_pool.insert(pool.name.clone(), pool_addresses);
     }
 
     /// Removes the parts of `range` that belong to older pools, and records the overlap on both sides.
-    fn resolve_overlaps(&mut self, name: &PoolName, share: &mut PoolAddresses, range: AddressRange) {
+    fn resolve_overlaps(&mut self, name: &PoolName, pool_addresses: &mut PoolAddresses, range: AddressRange) {
         let family = range.family();
-        let older: Vec<(AddressRange, PoolName)> = self
+        let overlaps: Vec<(AddressRange, PoolName)> = self
             .family(family)
             .overlapping(range.first()..=range.last())
-            .filter_map(|(held, older)| {
-                let (first, last) = (range.first().max(*held.start()), range.last().min(*held.end()));
-                Some((AddressRange::from_numbers(family, first, last)?, older.clone()))
+            .filter_map(|(taken, older)| {
+                let first = range.first().max(*taken.start());
+                let last = range.last().min(*taken.end());
+                let common = AddressRange::from_numbers(family, first, last)?;
+                Some((common, older.clone()))
             })
             .collect();
-        for (range, older) in older {
-            share.belongs.remove(range);
+        for (range, older) in overlaps {
+            pool_addresses.belongs.remove(range);
             if let Some(other) = self.by_pool.get_mut(&older) {
                 let entry = Overlap { range, has: true };
                 other.overlaps.entry(name.clone()).or_insert(entry);
             }
             let entry = Overlap { range, has: false };
-            share.overlaps.entry(older).or_insert(entry);
+            pool_addresses.overlaps.entry(older).or_insert(entry);
         }
     }
 
@@ -238,7 +246,7 @@ impl PoolAddresses {
 
     /// Parses a pool's entries, ignoring other pools.
     fn read(pool: &Pool) -> Self {
-        let mut share = Self {
+        let mut pool_addresses = Self {
             avoids_buggy: pool.spec.avoid_buggy_ips,
             host_bits: HostBits::find(&pool.spec),
             quota: pool.spec.allocation.max_per_namespace,
@@ -246,24 +254,24 @@ impl PoolAddresses {
             ..Self::default()
         };
         if let Some(problem) = &pool.unreadable {
-            share.invalid.push(InvalidEntry {
+            pool_addresses.invalid.push(InvalidEntry {
                 list: EntryList::Everything,
                 index: 0,
                 problem: problem.clone(),
             });
         }
         for (index, text) in pool.spec.addresses.iter().enumerate() {
-            match share.read_entry(text) {
+            match pool_addresses.read_entry(text) {
                 Ok(range) => {
                     let indexes = match range.family() {
-                        Family::V4 => &mut share.indexes_v4,
-                        Family::V6 => &mut share.indexes_v6,
+                        Family::V4 => &mut pool_addresses.indexes_v4,
+                        Family::V6 => &mut pool_addresses.indexes_v6,
                     };
-                    indexes.insert(range.first()..=range.last(), share.entries.len());
-                    share.entries.push(range);
-                    share.belongs.insert(range);
+                    indexes.insert(range.first()..=range.last(), pool_addresses.entries.len());
+                    pool_addresses.entries.push(range);
+                    pool_addresses.belongs.insert(range);
                 }
-                Err(problem) => share.invalid.push(InvalidEntry {
+                Err(problem) => pool_addresses.invalid.push(InvalidEntry {
                     list: EntryList::Addresses,
                     index,
                     problem,
@@ -273,19 +281,20 @@ impl PoolAddresses {
         for (index, text) in pool.spec.exclude.iter().enumerate() {
             match text.parse::<AddressRange>() {
                 Ok(range) => {
-                    share.belongs.remove(range);
-                    share.excluded.insert(range);
+                    pool_addresses.belongs.remove(range);
+                    pool_addresses.excluded.insert(range);
                 }
-                Err(error) => share.invalid.push(InvalidEntry {
+                Err(error) => pool_addresses.invalid.push(InvalidEntry {
                     list: EntryList::Exclude,
                     index,
                     problem: error.to_string(),
                 }),
             }
         }
-        share
+        pool_addresses
     }
 
+    /// Parses one entry of `spec.addresses`, which must not overlap an earlier entry.
     fn read_entry(&self, text: &str) -> Result<AddressRange, String> {
         let range: AddressRange = text
             .parse()

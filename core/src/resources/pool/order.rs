@@ -21,9 +21,9 @@ pub struct Order {
 
 impl Order {
     /// Numbers the addresses of a pool.
-    pub fn of(share: &PoolAddresses) -> Self {
+    pub fn of(pool_addresses: &PoolAddresses) -> Self {
         let mut order = Self::default();
-        for entry in &share.entries {
+        for entry in &pool_addresses.entries {
             let entries = match entry.family() {
                 Family::V4 => &mut order.v4,
                 Family::V6 => &mut order.v6,
@@ -41,8 +41,8 @@ impl Order {
     }
 
     /// The number of an address; `None` when no entry lists it.
-    pub fn number_of(&self, share: &PoolAddresses, address: IpAddr) -> Option<u128> {
-        let (index, entry) = share.entry_of(address)?;
+    pub fn number_of(&self, pool_addresses: &PoolAddresses, address: IpAddr) -> Option<u128> {
+        let (index, entry) = pool_addresses.entry_of(address)?;
         let start = self.starts.get(index)?;
         Some(start + (to_number(address) - entry.first()))
     }
@@ -54,7 +54,8 @@ impl Order {
             Family::V6 => &self.v6,
         };
         let index = entries.partition_point(|(start, _)| *start <= number);
-        let (start, entry) = entries.get(index.checked_sub(1)?)?;
+        let last_started = index.checked_sub(1)?;
+        let (start, entry) = entries.get(last_started)?;
         let offset = number - start;
         (offset <= entry.last() - entry.first()).then(|| from_number(family, entry.first() + offset))
     }

@@ -1,6 +1,11 @@
 //! Chooses the prefix of a pool with `followPrefix` from what the nodes see on its network.
 //!
-//! A pool moves only if most nodes have lost its prefix and agree on another.
+//! An ISP can change a LAN's IPv6 prefix. The pool's spec then still has the *written* prefix, while the pool
+//! allocates in the *current* one. Each node on the pool's network votes for the prefixes that routers advertise
+//! to it, and a pool moves only if most nodes have lost its current prefix and agree on another.
+//!
+//! For example, a pool is in 2001:db8:1::/64. While one of three nodes sees only 2001:db8:2::/64, the pool stays.
+//! Once two of them do, [`choose`] returns the new prefix.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,20 +24,24 @@ use crate::placement::interfaces::{admits_link, chooses, contains};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PrefixMode {
-    /// The one in the spec.
+    /// The prefix that is written in the pool's spec.
     #[default]
     Written,
-    /// The pool follows the prefix, but its status has none. It keeps that of its claims, or else the written one.
+    /// The pool has `followPrefix`, but its status has no prefix yet. The allocator uses the prefix of the pool's
+    /// claims, or else the written prefix.
     Unknown,
-    /// The one in the pool's status.
+    /// The prefix in the pool's status.
     Following(Prefix),
 }
 
 /// A node's interface, and the prefixes that routers advertise on it.
 pub type Link = (Interface, Vec<Prefix>);
 
+/// The most prefixes that a message about a disagreement lists.
+const MAX_LISTED_PREFIXES: usize = 4;
+
 impl Pool {
-    /// `None` unless the global IPv6 entries are all in one prefix.
+    /// The prefix in the pool's spec. `None` unless the global IPv6 entries are all in one prefix.
     pub(crate) fn written_prefix(&self) -> Option<Prefix> {
         read_entries(self).ok().map(|(prefix, _)| prefix)
     }
@@ -49,8 +58,8 @@ impl Pool {
     }
 }
 
-/// The prefixes that most `nodes` have on a pool's network, at least one. They are ordered by their similarity to `current`,
-/// or else to the written prefix.
+/// The prefixes that a majority of `nodes` see on a pool's network. The list is not empty, and starts with the
+/// prefix that is most similar to `current`, or to the written prefix if there is no current one.
 ///
 /// # Errors
 /// Why the pool must stay as it is, and what to do about it.
@@ -68,102 +77,153 @@ pub fn choose(
                 .to_owned(),
         );
     }
-    let (mut voters, mut votes, mut elsewhere) = (0, BTreeMap::<Prefix, usize>::new(), Vec::new());
+    let mut voters = 0;
+    let mut votes = BTreeMap::<Prefix, usize>::new();
+    // One link for each node that sees the current prefix only outside the pool's network.
+    let mut elsewhere = Vec::new();
     for (labels, links) in nodes {
-        let selects = |entry: &&Advertisement| {
-            entry.node_selectors.is_empty() || entry.node_selectors.iter().any(|it| it.matches(labels))
+        let selects_node = |entry: &&Advertisement| {
+            entry.node_selectors.is_empty()
+                || entry
+                    .node_selectors
+                    .iter()
+                    .any(|selector| selector.matches(labels))
         };
-        let entries = layer2.iter().filter(selects);
-        let own = Vec::from_iter(entries.flat_map(|entry| pool_links(&entry.interfaces, ipv4, links)));
-        let mut seen = Vec::from_iter(own.iter().flat_map(|(_, prefixes)| prefixes).copied());
+        let entries = layer2.iter().filter(selects_node);
+        let on_network = Vec::from_iter(entries.flat_map(|entry| pool_links(&entry.interfaces, ipv4, links)));
+        let mut seen = Vec::from_iter(on_network.iter().flat_map(|(_, prefixes)| prefixes).copied());
         seen.sort_unstable();
         seen.dedup();
         if !seen.contains(&current) {
             elsewhere.extend(links.iter().find(|(_, prefixes)| prefixes.contains(&current)));
         }
-        voters += usize::from(!own.is_empty());
+        if !on_network.is_empty() {
+            voters += 1;
+        }
         for prefix in seen {
             *votes.entry(prefix).or_default() += 1;
         }
     }
-    match elsewhere.first() {
-        Some((link, _)) if 2 * elsewhere.len() > voters && !layer2.iter().any(|it| chooses(&it.interfaces)) => Err(format!(
-            "{current} is on {}, which is not the pool's default interface. Name it in spec.layer2[].interfaces.", link.name
-        )),
-        _ if voters == 0 => Err("No ready node reports an interface for the pool. Compare spec.layer2 with `kubectl get nodestates`.".to_owned()),
-        _ => count(current, &votes, voters),
+    let pool_names_interfaces = || layer2.iter().any(|entry| chooses(&entry.interfaces));
+    if let Some((link, _)) = elsewhere.first()
+        && is_majority(elsewhere.len(), voters)
+        && !pool_names_interfaces()
+    {
+        return Err(format!(
+            "{current} is on {}, which is not the pool's default interface. Name it in spec.layer2[].interfaces.",
+            link.name
+        ));
     }
+    if voters == 0 {
+        return Err(
+            "No ready node reports an interface for the pool. Compare spec.layer2 with `kubectl get nodestates`."
+                .to_owned(),
+        );
+    }
+    count_votes(current, &votes, voters)
 }
 
-/// The first global prefix and the first IPv4 address of a pool.
+/// The written prefix and the first IPv4 address of a pool, or why the pool cannot follow a prefix.
 fn read_entries(pool: &Pool) -> Result<(Prefix, Option<IpAddr>), String> {
     let layout = Layout::compile([pool]);
-    let share = layout.share(&pool.name).filter(|share| share.invalid.is_empty());
-    let share = share.ok_or("The pool has an invalid entry. See its Ready condition.")?;
-    let (mut written, mut ipv4) = (None, None);
-    for (index, (range, text)) in share.entries.iter().zip(&pool.spec.addresses).enumerate() {
+    let pool_addresses = layout
+        .pool_addresses(&pool.name)
+        .filter(|pool_addresses| pool_addresses.invalid.is_empty());
+    let pool_addresses = pool_addresses.ok_or("The pool has an invalid entry. See its Ready condition.")?;
+    let mut written = None;
+    let mut ipv4 = None;
+    for (index, (range, text)) in pool_addresses
+        .entries
+        .iter()
+        .zip(&pool.spec.addresses)
+        .enumerate()
+    {
         if range.family() == Family::V4 {
             ipv4.get_or_insert(Ipv4Addr::from_bits(range.first() as u32).into());
-        } else if let Some(prefix) = Prefix::of(Ipv6Addr::from_bits(range.first()).into())
-            && Prefix::of_range(*range) != Some(*written.get_or_insert(prefix))
-        {
+            continue;
+        }
+        let Some(prefix) = Prefix::of(Ipv6Addr::from_bits(range.first()).into()) else {
+            continue;
+        };
+        let first_prefix = *written.get_or_insert(prefix);
+        if Prefix::of_range(*range) != Some(first_prefix) {
             return Err(format!(
-                "spec.addresses[{index}]: \"{text}\" is not within {}. Write all global IPv6 entries in one /64.",
-                written.unwrap_or(prefix)
+                "spec.addresses[{index}]: \"{text}\" is not within {first_prefix}. Write all global IPv6 entries in one /64."
             ));
         }
     }
     let missing =
         "spec.addresses has no global IPv6 entry. Add one with a full prefix, such as 2001:db8::100/120.";
-    Ok((written.ok_or(missing)?, ipv4))
+    let written = written.ok_or(missing)?;
+    Ok((written, ipv4))
 }
 
-/// The named interfaces, else those on the pool's IPv4 subnet, else the uplink. The prefix cannot identify them, because a
-/// node that has rebooted no longer has the old one.
+/// A node's links on the pool's network: the interfaces that `patterns` name, else those on the pool's IPv4
+/// subnet, else the uplink.
+///
+/// The pool's prefix cannot identify these links, because a node that has rebooted no longer has the old prefix.
 fn pool_links<'a>(patterns: &[String], ipv4: Option<IpAddr>, links: &'a [Link]) -> Vec<&'a Link> {
-    let tests: [&dyn Fn(&Interface) -> bool; 4] = [
-        &|_| chooses(patterns),
-        &|link| ipv4.is_some_and(|address| contains(link, address)),
-        // A pool on a VLAN must not take the uplink's prefix while the VLAN is down.
-        &|link| ipv4.is_none() && link.default_routes.contains(&Family::V4),
-        &|link| ipv4.is_none() && link.default_routes.contains(&Family::V6),
-    ];
-    // A NodeState gives the InternalIP as an interface's last address, and omits container interfaces by default.
-    let is_admitted =
-        |link: &Interface| admits_link(patterns, link, link.addresses.last().map(ipnet::IpNet::addr));
-    let mut found = tests
-        .iter()
-        .map(|test| Vec::from_iter(links.iter().filter(|(link, _)| is_admitted(link) && test(link))));
-    found.find(|links| !links.is_empty()).unwrap_or_default()
+    let admitted = links.iter().filter(|(link, _)| {
+        // A NodeState gives the InternalIP as an interface's last address, and omits container interfaces by default.
+        let internal_ip = link.addresses.last().map(ipnet::IpNet::addr);
+        admits_link(patterns, link, internal_ip)
+    });
+    if chooses(patterns) {
+        return admitted.collect();
+    }
+    if let Some(address) = ipv4 {
+        // There is no fallback here: a pool on a VLAN must not take the uplink's prefix while the VLAN is down.
+        return admitted.filter(|(link, _)| contains(link, address)).collect();
+    }
+    for family in Family::ALL {
+        let uplinks: Vec<_> = admitted
+            .clone()
+            .filter(|(link, _)| link.default_routes.contains(&family))
+            .collect();
+        if !uplinks.is_empty() {
+            return uplinks;
+        }
+    }
+    Vec::new()
 }
 
-fn count(current: Prefix, votes: &BTreeMap<Prefix, usize>, voters: usize) -> Result<Vec<Prefix>, String> {
+fn is_majority(count: usize, voters: usize) -> bool {
+    2 * count > voters
+}
+
+/// The prefixes with a majority of the votes, or why the pool must stay as it is.
+fn count_votes(
+    current: Prefix,
+    votes: &BTreeMap<Prefix, usize>,
+    voters: usize,
+) -> Result<Vec<Prefix>, String> {
+    // If exactly half of the nodes still see the current prefix, no majority has lost it.
     let is_tied = votes.get(&current).is_some_and(|count| 2 * count == voters);
     let mut agreed: Vec<_> = votes
         .iter()
-        .filter(|(_, count)| 2 * **count > voters)
+        .filter(|(_, count)| is_majority(**count, voters))
         .map(|(prefix, _)| *prefix)
         .collect();
     // The most similar prefix is the current one, or else from the same provider.
     agreed.sort_by_key(|prefix| Reverse(prefix.common_bits(current)));
-    match agreed.first() {
-        Some(_) if !is_tied => Ok(agreed),
-        _ if votes.is_empty() => Err(
-            "No node has heard a default router advertise a current global /64 on the pool's network. \
-            Check the router's IPv6 connection and its router advertisements."
-                .to_owned(),
-        ),
-        _ => {
-            let counts = votes
-                .iter()
-                .take(4)
-                .map(|(prefix, count)| format!("{count} of {voters} have {prefix}"));
-            Err(format!(
-                "The nodes disagree: {}. Check that router advertisements reach all of them.",
-                Vec::from_iter(counts).join(", ")
-            ))
-        }
+    if !agreed.is_empty() && !is_tied {
+        return Ok(agreed);
     }
+    if votes.is_empty() {
+        return Err(
+            "No node has heard a default router advertise a current global /64 on the pool's network. \
+             Check the router's IPv6 connection and its router advertisements."
+                .to_owned(),
+        );
+    }
+    let counts = votes
+        .iter()
+        .take(MAX_LISTED_PREFIXES)
+        .map(|(prefix, count)| format!("{count} of {voters} have {prefix}"));
+    Err(format!(
+        "The nodes disagree: {}. Check that router advertisements reach all of them.",
+        Vec::from_iter(counts).join(", ")
+    ))
 }
 
 #[cfg(test)]

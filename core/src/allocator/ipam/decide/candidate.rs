@@ -1,4 +1,7 @@
 //! Finds the addresses that a Service already holds or has a prior right to.
+//!
+//! These *candidates* come from claims, reservations, the Service's status, and its address record (an annotation
+//! that survives a backup). A decision prefers them to free addresses, so that a Service's address stays stable.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -35,7 +38,7 @@ pub(super) enum Relation {
     Held,
     /// The address was granted, but the claim has not been written yet.
     Granted,
-    /// The address is in its status, and in that of any other holder.
+    /// No claim lists the Service, but the address is in its status, and in the status of every other holder.
     InStatus,
     /// The Service's address record has the address, which is free, quarantined for it, or can be shared.
     Recorded,
@@ -64,11 +67,14 @@ pub(super) struct Finder<'a> {
     pub(super) conflicted: &'a ConflictedAddresses,
     /// The requested addresses, or else `spec.externalIPs`.
     pub(super) asked: &'a [IpAddr],
-    /// The recorded addresses of a Service that has none.
+    /// The addresses in the Service's address record, if its status has none.
     pub(super) former: &'a [IpAddr],
     pub(super) service: &'a Service,
+    /// The Service's sharing key, ports, traffic policy and pod selector.
     pub(super) terms: &'a SharingSpec,
+    /// The terms from before an edit, for the addresses where the new terms do not fit the other holders yet.
     pub(super) previous_terms: &'a PreviousTerms,
+    /// The Service's part in an exchange of addresses with other Services.
     pub(super) swap: Option<&'a Swap>,
     pub(super) applicant: Applicant<'a>,
 }
@@ -92,7 +98,7 @@ impl Finder<'_> {
                 .iter()
                 .chain(swapped)
                 .copied()
-                .filter(|it| self.skips_quarantine(*it)),
+                .filter(|address| self.skips_quarantine(*address)),
         );
         let mut candidates: Vec<Candidate> = known
             .into_iter()
@@ -102,7 +108,8 @@ impl Finder<'_> {
         candidates
     }
 
-    /// Applies the quota to addresses that appear only in the status, which many clients can write.
+    /// Sorts the candidates, and drops those that appear only in the status and exceed the namespace's quota. Many
+    /// clients can write a status, so it must not be a way around the quota.
     fn drop_over_quota(self, candidates: &mut Vec<Candidate>) {
         candidates.sort_unstable();
         let key = &self.service.key;
@@ -115,39 +122,46 @@ impl Finder<'_> {
             let own = taken.entry(candidate.pool.clone()).or_default();
             let quota = self.table.quota(&candidate.pool, key);
             let has_room = quota.is_none_or(|(others, limit)| others + *own < limit);
-            let stays = candidate.relation != Relation::InStatus || has_room;
-            *own += u32::from(stays);
-            stays
+            if candidate.relation == Relation::InStatus && !has_room {
+                return false;
+            }
+            *own += 1;
+            true
         });
     }
 
+    /// Checks one address that [`Self::find`] collected. `None` if the Service may not have it.
     fn candidate(self, address: IpAddr, is_in_status: bool) -> Option<Candidate> {
-        let (table, pools) = (self.table, self.pools);
+        let table = self.table;
+        let pools = self.pools;
         if self.conflicted.contains(address) && !self.requires(address) {
             return None;
         }
         let (relation, pool) = match table.get(address) {
             None if is_in_status => (Relation::InStatus, table.layout().pool_of(address)?),
+            // Another Service has the address in its status.
             None if table.in_status().contains(address) => return None,
+            // Only the address record can have led to an address that is entirely unused.
             None => (Relation::Recorded, table.layout().pool_of(address)?),
             Some(state) => {
                 let relation = self.relation(address, state, is_in_status)?;
-                (relation, pools.holding_pool(table, address, state)?)
+                let pool = pools.holding_pool(table, address, state)?;
+                (relation, pool)
             }
         };
         if matches!(
             relation,
             Relation::InStatus | Relation::Recorded | Relation::Quarantined
-        ) && table.in_status().by_foreign(address).is_some()
+        ) && table.in_status().foreign_service_with(address).is_some()
         {
             // Another load balancer serves the address, and we cannot revoke it.
             return None;
         }
-        let share = table.layout().share(pool);
+        let pool_addresses = table.layout().pool_addresses(pool);
         let is_allowed = match relation {
             Relation::Recorded | Relation::Quarantined | Relation::Reserved => {
                 pools.admits(pool, self.applicant)
-                    && share.is_some_and(|share| share.can_allocate(address))
+                    && pool_addresses.is_some_and(|pool_addresses| pool_addresses.can_allocate(address))
                     && !table.is_excluded(address)
             }
             Relation::HeldInStatus | Relation::Held | Relation::Granted | Relation::InStatus => {
@@ -168,25 +182,41 @@ impl Finder<'_> {
             || reservation.is_some_and(|spec| spec.is_reserved_for(&self.service.key))
     }
 
-    /// Whether the Service requests or has recorded a quarantined address that its namespace held last, as after a
-    /// rename, or that was released for it in a swap.
+    /// Whether the Service may take a quarantined address at once. The Service must want the address, and either
+    /// its namespace held the address last, as after a rename, or the address was released for it in a swap.
     ///
     /// A Releasing claim does not qualify: it is still needed to clean up the last holder.
     fn skips_quarantine(self, address: IpAddr) -> bool {
         let key = &self.service.key;
-        let state = self
-            .table
-            .get(address)
-            .filter(|state| !state.is_in_use_elsewhere());
-        let last = state.and_then(|state| state.quarantined()?.last_holder.as_ref());
+        let Some(state) = self.table.get(address) else {
+            return false;
+        };
+        let Some(last_holder) = state.quarantined().and_then(|spec| spec.last_holder.as_ref()) else {
+            return false;
+        };
         let is_swapped = self.swap.is_some_and(|swap| swap.takes.contains(&address));
-        let is_in_asked_pool = || self.service.request.pool.as_ref() == self.table.pool_of(address);
-        let is_wanted =
-            self.asked.contains(&address) || is_swapped && (self.requires(address) || is_in_asked_pool());
-        let is_asked = || is_wanted && self.table.external_of_other(address, key).is_none();
-        last.is_some_and(|last| is_swapped || last.namespace() == key.namespace())
-            && (self.former.contains(&address) || is_asked())
-            && self.table.in_status().by(address).all(|other| other == key)
+        if !is_swapped && last_holder.namespace() != key.namespace() {
+            return false;
+        }
+        let is_in_other_status = self
+            .table
+            .in_status()
+            .services_with(address)
+            .any(|other| other != key);
+        if is_in_other_status || state.is_in_use_elsewhere() {
+            return false;
+        }
+        if self.former.contains(&address) {
+            return true;
+        }
+        if self.table.other_with_external_ip(address, key).is_some() {
+            return false;
+        }
+        if is_swapped {
+            let is_in_requested_pool = self.service.request.pool.as_ref() == self.table.pool_of(address);
+            return self.requires(address) || is_in_requested_pool;
+        }
+        self.asked.contains(&address)
     }
 
     /// The Service's relation to an address in use, if it is compatible with the holders.
@@ -194,12 +224,11 @@ impl Finder<'_> {
         let key = &self.service.key;
         let is_recorded = self.former.contains(&address);
         let is_reserved = || state.reservation().is_some_and(|spec| spec.is_reserved_for(key));
-        // Sharing set up by another load balancer is adopted if all Services have the address in their
-        // status. Once a claim exists, a status proves nothing, because the Service's owner can forge it.
+        // The pool's namespace restriction applies only in the last case below, where the Service joins others.
         let mut sharing = Sharing::CrossNamespace;
-        let relation = if state.names(key) && is_in_status {
+        let relation = if state.claim_lists(key) && is_in_status {
             Relation::HeldInStatus
-        } else if state.names(key) {
+        } else if state.claim_lists(key) {
             Relation::Held
         } else if state.holders.contains_key(key) {
             Relation::Granted
@@ -217,9 +246,9 @@ impl Finder<'_> {
                 Relation::Quarantined
             }
         } else if !state.holders.is_empty() && (is_recorded || is_reserved()) {
-            // Former sharers or other beneficiaries of the reservation hold it.
+            // The holders are Services that shared the address before, or that it is also reserved for.
             let pool = self.table.pool_of(address)?;
-            sharing = self.table.layout().share(pool)?.sharing;
+            sharing = self.table.layout().pool_addresses(pool)?.sharing;
             if is_recorded {
                 Relation::Recorded
             } else {
@@ -240,21 +269,24 @@ impl Finder<'_> {
     }
 
     /// Whether the address never had a claim, and is in the status of all its holders.
+    ///
+    /// This adopts sharing that another load balancer set up. Once a claim exists, a status proves nothing, because
+    /// a user who can edit the Service can forge it.
     fn is_adopted(self, address: IpAddr, state: &AddressState) -> bool {
         let in_status = self.table.in_status();
-        state.live.is_none()
+        state.claim.is_none()
             && state.confirmed.is_empty()
             && !state.holders.is_empty()
             && state
                 .holders
                 .keys()
-                .all(|holder| in_status.by(address).any(|by| by == holder))
+                .all(|holder| in_status.services_with(address).any(|service| service == holder))
     }
 }
 
 /// Whether an idle reservation can be granted to the Service.
 fn is_available(table: &AddressTable, address: IpAddr, state: &AddressState, key: &ServiceKey) -> bool {
     let is_reserved = state.reservation().is_some_and(|spec| spec.is_reserved_for(key));
-    let is_in_status = table.in_status().by(address).any(|other| other != key);
+    let is_in_status = table.in_status().services_with(address).any(|other| other != key);
     is_reserved && !is_in_status && reservation_pool(table, address).is_ok()
 }

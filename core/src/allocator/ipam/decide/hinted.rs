@@ -1,7 +1,11 @@
 //! Serves a Service without an address from its address record or its `spec.externalIPs`.
 //!
-//! A record is a preference: if its addresses are taken, the Service gets others. An external IP in a pool is a
-//! request, because the user chose it.
+//! These two are the Service's *hints*. The address record is an annotation that repeats the addresses in the
+//! status, because backups omit the status. It is a preference: if its addresses are taken, the Service gets
+//! others. An external IP in a pool is a request, because the user chose it.
+//!
+//! A restore can bring the pools back in any order. A Service whose former pool is still missing therefore waits
+//! for a while, instead of taking an address from another pool.
 
 use std::net::IpAddr;
 
@@ -16,87 +20,124 @@ use crate::reason::Refusal;
 use crate::resources::pool::PoolName;
 use crate::time::Timestamp;
 
+/// A Service's wait for the pool of its former address.
+struct PoolWait {
+    until: Timestamp,
+    /// The refusal that the Service shows meanwhile.
+    refusal: Refusal,
+}
+
 impl Decider<'_> {
-    /// Returns `None` if no hint applies.
+    /// Grants addresses from the hints, and returns them with what the Service still waits for. Returns `None` if
+    /// no hint applies.
     pub(super) fn grant_hinted(
         &mut self,
-        wants: &Requirements,
+        requirements: &Requirements,
     ) -> Result<Option<(Granted, Vec<Need>)>, Denied> {
         if self.former.is_empty() && self.external_ips.is_empty() && self.restored.is_none() {
             return Ok(None);
         }
-        if let Some((until, refusal)) = self.pool_wait(wants).or_else(|| self.further_pools_wait(wants)) {
-            self.awaits_pool_until = Some(until);
-            return Err((refusal, Vec::new()));
+        let wait = self
+            .wait_after_service_restore(requirements)
+            .or_else(|| self.wait_after_pool_loss(requirements));
+        if let Some(wait) = wait {
+            self.awaits_pool_until = Some(wait.until);
+            return Err(wait.refusal.into());
         }
-        if let Some(recorded) = self.recorded(wants) {
-            return Ok(Some(self.complete(recorded, wants)));
+        if let Some(recorded) = self.grant_recorded(requirements) {
+            return Ok(Some(self.complete(recorded, requirements)));
         }
-        match self.grant_external(wants) {
+        match self.grant_external(requirements) {
+            Ok(granted) => Ok(granted),
             // A Service that is being renumbered takes any address rather than none.
             Err(_) if self.service.status.says_assigned() => Ok(None),
-            result => result.map_err(|(refusal, needs)| (messages::from_external_ips(refusal), needs)),
+            Err(Denied { refusal, needs }) => Err(Denied {
+                refusal: messages::from_external_ips(refusal),
+                needs,
+            }),
         }
     }
 
-    /// Keeps a restored Service from taking an address from a pool that was restored before its own.
-    fn pool_wait(&self, wants: &Requirements) -> Option<(Timestamp, Refusal)> {
+    /// Makes a Service that was restored from a backup wait until its former pool is restored too.
+    fn wait_after_service_restore(&self, requirements: &Requirements) -> Option<PoolWait> {
         let (address, pool) = self.before_restore()?;
         let is_missing = !self.pools.contains(pool) && self.table.layout().pool_of(address).is_none();
-        if !is_missing || wants.pool.is_some() || self.service.status.says_assigned() {
+        if !is_missing || requirements.pool.is_some() || self.service.status.says_assigned() {
             return None;
         }
-        let Some(first_pool) = self.pools.first_created() else {
-            return Some((Timestamp(i64::MAX), messages::no_pool()));
+        let Some(first_pool_created) = self.pools.first_created() else {
+            // The time limit starts only when the first pool exists.
+            return Some(PoolWait {
+                until: Timestamp(i64::MAX),
+                refusal: messages::no_pool(),
+            });
         };
-        let until = restore::deadline(self.service.created.max(first_pool));
-        (self.now < until).then(|| (until, messages::awaited_pool(address, pool, until)))
+        let until = restore::deadline(self.service.created.max(first_pool_created));
+        if self.now >= until {
+            return None;
+        }
+        let refusal = messages::awaited_pool(address, pool, until);
+        Some(PoolWait { until, refusal })
     }
 
-    /// Keeps a Service that lost its pool from taking an address from the first pool that returns.
-    fn further_pools_wait(&self, wants: &Requirements) -> Option<(Timestamp, Refusal)> {
+    /// Makes a Service that lost its address along with its pool wait while pools are being recreated, because the
+    /// next pool may contain that address.
+    fn wait_after_pool_loss(&self, requirements: &Requirements) -> Option<PoolWait> {
         let status = &self.service.status;
-        if wants.pool.is_some() || status.says_assigned() || status.allocated_from.is_some() {
+        if requirements.pool.is_some() || status.says_assigned() || status.allocated_from.is_some() {
             return None;
         }
-        let wanted = wants.of_wanted_families(self.former.iter().copied());
+        let wanted = requirements.of_wanted_families(self.former.iter().copied());
         let address = wanted
             .into_iter()
-            .find(|it| self.table.layout().pool_of(*it).is_none())?;
+            .find(|address| self.table.layout().pool_of(*address).is_none())?;
         let until = self.pools.expects_more_until(self.now)?;
-        Some((until, messages::awaited_address(address, until)))
+        let refusal = messages::awaited_address(address, until);
+        Some(PoolWait { until, refusal })
     }
 
     /// An address of a restored Service and its pool, from a restored claim or the Service's annotations.
     ///
-    /// The pool annotation identifies a restored Service, because one that loses its address loses that too.
+    /// The `allocated-from-pool` annotation identifies a restored Service, because the controller removes that
+    /// annotation from a Service that loses its address.
     fn before_restore(&self) -> Option<(IpAddr, &PoolName)> {
         if let Some(address) = self.restored {
-            return Some((address, self.table.get(address)?.recorded_pool()?));
+            let pool = self.table.get(address)?.recorded_pool()?;
+            return Some((address, pool));
         }
-        let (key, address) = (&self.service.key, *self.former.first()?);
-        // With the finalizer, the annotation stays until the address is released.
-        let is_releasing = self.table.get(address).is_some_and(|it| {
-            it.names(key) || self.service.status.has_finalizer && it.is_releasing_from(key)
-        });
-        let pool = self.service.status.allocated_from.as_ref();
-        Some(address).filter(|_| !is_releasing).zip(pool)
+        let key = &self.service.key;
+        let address = *self.former.first()?;
+        // A Service that is still releasing the address has the annotation too, but was not restored. With the
+        // finalizer, the annotation stays until the release is complete.
+        if let Some(state) = self.table.get(address) {
+            let awaits_release = self.service.status.has_finalizer && state.is_releasing_from(key);
+            if state.claim_lists(key) || awaits_release {
+                return None;
+            }
+        }
+        let pool = self.service.status.allocated_from.as_ref()?;
+        Some((address, pool))
     }
 
-    /// The recorded addresses, if they are available and satisfy the Service. Otherwise notes what to wait for.
-    fn recorded(&mut self, wants: &Requirements) -> Option<Granted> {
+    /// The recorded addresses, if they are available and satisfy the Service. Also stores in `record_needs` what
+    /// to wait for if the Service is refused.
+    fn grant_recorded(&mut self, requirements: &Requirements) -> Option<Granted> {
         let candidates = self.candidates.iter();
         let recorded: Granted = candidates
-            .filter(|it| it.relation == Relation::Recorded && wants.allows(it.address, &it.pool))
-            .map(|it| (it.address, it.pool.clone()))
+            .filter(|candidate| {
+                candidate.relation == Relation::Recorded
+                    && requirements.allows(candidate.address, &candidate.pool)
+            })
+            .map(|candidate| (candidate.address, candidate.pool.clone()))
             .collect();
         self.record_needs = self.former.iter().copied().map(Need::Address).collect();
-        let (first, _) = recorded
-            .first_key_value()
-            .filter(|_| is_enough(&recorded, wants))?;
-        let Some(full) = recorded
+        if !is_enough(&recorded, requirements) {
+            return None;
+        }
+        let (first, _) = recorded.first_key_value()?;
+        let Some(over_quota) = recorded
             .values()
-            .find(|pool| !self.fits_quota(pool, &recorded, wants))
+            .find(|pool| !self.fits_quota(pool, &recorded, requirements))
         else {
             return Some(recorded);
         };
@@ -104,42 +145,47 @@ impl Decider<'_> {
             1 => FamilyNeed::One(Family::of(*first)),
             _ => FamilyNeed::Both,
         };
-        self.record_needs.push(Need::Pool(full.clone(), families));
+        self.record_needs.push(Need::Pool(over_quota.clone(), families));
         None
     }
 
     /// Requests the first external IP of each family that is in a pool. That pool supplies a missing family.
-    fn grant_external(&mut self, wants: &Requirements) -> Result<Option<(Granted, Vec<Need>)>, Denied> {
+    fn grant_external(
+        &mut self,
+        requirements: &Requirements,
+    ) -> Result<Option<(Granted, Vec<Need>)>, Denied> {
         let pool_of = |address: IpAddr| {
             self.table
                 .layout()
                 .pool_of(address)
-                .filter(|pool| wants.allows(address, pool))
+                .filter(|pool| requirements.allows(address, pool))
         };
         let first_of = |family: &Family| {
             let mut addresses = self.external_ips.iter().copied();
             addresses.find(|address| Family::of(*address) == *family && pool_of(*address).is_some())
         };
-        let exactly: Vec<IpAddr> = wants.need.families().iter().filter_map(first_of).collect();
-        if exactly.is_empty() {
+        let requested: Vec<IpAddr> = requirements.need.families().iter().filter_map(first_of).collect();
+        if requested.is_empty() {
             return Ok(None);
         }
-        let granted = self.grant_exactly(&exactly, wants)?;
-        let (granted, mut needs) = self.complete(granted, wants);
-        if is_enough(&granted, wants) {
+        let granted = self.grant_exactly(&requested, requirements)?;
+        let (granted, mut needs) = self.complete(granted, requirements);
+        if is_enough(&granted, requirements) {
             return Ok(Some((granted, needs)));
         }
         let order = PoolOrder {
             first: granted.values().cloned().collect(),
             then_open: false,
         };
-        needs.extend(exactly.into_iter().map(Need::Address));
-        Err((self.exhausted(&order, wants), needs))
+        needs.extend(requested.into_iter().map(Need::Address));
+        let refusal = self.exhausted(&order, requirements);
+        Err(Denied { refusal, needs })
     }
 }
 
-fn is_enough(granted: &Granted, wants: &Requirements) -> bool {
-    wants
+/// Whether the granted addresses cover the families that the Service requires.
+fn is_enough(granted: &Granted, requirements: &Requirements) -> bool {
+    requirements
         .need
         .is_met_by(&granted.keys().copied().map(Family::of).collect())
 }

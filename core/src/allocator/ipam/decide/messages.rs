@@ -30,10 +30,12 @@ const ADD_ADDRESSES: &str = "Add addresses to a pool, or delete unused Services"
 /// Why one address or pool cannot be used.
 pub(super) struct Obstacle {
     reason: Refused,
+    /// The middle of a sentence, such as "is being released". [`Obstacle::after`] adds the opening.
     cause: String,
     fix: &'static str,
 }
 
+/// The Service requests no pool, and no pool with autoAssign admits it.
 pub(super) fn no_automatic_pool(pools: &Pools, applicant: Applicant<'_>) -> Refusal {
     if pools.is_empty() {
         return no_pool();
@@ -83,6 +85,7 @@ pub(super) fn awaited_pool(address: IpAddr, pool: &PoolName, until: Timestamp) -
     )
 }
 
+/// A Service waits for any pool that contains its former address.
 pub(super) fn awaited_address(address: IpAddr, until: Timestamp) -> Refusal {
     let until = jiff::Timestamp::from_second(until.0).unwrap_or(jiff::Timestamp::MAX);
     Refusal::new(
@@ -114,17 +117,20 @@ pub(super) fn not_admitted(
 }
 
 pub(super) fn quota(
-    share: Option<&PoolAddresses>,
+    pool_addresses: Option<&PoolAddresses>,
     pool: &PoolName,
     key: &ServiceKey,
     wanted: u32,
 ) -> Refusal {
-    let limit = share.and_then(|share| share.quota).unwrap_or_default();
+    let limit = pool_addresses
+        .and_then(|pool_addresses| pool_addresses.quota)
+        .unwrap_or_default();
     Obstacle::quota(pool, key, limit, wanted).after("Cannot grant the request:")
 }
 
-pub(super) fn frozen(pool: &PoolName, share: &PoolAddresses) -> Refusal {
-    Obstacle::frozen(pool, share).after("Cannot allocate the address:")
+/// The pool allocates nothing, because its spec is invalid.
+pub(super) fn frozen(pool: &PoolName, pool_addresses: &PoolAddresses) -> Refusal {
+    Obstacle::frozen(pool, pool_addresses).after("Cannot allocate the address:")
 }
 
 pub(super) fn not_in_pool(address: IpAddr, pools: &Pools) -> Refusal {
@@ -218,7 +224,7 @@ pub(super) fn usage(
     )
 }
 
-/// An address between its last holder and the quarantine.
+/// The address has lost its last holder, and its quarantine has not begun.
 pub(super) fn unavailable() -> Obstacle {
     Obstacle::in_use(
         "is being released".to_owned(),
@@ -266,19 +272,28 @@ pub(super) fn exhausted(
     let obstacle = |pool: &&PoolName| Obstacle::in_pool(pool, table, need, key);
     let obstacles: Vec<Obstacle> = named.iter().filter_map(obstacle).collect();
     let is_exhausted = |obstacle: &Obstacle| obstacle.reason == Refused::PoolExhausted;
-    let over_quota = obstacles.iter().find(|it| it.reason == Refused::QuotaExceeded);
-    let main = over_quota.or_else(|| {
-        let is_any_exhausted = obstacles.iter().any(is_exhausted)
-            || rest.iter().filter_map(obstacle).any(|it| is_exhausted(&it));
-        obstacles.first().filter(|_| !is_any_exhausted)
-    });
-    let (reason, fix) = main.map_or((Refused::PoolExhausted, ADD_ADDRESSES), |it| (it.reason, it.fix));
+    let is_any_exhausted = || {
+        obstacles.iter().any(is_exhausted)
+            || rest
+                .iter()
+                .filter_map(obstacle)
+                .any(|unlisted| is_exhausted(&unlisted))
+    };
+    // The reason and the fix come from a quota, else from a full pool, else from the first pool's obstacle.
+    let over_quota = obstacles
+        .iter()
+        .find(|obstacle| obstacle.reason == Refused::QuotaExceeded);
+    let (reason, fix) = match (over_quota, obstacles.first()) {
+        (Some(quota), _) => (quota.reason, quota.fix),
+        (None, Some(first)) if !is_any_exhausted() => (first.reason, first.fix),
+        (None, _) => (Refused::PoolExhausted, ADD_ADDRESSES),
+    };
     let wanted = match need {
         FamilyNeed::One(family) => family.as_str(),
         FamilyNeed::Both => "IPv4 and an IPv6",
         FamilyNeed::Prefer(_) => "IPv4 or IPv6",
     };
-    let mut causes: Vec<String> = obstacles.into_iter().map(|it| it.cause).collect();
+    let mut causes: Vec<String> = obstacles.into_iter().map(|obstacle| obstacle.cause).collect();
     match rest.len() {
         0 => {}
         1 => causes.push("1 more pool was tried".to_owned()),
@@ -294,7 +309,7 @@ pub(super) fn exhausted(
     )
 }
 
-/// The pools that admit the namespace but not the labels, which may have been meant to match.
+/// A note on the pools that admit the Service's namespace but not its labels. The user may have meant them to match.
 pub(super) fn label_mismatches(pools: &Pools, applicant: Applicant<'_>) -> Option<String> {
     rejections(pools, applicant, |cause| cause == AdmissionError::Labels)
 }
@@ -321,6 +336,7 @@ impl Obstacle {
         self.after(format_args!("{address} is reserved for the Service, but"))
     }
 
+    /// The refusal whose message is `opening`, followed by the cause and the fix.
     fn after(self, opening: impl Display) -> Refusal {
         Refusal::new(self.reason, format!("{opening} {}. {}.", self.cause, self.fix))
     }
@@ -349,25 +365,29 @@ impl Obstacle {
         Self { reason, cause, fix }
     }
 
+    /// Why a pool could not serve a Service. `None` for an unknown pool.
     fn in_pool(pool: &PoolName, table: &AddressTable, need: FamilyNeed, key: &ServiceKey) -> Option<Self> {
-        let share = table.layout().share(pool)?;
-        if share.is_frozen() {
-            return Some(Self::frozen(pool, share));
+        let pool_addresses = table.layout().pool_addresses(pool)?;
+        if pool_addresses.is_frozen() {
+            return Some(Self::frozen(pool, pool_addresses));
         }
         let missing = need
             .families()
             .iter()
             .find(|family| !table.covers_any(pool, **family))
             .map(|family| family.as_str());
-        let wanted = need.least();
-        let is_over = table.is_over_quota(pool, key, wanted);
-        let over = share.quota.filter(|_| is_over);
+        let wanted = need.min_addresses();
+        let exceeded_limit = if table.is_over_quota(pool, key, wanted) {
+            pool_addresses.quota
+        } else {
+            None
+        };
         let lacks = |kind: &str| Self {
             reason: Refused::PoolExhausted,
             cause: format!("pool {pool} has no {kind} addresses"),
             fix: ADD_ADDRESSES,
         };
-        Some(match (need, missing, over) {
+        Some(match (need, missing, exceeded_limit) {
             (FamilyNeed::One(_), Some(family), _) => lacks(family),
             (FamilyNeed::Both, Some(family), _) => Self {
                 reason: Refused::NoDualStackPool,
@@ -380,7 +400,8 @@ impl Obstacle {
         })
     }
 
-    /// Omits the current usage: every change to it would rewrite the status of all pending Services.
+    /// The namespace has reached its quota. The message omits the current usage, because every change to the usage
+    /// would rewrite the status of all pending Services.
     fn quota(pool: &PoolName, key: &ServiceKey, limit: u32, wanted: u32) -> Self {
         let left = if wanted == 1 { "none" } else { "fewer than two" };
         let addresses = if limit == 1 { "address" } else { "addresses" };
@@ -394,8 +415,8 @@ impl Obstacle {
         }
     }
 
-    fn frozen(pool: &PoolName, share: &PoolAddresses) -> Self {
-        let entry = share.invalid.first().map(ToString::to_string);
+    fn frozen(pool: &PoolName, pool_addresses: &PoolAddresses) -> Self {
+        let entry = pool_addresses.invalid.first().map(ToString::to_string);
         Self {
             reason: Refused::PoolInvalid,
             cause: format!("pool {pool} is invalid: {}", entry.unwrap_or_default()),

@@ -20,8 +20,9 @@ pub(crate) enum Misplaced {
 /// The pool that contains a reserved address.
 pub(crate) fn reservation_pool(table: &AddressTable, address: IpAddr) -> Result<PoolName, Misplaced> {
     let pool = table.layout().pool_of(address).ok_or(Misplaced::NoPool)?;
+    // Only on an idle reservation is `spec.pool` the user's choice. Otherwise the controller wrote it.
     let state = table.get(address).filter(|state| state.is_idle_reservation());
-    let named = state.and_then(|state| state.live.as_ref()?.spec.pool.as_ref());
+    let named = state.and_then(|state| state.claim.as_ref()?.spec.pool.as_ref());
     match named.filter(|named| *named != pool) {
         Some(named) => Err(Misplaced::OtherPool {
             named: named.clone(),

@@ -1,4 +1,8 @@
 //! Searches the eligible pools, in order, for addresses to allocate.
+//!
+//! A *restricted* pool admits only certain Services, which search it before the *open* pools that admit all. Within
+//! a pool, a Service prefers a *candidate* (an address that it holds or has a prior right to), then an address that
+//! it can share, then a free one. The search only picks addresses; the caller commits them to the table.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,16 +27,14 @@ pub(super) struct PoolOrder {
 
 impl<'a> Decider<'a> {
     /// The pools that may serve a request.
-    pub(super) fn order(&self, wants: &Requirements) -> Result<PoolOrder, Denied> {
-        if let Some(asked) = &wants.pool {
+    pub(super) fn order(&self, requirements: &Requirements) -> Result<PoolOrder, Denied> {
+        if let Some(asked) = &requirements.pool {
             if !self.pools.contains(asked) {
-                return Err((messages::pool_not_found(asked, self.pools), Vec::new()));
+                return Err(messages::pool_not_found(asked, self.pools).into());
             }
             if let Some(unadmitted) = self.unadmitted(asked) {
-                return Err((
-                    messages::not_admitted("the requested pool", asked, unadmitted, self.applicant),
-                    Vec::new(),
-                ));
+                let refusal = messages::not_admitted("the requested pool", asked, unadmitted, self.applicant);
+                return Err(refusal.into());
             }
             return Ok(PoolOrder {
                 first: vec![asked.clone()],
@@ -48,44 +50,43 @@ impl<'a> Decider<'a> {
             then_open: self.pools.open().next().is_some(),
         };
         if order.first.is_empty() && !order.then_open {
-            return Err((
-                messages::no_automatic_pool(self.pools, self.applicant),
-                Vec::new(),
-            ));
+            return Err(messages::no_automatic_pool(self.pools, self.applicant).into());
         }
         Ok(order)
     }
 
+    /// Why a pool does not admit the Service. `None` if it does, or if the pool is missing.
     pub(super) fn unadmitted(&self, pool: &PoolName) -> Option<AdmissionError> {
         self.pools.allocation(pool)?.unadmitted(self.applicant)
     }
 
     /// Picks addresses for a Service whose current ones do not satisfy it.
-    pub(super) fn take_from(&mut self, order: &PoolOrder, wants: &Requirements) -> Option<Granted> {
-        let returning = self.returning(order);
-        match wants.need {
+    pub(super) fn take_from(&mut self, order: &PoolOrder, requirements: &Requirements) -> Option<Granted> {
+        let with_candidates = self.pools_with_candidates(order);
+        match requirements.need {
             FamilyNeed::One(_) | FamilyNeed::Both => {
-                let families = wants.need.families();
-                self.take_first(&returning, families, wants)
-                    .or_else(|| self.take_first(&order.first, families, wants))
-                    .or_else(|| self.take_open(order, families, wants))
+                let families = requirements.need.families();
+                self.take_first(&with_candidates, families, requirements)
+                    .or_else(|| self.take_first(&order.first, families, requirements))
+                    .or_else(|| self.take_open(order, families, requirements))
             }
             FamilyNeed::Prefer(primary) => {
-                let (one, other) = ([primary], [primary.other()]);
-                self.take_first(&returning, &Family::ALL, wants)
-                    .or_else(|| self.take_first(&returning, &one, wants))
-                    .or_else(|| self.take_first(&order.first, &Family::ALL, wants))
-                    .or_else(|| self.take_first(&order.first, &one, wants))
-                    .or_else(|| self.take_first(&order.first, &other, wants))
-                    .or_else(|| self.take_open(order, &Family::ALL, wants))
-                    .or_else(|| self.take_open(order, &one, wants))
-                    .or_else(|| self.take_open(order, &other, wants))
+                let only_primary = [primary];
+                let only_secondary = [primary.other()];
+                self.take_first(&with_candidates, &Family::ALL, requirements)
+                    .or_else(|| self.take_first(&with_candidates, &only_primary, requirements))
+                    .or_else(|| self.take_first(&order.first, &Family::ALL, requirements))
+                    .or_else(|| self.take_first(&order.first, &only_primary, requirements))
+                    .or_else(|| self.take_first(&order.first, &only_secondary, requirements))
+                    .or_else(|| self.take_open(order, &Family::ALL, requirements))
+                    .or_else(|| self.take_open(order, &only_primary, requirements))
+                    .or_else(|| self.take_open(order, &only_secondary, requirements))
             }
         }
     }
 
     /// The pools in which the Service has a current or quarantined address. These are searched first.
-    fn returning(&self, order: &PoolOrder) -> Vec<PoolName> {
+    fn pools_with_candidates(&self, order: &PoolOrder) -> Vec<PoolName> {
         let is_related = |pool: &&PoolName| self.candidates.iter().any(|candidate| candidate.pool == **pool);
         let in_first = order.first.iter().filter(is_related);
         let in_open = self.related_open(order).into_iter().map(|rank| &rank.pool);
@@ -97,9 +98,11 @@ impl<'a> Decider<'a> {
         &mut self,
         pools: &[PoolName],
         families: &[Family],
-        wants: &Requirements,
+        requirements: &Requirements,
     ) -> Option<Granted> {
-        pools.iter().find_map(|pool| self.pick(pool, families, wants))
+        pools
+            .iter()
+            .find_map(|pool| self.pick(pool, families, requirements))
     }
 
     /// Picks addresses from an open pool. Skips pools without a free, related or shareable address.
@@ -107,19 +110,24 @@ impl<'a> Decider<'a> {
         &mut self,
         order: &PoolOrder,
         families: &[Family],
-        wants: &Requirements,
+        requirements: &Requirements,
     ) -> Option<Granted> {
+        if !order.then_open {
+            return None;
+        }
         let pools = self.pools;
         let mut related = self.related_open(order).into_iter().peekable();
-        let family = families.first().filter(|_| order.then_open)?;
+        let family = families.first()?;
         let mut vacant = pools.vacant(*family).peekable();
+        // Both lists are sorted by rank, so merging them visits the pools in search order.
         loop {
             let next = match (related.peek(), vacant.peek()) {
                 (Some(related_next), Some(vacant_next)) if vacant_next < related_next => vacant.next(),
                 (Some(_), _) => related.next(),
                 (None, _) => vacant.next(),
-            }?;
-            if let Some(granted) = self.pick(&next.pool, families, wants) {
+            };
+            let rank = next?;
+            if let Some(granted) = self.pick(&rank.pool, families, requirements) {
                 return Some(granted);
             }
         }
@@ -141,8 +149,8 @@ impl<'a> Decider<'a> {
     }
 
     /// Picks one address per family from a pool, all or nothing.
-    fn pick(&mut self, pool: &PoolName, families: &[Family], wants: &Requirements) -> Option<Granted> {
-        self.extend(Granted::default(), pool, families, wants)
+    fn pick(&mut self, pool: &PoolName, families: &[Family], requirements: &Requirements) -> Option<Granted> {
+        self.extend(Granted::default(), pool, families, requirements)
     }
 
     /// Adds one address per family from a pool, all or nothing.
@@ -151,21 +159,21 @@ impl<'a> Decider<'a> {
         mut granted: Granted,
         pool: &PoolName,
         families: &[Family],
-        wants: &Requirements,
+        requirements: &Requirements,
     ) -> Option<Granted> {
         for family in families {
-            let related = self.related(pool, *family, wants);
-            let address = match related.or_else(|| self.shared(pool, *family, wants)) {
+            let related = self.related(pool, *family, requirements);
+            let address = match related.or_else(|| self.shared(pool, *family, requirements)) {
                 Some(address) => address,
                 None => self.table.first_free(pool, *family)?,
             };
             granted.insert(address, pool.clone());
         }
-        self.fits_quota(pool, &granted, wants).then_some(granted)
+        self.fits_quota(pool, &granted, requirements).then_some(granted)
     }
 
     /// Whether these addresses fit the namespace's quota in the pool.
-    pub(super) fn fits_quota(&self, pool: &PoolName, granted: &Granted, wants: &Requirements) -> bool {
+    pub(super) fn fits_quota(&self, pool: &PoolName, granted: &Granted, requirements: &Requirements) -> bool {
         let key = &self.service.key;
         let Some((others, limit)) = self.table.quota(pool, key) else {
             return true;
@@ -174,25 +182,37 @@ impl<'a> Decider<'a> {
             let state = self.table.get(*address);
             state.is_some_and(|state| state.is_shared_in_namespace(key))
         };
-        // Reserved addresses are exempt.
-        let counts = |address: &&IpAddr| !wants.reserved.contains(address) && !is_held_anyway(address);
+        // An address counts unless it is reserved, or another Service of the namespace already holds it.
+        let counts = |address: &&IpAddr| !requirements.reserved.contains(address) && !is_held_anyway(address);
         let more = granted.keys().filter(counts).count();
         more == 0 || u32::try_from(more).is_ok_and(|more| others.saturating_add(more) <= limit)
     }
 
     /// The Service's best candidate in a pool and family.
-    pub(super) fn related(&self, pool: &PoolName, family: Family, wants: &Requirements) -> Option<IpAddr> {
+    pub(super) fn related(
+        &self,
+        pool: &PoolName,
+        family: Family,
+        requirements: &Requirements,
+    ) -> Option<IpAddr> {
         self.candidates
             .iter()
             .filter(|candidate| candidate.pool == *pool && Family::of(candidate.address) == family)
-            .filter(|candidate| wants.allows(candidate.address, pool))
+            .filter(|candidate| requirements.allows(candidate.address, pool))
             .min()
             .map(|candidate| candidate.address)
     }
 
     /// The first address of a pool and family that the Service may share.
-    pub(super) fn shared(&self, pool: &PoolName, family: Family, wants: &Requirements) -> Option<IpAddr> {
-        self.terms.key.as_ref()?;
+    pub(super) fn shared(
+        &self,
+        pool: &PoolName,
+        family: Family,
+        requirements: &Requirements,
+    ) -> Option<IpAddr> {
+        if !self.has_sharing_key() {
+            return None;
+        }
         let requester = Requester {
             namespace: self.service.key.namespace(),
             terms: &self.terms,
@@ -202,17 +222,20 @@ impl<'a> Decider<'a> {
             let alone = Granted::from_iter([(address, pool.clone())]);
             !self.conflicted.contains(address)
                 && state.is_some_and(|state| self.may_join(pool, state).is_ok())
-                && self.fits_quota(pool, &alone, wants)
+                && self.fits_quota(pool, &alone, requirements)
         };
         self.table.first_shared(pool, family, requester, is_joinable)
     }
 
+    /// Checks whether the Service may share an address with its holders, under the pool's namespace rule.
     pub(super) fn may_join(&self, pool: &PoolName, state: &AddressState) -> Result<(), Objection> {
-        let share = self.table.layout().share(pool);
+        let pool_addresses = self.table.layout().pool_addresses(pool);
         let joiner = Joiner {
             key: &self.service.key,
             terms: &self.terms,
-            sharing: share.map(|share| share.sharing).unwrap_or_default(),
+            sharing: pool_addresses
+                .map(|pool_addresses| pool_addresses.sharing)
+                .unwrap_or_default(),
         };
         state.admits(joiner, self.neighbors)
     }

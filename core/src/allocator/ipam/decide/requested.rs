@@ -1,4 +1,6 @@
 //! Determines which requested addresses to withhold from automatic allocation.
+//!
+//! Without this, a Service that accepts any address could take the one that another Service requests and waits for.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,7 +25,7 @@ pub(crate) enum Stage {
 /// The addresses to withhold from automatic allocation for a Service, or `None` without a valid request.
 ///
 /// A request is valid if it would be granted once its addresses are free.
-pub(crate) fn outstanding(
+pub(crate) fn addresses_to_withhold(
     service: &Service,
     stage: Stage,
     table: &AddressTable,
@@ -36,17 +38,25 @@ pub(crate) fn outstanding(
     else {
         return None;
     };
+    // An address that the Service already holds, or that is reserved for it, needs no protection.
     let is_secured = |address: &IpAddr| {
         let state = table.get(*address);
         state.is_some_and(|state| state.users().any(|user| user == key))
             || table.reserved_for(key).any(|reserved| reserved == *address)
     };
-    let mut missing: SmallSet<IpAddr> = requested.iter().copied().filter(|it| !is_secured(it)).collect();
-    let pool = table.layout().pool_of(*missing.iter().next()?)?;
-    let share = table.layout().share(pool)?;
-    let wants = Requirements::read(request).ok()??;
-    let reserved = wants.of_wanted_families(table.reserved_for(key));
-    let addresses = wants.exactly_with(&reserved)?;
+    let mut missing: SmallSet<IpAddr> = requested
+        .iter()
+        .copied()
+        .filter(|address| !is_secured(address))
+        .collect();
+    let first_missing = *missing.iter().next()?;
+    let pool = table.layout().pool_of(first_missing)?;
+    let pool_addresses = table.layout().pool_addresses(pool)?;
+    let Ok(Some(requirements)) = Requirements::read(request) else {
+        return None;
+    };
+    let reserved = requirements.of_wanted_families(table.reserved_for(key));
+    let addresses = requirements.requested_with(&reserved)?;
     let no_labels = Labels::new();
     let applicant = Applicant {
         namespace: key.namespace(),
@@ -54,23 +64,37 @@ pub(crate) fn outstanding(
         labels: &request.labels,
     };
     let fits_quota = match stage {
-        Stage::Queued => !table.is_over_quota(pool, key, wants.least()),
+        Stage::Queued => !table.is_over_quota(pool, key, requirements.min_addresses()),
         // Withheld addresses do not count toward a quota, so waiting requests could tie up the whole pool.
-        Stage::Decided => share.quota.is_none(),
+        Stage::Decided => pool_addresses.quota.is_none(),
     };
     // A reservation overrides the requested pool.
-    let is_right_pool = !reserved.is_empty() || wants.pool.as_ref().is_none_or(|asked| asked == pool);
+    let is_right_pool = !reserved.is_empty() || requirements.pool.as_ref().is_none_or(|asked| asked == pool);
     let is_valid = fits_quota
         && is_right_pool
         && pools.admits(pool, applicant)
-        && addresses.iter().all(|address| share.can_allocate(*address));
-    // Two addresses are granted together, so neither is of use if the other is reserved for another Service or is
-    // excluded.
-    let is_barred = |address: &IpAddr| {
-        let state = table.get(*address);
-        state.is_some_and(|state| state.is_reserved_for_others(key))
-            || table.is_excluded(*address) && !is_secured(address)
+        && addresses
+            .iter()
+            .all(|address| pool_addresses.can_allocate(*address));
+    if !is_valid {
+        return None;
+    }
+    let is_unobtainable = |address: &IpAddr| {
+        if table
+            .get(*address)
+            .is_some_and(|state| state.is_reserved_for_others(key))
+        {
+            return true;
+        }
+        table.is_excluded(*address) && !is_secured(address)
     };
-    missing.retain(|address| !addresses.iter().any(|other| other != address && is_barred(other)));
-    is_valid.then_some(missing)
+    // The two addresses of a dual-stack request are granted together, so withholding one is pointless if the
+    // Service can never get the other.
+    let has_unobtainable_partner = |address: &IpAddr| {
+        addresses
+            .iter()
+            .any(|other| other != address && is_unobtainable(other))
+    };
+    missing.retain(|address| !has_unobtainable_partner(address));
+    Some(missing)
 }

@@ -1,17 +1,16 @@
 //! Applies reservations, which take precedence over a Service's request.
 //!
-//! A reservation adds its address and pool to the requirements. Conflicting parts of the request are
-//! overridden, and the condition reports it.
+//! A reservation is an AddressClaim whose `spec.reservedFor` names the Service. It adds its address and pool to the
+//! Service's requirements. Conflicting parts of the request are overridden, and the Service's condition says so.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::candidate::{Candidate, Relation};
 use super::misplaced::reservation_pool;
-use super::{Decider, Denied, Granted, messages};
+use super::{Decider, Denied, Granted, Verdict, messages};
 use crate::allocator::ipam::pending::Need;
 use crate::allocator::ipam::requirements::Requirements;
-use crate::allocator::ipam::table::address::AddressState;
 use crate::k8s::service::ServiceKey;
 use crate::net::address::Family;
 use crate::reason::{Refusal, Refused};
@@ -21,46 +20,50 @@ impl Decider<'_> {
     /// Grants addresses after applying reservations. The refusal reports an overridden request.
     pub(super) fn grant_with_reservations(
         &mut self,
-        wants: Requirements,
+        requirements: Requirements,
         key: &ServiceKey,
-    ) -> Result<(Granted, Option<Refusal>, Vec<Need>), Denied> {
-        let reserved = wants.of_wanted_families(self.table.reserved_for(key));
-        let (wants, overridden) = if reserved.is_empty() {
-            (wants, None)
+    ) -> Result<Verdict, Denied> {
+        let reserved = requirements.of_wanted_families(self.table.reserved_for(key));
+        let (requirements, overridden) = if reserved.is_empty() {
+            (requirements, None)
         } else {
-            self.merge_reservations(&wants, reserved)?
+            self.merge_reservations(&requirements, reserved)?
         };
-        let (addresses, needs) = self.grant(&wants)?;
-        Ok((addresses, overridden, needs))
+        let (addresses, needs) = self.grant(&requirements)?;
+        Ok(Verdict {
+            addresses,
+            refusal: overridden,
+            needs,
+        })
     }
 
     /// Adds reserved addresses to the requirements, and reports what they override.
     fn merge_reservations(
         &self,
-        wants: &Requirements,
+        requirements: &Requirements,
         reserved: BTreeSet<IpAddr>,
     ) -> Result<(Requirements, Option<Refusal>), Denied> {
         check_one_per_family(&reserved)?;
-        let exactly = wants.exactly_with(&reserved);
+        let requested = requirements.requested_with(&reserved);
         let mut merged = Requirements {
-            need: wants.need,
-            exactly: None,
+            need: requirements.need,
+            requested: None,
             pool: None,
             reserved,
         };
         let reserved = &merged.reserved;
-        let had = self.held(|candidate| merged.allows(candidate.address, &candidate.pool));
-        // A complete set in the status stays, even if its pool was split since. Any other Service may
-        // still be moving to the pool of the reserved address.
+        let held = self.held(|candidate| merged.allows(candidate.address, &candidate.pool));
+        // If the status has every wanted family and every reserved address, those addresses stay, even if their pool
+        // has been split since. Otherwise all addresses must come from the pool of the reservation.
         let in_status = self.held(|candidate| {
             candidate.relation == Relation::HeldInStatus && merged.allows(candidate.address, &candidate.pool)
         });
-        let has_all = in_status.len() == wants.need.families().len()
+        let has_all = in_status.len() == requirements.need.families().len()
             && reserved.iter().all(|address| in_status.contains_key(address));
         let pool = if has_all {
             None
         } else {
-            Some(self.common_pool(wants, reserved, &had)?)
+            Some(self.common_pool(requirements, reserved, &held)?)
         };
         let missing: Vec<IpAddr> = reserved
             .iter()
@@ -69,18 +72,25 @@ impl Decider<'_> {
             .collect();
         if let Some(first) = missing.first() {
             let needs = missing.iter().copied().map(Need::Address).collect();
-            return Err((self.explain_unavailable(*first), needs));
+            let refusal = self.explain_unavailable(*first);
+            return Err(Denied { refusal, needs });
         }
-        let overridden = if exactly.is_some() || wants.exactly.is_none() {
-            let mut pools = pool.iter().chain(in_status.values().filter(|_| has_all));
-            wants.pool.as_ref().and_then(|asked| {
-                let other = pools.find(|pool| *pool != asked)?;
-                Some(overrides_pool(asked, other, reserved))
-            })
+        let overridden = if let Some(asked) = &requirements.requested
+            && requested.is_none()
+        {
+            // The requested addresses conflict with the reserved ones.
+            Some(overrides(asked, reserved))
+        } else if let Some(asked) = &requirements.pool {
+            let other_pool = match &pool {
+                Some(pool) if pool == asked => None,
+                Some(pool) => Some(pool),
+                None => in_status.values().find(|pool| *pool != asked),
+            };
+            other_pool.map(|other| overrides_pool(asked, other, reserved))
         } else {
-            Some(overrides(wants.exactly.as_deref().unwrap_or_default(), reserved))
+            None
         };
-        merged.exactly = exactly;
+        merged.requested = requested;
         merged.pool = pool;
         Ok((merged, overridden))
     }
@@ -88,30 +98,32 @@ impl Decider<'_> {
     /// The pool that contains all reserved addresses.
     fn common_pool(
         &self,
-        wants: &Requirements,
+        requirements: &Requirements,
         reserved: &BTreeSet<IpAddr>,
-        had: &Granted,
+        held: &Granted,
     ) -> Result<PoolName, Denied> {
         let mut pools = BTreeSet::new();
         for address in reserved {
-            let pool = match self.had(*address) {
+            let pool = match self.held_candidate(*address) {
                 Some(candidate) => candidate.pool.clone(),
                 None => reservation_pool(self.table, *address)
-                    .map_err(|misplaced| (misplaced.refusal(*address, self.pools), Vec::new()))?,
+                    .map_err(|misplaced| misplaced.refusal(*address, self.pools))?,
             };
             pools.insert(pool);
         }
-        let families = had.keys().copied().map(Family::of).collect();
+        let families = held.keys().copied().map(Family::of).collect();
         match (pools.pop_first(), pools.pop_first()) {
-            (Some(pool), None) if self.pools.contains(&pool) || wants.need.is_met_by(&families) => Ok(pool),
+            (Some(pool), None) if self.pools.contains(&pool) || requirements.need.is_met_by(&families) => {
+                Ok(pool)
+            }
             // The pool was just deleted and cannot supply the other family.
-            (Some(pool), None) => Err((messages::pool_not_found(&pool, self.pools), Vec::new())),
-            (_, _) => Err((in_two_pools(reserved), Vec::new())),
+            (Some(pool), None) => Err(messages::pool_not_found(&pool, self.pools).into()),
+            (_, _) => Err(in_two_pools(reserved).into()),
         }
     }
 
-    /// A reserved address, if the Service has it already.
-    fn had(&self, address: IpAddr) -> Option<&Candidate> {
+    /// The candidate for an address, if the Service already holds that address.
+    fn held_candidate(&self, address: IpAddr) -> Option<&Candidate> {
         let mut candidates = self.candidates.iter();
         candidates.find(|candidate| candidate.address == address && candidate.relation.is_held())
     }
@@ -121,24 +133,24 @@ impl Decider<'_> {
         if let Some(why) = self.table.exclusion(address) {
             return messages::excluded(why).of_reserved(address);
         }
-        let pool = self.table.layout().pool_of(address);
-        let unadmitted = pool.and_then(|pool| Some((pool, self.unadmitted(pool)?)));
-        if let Some((pool, unadmitted)) = unadmitted {
-            let what = format!("reserved address {address}");
-            return messages::not_admitted(&what, pool, unadmitted, self.applicant);
+        if let Some(pool) = self.table.layout().pool_of(address) {
+            if let Some(unadmitted) = self.unadmitted(pool) {
+                let subject = format!("reserved address {address}");
+                return messages::not_admitted(&subject, pool, unadmitted, self.applicant);
+            }
+            if let Some(state) = self.table.get(address) {
+                let is_shareable = !state.holders.is_empty() && self.may_join(pool, state).is_ok();
+                if !state.is_idle_reservation() && !is_shareable {
+                    return messages::usage(state, None, pool, self.pools).of_reserved(address);
+                }
+            }
+            if let Some(pool_addresses) = self.table.layout().pool_addresses(pool)
+                && pool_addresses.is_frozen()
+            {
+                return messages::frozen(pool, pool_addresses);
+            }
         }
-        let in_the_way = |state: &&AddressState| {
-            let may_join = |pool| !state.holders.is_empty() && self.may_join(pool, state).is_ok();
-            !state.is_idle_reservation() && !pool.is_some_and(may_join)
-        };
-        if let Some((state, pool)) = self.table.get(address).filter(in_the_way).zip(pool) {
-            return messages::usage(state, None, pool, self.pools).of_reserved(address);
-        }
-        let share = pool.and_then(|pool| Some((pool, self.table.layout().share(pool)?)));
-        if let Some((pool, share)) = share.filter(|(_, share)| share.is_frozen()) {
-            return messages::frozen(pool, share);
-        }
-        match self.table.in_status().by(address).next() {
+        match self.table.in_status().services_with(address).next() {
             Some(other) => messages::in_status_of(other).of_reserved(address),
             None => messages::unavailable().of_reserved(address),
         }
@@ -159,7 +171,7 @@ fn check_one_per_family(reserved: &BTreeSet<IpAddr>) -> Result<(), Denied> {
                     family.as_str()
                 ),
             );
-            return Err((refusal, Vec::new()));
+            return Err(refusal.into());
         }
     }
     Ok(())

@@ -1,5 +1,8 @@
 //! Checks whether a Service is compatible with the other holders of an address.
 //!
+//! A Service's *terms* are its sharing key, ports, traffic policy and pod selector. An *intended holder* is a Service
+//! that a decision has given the address. The stored claim follows later, so it may list other Services.
+//!
 //! A Service that joins or changes must fit the accepted terms of the current holders. The holder whose
 //! change breaks compatibility is therefore the one that leaves, in any order of events. The claim
 //! records the terms, so this also holds after a restart. `sharing_grace` delays that departure.
@@ -19,7 +22,7 @@ use crate::resources::sharing::{SharingConflict, SharingSpec};
 pub(crate) struct Joiner<'a> {
     pub(crate) key: &'a ServiceKey,
     pub(crate) terms: &'a SharingSpec,
-    /// Whether it may share across namespaces.
+    /// Whether the Service may share across namespaces.
     pub(crate) sharing: Sharing,
 }
 
@@ -41,9 +44,9 @@ pub(crate) struct Neighbors<'a>(pub(crate) &'a Registry<ServiceKey, ServiceEntry
 
 /// A Service that the claim lists but that is not an intended holder.
 enum Neighbor {
-    /// It has had no decision since startup, and may stay.
+    /// The Service has had no decision since startup, and may keep the address.
     Undecided,
-    /// It is leaving. Has its current terms, or `None` if it no longer exists.
+    /// The Service is leaving the address. The value is its current terms, or `None` if it no longer exists.
     Leaving(Option<SharingSpec>),
 }
 
@@ -58,25 +61,31 @@ impl Neighbors<'_> {
 }
 
 impl Joiner<'_> {
+    /// Checks whether the joining Service may share an address with one holder that has these terms.
     fn check(&self, holder: &ServiceKey, terms: &SharingSpec, sharing: Sharing) -> Result<(), Objection> {
-        let shared = self.terms.may_share(terms);
-        let met = || sharing.may_meet(self.key.namespace(), holder.namespace());
-        shared.and_then(|()| met()).map_err(|clash| Objection::Holder {
+        let objection = |clash| Objection::Holder {
             holder: holder.clone(),
             clash,
-        })
+        };
+        self.terms.may_share(terms).map_err(objection)?;
+        sharing
+            .may_meet(self.key.namespace(), holder.namespace())
+            .map_err(objection)
     }
 }
 
 impl AddressState {
-    /// Whether the claim may be unable to list a Service until a former holder has left, because another holder's
-    /// entry stays outdated until then. Two Services that move on such grants can wait for each other forever.
+    /// Whether the claim still lists a former holder, and one of its entries conflicts with the Service's terms.
+    ///
+    /// The conflicting entry may stay outdated until the former holder has left, and until then the claim cannot
+    /// list the Service. If the address were granted anyway, two moving Services could wait for each other forever.
     pub(super) fn is_blocked_by_release(&self, key: &ServiceKey, terms: &SharingSpec) -> bool {
-        let mut records = self.live.iter().flat_map(|claim| &claim.spec.holders);
-        self.recorded_others(key).next().is_some()
-            && records.any(|other| {
-                other.service != *key && terms.may_share(&SharingSpec::of_holder(other)).is_err()
-            })
+        let lists_former_holder = self.other_claim_entries(key).next().is_some();
+        if !lists_former_holder {
+            return false;
+        }
+        let mut entries = self.claim.iter().flat_map(|claim| &claim.spec.holders);
+        entries.any(|other| other.service != *key && terms.may_share(&SharingSpec::of_holder(other)).is_err())
     }
 
     /// Checks whether a Service may hold the address.
@@ -85,7 +94,7 @@ impl AddressState {
             return Err(Objection::Reserved);
         }
         let is_holder = self.holders.contains_key(joiner.key);
-        let record = self.record_of(joiner.key);
+        let record = self.claim_entry_of(joiner.key);
         // The namespace restriction applies only to Services that join.
         let sharing = if is_holder || record.is_some() {
             Sharing::CrossNamespace
@@ -100,17 +109,18 @@ impl AddressState {
         }
         // Recorded terms are mutually compatible, so a Service whose terms are unchanged stays.
         let is_as_recorded = record.is_some_and(|record| SharingSpec::of_holder(record) == *joiner.terms);
-        for other in self.recorded_others(joiner.key) {
+        for other in self.other_claim_entries(joiner.key) {
             let recorded = SharingSpec::of_holder(other);
-            match (record, neighbors.of(&other.service)) {
-                (Some(_), Neighbor::Leaving(_)) => {}
-                (Some(_), Neighbor::Undecided) if is_as_recorded => {}
-                (Some(_), Neighbor::Undecided) | (None, Neighbor::Undecided | Neighbor::Leaving(None)) => {
+            match neighbors.of(&other.service) {
+                Neighbor::Undecided if is_as_recorded => {}
+                Neighbor::Undecided => joiner.check(&other.service, &recorded, sharing)?,
+                // A Service that is leaving cannot push out one that the claim already lists.
+                Neighbor::Leaving(_) if record.is_some() => {}
+                Neighbor::Leaving(current) => {
                     joiner.check(&other.service, &recorded, sharing)?;
-                }
-                (None, Neighbor::Leaving(Some(now))) => {
-                    joiner.check(&other.service, &recorded, sharing)?;
-                    joiner.check(&other.service, &now, sharing)?;
+                    if let Some(current) = &current {
+                        joiner.check(&other.service, current, sharing)?;
+                    }
                 }
             }
         }

@@ -1,4 +1,7 @@
 //! Determines where a blocked Service would move, and which holders are in its way.
+//!
+//! A *blocked* Service holds addresses, and is refused the different ones that it requests or that are reserved for
+//! it. The parent module looks for cycles among these moves, such as two Services that want each other's address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,46 +23,58 @@ pub(super) struct Move {
     pub(super) pool: PoolName,
     /// The requested, reserved or chosen addresses.
     pub(super) targets: Vec<IpAddr>,
-    /// The Service requests only the pool.
+    /// Whether the allocator chose the targets, because the Service requests only a pool.
     pub(super) is_chosen: bool,
     /// The current addresses that the targets replace.
     pub(super) leaves: Vec<IpAddr>,
     /// The holders that must leave first, each with the address.
     pub(super) blockers: Vec<(ServiceKey, IpAddr)>,
-    /// False if reservations, which are exempt, satisfy the Service.
+    /// Whether the targets must fit the namespace's quota. Reserved addresses are exempt.
     pub(super) needs_quota: bool,
 }
 
 impl Ipam {
-    /// `None` if the Service would still be refused after the other holders have left and its quota has room.
+    /// The move that a blocked Service waits for. `chosen` has the targets of a Service that requests only a pool.
+    ///
+    /// Returns `None` if the Service would still be refused after the other holders have left and its quota has room.
     pub(super) fn move_of(&self, key: &ServiceKey, chosen: Option<Vec<IpAddr>>) -> Option<Move> {
-        let (table, entry) = (&self.table, self.services.get(key)?);
-        let (request, held) = (&entry.service.request, &entry.decision.addresses);
-        let wants = Requirements::read(request).ok()??;
-        let reserved = wants.of_wanted_families(table.reserved_for(key));
+        let table = &self.table;
+        let entry = self.services.get(key)?;
+        let request = &entry.service.request;
+        let held = &entry.decision.addresses;
+        let Ok(Some(requirements)) = Requirements::read(request) else {
+            return None;
+        };
+        let reserved = requirements.of_wanted_families(table.reserved_for(key));
         let is_chosen = chosen.is_some();
         // A reservation overrides the requested addresses and pool.
-        let targets = wants
-            .exactly_with(&reserved)
+        let targets = requirements
+            .requested_with(&reserved)
             .or(chosen)
             .unwrap_or_else(|| reserved.iter().copied().collect());
-        let pool = table.layout().pool_of(*targets.first()?)?;
-        let is_right_pool = !reserved.is_empty() || wants.pool.as_ref().is_none_or(|asked| asked == pool);
-        let share = table.layout().share(pool)?;
+        let first_target = *targets.first()?;
+        let pool = table.layout().pool_of(first_target)?;
+        let is_right_pool =
+            !reserved.is_empty() || requirements.pool.as_ref().is_none_or(|asked| asked == pool);
+        let pool_addresses = table.layout().pool_addresses(pool)?;
         let no_labels = Labels::new();
         let applicant = Applicant {
             namespace: key.namespace(),
             namespace_labels: self.namespaces.get(key.namespace()).unwrap_or(&no_labels),
             labels: &request.labels,
         };
-        let in_pool = held.keys().filter(|address| held.get(*address) == Some(pool));
-        let is_valid = is_right_pool
-            && self.pools.admits(pool, applicant)
-            && wants.need.is_met_by(&families(targets.iter().chain(in_pool)))
-            && targets
-                .iter()
-                .all(|it| share.can_allocate(*it) && !displaces(&targets, *it));
-        if !is_valid {
+        if !is_right_pool || !self.pools.admits(pool, applicant) {
+            return None;
+        }
+        let held_in_pool = held.keys().filter(|address| held.get(*address) == Some(pool));
+        if !requirements
+            .need
+            .is_met_by(&families(targets.iter().chain(held_in_pool)))
+        {
+            return None;
+        }
+        let has_two_of_one_family = targets.iter().any(|target| displaces(&targets, *target));
+        if has_two_of_one_family || !targets.iter().all(|target| pool_addresses.can_allocate(*target)) {
             return None;
         }
         // A decision checks the quota last, so this refusal means that the addresses are available.
@@ -70,15 +85,19 @@ impl Ipam {
             if !lacks_only_quota && self.has_other_obstacle(key, *address) {
                 return None;
             }
-            blockers.extend(self.blockers(entry, *address)?);
+            let holders = self.blockers(entry, *address)?;
+            blockers.extend(holders);
         }
-        let is_exempt = targets.len() == reserved.len() && wants.need.is_met_by(&families(&reserved));
-        (!blockers.is_empty() || lacks_only_quota).then(|| Move {
+        if blockers.is_empty() && !lacks_only_quota {
+            return None;
+        }
+        let is_exempt = targets.len() == reserved.len() && requirements.need.is_met_by(&families(&reserved));
+        Some(Move {
             pool: pool.clone(),
             leaves: held
                 .keys()
                 .copied()
-                .filter(|it| displaces(&targets, *it))
+                .filter(|address| displaces(&targets, *address))
                 .collect(),
             targets,
             is_chosen,
@@ -89,13 +108,15 @@ impl Ipam {
 
     /// The incompatible holders of an address, or `None` if another Service waits for it too.
     fn blockers(&self, entry: &ServiceEntry, address: IpAddr) -> Option<Vec<(ServiceKey, IpAddr)>> {
-        let (table, key) = (&self.table, &entry.service.key);
+        let table = &self.table;
+        let key = &entry.service.key;
         let pool = table.pool_of(address)?;
         let conflicts = |other: &ServiceKey| other != key && !self.may_share(entry, other, pool);
         let state = table.get(address);
         // A rival request could win the address, and leave this Service without any.
-        let is_rival =
-            |other: &ServiceKey| conflicts(other) && state.is_none_or(|it| !it.is_reserved_for_others(other));
+        let is_rival = |other: &ServiceKey| {
+            conflicts(other) && state.is_none_or(|state| !state.is_reserved_for_others(other))
+        };
         let requesters = self.pending.first(&Need::Address(address), u128::MAX);
         if requesters.iter().any(is_rival) {
             return None;
@@ -105,11 +126,17 @@ impl Ipam {
         Some(blockers.map(|holder| (holder.clone(), address)).collect())
     }
 
+    /// Whether two Services may share an address of this pool.
     pub(super) fn may_share(&self, entry: &ServiceEntry, other: &ServiceKey, pool: &PoolName) -> bool {
         let fits = |theirs: &ServiceEntry| entry.decision.terms.may_share(&theirs.decision.terms).is_ok();
-        let (share, namespace) = (self.table.layout().share(pool), entry.service.key.namespace());
-        share.is_some_and(|share| share.sharing.may_meet(namespace, other.namespace()).is_ok())
-            && self.services.get(other).is_some_and(fits)
+        let pool_addresses = self.table.layout().pool_addresses(pool);
+        let namespace = entry.service.key.namespace();
+        pool_addresses.is_some_and(|pool_addresses| {
+            pool_addresses
+                .sharing
+                .may_meet(namespace, other.namespace())
+                .is_ok()
+        }) && self.services.get(other).is_some_and(fits)
     }
 
     /// Whether anything besides its holders keeps a Service from an address.
@@ -126,8 +153,8 @@ impl Ipam {
         };
         is_unavailable
             || table.is_excluded(address)
-            || table.in_status().by_foreign(address).is_some()
-            || table.external_of_other(address, key).is_some()
+            || table.in_status().foreign_service_with(address).is_some()
+            || table.other_with_external_ip(address, key).is_some()
     }
 }
 

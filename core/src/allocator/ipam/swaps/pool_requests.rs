@@ -1,4 +1,8 @@
 //! Chooses addresses for blocked Services that request only a pool, so that they can be part of a cycle.
+//!
+//! For example, two pools are full, and a Service in each is edited to request the other pool. Both Services are
+//! *blocked*: each keeps its address while it waits. Making each address the other Service's target turns this into
+//! an ordinary swap of addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,34 +16,50 @@ use crate::k8s::service::ServiceKey;
 use crate::net::address::Family;
 use crate::resources::pool::PoolName;
 
+/// The address that was chosen to replace a current one. Other holders of the current address may follow.
+struct Replacement<'a> {
+    target: IpAddr,
+    /// The latest Service that got this target.
+    service: &'a ServiceKey,
+}
+
 impl Ipam {
-    /// Distributes the addresses that their holders want to leave. Services that share an address stay together.
+    /// Chooses targets for each blocked Service that requests only a pool, among the addresses that their holders
+    /// want to leave. Services that share an address get the same target.
     pub(super) fn choose_targets(&self) -> BTreeMap<&ServiceKey, Vec<IpAddr>> {
         let mut unwanted = self.unwanted_addresses();
-        let (mut targets, mut successors) = (
-            BTreeMap::<_, Vec<_>>::new(),
-            BTreeMap::<_, (IpAddr, &ServiceKey)>::new(),
-        );
-        for (entry, wants) in self.blocked_requests() {
-            let (key, request) = (&entry.service.key, &entry.service.request);
-            let is_free_to_choose = wants.exactly.is_none() && self.table.reserved_for(key).next().is_none();
-            let Some(pool) = request.pool.as_ref().filter(|_| is_free_to_choose) else {
+        let mut targets = BTreeMap::<_, Vec<_>>::new();
+        // Keyed by the requested pool and the current address.
+        let mut replacements = BTreeMap::<(&PoolName, IpAddr), Replacement<'_>>::new();
+        for (entry, requirements) in self.blocked_requests() {
+            let key = &entry.service.key;
+            let request = &entry.service.request;
+            let is_free_to_choose =
+                requirements.requested.is_none() && self.table.reserved_for(key).next().is_none();
+            if !is_free_to_choose {
+                continue;
+            }
+            let Some(pool) = &request.pool else {
                 continue;
             };
-            for family in wants.need.families() {
+            for family in requirements.need.families() {
                 let current = entry
                     .decision
                     .addresses
                     .keys()
-                    .find(|it| Family::of(**it) == *family);
-                let shared = successors
-                    .get(&(pool, current))
-                    .filter(|(_, sharer)| current.is_some() && self.may_share(entry, sharer, pool))
-                    .map(|(target, _)| *target);
-                if let Some(target) = shared.or_else(|| unwanted.get_mut(&(pool, *family))?.pop_first()) {
-                    successors.insert((pool, current), (target, key));
-                    targets.entry(key).or_default().push(target);
+                    .find(|address| Family::of(**address) == *family);
+                let replacement = current.and_then(|current| replacements.get(&(pool, *current)));
+                let target = match replacement {
+                    Some(shared) if self.may_share(entry, shared.service, pool) => Some(shared.target),
+                    _ => unwanted.get_mut(&(pool, *family)).and_then(BTreeSet::pop_first),
+                };
+                let Some(target) = target else {
+                    continue;
+                };
+                if let Some(current) = current {
+                    replacements.insert((pool, *current), Replacement { target, service: key });
                 }
+                targets.entry(key).or_default().push(target);
             }
         }
         targets
@@ -47,21 +67,22 @@ impl Ipam {
 
     /// The Services whose chosen address could go to a pending Service outside the cycle.
     pub(super) fn with_pool_rivals(&self, moves: &BTreeMap<ServiceKey, Move>) -> Vec<ServiceKey> {
+        let is_awaited_outside_cycle = |need: Need| {
+            let waiting = self.pending.first(&need, u128::MAX);
+            waiting.iter().any(|key| !moves.contains_key(key))
+        };
         let has_rival = |pool: &PoolName, family: Family| {
+            // A pool that admits every Service also serves those that wait for no particular pool.
             let is_open = self.pools.open_rank(pool).is_some();
-            let needs = FamilyNeed::ALL
+            let mut needs = FamilyNeed::ALL
                 .into_iter()
                 .filter(|need| need.families().contains(&family));
-            needs
-                .flat_map(|need| {
-                    [
-                        Some(Need::Pool(pool.clone(), need)),
-                        is_open.then_some(Need::Open(need)),
-                    ]
-                })
-                .flatten()
-                .flat_map(|need| self.pending.first(&need, u128::MAX))
-                .any(|key| !moves.contains_key(&key))
+            needs.any(|need| {
+                if is_awaited_outside_cycle(Need::Pool(pool.clone(), need)) {
+                    return true;
+                }
+                is_open && is_awaited_outside_cycle(Need::Open(need))
+            })
         };
         let mut takers = BTreeMap::<_, Vec<_>>::new();
         for (key, planned) in moves.iter().filter(|(_, planned)| planned.is_chosen) {
@@ -79,20 +100,22 @@ impl Ipam {
     /// The addresses that all their holders want to leave, and that no Service requests.
     fn unwanted_addresses(&self) -> BTreeMap<(&PoolName, Family), BTreeSet<IpAddr>> {
         let mut leavers = BTreeMap::<_, usize>::new();
-        for (entry, wants) in self.blocked_requests() {
+        for (entry, requirements) in self.blocked_requests() {
             for (address, pool) in &entry.decision.addresses {
-                *leavers.entry((*address, pool)).or_default() += usize::from(!wants.allows(*address, pool));
+                let count = leavers.entry((*address, pool)).or_default();
+                if !requirements.allows(*address, pool) {
+                    *count += 1;
+                }
             }
         }
         let mut unwanted = BTreeMap::<_, BTreeSet<_>>::new();
         for ((address, pool), count) in leavers {
-            if self
+            let all_leave = self
                 .table
                 .get(address)
-                .is_some_and(|state| state.holders.len() == count)
-                && self.pending.first(&Need::Address(address), 1).is_empty()
-                && !self.conflicted.contains(address)
-            {
+                .is_some_and(|state| state.holders.len() == count);
+            let is_requested = || !self.pending.first(&Need::Address(address), 1).is_empty();
+            if all_leave && !is_requested() && !self.conflicted.contains(address) {
                 unwanted
                     .entry((pool, Family::of(address)))
                     .or_default()
@@ -102,8 +125,12 @@ impl Ipam {
         unwanted
     }
 
+    /// The blocked Services that have a valid request, each with its requirements.
     fn blocked_requests(&self) -> impl Iterator<Item = (&ServiceEntry, Requirements)> {
         let entries = self.swaps.blocked.iter().filter_map(|key| self.services.get(key));
-        entries.filter_map(|entry| Some((entry, Requirements::read(&entry.service.request).ok()??)))
+        entries.filter_map(|entry| match Requirements::read(&entry.service.request) {
+            Ok(Some(requirements)) => Some((entry, requirements)),
+            Ok(None) | Err(_) => None,
+        })
     }
 }

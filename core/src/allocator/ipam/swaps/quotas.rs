@@ -1,4 +1,7 @@
 //! Checks quotas against the state after a set of moves, because the states in between can exceed them.
+//!
+//! For example, a namespace may hold one address in each of two pools, and its two Services exchange pools. Neither
+//! move fits the quota alone, but both together do, provided that the Services give up their old addresses first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -24,14 +27,18 @@ pub(super) struct QuotaCheck {
 /// The moves of one namespace into and out of one pool.
 #[derive(Default)]
 struct Turnover<'a> {
+    /// The Services that move into the pool and must fit the quota.
     applicants: Vec<&'a ServiceKey>,
+    /// The addresses that Services move to.
     taken: BTreeSet<IpAddr>,
-    left: BTreeMap<IpAddr, Vec<&'a ServiceKey>>,
+    /// The addresses that Services move away from, each with those Services.
+    vacated: BTreeMap<IpAddr, Vec<&'a ServiceKey>>,
     /// Whether the quota has no room for an applicant before the moves.
     is_full: bool,
 }
 
 impl Ipam {
+    /// Checks each namespace's quota in each pool, as if all the moves were complete.
     pub(super) fn check_quotas(&self, moves: &BTreeMap<ServiceKey, Move>) -> QuotaCheck {
         let mut check = QuotaCheck::default();
         for ((pool, namespace), mut turnover) in self.turnovers(moves) {
@@ -44,6 +51,7 @@ impl Ipam {
                 .iter()
                 .flat_map(|need| self.pending.of_namespace(need, namespace))
                 .filter(|key| !moves.get(*key).is_some_and(|planned| planned.is_chosen));
+            // How many addresses the pending Services need without naming them.
             let mut automatic = 0_u32;
             for entry in pending.filter_map(|key| self.services.get(key)) {
                 match &entry.service.request.addresses {
@@ -51,7 +59,7 @@ impl Ipam {
                         turnover.taken.extend(requested);
                     }
                     AddressRequest::Exactly(_) | AddressRequest::Any | AddressRequest::Invalid(_) => {
-                        automatic += entry.decision.wanted;
+                        automatic += entry.decision.min_addresses;
                     }
                 }
             }
@@ -62,17 +70,23 @@ impl Ipam {
             let Turnover {
                 applicants,
                 taken,
-                mut left,
+                mut vacated,
                 is_full,
             } = turnover;
-            left.retain(|address, keys| {
-                !taken.contains(address) && users(*address).all(|it| keys.contains(&it))
+            // An address stops counting only if all its users in the namespace leave, and none moves in.
+            vacated.retain(|address, leavers| {
+                !taken.contains(address) && users(*address).all(|user| leavers.contains(&user))
             });
-            let added = taken.iter().filter(|it| users(**it).next().is_none()).count();
-            if (used + automatic) as usize + added > limit as usize + left.len() {
+            let added = taken
+                .iter()
+                .filter(|address| users(**address).next().is_none())
+                .count();
+            let demand = (used + automatic) as usize + added;
+            let room = limit as usize + vacated.len();
+            if demand > room {
                 check.refused.extend(applicants.into_iter().cloned());
             } else if is_full {
-                for (address, keys) in left {
+                for (address, keys) in vacated {
                     check
                         .leaving
                         .extend(keys.into_iter().map(|key| (key.clone(), address)));
@@ -82,6 +96,7 @@ impl Ipam {
         check
     }
 
+    /// Groups the moves by pool and namespace.
     fn turnovers<'a>(
         &'a self,
         moves: &'a BTreeMap<ServiceKey, Move>,
@@ -98,7 +113,7 @@ impl Ipam {
             for address in &planned.leaves {
                 if let Some(pool) = self.table.pool_of(*address) {
                     let turnover = turnovers.entry((pool, key.namespace())).or_default();
-                    turnover.left.entry(*address).or_default().push(key);
+                    turnover.vacated.entry(*address).or_default().push(key);
                 }
             }
         }

@@ -1,4 +1,8 @@
 //! The state of one address in use: its intended holders and its stored claim.
+//!
+//! An *intended holder* is a Service that a decision has given the address. The claim on the API server follows
+//! later, so it may list other Services. A Service of either kind is a *user* of the address. A holder's *terms* are
+//! its sharing key, ports, traffic policy and pod selector.
 
 use std::sync::Arc;
 
@@ -15,25 +19,27 @@ pub(crate) struct AddressState {
     /// The intended holders and their pairwise compatible terms. Empty while the address is being
     /// released.
     pub(crate) holders: SmallMap<ServiceKey, Arc<SharingSpec>>,
-    /// Holders that the claim has listed. If it stops listing one, another client edited it.
+    /// The intended holders that the claim has listed at some time. If the claim stops listing one of them, another
+    /// client edited it.
     pub(crate) confirmed: SmallSet<ServiceKey>,
     /// The pool of the latest decision.
     pub(crate) allocated_from: Option<PoolName>,
     /// The last known version of the claim.
-    pub(crate) live: Option<Arc<Claim>>,
-    /// The claim may exist on the API server even if `live` is `None`, so the address is not free.
+    pub(crate) claim: Option<Arc<Claim>>,
+    /// Whether a claim may exist on the API server even if `claim` is `None`, so that the address is not free.
     pub(super) is_pinned: bool,
     pub(crate) alias: Alias,
 }
 
-/// Links a reservation in a pool's written prefix to the address that it stands for.
+/// Links two addresses of a pool with `followPrefix`. Users reserve an address in the IPv6 prefix that is written in
+/// the pool's spec, and the reservation applies to the same address in the pool's current prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Alias {
     #[default]
     None,
-    /// This address's claim reserves another address.
+    /// This address is in the written prefix, so its claim reserves the address in the current prefix instead.
     Written,
-    /// This claim of another address reserves this one.
+    /// This address is in the current prefix, and the given claim from the written prefix reserves it.
     Current(Arc<Claim>),
 }
 
@@ -51,7 +57,7 @@ pub(crate) enum Bucket {
 
 impl AddressState {
     pub(crate) fn bucket(&self) -> Bucket {
-        let is_named = self.live.as_ref().is_some_and(|claim| !claim.is_vacant());
+        let is_named = self.claim.as_ref().is_some_and(|claim| !claim.is_vacant());
         if !self.holders.is_empty() || is_named {
             Bucket::Assigned
         } else if self.is_idle_reservation() {
@@ -63,20 +69,20 @@ impl AddressState {
 
     /// The pool from the decision, else from the claim.
     pub(crate) fn recorded_pool(&self) -> Option<&PoolName> {
-        let claimed = self.live.as_ref().and_then(|claim| claim.spec.pool.as_ref());
+        let claimed = self.claim.as_ref().and_then(|claim| claim.spec.pool.as_ref());
         self.allocated_from.as_ref().or(claimed)
     }
 
     /// The intended holders and those that the claim lists. After a restart, only the latter are known.
     pub(crate) fn users(&self) -> impl Iterator<Item = &ServiceKey> {
-        let claim = self.live.iter().flat_map(|claim| &claim.spec.holders);
+        let claim = self.claim.iter().flat_map(|claim| &claim.spec.holders);
         self.holders.keys().chain(claim.map(|holder| &holder.service))
     }
 
     /// The users and the last holder.
     pub(crate) fn services(&self) -> SmallSet<ServiceKey> {
         let last = self
-            .live
+            .claim
             .as_ref()
             .and_then(|claim| claim.spec.last_holder.as_ref());
         self.users().chain(last).cloned().collect()
@@ -97,7 +103,7 @@ impl AddressState {
     /// The spec of the claim that reserves the address.
     pub(crate) fn reservation(&self) -> Option<&ClaimSpec> {
         let own = self
-            .live
+            .claim
             .as_ref()
             .map(|claim| &claim.spec)
             .filter(|spec| spec.reserved);
@@ -112,32 +118,37 @@ impl AddressState {
     pub(crate) fn is_idle_reservation(&self) -> bool {
         self.holders.is_empty()
             && self.reservation().is_some()
-            && self.live.as_deref().is_none_or(Claim::is_idle_reservation)
+            && self.claim.as_deref().is_none_or(Claim::is_idle_reservation)
     }
 
     /// Whether a reservation excludes the Service. It never excludes a current holder.
     pub(crate) fn is_reserved_for_others(&self, key: &ServiceKey) -> bool {
-        let is_kept = |spec: &ClaimSpec| spec.is_reserved_from(key);
-        !self.names(key) && !self.holders.contains_key(key) && self.reservation().is_some_and(is_kept)
+        let excludes_service = |spec: &ClaimSpec| spec.is_reserved_from(key);
+        !self.claim_lists(key)
+            && !self.holders.contains_key(key)
+            && self.reservation().is_some_and(excludes_service)
     }
 
-    /// Whether the claim names a Service.
-    pub(crate) fn names(&self, key: &ServiceKey) -> bool {
-        self.live.as_ref().is_some_and(|claim| claim.names(key))
+    /// Whether the stored claim lists a Service as a holder.
+    pub(crate) fn claim_lists(&self, key: &ServiceKey) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.names(key))
     }
 
     /// Whether the address has no holder and the Service held it last, so that it may take it back.
     pub(crate) fn is_quarantined_for(&self, key: &ServiceKey) -> bool {
         self.holders.is_empty()
             && self
-                .live
+                .claim
                 .as_ref()
                 .is_some_and(|claim| claim.is_vacant() && claim.spec.last_holder.as_ref() == Some(key))
     }
 
     /// The claim, if the address is in quarantine and has not been granted again.
     pub(crate) fn quarantined(&self) -> Option<&ClaimSpec> {
-        let claim = self.live.as_ref().filter(|_| self.holders.is_empty())?;
+        if !self.holders.is_empty() {
+            return None;
+        }
+        let claim = self.claim.as_ref()?;
         (claim.is_vacant() && claim.spec.state == Some(ClaimState::Quarantined)).then_some(&claim.spec)
     }
 
@@ -148,7 +159,7 @@ impl AddressState {
 
     /// Whether a conflict probe found the address on a host outside the cluster.
     pub(crate) fn is_in_use_elsewhere(&self) -> bool {
-        self.live.as_deref().is_some_and(Claim::is_in_use_elsewhere)
+        self.claim.as_deref().is_some_and(Claim::is_in_use_elsewhere)
     }
 
     /// Whether another Service in the same namespace uses the address.
@@ -173,38 +184,40 @@ impl AddressState {
 
     /// Marks the holders that the claim lists as confirmed.
     pub(crate) fn confirm(&mut self) {
-        let named = self.holders.keys().filter(|key| self.names(key));
+        let named = self.holders.keys().filter(|key| self.claim_lists(key));
         let named: Vec<ServiceKey> = named.cloned().collect();
         self.confirmed.extend(named);
     }
 
-    /// The holders that need no new decision for this version of the claim: both versions list them, and
-    /// differ only in other holders, which were already checked against them.
+    /// The holders that need no new decision when `claim` replaces the stored version.
+    ///
+    /// Both versions must list the holder, and have the same pool, state and reservation. Changes to other holders
+    /// do not matter, because those holders were already checked against this one.
     pub(crate) fn unaffected_by(&self, claim: &Claim) -> SmallSet<ServiceKey> {
-        let after = &claim.spec;
-        let is_like = |live: &&Claim| {
-            let before = &live.spec;
-            before.reserved == after.reserved
-                && before.reserved_for == after.reserved_for
-                && before.pool == after.pool
-                && before.state == after.state
+        let Some(stored) = &self.claim else {
+            return SmallSet::default();
         };
-        let before = self.live.as_deref().filter(is_like);
-        let named: SmallSet<&ServiceKey> = before
-            .into_iter()
-            .flat_map(|live| &live.spec.holders)
-            .map(|holder| &holder.service)
-            .collect();
+        let before = &stored.spec;
+        let after = &claim.spec;
+        let differs_only_in_holders = before.reserved == after.reserved
+            && before.reserved_for == after.reserved_for
+            && before.pool == after.pool
+            && before.state == after.state;
+        if !differs_only_in_holders {
+            return SmallSet::default();
+        }
+        let listed_before: SmallSet<&ServiceKey> =
+            before.holders.iter().map(|holder| &holder.service).collect();
         let holders = after.holders.iter().map(|holder| &holder.service);
         holders
-            .filter(|key| named.contains(key) && self.holders.contains_key(*key))
+            .filter(|key| listed_before.contains(key) && self.holders.contains_key(*key))
             .cloned()
             .collect()
     }
 
     /// Whether the claim has no holders and its quarantine has not begun.
     pub(crate) fn is_releasing(&self) -> bool {
-        self.live.as_ref().is_some_and(|claim| {
+        self.claim.as_ref().is_some_and(|claim| {
             claim.is_vacant()
                 && !claim.is_idle_reservation()
                 && claim.spec.state != Some(ClaimState::Quarantined)
@@ -213,19 +226,22 @@ impl AddressState {
 
     /// Whether no intended holder is left, and the Service will become the claim's last holder.
     pub(crate) fn is_last_holder(&self, key: &ServiceKey) -> bool {
-        let first = self.live.as_ref().and_then(|claim| claim.spec.holders.first());
+        let first = self.claim.as_ref().and_then(|claim| claim.spec.holders.first());
         self.holders.is_empty() && first.is_some_and(|first| first.service == *key)
     }
 
     /// Whether the claim is being released, and the Service was its last holder.
     pub(crate) fn is_releasing_from(&self, key: &ServiceKey) -> bool {
-        let mut live = self.live.iter();
-        self.is_releasing() && live.any(|claim| claim.spec.last_holder.as_ref() == Some(key))
+        self.is_releasing()
+            && self
+                .claim
+                .as_ref()
+                .is_some_and(|claim| claim.spec.last_holder.as_ref() == Some(key))
     }
 
     /// Whether the address can leave the table.
     pub(super) fn is_free(&self) -> bool {
-        self.holders.is_empty() && self.live.is_none() && !self.is_pinned && self.alias == Alias::None
+        self.holders.is_empty() && self.claim.is_none() && !self.is_pinned && self.alias == Alias::None
     }
 
     /// The terms for joining the holders, or `None` if the address is not open to sharing.
@@ -234,10 +250,13 @@ impl AddressState {
             return None;
         }
         let (first, terms) = self.holders.first_key_value()?;
-        terms.key.as_ref()?;
+        let has_sharing_key = terms.key.is_some();
+        if !has_sharing_key {
+            return None;
+        }
         let agreed = self.holders.iter().map(|(key, terms)| (key, terms.as_ref()));
         let recorded: Vec<(&ServiceKey, SharingSpec)> = self
-            .recorded_others(first)
+            .other_claim_entries(first)
             .map(|holder| (&holder.service, SharingSpec::of_holder(holder)))
             .collect();
         let recorded = recorded.iter().map(|(key, terms)| (*key, terms));
@@ -246,14 +265,14 @@ impl AddressState {
     }
 
     /// The claim's entry for a Service.
-    pub(crate) fn record_of(&self, key: &ServiceKey) -> Option<&Holder> {
-        let claim = self.live.as_ref()?;
+    pub(crate) fn claim_entry_of(&self, key: &ServiceKey) -> Option<&Holder> {
+        let claim = self.claim.as_ref()?;
         claim.spec.holders.iter().find(|holder| holder.service == *key)
     }
 
     /// The claim's entries for Services that are not intended holders, apart from `except`.
-    pub(crate) fn recorded_others(&self, except: &ServiceKey) -> impl Iterator<Item = &Holder> {
-        let named = self.live.iter().flat_map(|claim| &claim.spec.holders);
+    pub(crate) fn other_claim_entries(&self, except: &ServiceKey) -> impl Iterator<Item = &Holder> {
+        let named = self.claim.iter().flat_map(|claim| &claim.spec.holders);
         named.filter(move |holder| holder.service != *except && !self.holders.contains_key(&holder.service))
     }
 }

@@ -12,9 +12,9 @@ use crate::resources::pool::{Capacity, PoolName};
 impl AddressTable {
     /// The lowest free address of a pool, in the order of its entries.
     pub(crate) fn first_free(&mut self, pool: &PoolName, family: Family) -> Option<IpAddr> {
-        let share = self.layout.share(pool)?;
+        let pool_addresses = self.layout.pool_addresses(pool)?;
         let inventory = self.inventories.get_mut(pool)?;
-        inventory.free.first(share, family)
+        inventory.free.first(pool_addresses, family)
     }
 
     /// The first address of a pool, in allocation order, that the Service may join and that passes
@@ -26,17 +26,20 @@ impl AddressTable {
         requester: Requester<'_>,
         test: impl Fn(IpAddr) -> bool,
     ) -> Option<IpAddr> {
-        let share = self.layout.share(pool)?;
+        let pool_addresses = self.layout.pool_addresses(pool)?;
         let order = &self.inventories.get(pool)?.order;
         let mut from = 0;
         loop {
-            let (found, steps) = self.sharers.first(pool, family, (requester, share.sharing), from);
+            let (found, steps) = self
+                .sharers
+                .first(pool, family, requester, pool_addresses.sharing, from);
             self.steps.set(self.steps.get() + steps);
-            let address = order.address_at(family, found?)?;
+            let position = found?;
+            let address = order.address_at(family, position)?;
             if test(address) {
                 return Some(address);
             }
-            from = found?.checked_add(1)?;
+            from = position.checked_add(1)?;
         }
     }
 
@@ -47,12 +50,13 @@ impl AddressTable {
 
     /// The namespace's usage and limit, or `None` without a quota.
     pub(crate) fn usage(&self, pool: &PoolName, namespace: &str) -> Option<(u32, u32)> {
-        let limit = self.layout.share(pool)?.quota?;
-        Some((self.inventories.get(pool)?.held_by(namespace), limit))
+        let limit = self.layout.pool_addresses(pool)?.quota?;
+        let used = self.inventories.get(pool)?.held_by(namespace);
+        Some((used, limit))
     }
 
-    /// Like [`Self::usage`], but omits addresses that only `except` holds in its namespace, because it may be about to
-    /// give them up.
+    /// Like [`Self::usage`] for the namespace of the Service `except`. The usage omits the addresses that no other
+    /// Service of that namespace holds, because `except` may be about to give them up.
     pub(crate) fn quota(&self, pool: &PoolName, except: &ServiceKey) -> Option<(u32, u32)> {
         let (all, limit) = self.usage(pool, except.namespace())?;
         let own = self.by_service.of(except).filter(|address| {
@@ -74,7 +78,11 @@ impl AddressTable {
 
     /// How many more addresses of a pool a namespace may hold.
     pub(crate) fn quota_left(&self, pool: &PoolName, namespace: &str) -> u32 {
-        let Some(limit) = self.layout.share(pool).and_then(|share| share.quota) else {
+        let Some(limit) = self
+            .layout
+            .pool_addresses(pool)
+            .and_then(|pool_addresses| pool_addresses.quota)
+        else {
             return u32::MAX;
         };
         let inventory = self.inventories.get(pool);
@@ -83,7 +91,10 @@ impl AddressTable {
 
     /// The number of IPv4 and IPv6 addresses that a pool can allocate now.
     pub(crate) fn available(&self, pool: &PoolName) -> (u128, u128) {
-        let is_frozen = self.layout.share(pool).is_none_or(PoolAddresses::is_frozen);
+        let is_frozen = self
+            .layout
+            .pool_addresses(pool)
+            .is_none_or(PoolAddresses::is_frozen);
         match self.inventories.get(pool) {
             Some(inventory) if !is_frozen => inventory.unused(),
             Some(_) | None => (0, 0),
@@ -98,9 +109,10 @@ impl AddressTable {
 
     /// The counts of a pool, IPv4 and IPv6.
     pub(crate) fn capacity(&self, pool: &PoolName) -> (Capacity, Capacity) {
-        let inventory = self.inventories.get(pool);
-        inventory.map_or_else(Default::default, |inventory| {
-            inventory.capacity(self.available(pool))
-        })
+        let Some(inventory) = self.inventories.get(pool) else {
+            return Default::default();
+        };
+        let (available_v4, available_v6) = self.available(pool);
+        inventory.capacity(available_v4, available_v6)
     }
 }

@@ -1,13 +1,13 @@
 //! Records the addresses that have a use outside Services: the control plane VIPs, and BGP routers and next hops.
 //!
-//! They are withheld from automatic allocation like requested addresses, but for no Service.
+//! Automatic allocation skips them, because they are entered in the index of requested addresses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::AddressTable;
 
-/// Why only a Service that already has an address may hold it.
+/// Why an address is excluded from allocation. A Service that already has the address keeps it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exclusion {
     ControlPlaneVip,

@@ -9,15 +9,16 @@ use crate::k8s::service::ServiceKey;
 
 impl AddressTable {
     /// Replaces the addresses that a Service lists.
-    pub(crate) fn list_external(&mut self, key: &ServiceKey, before: &[IpAddr], after: &[IpAddr]) {
+    pub(crate) fn set_external_ips(&mut self, key: &ServiceKey, before: &[IpAddr], after: &[IpAddr]) {
         if before == after {
             return;
         }
         for address in before {
-            if let Some(keys) = self.external.get_mut(address)
-                && keys.remove(key)
-                && keys.is_empty()
-            {
+            let Some(keys) = self.external.get_mut(address) else {
+                continue;
+            };
+            let was_listed = keys.remove(key);
+            if was_listed && keys.is_empty() {
                 self.external.remove(address);
             }
         }
@@ -27,9 +28,12 @@ impl AddressTable {
         self.dirty.addresses.extend(before.iter().chain(after));
     }
 
-    /// Another Service that lists the address, unless this one lists it too.
-    pub(crate) fn external_of_other(&self, address: IpAddr, key: &ServiceKey) -> Option<&ServiceKey> {
+    /// Another Service that has the address in `spec.externalIPs`. `None` if the Service `key` lists it too.
+    pub(crate) fn other_with_external_ip(&self, address: IpAddr, key: &ServiceKey) -> Option<&ServiceKey> {
         let keys = self.external.get(&address)?;
-        keys.iter().next().filter(|_| !keys.contains(key))
+        if keys.contains(key) {
+            return None;
+        }
+        keys.iter().next()
     }
 }

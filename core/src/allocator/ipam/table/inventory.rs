@@ -30,12 +30,19 @@ pub(super) struct Charge {
     pub(super) is_covered: bool,
 }
 
+/// Whether an address enters or leaves a counter or an index.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Adjustment {
+    Add,
+    Remove,
+}
+
 /// Addresses in use of one pool and family.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     /// The addresses that automatic allocation can use.
     covered: u128,
-    /// Those of them that are in use.
+    /// How many of the `covered` addresses are not free.
     used: u128,
     assigned: u128,
     reserved: u128,
@@ -44,14 +51,14 @@ struct Counts {
 
 impl Inventory {
     /// The inventory of an unused pool.
-    pub(super) fn of(share: &PoolAddresses) -> Self {
+    pub(super) fn of(pool_addresses: &PoolAddresses) -> Self {
         let counts = |family| Counts {
-            covered: share.count_automatic(family),
+            covered: pool_addresses.count_automatic(family),
             ..Counts::default()
         };
         Self {
-            free: FreeList::of(share),
-            order: Order::of(share),
+            free: FreeList::of(pool_addresses),
+            order: Order::of(pool_addresses),
             v4: counts(Family::V4),
             v6: counts(Family::V6),
             by_namespace: BTreeMap::new(),
@@ -59,21 +66,20 @@ impl Inventory {
     }
 
     /// Adds an address to the counters, or subtracts it.
-    pub(super) fn charge(&mut self, family: Family, charge: &Charge, is_added: bool) {
+    pub(super) fn charge(&mut self, family: Family, charge: &Charge, adjustment: Adjustment) {
         let counts = match family {
             Family::V4 => &mut self.v4,
             Family::V6 => &mut self.v6,
         };
-        counts.charge(charge, is_added);
+        counts.charge(charge, adjustment);
     }
 
     /// Increments or decrements a namespace's usage.
-    pub(super) fn charge_namespace(&mut self, namespace: &str, is_added: bool) {
+    pub(super) fn charge_namespace(&mut self, namespace: &str, adjustment: Adjustment) {
         let count = self.by_namespace.entry(namespace.to_owned()).or_default();
-        *count = if is_added {
-            count.saturating_add(1)
-        } else {
-            count.saturating_sub(1)
+        *count = match adjustment {
+            Adjustment::Add => count.saturating_add(1),
+            Adjustment::Remove => count.saturating_sub(1),
         };
         if *count == 0 {
             self.by_namespace.remove(namespace);
@@ -99,8 +105,8 @@ impl Inventory {
     }
 
     /// The counts for the pool's status, given the available addresses per family.
-    pub(super) fn capacity(&self, (v4, v6): (u128, u128)) -> (Capacity, Capacity) {
-        (self.v4.capacity(v4), self.v6.capacity(v6))
+    pub(super) fn capacity(&self, available_v4: u128, available_v6: u128) -> (Capacity, Capacity) {
+        (self.v4.capacity(available_v4), self.v6.capacity(available_v6))
     }
 }
 
@@ -109,12 +115,11 @@ impl Counts {
         self.covered.saturating_sub(self.used)
     }
 
-    fn charge(&mut self, charge: &Charge, is_added: bool) {
+    fn charge(&mut self, charge: &Charge, adjustment: Adjustment) {
         let step = |count: &mut u128| {
-            *count = if is_added {
-                count.saturating_add(1)
-            } else {
-                count.saturating_sub(1)
+            *count = match adjustment {
+                Adjustment::Add => count.saturating_add(1),
+                Adjustment::Remove => count.saturating_sub(1),
             };
         };
         match charge.bucket {

@@ -1,51 +1,52 @@
 //! Updates the table's indexes, free lists and counters when one address changes.
+//!
+//! A [`Charge`] names the pool counter that the address counts toward, and an [`Offer`] states the terms on which
+//! another Service may share it. An update removes the old value of each, and adds the new one.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::AddressTable;
-use super::inventory::Charge;
+use super::inventory::{Adjustment, Charge};
 use super::sharing_index::Offer;
 use super::summary::Summary;
 use crate::net::address::Family;
 use crate::util::small::SmallSet;
 
 impl AddressTable {
-    /// Applies the difference between two summaries of an address.
+    /// Applies the difference between two summaries of an address. A free address has no summary.
     pub(super) fn reindex(&mut self, address: IpAddr, before: Option<Summary>, after: Option<Summary>) {
-        match (before.is_some(), after.is_some()) {
-            (false, true) => self.take_from_free(address),
-            (true, false) => self.give_to_free(address),
-            (true, true) | (false, false) => {}
+        match (&before, &after) {
+            (None, Some(_)) => self.take_from_free_list(address),
+            (Some(_), None) => self.return_to_free_list(address),
+            (Some(_), Some(_)) | (None, None) => {}
         }
-        for (summary, is_added) in [(&before, false), (&after, true)] {
-            if let Some(summary) = summary {
-                self.charge_namespaces(summary.charge.as_ref(), &summary.namespaces, is_added);
-            }
-        }
-        let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
+        let before = before.unwrap_or_default();
+        let after = after.unwrap_or_default();
+        self.charge_namespaces(before.charge.as_ref(), &before.namespaces, Adjustment::Remove);
+        self.charge_namespaces(after.charge.as_ref(), &after.namespaces, Adjustment::Add);
         if before.offer != after.offer {
-            self.index_offer(address, before.offer.as_ref(), false);
-            self.index_offer(address, after.offer.as_ref(), true);
+            self.index_offer(address, before.offer.as_ref(), Adjustment::Remove);
+            self.index_offer(address, after.offer.as_ref(), Adjustment::Add);
         }
         self.by_service
             .replace(address, &before.services, &after.services);
         self.reservations
             .replace(address, &before.beneficiaries, &after.beneficiaries);
         if before.charge != after.charge {
-            self.charge(address, before.charge, false);
-            self.charge(address, after.charge, true);
+            self.charge(address, before.charge, Adjustment::Remove);
+            self.charge(address, after.charge, Adjustment::Add);
         }
         self.dirty.addresses.insert(address);
     }
 
     /// Adds an address to the counters, or subtracts it.
-    pub(super) fn charge(&mut self, address: IpAddr, charge: Option<Charge>, is_added: bool) {
+    pub(super) fn charge(&mut self, address: IpAddr, charge: Option<Charge>, adjustment: Adjustment) {
         let Some(charge) = charge else {
             return;
         };
         if let Some(inventory) = self.inventories.get_mut(&charge.pool) {
-            inventory.charge(Family::of(address), &charge, is_added);
+            inventory.charge(Family::of(address), &charge, adjustment);
         }
         self.dirty.pools.insert(charge.pool);
     }
@@ -55,52 +56,53 @@ impl AddressTable {
         &mut self,
         charge: Option<&Charge>,
         namespaces: &SmallSet<Arc<str>>,
-        is_added: bool,
+        adjustment: Adjustment,
     ) {
         let Some(pool) = charge.map(|charge| &charge.pool) else {
             return;
         };
         for namespace in namespaces {
             if let Some(inventory) = self.inventories.get_mut(pool) {
-                inventory.charge_namespace(namespace, is_added);
+                inventory.charge_namespace(namespace, adjustment);
             }
             self.dirty.quotas.insert((pool.clone(), namespace.clone()));
         }
     }
 
     /// Adds an address to the sharing index, or removes it.
-    pub(super) fn index_offer(&mut self, address: IpAddr, offer: Option<&Offer>, is_added: bool) {
-        let place = self.layout.pool_of(address).and_then(|pool| {
-            let (share, inventory) = (self.layout.share(pool)?, self.inventories.get(pool)?);
-            Some((pool, inventory.order.number_of(share, address)?))
-        });
-        if let (Some((pool, number)), Some(offer)) = (place, offer) {
+    pub(super) fn index_offer(&mut self, address: IpAddr, offer: Option<&Offer>, adjustment: Adjustment) {
+        if let Some(offer) = offer
+            && let Some(pool) = self.layout.pool_of(address)
+            && let Some(pool_addresses) = self.layout.pool_addresses(pool)
+            && let Some(inventory) = self.inventories.get(pool)
+            && let Some(number) = inventory.order.number_of(pool_addresses, address)
+        {
             let family = Family::of(address);
-            if is_added {
-                self.sharers.insert(pool, family, number, offer);
-            } else {
-                self.sharers.remove(pool, family, number, offer);
+            match adjustment {
+                Adjustment::Add => self.sharers.insert(pool, family, number, offer),
+                Adjustment::Remove => self.sharers.remove(pool, family, number, offer),
             }
             self.dirty.keys.insert(offer.key.clone());
         }
     }
 
     /// Removes an address from its pool's free list.
-    pub(super) fn take_from_free(&mut self, address: IpAddr) {
+    pub(super) fn take_from_free_list(&mut self, address: IpAddr) {
         if let Some(pool) = self.layout.pool_of(address)
-            && let Some(share) = self.layout.share(pool)
+            && let Some(pool_addresses) = self.layout.pool_addresses(pool)
             && let Some(inventory) = self.inventories.get_mut(pool)
         {
-            inventory.free.take(share, address);
+            inventory.free.take(pool_addresses, address);
         }
     }
 
-    pub(super) fn give_to_free(&mut self, address: IpAddr) {
+    /// Returns an address to its pool's free list.
+    pub(super) fn return_to_free_list(&mut self, address: IpAddr) {
         if let Some(pool) = self.layout.pool_of(address)
-            && let Some(share) = self.layout.share(pool)
+            && let Some(pool_addresses) = self.layout.pool_addresses(pool)
             && let Some(inventory) = self.inventories.get_mut(pool)
         {
-            inventory.free.give(share, address);
+            inventory.free.give(pool_addresses, address);
             self.dirty.pools.insert(pool.clone());
         }
     }

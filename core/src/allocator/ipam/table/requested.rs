@@ -10,7 +10,7 @@ use crate::util::small::SmallSet;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requested {
     by_service: BTreeMap<ServiceKey, SmallSet<IpAddr>>,
-    /// The number of requests for each address. An excluded address has one that no Service made.
+    /// The number of requests for each address. An exclusion, as of a control plane VIP, counts as one request.
     counts: BTreeMap<IpAddr, usize>,
 }
 

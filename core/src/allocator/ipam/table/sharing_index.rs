@@ -1,7 +1,8 @@
 //! Finds addresses that a Service can share, by sharing key.
 //!
-//! Addresses are stored as ranges. A search skips a range in which a port is taken in one step, so its
-//! cost does not depend on the number of addresses.
+//! An address is identified by its *number*, which is its position in the pool's allocation order. Numbers are
+//! stored as ranges. If a port is taken on a whole range, a search skips that range in one step, so its cost does not
+//! depend on the number of addresses.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +17,15 @@ use crate::resources::sharing::SharingSpec;
 /// The combined terms of the holders of a shareable address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Offer {
-    /// The key of all its holders.
+    /// The sharing key of all holders.
     pub(crate) key: String,
-    /// Their namespace; `None` when there are several.
+    /// The holders' namespace, or `None` if they are in several.
     pub(crate) namespace: Option<String>,
-    /// Their common traffic policy.
+    /// The holders' common traffic policy.
     pub(crate) policy: TrafficPolicy,
-    /// Their common selector, with policy Local.
+    /// The holders' common pod selector. Empty unless the policy is Local.
     pub(crate) selector: Labels,
-    /// All their ports.
+    /// The ports of all holders.
     pub(crate) ports: Vec<ServicePort>,
 }
 
@@ -35,6 +36,7 @@ pub(crate) struct Requester<'a> {
     pub(crate) terms: &'a SharingSpec,
 }
 
+/// The shareable addresses, by sharing key, pool and class.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharingIndex {
     by_key: BTreeMap<String, BTreeMap<PoolName, BTreeMap<Class, Runs>>>,
@@ -50,47 +52,43 @@ struct Class {
     namespace: Option<String>,
 }
 
-/// Addresses as their numbers in the pool's order.
+/// The addresses of one class, as runs of consecutive numbers.
 #[derive(Clone, Debug, Default)]
 struct Runs {
     all: RangeInclusiveSet<u128>,
+    /// For each port, the addresses on which a holder uses it.
     used: BTreeMap<ServicePort, RangeInclusiveSet<u128>>,
 }
 
 impl Offer {
-    /// The terms for joining the holders, or `None` if the address is not open to sharing.
-    pub(crate) fn of<'a>(holders: impl Iterator<Item = (&'a str, &'a SharingSpec)>) -> Option<Self> {
-        let mut offer: Option<Self> = None;
+    /// Combines the namespace and terms of each holder. `None` if a holder has no sharing key, or they disagree.
+    pub(crate) fn of<'a>(mut holders: impl Iterator<Item = (&'a str, &'a SharingSpec)>) -> Option<Self> {
+        let (namespace, terms) = holders.next()?;
+        let key = terms.key.clone()?;
+        let mut offer = Self {
+            key,
+            namespace: Some(namespace.to_owned()),
+            policy: terms.policy,
+            selector: selector_of(terms),
+            ports: terms.ports.clone(),
+        };
         for (namespace, terms) in holders {
-            let key = terms.key.as_ref()?;
-            match &mut offer {
-                None => {
-                    offer = Some(Self {
-                        key: key.clone(),
-                        namespace: Some(namespace.to_owned()),
-                        policy: terms.policy,
-                        selector: selector_of(terms),
-                        ports: terms.ports.clone(),
-                    });
-                }
-                Some(offer) => {
-                    let is_like = offer.key == *key
-                        && offer.policy == terms.policy
-                        && (offer.policy == TrafficPolicy::Cluster || offer.selector == terms.selector);
-                    if !is_like {
-                        return None;
-                    }
-                    if offer.namespace.as_deref() != Some(namespace) {
-                        offer.namespace = None;
-                    }
-                    offer.ports.extend(&terms.ports);
-                }
+            if terms.key.as_ref() != Some(&offer.key) || terms.policy != offer.policy {
+                return None;
             }
+            if offer.policy == TrafficPolicy::Local && terms.selector != offer.selector {
+                return None;
+            }
+            if offer.namespace.as_deref() != Some(namespace) {
+                offer.namespace = None;
+            }
+            offer.ports.extend(&terms.ports);
         }
-        offer
+        Some(offer)
     }
 
-    /// The classes that an address of this offer is in.
+    /// The classes that index an address with this offer: one for searches across namespaces, and one for the
+    /// holders' namespace if they all have the same.
     fn classes(&self, family: Family) -> impl Iterator<Item = Class> {
         let class = |namespace| Class {
             family,
@@ -147,12 +145,13 @@ impl SharingIndex {
         self.by_key.get(key).into_iter().flat_map(BTreeMap::keys)
     }
 
-    /// The first joinable position at or after `from`, and the number of search steps.
+    /// The lowest address number at or after `from` that the requester can share, and the count of search steps.
     pub(crate) fn first(
         &self,
         pool: &PoolName,
         family: Family,
-        (requester, sharing): (Requester<'_>, Sharing),
+        requester: Requester<'_>,
+        sharing: Sharing,
         from: u128,
     ) -> (Option<u128>, u64) {
         let Requester { namespace, terms } = requester;
@@ -174,20 +173,23 @@ impl SharingIndex {
 }
 
 impl Runs {
-    fn first(&self, ports: &[ServicePort], from: u128) -> (Option<u128>, u64) {
-        let (mut from, mut steps) = (from, 0);
+    /// The lowest number at or after `from` on which all `ports` are free, and the count of search steps.
+    fn first(&self, ports: &[ServicePort], mut from: u128) -> (Option<u128>, u64) {
+        let mut steps = 0;
         loop {
             steps += 1;
             let Some(run) = self.all.overlapping(from..=u128::MAX).next() else {
                 return (None, steps);
             };
             let number = from.max(*run.start());
-            let used = ports.iter().filter_map(|port| self.used.get(port)?.get(&number));
-            match used.map(|run| *run.end()).max().map(|end| end.checked_add(1)) {
-                None => return (Some(number), steps),
-                Some(Some(next)) => from = next,
-                Some(None) => return (None, steps),
-            }
+            let blocking_runs = ports.iter().filter_map(|port| self.used.get(port)?.get(&number));
+            let Some(last_blocked) = blocking_runs.map(|run| *run.end()).max() else {
+                return (Some(number), steps);
+            };
+            let Some(next) = last_blocked.checked_add(1) else {
+                return (None, steps);
+            };
+            from = next;
         }
     }
 

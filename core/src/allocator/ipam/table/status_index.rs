@@ -40,12 +40,13 @@ impl StatusIndex {
         self.by_address.contains_key(&address)
     }
 
-    pub(crate) fn by(&self, address: IpAddr) -> impl Iterator<Item = &ServiceKey> {
+    /// The Services that have the address in their status.
+    pub(crate) fn services_with(&self, address: IpAddr) -> impl Iterator<Item = &ServiceKey> {
         self.by_address.get(&address).into_iter().flat_map(SmallMap::keys)
     }
 
     /// A Service of another class that has the address in its status.
-    pub(crate) fn by_foreign(&self, address: IpAddr) -> Option<&ServiceKey> {
+    pub(crate) fn foreign_service_with(&self, address: IpAddr) -> Option<&ServiceKey> {
         let mut services = self.by_address.get(&address).into_iter().flatten();
         services
             .find(|(_, is_foreign)| **is_foreign)
@@ -64,11 +65,11 @@ mod tests {
         let mut in_status = StatusIndex::default();
         in_status.add(address, &a, false);
         in_status.add(address, &b, true);
-        assert!(in_status.by(address).eq([&a, &b]));
-        assert_eq!(in_status.by_foreign(address), Some(&b));
+        assert!(in_status.services_with(address).eq([&a, &b]));
+        assert_eq!(in_status.foreign_service_with(address), Some(&b));
         in_status.remove(address, &b);
-        assert!(in_status.by(address).eq([&a]));
-        assert_eq!(in_status.by_foreign(address), None);
+        assert!(in_status.services_with(address).eq([&a]));
+        assert_eq!(in_status.foreign_service_with(address), None);
         in_status.remove(address, &a);
         assert!(!in_status.contains(address));
         assert!(in_status.by_address.is_empty());

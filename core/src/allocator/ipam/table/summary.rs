@@ -15,18 +15,26 @@ use crate::time::Timestamp;
 use crate::util::small::{SmallMap, SmallSet};
 
 /// The parts of an address's state that affect the indexes or other Services.
+///
+/// The private fields are only compared. A change in one marks the address dirty, which requeues the Services that
+/// wait for it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
+    /// The Services that hold the address or held it last.
     pub(super) services: SmallSet<ServiceKey>,
+    /// The Services that the address is reserved for.
     pub(super) beneficiaries: SmallSet<ServiceKey>,
     holders: SmallMap<ServiceKey, Arc<SharingSpec>>,
+    /// The terms on which another Service may share the address.
     pub(super) offer: Option<Offer>,
+    /// The namespaces whose quota the address counts toward.
     pub(super) namespaces: SmallSet<Arc<str>>,
     is_vacant: bool,
     is_reserved: bool,
     is_in_use_elsewhere: bool,
     quarantined_since: Option<Timestamp>,
-    /// How many Services have an idle address in their status, which blocks requests for it.
+    /// For an address that is only reserved or quarantined, how many Services have it in their status. Such a status
+    /// blocks requests for the address.
     status_count: usize,
     pub(super) charge: Option<Charge>,
 }
@@ -50,13 +58,13 @@ impl AddressTable {
             holders: state.holders.clone(),
             beneficiaries: beneficiaries.cloned().collect(),
             status_count: if state.is_idle() {
-                self.in_status.by(address).count()
+                self.in_status.services_with(address).count()
             } else {
                 0
             },
             offer: self.offer_of(address, state),
             namespaces: self.namespaces(state, charge.as_ref()),
-            is_vacant: state.live.as_deref().is_none_or(Claim::is_vacant),
+            is_vacant: state.claim.as_deref().is_none_or(Claim::is_vacant),
             is_reserved: state.reservation().is_some(),
             is_in_use_elsewhere: state.is_in_use_elsewhere(),
             quarantined_since: state.quarantined().and_then(|spec| spec.state_since),
@@ -73,16 +81,22 @@ impl AddressTable {
     /// The pool and counter that an address counts toward.
     pub(super) fn charge_of(&self, address: IpAddr, state: &AddressState) -> Option<Charge> {
         let bucket = state.bucket();
-        let charge = |pool: &PoolName, is_covered| Charge {
-            pool: pool.clone(),
-            bucket,
-            is_covered,
-        };
         if let Some(pool) = self.layout.pool_of(address) {
-            return Some(charge(pool, self.is_automatic(pool, address)));
+            return Some(Charge {
+                pool: pool.clone(),
+                bucket,
+                is_covered: self.is_automatic(pool, address),
+            });
         }
         match bucket {
-            Bucket::Assigned => Some(charge(self.kept_by_record(address, state)?, false)),
+            Bucket::Assigned => {
+                let pool = self.pool_with_invalid_entry(address, state)?;
+                Some(Charge {
+                    pool: pool.clone(),
+                    bucket,
+                    is_covered: false,
+                })
+            }
             Bucket::Reserved | Bucket::Quarantined => None,
         }
     }
@@ -101,14 +115,17 @@ impl AddressTable {
         })
     }
 
+    /// Whether automatic allocation could use the address if it were free.
     fn is_automatic(&self, pool: &PoolName, address: IpAddr) -> bool {
-        self.layout.share(pool).is_some_and(|share| !share.skips(address))
+        self.layout
+            .pool_addresses(pool)
+            .is_some_and(|pool_addresses| !pool_addresses.skips(address))
     }
 
     /// The namespaces whose quota an address counts toward.
     pub(super) fn namespaces(&self, state: &AddressState, charge: Option<&Charge>) -> SmallSet<Arc<str>> {
-        let share = charge.and_then(|charge| self.layout.share(&charge.pool));
-        if share.is_none_or(|share| share.quota.is_none()) {
+        let pool_addresses = charge.and_then(|charge| self.layout.pool_addresses(&charge.pool));
+        if pool_addresses.is_none_or(|pool_addresses| pool_addresses.quota.is_none()) {
             return SmallSet::default();
         }
         state.users().map(|user| user.namespace().into()).collect()
@@ -118,19 +135,21 @@ impl AddressTable {
     /// cannot allocate it.
     pub(super) fn offer_of(&self, address: IpAddr, state: &AddressState) -> Option<Offer> {
         let offer = state.offer()?;
-        let share = self.layout.share(self.layout.pool_of(address)?)?;
-        let is_foreign = self.in_status.by_foreign(address).is_some() || self.is_excluded(address);
-        (share.can_allocate(address) && !is_foreign).then_some(offer)
+        let pool = self.layout.pool_of(address)?;
+        let pool_addresses = self.layout.pool_addresses(pool)?;
+        let is_foreign = self.in_status.foreign_service_with(address).is_some() || self.is_excluded(address);
+        (pool_addresses.can_allocate(address) && !is_foreign).then_some(offer)
     }
 
-    /// The recorded pool, if one of its invalid entries may have covered the address.
-    pub(super) fn kept_by_record<'a>(
+    /// The pool that the address was allocated from, if one of its invalid entries may have been meant to cover the
+    /// address. A typo in a pool must not take addresses from Services.
+    pub(super) fn pool_with_invalid_entry<'a>(
         &self,
         address: IpAddr,
         state: &'a AddressState,
     ) -> Option<&'a PoolName> {
         let pool = state.recorded_pool()?;
-        let share = self.layout.share(pool)?;
-        share.may_have_meant(address).then_some(pool)
+        let pool_addresses = self.layout.pool_addresses(pool)?;
+        pool_addresses.may_have_meant(address).then_some(pool)
     }
 }

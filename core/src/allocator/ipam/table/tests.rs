@@ -96,17 +96,17 @@ fn an_address_counts_once_from_granted_to_free() {
     });
     assert_eq!(counts(&table), (4, 1, 0, 3), "granted");
     table.update(address, |state| {
-        state.live = Some(mk_claim("10.0.0.0", Some("a"), None).into());
+        state.claim = Some(mk_claim("10.0.0.0", Some("a"), None).into());
     });
     assert_eq!(counts(&table), (4, 1, 0, 3), "claimed");
     table.update(address, |state| state.drop_holder(&key("a")));
     assert_eq!(counts(&table), (4, 1, 0, 3), "dropped, but still in the claim");
     table.update(address, |state| {
-        state.live = Some(mk_claim("10.0.0.0", None, Some("a")).into());
+        state.claim = Some(mk_claim("10.0.0.0", None, Some("a")).into());
     });
     assert_eq!(counts(&table), (4, 0, 1, 3), "quarantined");
     assert!(table.addresses_of(&key("a")).eq([address]));
-    table.update(address, |state| state.live = None);
+    table.update(address, |state| state.claim = None);
     assert_eq!(counts(&table), (4, 0, 0, 4), "free");
     assert_eq!(table.addresses_of(&key("a")).next(), None);
     assert_eq!(table.len(), 0);

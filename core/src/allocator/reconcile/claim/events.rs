@@ -1,4 +1,4 @@
-//! Warning Events for address conflicts and misplaced reservations.
+//! Warning Events for address conflicts, and for misplaced reservations: those in no pool or in the wrong one.
 
 use std::net::IpAddr;
 
@@ -41,7 +41,8 @@ pub(crate) fn report_conflict<'a>(
     let reported = before.filter(|before| before.conflict == claim.conflict);
     for holder in &claim.spec.holders {
         if reported.is_none_or(|before| !before.names(&holder.service)) {
-            let (key, uid) = (holder.service.clone(), holder.uid.clone());
+            let key = holder.service.clone();
+            let uid = holder.uid.clone();
             queue.warn(
                 Regarding::Service { key, uid },
                 Reason::AddressConflict.as_str(),
@@ -54,9 +55,9 @@ pub(crate) fn report_conflict<'a>(
 /// Warns once when a reservation becomes misplaced.
 pub(super) fn report_misplaced(cx: &mut Context<'_>, address: IpAddr, is_reported: &mut bool) {
     let misplaced = misplaced(cx.ipam.table(), address);
-    if !std::mem::replace(is_reported, misplaced.is_some())
-        && let Some(misplaced) = misplaced
-    {
+    let was_reported = *is_reported;
+    *is_reported = misplaced.is_some();
+    if !was_reported && let Some(misplaced) = misplaced {
         let cause = misplaced.describe(address, cx.ipam.pools());
         cx.queue.warn(
             Regarding::Claim { address },
@@ -66,8 +67,11 @@ pub(super) fn report_misplaced(cx: &mut Context<'_>, address: IpAddr, is_reporte
     }
 }
 
-/// Why an idle reservation has no effect, if that is so.
+/// Why an unused reservation has no effect. `None` if it is valid, or if the address has no such reservation.
 pub(super) fn misplaced(table: &AddressTable, address: IpAddr) -> Option<Misplaced> {
-    table.get(address).filter(|state| state.is_idle_reservation())?;
+    let state = table.get(address)?;
+    if !state.is_idle_reservation() {
+        return None;
+    }
     reservation_pool(table, address).err()
 }

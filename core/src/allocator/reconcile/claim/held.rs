@@ -17,7 +17,8 @@ pub(super) fn spec(
     state: &AddressState,
     staying: &[Holder],
 ) -> Option<ClaimSpec> {
-    let (ipam, claim) = (cx.ipam, state.live.as_deref());
+    let ipam = cx.ipam;
+    let claim = state.claim.as_deref();
     let pool = state.recorded_pool()?;
     let holders = written_holders(ipam, state, pool, claim, staying);
     if holders.is_empty() {
@@ -26,16 +27,19 @@ pub(super) fn spec(
     let since = claim
         .filter(|claim| claim.spec.state == Some(ClaimState::Held))
         .and_then(|claim| claim.spec.state_since);
-    let (reserved, reserved_for) = claim
-        .map(|claim| (claim.spec.reserved, claim.spec.reserved_for.clone()))
+    let reserved = claim.is_some_and(|claim| claim.spec.reserved);
+    let reserved_for = claim
+        .map(|claim| claim.spec.reserved_for.clone())
         .unwrap_or_default();
-    let is_detected = ipam.pools().detects_conflicts(pool);
-    let detects_conflicts = match claim.filter(|claim| claim.spec.state.is_some()) {
-        // Detection is never enabled for an address in use. Disabling it in the pool overrides a
-        // conflict.
-        Some(claim) => claim.spec.detects_conflicts && (is_detected || !claim.is_in_use_elsewhere()),
+    let pool_detects_conflicts = ipam.pools().detects_conflicts(pool);
+    let allocated_claim = claim.filter(|claim| claim.spec.state.is_some());
+    let detects_conflicts = match allocated_claim {
+        // The user overrides a conflict by disabling detection in the pool.
+        Some(claim) if claim.is_in_use_elsewhere() && !pool_detects_conflicts => false,
+        // Otherwise the first setting stays, so that detection is never enabled for an address in use.
+        Some(claim) => claim.spec.detects_conflicts,
         // An address in a status is already in use, and is not probed.
-        None => is_detected && ipam.table().in_status().by(address).next().is_none(),
+        None => pool_detects_conflicts && ipam.table().in_status().services_with(address).next().is_none(),
     };
     Some(ClaimSpec {
         address,
@@ -51,9 +55,11 @@ pub(super) fn spec(
     })
 }
 
-/// The pairwise compatible holders to record.
+/// The entries of `spec.holders`, which must be pairwise compatible.
 ///
-/// A holder that is incompatible with an entry that must remain keeps its previous entry, if any.
+/// The `staying` entries are fixed. A holder whose new entry conflicts with a fixed one has to wait: it keeps its
+/// previous entry, or is not listed yet. That previous entry is then fixed too and can block further holders, so the
+/// check repeats until no more holders have to wait.
 fn written_holders(
     ipam: &Ipam,
     state: &AddressState,
@@ -64,19 +70,19 @@ fn written_holders(
     let mut fixed = staying.to_vec();
     let holders = state.holders.iter();
     let mut wanted: Vec<Holder> = holders
-        .filter_map(|(key, terms)| holder_record(ipam, key, terms, pool, claim))
+        .filter_map(|(key, terms)| claim_entry(ipam, key, terms, pool, claim))
         .collect();
     let mut is_settled = fixed.is_empty();
     while !is_settled {
-        let kept: Vec<SharingSpec> = fixed.iter().map(SharingSpec::of_holder).collect();
+        let fixed_terms: Vec<SharingSpec> = fixed.iter().map(SharingSpec::of_holder).collect();
         let fits = |holder: &Holder| {
             let terms = SharingSpec::of_holder(holder);
-            kept.iter().all(|kept| terms.may_share(kept).is_ok())
+            fixed_terms.iter().all(|other| terms.may_share(other).is_ok())
         };
         let (fitting, waiting): (Vec<_>, Vec<_>) = wanted.into_iter().partition(fits);
         let records = waiting
             .iter()
-            .filter_map(|holder| state.record_of(&holder.service));
+            .filter_map(|holder| state.claim_entry_of(&holder.service));
         fixed.extend(records.cloned());
         wanted = fitting;
         is_settled = waiting.is_empty();
@@ -86,7 +92,8 @@ fn written_holders(
     fixed
 }
 
-fn holder_record(
+/// The up-to-date claim entry for a Service, or `None` if the Service is unknown.
+fn claim_entry(
     ipam: &Ipam,
     key: &ServiceKey,
     terms: &SharingSpec,
@@ -95,7 +102,11 @@ fn holder_record(
 ) -> Option<Holder> {
     let service = &ipam.services().get(key)?.service;
     let recorded = claim.and_then(|claim| claim.spec.holders.iter().find(|holder| holder.service == *key));
-    let advertisements = ipam.advertisements(pool, service, recorded.map_or(&[], |it| &it.advertisements));
+    let advertisements = ipam.advertisements(
+        pool,
+        service,
+        recorded.map_or(&[], |holder| &holder.advertisements),
+    );
     Some(Holder {
         service: key.clone(),
         uid: service.uid.clone(),

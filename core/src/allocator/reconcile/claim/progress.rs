@@ -14,11 +14,12 @@ pub(super) struct ClaimProgress {
     pub(super) is_in_flight: bool,
     /// Our write was applied last, so delayed writes, ours or a previous leader's, fail their version check.
     pub(super) is_fenced: bool,
-    /// The stored version came from a read. A deposed leader can still read while its watches are stalled.
+    /// The stored version came from a direct read, and the watch has not delivered it yet. Nothing is released
+    /// meanwhile, because this replica may be a deposed leader whose watches have stalled.
     pub(super) is_ahead_of_watch: bool,
     /// A call failed in a way that requires reading the claim before the next write.
     pub(super) must_read: bool,
-    /// The claim has been reported as a misplaced reservation.
+    /// An Event has reported that the claim reserves an address outside its pool.
     pub(super) is_misplaced: bool,
     /// The deadline for the owner to stop announcing the address.
     pub(super) withdraw_by: Option<Time>,
@@ -36,18 +37,21 @@ pub(crate) struct Effect {
     is_written: bool,
     /// The call had its intended result. A webhook may drop fields, and a finalizer may block a deletion.
     is_effective: bool,
-    /// What another client changed since, if the watch was faster than the response.
+    /// The fields that another client changed after our write, if the watch delivered that change before the response.
     overwritten: Fields,
 }
 
 impl ClaimProgress {
+    /// Handles the creation, deletion or spec change of the claim. `state` already has the new version.
     pub(super) fn observe(&mut self, before: Option<&Claim>, state: &AddressState) {
-        let after = state.live.as_deref();
+        let after = state.claim.as_deref();
         if before.map(|claim| &claim.uid) != after.map(|claim| &claim.uid) {
             self.is_fenced = false;
             self.backoff.on_new_content();
         }
-        self.is_ahead_of_watch &= after.is_some();
+        if after.is_none() {
+            self.is_ahead_of_watch = false;
+        }
         self.reverts.on_change(match before.zip(after) {
             Some((before, after)) => Fields::between_claims(&before.spec, &after.spec),
             None => Fields::CLAIM,
@@ -58,6 +62,7 @@ impl ClaimProgress {
         }
     }
 
+    /// Handles a successful call.
     pub(super) fn succeed(&mut self, effect: Effect, now: Time) {
         self.is_in_flight = false;
         self.must_read = false;
@@ -77,10 +82,16 @@ impl Effect {
     pub(crate) fn of(call: &Call, stored: &Stored, known: Option<&Claim>) -> Self {
         let is_read = matches!(call, Call::ReadClaim(_));
         let Stored::Claim(claim) = stored else {
+            // The claim does not exist. That is the goal of a deletion, and news to a read if a claim was known.
+            let is_effective = match call {
+                Call::DeleteClaim { .. } => true,
+                Call::ReadClaim(_) => known.is_some(),
+                _ => false,
+            };
             return Self {
                 is_read,
                 is_written: matches!(call, Call::CreateClaim(_)),
-                is_effective: matches!(call, Call::DeleteClaim { .. }) || is_read && known.is_some(),
+                is_effective,
                 overwritten: Fields::empty(),
             };
         };
@@ -100,6 +111,7 @@ impl Effect {
             is_written: written.is_some(),
             is_effective: match written {
                 Some(spec) => Fields::between_claims(spec, &claim.spec).is_empty(),
+                // A read is effective if it finds a version that was not known.
                 None => is_read && known.is_none_or(|known| known.resource_version != *version),
             },
             overwritten: newer.map_or(Fields::empty(), |newer| {

@@ -16,11 +16,11 @@ use crate::k8s::service::ServiceKey;
 use crate::resources::claim::{Claim, ClaimSpec, ClaimState, Holder};
 use crate::time::Timestamp;
 
-/// How long to wait for the owner to withdraw. A live owner needs milliseconds, and a dead one announces
-/// nothing.
+/// How long to wait for the owner, the node that announces the address, to stop. A live owner needs milliseconds,
+/// and a dead one announces nothing.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Tells whether a Service is done with an address. A check may queue the call that will settle it.
+/// Tells whether a Service is done with an address. A check may queue the API call that it needs for its answer.
 pub(crate) trait ReleaseGate {
     /// Whether the claim may stop listing the Service as a holder.
     fn may_begin_release(&mut self, cx: &mut Context<'_>, key: &ServiceKey, address: IpAddr) -> bool;
@@ -29,8 +29,8 @@ pub(crate) trait ReleaseGate {
     fn may_end_release(&mut self, cx: &mut Context<'_>, key: &ServiceKey, address: IpAddr) -> bool;
 }
 
-/// Removes former holders once they have released the address and been cleaned up. The last one remains
-/// as `lastHolder` during its cleanup.
+/// The next call for a claim that lists only former holders. Removes all but the `staying` ones, which have not
+/// released the address or been cleaned up yet. The last holder remains as `lastHolder` during its cleanup.
 pub(super) fn remove_holders(
     cx: &mut Context<'_>,
     claim: &Claim,
@@ -84,19 +84,20 @@ fn advance_releasing(
             return cx.defer(Task::Claim(address), end);
         }
     }
-    let was_withdrawn = std::mem::replace(&mut progress.is_withdrawn, true);
+    let was_withdrawn = progress.is_withdrawn;
+    progress.is_withdrawn = true;
     if let Some(last) = &claim.spec.last_holder
         && !gate.may_end_release(cx, last, address)
     {
         if !was_withdrawn {
-            // The finalizer was waiting for this.
+            // The Service's finalizer can be removed now that the announcements have stopped.
             cx.queue.push(Task::Service(last.clone()));
             cx.queue.push(Task::Departed(last.clone()));
         }
         return None;
     }
     if quarantine(cx.ipam, address).is_zero() && !cx.ipam.is_conflicted(claim) {
-        return Some(end(claim));
+        return Some(delete_or_reset(claim));
     }
     let spec = ClaimSpec {
         state: Some(ClaimState::Quarantined),
@@ -114,8 +115,8 @@ fn advance_quarantined(cx: &mut Context<'_>, claim: &Claim) -> Option<Call> {
     }
     let period = quarantine(cx.ipam, claim.spec.address);
     let seconds = i64::try_from(period.as_secs()).unwrap_or(i64::MAX);
-    let latest = Timestamp(cx.now.wall.0.saturating_add(seconds));
-    let Some(since) = claim.spec.state_since.filter(|since| *since <= latest) else {
+    let latest_plausible = Timestamp(cx.now.wall.0.saturating_add(seconds));
+    let Some(since) = claim.spec.state_since.filter(|since| *since <= latest_plausible) else {
         // The start time is missing or came from a wrong clock, so restart the quarantine.
         let spec = ClaimSpec {
             state_since: Some(cx.now.wall),
@@ -128,9 +129,10 @@ fn advance_quarantined(cx: &mut Context<'_>, claim: &Claim) -> Option<Call> {
         let end = cx.now.time + (period - elapsed);
         return cx.defer(Task::Claim(claim.spec.address), end);
     }
-    Some(end(claim))
+    Some(delete_or_reset(claim))
 }
 
+/// The quarantine period of the pool that contains the address, or else of the pool that it was allocated from.
 fn quarantine(ipam: &Ipam, address: IpAddr) -> Duration {
     let recorded = || ipam.table().get(address).and_then(AddressState::recorded_pool);
     ipam.pools()
@@ -163,7 +165,7 @@ fn tidy_reservation(claim: &Claim) -> Option<Call> {
 }
 
 /// Deletes a claim, or resets it if it is a reservation.
-fn end(claim: &Claim) -> Call {
+fn delete_or_reset(claim: &Claim) -> Call {
     if claim.spec.reserved {
         return Call::update_claim(claim, reservation(claim));
     }

@@ -16,10 +16,11 @@ const MAX_LISTED: usize = 4;
 /// The reason of a `Ready` condition that is True but deserves a Warning.
 pub(super) const HOST_BITS_SET: &str = Reason::HostBitsSet.as_str();
 
-pub(super) fn ready(share: &PoolAddresses, allocation: &Allocation) -> Condition {
-    let problems: Vec<String> = share.invalid.iter().map(ToString::to_string).collect();
+/// The `Ready` condition, which is False if an entry or a selector is invalid.
+pub(super) fn ready(pool_addresses: &PoolAddresses, allocation: &Allocation) -> Condition {
+    let problems: Vec<String> = pool_addresses.invalid.iter().map(ToString::to_string).collect();
     if problems.is_empty() {
-        let host_bits = share.host_bits.warnings();
+        let host_bits = pool_addresses.host_bits.warnings();
         return match allocation.invalid_selector() {
             None if !host_bits.is_empty() => {
                 Condition::new(true, HOST_BITS_SET, join_truncated(host_bits, "; "))
@@ -35,13 +36,13 @@ pub(super) fn ready(share: &PoolAddresses, allocation: &Allocation) -> Condition
             ),
         };
     }
-    let consequence = if share.is_frozen() {
+    let consequence = if pool_addresses.is_frozen() {
         "The pool allocates no new addresses until this is corrected"
     } else {
         "Invalid entries are not used for allocation until they are corrected"
     };
     let message = format!("{}. {consequence}.", join_truncated(&problems, "; "));
-    let reason = if share.is_unreadable() {
+    let reason = if pool_addresses.is_unreadable() {
         Reason::Unreadable.as_str()
     } else {
         Reason::InvalidEntry.as_str()
@@ -49,16 +50,23 @@ pub(super) fn ready(share: &PoolAddresses, allocation: &Allocation) -> Condition
     Condition::new(false, reason, message)
 }
 
-/// Reports overlaps with other pools, Nodes and special subnet addresses. The first sets the reason.
+/// The `Overlap` condition. It reports overlaps with other pools, Nodes and special subnet addresses, and takes its
+/// reason from the first kind of overlap that it finds.
 pub(super) fn overlap(
-    share: &PoolAddresses,
+    pool_addresses: &PoolAddresses,
     nodes: &BTreeMap<String, BTreeSet<IpAddr>>,
     subnets: &Subnets,
 ) -> Condition {
     let each = [
-        (Reason::Overlap.as_str(), overlap_of_pools(share)),
-        (Reason::NodeAddress.as_str(), overlap_of_nodes(share, nodes)),
-        (Reason::SubnetAddress.as_str(), overlap_of_subnets(share, subnets)),
+        (Reason::Overlap.as_str(), overlap_of_pools(pool_addresses)),
+        (
+            Reason::NodeAddress.as_str(),
+            overlap_of_nodes(pool_addresses, nodes),
+        ),
+        (
+            Reason::SubnetAddress.as_str(),
+            overlap_of_subnets(pool_addresses, subnets),
+        ),
     ];
     let found = each
         .into_iter()
@@ -66,11 +74,17 @@ pub(super) fn overlap(
     let (reasons, messages): (Vec<_>, Vec<_>) = found.unzip();
     match reasons.first() {
         Some(reason) => Condition::new(true, reason, messages.join(". ")),
-        None if nodes.values().flatten().any(|address| share.covers(*address)) => Condition::new(
-            false,
-            Reason::NoOverlap.as_str(),
-            "The pool lists Node addresses. Each is served by its own node, without failover".to_owned(),
-        ),
+        None if nodes
+            .values()
+            .flatten()
+            .any(|address| pool_addresses.covers(*address)) =>
+        {
+            Condition::new(
+                false,
+                Reason::NoOverlap.as_str(),
+                "The pool lists Node addresses. Each is served by its own node, without failover".to_owned(),
+            )
+        }
         None => Condition::new(
             false,
             Reason::NoOverlap.as_str(),
@@ -79,25 +93,29 @@ pub(super) fn overlap(
     }
 }
 
-fn overlap_of_subnets(share: &PoolAddresses, subnets: &Subnets) -> Option<String> {
-    let kept = subnets.special_addresses(share);
-    if kept.is_empty() {
+fn overlap_of_subnets(pool_addresses: &PoolAddresses, subnets: &Subnets) -> Option<String> {
+    let special = subnets.special_addresses(pool_addresses);
+    if special.is_empty() {
         return None;
     }
     Some(format!(
         "The pool lists {}. Add such addresses to spec.exclude, because hosts in the subnet may be unable \
          to reach them",
-        join_truncated(&kept, "; ")
+        join_truncated(&special, "; ")
     ))
 }
 
-fn overlap_of_nodes(share: &PoolAddresses, nodes: &BTreeMap<String, BTreeSet<IpAddr>>) -> Option<String> {
+fn overlap_of_nodes(
+    pool_addresses: &PoolAddresses,
+    nodes: &BTreeMap<String, BTreeSet<IpAddr>>,
+) -> Option<String> {
     // A pool of nothing but Node addresses is deliberate.
-    let is_deliberate = |address| share.consists_of(Family::of(address), nodes.values().flatten().copied());
+    let is_deliberate =
+        |address| pool_addresses.consists_of(Family::of(address), nodes.values().flatten().copied());
     let each = nodes.iter().flat_map(|(node, addresses)| {
         let listed = addresses
             .iter()
-            .filter(|address| share.covers(**address) && !is_deliberate(**address));
+            .filter(|address| pool_addresses.covers(**address) && !is_deliberate(**address));
         listed.map(move |address| format!("{address}, the address of Node {node}"))
     });
     let listed: Vec<String> = each.collect();
@@ -110,11 +128,11 @@ fn overlap_of_nodes(share: &PoolAddresses, nodes: &BTreeMap<String, BTreeSet<IpA
     ))
 }
 
-fn overlap_of_pools(share: &PoolAddresses) -> Option<String> {
-    if share.overlaps.is_empty() {
+fn overlap_of_pools(pool_addresses: &PoolAddresses) -> Option<String> {
+    if pool_addresses.overlaps.is_empty() {
         return None;
     }
-    let others: Vec<String> = share
+    let others: Vec<String> = pool_addresses
         .overlaps
         .iter()
         .map(|(other, overlap)| {
@@ -129,10 +147,10 @@ fn overlap_of_pools(share: &PoolAddresses) -> Option<String> {
 }
 
 fn join_truncated(items: &[String], separator: &str) -> String {
-    let in_status: Vec<&str> = items.iter().take(MAX_LISTED).map(String::as_str).collect();
-    let more = match items.len() - in_status.len() {
+    let shown: Vec<&str> = items.iter().take(MAX_LISTED).map(String::as_str).collect();
+    let more = match items.len() - shown.len() {
         0 => String::new(),
         count => format!("{separator}and {count} more"),
     };
-    format!("{}{more}", in_status.join(separator))
+    format!("{}{more}", shown.join(separator))
 }

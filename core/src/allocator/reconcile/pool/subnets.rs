@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 
-use crate::net::subnet::kept;
+use crate::net::subnet::reserved_addresses;
 use crate::resources::pool::layout::PoolAddresses;
 
 /// The number of claims that report each subnet.
@@ -41,13 +41,15 @@ impl Subnets {
     }
 
     /// Describes each special address that a pool contains.
-    pub(super) fn special_addresses(&self, share: &PoolAddresses) -> Vec<String> {
-        let each = self
-            .claims
-            .keys()
-            .flat_map(|subnet| kept(*subnet).map(move |(address, keeping)| (address, keeping, subnet)));
-        each.filter(|(address, ..)| share.covers(*address))
-            .map(|(address, keeping, subnet)| format!("{address}, {} of {subnet}", keeping.as_str()))
-            .collect()
+    pub(super) fn special_addresses(&self, pool_addresses: &PoolAddresses) -> Vec<String> {
+        let mut descriptions = Vec::new();
+        for subnet in self.claims.keys() {
+            for (address, role) in reserved_addresses(*subnet) {
+                if pool_addresses.covers(address) {
+                    descriptions.push(format!("{address}, {} of {subnet}", role.as_str()));
+                }
+            }
+        }
+        descriptions
     }
 }

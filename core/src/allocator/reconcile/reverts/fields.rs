@@ -21,8 +21,8 @@ bitflags! {
 
 impl Fields {
     /// These fields, or none if the condition is false.
-    pub(crate) const fn when(self, is_so: bool) -> Self {
-        if is_so { self } else { Self::empty() }
+    pub(crate) const fn when(self, condition: bool) -> Self {
+        if condition { self } else { Self::empty() }
     }
 
     /// The fields that differ between two versions of a Service.

@@ -37,13 +37,13 @@ pub(crate) enum Lookup {
     /// Not read yet.
     #[default]
     Unread,
-    /// It does not exist.
+    /// The Service does not exist.
     Gone,
-    /// It is no longer ours and needs no cleanup.
+    /// The Service is no longer ours and needs no cleanup.
     Clean,
-    /// It is no longer ours and still has our condition or annotation.
+    /// The Service is no longer ours and still has our condition, annotation or finalizer.
     NeedsCleanup(Box<Service>),
-    /// It is ours, and the watch lags.
+    /// The Service is ours, and the watch lags.
     Present,
 }
 
@@ -96,20 +96,23 @@ impl DepartedServices {
             Lookup::Unread | Lookup::Present => Some(Call::ReadService(key.clone())),
             Lookup::NeedsCleanup(service) => {
                 // The condition and annotation identify the finalizer as ours, so all three go together.
-                (!finalizer::must_stay(cx.ipam, claims, service)).then(|| {
-                    Call::PatchService(Arc::new(ServicePatch {
-                        key: key.clone(),
-                        uid: service.uid.clone(),
-                        resource_version: service.resource_version.clone(),
-                        ingress: None,
-                        condition: None,
-                        allocated_from: None,
-                        finalizer: match finalizer::is_ours(cx.ipam.table(), service) {
-                            true => FinalizerEdit::Remove,
-                            false => FinalizerEdit::Keep,
-                        },
-                    }))
-                })
+                if finalizer::must_stay(cx.ipam, claims, service) {
+                    return None;
+                }
+                let finalizer = if finalizer::is_ours(cx.ipam.table(), service) {
+                    FinalizerEdit::Remove
+                } else {
+                    FinalizerEdit::Keep
+                };
+                Some(Call::PatchService(Arc::new(ServicePatch {
+                    key: key.clone(),
+                    uid: service.uid.clone(),
+                    resource_version: service.resource_version.clone(),
+                    ingress: None,
+                    condition: None,
+                    allocated_from: None,
+                    finalizer,
+                })))
             }
             Lookup::Gone | Lookup::Clean => None,
         }
@@ -123,8 +126,13 @@ impl DepartedServices {
 
     /// Handles the outcome of a read or a cleanup patch, unless a watch event has superseded it.
     pub(super) fn finish(&mut self, cx: &mut Context<'_>, id: CallId, key: &ServiceKey, outcome: Outcome) {
-        let (table, now) = (cx.ipam.table(), cx.now.time);
-        let Some(departed) = self.by_key.get_mut(key).filter(|it| it.call == Some(id)) else {
+        let table = cx.ipam.table();
+        let now = cx.now.time;
+        let Some(departed) = self
+            .by_key
+            .get_mut(key)
+            .filter(|departed| departed.call == Some(id))
+        else {
             return;
         };
         departed.call = None;
@@ -174,7 +182,7 @@ impl DepartedServices {
         queue.push(Task::Departed(key.clone()));
         let waits = |address| {
             let state = table.get(address);
-            state.is_some_and(|state| state.names(key) || state.is_releasing())
+            state.is_some_and(|state| state.claim_lists(key) || state.is_releasing())
         };
         if departed.lookup.is_clean() && !table.addresses_of(key).any(waits) {
             self.by_key.remove(key);

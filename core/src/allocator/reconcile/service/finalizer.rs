@@ -25,26 +25,28 @@ pub(super) fn edit(
     is_enabled: bool,
 ) -> FinalizerEdit {
     let service = &entry.service;
-    let has_it = service.status.has_finalizer;
-    let holds = !entry.decision.addresses.is_empty();
-    match service.request.eligibility {
-        Eligibility::Eligible if is_enabled && holds => match has_it {
-            true => FinalizerEdit::Keep,
-            false => FinalizerEdit::Add,
-        },
-        _ if !is_ours(ipam.table(), service) => FinalizerEdit::Keep,
-        // If it reappears after we removed it, it belongs to another controller.
-        Eligibility::Eligible if !is_enabled => match progress.has_removed_finalizer {
-            true => FinalizerEdit::Keep,
-            false => FinalizerEdit::Remove,
-        },
-        Eligibility::Eligible
-        | Eligibility::Deleting
-        | Eligibility::NotLoadBalancer
-        | Eligibility::ForeignClass => match is_released(ipam, claims, &service.key) {
-            true => FinalizerEdit::Remove,
-            false => FinalizerEdit::Keep,
-        },
+    let is_eligible = service.request.eligibility == Eligibility::Eligible;
+    let holds_address = !entry.decision.addresses.is_empty();
+    if is_eligible && is_enabled && holds_address {
+        return if service.status.has_finalizer {
+            FinalizerEdit::Keep
+        } else {
+            FinalizerEdit::Add
+        };
+    }
+    if !is_ours(ipam.table(), service) {
+        return FinalizerEdit::Keep;
+    }
+    let should_remove = if is_eligible && !is_enabled {
+        // A finalizer that reappears after we removed it belongs to another controller.
+        !progress.has_removed_finalizer
+    } else {
+        is_released(ipam, claims, &service.key)
+    };
+    if should_remove {
+        FinalizerEdit::Remove
+    } else {
+        FinalizerEdit::Keep
     }
 }
 
@@ -52,11 +54,11 @@ pub(super) fn edit(
 pub(super) fn blocks_release(table: &AddressTable, entry: &ServiceEntry, is_enabled: bool) -> bool {
     let service = &entry.service;
     let holds = !entry.decision.addresses.is_empty();
-    let is_kept = match service.request.eligibility {
+    let is_removed_on_release = match service.request.eligibility {
         Eligibility::Eligible => is_enabled && !holds,
         Eligibility::Deleting | Eligibility::NotLoadBalancer | Eligibility::ForeignClass => true,
     };
-    is_kept && is_ours(table, service)
+    is_removed_on_release && is_ours(table, service)
 }
 
 /// Whether the Service's addresses have left its status and are no longer announced on its behalf.
@@ -70,9 +72,9 @@ fn is_released(ipam: &Ipam, claims: &ClaimReconciler, key: &ServiceKey) -> bool 
             return true;
         };
         let has_in_status = ipam.has_in_status(key, address);
-        let has_it = state.holders.contains_key(key) || state.is_last_holder(key);
+        let is_holder = state.holders.contains_key(key) || state.is_last_holder(key);
         let is_announced = state.is_releasing_from(key) && !claims.is_withdrawn(address);
-        !has_in_status && !has_it && !is_announced
+        !has_in_status && !is_holder && !is_announced
     })
 }
 
@@ -89,7 +91,7 @@ pub(super) fn is_ours(table: &AddressTable, service: &Service) -> bool {
     let key = &service.key;
     let is_named = |address| {
         let state = table.get(address);
-        state.is_some_and(|state| state.names(key) || state.is_releasing_from(key))
+        state.is_some_and(|state| state.claim_lists(key) || state.is_releasing_from(key))
     };
     let status = &service.status;
     status.allocated_from.is_some() || status.says_assigned() || table.addresses_of(key).any(is_named)

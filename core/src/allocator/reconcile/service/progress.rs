@@ -1,4 +1,7 @@
 //! The write state of one Service.
+//!
+//! A patch that timed out, or one from a previous leader, may still arrive at the API server. To *fence* it is to
+//! write the Service again, so that the delayed patch fails its version check.
 
 use std::net::IpAddr;
 
@@ -28,12 +31,13 @@ pub(super) struct ServiceProgress {
     /// A patch hit a version conflict, and the watch has not delivered the newer version.
     pub(super) awaits_newer: bool,
     pub(super) has_removed_finalizer: bool,
-    /// One of our patches wrote the address record.
+    /// One of our patches wrote the address record, the annotation that lets the addresses survive a backup.
     pub(super) has_recorded: bool,
     pub(super) backoff: Backoff,
     pub(super) reverts: RevertTracker,
-    /// The condition that Events last reported, while the stored one may differ: the watch can deliver
-    /// a patch before its response, and another client can change the condition.
+    /// The condition that Events last reported, saved while the stored condition may differ from it: the watch can
+    /// deliver a patch before its response, and another client can change the condition. The outer `None` means
+    /// that nothing is saved, and the inner one that the Service had no condition.
     pub(super) reported: Option<Option<Box<Condition>>>,
 }
 
@@ -56,12 +60,13 @@ impl ServiceProgress {
         self.reverts.on_change(changed);
     }
 
+    /// Saves the Service's condition as the last reported one, unless an earlier one is saved.
     pub(super) fn remember_condition(&mut self, service: &Service) {
         self.reported
             .get_or_insert_with(|| service.status.condition.clone().map(Box::new));
     }
 
-    /// Handles an accepted patch.
+    /// Handles an accepted patch. `is_as_patched` says whether the response has all the values of the patch.
     pub(super) fn succeed(
         &mut self,
         patch: &ServicePatch,
@@ -72,11 +77,20 @@ impl ServiceProgress {
         // A repeated patch within the same second changes nothing.
         let is_written = response.resource_version != patch.resource_version;
         self.is_uid_confirmed = true;
-        self.is_fenced |= is_written;
         self.backoff.on_accepted(is_written && is_as_patched, now);
-        self.must_write &= !is_written && response.status.condition.is_some();
-        self.has_removed_finalizer |= patch.finalizer == FinalizerEdit::Remove;
-        self.has_recorded |= patch.ingress.as_ref().is_some_and(|ingress| !ingress.is_empty());
+        if is_written {
+            self.is_fenced = true;
+        }
+        // A fencing patch changes the condition's timestamp, so without a condition a retry would change nothing.
+        if is_written || response.status.condition.is_none() {
+            self.must_write = false;
+        }
+        if patch.finalizer == FinalizerEdit::Remove {
+            self.has_removed_finalizer = true;
+        }
+        if patch.ingress.as_ref().is_some_and(|ingress| !ingress.is_empty()) {
+            self.has_recorded = true;
+        }
     }
 
     /// Whether the Service has our condition or annotation, or a patch may still add them.
@@ -87,10 +101,11 @@ impl ServiceProgress {
     /// Whether a Service that left the watch may need cleanup. A previous leader may have written to it
     /// just before a type change, in a version that the watch skipped.
     pub(super) fn may_need_cleanup(&self, service: &Service) -> bool {
+        if self.is_cleanup_unconfirmed || self.may_have_condition_or_annotation(service) {
+            return true;
+        }
         let is_ours = service.request.eligibility != Eligibility::ForeignClass;
-        self.is_cleanup_unconfirmed
-            || self.may_have_condition_or_annotation(service)
-            || is_ours && !self.is_fenced
+        is_ours && !self.is_fenced
     }
 
     /// Whether the address may be in the status because we put it there.
@@ -101,13 +116,17 @@ impl ServiceProgress {
 
     /// Whether a previous leader's patch may still put the address into the status, or already has.
     ///
-    /// No leader grants an address to a Service that needs none. The claim's holder may however be a
-    /// successor of the same name that the watch has not delivered.
+    /// `holder` is the claim's entry with the Service's name.
     pub(super) fn needs_fence(&self, service: &Service, holder: Option<&Holder>) -> bool {
-        let asks =
+        let needs_address =
             service.request.eligibility == Eligibility::Eligible && !service.request.cluster_ips.is_empty();
-        let is_other = holder.is_some_and(|holder| holder.uid != service.uid);
-        asks && !self.is_fenced || is_other && !self.is_uid_confirmed
+        if needs_address && !self.is_fenced {
+            return true;
+        }
+        // No leader grants an address to a Service that needs none. But the entry may belong to a recreated Service
+        // of the same name, which the watch has not delivered yet.
+        let has_other_uid = holder.is_some_and(|holder| holder.uid != service.uid);
+        has_other_uid && !self.is_uid_confirmed
     }
 
     /// Whether the address is not in the status and none of our patches can add it. False while the

@@ -22,6 +22,12 @@ use crate::util::small::SmallMap;
 /// The reason of a condition that is True.
 const ASSIGNED: &str = Reason::Assigned.as_str();
 
+/// The value of [`DesiredStatus::ingress`] that removes all addresses.
+const CLEAR_INGRESS: Option<Vec<IpAddr>> = Some(Vec::new());
+
+/// The value of [`DesiredStatus::ingress`] that leaves the addresses unchanged.
+const KEEP_INGRESS: Option<Vec<IpAddr>> = None;
+
 /// The desired ingress, condition and annotation of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DesiredStatus {
@@ -47,20 +53,22 @@ impl ServiceView<'_> {
         finalizer: FinalizerEdit,
     ) -> Option<DesiredStatus> {
         let must_write = progress.must_write || finalizer != FinalizerEdit::Keep;
-        self.desired_status(progress)
-            .or_else(|| {
-                let is_foreign = self.entry.service.request.eligibility == Eligibility::ForeignClass;
-                (must_write && !is_foreign).then(DesiredStatus::cleaned_up)
-            })
-            .filter(|wanted| {
-                must_write
-                    || !wanted.diff(&self.entry.service.status).is_empty()
-                    || self.must_record(wanted, progress)
-            })
+        let service = &self.entry.service;
+        let is_foreign = service.request.eligibility == Eligibility::ForeignClass;
+        let desired = match self.desired_status(progress) {
+            Some(desired) => desired,
+            None if must_write && !is_foreign => DesiredStatus::cleaned_up(),
+            None => return None,
+        };
+        let needs_patch =
+            must_write || !desired.diff(&service.status).is_empty() || self.must_record(&desired, progress);
+        needs_patch.then_some(desired)
     }
 
-    /// Whether to patch only to write the address record. That happens at most once per leader, so that a GitOps
-    /// tool which enforces an exported record causes no write loop.
+    /// Whether to patch only to write the address record, the annotation that lets the addresses survive a backup.
+    ///
+    /// That happens at most once per leader, so that a GitOps tool which enforces an exported record causes no write
+    /// loop.
     fn must_record(&self, wanted: &DesiredStatus, progress: &ServiceProgress) -> bool {
         self.entry.hints().is_record_outdated
             && !progress.has_recorded
@@ -74,13 +82,16 @@ impl ServiceView<'_> {
             let Some(state) = self.ipam.table().get(*address) else {
                 return false;
             };
-            let is_named = state.live.as_ref().is_some_and(|claim| {
+            let is_named = state.claim.as_ref().is_some_and(|claim| {
                 let mut holders = claim.spec.holders.iter();
                 claim.spec.state == Some(ClaimState::Held)
                     && holders.any(|holder| holder.service == service.key && holder.uid == service.uid)
             });
-            let is_settled = !self.claims.is_uncertain(*address);
-            is_named && is_settled && (self.claims.is_fenced(*address) || self.entry.has_in_status(*address))
+            if !is_named || self.claims.is_uncertain(*address) {
+                return false;
+            }
+            // Before the address enters the status, a write of ours must have invalidated any delayed release.
+            self.claims.is_fenced(*address) || self.entry.has_in_status(*address)
         })
     }
 
@@ -89,69 +100,55 @@ impl ServiceView<'_> {
         self.entry.decision.addresses.keys().find_map(|address| {
             let cause = self.claims.rejection(*address)?;
             let state = self.ipam.table().get(*address)?;
-            (!state.names(&self.entry.service.key)).then_some((*address, cause))
+            (!state.claim_lists(&self.entry.service.key)).then_some((*address, cause))
         })
     }
 
     /// The desired status, or `None` to leave the Service alone.
     fn desired_status(&self, progress: &ServiceProgress) -> Option<DesiredStatus> {
         let service = &self.entry.service;
-        let is_ours = self.owns_ingress(service);
         match service.request.eligibility {
+            Eligibility::Eligible => self.eligible_status(progress),
+            Eligibility::Deleting => self.status_without_request(),
+            Eligibility::ForeignClass | Eligibility::NotLoadBalancer
+                if !service.has_condition_or_annotation() =>
+            {
+                None
+            }
             Eligibility::ForeignClass => {
-                let ingress = || self.has_known_address(service).then(Vec::new);
-                return service
-                    .has_condition_or_annotation()
-                    .then(|| self.final_status(service, ingress()));
+                let ingress = if self.has_known_address(service) {
+                    CLEAR_INGRESS
+                } else {
+                    KEEP_INGRESS
+                };
+                Some(self.final_status(service, ingress))
             }
             // The API server has emptied the ingress, and refuses writes to it.
-            Eligibility::NotLoadBalancer => {
-                return service
-                    .has_condition_or_annotation()
-                    .then(|| self.final_status(service, None));
-            }
-            Eligibility::Deleting => {
-                let ingress = || is_ours.then(Vec::new);
-                return (is_ours || service.has_condition_or_annotation())
-                    .then(|| self.final_status(service, ingress()));
-            }
-            Eligibility::Eligible => {}
+            Eligibility::NotLoadBalancer => Some(self.final_status(service, KEEP_INGRESS)),
         }
+    }
+
+    /// The desired status of a Service that FerroLB manages.
+    fn eligible_status(&self, progress: &ServiceProgress) -> Option<DesiredStatus> {
+        let service = &self.entry.service;
         if let Some((address, cause)) = self.rejected_claim() {
             let message = format!("The API server rejected the AddressClaim for {address}: {cause}");
             // The Service keeps its current addresses.
             return Some(DesiredStatus {
-                ingress: None,
+                ingress: KEEP_INGRESS,
                 condition: Some(Condition::new(false, Refused::ClaimRejected.as_str(), message)),
                 allocated_from: service.status.allocated_from.clone(),
             });
         }
         let decision = &self.entry.decision;
         let refusal = self.refusal(progress);
-        let refusal = refusal.map(|it| Condition::new(false, it.reason.as_str(), it.message));
+        let refusal = refusal.map(|refusal| Condition::new(false, refusal.reason.as_str(), refusal.message));
         if decision.addresses.is_empty() {
-            let Some(refusal) = refusal else {
+            return match refusal {
+                Some(refusal) => self.pending_status(refusal, progress),
                 // A headless Service gets neither an address nor a condition.
-                let ingress = || is_ours.then(Vec::new);
-                return (is_ours || service.has_condition_or_annotation())
-                    .then(|| self.final_status(service, ingress()));
+                None => self.status_without_request(),
             };
-            if self.ipam.pools().is_empty()
-                && !is_ours
-                && !service.has_condition_or_annotation()
-                && !progress.must_write
-            {
-                return None;
-            }
-            // An ingress that we did not write stays until there is an address to replace it.
-            let leave_alone = !is_ours && !service.status.ingress.is_empty();
-            let keeps_pool =
-                decision.awaits_pool_until.is_some() || finalizer::must_stay(self.ipam, self.claims, service);
-            return Some(DesiredStatus {
-                ingress: (!leave_alone).then(Vec::new),
-                condition: Some(refusal),
-                allocated_from: service.status.allocated_from.clone().filter(|_| keeps_pool),
-            });
         }
         let assigned = || Condition::new(true, ASSIGNED, describe(&decision.addresses));
         Some(DesiredStatus {
@@ -161,21 +158,59 @@ impl ServiceView<'_> {
         })
     }
 
+    /// The desired status of a Service that was refused and has no address.
+    fn pending_status(&self, refusal: Condition, progress: &ServiceProgress) -> Option<DesiredStatus> {
+        let service = &self.entry.service;
+        let owns_ingress = self.owns_ingress(service);
+        // Until the first pool exists, FerroLB does not start writing to Services.
+        let is_untouched = !owns_ingress && !service.has_condition_or_annotation() && !progress.must_write;
+        if self.ipam.pools().is_empty() && is_untouched {
+            return None;
+        }
+        // An ingress that we did not write stays until there is an address to replace it.
+        let has_foreign_ingress = !owns_ingress && !service.status.ingress.is_empty();
+        // The annotation names the pool that a restored Service waits for, and marks the finalizer as ours.
+        let keeps_annotation = self.entry.decision.awaits_pool_until.is_some()
+            || finalizer::must_stay(self.ipam, self.claims, service);
+        Some(DesiredStatus {
+            ingress: if has_foreign_ingress {
+                KEEP_INGRESS
+            } else {
+                CLEAR_INGRESS
+            },
+            condition: Some(refusal),
+            allocated_from: if keeps_annotation {
+                service.status.allocated_from.clone()
+            } else {
+                None
+            },
+        })
+    }
+
+    /// The desired status of a Service that is headless or being deleted. `None` if nothing of ours is left on it.
+    fn status_without_request(&self) -> Option<DesiredStatus> {
+        let service = &self.entry.service;
+        if self.owns_ingress(service) {
+            Some(self.final_status(service, CLEAR_INGRESS))
+        } else if service.has_condition_or_annotation() {
+            Some(self.final_status(service, KEEP_INGRESS))
+        } else {
+            None
+        }
+    }
+
     /// The status of a Service that we no longer serve. The condition and annotation are removed last,
     /// together with the finalizer, because they identify it as ours.
     fn final_status(&self, service: &Service, ingress: Option<Vec<IpAddr>>) -> DesiredStatus {
-        let nothing = DesiredStatus {
+        let mut status = DesiredStatus {
             ingress,
             ..DesiredStatus::cleaned_up()
         };
-        match finalizer::must_stay(self.ipam, self.claims, service) {
-            true => DesiredStatus {
-                condition: service.status.condition.clone(),
-                allocated_from: service.status.allocated_from.clone(),
-                ..nothing
-            },
-            false => nothing,
+        if finalizer::must_stay(self.ipam, self.claims, service) {
+            status.condition = service.status.condition.clone();
+            status.allocated_from = service.status.allocated_from.clone();
         }
+        status
     }
 
     /// Whether the ingress is ours to remove.
@@ -187,10 +222,10 @@ impl ServiceView<'_> {
     fn has_known_address(&self, service: &Service) -> bool {
         let is_known = |address: IpAddr| {
             self.ipam.table().layout().pool_of(address).is_some()
-                || self.ipam.table().get(address).is_some_and(|state| {
-                    let mut live = state.live.iter();
-                    live.any(|claim| !claim.is_idle_reservation())
-                })
+                || self
+                    .ipam
+                    .claim(address)
+                    .is_some_and(|claim| !claim.is_idle_reservation())
         };
         let mut in_status = service.status.ingress.iter().filter_map(|entry| entry.address);
         in_status.any(is_known)
@@ -198,8 +233,8 @@ impl ServiceView<'_> {
 
     /// The reason and message of a False condition.
     ///
-    /// Reverts come first for a Service that has an address, because it keeps losing it. A Service
-    /// without an address first needs to know why.
+    /// If another client keeps reverting our writes, the message says so too. That warning comes first for a Service
+    /// with an address, which it keeps losing. For a Service without an address, the refusal comes first.
     fn refusal(&self, progress: &ServiceProgress) -> Option<Refusal> {
         let decision = &self.entry.decision;
         let Some(reverts) = progress.reverts.warning() else {
@@ -233,7 +268,7 @@ impl DesiredStatus {
     /// No condition or annotation, and an unchanged ingress.
     const fn cleaned_up() -> Self {
         Self {
-            ingress: None,
+            ingress: KEEP_INGRESS,
             condition: None,
             allocated_from: None,
         }
@@ -241,7 +276,8 @@ impl DesiredStatus {
 
     /// The fields in which a status differs.
     pub(super) fn diff(&self, status: &ServiceStatus) -> Fields {
-        let (condition, pool) = (self.condition.as_ref(), self.allocated_from.as_ref());
+        let condition = self.condition.as_ref();
+        let pool = self.allocated_from.as_ref();
         diff(self.ingress.as_deref(), condition, pool, status)
     }
 
@@ -252,8 +288,13 @@ impl DesiredStatus {
         finalizer: FinalizerEdit,
         now: Timestamp,
     ) -> ServicePatch {
-        // A fencing patch must change something, because the API server ignores no-op writes.
-        let before = service.status.condition.as_ref().filter(|_| !must_write);
+        // A forced patch exists to invalidate delayed ones. The API server ignores no-op writes, so such a patch
+        // gets a new transition time.
+        let before = if must_write {
+            None
+        } else {
+            service.status.condition.as_ref()
+        };
         ServicePatch {
             key: service.key.clone(),
             uid: service.uid.clone(),
@@ -268,7 +309,8 @@ impl DesiredStatus {
 
 /// The fields in which a response differs from the patch.
 pub(super) fn diff_from_patch(patch: &ServicePatch, status: &ServiceStatus) -> Fields {
-    let (condition, pool) = (patch.condition.as_ref(), patch.allocated_from.as_ref());
+    let condition = patch.condition.as_ref();
+    let pool = patch.allocated_from.as_ref();
     let has_finalizer = match patch.finalizer {
         FinalizerEdit::Keep => status.has_finalizer,
         FinalizerEdit::Add => true,
@@ -295,8 +337,9 @@ fn diff(
         | Fields::ANNOTATION.when(allocated_from != status.allocated_from.as_ref())
 }
 
+/// The message of a True condition, such as "192.0.2.10 from pool lan".
 fn describe(addresses: &SmallMap<IpAddr, PoolName>) -> String {
-    // Fits an IPv4 address and most pool names. This runs twice per Service.
+    // The capacity fits an IPv4 address and most pool names, which avoids reallocating for every Service.
     let mut text = String::with_capacity(48);
     for (address, pool) in addresses {
         let separator = if text.is_empty() { "" } else { ", " };

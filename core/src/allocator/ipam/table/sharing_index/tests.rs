@@ -54,7 +54,7 @@ fn skips_a_range_with_a_used_port_in_one_step() {
             namespace: "a",
             terms,
         };
-        sharers.first(&POOL.into(), Family::V4, (requester, Sharing::SameNamespace), 0)
+        sharers.first(&POOL.into(), Family::V4, requester, Sharing::SameNamespace, 0)
     };
     assert_eq!(first(&web), (None, 2));
     let other = mk_terms("k", &[81], TrafficPolicy::Cluster);
@@ -85,7 +85,7 @@ proptest! {
         }
         for sharing in [Sharing::SameNamespace, Sharing::CrossNamespace] {
             let requester = Requester { namespace: "a", terms: &asked };
-            let (found, _) = sharers.first(&POOL.into(), Family::V4, (requester, sharing), from);
+            let (found, _) = sharers.first(&POOL.into(), Family::V4, requester, sharing, from);
             let mut fitting = list.iter().filter(|(number, (namespace, terms))| {
                 **number >= from && asked.may_share(terms).is_ok() && sharing.may_meet("a", namespace).is_ok()
             });
