@@ -1,4 +1,5 @@
-//! The released types of `AddressPool`, which cannot get further fields. [`crate::pool`] replaces them.
+//! The deprecated types of `AddressPool`. Adding a field to them would break the released Rust API, so the
+//! extensible types in [`crate::pool`] replace them.
 
 // KubeSchema copies each struct into a function body, where `pub` cannot be reached.
 #![allow(unreachable_pub, deprecated)]
@@ -192,19 +193,19 @@ impl From<AddressPool> for pool::AddressPool {
 
 impl From<AddressPoolSpec> for pool::AddressPoolSpec {
     fn from(spec: AddressPoolSpec) -> Self {
-        let allocation = |it: PoolAllocation| pool::PoolAllocation {
-            priority: it.priority,
-            namespaces: it.namespaces,
-            namespace_selectors: it.namespace_selectors,
-            service_selectors: it.service_selectors,
-            max_per_namespace: it.max_per_namespace,
+        let allocation = |old: PoolAllocation| pool::PoolAllocation {
+            priority: old.priority,
+            namespaces: old.namespaces,
+            namespace_selectors: old.namespace_selectors,
+            service_selectors: old.service_selectors,
+            max_per_namespace: old.max_per_namespace,
         };
-        let entry = |it: Layer2Advertisement| pool::Layer2Advertisement {
-            name: it.name,
+        let entry = |old: Layer2Advertisement| pool::Layer2Advertisement {
+            name: old.name,
             service_selectors: Vec::new(),
-            node_selectors: it.node_selectors,
-            interfaces: it.interfaces,
-            preferred_nodes: it.preferred_nodes,
+            node_selectors: old.node_selectors,
+            interfaces: old.interfaces,
+            preferred_nodes: old.preferred_nodes,
         };
         Self {
             addresses: spec.addresses,

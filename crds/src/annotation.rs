@@ -38,8 +38,8 @@ pub const DRAIN: &str = "ferrolb.io/drain";
 /// On a claim: moves the address to the named node, if that node is eligible.
 pub const MOVE_TO: &str = "ferrolb.io/move-to";
 
-/// Written on a claim, as `true`, while a holder has source ranges. They may admit one node's address check and not
-/// another's. Speakers cannot read Services.
+/// Written on a claim, as `true`, while one of its Services has `loadBalancerSourceRanges`. The ranges may admit one
+/// node's address check and block another's. Speakers need this annotation because they cannot read Services.
 pub const HAS_SOURCE_RANGES: &str = "status.ferrolb.io/source-ranges";
 
 /// Written on a claim, as `true`, while a holder has session affinity. A node's address checks then all reach one pod.

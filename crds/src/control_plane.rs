@@ -44,12 +44,12 @@ pub const METRICS_PREFIX: &str = "ferrolb_control_plane";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// It does not parse.
+    /// The text is not an IP address.
     #[error(
         "not an IP address; write one such as 192.0.2.10 or 2001:db8::10, without a prefix length or port"
     )]
     Syntax,
-    /// No host on a LAN can have it.
+    /// No host on a LAN can have this address.
     #[error("not a host address on a LAN; use a free address in the subnet of the control plane nodes")]
     NotUnicast,
     /// Two addresses have the same family.
@@ -81,6 +81,13 @@ pub enum Fault {
     PortNotMapped,
 }
 
+/// A fault's row in the table of reasons.
+struct Texts {
+    reason: Reason,
+    message: &'static str,
+    fix: &'static str,
+}
+
 /// Parses one address.
 ///
 /// # Errors
@@ -88,12 +95,14 @@ pub enum Fault {
 pub fn parse_address(text: &str) -> Result<IpAddr, AddressError> {
     let address: IpAddr = text.trim().parse().map_err(|_| AddressError::Syntax)?;
     let is_special = match address {
+        // 0.0.0.0/8 and 240.0.0.0/4 are reserved.
         IpAddr::V4(address) => matches!(address.octets(), [0 | 240.., ..]),
         IpAddr::V6(address) => address.is_unspecified() || address.to_ipv4_mapped().is_some(),
     };
-    match is_special || address.is_loopback() || address.is_multicast() || is_link_local(address) {
-        true => Err(AddressError::NotUnicast),
-        false => Ok(address),
+    if is_special || address.is_loopback() || address.is_multicast() || is_link_local(address) {
+        Err(AddressError::NotUnicast)
+    } else {
+        Ok(address)
     }
 }
 
@@ -135,28 +144,32 @@ impl Fault {
 
     /// The stable reason code.
     pub const fn as_str(self) -> &'static str {
-        self.texts().0.as_str()
+        self.reason().as_str()
     }
 
     /// The row of the table of reasons.
     pub const fn reason(self) -> Reason {
-        self.texts().0
+        self.texts().reason
     }
 
     /// What is wrong.
     pub const fn message(self) -> &'static str {
-        self.texts().1
+        self.texts().message
     }
 
     /// How to fix it.
     pub const fn fix(self) -> &'static str {
-        self.texts().2
+        self.texts().fix
     }
 
-    const fn texts(self) -> (Reason, &'static str, &'static str) {
-        // The `const` blocks keep the rest of the table out of the speaker.
-        const fn of(reason: Reason) -> (Reason, &'static str, &'static str) {
-            (reason, reason.meaning(), reason.fix())
+    const fn texts(self) -> Texts {
+        // The `const` blocks look the texts up at compile time, so the speaker does not link the whole table.
+        const fn of(reason: Reason) -> Texts {
+            Texts {
+                reason,
+                message: reason.meaning(),
+                fix: reason.fix(),
+            }
         }
         match self {
             Self::NoInterface => const { of(Reason::ControlPlaneNoInterface) },

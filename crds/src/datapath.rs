@@ -1,4 +1,7 @@
 //! What `ferrolb-proxy` reports about the path that each Service's traffic takes through its node.
+//!
+//! A proxy either *steers* a Service's connections to the nodes of its pods, or falls back to kube-proxy. Each proxy
+//! publishes its [`Report`] as JSON in an annotation of its Lease.
 
 mod details;
 mod step;
@@ -31,7 +34,7 @@ pub const LEASE_LABEL: &str = "ferrolb.io/datapath-report";
 /// How often a proxy writes an unchanged report.
 pub const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 
-/// An object's annotations are limited to 256 KiB.
+/// The most bytes of JSON for the fallbacks of one IP family. An object's annotations are limited to 256 KiB in all.
 const MAX_BYTES_PER_FAMILY: usize = 100_000;
 
 /// On a Service: `false` leaves its traffic to kube-proxy, and the name of a [`Step`] pins it to that step.
@@ -55,7 +58,7 @@ pub enum Fallback {
     NoEndpoints,
     /// The endpoint with this address is on no node of the cluster.
     ExternalEndpoint(String),
-    /// This node has an endpoint, but its proxy does not answer: it is not running, or on another segment.
+    /// The named node has an endpoint, but its proxy does not answer: it is not running, or on another segment.
     ProxyUnreachable(String),
     /// A port uses this protocol. Except with FTP and TFTP, the Service's other ports are still steered.
     UnsupportedProtocol(String),

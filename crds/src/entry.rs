@@ -13,7 +13,7 @@ use std::ops::Deref;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-/// Enough for two IPv6 addresses, a dash and some spaces.
+/// The maximum length of an entry: enough for two IPv6 addresses, a dash and some spaces.
 const MAX_LENGTH: u32 = 83;
 
 /// Is `self` of the form "address/number"? A separate rule checks the prefix length.
@@ -53,6 +53,7 @@ impl JsonSchema for AddressEntry {
         let family = format!(
             "!{IS_RANGE} || ip(self.split('-')[0].trim()).family() == ip(self.split('-')[1].trim()).family()"
         );
+        // Converts both ends of an IPv4 range to numbers and compares them. The one-element list binds the pair to `n`.
         let order = format!(
             "!{IS_RANGE} || self.contains(':') || \
              [[0, 1].map(end, [0, 1, 2, 3].map(i, int(self.split('-')[end].trim().split('.')[i]) * \

@@ -1,4 +1,5 @@
-//! Reads a pool's `spec.gateways` without [`crate::pool::AddressPool`].
+//! Reads a pool's `spec.gateways` for users of the deprecated pool type, which lacks that field. New code uses
+//! [`crate::pool::AddressPool`].
 
 #![allow(deprecated)]
 

@@ -1,8 +1,10 @@
 //! The `NodeState` resource: what a node's speaker knows about its node.
 //!
-//! A starting speaker reads back its BGP sessions, their MED and the node's last pause. The election does not depend on it.
-//! It holds no counters or times of observation, so equal states give equal objects.
-//! Reasons and paths are strings, so that a reader accepts those of a later release.
+//! A starting speaker reads back its BGP sessions, their MED and the node's last pause. The election does not depend
+//! on this resource.
+//!
+//! The object holds no counters or times of observation, so it changes only when the node's state does. Reasons and
+//! paths are strings rather than enums, so that a reader accepts the values of a newer release.
 
 #![allow(
     clippy::duplicated_attributes,
@@ -221,7 +223,7 @@ impl NodeReport {
     }
 }
 
-/// A list that fits a column.
+/// Joins the first three items and counts the rest, so that the list fits a column of `kubectl get`.
 fn abbreviate<'a>(mut items: impl Iterator<Item = &'a str>) -> String {
     let shown = items.by_ref().take(3).collect::<Vec<_>>().join(",");
     match items.count() {

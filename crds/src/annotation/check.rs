@@ -40,14 +40,16 @@ pub fn check_service(object: &api::Service, service: &Service) -> Vec<Warning> {
     warnings
 }
 
-/// Reports the external IPs that allocation did not grant. A Service without an address has its condition instead.
+/// Reports the external IPs that allocation did not grant. A Service without an address gets no warning, because its
+/// condition already gives the reason.
 fn check_external_ips(object: &api::Service, service: &Service) -> Option<Warning> {
     let status = &service.status;
     let assigned = || status.ingress.iter().filter_map(|entry| entry.address);
+    if status.condition.is_none() || assigned().next().is_none() {
+        return None;
+    }
     let mut ignored = external_ips(object).filter(|address| assigned().all(|other| other != *address));
-    let first = ignored
-        .next()
-        .filter(|_| status.condition.is_some() && assigned().next().is_some())?;
+    let first = ignored.next()?;
     let subject = match ignored.count() {
         0 => first.to_string(),
         more => format!("{first} and {more} more"),
@@ -62,6 +64,7 @@ fn check_external_ips(object: &api::Service, service: &Service) -> Option<Warnin
     })
 }
 
+/// Reports a `ferrolb.io/datapath` value that is invalid, or that the traffic policy rules out.
 fn check_datapath(object: &api::Service) -> Option<Warning> {
     let (key, value) = object.annotations().get_key_value(datapath::ANNOTATION)?;
     let spec = object.spec.as_ref();

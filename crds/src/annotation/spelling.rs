@@ -20,7 +20,8 @@ pub(super) fn check(kind: &str, annotations: &BTreeMap<String, String>) -> Vec<W
     let is_known = |key: &str| key == ALLOCATED_FROM_POOL || known.iter().any(|(known, _)| *known == key);
     let unknown = annotations.iter().filter(|(key, _)| !is_known(key));
     let warnings = unknown.filter_map(|(key, value)| {
-        let is_ours = split(key).0 == GROUP;
+        let (prefix, _) = split(key);
+        let is_ours = prefix == GROUP;
         let advice = match suggest(key, &known) {
             Some(ours) if is_ours || !annotations.contains_key(ours) => format!("Use {ours}"),
             None if is_ours => {
@@ -28,6 +29,7 @@ pub(super) fn check(kind: &str, annotations: &BTreeMap<String, String>) -> Vec<W
                 ours.dedup();
                 format!("Supported {kind} annotations: {}", ours.join(", "))
             }
+            // The key is another project's, and either unrelated or already accompanied by our equivalent.
             Some(_) | None => return None,
         };
         Some(Warning {
@@ -64,19 +66,24 @@ fn known_keys(kind: &str) -> Vec<(&'static str, &'static str)> {
     }
 }
 
-/// Prefix and name are matched separately, because users combine those of different projects.
+/// The `ferrolb.io` key that the user probably meant. Prefix and name are matched separately, because users combine
+/// one project's prefix with another's name.
 fn suggest(key: &str, known: &[(&str, &'static str)]) -> Option<&'static str> {
     let (prefix, name) = split(key);
     // Cilium's older keys have the component in the name instead of the prefix.
     let name = name.strip_prefix("lb-ipam-").unwrap_or(name);
-    let (_, ours) = known.iter().find(|(known, _)| is_similar(name, split(known).1))?;
-    let is_related = |known: &str| is_similar(prefix, known) || is_similar(project(prefix), project(known));
-    known
-        .iter()
-        .any(|(known, _)| is_related(split(known).0))
-        .then_some(*ours)
+    let (_, ours) = known.iter().find(|(known_key, _)| {
+        let (_, known_name) = split(known_key);
+        is_similar(name, known_name)
+    })?;
+    let has_known_prefix = known.iter().any(|(known_key, _)| {
+        let (known_prefix, _) = split(known_key);
+        is_similar(prefix, known_prefix) || is_similar(project(prefix), project(known_prefix))
+    });
+    has_known_prefix.then_some(*ours)
 }
 
+/// Splits a key into its prefix, which may be empty, and its name.
 fn split(key: &str) -> (&str, &str) {
     key.split_once('/').unwrap_or(("", key))
 }

@@ -1,4 +1,4 @@
-//! The schemas and CEL rules of the BGP resources' fields. `convert::bgp` checks the same.
+//! The schemas and CEL rules of the BGP resources' fields. `convert::bgp` repeats these checks in Rust.
 //!
 //! Every list and string under a rule has a limit, which the API server's cost estimate needs. Messages quote no
 //! numbers, and addresses are compared as text, because Kubernetes 1.31 estimates an unbounded cost for both.
@@ -23,10 +23,11 @@ pub(super) const SELECTED_ROUTES_ARE_HOST_ROUTES: &str = "!has(self.serviceSelec
     ((!has(self.aggregationLength) || self.aggregationLength == 32) && \
     (!has(self.aggregationLengthV6) || self.aggregationLengthV6 == 128))";
 
+/// The error message for an advertisement that both selects Services and aggregates routes.
 pub(crate) const AGGREGATE_OF_SELECTED: &str = "serviceSelectors cannot be combined with aggregationLength or \
     aggregationLengthV6, because the route would also cover other Services. Remove one of them";
 
-/// An end of a TCP connection.
+/// The schema of an address at either end of a BGP session's TCP connection.
 pub(super) fn endpoint(_: &mut SchemaGenerator) -> Schema {
     address(
         "ip(self).isGlobalUnicast() || ip(self).isLoopback() || \
@@ -50,7 +51,7 @@ pub(super) fn router_id(_: &mut SchemaGenerator) -> Schema {
     )
 }
 
-/// The format is int64, because int32 would exclude the private four-byte numbers.
+/// The schema of an AS number. The format is int64, because int32 would exclude the private four-byte numbers.
 pub(super) fn as_number(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "integer",

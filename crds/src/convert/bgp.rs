@@ -69,10 +69,8 @@ pub fn peer_addresses(object: &BGPPeer) -> BTreeSet<IpAddr> {
 
 fn peer_spec(name: &str, spec: &BGPPeerSpec) -> Result<Peer, Mistake> {
     let address = endpoint("address", &spec.address)?;
-    let (asn, local_asn) = (
-        as_number("asn", spec.asn)?,
-        as_number("localASN", spec.local_asn)?,
-    );
+    let asn = as_number("asn", spec.asn)?;
+    let local_asn = as_number("localASN", spec.local_asn)?;
     let mut peer = Peer::new(name, address, asn, local_asn);
     let port = within("port", spec.port, 1..=u16::MAX)?;
     peer.address.set_port(port.unwrap_or(PORT));
@@ -172,7 +170,8 @@ fn endpoint(field: &str, text: &str) -> Result<IpAddr, Mistake> {
 }
 
 fn source_address(text: &str, router: IpAddr) -> Result<IpAddr, Mistake> {
-    let (address, family) = (endpoint("sourceAddress", text)?, Family::of(router));
+    let address = endpoint("sourceAddress", text)?;
+    let family = Family::of(router);
     if Family::of(address) == family {
         return Ok(address);
     }
@@ -220,6 +219,7 @@ fn as_number(field: &str, number: u32) -> Result<u32, Mistake> {
     }
 }
 
+/// Checks that the value of an optional field is in range, and passes it through.
 fn within<T>(field: &str, value: Option<T>, range: RangeInclusive<T>) -> Result<Option<T>, Mistake>
 where
     T: Copy + Display + PartialOrd,

@@ -37,13 +37,13 @@ pub struct Slice {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Endpoint {
-    /// `None` unless it is a valid address of an IPv4 or IPv6 slice.
+    /// The endpoint's address. `None` if it is invalid, or if the slice is neither IPv4 nor IPv6.
     pub address: Option<IpAddr>,
-    /// `None` for an endpoint outside the cluster.
+    /// The endpoint's node. `None` for an endpoint outside the cluster.
     pub node: Option<String>,
-    /// If false, it is terminating, and is used only while no endpoint is ready.
+    /// If false, the endpoint is terminating, and is used only while no endpoint is ready.
     pub is_ready: bool,
-    /// It is ready only through `publishNotReadyAddresses`: its pod is not serving, or is terminating.
+    /// Whether the pod is terminating or not serving. With `publishNotReadyAddresses`, it is ready nonetheless.
     is_unhealthy: bool,
 }
 
@@ -52,27 +52,33 @@ pub struct Endpoint {
 pub struct SliceInfo {
     service: Option<ServiceKey>,
     family: Option<Family>,
+    /// The nodes with a usable endpoint, each with the state of its best one.
     hosts: Hosts,
     pods: Vec<Pod>,
-    /// It has a ready endpoint on no node.
+    /// Whether the slice has a ready endpoint that names no node.
     has_nodeless: bool,
+    /// One ready pod per node, for the address check.
     ready_pods: Box<[ReadyPod]>,
-    /// It has an endpoint that is ready only through `publishNotReadyAddresses`.
+    /// Whether the slice has an endpoint that is ready only through `publishNotReadyAddresses`.
     has_unhealthy: bool,
 }
 
 impl SliceInfo {
-    /// `None` for a slice that belongs to no Service.
+    /// The Service that the slice belongs to, if any.
     pub const fn service(&self) -> Option<&ServiceKey> {
         self.service.as_ref()
     }
 
-    /// One ready pod per node. `None` if connections may also go to a pod that does not serve.
+    /// One ready pod per node, or an empty list for a slice of another family. `None` if connections may also go to
+    /// a pod that does not serve.
     pub fn ready_pods(&self, family: Family) -> Option<&[ReadyPod]> {
-        match self.family == Some(family) {
-            true => (!self.has_unhealthy).then_some(&self.ready_pods),
-            false => Some(&[]),
+        if self.family != Some(family) {
+            return Some(&[]);
         }
+        if self.has_unhealthy {
+            return None;
+        }
+        Some(&self.ready_pods)
     }
 }
 
@@ -88,7 +94,9 @@ impl From<EndpointSlice> for Slice {
             service: name.map(|name| ServiceKey::new(slice.metadata.namespace.unwrap_or_default(), name)),
             family,
             ports: slice.ports.unwrap_or_default(),
-            endpoints: endpoints.filter_map(|it| usable(it, family)).collect(),
+            endpoints: endpoints
+                .filter_map(|endpoint| usable(endpoint, family))
+                .collect(),
             has_hints,
             pods,
         }
@@ -96,13 +104,15 @@ impl From<EndpointSlice> for Slice {
 }
 
 fn pod(endpoint: &discovery::Endpoint) -> Pod {
-    // A pod's successor can have the same name and address.
+    // The UID identifies the pod, because its replacement can have the same name and address.
     let uid = endpoint.target_ref.as_ref().and_then(|pod| pod.uid.as_ref());
     let hash = |text: Option<&String>| BuildHasherDefault::<DefaultHasher>::new().hash_one(text) as u32;
     let address = endpoint.addresses.first();
     let conditions = endpoint.conditions.clone().unwrap_or_default();
+    let id_hash = hash(uid.or(address));
+    let address_hash = hash(address);
     Pod::new(
-        (hash(uid.or(address)), hash(address)),
+        (id_hash, address_hash),
         endpoint.node_name.as_deref().map(NodeName::from),
         conditions.ready != Some(false),
         conditions.serving != Some(false),
@@ -110,15 +120,26 @@ fn pod(endpoint: &discovery::Endpoint) -> Pod {
     )
 }
 
+/// Converts an endpoint, or returns `None` if kube-proxy would never use it.
+///
 /// Follows kube-proxy's `CategorizeEndpoints`: `ready` alone decides, so `publishNotReadyAddresses` makes an
 /// endpoint ready even if it is not serving. Absent `ready` and `serving` conditions mean true.
 fn usable(endpoint: discovery::Endpoint, family: Option<Family>) -> Option<Endpoint> {
     let conditions = endpoint.conditions.unwrap_or_default();
     let is_ready = conditions.ready != Some(false);
     let is_draining = conditions.serving != Some(false) && conditions.terminating == Some(true);
-    (is_ready || is_draining).then(|| Endpoint {
-        // The API server does not check that the "names" in an FQDN slice are not loopback addresses.
-        address: family.and_then(|_| endpoint.addresses.first()?.parse().ok()),
+    if !is_ready && !is_draining {
+        return None;
+    }
+    // An FQDN slice yields no address, because the API server does not check that its "names" are not loopback
+    // addresses.
+    let address = if family.is_some() {
+        endpoint.addresses.first().and_then(|text| text.parse().ok())
+    } else {
+        None
+    };
+    Some(Endpoint {
+        address,
         node: endpoint.node_name,
         is_ready,
         is_unhealthy: conditions.serving == Some(false) || conditions.terminating == Some(true),
@@ -131,32 +152,41 @@ impl Slice {
     pub fn info(&self) -> SliceInfo {
         let mut hosts = Hosts::new();
         for endpoint in &self.endpoints {
-            let state = match endpoint.is_ready && !endpoint.is_unhealthy {
-                true => EndpointState::Ready,
-                false => EndpointState::Terminating,
+            let state = if endpoint.is_ready && !endpoint.is_unhealthy {
+                EndpointState::Ready
+            } else {
+                EndpointState::Terminating
             };
             if let Some(node) = &endpoint.node {
-                note(&mut hosts, node.as_str().into(), state);
+                record_endpoint(&mut hosts, node.as_str().into(), state);
             }
         }
-        let tcp = self
+        let ports = self
             .ports
             .iter()
-            .filter(|it| it.protocol.as_deref().is_none_or(|it| it == "TCP"));
-        let ports = tcp.filter_map(|it| u16::try_from(it.port?).ok());
-        let mut ready = self.endpoints.iter().filter(|it| it.is_ready);
-        let by_node = BTreeMap::from_iter(ready.clone().filter_map(|it| it.node.as_deref().zip(it.address)));
+            .filter(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"))
+            .filter_map(|port| port.port)
+            .filter_map(|number| u16::try_from(number).ok());
+        let mut ready = self.endpoints.iter().filter(|endpoint| endpoint.is_ready);
+        let by_node = BTreeMap::from_iter(
+            ready
+                .clone()
+                .filter_map(|endpoint| endpoint.node.as_deref().zip(endpoint.address)),
+        );
         SliceInfo {
             ready_pods: by_node
                 .into_iter()
                 .map(|(node, address)| ReadyPod::new(node.into(), address, ports.clone()))
                 .collect(),
-            has_unhealthy: ready.any(|it| it.is_unhealthy),
+            has_unhealthy: ready.any(|endpoint| endpoint.is_unhealthy),
             service: self.service.clone(),
             family: self.family,
             hosts,
             pods: self.pods.clone(),
-            has_nodeless: self.endpoints.iter().any(|it| it.is_ready && it.node.is_none()),
+            has_nodeless: self
+                .endpoints
+                .iter()
+                .any(|endpoint| endpoint.is_ready && endpoint.node.is_none()),
         }
     }
 }
@@ -167,9 +197,9 @@ pub fn slice_info(slice: EndpointSlice) -> SliceInfo {
 }
 
 /// Records an endpoint, keeping the best state per node.
-fn note(hosts: &mut Hosts, node: NodeName, hosting: EndpointState) {
-    let best = hosts.entry(node).or_insert(hosting);
-    *best = hosting.max(*best);
+fn record_endpoint(hosts: &mut Hosts, node: NodeName, state: EndpointState) {
+    let best = hosts.entry(node).or_insert(state);
+    *best = state.max(*best);
 }
 
 /// The nodes of each of these Services, over all its slices of a family.
@@ -180,26 +210,24 @@ pub fn nodes_of<'a>(
     let mut nodes = BTreeMap::<Family, BTreeMap<ServiceKey, Hosts>>::new();
     for slice in slices {
         if let Some(family) = slice.family
-            && let Some(service) = slice
-                .service
-                .as_ref()
-                .filter(|service| services.contains(service))
+            && let Some(service) = &slice.service
+            && services.contains(service)
         {
             let hosts = nodes
                 .entry(family)
                 .or_default()
                 .entry(service.clone())
                 .or_default();
-            for (node, hosting) in &slice.hosts {
-                note(hosts, node.clone(), *hosting);
+            for (node, state) in &slice.hosts {
+                record_endpoint(hosts, node.clone(), *state);
             }
         }
     }
     nodes
 }
 
-/// Like [`nodes_of`], but if a Service's only ready endpoints are on no node, every node counts as having one. Cilium's
-/// Gateways have such a placeholder, and are served on all nodes.
+/// Like [`nodes_of`], but a Service whose only ready endpoints name no node counts as having an endpoint on `all`
+/// nodes. Cilium's Gateways have such a placeholder endpoint, and are served on every node.
 pub fn serving_nodes<'a>(
     services: &BTreeSet<&ServiceKey>,
     slices: &[&SliceInfo],
@@ -207,9 +235,12 @@ pub fn serving_nodes<'a>(
 ) -> BTreeMap<Family, BTreeMap<ServiceKey, Hosts>> {
     let mut nodes = nodes_of(services, slices.iter().copied());
     for slice in slices.iter().filter(|slice| slice.has_nodeless) {
-        let key = slice.family.zip(slice.service.as_ref());
-        let hosts = key.and_then(|(family, service)| nodes.get_mut(&family)?.get_mut(service));
-        if let Some(hosts) = hosts.filter(|hosts| hosts.is_empty()) {
+        if let Some(family) = slice.family
+            && let Some(service) = &slice.service
+            && let Some(by_service) = nodes.get_mut(&family)
+            && let Some(hosts) = by_service.get_mut(service)
+            && hosts.is_empty()
+        {
             hosts.extend(all.clone().map(|node| (node.clone(), EndpointState::Ready)));
         }
     }
@@ -219,6 +250,7 @@ pub fn serving_nodes<'a>(
 /// The pods behind each claimed address, over all its holders.
 pub fn pods_of<'a>(cluster: &ClusterState, slices: impl Iterator<Item = &'a SliceInfo>) -> Pods {
     let mut slices = Vec::from_iter(slices);
+    // Sorting lets a binary search find each Service's slices.
     slices.sort_by_key(|slice| &slice.service);
     let mut pods = Pods::default();
     for (&vip, claim) in &cluster.claims {
@@ -231,7 +263,9 @@ pub fn pods_of<'a>(cluster: &ClusterState, slices: impl Iterator<Item = &'a Slic
                 .take_while(move |slice| slice.service.as_ref() == service)
         });
         for slice in own.filter(|slice| slice.family == Some(Family::of(vip))) {
-            slice.pods.iter().for_each(|pod| pods.add(vip, pod.clone()));
+            for pod in &slice.pods {
+                pods.add(vip, pod.clone());
+            }
         }
     }
     pods

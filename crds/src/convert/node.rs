@@ -53,7 +53,7 @@ pub fn node_info(node: &Node, rules: NodeRules) -> NodeInfo {
         network_unavailable: is_true("NetworkUnavailable"),
         internal_ip,
         addresses: own_addresses(node),
-        is_drained: is_annotated || rules.drains_cordoned && is_cordoned,
+        is_drained: is_annotated || (rules.drains_cordoned && is_cordoned),
     }
 }
 

@@ -41,17 +41,15 @@ impl AddressPoolSpec {
     /// The advertisements of a pool. Omitting `layer2` selects the default interfaces of every node. An empty
     /// list selects nothing.
     pub fn advertisements(&self) -> Vec<Advertisement> {
-        self.layer2.as_ref().map_or_else(
-            || {
-                vec![Advertisement {
-                    name: DEFAULT_ADVERTISEMENT.to_owned(),
-                    node_selectors: Vec::new(),
-                    interfaces: Vec::new(),
-                    preferred_nodes: Vec::new(),
-                }]
-            },
-            |entries| entries.iter().map(advertisement).collect(),
-        )
+        match &self.layer2 {
+            Some(entries) => entries.iter().map(advertisement).collect(),
+            None => vec![Advertisement {
+                name: DEFAULT_ADVERTISEMENT.to_owned(),
+                node_selectors: Vec::new(),
+                interfaces: Vec::new(),
+                preferred_nodes: Vec::new(),
+            }],
+        }
     }
 
     /// The Services that each of [`Self::advertisements`] selects.
@@ -61,10 +59,10 @@ impl AddressPoolSpec {
         };
         entries
             .iter()
-            .map(|it| {
+            .map(|entry| {
                 (
-                    it.name.clone(),
-                    it.service_selectors.iter().map(selector).collect(),
+                    entry.name.clone(),
+                    entry.service_selectors.iter().map(selector).collect(),
                 )
             })
             .collect()
@@ -86,13 +84,16 @@ impl AddressPool {
             .collect()
     }
 
-    /// The prefix that replaces the written one.
+    /// The IPv6 prefix from the status, which replaces the prefix in the spec. `None` without `followPrefix`.
     pub fn prefix(&self) -> Option<Prefix> {
-        let status = self.status.as_ref().filter(|_| self.spec.follow_prefix)?;
-        Prefix::parse(status.prefix.as_ref()?.current.as_ref()?)
+        if !self.spec.follow_prefix {
+            return None;
+        }
+        let prefix_status = self.status.as_ref()?.prefix.as_ref()?;
+        prefix_status.current.as_deref().and_then(Prefix::parse)
     }
 
-    /// What the allocator needs beside [`Self::to_core`].
+    /// The settings that the allocator needs in addition to the result of [`Self::to_core`].
     pub fn config(&self) -> PoolConfig {
         PoolConfig::default()
             .with_prefix_mode(self.prefix_mode())

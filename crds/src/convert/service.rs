@@ -30,8 +30,8 @@ pub const FIELD_MANAGER: &str = "ferrolb-controller";
 /// The standard Kubernetes finalizer for load balancer cleanup.
 pub const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 
-/// Packets reach the node still addressed to the VIP. The API server defaults this field, so omitting it
-/// would make every comparison differ.
+/// The `ipMode` of every ingress entry: packets reach the node still addressed to the VIP. The controller writes it
+/// explicitly, because the API server would fill it in and the stored status would never equal the written one.
 pub const IP_MODE: &str = "VIP";
 
 /// The load balancer classes that the controller handles.
@@ -53,11 +53,11 @@ pub struct KnownService {
 }
 
 impl Classes {
-    /// Projects a Service for the cache.
+    /// Converts a Service for the controller's cache.
     pub fn know(&self, object: &api::Service) -> KnownService {
         let spec = object.spec.as_ref();
         let mut service = self.project(object);
-        // Collected with room for four entries, and kept for the lifetime of the Service.
+        // These vectors were collected with room for four entries, and stay in memory as long as the Service.
         service.request.cluster_ips.shrink_to_fit();
         service.status.ingress.shrink_to_fit();
         KnownService {

@@ -1,4 +1,10 @@
-//! The second annotation of a proxy's Lease. The first has a closed list of reasons, which older controllers read.
+//! The details that a proxy publishes in its Lease, for the controller and the other proxies.
+//!
+//! They have their own annotation beside the [`Report`](super::Report), because older controllers cannot parse a
+//! report with new reasons.
+//!
+//! An *obstacle* is something on a pod's node, such as a firewall or a route, that blocks a client on the direct
+//! path. The traffic then uses a lower [`Step`]: masquerading or kube-proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -15,18 +21,24 @@ use super::{Cause, Step, StepDown};
 
 const ANNOTATION: &str = "ferrolb.io/datapath-details";
 
-/// Each of the four maps may take this much of what the report leaves of an object's 256 KiB of annotations.
+/// The most bytes of JSON for each family's `services` and `obstacles`. These four maps must fit into the space that
+/// the report leaves.
 const MAX_BYTES_PER_MAP: usize = 11_000;
 
-/// The clients take what all else leaves of those 256 KiB, less room for the annotations' names, up to this per family.
+/// The most bytes of JSON for each family's `clients`. They get less if the other annotations leave less room.
 const MAX_BYTES_FOR_CLIENTS: usize = 60_000;
+/// The most bytes in all annotations of a Lease: Kubernetes' limit of 256 KiB, less room for the annotations' names.
 const MAX_BYTES_IN_ALL: usize = 255 * 1024;
 
+/// The most entries in [`FamilyDetails::failing`].
 const MAX_FAILING: usize = 32;
+/// The most entries in [`FamilyDetails::unused_gateways`].
 const MAX_GATEWAYS: usize = 4;
+/// The most entries in [`FamilyDetails::retained`]. A longer list is omitted entirely.
 const MAX_RETAINED: usize = 64;
 
-/// What a proxy publishes beside its [`Report`](super::Report). A proxy without it does not answer path probes.
+/// What a proxy publishes beside its [`Report`](super::Report). A proxy that publishes no details is too old to
+/// answer path probes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -43,32 +55,35 @@ pub struct Details {
 pub struct FamilyDetails {
     /// The interfaces whose traffic is steered.
     pub interfaces: Vec<String>,
-    /// The node's addresses on them.
+    /// The node's addresses on those interfaces.
     pub addresses: Vec<IpNet>,
-    /// Replaces the Node's address, which a change of the IPv6 prefix has left behind.
+    /// The node's current address, if the Node object still lists one from a former IPv6 prefix.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_address: Option<IpAddr>,
-    /// Whether the node has a default route. `None` if that is unknown, or if the route leaves by another interface than
-    /// that of the node's address.
+    /// Whether the node has a default route. `None` if that is unknown, or if the route does not leave by the
+    /// interface that has the node's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub has_default_route: Option<bool>,
-    /// Applies to every Service that is not pinned.
+    /// A lower step for the whole node. It applies to every Service that no annotation pins to a step.
     pub all: Option<StepDown>,
-    /// Further Services below the direct path, by `namespace/name`. A pinned Service is listed if `all` is set, also
-    /// when it is pinned to the direct path.
+    /// The steps of individual Services, by `namespace/name`, which override `all`. If `all` is set, this includes
+    /// Services that are pinned to the direct path.
     pub services: BTreeMap<String, StepDown>,
-    /// What keeps all clients from this node's pods, by `namespace/name`. The other proxies follow it.
+    /// The obstacles that block all clients from this node's pods, by the Service's `namespace/name`. The other
+    /// proxies lower the Service's step accordingly.
     pub obstacles: BTreeMap<String, Obstacle>,
-    /// What this node knows about single clients, by `namespace/name`. Only Services with an obstacle are listed.
+    /// What this node knows about individual clients, by the Service's `namespace/name`. Only Services with an
+    /// obstacle are listed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub clients: BTreeMap<String, Clients>,
-    /// Whether the proxy keeps flow tables, and follows its peers' [`Self::clients`].
+    /// Whether the proxy keeps flow tables, and acts on its peers' [`Self::clients`]. False for older proxies.
     pub has_flow_tables: bool,
     /// Whether the rules leave the speakers' address checks to kube-proxy.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub skips_checks: bool,
-    /// The VIPs and ports whose flows this node tracks without having an endpoint, each with whether it uses UDP.
-    /// `None` if that can be any, because they are too many to list or the proxy does not look.
+    /// The VIPs and ports for which this node still tracks flows, although it has no endpoint for them. The flag is
+    /// true for UDP. `None` means that the node may have flows for any port: the list was too long, or the proxy is
+    /// too old to report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained: Option<BTreeSet<(SocketAddr, bool)>>,
     /// Up to 32 endpoints on this node whose pods have exited. The other proxies avoid them.
@@ -89,9 +104,9 @@ pub struct Obstacle {
     pub cause: Cause,
     /// The client that failed.
     pub client: IpAddr,
-    /// The VIP and port that it used.
+    /// The VIP and port that the client used.
     pub server: SocketAddr,
-    /// Whether it used UDP.
+    /// Whether the client used UDP.
     pub udp: bool,
 }
 
@@ -100,15 +115,15 @@ pub struct Obstacle {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Clients {
-    /// The Service's UID. Nothing that this node lists under the name applies to a Service with another.
+    /// The Service's UID. This node's findings do not apply to a recreated Service with the same name.
     pub uid: String,
-    /// The obstacle that needs the lowest step.
+    /// The worst obstacle, which is the one that forces the lowest step.
     pub obstacle: Option<Obstacle>,
     /// The clients that meet an obstacle on the way to this node's pods, with the highest step that works.
     pub steps: BTreeMap<IpAddr, Step>,
-    /// Whether no client is known to reach these pods directly.
+    /// Whether the obstacle may affect every client, because none is known to reach these pods directly.
     pub spares_none: bool,
-    /// A client that this node serves, for the nodes with an obstacle to try.
+    /// A client that this node serves successfully. Nodes with an obstacle test whether they could serve it too.
     pub served: Option<ServedClient>,
 }
 
@@ -116,16 +131,16 @@ pub struct Clients {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ServedClient {
-    /// Its address.
+    /// The client's address.
     pub client: IpAddr,
-    /// The VIP and port that it used.
+    /// The VIP and port that the client used.
     pub server: SocketAddr,
-    /// Whether it used UDP.
+    /// Whether the client used UDP.
     pub udp: bool,
 }
 
 impl Clients {
-    /// Nothing yet about the Service with this UID.
+    /// Creates an empty entry for the Service with this UID.
     pub fn new(uid: &str) -> Self {
         Self {
             uid: uid.to_owned(),
@@ -135,14 +150,14 @@ impl Clients {
 }
 
 impl ServedClient {
-    /// Combines the fields.
+    /// Describes a client that got a reply from `server`.
     pub const fn new(client: IpAddr, server: SocketAddr, udp: bool) -> Self {
         Self { client, server, udp }
     }
 }
 
 impl Obstacle {
-    /// Combines the fields.
+    /// Describes the obstacle that `client` met on its way to `server`.
     pub const fn new(step: Step, cause: Cause, client: IpAddr, server: SocketAddr, udp: bool) -> Self {
         Self {
             step,
@@ -155,7 +170,7 @@ impl Obstacle {
 }
 
 impl FamilyDetails {
-    /// The step of a Service, by `namespace/name`, unless nothing applies to it.
+    /// The step of the Service `namespace/name`, with its cause. `None` means the direct path.
     pub fn step_down(&self, service: &str) -> Option<&StepDown> {
         self.services.get(service).or(self.all.as_ref())
     }
@@ -184,23 +199,33 @@ impl Details {
         self.truncated
     }
 
-    /// Stores the details in a proxy's Lease.
+    /// Stores the details in a proxy's Lease, and omits entries that do not fit.
     pub fn add_to(mut self, lease: &mut Lease) {
-        let clients = [&mut self.ipv4, &mut self.ipv6].map(|family| {
+        for family in [&mut self.ipv4, &mut self.ipv6] {
             self.truncated |= truncate(&mut family.services, MAX_BYTES_PER_MAP);
             self.truncated |= truncate(&mut family.obstacles, MAX_BYTES_PER_MAP);
             family.failing = family.failing.iter().copied().take(MAX_FAILING).collect();
             family.unused_gateways.truncate(MAX_GATEWAYS);
-            family.retained.take_if(|ports| ports.len() > MAX_RETAINED);
-            mem::take(&mut family.clients)
-        });
-        let used =
-            lease.annotations().values().map(String::len).sum::<usize>() + json!(self).to_string().len();
-        let room = MAX_BYTES_FOR_CLIENTS.min(MAX_BYTES_IN_ALL.saturating_sub(used) / 2);
-        for (family, mut clients) in [&mut self.ipv4, &mut self.ipv6].into_iter().zip(clients) {
-            self.truncated |= truncate(&mut clients, room);
-            family.clients = clients;
+            if family
+                .retained
+                .as_ref()
+                .is_some_and(|ports| ports.len() > MAX_RETAINED)
+            {
+                family.retained = None;
+            }
         }
+
+        // The clients get the remaining room, so everything else is measured without them.
+        let ipv4_clients = mem::take(&mut self.ipv4.clients);
+        let ipv6_clients = mem::take(&mut self.ipv6.clients);
+        let other_annotations: usize = lease.annotations().values().map(String::len).sum();
+        let used = other_annotations + json!(self).to_string().len();
+        self.ipv4.clients = ipv4_clients;
+        self.ipv6.clients = ipv6_clients;
+        let room_per_family = MAX_BYTES_FOR_CLIENTS.min(MAX_BYTES_IN_ALL.saturating_sub(used) / 2);
+        self.truncated |= truncate(&mut self.ipv4.clients, room_per_family);
+        self.truncated |= truncate(&mut self.ipv6.clients, room_per_family);
+
         lease
             .annotations_mut()
             .insert(ANNOTATION.into(), json!(self).to_string());
@@ -212,7 +237,7 @@ impl Details {
     }
 }
 
-/// Keeps the entries that fit into so many bytes of JSON, and returns whether any was removed.
+/// Keeps the first entries that fit into `limit` bytes of JSON. Returns whether any entry was removed.
 pub(super) fn truncate<V: Serialize>(entries: &mut BTreeMap<String, V>, limit: usize) -> bool {
     let mut bytes = 0;
     entries.retain(|service, value| {

@@ -1,4 +1,7 @@
-//! The steps from the direct path down to kube-proxy, and the causes of a step down.
+//! The *steps* on which the datapath can forward a Service's traffic, and the causes of a step down.
+//!
+//! The direct path is the top step. If a firewall or a route blocks it, the proxy steps down to masquerading, or
+//! further to kube-proxy.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use super::ANNOTATION;
 
-/// How new connections reach their pods. A greater step is further down.
+/// How new connections reach their pods. Lower steps compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Step {
-    /// Steered to the pod's node. The pod sees the client's address.
+    /// Passed untranslated to the pod's node. The pod sees the client's address.
     Direct,
-    /// Steered to the pod's node and masqueraded there. Only under policy Cluster.
+    /// Passed to the pod's node and masqueraded there. Only possible with `externalTrafficPolicy: Cluster`.
     Masquerade,
-    /// Left to kube-proxy on the owner.
+    /// Left to kube-proxy on the node that announces the VIP.
     KubeProxy,
 }
 
@@ -41,7 +44,7 @@ impl Step {
     }
 }
 
-/// Why a Service is not on the direct path.
+/// Why a Service is not on the direct path. "The node" is the one in [`StepDown::node`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Cause {
@@ -51,9 +54,9 @@ pub enum Cause {
     TopologyHints,
     /// The VIP is on a second network, on which the node has no address.
     NotOnSegment,
-    /// The first segment of a connection passes between this node and that one, and later ones do not.
+    /// A connection's first TCP segment passes between the reporting proxy and the node, but later ones do not.
     StatefulFirewall,
-    /// No packet with a foreign source address passes between this node and that one.
+    /// No packet with a foreign source address passes between the reporting proxy and the node.
     SourceFilter,
     /// The node's own output rules drop packets that conntrack ignores.
     OutputFilter,
@@ -72,7 +75,7 @@ pub enum Cause {
     /// The node has an endpoint, but its Node has no InternalIP of the family.
     NoNodeAddress,
     // Serde needs this variant last, and its released discriminant must not change.
-    /// A cause of a later version.
+    /// A cause that only a newer release knows.
     #[serde(other)]
     Unknown = 11,
 }
@@ -117,7 +120,7 @@ pub struct StepDown {
 }
 
 impl StepDown {
-    /// Combines the fields.
+    /// Describes a step down. `node` is empty if the Service itself is the cause.
     pub fn new(step: Step, cause: Cause, node: &str) -> Self {
         Self {
             step,

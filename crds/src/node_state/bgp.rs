@@ -58,6 +58,7 @@ impl BgpSession {
     /// The last error, unless the session has recovered from it.
     pub fn current_error(&self) -> Option<&BgpError> {
         let error = self.last_error.as_ref();
-        error.filter(|it| !self.is_established() || Failure::is_survivable(&it.reason))
+        // Some errors, such as a missing next hop, persist while the session is established.
+        error.filter(|error| !self.is_established() || Failure::is_survivable(&error.reason))
     }
 }

@@ -1,4 +1,6 @@
 //! What the address check has found about an address on one node.
+//!
+//! In the address check, the speakers connect to each other's VIPs like clients, to see whether they answer.
 
 use std::net::IpAddr;
 

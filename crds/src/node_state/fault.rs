@@ -21,7 +21,7 @@ pub struct Fault {
     pub fix: String,
 }
 
-/// The reasons of this release. Each variant says what its subjects are.
+/// The reasons for a fault that this release knows. Each variant's comment says what [`Fault::subjects`] lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum FaultReason {
@@ -55,10 +55,17 @@ pub enum FaultReason {
     GatewayUnused,
 }
 
+/// A fault's row in the table of reasons.
+struct Texts {
+    code: &'static str,
+    message: &'static str,
+    fix: &'static str,
+}
+
 impl Fault {
-    /// A fault with the standard texts and the first of these subjects.
+    /// A fault with the reason's standard message and fix, and the first 16 of these subjects.
     pub fn new(reason: FaultReason, subjects: impl IntoIterator<Item = String>) -> Self {
-        let (code, message, fix) = reason.texts();
+        let Texts { code, message, fix } = reason.texts();
         Self {
             reason: code.to_owned(),
             subjects: subjects.into_iter().take(MAX_SUBJECTS).collect(),
@@ -71,13 +78,17 @@ impl Fault {
 impl FaultReason {
     /// The stable reason code.
     pub const fn as_str(self) -> &'static str {
-        self.texts().0
+        self.texts().code
     }
 
-    const fn texts(self) -> (&'static str, &'static str, &'static str) {
-        // The `const` blocks keep the rest of the table out of the speaker.
-        const fn of(reason: Reason) -> (&'static str, &'static str, &'static str) {
-            (reason.as_str(), reason.meaning(), reason.fix())
+    const fn texts(self) -> Texts {
+        // The `const` blocks look the texts up at compile time, so the speaker does not link the whole table.
+        const fn of(reason: Reason) -> Texts {
+            Texts {
+                code: reason.as_str(),
+                message: reason.meaning(),
+                fix: reason.fix(),
+            }
         }
         match self {
             Self::NodeAddressMissing => const { of(Reason::NodeAddressMissing) },

@@ -37,6 +37,7 @@ impl Forwarding {
         let details = Details::from_lease(lease).unwrap_or_default();
         let path = |family| match (report.family(family), &details.family(family).all) {
             (FamilyReport::Unavailable(fallback), _) => {
+                // The reason code is the variant's tag in JSON.
                 let fallback = json!(fallback);
                 let reason = fallback.get("reason").and_then(Value::as_str);
                 Self::new(family, Step::KubeProxy, reason)

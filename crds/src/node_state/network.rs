@@ -77,42 +77,43 @@ impl Network {
         let is_relevant = |link: &&Interface| {
             let has_subnet = || subnets(&link.addresses, node).any(|subnet| !is_link_local(subnet.addr()));
             let admits = |patterns: &[String]| admits_link(patterns, link, node.internal_ip);
-            !link.default_routes.is_empty()
-                || admits(&[]) && has_subnet()
-                || named.iter().any(|patterns| admits(patterns))
+            if !link.default_routes.is_empty() {
+                return true;
+            }
+            let is_selectable_by_default = admits(&[]) && has_subnet();
+            is_selectable_by_default || named.iter().any(|patterns| admits(patterns))
         };
         let mut relevant: Vec<_> = links.usable.iter().filter(is_relevant).collect();
-        // Truncation keeps the uplinks.
+        // Links with a default route come first, so that truncation keeps them.
         relevant.sort_by_key(|link| (link.default_routes.is_empty(), link.name.as_str()));
         let mut truncated = relevant.len() > MAX_INTERFACES;
-        let mut texts = |subnets: BTreeSet<IpNet>| -> Vec<String> {
-            truncated |= subnets.len() > MAX_SUBNETS;
-            subnets
-                .iter()
-                .take(MAX_SUBNETS)
-                .map(ToString::to_string)
-                .collect()
-        };
-        let describe = |link: &Interface| NetworkInterface {
-            name: link.name.clone(),
-            prefixes: Vec::new(),
-            former_prefixes: Vec::new(),
-            mac_address: link.mac.to_string(),
-            subnets: texts(subnets(&link.addresses, node).collect()),
-            internal_ip: node
-                .internal_ip
-                .filter(|ip| link.addresses.iter().any(|address| address.addr() == *ip))
-                .map(|ip| ip.to_string()),
-            default_routes: link
-                .default_routes
-                .iter()
-                .map(|it| it.as_str().to_owned())
-                .collect(),
-        };
-        let interfaces = relevant.into_iter().take(MAX_INTERFACES).map(describe).collect();
-        // A deleted pod's link is down for a moment.
-        let down = subnets(links.away, node).filter(|subnet| !is_link_local(subnet.addr()));
-        let down_subnets = texts(down.collect());
+        let mut interfaces = Vec::new();
+        for link in relevant.into_iter().take(MAX_INTERFACES) {
+            let link_subnets: BTreeSet<IpNet> = subnets(&link.addresses, node).collect();
+            truncated |= link_subnets.len() > MAX_SUBNETS;
+            interfaces.push(NetworkInterface {
+                name: link.name.clone(),
+                prefixes: Vec::new(),
+                former_prefixes: Vec::new(),
+                mac_address: link.mac.to_string(),
+                subnets: format_subnets(&link_subnets),
+                internal_ip: node
+                    .internal_ip
+                    .filter(|ip| link.addresses.iter().any(|address| address.addr() == *ip))
+                    .map(|ip| ip.to_string()),
+                default_routes: link
+                    .default_routes
+                    .iter()
+                    .map(|family| family.as_str().to_owned())
+                    .collect(),
+            });
+        }
+        // Link-local subnets are omitted, because each deleted pod's link has one and is down for a moment.
+        let down: BTreeSet<IpNet> = subnets(links.away, node)
+            .filter(|subnet| !is_link_local(subnet.addr()))
+            .collect();
+        truncated |= down.len() > MAX_SUBNETS;
+        let down_subnets = format_subnets(&down);
         Self {
             interfaces,
             down_subnets,
@@ -121,12 +122,19 @@ impl Network {
         }
     }
 
-    /// The two fields of [`Links`], for applying the speaker's interface selection elsewhere. Each interface's index
-    /// is its position in [`Self::interfaces`], and its MAC address is a placeholder.
+    /// The usable links and the subnets of links that are down, as in [`Links`]. They let another program repeat the
+    /// speaker's interface selection.
+    ///
+    /// Each interface's index is its position in [`Self::interfaces`], and its MAC address is a placeholder.
     pub fn links(&self) -> (Vec<Interface>, Vec<IpNet>) {
         let link = |(index, interface): (u32, &NetworkInterface)| {
             let own = interface.internal_ip.iter().flat_map(|ip| ip.parse::<IpAddr>());
-            let has_route = |family: &Family| interface.default_routes.iter().any(|it| it == family.as_str());
+            let has_route = |family: &Family| {
+                interface
+                    .default_routes
+                    .iter()
+                    .any(|name| name == family.as_str())
+            };
             Interface {
                 index: IfIndex(index),
                 name: interface.name.clone(),
@@ -150,11 +158,21 @@ impl Network {
     }
 }
 
+/// The subnets of these addresses. A /32 or /128 counts only if the Node object lists it, because others come and go.
 fn subnets(addresses: &[IpNet], node: &NodeInfo) -> impl Iterator<Item = IpNet> {
     let is_stable = |address: &&IpNet| {
         address.prefix_len() < address.max_prefix_len() || node.addresses.contains(&address.addr())
     };
     addresses.iter().filter(is_stable).map(IpNet::trunc)
+}
+
+/// The first [`MAX_SUBNETS`] subnets as text.
+fn format_subnets(subnets: &BTreeSet<IpNet>) -> Vec<String> {
+    subnets
+        .iter()
+        .take(MAX_SUBNETS)
+        .map(ToString::to_string)
+        .collect()
 }
 
 fn parse(subnets: &[String]) -> impl Iterator<Item = IpNet> {

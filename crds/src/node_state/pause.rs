@@ -1,4 +1,5 @@
-//! The longer failover of a node that has paused before. A starting speaker reads it back.
+//! Reports that peers wait longer before they take a node's addresses, because the node has paused before, as a VM
+//! does during a snapshot. A restarted speaker reads the report back, so that it remembers the pause.
 
 use ferrolb_core::speaker::PAUSE_MEMORY;
 use k8s_openapi::jiff::Timestamp;
@@ -23,7 +24,7 @@ pub struct PauseGrace {
 }
 
 impl PauseGrace {
-    /// The grace that follows from a pause; `None` once it has ended.
+    /// The report for a node that last paused at `pause`. `None` once the longer wait no longer applies.
     pub fn after(pause: Timestamp, now: Timestamp) -> Option<Self> {
         let until = pause
             .checked_add(PAUSE_MEMORY)

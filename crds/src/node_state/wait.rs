@@ -1,4 +1,4 @@
-//! Why an address is not moving yet.
+//! Reports why the election delays moving an address to another node.
 
 use std::net::IpAddr;
 
@@ -23,7 +23,7 @@ pub struct AddressWait {
 }
 
 impl AddressWait {
-    /// `origin` is the time at which the speaker's monotonic clock was zero.
+    /// Converts a wait of the election. `origin` is the wall-clock time at which the speaker's monotonic clock was zero.
     pub fn new(address: IpAddr, wait: &Wait, origin: Timestamp) -> Self {
         let until = wait
             .until

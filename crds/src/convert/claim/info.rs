@@ -12,6 +12,8 @@ use crate::address_claim::{AddressClaim, ClaimHolder, ClaimState};
 use crate::annotation::MOVE_TO;
 use crate::pool::ConflictDetection;
 
+/// A claim's address, and what the speakers need to elect its owner.
+///
 /// Returns `None` if the address needs no owner, because it has no holders or is being released. An address
 /// that another host uses keeps an owner, which detects the end of the conflict.
 pub fn claim_info(claim: &AddressClaim) -> Option<(IpAddr, ClaimInfo)> {

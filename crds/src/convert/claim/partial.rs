@@ -46,7 +46,8 @@ pub fn partial(metadata: &ObjectMeta, raw: &Value) -> Option<core::Claim> {
     })
 }
 
-/// Requires only the namespace and name. The other fields can be restored from the Service.
+/// Parses a holder, of which only the namespace and name must be valid. The controller restores the other fields
+/// from the Service.
 fn holder(value: &Value) -> Option<ClaimHolder> {
     Some(ClaimHolder {
         namespace: read(value, "namespace")?,
@@ -60,10 +61,12 @@ fn holder(value: &Value) -> Option<ClaimHolder> {
     })
 }
 
+/// The value of a field, or `None` if it is missing or invalid.
 fn read<T: DeserializeOwned>(value: &Value, field: &str) -> Option<T> {
     T::deserialize(value.get(field)?).ok()
 }
 
+/// The valid items of a list field.
 fn each<T: DeserializeOwned>(value: &Value, field: &str) -> Vec<T> {
     let items = value.get(field).and_then(Value::as_array).into_iter().flatten();
     items.filter_map(|item| T::deserialize(item).ok()).collect()

@@ -1,7 +1,8 @@
 //! Recognizes a claim that was recreated from a backup.
 //!
-//! The evidence is in `managedFields`. A missing Service alone could also mean a deletion while no leader ran, and the
-//! controller's clock may differ from the API server's.
+//! A claim was restored if it has the controller's fields, but `managedFields` shows no write by the controller since
+//! its creation. Simpler signs are unreliable: a missing Service may have been deleted while no leader ran, and an old
+//! `stateSince` may only mean that the controller's clock differs from the API server's.
 
 use ferrolb_core::time::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
@@ -10,13 +11,14 @@ use crate::address_claim::AddressClaim;
 use crate::convert::service::FIELD_MANAGER;
 use crate::convert::time::timestamp;
 
-/// The API server stamps `managedFields` before admission and `creationTimestamp` after it.
+/// How much older than the claim the write that created it can appear. The API server stamps `managedFields` before
+/// admission and `creationTimestamp` after it.
 const ADMISSION_SECONDS: u64 = 30;
 
-/// The creation time of a claim that has the controller's fields, although the controller has not written to it.
+/// When a claim was restored, or `None` if the controller created it or has written to it since.
 ///
-/// Some tools restore `managedFields` too, with their original times. All compared times are from the API server's
-/// clock.
+/// Some tools restore `managedFields` too, with their original times, so entries from before the creation do not
+/// count. All compared times are from the API server's clock.
 pub fn restored_at(claim: &AddressClaim) -> Option<Timestamp> {
     let created = timestamp(claim.metadata.creation_timestamp.as_ref()?);
     let is_our_write = |entry: &ManagedFieldsEntry| {

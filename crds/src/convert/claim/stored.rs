@@ -45,11 +45,13 @@ pub fn conflict(status: &AddressClaimStatus) -> Option<Condition> {
     condition::find(&status.conditions, CONFLICT).filter(|condition| condition.status)
 }
 
-/// An unknown reason, as from a newer speaker, counts as `ForeignHost`: the address is still announced.
+/// The kind of conflict that a condition reports. An unknown reason, as from a newer speaker, counts as
+/// `ForeignHost`, so that the address is still announced.
 pub(super) fn kind(conflict: &Condition) -> core::Conflict {
-    match conflict.reason == core::Conflict::InUse.as_str() {
-        true => core::Conflict::InUse,
-        false => core::Conflict::ForeignHost,
+    if conflict.reason == core::Conflict::InUse.as_str() {
+        core::Conflict::InUse
+    } else {
+        core::Conflict::ForeignHost
     }
 }
 

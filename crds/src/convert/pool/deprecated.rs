@@ -1,4 +1,4 @@
-//! The conversions of the released pool types.
+//! Conversions of the deprecated pool types. Each converts to the current type and calls its method.
 
 #![allow(deprecated)]
 

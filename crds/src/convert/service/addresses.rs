@@ -1,7 +1,8 @@
 //! Combines `spec.loadBalancerIP` and the address annotations into one request.
 //!
 //! A Service may have been assigned its address by a release that ignored the annotations of Cilium
-//! and kube-vip. They therefore apply only where they cannot move an address.
+//! and kube-vip. Those annotations therefore apply only where they cannot move an address: they make the *initial*
+//! request. The *primary* request comes from the field and from FerroLB's or MetalLB's annotation.
 
 use std::net::IpAddr;
 

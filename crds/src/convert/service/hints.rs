@@ -1,5 +1,7 @@
 //! Reads `spec.externalIPs`, and reads and writes the address record.
 //!
+//! The address record is an annotation that repeats the addresses in a Service's status, which backups omit.
+//!
 //! The record names its Service, so that it has no effect in a manifest that was copied under another name. It has no
 //! UID or time, so that an exported manifest in Git stays in sync.
 
@@ -13,7 +15,7 @@ use kube::ResourceExt;
 
 use crate::annotation::ADDRESS_RECORD;
 
-/// The hints of a Service. `service` is its projection.
+/// The external IPs and the address record of a Service. `service` is the converted form of `object`.
 pub fn hints(object: &api::Service, service: &Service) -> ServiceHints {
     let recorded = recorded(object, &service.key).unwrap_or_default();
     ServiceHints::new(service, external_ips(object).collect(), recorded)
