@@ -89,9 +89,7 @@ impl Ipam {
         let has_in_status = |key: &ServiceKey| self.has_in_status(key, address);
         let pool = self.table.pool_of(address);
         let pool_addresses = pool.and_then(|pool| self.table.layout().pool_addresses(pool));
-        let sharing = pool_addresses
-            .map(|pool_addresses| pool_addresses.sharing)
-            .unwrap_or_default();
+        let sharing = pool_addresses.map(|pool| pool.sharing).unwrap_or_default();
         // The Services that the claim lists, but that no decision has given the address.
         let others: Vec<(&ServiceKey, SharingSpec)> = claim
             .spec

@@ -105,7 +105,7 @@ impl Ipam {
             .table
             .layout()
             .pool_addresses(pool)
-            .is_some_and(|pool_addresses| pool_addresses.quota.is_some());
+            .is_some_and(|pool| pool.quota.is_some());
         let is_open = !has_quota && self.pools.open_rank(pool).is_some();
         for need in FamilyNeed::ALL {
             let of_pool = Need::Pool(pool.clone(), need);

@@ -128,7 +128,7 @@ fn read_entries(pool: &Pool) -> Result<(Prefix, Option<IpAddr>), String> {
     let layout = Layout::compile([pool]);
     let pool_addresses = layout
         .pool_addresses(&pool.name)
-        .filter(|pool_addresses| pool_addresses.invalid.is_empty());
+        .filter(|pool| pool.invalid.is_empty());
     let pool_addresses = pool_addresses.ok_or("The pool has an invalid entry. See its Ready condition.")?;
     let mut written = None;
     let mut ipv4 = None;

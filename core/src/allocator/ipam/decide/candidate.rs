@@ -161,7 +161,7 @@ impl Finder<'_> {
         let is_allowed = match relation {
             Relation::Recorded | Relation::Quarantined | Relation::Reserved => {
                 pools.admits(pool, self.applicant)
-                    && pool_addresses.is_some_and(|pool_addresses| pool_addresses.can_allocate(address))
+                    && pool_addresses.is_some_and(|pool| pool.can_allocate(address))
                     && !table.is_excluded(address)
             }
             Relation::HeldInStatus | Relation::Held | Relation::Granted | Relation::InStatus => {

@@ -122,9 +122,7 @@ pub(super) fn quota(
     key: &ServiceKey,
     wanted: u32,
 ) -> Refusal {
-    let limit = pool_addresses
-        .and_then(|pool_addresses| pool_addresses.quota)
-        .unwrap_or_default();
+    let limit = pool_addresses.and_then(|pool| pool.quota).unwrap_or_default();
     Obstacle::quota(pool, key, limit, wanted).after("Cannot grant the request:")
 }
 

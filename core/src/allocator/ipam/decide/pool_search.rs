@@ -233,9 +233,7 @@ impl<'a> Decider<'a> {
         let joiner = Joiner {
             key: &self.service.key,
             terms: &self.terms,
-            sharing: pool_addresses
-                .map(|pool_addresses| pool_addresses.sharing)
-                .unwrap_or_default(),
+            sharing: pool_addresses.map(|pool| pool.sharing).unwrap_or_default(),
         };
         state.admits(joiner, self.neighbors)
     }

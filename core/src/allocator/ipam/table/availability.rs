@@ -78,11 +78,7 @@ impl AddressTable {
 
     /// How many more addresses of a pool a namespace may hold.
     pub(crate) fn quota_left(&self, pool: &PoolName, namespace: &str) -> u32 {
-        let Some(limit) = self
-            .layout
-            .pool_addresses(pool)
-            .and_then(|pool_addresses| pool_addresses.quota)
-        else {
+        let Some(limit) = self.layout.pool_addresses(pool).and_then(|pool| pool.quota) else {
             return u32::MAX;
         };
         let inventory = self.inventories.get(pool);

@@ -119,13 +119,13 @@ impl AddressTable {
     fn is_automatic(&self, pool: &PoolName, address: IpAddr) -> bool {
         self.layout
             .pool_addresses(pool)
-            .is_some_and(|pool_addresses| !pool_addresses.skips(address))
+            .is_some_and(|pool| !pool.skips(address))
     }
 
     /// The namespaces whose quota an address counts toward.
     pub(super) fn namespaces(&self, state: &AddressState, charge: Option<&Charge>) -> SmallSet<Arc<str>> {
         let pool_addresses = charge.and_then(|charge| self.layout.pool_addresses(&charge.pool));
-        if pool_addresses.is_none_or(|pool_addresses| pool_addresses.quota.is_none()) {
+        if pool_addresses.is_none_or(|pool| pool.quota.is_none()) {
             return SmallSet::default();
         }
         state.users().map(|user| user.namespace().into()).collect()
