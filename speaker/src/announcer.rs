@@ -1,5 +1,11 @@
 //! Announces and answers the plan's VIPs on the node's interfaces.
 //!
+//! A VIP is assigned to no interface, so the kernel does not answer ARP or NDP for it. The announcer does that on
+//! packet sockets. Its input is the *plan*, in which the election lists the VIPs that this node owns or probes.
+//!
+//! For example, when the plan gains 192.0.2.10 on eth0, the task of eth0 adds the address to its socket filter,
+//! sends gratuitous ARP and answers requests. If another host also uses the address, the task reports that host.
+//!
 //! ```text
 //! Plan (watch) ──────┬──> task of eth0: sockets, groups, Responder ──> frames
 //! Interfaces (watch) ┴──> task of eth1: ...
@@ -61,7 +67,8 @@ pub(crate) struct Watches {
     pub(crate) interfaces: InterfacesWatch,
     /// The addresses of all pools, for detecting overlap with a DHCP range.
     pub(crate) pooled: watch::Receiver<Arc<AddressSet>>,
-    /// Without it, each interface needs a socket for DHCP.
+    /// The DHCP broadcasts that the address check's socket receives. If `None`, each interface opens its own socket
+    /// for DHCP.
     pub(crate) dhcp: Option<DhcpFrames>,
     /// Receives the pool addresses that a DHCP server leased.
     pub(crate) observations: Mailbox<Observations>,
@@ -85,6 +92,7 @@ struct Shared {
     interfaces: InterfacesWatch,
     pooled: watch::Receiver<Arc<AddressSet>>,
     dhcp: Option<DhcpFrames>,
+    /// The idle packet sockets, from which each task takes those for its interface.
     sockets: SocketPool,
     table: AnsweringTable,
     unserved: Arc<watch::Sender<Unserved>>,
@@ -172,7 +180,7 @@ impl Announcer {
         // The task ID keeps the exit of an old task from being attributed to its successor.
         let mut running: BTreeMap<IfIndex, tokio::task::Id> = BTreeMap::new();
         loop {
-            for index in self.shared.named() {
+            for index in self.shared.planned_interfaces() {
                 running.entry(index).or_insert_with(|| {
                     let task = InterfaceTask::new(index, self.shared.clone());
                     tasks.spawn(task.run()).id()
@@ -201,9 +209,9 @@ impl Announcer {
 
 impl Shared {
     /// The usable interfaces that the newest plan names.
-    fn named(&mut self) -> Vec<IfIndex> {
+    fn planned_interfaces(&mut self) -> Vec<IfIndex> {
         let plan = self.plan.borrow_and_update();
-        let named: BTreeSet<IfIndex> = plan
+        let planned_interfaces: BTreeSet<IfIndex> = plan
             .announcements
             .values()
             .flat_map(|announcement| announcement.interfaces.iter().copied())
@@ -222,15 +230,18 @@ impl Shared {
         let usable = interfaces.iter().flat_map(|interfaces| &interfaces.usable);
         usable
             .map(|interface| interface.index)
-            .filter(|index| named.contains(index))
+            .filter(|index| planned_interfaces.contains(index))
             .collect()
     }
 
     /// Publishes whether an interface has working sockets.
     fn set_served(&self, index: IfIndex, is_served: bool) {
-        self.unserved.send_if_modified(|unserved| match is_served {
-            true => unserved.remove(&index),
-            false => unserved.insert(index),
+        self.unserved.send_if_modified(|unserved| {
+            if is_served {
+                unserved.remove(&index)
+            } else {
+                unserved.insert(index)
+            }
         });
     }
 }

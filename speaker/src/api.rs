@@ -8,9 +8,10 @@
 //!                  \-> Observations (mailbox) --> Publisher --> this node's NodeState
 //! ```
 //!
-//! `crate::bgp` adapts each snapshot and runs the BGP sessions.
+//! A *snapshot* is the cluster state that is built from the cached objects. `crate::bgp` adapts each snapshot and
+//! runs the BGP sessions.
 //!
-//! During an API server outage it only marks the state as outdated. Announcements are unaffected.
+//! During an API server outage the thread only marks the state as outdated. Announcements are unaffected.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -62,12 +63,13 @@ use writer::Writer;
 pub use crate::source::{ApiState, Ask};
 
 /// Capacity of the watch event queue. When it is full, backpressure leaves further events with the API server.
-const CHANGES: usize = 256;
+const EVENT_QUEUE_LENGTH: usize = 256;
 
 /// Minimum time between snapshots. An isolated change is published immediately.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A snapshot is rebuilt from all objects, which is slow with 10,000. Rebuilding takes at most 1/N of the time.
+/// Snapshots are at least this many times their build time apart. Each is rebuilt from all objects, which is slow
+/// with 10,000.
 const PUBLISH_SHARE: u32 = 10;
 
 /// How often to check whether the kernel also answers for VIPs.
@@ -98,15 +100,18 @@ struct ApiLoop {
     unready: UnreadyServices,
     writer: Writer,
     bgp: Bgp,
-    /// The sender is kept for the EndpointSlice watch, which starts on demand.
-    changes: (mpsc::Sender<ApiEvent>, mpsc::Receiver<ApiEvent>),
+    /// Each watch gets a clone, including the EndpointSlice watch, which starts on demand.
+    event_sender: mpsc::Sender<ApiEvent>,
+    events: mpsc::Receiver<ApiEvent>,
+    /// The task and the readiness guard of the EndpointSlice watch, while it runs.
     slices: Option<(JoinHandle<()>, Guard)>,
     routers: RouterSocket,
     kernel: KernelView,
     check_kernel_at: Instant,
     address: NodeAddress,
     /// Whether the node cannot pass connections on to pods.
-    is_unfit: bool,
+    cannot_forward: bool,
+    /// Whether the address check may send TCP SYNs through this node, besides ARP and NDP requests.
     checks_ports: bool,
     node_state: Publisher,
     diagnose_at: Instant,
@@ -152,10 +157,9 @@ impl Source for ApiSource {
             pools: readiness.guard("list of AddressPools"),
             nodes: readiness.guard("list of Nodes"),
         };
-        let (node, watch_metrics) = (
-            NodeName::from(self.node_state.node()),
-            WatchMetrics::register(registry),
-        );
+        let node = NodeName::from(self.node_state.node());
+        let watch_metrics = WatchMetrics::register(registry);
+        let (event_sender, events) = mpsc::channel(EVENT_QUEUE_LENGTH);
         let objects = Objects::new(self.client.clone(), self.namespace, watch_metrics.clone());
         let sessions = Sessions::new(node.clone(), &ports, BgpMetrics::register(registry));
         ports.pods.send_replace(Pods::default().outdated(true).into());
@@ -170,12 +174,13 @@ impl Source for ApiSource {
             ports,
             index: ApiIndex::default(),
             unready: UnreadyServices::register(registry),
-            changes: mpsc::channel(CHANGES),
+            event_sender,
+            events,
             slices: None,
             kernel: KernelView::default(),
             check_kernel_at: Instant::now(),
             address: NodeAddress::default(),
-            is_unfit: false,
+            cannot_forward: false,
             checks_ports: true,
             node_state: self.node_state,
             diagnose_at: Instant::now() + node_state::INTERVAL,
@@ -203,7 +208,7 @@ impl ApiLoop {
                     finish_at = Some(Instant::now() + FLUSH_TIMEOUT);
                 }
                 () = until(finish_at) => break,
-                Some(event) = self.changes.1.recv() => self.handle_event(event),
+                Some(event) = self.events.recv() => self.handle_event(event),
                 () = self.bgp.changed() => self.publish_soon(),
                 mut reports = self.ports.reports.take() => {
                     self.bgp.filter_reports(&mut reports);
@@ -224,7 +229,7 @@ impl ApiLoop {
 
     fn start_watches(&self, guards: ListGuards) {
         let ListGuards { claims, pools, nodes } = guards;
-        let sink = || self.changes.0.clone();
+        let sink = || self.event_sender.clone();
         let claims = Watch::<AddressClaim>::new(Api::all(self.client.clone()), claims, &self.watch_metrics)
             .when_unknown(CRDS_HINT);
         tokio::spawn(follow(
@@ -237,7 +242,8 @@ impl ApiLoop {
             Watch::new(Api::all(self.client.clone()), pools, &self.watch_metrics).when_unknown(CRDS_HINT);
         tokio::spawn(follow(pools, |pool| pool_view(&pool), ApiEvent::Pools, sink()));
         let nodes = Watch::<Node>::new(Api::all(self.client.clone()), nodes, &self.watch_metrics);
-        let (rules, record_uid) = (self.node_rules, self.node_state.uid_recorder());
+        let rules = self.node_rules;
+        let record_uid = self.node_state.uid_recorder();
         tokio::spawn(follow(
             nodes,
             move |node| {
@@ -282,7 +288,7 @@ impl ApiLoop {
                     guard.again(),
                     &self.watch_metrics,
                 );
-                let sink = self.changes.0.clone();
+                let sink = self.event_sender.clone();
                 let task = tokio::spawn(follow(watch, slice_view, ApiEvent::Slices, sink));
                 self.slices = Some((task, guard));
             }
@@ -296,12 +302,13 @@ impl ApiLoop {
         }
     }
 
+    /// Builds a snapshot, and passes it to the BGP sessions and the protocol thread.
     fn publish(&mut self) {
         self.watch_slices_if_needed();
         self.publish_at = None;
         let began = Instant::now();
         let mut cluster = self.index.cluster_state();
-        cluster.is_proxy_unhealthy = self.is_unfit;
+        cluster.is_proxy_unhealthy = self.cannot_forward;
         self.bgp.apply(&mut cluster, self.index.pools());
         let mut pods = self.index.pods(&cluster);
         if self.node_state.checks_addresses() {
@@ -322,7 +329,8 @@ impl ApiLoop {
         self.diagnose_at = now + node_state::INTERVAL;
         self.check_health(now);
         let checks_ports = self.node_state.checks_ports();
-        if std::mem::replace(&mut self.checks_ports, checks_ports) != checks_ports {
+        if self.checks_ports != checks_ports {
+            self.checks_ports = checks_ports;
             self.publish_soon();
         }
         if !self.index.is_complete() {
@@ -338,10 +346,17 @@ impl ApiLoop {
             .bgp
             .conditions(|is_wanted| self.index.with_speaker_conditions(is_wanted));
         self.writer.set_conditions(conditions);
+        self.update_node_state();
+    }
+
+    fn update_node_state(&mut self) {
         let pooled = Arc::clone(&self.ports.pooled.borrow());
-        let (nodes, links) = (self.index.nodes(), self.ports.interfaces.borrow().clone());
-        let own = nodes.get(self.node_state.node()).zip(links);
-        let prefixes = own.and_then(|(node, links)| self.routers.poll(&self.index, node, &links.usable));
+        let nodes = self.index.nodes();
+        let links = self.ports.interfaces.borrow().clone();
+        let prefixes = match (nodes.get(self.node_state.node()), links) {
+            (Some(node), Some(links)) => self.routers.poll(&self.index, node, &links.usable),
+            _ => None,
+        };
         let cluster = Cluster {
             nodes,
             patterns: self.index.interface_patterns(),
@@ -351,7 +366,7 @@ impl ApiLoop {
             bgp: &self.bgp.report(),
         };
         let observations = self.ports.observations.try_take().unwrap_or_default();
-        // The next speaker reads which BGP sessions were up before the shutdown closed them.
+        // A shutdown freezes the NodeState, so that the next speaker can read which BGP sessions were up before.
         if !self.ports.stopping.is_requested() {
             self.node_state.update(observations, &cluster);
         }
@@ -361,16 +376,19 @@ impl ApiLoop {
         self.index.nodes().get(self.node_state.node())?.internal_ip
     }
 
+    /// Checks that the node has its InternalIP and forwards IP packets, and tells the election of a change.
     fn check_health(&mut self, now: Instant) {
-        let (node_ip, interfaces) = (self.node_ip(), self.ports.interfaces.borrow().clone());
+        let node_ip = self.node_ip();
+        let interfaces = self.ports.interfaces.borrow().clone();
         let usable = &interfaces.unwrap_or_default().usable;
         let families = Family::ALL
             .into_iter()
             .filter(|family| self.index.has_vip(*family));
         let disabled = health::disabled_forwarding(families, node_ip, usable);
         let is_lost = self.address.is_lost(now, node_ip, usable, kernel::is_assigned);
-        let is_unfit = is_lost || !disabled.is_empty();
-        if std::mem::replace(&mut self.is_unfit, is_unfit) != is_unfit {
+        let cannot_forward = is_lost || !disabled.is_empty();
+        if self.cannot_forward != cannot_forward {
+            self.cannot_forward = cannot_forward;
             tracing::warn!(
                 event = "node_health_changed",
                 lacks_internal_ip = is_lost,
@@ -382,13 +400,13 @@ impl ApiLoop {
         self.kernel.disabled_forwarding = disabled;
     }
 
+    /// Reads the kernel's routes and addresses. Returns the VIPs that the kernel itself answers for, each with its
+    /// link.
     fn check_kernel(&mut self) -> BTreeMap<IpAddr, String> {
         let node_ip = self.node_ip();
-        let vips = self.index.vips(|claim| !self.bgp.is_exclusive(claim));
-        let (nodes, links) = (
-            self.index.nodes(),
-            self.ports.interfaces.borrow().clone().unwrap_or_default(),
-        );
+        let vips = self.index.vips(|claim| !self.bgp.is_bgp_only(claim));
+        let nodes = self.index.nodes();
+        let links = self.ports.interfaces.borrow().clone().unwrap_or_default();
         self.kernel.other_default_routes = routing::other_default_routes(&links.usable);
         self.kernel.preferred_default_routes = routing::preferred_default_routes(&links.usable);
         if let Some(node) = nodes.get(self.node_state.node()) {
@@ -397,6 +415,7 @@ impl ApiLoop {
         self.kernel.check(&vips, node_ip)
     }
 
+    /// This thread's part of `/debug/state`.
     fn state(&mut self) -> Value {
         let counts: serde_json::Map<_, _> = self
             .index

@@ -5,8 +5,8 @@
 //!  "api" thread: api runtime       source of cluster state, admin server
 //! ```
 //!
-//! The API thread starts a third for BGP with the first peer. If either of the two ends unexpectedly, the process
-//! exits: a partly failed speaker that still answers is worse than a restart.
+//! The API thread starts a third thread once there is a BGP peer. If the protocol or the API thread ends
+//! unexpectedly, the process exits: a partly failed speaker that still answers is worse than a restart.
 
 use std::thread;
 use std::time::Duration;
@@ -81,7 +81,9 @@ pub fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
         checks_addresses,
         ..Settings::new(&args, detection)
     };
-    if !runtime()?.block_on(ferrolb_runtime::rollout::standby(settings.admin_bind))? {
+    // In a rollout, wait until the pod that this one replaces has exited. A signal cancels the start.
+    let should_start = runtime()?.block_on(ferrolb_runtime::rollout::standby(settings.admin_bind))?;
+    if !should_start {
         return Ok(());
     }
     run_source(settings, ApiSource::new(&args, detection, checks_addresses))
@@ -197,14 +199,14 @@ fn start<S: Source>(
     };
     let handover_delay = watch::Sender::new(S::ROLE.handover_delay());
     let frames = Frames::listen_as(ether_type, &sockets).context("binding the Ethernet gossip socket")?;
-    let (new_keys, keys) = watch::channel(keys);
-    let new_health = watch::Sender::new(false);
+    let (key_sender, keys) = watch::channel(keys);
+    let health_sender = watch::Sender::new(false);
     let (finish, finish_requested) = shutdown::channel();
     let parts = Parts {
         bound,
         keys,
         state_file,
-        is_unhealthy: new_health.clone(),
+        is_unhealthy: health_sender.clone(),
         sockets,
         admin,
         metrics,
@@ -232,19 +234,21 @@ fn start<S: Source>(
         .context("starting the API thread")?;
 
     Ok(async move {
+        // These tasks must keep running through the handover, so their supervisor gets no shutdown request.
         let (_never, unrequested) = shutdown::channel();
         let mut supervisor = Supervisor::new();
         supervisor.spawn(
             "key file",
-            async move { match key_file.follow(new_keys).await {} },
+            async move { match key_file.follow(key_sender).await {} },
         );
         if let Some(url) = settings.proxy_health_url {
-            let mut health = new_health.subscribe();
+            let mut health = health_sender.subscribe();
             supervisor.spawn(
                 "proxy health",
-                async move { match url.follow(new_health).await {} },
+                async move { match url.follow(health_sender).await {} },
             );
-            // A node that has just booted would otherwise count as healthy, and could take VIPs that it cannot serve.
+            // Wait for the first result. A node that has just booted would otherwise count as healthy, and could
+            // take VIPs that it cannot serve.
             health.changed().await.context("the health check exited")?;
         }
         supervisor.spawn("netlink", async move { match netlink::run(interfaces).await {} });
@@ -268,7 +272,7 @@ fn start<S: Source>(
     })
 }
 
-/// Repeats a shutdown request after the delay that applies by then.
+/// Returns a shutdown signal that follows `request` after a delay. The delay is read when the request arrives.
 fn delayed(request: Shutdown, delay: watch::Receiver<Duration>) -> Shutdown {
     let (trigger, later) = shutdown::channel();
     tokio::spawn(async move {

@@ -10,6 +10,10 @@
 //! ```
 //!
 //! All channels keep only their latest value, so no other thread ever waits for a router.
+//!
+//! For example, a new BGPPeer selects this node. The next snapshot lists it, so [`run`] starts a task, which
+//! connects to the router and sends a route for each VIP. When a Service with policy Local loses its last pod here,
+//! a later snapshot makes the task withdraw that route.
 
 mod bfd;
 mod cluster;
@@ -55,7 +59,7 @@ pub(crate) fn start(
 ) -> io::Result<oneshot::Receiver<()>> {
     let (ended, has_ended) = oneshot::channel();
     thread::Builder::new().name("bgp".to_owned()).spawn(move || {
-        // Built here, because another runtime's thread may not drop it.
+        // The runtime is built on this thread, because dropping it inside the API thread's runtime would panic.
         match Builder::new_current_thread().enable_io().enable_time().build() {
             Ok(runtime) => LocalSet::new().block_on(&runtime, run(inputs, statuses, metrics)),
             Err(error) => log_failed_start(&error),
@@ -77,7 +81,8 @@ async fn run(mut inputs: Inputs, statuses: watch::Sender<Statuses>, metrics: Bgp
         inputs.changed().await;
     }
     let bfd = Bfd::new();
-    let (mut tasks, mut running) = (JoinSet::new(), BTreeSet::new());
+    let mut tasks = JoinSet::new();
+    let mut running = BTreeSet::new();
     let mut status_changes = statuses.subscribe();
     while !stopping.is_requested() {
         inputs.publish_routing(&statuses.borrow().clone());
@@ -88,9 +93,13 @@ async fn run(mut inputs: Inputs, statuses: watch::Sender<Statuses>, metrics: Bgp
             .keys()
             .cloned()
             .collect();
-        for name in names.into_iter().filter(|name| running.insert(name.clone())) {
+        for name in names {
+            if !running.insert(name.clone()) {
+                continue;
+            }
             let reporter = Reporter::new(name.clone(), statuses.clone(), metrics.clone());
-            let (inputs, bfd) = (inputs.clone(), bfd.clone());
+            let inputs = inputs.clone();
+            let bfd = bfd.clone();
             tasks.spawn_local(async move {
                 peer::run(&name, inputs, reporter, &bfd).await;
                 name
@@ -103,7 +112,8 @@ async fn run(mut inputs: Inputs, statuses: watch::Sender<Statuses>, metrics: Bgp
             () = latest::changed(&mut status_changes) => {}
             Some(ended) = tasks.join_next() => {
                 // No task is aborted, so an error is a panic.
-                running.remove(&ended.unwrap_or_else(|error| panic::resume_unwind(error.into_panic())));
+                let name = ended.unwrap_or_else(|error| panic::resume_unwind(error.into_panic()));
+                running.remove(&name);
             }
         }
     }

@@ -1,5 +1,7 @@
-//! Parses the command line into [`Args`] and what they cannot hold: the failover profiles `auto` and `rapid`, the
-//! state file and the address check.
+//! Parses the command line.
+//!
+//! [`Args`] is a released type that cannot gain fields or values. This module adds the newer settings: the failover
+//! profiles `auto` and `rapid`, the state file and the address check.
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -43,6 +45,7 @@ impl CommandLine {
     /// # Errors
     /// If a flag is invalid, or asks for the help or the version.
     pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Self, clap::Error> {
+        // `Args` gets the closest profile that it can represent. The exact one is parsed from the raw value below.
         let parser = |text: &str| parse_profile(text).map(Detection::profile);
         let command = ExtraArgs::augment_args(Args::command()).mut_arg(PROFILE, |flag| {
             flag.value_parser(parser).default_value("auto").help(PROFILE_HELP)

@@ -3,6 +3,10 @@
 //! It is the speaker with another `Source`. The VIPs come from flags, the nodes from gossip, and the node's health
 //! from its own API server. nftables rules deliver the traffic in place of kube-proxy.
 //!
+//! For example, n1 owns the VIP and translates it to its own address. When its API server shuts down, the next poll
+//! of `/readyz` fails. n1 holds new connections back while the requests in flight finish, and then hands the VIP to
+//! a healthy peer, which receives the clients' retransmitted SYNs.
+//!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `policy` | Every failover decision, without I/O |
@@ -86,12 +90,15 @@ struct Driver {
     vips: BTreeMap<IpAddr, Vip>,
     policy: Policy,
     status: Status,
+    /// Ready while this node could deliver the VIP's traffic.
     delivery: Guard,
+    /// The addresses of the local API server, for the checker.
     api_server: watch::Sender<Vec<SocketAddr>>,
-    /// The refusal of the last check, if the node counts as healthy without it.
+    /// Set while the API server refuses `/readyz`, so that its health is only inferred. Holds the refusal.
     unverified: Option<String>,
     /// The last sender of gossip with another key, and when to forget it.
     key_mismatch: Option<(IpAddr, Time)>,
+    /// The last input that was sent to the election.
     published: Option<Ballot>,
 }
 
@@ -186,9 +193,11 @@ impl Driver {
         let Observations { sample, rejected, .. } = observations;
         self.policy
             .add_peers(sample.into_iter().flat_map(|sample| sample.members));
-        let mismatch = rejected.into_iter().find(|(_, why)| *why == Rejection::Key);
-        let mismatch = mismatch.map(|(sender, _)| (sender, now() + MISMATCH_TTL));
-        self.key_mismatch = self.key_mismatch.filter(|(_, until)| now() < *until).or(mismatch);
+        // Keep one sender until it expires, so that several senders do not make the fault alternate.
+        if self.key_mismatch.is_none_or(|(_, until)| until <= now()) {
+            let mismatch = rejected.into_iter().find(|(_, why)| *why == Rejection::Key);
+            self.key_mismatch = mismatch.map(|(sender, _)| (sender, now() + MISMATCH_TTL));
+        }
     }
 
     /// Brings the rules, the election's inputs and the status up to date, in that order.
@@ -197,26 +206,26 @@ impl Driver {
         let plan = Arc::clone(&self.ports.plan.borrow());
         let mut faults = self.update_links();
         let members = self.members.borrow_and_update().clone();
-        let locals = self.vips.iter_mut().map(|(address, vip)| {
-            let announcement = plan
-                .announcements
-                .get(address)
-                .filter(|_| answering.contains_key(address));
-            (*address, vip.observe(now, &self.args, announcement))
-        });
-        let handlings = self.policy.update(now, &members, locals.collect());
+        let mut locals = BTreeMap::new();
+        for (address, vip) in &mut self.vips {
+            // A planned announcement counts only once the announcer answers for it.
+            let announcement = if answering.contains_key(address) {
+                plan.announcements.get(address)
+            } else {
+                None
+            };
+            locals.insert(*address, vip.observe(now, &self.args, announcement));
+        }
+        let handlings = self.policy.update(now, &members, locals);
         for (vip, handling) in self.vips.values_mut().zip(handlings.values()) {
             faults.extend(vip.deliver(self.args.ports(), handling));
         }
-        faults.extend(
-            self.key_mismatch
-                .map(|(sender, _)| (Fault::GossipKeyMismatch, sender.to_string())),
-        );
-        faults.extend(
-            self.unverified
-                .clone()
-                .map(|refusal| (Fault::ReadinessUnknown, refusal)),
-        );
+        if let Some((sender, _)) = self.key_mismatch {
+            faults.insert((Fault::GossipKeyMismatch, sender.to_string()));
+        }
+        if let Some(refusal) = &self.unverified {
+            faults.insert((Fault::ReadinessUnknown, refusal.clone()));
+        }
         self.publish(now, &faults);
         let owned = handlings
             .iter()
@@ -224,14 +233,15 @@ impl Driver {
         self.status.update(owned, self.policy.is_healthy(), faults);
     }
 
+    /// Finds each VIP's link and node address, and points the checker at those addresses. Returns the links' faults.
     fn update_links(&mut self) -> Faults {
         let Some(interfaces) = self.ports.interfaces.borrow_and_update().clone() else {
             return Faults::new();
         };
-        let vips = self.vips.values_mut();
-        let faults = vips
-            .flat_map(|vip| vip.set_interfaces(&self.args.interfaces, &interfaces))
-            .collect();
+        let mut faults = Faults::new();
+        for vip in self.vips.values_mut() {
+            faults.extend(vip.set_interfaces(&self.args.interfaces, &interfaces));
+        }
         let own = self.vips.values().filter_map(Vip::node_address);
         let own: Vec<_> = own
             .map(|own| SocketAddr::new(own, self.args.api_server_port))
@@ -243,6 +253,7 @@ impl Driver {
         faults
     }
 
+    /// Updates readiness, and sends the election its input if that has changed.
     fn publish(&mut self, now: Time, faults: &Faults) {
         let has = |wanted: Fault| faults.iter().any(|(fault, _)| *fault == wanted);
         let has_failed = has(Fault::DeliveryFailed);

@@ -1,6 +1,7 @@
 //! The Ethernet transport for gossip: one packet socket for all current and future interfaces.
 //!
-//! `ferrolb_core::membership` decides when to use it.
+//! Speakers fall back to it where UDP does not get through, for example because a host firewall blocks the gossip
+//! port. `ferrolb_core::membership` decides when.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,7 +17,7 @@ use crate::socket::{EVERY_INTERFACE, Failure, Listen, PacketSocket, SocketPool, 
 const BUFFER: usize = MAX_DATAGRAM + 64;
 
 /// Maximum invalid frames skipped per call, so that timers still run.
-const SKIPPED: usize = 64;
+const MAX_SKIPPED: usize = 64;
 
 /// The packet socket for gossip.
 #[derive(Debug)]
@@ -63,7 +64,7 @@ impl Frames {
     /// Returns the next queued datagram and its sender.
     pub fn receive(&mut self) -> Option<(Neighbor, &mut [u8])> {
         // Any host on the link can send invalid frames, which must not monopolize this thread.
-        for _ in 0..SKIPPED {
+        for _ in 0..MAX_SKIPPED {
             let received = match self.socket.try_receive(self.buffer.as_mut_slice()) {
                 Ok(received) => received,
                 // The kernel reports a link going down once.
@@ -71,9 +72,9 @@ impl Frames {
                 Err(_) => return None,
             };
             let frame = self.buffer.get(..received.length)?;
-            if let Ok((mac, place)) = gossip::parse_as(self.ether_type, frame) {
+            if let Ok((mac, payload_range)) = gossip::parse_as(self.ether_type, frame) {
                 let interface = received.interface;
-                return Some((Neighbor { interface, mac }, self.buffer.get_mut(place)?));
+                return Some((Neighbor { interface, mac }, self.buffer.get_mut(payload_range)?));
             }
         }
         None

@@ -19,6 +19,9 @@ const RECEIVE_BUFFER: usize = 1 << 20;
 /// One byte more than the longest datagram, to detect oversized ones.
 const BUFFER: usize = MAX_DATAGRAM + 1;
 
+/// Maximum errors skipped per read. The kernel queues only a few.
+const MAX_SKIPPED_ERRORS: usize = 64;
+
 /// The gossip port could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot receive gossip on UDP {address}: {source}; {hint}, or choose another with --gossip-bind")]
@@ -115,18 +118,17 @@ impl Gossip {
 
     /// Returns the next queued datagram and its sender. Skips errors about earlier sends, such as port unreachable.
     pub fn receive(&mut self) -> Option<(SocketAddr, &mut [u8])> {
-        // The kernel queues only a few errors.
-        for _ in 0..64 {
+        for _ in 0..MAX_SKIPPED_ERRORS {
             let buffer = self.buffer.as_mut_slice();
             // Read through the runtime if it reports readiness, so that it can clear it. Otherwise read directly,
             // since its view may be stale.
-            let mut was_asked = false;
+            let mut has_tried_read = false;
             let received = self.readiness.try_io(Interest::READABLE, |_| {
-                was_asked = true;
+                has_tried_read = true;
                 self.socket.recv_from(buffer)
             });
             let received = match received {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && !was_asked => {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && !has_tried_read => {
                     self.socket.recv_from(buffer)
                 }
                 received => received,

@@ -36,7 +36,8 @@ mod samples;
 const DEBOUNCE: Duration = Duration::from_millis(10);
 /// A dump takes milliseconds, so a timeout means that a reply was lost.
 const DUMP_TIMEOUT: Duration = Duration::from_secs(5);
-/// A route that is dumped just as it expires looks permanent.
+/// How long after a default route's expiry the routes are dumped again. A route that is dumped just as it expires
+/// looks permanent.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(100);
 /// Delay before reconnecting. The last published list stays in effect meanwhile.
 const RETRY: Duration = Duration::from_secs(1);
@@ -109,6 +110,7 @@ pub async fn run(interfaces: watch::Sender<Option<Arc<Interfaces>>>) -> Infallib
 /// socket, so they cannot overwrite a newer dump.
 async fn follow(interfaces: &watch::Sender<Option<Arc<Interfaces>>>) -> Result<(), NetlinkError> {
     let (mut connection, _handle, mut events) = rtnetlink::proto::new_connection::<Message>(NETLINK_ROUTE)?;
+    // Group N is bit N - 1 of the subscription mask.
     let groups = GROUPS
         .iter()
         .fold(0, |mask, group| mask | 1 << (*group as u32 - 1));
@@ -129,14 +131,19 @@ async fn follow(interfaces: &watch::Sender<Option<Arc<Interfaces>>>) -> Result<(
     loop {
         let left = expiry.map_or(Duration::MAX, |at| at.duration_since(Instant::now()));
         let Ok(first) = timeout(left, events.next()).await else {
+            // A default route has expired, unless it was renewed. Only a dump can tell.
             return Ok(());
         };
-        let first = first.ok_or(NetlinkError::Closed)?;
-        if matches!(first.0.payload, NetlinkPayload::InnerMessage(Message(None))) {
+        let (first, _sender) = first.ok_or(NetlinkError::Closed)?;
+        let is_irrelevant = matches!(first.payload, NetlinkPayload::InnerMessage(Message(None)));
+        if is_irrelevant {
             continue;
         }
         sleep(DEBOUNCE).await;
-        for (event, _) in std::iter::successors(Some(first), |_| events.try_recv().ok()) {
+        let queued = std::iter::successors(Some(first), |_| {
+            events.try_recv().ok().map(|(event, _sender)| event)
+        });
+        for event in queued {
             match event.payload {
                 NetlinkPayload::InnerMessage(Message(Some(event))) if cache.needs_dump(&event) => {
                     return Ok(());

@@ -1,4 +1,5 @@
-//! What the protocol thread tells the source about this node, for its NodeState.
+//! What the protocol thread observes about this node. The *source* of cluster state, which runs on the API thread,
+//! reads it and publishes it in the NodeState.
 //!
 //! Every collection is bounded, so a source may leave the observations unread.
 
@@ -18,9 +19,10 @@ use ferrolb_crds::node_state::AddressCheck;
 
 use crate::netlink::Interfaces;
 
-/// Any host on the LAN can cause entries with an address as their key.
+/// Maximum entries of a collection that is keyed by address, because any host on the LAN can cause them.
 const MAX_ADDRESSES: usize = 256;
 
+/// Maximum waits and address check findings that a sample lists.
 const MAX_WAITS: usize = 128;
 
 /// The former members that timed out, rather than announcing their exit.
@@ -43,6 +45,7 @@ pub(crate) struct Observations {
 /// The state of the protocol thread at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct Sample {
+    /// The address at which peers reach this speaker.
     pub(crate) advertised: SocketAddr,
     pub(crate) members: BTreeSet<NodeName>,
     /// Members that are heard only in Ethernet frames.
@@ -50,11 +53,14 @@ pub(crate) struct Sample {
     /// Members that lack a default route.
     pub(crate) unrouted: Vec<(NodeName, Family)>,
     pub(crate) interfaces: Arc<Interfaces>,
+    /// The interfaces that have no working packet sockets.
     pub(crate) unserved: BTreeSet<IfIndex>,
     /// The links that do not reach their network.
     pub(crate) cut_off: BTreeSet<IfIndex>,
     pub(crate) is_proxy_unhealthy: bool,
+    /// The VIPs whose move the election is delaying, and why.
     pub(crate) waits: Vec<(IpAddr, Wait)>,
+    /// The VIPs that have not passed the address check through this node.
     pub(crate) checks: Vec<AddressCheck>,
 }
 
@@ -72,7 +78,8 @@ pub(crate) fn reported_checks(speaker: &Speaker) -> Vec<AddressCheck> {
 /// The waits that this speaker reports, those with a deadline first. All peers wait for an absent owner, but only one
 /// reports that.
 pub(crate) fn reported_waits(ownership: &Ownership) -> Vec<(IpAddr, Wait)> {
-    let (is_reporter, announced) = (ownership.is_reporter(), &ownership.plan().announcements);
+    let is_reporter = ownership.is_reporter();
+    let announced = &ownership.plan().announcements;
     let mut waits = Vec::from_iter(ownership.waits());
     waits.retain(|(vip, _)| is_reporter || announced.contains_key(vip));
     waits.sort_by_key(|(_, wait)| wait.until.is_none());
@@ -83,7 +90,7 @@ pub(crate) fn reported_waits(ownership: &Ownership) -> Vec<(IpAddr, Wait)> {
         .collect()
 }
 
-/// Why a datagram could not be opened.
+/// Why a gossip datagram could not be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rejection {
     Key,

@@ -63,7 +63,8 @@ pub enum DropError {
 pub fn drop_all() -> Result<Dropped, DropError> {
     ensure_one_thread()?;
     let dropped = if geteuid().is_root() {
-        let (user, group) = (Uid::from_raw(UNPRIVILEGED), Gid::from_raw(UNPRIVILEGED));
+        let user = Uid::from_raw(UNPRIVILEGED);
+        let group = Gid::from_raw(UNPRIVILEGED);
         // Groups first, because changing the user removes the right to change them.
         setgroups(&[group])
             .and_then(|()| setresgid(group, group, group))
@@ -91,6 +92,7 @@ fn ensure_one_thread() -> Result<(), DropError> {
     }
 }
 
+/// Keeps only the capabilities in this bit mask, and sets `no_new_privs` and the seccomp filter.
 fn confine(capabilities: u32) -> Result<(), DropError> {
     sys::set_capabilities(capabilities).map_err(DropError::Capabilities)?;
     set_no_new_privs().map_err(|errno| DropError::Capabilities(errno.into()))?;

@@ -9,7 +9,12 @@
 //!  ObservedHosts ---------+
 //! ```
 //!
-//! It never waits for the source of cluster state.
+//! The thread never waits for the source of cluster state, so failover works while the API server is down. For
+//! example, when a peer's heartbeats stop, the speaker takes over a VIP and publishes a new plan. The announcer
+//! sends gratuitous ARP at once, and the source writes the claim's status whenever it can.
+//!
+//! A *boot* is one instance of the state machine, with an ID that supersedes this node's earlier ones. A new boot
+//! starts when the gossip address changes, or when peers know a higher ID for this node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -68,7 +73,8 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_millis(250);
 /// The random low bits of a boot ID; see [`entropy`].
 const BOOT_ENTROPY_BITS: u32 = 20;
 
-/// The channels and settings of the protocol thread.
+/// The channels and settings of the protocol thread. [`crate::source::SourcePorts`] describes the channels that it
+/// shares with the source.
 pub(crate) struct Ports {
     pub(crate) keys: watch::Receiver<Keys>,
     pub(crate) detection: Detection,

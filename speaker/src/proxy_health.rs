@@ -1,6 +1,9 @@
 //! Polls the health endpoints of the node's service proxies, if any are configured.
 //!
 //! kube-proxy (port 10256) and Cilium (port 9879) both answer `/healthz` with 200 or 503.
+//!
+//! A node whose proxy is broken would attract a VIP's traffic and then drop it. For example, after kube-proxy has
+//! answered 503 three times in a row, the node counts as unhealthy, and the election prefers other nodes.
 
 mod tracker;
 
@@ -46,7 +49,8 @@ impl ProxyHealthUrl {
     /// The URLs without their user information and queries.
     pub(crate) fn without_secrets(&self) -> Vec<String> {
         let show = |url: &Uri| {
-            let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(80));
+            let host = url.host().unwrap_or_default();
+            let port = url.port_u16().unwrap_or(80);
             format!("http://{host}:{port}{}", url.path())
         };
         self.0.iter().map(show).collect()
@@ -62,7 +66,8 @@ impl ProxyHealthUrl {
             let checks = join_all(urls.iter().map(|url| check(&client, url))).await;
             let mut failing = None;
             for ((url, tracker), (check, error)) in urls.iter().zip(&mut trackers).zip(checks) {
-                if tracker.record(Instant::now(), check) {
+                let is_failing = tracker.record(Instant::now(), check);
+                if is_failing {
                     failing = Some((url, error));
                 }
             }
@@ -82,6 +87,7 @@ impl ProxyHealthUrl {
                     tracing::info!(event = "proxy_healthy", url, "The node's proxy is healthy again");
                     is_unhealthy.send_replace(false);
                 }
+                // Startup waits for the first result, so notify it although the value is unchanged.
                 (false, None) if is_first => is_unhealthy.send_modify(|_| {}),
                 (false, None) | (true, Some(_)) => {}
             }
@@ -91,15 +97,16 @@ impl ProxyHealthUrl {
     }
 }
 
-/// Returns the result and the error.
+/// Requests one health endpoint. Returns the result, and the error to log unless it passed.
 async fn check(client: &Client<HttpConnector, Empty<Bytes>>, url: &Uri) -> (Check, Option<String>) {
     let mut request = Request::new(Empty::new());
     *request.uri_mut() = url.clone();
     let headers = request.headers_mut();
     headers.insert(CONNECTION, HeaderValue::from_static("keep-alive"));
     headers.insert(REQUIRE_API_HEADER, HeaderValue::from_static("false"));
-    // A slow ferrolb-proxy forwards as well as a restarting one, and a move would break kube-proxy's connections.
-    let silent = if url.path() == DATAPATH_CHECK {
+    // A timeout of ferrolb-proxy counts like a restart: its rules keep forwarding, and a move would break the
+    // connections that kube-proxy carries.
+    let on_timeout = if url.path() == DATAPATH_CHECK {
         Check::Closed
     } else {
         Check::Failed
@@ -108,7 +115,7 @@ async fn check(client: &Client<HttpConnector, Empty<Bytes>>, url: &Uri) -> (Chec
         Ok(Ok(answer)) if answer.status().is_success() => (Check::Passed, None),
         Ok(Ok(answer)) => (Check::Failed, Some(answer.status().to_string())),
         Ok(Err(error)) => (Check::Closed, Some(error.to_string())),
-        Err(_) => (silent, Some(format!("no answer within {INTERVAL:?}"))),
+        Err(_) => (on_timeout, Some(format!("no answer within {INTERVAL:?}"))),
     }
 }
 

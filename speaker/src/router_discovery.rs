@@ -1,5 +1,9 @@
 //! Learns each link's global IPv6 prefixes from router advertisements (RFC 4861, section 6.3), without I/O.
 //!
+//! An ISP may change a site's prefix at any time, and a pool with `followPrefix` must then move its VIPs. For
+//! example, a router reboots and advertises 2001:db8:b::/64 without deprecating 2001:db8:a::/64. The speaker
+//! solicits the routers, and lists the old prefix as former once the answer omits it too.
+//!
 //! `wire` has the messages, `routers` a link's prefixes, and `link` the timing of solicitations.
 
 use std::collections::BTreeMap;
@@ -22,9 +26,9 @@ mod samples;
 mod wire;
 
 /// The current and the former prefixes of each link.
-pub(crate) type Prefixes = BTreeMap<IfIndex, [Vec<Prefix>; 2]>;
+pub(crate) type Prefixes = BTreeMap<IfIndex, routers::LinkPrefixes>;
 
-/// Only listens unless a pool follows the prefix.
+/// The routers of all links. Solicitations are sent only while a pool has `followPrefix`.
 #[derive(Debug, Default)]
 pub(crate) struct RouterDiscovery {
     links: BTreeMap<IfIndex, Link>,
@@ -32,7 +36,7 @@ pub(crate) struct RouterDiscovery {
 }
 
 impl RouterDiscovery {
-    /// Ignores anything but a valid advertisement on a link of the last [`Self::poll`].
+    /// Handles a frame. Ignores anything but a valid advertisement on a link of the last [`Self::poll`].
     pub(crate) fn receive(&mut self, now: Time, index: IfIndex, frame: &[u8]) {
         if let Some(link) = self.links.get_mut(&index)
             && let Some(advertisement) = Advertisement::parse(frame)
@@ -49,13 +53,16 @@ impl RouterDiscovery {
         interfaces: &[&Interface],
         followed: &[Option<Prefix>],
     ) -> Vec<(IfIndex, Vec<u8>)> {
-        let was_soliciting = std::mem::replace(&mut self.is_soliciting, !followed.is_empty());
+        let was_soliciting = self.is_soliciting;
+        self.is_soliciting = !followed.is_empty();
         if self.is_soliciting && !was_soliciting {
             // Listening alone may have missed a router or a replacement.
             self.links.clear();
         }
         self.links
-            .retain(|index, _| interfaces.iter().any(|it| it.index == *index));
+            .retain(|index, _| interfaces.iter().any(|interface| interface.index == *index));
+        // How many solicitations a link must send before its list counts as complete: none if the pool's prefix has
+        // been heard, all before that prefix is declared missing, and one to find a first prefix.
         let needed = followed.iter().map(|prefix| match prefix {
             Some(prefix) if self.links.values().any(|link| link.knows(*prefix)) => 0,
             Some(_) => MAX_SOLICITATIONS,
@@ -64,7 +71,9 @@ impl RouterDiscovery {
         let needed = needed.max();
         let mut frames = Vec::new();
         for interface in interfaces {
-            if self.links.entry(interface.index).or_default().poll(now, needed) {
+            let link = self.links.entry(interface.index).or_default();
+            let should_solicit = link.poll(now, needed);
+            if should_solicit {
                 frames.push((interface.index, wire::solicitation(interface)));
             }
         }
@@ -76,7 +85,8 @@ impl RouterDiscovery {
         self.links.values().all(Link::is_settled)
     }
 
-    /// Omits the links that are not settled, because a partial list would look like a replacement.
+    /// The prefixes of each link. Omits the links whose routers may still answer, because a partial list would look
+    /// as if a prefix had been replaced.
     pub(crate) fn prefixes(&self, now: Time) -> Prefixes {
         let settled = self.links.iter().filter(|(_, link)| link.is_settled());
         settled

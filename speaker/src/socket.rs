@@ -32,8 +32,8 @@ pub(crate) mod sys;
 
 pub use filter::Subjects;
 
-/// These serve all interfaces: two for probing peers' kernels, and one each for gossip, the address check and router
-/// discovery.
+/// The number of sockets that serve all interfaces: two for probing peers' kernels, and one each for gossip, the
+/// address check and router discovery.
 const SHARED_SOCKETS: usize = 5;
 
 /// Requested receive buffer, capped by `net.core.rmem_max`. The default holds only about 280 small frames.
@@ -134,6 +134,15 @@ pub enum Failure {
     Unexpected,
 }
 
+/// What [`PacketSocket::receive_batch`] does when a read ends in a [`Failure`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnFailure {
+    /// End the batch. Further frames stay queued for the next one.
+    Stop,
+    /// Keep reading. The kernel reports a link going down only once.
+    Continue,
+}
+
 #[cfg(test)]
 impl SocketPool {
     pub(crate) fn empty() -> Self {
@@ -217,10 +226,11 @@ impl SocketPool {
     /// A socket for the answers to the address check. It sends and receives outside traffic control, where an eBPF proxy
     /// would translate the SYNs on this node, or drop answers to connections that it does not know.
     pub(crate) fn take_for_check(&self, tag: u16) -> Result<PacketSocket, TakeError> {
+        // `Listen::Arp` only provides an initial filter that drops everything.
         let taken = self.take_as(libc::ETH_P_ALL as u16, Listen::Arp, EVERY_INTERFACE)?;
         let socket = taken.socket()?.get_ref();
         sys::enable_packet_option(socket, libc::PACKET_QDISC_BYPASS)?;
-        // Before Linux 4.20, the filter drops them instead.
+        // This option is missing before Linux 4.20, where the filter drops outgoing frames instead.
         _ = sys::enable_packet_option(socket, libc::PACKET_IGNORE_OUTGOING);
         socket.attach_filter(&filter::check_answers(tag))?;
         Ok(taken)
@@ -258,19 +268,19 @@ impl SocketPool {
         listen: Listen,
         index: IfIndex,
     ) -> Result<PacketSocket, (Socket, io::Error)> {
-        // Frames carry the heartbeats where UDP is blocked. Replies to clients must not share their queue.
+        // Gossip frames carry the heartbeats where UDP is blocked, so they must not queue behind replies to clients.
         let priority = if listen == Listen::Gossip {
             qos::PRIORITY
         } else {
             0
         };
-        let hear = || {
+        let configure = || {
             socket.set_priority(priority.into())?;
             sys::bind(&socket, ether_type, index)?;
             drain(&socket)?;
             filter::attach(&socket, listen, &Subjects::default())
         };
-        if let Err(error) = hear() {
+        if let Err(error) = configure() {
             return Err((socket, error));
         }
         match sys::register(socket, Interest::READABLE) {
@@ -301,9 +311,12 @@ impl SocketPool {
 impl Listen {
     /// The protocols that each interface needs a socket for.
     pub fn on_interface(answers_pings: bool) -> impl Iterator<Item = Self> {
-        let pings = Family::ALL.map(Self::Ping).into_iter();
-        let pings = pings.filter(move |_| answers_pings);
-        [Self::Arp, Self::Ndp, Self::Dhcp].into_iter().chain(pings)
+        let pings: &[Self] = if answers_pings {
+            &[Self::Ping(Family::V4), Self::Ping(Family::V6)]
+        } else {
+            &[]
+        };
+        [Self::Arp, Self::Ndp, Self::Dhcp].iter().chain(pings).copied()
     }
 
     /// [`Self::on_interface`] without DHCP if the address check's socket receives that.
@@ -349,6 +362,23 @@ impl PacketSocket {
             .socket()?
             .try_io(Interest::READABLE, |socket| receive(socket, buffer))?;
         Ok(received.seen_on(self.index))
+    }
+
+    /// Passes the queued frames to `handle`, with at most `limit` reads.
+    pub(crate) fn receive_batch(
+        &self,
+        limit: usize,
+        on_failure: OnFailure,
+        buffer: &mut [u8],
+        mut handle: impl FnMut(Received, &[u8]),
+    ) {
+        for _ in 0..limit {
+            match self.try_receive(buffer) {
+                Ok(received) => handle(received, buffer.get(..received.length).unwrap_or_default()),
+                Err(error) if on_failure == OnFailure::Continue && Failure::of(&error).is_some() => {}
+                Err(_) => break,
+            }
+        }
     }
 
     /// Drops up to `most` queued frames.

@@ -84,17 +84,17 @@ impl Role {
 /// The channels between a [`Source`] and the protocol thread.
 #[derive(Debug)]
 pub(crate) struct SourcePorts {
-    /// Each snapshot replaces the previous one.
+    /// The snapshots of cluster state. Each replaces the previous one.
     pub(crate) cluster: Mailbox<ApiState>,
-    /// Read together with the next snapshot.
+    /// Whether this node would keep, yield or refuse each VIP. Takes effect with the next snapshot.
     pub(crate) stances: watch::Sender<Stances>,
-    /// Read together with the next snapshot.
+    /// The pods behind each VIP. Takes effect with the next snapshot.
     pub(crate) pods: watch::Sender<Arc<Pods>>,
-    /// Read together with the next snapshot.
+    /// The gateways of each pool. Takes effect with the next snapshot.
     pub(crate) gateways: watch::Sender<Gateways>,
     /// The addresses of all pools, for detecting overlap with a DHCP range.
     pub(crate) pooled: watch::Sender<Arc<AddressSet>>,
-    /// A source that stores no status can leave these unread.
+    /// The desired status of claims. A source that stores no status can leave it unread.
     pub(crate) reports: Mailbox<Reports>,
     pub(crate) observations: Mailbox<Observations>,
     pub(crate) state_requests: mpsc::Receiver<Ask>,
@@ -103,9 +103,9 @@ pub(crate) struct SourcePorts {
     pub(crate) router_socket: SocketPool,
     pub(crate) plan: watch::Receiver<Arc<Plan>>,
     pub(crate) answering: watch::Receiver<Answering>,
-    /// Updated only while it has a receiver.
+    /// The gossip group. The protocol thread updates it only while it has a receiver.
     pub(crate) members: watch::Sender<Members>,
-    /// Updated only while it has a receiver.
+    /// The peers that timed out. The protocol thread updates them only while the channel has a receiver.
     pub(crate) silent_peers: watch::Sender<SilentPeers>,
     /// The time from `stopping` to the handover of this node's VIPs.
     pub(crate) handover_delay: watch::Sender<Duration>,
@@ -115,13 +115,15 @@ pub(crate) struct SourcePorts {
     pub(crate) protection: watch::Sender<Arc<Protection>>,
     /// The state of the BGP sessions, if there are any.
     pub(crate) routing: watch::Sender<Option<Routing>>,
-    /// The protocol thread sets it when peers report a pause of this node, and the source when it has stored a later one.
+    /// When this node last paused, as a frozen VM does. The protocol thread sets it when peers report a pause, and
+    /// the source when it finds a later one stored.
     pub(crate) last_pause: watch::Sender<Option<Timestamp>>,
-    /// The lowered MED. The protocol thread sets it after a failure, and the source when it finds a stored one.
+    /// This node's BGP MED, once a failure has lowered it. The protocol thread sets it then, and the source when it
+    /// finds a stored one.
     pub(crate) route_metric: watch::Sender<Option<u32>>,
-    /// Requested by a signal.
+    /// Requested when a signal tells the process to stop.
     pub(crate) stopping: Shutdown,
-    /// Requested after the protocol thread's last report.
+    /// Tells the source to end. Requested after the protocol thread's last report.
     pub(crate) finish: Shutdown,
 }
 
@@ -137,15 +139,15 @@ pub struct ApiState {
 /// The group as the election sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Members {
-    /// Empty until this speaker has synced.
+    /// The running speakers, and whether each node is healthy. Empty until this speaker has synced.
     pub(crate) speakers: Speakers,
-    /// Also those that have only just gone.
+    /// `speakers`, plus the speakers that have only just gone. They keep excluded and drained nodes out of service.
     pub(crate) substitutes: Speakers,
     /// The interfaces of all live peers, including those that are starting.
     pub(crate) interfaces: BTreeMap<NodeName, Vec<Interface>>,
-    /// The VIPs that live peers own. Only the control plane VIP follows them.
+    /// The VIPs that live peers own. Empty unless the role is [`Role::ControlPlane`].
     pub(crate) owners: BTreeSet<(NodeName, IpAddr)>,
-    /// The live peers that have stopped sending. Only the control plane VIP follows them.
+    /// The live peers that have stopped sending. Empty unless the role is [`Role::ControlPlane`].
     pub(crate) unresponsive: Vec<NodeName>,
     /// This speaker writes the diagnoses of unowned VIPs.
     pub(crate) is_reporter: bool,
@@ -163,14 +165,19 @@ impl Members {
         speakers
     }
 
-    /// Returns whether anything changed. This runs at every turn, so it allocates only then.
+    /// Copies the speaker's view of the group, and returns whether anything changed. This runs at every turn of the
+    /// event loop, so it compares first and allocates only after a change.
     pub(crate) fn follow(&mut self, now: Time, role: Role, speaker: &Speaker) -> bool {
         let ownership = speaker.ownership();
         let is_known = |(node, is_healthy): (&NodeName, bool)| self.speakers.get(node) == Some(&is_healthy);
         let interfaces = self.interfaces.iter().map(|(node, own)| (node, own.as_slice()));
-        let followed = || (role == Role::ControlPlane).then_some(ownership).into_iter();
-        let owners = || followed().flat_map(Ownership::peer_vips);
-        let unresponsive = || followed().flat_map(|ownership| ownership.unresponsive_peers(now));
+        let if_control_plane = (role == Role::ControlPlane).then_some(ownership);
+        let owners = || if_control_plane.into_iter().flat_map(Ownership::peer_vips);
+        let unresponsive = || {
+            if_control_plane
+                .into_iter()
+                .flat_map(|ownership| ownership.unresponsive_peers(now))
+        };
         let is_current = self.is_reporter == ownership.is_reporter()
             && self.substitutes == *ownership.substitutes()
             && self.metric == speaker.route_metric()
@@ -180,23 +187,25 @@ impl Members {
             && ownership.peer_interfaces().eq(interfaces)
             && ownership.speakers().count() == self.speakers.len()
             && ownership.speakers().all(is_known);
-        if !is_current {
-            let speakers = ownership.speakers();
-            self.speakers = speakers
-                .map(|(node, is_healthy)| (node.clone(), is_healthy))
-                .collect();
-            let interfaces = ownership.peer_interfaces();
-            self.interfaces = interfaces
-                .map(|(node, own)| (node.clone(), own.to_vec()))
-                .collect();
-            self.owners = owners().map(|(node, vip)| (node.clone(), vip)).collect();
-            self.unresponsive = unresponsive().cloned().collect();
-            self.substitutes.clone_from(ownership.substitutes());
-            self.is_reporter = ownership.is_reporter();
-            self.metric = speaker.route_metric();
-            self.without_session = speaker.without_session().cloned().collect();
+        if is_current {
+            return false;
         }
-        !is_current
+
+        let speakers = ownership.speakers();
+        self.speakers = speakers
+            .map(|(node, is_healthy)| (node.clone(), is_healthy))
+            .collect();
+        let interfaces = ownership.peer_interfaces();
+        self.interfaces = interfaces
+            .map(|(node, own)| (node.clone(), own.to_vec()))
+            .collect();
+        self.owners = owners().map(|(node, vip)| (node.clone(), vip)).collect();
+        self.unresponsive = unresponsive().cloned().collect();
+        self.substitutes.clone_from(ownership.substitutes());
+        self.is_reporter = ownership.is_reporter();
+        self.metric = speaker.route_metric();
+        self.without_session = speaker.without_session().cloned().collect();
+        true
     }
 }
 
@@ -209,7 +218,7 @@ pub(crate) type Reports = BTreeMap<IpAddr, Option<Arc<Desired>>>;
 /// The status that this node wants to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Desired {
-    /// The epoch.
+    /// The epoch of the ownership record. A stored status with a higher one is never overwritten.
     pub(crate) epoch: u64,
     /// This node, or `None` to clear the owner.
     pub(crate) owner: Option<Arc<Owner>>,

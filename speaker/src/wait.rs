@@ -5,7 +5,8 @@ use std::time::Duration;
 use ferrolb_runtime::error::ApiError;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Bounds a slowly streamed response. The client's own timeout covers an unresponsive server.
+/// The time limit of a whole request, which bounds a slowly streamed response. The client's own timeout covers an
+/// unresponsive server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Makes a request to the API server.
@@ -16,7 +17,7 @@ pub(crate) async fn with_timeout<T>(call: impl Future<Output = kube::Result<T>>)
     }
 }
 
-/// Never ends without an instant.
+/// Sleeps until `instant`, or forever if it is `None`.
 pub(crate) async fn until(instant: Option<Instant>) {
     match instant {
         Some(instant) => sleep_until(instant).await,

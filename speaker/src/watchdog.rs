@@ -4,6 +4,8 @@
 //! Tasks wake in no fixed order, so the announcer could answer queued requests before the driver notices the stall.
 //! It therefore checks the watchdog before every send. It keeps its VIPs and groups meanwhile, since the node may
 //! still own them.
+//!
+//! A *turn* is one pass of the protocol driver's event loop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +28,7 @@ pub(crate) struct Watchdog {
 #[derive(Debug)]
 pub(crate) struct StallDetector {
     watchdog: Watchdog,
+    /// When the last turn began, on `CLOCK_BOOTTIME`.
     began: Duration,
     /// The thread's CPU time when the last turn began.
     cpu_time: Duration,
@@ -61,10 +64,13 @@ impl StallDetector {
     /// Records the start of a turn. After a stall, suspends sending until [`Self::resume`] and returns how
     /// long ago the watchdog expired.
     pub(crate) fn begin(&mut self) -> Option<Duration> {
-        let (began, cpu_time) = (clock::boottime(), clock::thread_time());
+        let began = clock::boottime();
+        let cpu_time = clock::thread_time();
         let since_last = began - self.began;
+        // Time that the thread spent computing is no stall.
         let idle = since_last.saturating_sub(cpu_time - self.cpu_time);
-        (self.began, self.cpu_time) = (began, cpu_time);
+        self.began = began;
+        self.cpu_time = cpu_time;
         let has_stalled = idle >= self.watchdog.threshold;
         self.is_suspended |= has_stalled;
         self.publish();

@@ -26,7 +26,7 @@ pub struct Answered {
 /// The answered VIPs of all interfaces.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AnsweringTable {
-    /// Also the lock: it is held for one update, never across an await.
+    /// The channel's lock also serializes the tasks' updates. It is never held across an await.
     answering: Arc<watch::Sender<Answering>>,
 }
 
@@ -72,14 +72,16 @@ impl TableHandle {
                         interfaces: SmallSet::default(),
                     }
                 });
-                has_changed |= answered.interfaces.insert(self.index) || answered.epoch != epoch;
+                let is_new_interface = answered.interfaces.insert(self.index);
+                has_changed |= is_new_interface || answered.epoch != epoch;
                 answered.epoch = epoch;
             }
             has_changed
         });
     }
 
-    /// Removes all other VIPs from this interface. Call it after the responder has stopped answering for them.
+    /// Removes the VIPs that fail `is_kept` from this interface. Call it after the responder has stopped answering
+    /// for them.
     pub(super) fn end_all_but(&self, plan: &Plan, is_kept: impl Fn(&IpAddr) -> bool) {
         self.table.answering.send_if_modified(|answering| {
             let mut has_changed = false;
@@ -89,7 +91,8 @@ impl TableHandle {
                 }
                 has_changed = true;
                 if answered.interfaces.is_empty() {
-                    let (epoch, reason) = (answered.epoch, withdrawn_for(plan, vip));
+                    let epoch = answered.epoch;
+                    let reason = withdrawal_reason(plan, vip);
                     tracing::info!(event = "vip_withdrawn", %vip, epoch, reason, "Withdrew VIP");
                 }
                 !answered.interfaces.is_empty()
@@ -107,7 +110,7 @@ impl Drop for TableHandle {
 }
 
 /// The reason code for withdrawing a VIP.
-fn withdrawn_for(plan: &Plan, vip: &IpAddr) -> &'static str {
+fn withdrawal_reason(plan: &Plan, vip: &IpAddr) -> &'static str {
     match plan.silenced.get(vip) {
         Some(withheld) => withheld.as_str(),
         // The VIP is still planned, so its interface must have gone.

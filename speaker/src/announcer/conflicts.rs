@@ -1,4 +1,7 @@
 //! Reports address conflicts, probe results and client requests to the election, and rate-limits conflict warnings.
+//!
+//! A [`ForeignClaim`] is an ARP or NDP frame in which another host uses one of this node's VIPs. It is either
+//! unsolicited, or the reply to a probe (`is_answer`). An unsolicited frame makes this node probe its sender.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -19,9 +22,11 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time between reports to the election per VIP and host. Probe replies are limited separately.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Minimum time between DHCP warnings per address, since a declined address may be offered again. At most
-/// `MAX_LEASES` warnings cover addresses that are not VIPs, since one overlapping range affects many.
+/// Minimum time between DHCP warnings per address, since a declined address may be offered again.
 const LEASE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The number of recent DHCP warnings after which only VIPs get one, since one overlapping range affects many pool
+/// addresses.
 const MAX_LEASES: usize = 10;
 
 /// Maximum hosts tracked per VIP, so that spoofed MAC addresses cannot exhaust memory.
@@ -31,18 +36,23 @@ const MAX_HOSTS: usize = 8;
 #[derive(Debug)]
 pub(super) struct ConflictReporter {
     observed_hosts: Mailbox<ObservedHosts>,
-    last: BTreeMap<IpAddr, BTreeMap<MacAddress, Last>>,
+    /// The hosts that have recently used each VIP.
+    recent_hosts: BTreeMap<IpAddr, BTreeMap<MacAddress, RecentHost>>,
     /// The time of the last DHCP warning per address.
     leased: BTreeMap<Ipv4Addr, Time>,
 }
 
+/// The rate limiting state for one host that uses one VIP.
 #[derive(Clone, Copy, Debug)]
-struct Last {
+struct RecentHost {
     /// When the log interval began.
     since: Time,
+    /// A warning was logged in this interval. Frames of a handover are reported without one.
     is_logged: bool,
-    claimed: Option<Time>,
-    answered: Option<Time>,
+    /// When an unsolicited frame of the host was last reported.
+    unsolicited_at: Option<Time>,
+    /// When the host's reply to a probe was last reported.
+    replied_at: Option<Time>,
 }
 
 /// How to react to a conflicting frame.
@@ -57,7 +67,7 @@ impl ConflictReporter {
     pub(super) const fn new(observed_hosts: Mailbox<ObservedHosts>) -> Self {
         Self {
             observed_hosts,
-            last: BTreeMap::new(),
+            recent_hosts: BTreeMap::new(),
             leased: BTreeMap::new(),
         }
     }
@@ -100,7 +110,8 @@ impl ConflictReporter {
     ) {
         let dhcp::Lease { address, server } = lease;
         self.leased.retain(|_, reported| now - *reported < LEASE_INTERVAL);
-        if (is_vip || self.leased.len() < MAX_LEASES) && !self.leased.contains_key(&address) {
+        let is_within_limit = is_vip || self.leased.len() < MAX_LEASES;
+        if is_within_limit && !self.leased.contains_key(&address) {
             self.leased.insert(address, now);
             let interface = &interface.name;
             tracing::warn!(
@@ -141,42 +152,47 @@ impl ConflictReporter {
 
     /// Forgets VIPs that are not announced any more.
     pub(super) fn retain(&mut self, is_announced: impl Fn(&IpAddr) -> bool) {
-        self.last.retain(|vip, _| is_announced(vip));
+        self.recent_hosts.retain(|vip, _| is_announced(vip));
     }
 
+    /// Applies the rate limits to a conflicting frame, and records it.
     fn classify(&mut self, now: Time, claim: ForeignClaim, is_handover: bool) -> Action {
-        let hosts = self.last.entry(claim.vip).or_default();
-        hosts.retain(|_, last| now - last.since < LOG_INTERVAL);
+        let hosts = self.recent_hosts.entry(claim.vip).or_default();
+        hosts.retain(|_, host| now - host.since < LOG_INTERVAL);
         if hosts.len() >= MAX_HOSTS && !hosts.contains_key(&claim.mac) {
             return Action::Ignore;
         }
-        let first = Last {
+        let new_interval = RecentHost {
             since: now,
             is_logged: !is_handover,
-            claimed: None,
-            answered: None,
+            unsolicited_at: None,
+            replied_at: None,
         };
-        let action = if is_handover || hosts.get(&claim.mac).is_some_and(|last| last.is_logged) {
-            Action::Report
+        let is_logged = hosts.get(&claim.mac).is_some_and(|host| host.is_logged);
+        let should_warn = !is_handover && !is_logged;
+        if should_warn {
+            hosts.insert(claim.mac, new_interval);
+        }
+
+        let host = hosts.entry(claim.mac).or_insert(new_interval);
+        let reported_at = if claim.is_answer {
+            &mut host.replied_at
         } else {
-            hosts.insert(claim.mac, first);
-            Action::ReportAndWarn
+            &mut host.unsolicited_at
         };
-        let last = hosts.entry(claim.mac).or_insert(first);
-        let reported = if claim.is_answer {
-            &mut last.answered
-        } else {
-            &mut last.claimed
-        };
-        if reported.is_some_and(|reported| now - reported < REPORT_INTERVAL) {
+        if reported_at.is_some_and(|at| now - at < REPORT_INTERVAL) {
             return Action::Ignore;
         }
-        *reported = Some(now);
+        *reported_at = Some(now);
         if !claim.is_answer {
             // A new probe is about to be sent, and its reply must be reported.
-            last.answered = None;
+            host.replied_at = None;
         }
-        action
+        if should_warn {
+            Action::ReportAndWarn
+        } else {
+            Action::Report
+        }
     }
 }
 

@@ -24,10 +24,12 @@ use installed::Installed;
 
 /// Fits any ARP or NDP frame at an MTU of 1500. Longer frames are truncated and then rejected.
 const BUFFER_LENGTH: usize = 2048;
-/// Initial and maximum delay before acquiring sockets again after a failure.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
+/// The initial delay before acquiring sockets again after a failure. It doubles up to [`MAX_BACKOFF`].
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// The window of the rate limit.
+/// The window of the responder's rate limit. A task outlives its link by this long, so that a short flap does not
+/// reset the limit.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Serves one interface until it becomes unusable. Cancel safe: dropping it withdraws the VIPs and returns the
@@ -75,9 +77,9 @@ impl InterfaceTask {
 
     /// Serves the interface until it is gone, retrying after failures. Returns its index.
     pub(super) async fn run(mut self) -> IfIndex {
-        let mut pause = BACK_OFF.0;
+        let mut backoff = MIN_BACKOFF;
         // A persistent failure is logged once, but counted each time.
-        let mut reported = None;
+        let mut logged_failure = None;
         // Survives socket failures and link flaps, because the rate limit applies to the switch port.
         let mut responder = None;
         while let Some(interface) = self.wait_for_interface().await {
@@ -90,11 +92,12 @@ impl InterfaceTask {
             };
             let name = interface.name;
             self.shared.metrics.count(&name, failure);
-            if started.elapsed() > BACK_OFF.1 {
-                pause = BACK_OFF.0;
-                reported = None;
+            if started.elapsed() > MAX_BACKOFF {
+                backoff = MIN_BACKOFF;
+                logged_failure = None;
             }
-            if reported.replace(failure) != Some(failure) {
+            if logged_failure != Some(failure) {
+                logged_failure = Some(failure);
                 tracing::warn!(
                     event = "interface_failed",
                     interface = name,
@@ -105,12 +108,13 @@ impl InterfaceTask {
             }
             // Repeated link resets do not increase the backoff.
             if was_served && failure == Failure::InterfaceGone {
-                pause = BACK_OFF.0;
+                backoff = MIN_BACKOFF;
             }
             // Events do not shorten the delay, so an interface that fails immediately cannot cause a busy loop.
-            tokio::time::sleep(pause).await;
-            pause = BACK_OFF.1.min(pause * 2);
+            tokio::time::sleep(backoff).await;
+            backoff = MAX_BACKOFF.min(backoff * 2);
         }
+        // The interface is gone, so it must not stay in the list of those that lack sockets.
         self.shared.set_served(self.index, true);
         self.index
     }
@@ -157,9 +161,10 @@ impl InterfaceTask {
             .next_frame_at()
             .map(|at| self.origin + at.since_origin());
         let dhcp = async {
+            let broadcasts = self.dhcp.as_mut()?;
             // The channel stays open, because this task has a sender. An error only means that frames were dropped.
             loop {
-                if let Ok((index, frame)) = self.dhcp.as_mut()?.recv().await
+                if let Ok((index, frame)) = broadcasts.recv().await
                     && index == self.index
                 {
                     return Some(frame);
@@ -197,13 +202,16 @@ impl InterfaceTask {
     /// Waits up to one rate limit window for the interface to be usable.
     async fn wait_for_interface(&mut self) -> Option<Interface> {
         let index = self.index;
-        let is_there = |interfaces: &Option<Arc<Interfaces>>| {
+        let is_usable = |interfaces: &Option<Arc<Interfaces>>| {
             interfaces
                 .as_ref()
                 .is_some_and(|interfaces| interfaces.get(index).is_some())
         };
-        let found = timeout(RATE_WINDOW, self.shared.interfaces.wait_for(is_there)).await;
-        found.ok()?.ok()?.as_ref()?.get(index).cloned()
+        let found = timeout(RATE_WINDOW, self.shared.interfaces.wait_for(is_usable)).await;
+        let Ok(Ok(interfaces)) = found else {
+            return None;
+        };
+        interfaces.as_ref()?.get(index).cloned()
     }
 
     /// The current state of the interface.

@@ -38,17 +38,17 @@ impl FrameMetrics {
     /// Replaces an interface's frame counters. A new responder starts at zero, which Prometheus treats as a counter
     /// reset.
     pub(super) fn set_frames(&self, interface: &str, frames: Counters) {
-        self.with(interface, |counters| counters.frames = frames);
+        self.update(interface, |counters| counters.frames = frames);
     }
 
     /// Counts a failure.
     pub(super) fn count(&self, interface: &str, failure: Failure) {
-        self.with(interface, |counters| {
+        self.update(interface, |counters| {
             *counters.failures.entry(failure).or_default() += 1;
         });
     }
 
-    fn with(&self, interface: &str, change: impl FnOnce(&mut InterfaceCounters)) {
+    fn update(&self, interface: &str, change: impl FnOnce(&mut InterfaceCounters)) {
         let mut by_interface = self.by_interface.lock();
         match by_interface.get_mut(interface) {
             Some(counters) => change(counters),
@@ -60,6 +60,7 @@ impl FrameMetrics {
 impl Collector for FrameMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let by_interface = self.by_interface.lock().clone();
+        // Encodes one counter family. A sample is an interface, an optional `reason` label and a value.
         let mut encode = |name: &str, help: &str, samples: Vec<(&str, Option<&str>, u64)>| {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             for (interface, reason, value) in samples {
@@ -74,7 +75,7 @@ impl Collector for FrameMetrics {
             }
             Ok::<_, std::fmt::Error>(())
         };
-        let each = |value: fn(&InterfaceCounters) -> u64| {
+        let per_interface = |value: fn(&InterfaceCounters) -> u64| {
             by_interface
                 .iter()
                 .map(|(name, counters)| (name.as_str(), None, value(counters)))
@@ -83,22 +84,22 @@ impl Collector for FrameMetrics {
         encode(
             "ferrolb_speaker_replies",
             "Replies sent to requests for a VIP",
-            each(|counters| counters.frames.replies),
+            per_interface(|counters| counters.frames.replies),
         )?;
         encode(
             "ferrolb_speaker_announcements",
             "Gratuitous ARP frames and unsolicited neighbor advertisements",
-            each(|counters| counters.frames.announcements),
+            per_interface(|counters| counters.frames.announcements),
         )?;
         encode(
             "ferrolb_speaker_foreign_claims",
             "Frames in which another host used a VIP of this node",
-            each(|counters| counters.frames.foreign_claims),
+            per_interface(|counters| counters.frames.foreign_claims),
         )?;
         encode(
             "ferrolb_speaker_dhcp_leases",
             "DHCP leases observed for pool addresses",
-            each(|counters| counters.frames.leases),
+            per_interface(|counters| counters.frames.leases),
         )?;
         let dropped = by_interface.iter().flat_map(|(name, counters)| {
             let of = |reason| counters.frames.dropped(reason);

@@ -1,4 +1,5 @@
-//! Decides whether this node can pass connections on to pods. One that cannot owns VIPs only as a last resort.
+//! Decides whether this node can pass connections on to pods. A node that cannot do so owns VIPs only as a last
+//! resort.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,21 +10,23 @@ use ferrolb_core::net::interface::{IfIndex, Interface};
 use ferrolb_runtime::forwarding;
 use tokio::time::Instant;
 
-/// Outlasts a reload of the network configuration. A handover also needs the peers to have fallen back to Ethernet
-/// frames, because their UDP replies go to the lost address.
+/// How long the InternalIP must be missing to count as lost. This outlasts a reload of the network configuration.
+/// It also lets the peers fall back to gossip in Ethernet frames, which a handover needs because their UDP replies
+/// go to the lost address.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Notices that the node lacks its InternalIP, as after a new DHCP lease. Its service proxy then gets no replies from
 /// other nodes.
 #[derive(Debug, Default)]
 pub(super) struct NodeAddress {
-    /// The interface that last had it. Some network managers remove the addresses of a link without a carrier.
-    home: Option<IfIndex>,
+    /// The interface that last had the InternalIP.
+    last_interface: Option<IfIndex>,
     missing_since: Option<Instant>,
 }
 
 impl NodeAddress {
-    /// `is_assigned` tells whether any link has an address, such as a tunnel.
+    /// Returns whether the InternalIP `address` has been missing for [`GRACE`]. `is_assigned` tells whether any
+    /// link has it, including those that `usable` omits, such as tunnels.
     pub(super) fn is_lost(
         &mut self,
         now: Instant,
@@ -31,32 +34,39 @@ impl NodeAddress {
         usable: &[Interface],
         is_assigned: impl FnOnce(IpAddr) -> bool,
     ) -> bool {
-        let current = usable.iter().find(|link| has(link, address));
-        self.home = current.map(|link| link.index).or(self.home);
-        let is_home_usable = self
-            .home
-            .is_none_or(|home| usable.iter().any(|link| link.index == home));
+        let current = usable.iter().find(|link| has_address(link, address));
+        if let Some(link) = current {
+            self.last_interface = Some(link.index);
+        }
+        // Some network managers remove the addresses of a link without a carrier, which does not count as a loss.
+        let is_last_interface_up = self
+            .last_interface
+            .is_none_or(|last_interface| usable.iter().any(|link| link.index == last_interface));
         let is_missing =
-            current.is_none() && is_home_usable && address.is_some_and(|address| !is_assigned(address));
-        self.missing_since = is_missing.then(|| self.missing_since.unwrap_or(now));
-        self.missing_since.is_some_and(|since| since + GRACE <= now)
+            current.is_none() && is_last_interface_up && address.is_some_and(|address| !is_assigned(address));
+        if !is_missing {
+            self.missing_since = None;
+            return false;
+        }
+        let missing_since = *self.missing_since.get_or_insert(now);
+        missing_since + GRACE <= now
     }
 }
 
-/// The sysctls that keep the node from routing packets of these families on its own network.
+/// The sysctls that turn off forwarding of these families on the link that has the InternalIP `address`.
 pub(super) fn disabled_forwarding(
     families: impl Iterator<Item = Family>,
     address: Option<IpAddr>,
     usable: &[Interface],
 ) -> BTreeSet<String> {
-    let link = usable.iter().find(|link| has(link, address));
+    let link = usable.iter().find(|link| has_address(link, address));
     let link = link.map_or("all", |link| &link.name);
     families
         .filter_map(|family| forwarding::disabled_by(family == Family::V6, link))
         .collect()
 }
 
-fn has(link: &Interface, address: Option<IpAddr>) -> bool {
+fn has_address(link: &Interface, address: Option<IpAddr>) -> bool {
     link.addresses.iter().any(|net| Some(net.addr()) == address)
 }
 

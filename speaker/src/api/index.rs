@@ -1,7 +1,10 @@
 //! Caches claims, pools, Nodes and EndpointSlices, and builds `ClusterState` from them.
 //!
-//! A claim with traffic policy Local needs endpoints for its election. Until they are listed, a new such claim is
-//! omitted without blocking others. An existing one stays, without endpoints, which moves no VIP.
+//! A *view* is the part of an object that is cached. A claim's *holders* are the Services that it is allocated to.
+//!
+//! A claim with traffic policy Local needs endpoints for its election. Until the EndpointSlices are listed, such a
+//! claim is left out of the state if it is new, so that it blocks no other claim. If it was in the last snapshot,
+//! it stays in without endpoints, which does not move its VIP.
 
 mod check_targets;
 mod pool_edits;
@@ -51,7 +54,7 @@ pub(crate) enum ApiEvent {
 pub(crate) struct ClaimView {
     /// The address and its requirements; `None` if it must not be announced.
     info: Option<(IpAddr, Arc<ClaimInfo>)>,
-    /// Its status, for the writer.
+    /// The claim's stored status, for the status writer.
     observed: Arc<Observed>,
     ports: ClaimPorts,
 }
@@ -61,10 +64,14 @@ pub(crate) struct ClaimView {
 pub(crate) struct PoolView {
     layer2: Arc<Entries>,
     labels: Labels,
+    /// The pool has the rebalance annotation.
     is_rebalanced: bool,
     addresses: AddressSet,
+    /// The pool has global unicast IPv6 addresses.
     is_global: bool,
+    /// `spec.followPrefix`: the pool's addresses follow the IPv6 prefix that the routers advertise.
     follows_prefix: bool,
+    /// The prefix that such a pool currently uses.
     prefix: Option<Prefix>,
     gateways: Vec<IpAddr>,
     /// The addresses that are or were a Node's own.
@@ -103,7 +110,7 @@ pub(crate) struct ApiIndex {
     pool_edits: PoolEdits,
 }
 
-/// Reduces a claim.
+/// Extracts the cached fields of a claim.
 pub(crate) fn claim_view(object: &AddressClaim) -> ClaimView {
     ClaimView {
         info: claim::claim_info(object).map(|(vip, info)| (vip, info.into())),
@@ -112,7 +119,7 @@ pub(crate) fn claim_view(object: &AddressClaim) -> ClaimView {
     }
 }
 
-/// Reduces a pool.
+/// Extracts the cached fields of a pool.
 pub(crate) fn pool_view(object: &AddressPool) -> PoolView {
     let addresses = addresses(&object.spec);
     PoolView {
@@ -154,7 +161,8 @@ impl ApiIndex {
         }
     }
 
-    /// Only BGP with traffic policy Cluster does without endpoints.
+    /// Whether EndpointSlices must be watched. They are not needed if all VIPs use only BGP and traffic policy
+    /// Cluster.
     pub(crate) fn needs_slices(&self) -> bool {
         self.pools().any(|(.., has_layer2)| has_layer2) || self.has_local_claim()
     }
@@ -167,7 +175,7 @@ impl ApiIndex {
             .outdated(!is_listed || lists.are_outdated)
     }
 
-    /// Adds what the address check may connect to.
+    /// Adds each VIP's target for the address check to `pods`. Without `checks_ports`, the targets have no TCP ports.
     pub(crate) fn add_check_targets(&self, pods: &mut Pods, checks_ports: bool) {
         let mut slices = Vec::from_iter(self.slices.iter().map(|(_, slice)| &slice.info));
         slices.sort_by_key(|slice| slice.service());
@@ -214,9 +222,8 @@ impl ApiIndex {
         self.slices = Index::new();
     }
 
-    /// Builds a snapshot, without the node-local fields.
-    pub(crate) fn cluster_state(&mut self) -> ClusterState {
-        let lists = self.lists();
+    /// The claims for the next snapshot.
+    fn claims_to_publish(&self, lists: Lists) -> BTreeMap<IpAddr, Arc<ClaimInfo>> {
         let mut claims: BTreeMap<IpAddr, Arc<ClaimInfo>> = self
             .claims
             .iter()
@@ -224,6 +231,7 @@ impl ApiIndex {
             .filter(|(vip, info)| lists.have_endpoints || !is_local(info) || self.published.contains(vip))
             .cloned()
             .collect();
+        // In a pool of node addresses, the node's kernel is expected to answer, and that is no conflict.
         for address in self.node_addresses() {
             if let Some(claim) = claims.get_mut(&address)
                 && self.is_node_pool(&claim.pool, Family::of(address))
@@ -236,6 +244,13 @@ impl ApiIndex {
                 .entry(*address)
                 .and_modify(|claim| Arc::make_mut(claim).set_node_address());
         }
+        claims
+    }
+
+    /// Builds a snapshot, without the node-local fields.
+    pub(crate) fn cluster_state(&mut self) -> ClusterState {
+        let lists = self.lists();
+        let claims = self.claims_to_publish(lists);
         self.published = claims.keys().copied().collect();
         let services: BTreeSet<&ServiceKey> = claims.values().flat_map(|info| local_services(info)).collect();
         let mut state = ClusterState {
@@ -265,7 +280,10 @@ impl ApiIndex {
         for (vip, claim) in claims {
             state.insert(vip, Address::Service(claim));
         }
-        let pools = self.pools.iter().map(|(key, it)| (key.name.as_str(), &it.layer2));
+        let pools = self
+            .pools
+            .iter()
+            .map(|(key, pool)| (key.name.as_str(), &pool.layer2));
         self.pool_edits.bridge(&mut state, &pools.collect());
         state
     }
@@ -273,7 +291,9 @@ impl ApiIndex {
     /// The owner in each claim's status, including claims without holders.
     pub(crate) fn named_owners(&self) -> BTreeMap<IpAddr, NamedOwner> {
         let named = |(key, view): (&ObjectKey, &ClaimView)| {
-            Some((parse_claim_name(&key.name)?, view.observed.named_owner()?))
+            let vip = parse_claim_name(&key.name)?;
+            let owner = view.observed.named_owner()?;
+            Some((vip, owner))
         };
         self.claims.iter().filter_map(named).collect()
     }
@@ -322,7 +342,7 @@ impl ApiIndex {
         })
     }
 
-    /// The wanted claims that have no owner, and a condition that a speaker wrote.
+    /// The claims that match `is_wanted`, have no owner, and have a condition that a speaker wrote.
     pub(crate) fn with_speaker_conditions(&self, is_wanted: impl Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr> {
         let views = self.claims.iter().map(|(_, view)| view);
         let found = views.filter(|view| view.observed.has_speaker_conditions());
@@ -367,7 +387,9 @@ impl ApiIndex {
             .pools
             .iter()
             .flat_map(|(_, pool)| &pool.layer2.advertisements);
-        advertisements.map(|it| it.interfaces.as_slice()).collect()
+        advertisements
+            .map(|advertisement| advertisement.interfaces.as_slice())
+            .collect()
     }
 
     fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
@@ -414,6 +436,7 @@ impl ApiIndex {
         }
     }
 
+    /// A claim's address and stored status. The status is `None` if the claim was deleted.
     fn status(&self, key: &ObjectKey) -> Option<(IpAddr, Option<Arc<Observed>>)> {
         let vip = parse_claim_name(&key.name)?;
         Some((vip, self.claims.get(key).map(|view| Arc::clone(&view.observed))))

@@ -12,7 +12,7 @@ use ferrolb_core::placement::interfaces::is_excluded;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
-/// The result of the last check.
+/// What the kernel's configuration showed at the last check, for the NodeState.
 #[derive(Debug, Default)]
 pub(super) struct KernelView {
     /// The links that have VIPs for which the kernel answers.
@@ -21,9 +21,11 @@ pub(super) struct KernelView {
     pub(super) node_ip: Option<(IpAddr, Vec<String>)>,
     /// The sysctls that turn forwarding off.
     pub(super) disabled_forwarding: BTreeSet<String>,
-    /// The NodeState's fields of the same names.
+    /// The IP families whose default route uses a tunnel or policy routing.
     pub(super) other_default_routes: Vec<String>,
+    /// By IP family, the link whose default route the kernel uses, if another link has one too.
     pub(super) preferred_default_routes: BTreeMap<String, String>,
+    /// The subnets with a VIP to which replies from the Node's own addresses bypass the router.
     pub(super) direct_replies: Vec<String>,
 }
 
@@ -37,7 +39,7 @@ struct Links {
 }
 
 impl KernelView {
-    /// Returns each affected VIP with a link that has it. Warns if the previous check found none.
+    /// Returns the VIPs that the kernel answers for, each with a link that has it. Warns when the first one appears.
     pub(super) fn check(
         &mut self,
         vips: &BTreeSet<IpAddr>,
@@ -58,13 +60,17 @@ impl KernelView {
             );
         }
         self.answering_links = found.values().cloned().collect();
-        let node_ip = node_ip.filter(|_| !links.addresses.is_empty());
-        self.node_ip = node_ip.map(|address| (address, links.having(address)));
+        self.node_ip = if links.addresses.is_empty() {
+            // The links could not be read.
+            None
+        } else {
+            node_ip.map(|address| (address, links.having(address)))
+        };
         found
     }
 }
 
-/// Whether any link has an address. Also true if the links cannot be read.
+/// Whether any link has this address. Also true if the links cannot be read.
 pub(super) fn is_assigned(address: IpAddr) -> bool {
     let links = Links::read();
     links.addresses.is_empty() || !links.having(address).is_empty()
@@ -94,7 +100,9 @@ impl Links {
                 let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
                 v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
             });
-            links.addresses.extend(address.map(|address| (address, name)));
+            if let Some(address) = address {
+                links.addresses.insert((address, name));
+            }
         }
         links
     }
@@ -104,12 +112,14 @@ impl Links {
         entries.map(|(_, link)| link.clone()).collect()
     }
 
+    /// The VIPs that the kernel answers for on a LAN, each with a link that has it.
     fn answer_for(&self, vips: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, String> {
-        // Values of 1 and above require the address to be on the receiving link, except 3, which only excludes host
-        // scope.
-        let is_open = self.lans.values().any(|ignored| matches!(ignored, 0 | 3));
+        // An `arp_ignore` of 1 and above requires the address to be on the receiving link, except 3, which only
+        // excludes host scope.
+        let answers_for_any_link = self.lans.values().any(|ignored| matches!(ignored, 0 | 3));
         let answered = self.addresses.iter().filter(|(address, link)| {
-            vips.contains(address) && (self.lans.contains_key(link) || address.is_ipv4() && is_open)
+            let is_answered_elsewhere = address.is_ipv4() && answers_for_any_link;
+            vips.contains(address) && (self.lans.contains_key(link) || is_answered_elsewhere)
         });
         answered.cloned().collect()
     }

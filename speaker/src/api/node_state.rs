@@ -1,15 +1,17 @@
-//! Publishes this node's `NodeState`.
+//! Publishes this node's `NodeState`, the object that shows its network, peers and faults to the controller and the
+//! plugin.
 //!
 //! ```text
 //!  Observations (mailbox) --+
-//!  ApiIndex, KernelAnswers -+--> Collector, once a second --> Desired (watch) --> writer task
+//!  ApiIndex, KernelView ----+--> Collector, once a second --> Desired (watch) --> writer task
 //!  the proxy's Lease -------+
 //! ```
 //!
 //! All requests run in tasks of their own, and none of them affects readiness.
 //!
-//! Only the speaker writes the object, and copies the forwarding path from the proxy's Lease. One pod then tells
-//! whether all of it is current, and no section outlives a disabled datapath.
+//! The speaker is the object's only writer, and copies the proxy's part from the proxy's Lease. The whole object is
+//! therefore current whenever the speaker's pod runs, and the proxy's part disappears when the datapath is
+//! disabled.
 
 mod collector;
 mod faults;
@@ -46,10 +48,11 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait after a failed request, also while the CRD or a permission is missing.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Has no flag, so that the chart can also set it for older images.
+/// The environment variable with this pod's name. It is not a flag, so that the chart can also set it for older
+/// images.
 const POD_NAME_VARIABLE: &str = "FERROLB_POD_NAME";
 
-/// The chart sets it to `true` with `withdrawEndpoints`.
+/// The environment variable that enables [`silent_peers`]. The chart sets it to `true` with `withdrawEndpoints`.
 const SILENT_PEERS_VARIABLE: &str = "FERROLB_REPORT_SILENT_PEERS";
 
 /// Connects the collector to the API server.
@@ -57,6 +60,7 @@ pub(super) struct Publisher {
     node: String,
     /// The namespace of the proxy's Lease; `None` without the datapath.
     proxy_namespace: Option<String>,
+    /// Whether the NodeState keeps the time of this node's last pause, such as a frozen VM, across restarts.
     stores_pauses: bool,
     checks_addresses: bool,
     collector: Collector,
@@ -107,7 +111,8 @@ impl Publisher {
         }
         tokio::spawn(writer.run(self.desired.subscribe()));
         if std::env::var(SILENT_PEERS_VARIABLE).is_ok_and(|value| value == "true") {
-            let (states, peers) = (Api::all(client.clone()), ports.silent_peers.subscribe());
+            let states = Api::all(client.clone());
+            let peers = ports.silent_peers.subscribe();
             tokio::spawn(silent_peers::publish(states, self.node.clone(), peers));
         }
         if let Some(namespace) = &self.proxy_namespace {
@@ -118,7 +123,7 @@ impl Publisher {
                 metrics.clone(),
                 self.proxy.clone(),
             ));
-            tokio::spawn(proxy::publish_protection(
+            tokio::spawn(proxy::publish_steered_services(
                 self.proxy.subscribe(),
                 ports.is_unhealthy.subscribe(),
                 ports.protection.clone(),
@@ -128,7 +133,8 @@ impl Publisher {
 
     /// A function to call with every watched Node. It records this Node's UID, which the index does not keep.
     pub(super) fn uid_recorder(&self) -> impl Fn(&Node) + use<> {
-        let (name, uid) = (self.node.clone(), self.node_uid.clone());
+        let name = self.node.clone();
+        let uid = self.node_uid.clone();
         move |node: &Node| {
             if node.metadata.name.as_ref() == Some(&name) {
                 uid.send_replace(node.metadata.uid.clone());

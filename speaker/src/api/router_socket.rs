@@ -1,6 +1,7 @@
 //! Runs router discovery on a packet socket, which is bound only while a pool has global IPv6 addresses.
 //!
-//! It listens without `followPrefix` too, so that `doctor` can report a pool that is left in an old prefix.
+//! The socket listens even if no pool has `followPrefix`, so that `kubectl ferrolb doctor` can report a pool whose
+//! prefix the routers no longer advertise.
 
 use std::future::{pending, poll_fn};
 
@@ -12,7 +13,7 @@ use ferrolb_runtime::clock;
 
 use super::index::ApiIndex;
 use crate::router_discovery::{Prefixes, RouterDiscovery};
-use crate::socket::{PacketSocket, SocketPool};
+use crate::socket::{OnFailure, PacketSocket, SocketPool};
 
 /// Maximum frames read per turn, so that a flood cannot starve the watches.
 const MAX_FRAMES: usize = 64;
@@ -24,6 +25,7 @@ pub(super) struct RouterSocket {
     pool: SocketPool,
     socket: Option<PacketSocket>,
     discovery: RouterDiscovery,
+    /// The routers have had time to answer since the speaker started. Links that appear later do not reset this.
     has_settled: bool,
     has_warned: bool,
 }
@@ -47,17 +49,19 @@ impl RouterSocket {
         if poll_fn(|context| socket.poll_ready(context)).await.is_err() {
             return pending().await;
         }
-        let (now, mut buffer) = (Time::from_origin(clock::boottime()), [0; BUFFER]);
-        for _ in 0..MAX_FRAMES {
-            let Ok(received) = socket.try_receive(&mut buffer) else {
-                break;
-            };
-            let frame = buffer.get(..received.length).unwrap_or_default();
-            self.discovery.receive(now, received.interface, frame);
-        }
+        let now = Time::from_origin(clock::boottime());
+        socket.receive_batch(
+            MAX_FRAMES,
+            OnFailure::Stop,
+            &mut [0; BUFFER],
+            |received, frame| {
+                self.discovery.receive(now, received.interface, frame);
+            },
+        );
     }
 
-    /// Sends the solicitations that are due. Returns `None` while a starting speaker waits for the routers.
+    /// Sends the solicitations that are due. Returns each link's prefixes, or `None` while a starting speaker waits
+    /// for the routers.
     pub(super) fn poll(
         &mut self,
         index: &ApiIndex,
@@ -67,20 +71,23 @@ impl RouterSocket {
         let mut links = Vec::new();
         if index.has_global_pool() {
             self.bind();
-            // The NodeState's selection is bounded, and leaves out the links of pods.
+            // Use only the links that the NodeState lists. Their number is bounded, and the links of pods are left
+            // out.
             let listed =
                 Network::new(Links { usable, away: &[] }, node, &index.interface_patterns()).interfaces;
             links.extend(
                 usable
                     .iter()
-                    .filter(|link| link.has_ipv6() && listed.iter().any(|it| it.name == link.name)),
+                    .filter(|link| link.has_ipv6() && listed.iter().any(|entry| entry.name == link.name)),
             );
         } else {
             self.socket = None;
         }
         let now = Time::from_origin(clock::boottime());
         for (link, frame) in self.discovery.poll(now, &links, &index.followed_prefixes()) {
-            if let Some(Err(error)) = self.socket.as_ref().map(|socket| socket.send_on(link, &frame)) {
+            if let Some(socket) = &self.socket
+                && let Err(error) = socket.send_on(link, &frame)
+            {
                 tracing::debug!(%error, "Router solicitation not sent");
             }
         }

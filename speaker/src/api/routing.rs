@@ -1,7 +1,8 @@
-//! Describes the node's routing for the NodeState, where its interfaces alone would mislead `doctor`.
+//! Describes the node's routing for the NodeState. With tunnels or policy routing, the list of interfaces alone
+//! would mislead `kubectl ferrolb doctor`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use ferrolb_core::net::address::Family;
 use ferrolb_core::net::interface::Interface;
@@ -12,38 +13,42 @@ use nix::net::if_::if_indextoname;
 
 use crate::routes;
 
+/// Maximum subnets that [`direct_replies`] reports.
 const MAX_SUBNETS: usize = 16;
 
-/// The families with a default route that no link shows.
+/// The IP families whose default route is on none of `links`, because it uses a tunnel or policy routing.
 pub(super) fn other_default_routes(links: &[Interface]) -> Vec<String> {
     let is_listed = |family| links.iter().any(|link| link.default_routes.contains(&family));
     let others = Family::ALL
         .into_iter()
-        .filter(|it| !is_listed(*it) && routes::has_default(*it));
+        .filter(|family| !is_listed(*family) && routes::has_default(*family));
     others.map(|family| family.as_str().to_owned()).collect()
 }
 
-/// By family, the link that the kernel prefers to another link's default route.
+/// By IP family, the name of the link whose default route the kernel uses, if another link has one too.
 pub(super) fn preferred_default_routes(links: &[Interface]) -> BTreeMap<String, String> {
-    // Only a default route leads to these destinations (RFC 7600, RFC 6666).
-    let lookups: [(IpAddr, IpAddr); 2] = [
-        (Ipv4Addr::UNSPECIFIED.into(), [192, 0, 0, 8].into()),
-        (Ipv6Addr::UNSPECIFIED.into(), [0x100, 0, 0, 0, 0, 0, 0, 1].into()),
-    ];
-    let preferred = lookups.into_iter().filter_map(|(any, remote)| {
-        let (family, used) = (Family::of(any), routes::outgoing_link(any, remote)?);
-        links
+    let mut preferred = BTreeMap::new();
+    for family in Family::ALL {
+        let Some(used) = routes::default_link(family) else {
+            continue;
+        };
+        let has_alternative = links
             .iter()
-            .find(|it| it.index != used && it.default_routes.contains(&family))?;
-        Some((
-            family.as_str().to_owned(),
-            if_indextoname(used.0).ok()?.into_string().ok()?,
-        ))
-    });
-    preferred.collect()
+            .any(|link| link.index != used && link.default_routes.contains(&family));
+        if has_alternative
+            && let Ok(name) = if_indextoname(used.0)
+            && let Ok(name) = name.into_string()
+        {
+            preferred.insert(family.as_str().to_owned(), name);
+        }
+    }
+    preferred
 }
 
-/// The subnets with a VIP whose hosts reach one of the Node's addresses through the router, and are answered directly.
+/// The subnets with a VIP that have asymmetric routing to one of the Node's `own` addresses.
+///
+/// A host in such a subnet reaches that address through the router. The node has a second link in the subnet, and
+/// replies there directly, so the router sees only one direction.
 pub(super) fn direct_replies(
     own: &BTreeSet<IpAddr>,
     links: &[Interface],
@@ -52,29 +57,32 @@ pub(super) fn direct_replies(
     let mut found = BTreeSet::new();
     for from in own.iter().copied() {
         let family = Family::of(from);
-        let Some(main) = links
+        let Some(uplink) = links
             .iter()
-            .find(|it| contains(it, from) && it.default_routes.contains(&family))
+            .find(|link| contains(link, from) && link.default_routes.contains(&family))
         else {
             continue;
         };
-        for link in links.iter().filter(|it| !it.shares_lan(main, family)) {
-            let is_direct = |subnet: &IpNet| {
-                // The first host of an IPv6 subnet is an anycast address of every node that forwards.
-                let is_foreign = |host: &IpAddr| {
-                    !vips.contains(host) && link.addresses.iter().all(|it| it.addr() != *host)
-                };
-                Family::of(subnet.addr()) == family
-                    && vips.range(subnet.network()..=subnet.broadcast()).next().is_some()
-                    && subnet
-                        .hosts()
-                        .skip(1)
-                        .find(is_foreign)
-                        .and_then(|to| routes::outgoing_link(from, to))
-                        == Some(link.index)
-            };
-            found.extend(subnet::of_lans(&link.addresses).filter(is_direct));
+        for link in links.iter().filter(|link| !link.shares_lan(uplink, family)) {
+            for subnet in subnet::of_lans(&link.addresses) {
+                let has_vip = vips.range(subnet.network()..=subnet.broadcast()).next().is_some();
+                if Family::of(subnet.addr()) == family
+                    && has_vip
+                    && let Some(to) = other_host(subnet, link, vips)
+                    && routes::outgoing_link(from, to) == Some(link.index)
+                {
+                    found.insert(subnet);
+                }
+            }
         }
     }
     found.iter().take(MAX_SUBNETS).map(ToString::to_string).collect()
+}
+
+/// An address in the subnet that is neither a VIP nor the link's own, as the destination of a route lookup.
+fn other_host(subnet: IpNet, link: &Interface, vips: &BTreeSet<IpAddr>) -> Option<IpAddr> {
+    let is_other =
+        |host: &IpAddr| !vips.contains(host) && link.addresses.iter().all(|own| own.addr() != *host);
+    // The first host of an IPv6 subnet is an anycast address of every node that forwards.
+    subnet.hosts().skip(1).find(is_other)
 }

@@ -2,6 +2,9 @@
 //!
 //! The status only reports the election; announcements do not depend on it. A status with a higher epoch is newer
 //! and is never overwritten.
+//!
+//! A *diagnosis* is the `Announced` condition, which says why no node announces the address. Both the controller
+//! and a speaker may write it.
 
 use std::sync::Arc;
 
@@ -27,7 +30,7 @@ pub(crate) struct Observed {
     version: String,
     epoch: u64,
     owner: Option<Owner>,
-    /// Boxed because it is rare.
+    /// The `Conflict` condition. Boxed because it is rare.
     conflict: Option<Box<Condition>>,
     /// The `Announced` condition.
     diagnosis: Option<Box<Condition>>,
@@ -74,16 +77,24 @@ impl Observed {
             && (self.conflict.is_some() || self.diagnosis.as_deref().is_some_and(is_from_speaker))
     }
 
-    /// The merge patch that replaces these conditions, for a claim that is in no election.
+    /// The merge patch for a claim that has no election, because only BGP advertises it. The patch sets
+    /// `diagnosis`. If there is none, or a stored conflict must go first, it removes the conditions that speakers
+    /// wrote.
     pub(crate) fn unelected_patch(&self, diagnosis: Option<&Condition>) -> Option<Value> {
-        if let (Some(diagnosis), None) = (diagnosis, &self.conflict) {
+        if let Some(diagnosis) = diagnosis
+            && self.conflict.is_none()
+        {
             return diagnosis_patch(diagnosis, self);
         }
-        let kept = self.diagnosis.as_deref().filter(|it| !is_from_speaker(it));
-        let conditions = kept.map(|kept| [api_condition(ANNOUNCED, kept)]);
-        self.has_speaker_conditions().then(
-            || json!({"metadata": {"resourceVersion": self.version}, "status": {"conditions": conditions}}),
-        )
+        if !self.has_speaker_conditions() {
+            return None;
+        }
+        let from_controller = self
+            .diagnosis
+            .as_deref()
+            .filter(|stored| !is_from_speaker(stored));
+        let conditions = from_controller.map(|stored| [api_condition(ANNOUNCED, stored)]);
+        Some(json!({"metadata": {"resourceVersion": self.version}, "status": {"conditions": conditions}}))
     }
 
     /// Whether this is a later version of the claim.
@@ -119,11 +130,13 @@ impl Desired {
         if let Some(diagnosis) = &self.diagnosis {
             return diagnosis_patch(diagnosis, observed);
         }
-        let is_news = self.epoch > observed.epoch;
+        if self.epoch < observed.epoch {
+            return None;
+        }
+        let is_new_epoch = self.epoch > observed.epoch;
         let is_same_conflict = Condition::say_same(self.conflict.as_ref(), observed.conflict.as_deref());
-        if self.epoch < observed.epoch
-            || (!is_news && is_same_conflict && self.owner.as_deref() == observed.owner.as_ref())
-        {
+        let is_same_owner = self.owner.as_deref() == observed.owner.as_ref();
+        if !is_new_epoch && is_same_conflict && is_same_owner {
             return None;
         }
         let mut status = Map::new();
@@ -134,8 +147,8 @@ impl Desired {
             let subnet = owner.subnet.as_ref().map(ToString::to_string);
             status.insert("subnet".to_owned(), json!(subnet));
         }
-        // Any change outdates the diagnosis. Removing it is never the only change, or this speaker would undo the
-        // controller's writes in a loop.
+        // Every patch also removes the diagnosis, which it makes obsolete. A diagnosis alone causes no patch,
+        // because this speaker would then undo the controller's writes in a loop.
         if !is_same_conflict || observed.diagnosis.is_some() {
             let conflict = self
                 .conflict
@@ -144,7 +157,7 @@ impl Desired {
             status.insert("conditions".to_owned(), json!(conflict));
         }
         // An owner that was wrongly cleared or replaced also restores `lastMove`.
-        if is_news || self.owner_node() != observed.owner_node() {
+        if is_new_epoch || self.owner_node() != observed.owner_node() {
             let LastMove { from, reason } = &self.last_move;
             let moved = ClaimMove {
                 from: from.as_ref().map(ToString::to_string),
@@ -177,7 +190,8 @@ impl Desired {
 
 /// Sets the `Announced` condition of a claim without an owner.
 ///
-/// Each side of a gossip partition has a reporter. The later diagnosis wins, so they do not overwrite each other in turn.
+/// In a gossip partition, one speaker on each side writes diagnoses. The later diagnosis wins, so that the two do
+/// not overwrite each other in turn.
 fn diagnosis_patch(diagnosis: &Condition, observed: &Observed) -> Option<Value> {
     let is_current = observed.diagnosis.as_ref().is_some_and(|stored| {
         stored.says_same(diagnosis) || (is_from_speaker(stored) && stored.since >= diagnosis.since)

@@ -35,7 +35,8 @@ pub(super) struct Writer {
     desired: BTreeMap<IpAddr, Arc<Desired>>,
     /// The latest known stored status.
     observed: BTreeMap<IpAddr, Arc<Observed>>,
-    /// The next patch of claims that are in no election.
+    /// For BGP-only claims, which have no election: the condition to set, or `None` to remove the speakers'
+    /// conditions.
     conditions: BTreeMap<IpAddr, Option<Arc<Condition>>>,
     /// Claims that may need a patch.
     dirty: BTreeSet<IpAddr>,
@@ -109,7 +110,11 @@ impl Writer {
     /// flight continue.
     pub(super) async fn advance(&mut self) {
         self.start_patches();
-        let resume = self.paused_until.filter(|_| !self.dirty.is_empty());
+        let resume = if self.dirty.is_empty() {
+            None
+        } else {
+            self.paused_until
+        };
         tokio::select! {
             Some(ended) = self.patches.join_next() => match ended {
                 Ok((vip, result)) => self.finish(vip, result),
@@ -140,43 +145,50 @@ impl Writer {
     fn patch(&mut self, vip: IpAddr) -> Option<Value> {
         // An unknown claim is marked dirty again when the watch delivers it.
         let observed = self.observed.get(&vip)?;
-        let condition = self.conditions.remove(&vip);
-        let patch = condition.and_then(|condition| observed.unelected_patch(condition.as_deref()));
-        patch.or_else(|| self.desired.get(&vip)?.patch(observed))
+        if let Some(condition) = self.conditions.remove(&vip)
+            && let Some(patch) = observed.unelected_patch(condition.as_deref())
+        {
+            return Some(patch);
+        }
+        self.desired.get(&vip)?.patch(observed)
     }
 
     fn finish(&mut self, vip: IpAddr, result: Result<Option<Observed>, ApiError>) {
         self.busy.remove(&vip);
-        let trouble = match result {
-            Ok(read) => {
-                match read {
-                    Some(observed) => self.learn(vip, observed.into()),
-                    // The claim was deleted; the watch will report that too.
-                    None => drop(self.observed.remove(&vip)),
-                }
-                self.metrics.written();
+        match result {
+            Ok(Some(observed)) => {
+                self.learn(vip, observed.into());
                 self.record_success();
-                return;
             }
-            Err(trouble) => trouble,
-        };
-        self.metrics.failed(trouble.reason);
+            Ok(None) => {
+                // The claim was deleted; the watch will report that too.
+                self.observed.remove(&vip);
+                self.record_success();
+            }
+            Err(error) => self.record_failure(vip, error),
+        }
+    }
+
+    /// Queues the claim again, and pauses all patches for the backoff.
+    fn record_failure(&mut self, vip: IpAddr, error: ApiError) {
+        self.metrics.failed(error.reason);
         self.dirty.insert(vip);
-        let pause = trouble.wait.unwrap_or_default() + self.backoff.next_wait();
+        let pause = error.wait.unwrap_or_default() + self.backoff.next_wait();
         self.paused_until = self.paused_until.max(Some(Instant::now() + pause));
-        if self.last_error.as_ref() != Some(&trouble) {
+        if self.last_error.as_ref() != Some(&error) {
             tracing::warn!(
                 event = "claim_status_write_failed",
                 %vip,
-                reason = trouble.reason.as_str(),
-                error = trouble.sentence,
+                reason = error.reason.as_str(),
+                error = error.sentence,
                 "Failed to write claim status, retrying; announcements are unaffected"
             );
-            self.last_error = Some(trouble);
+            self.last_error = Some(error);
         }
     }
 
     fn record_success(&mut self) {
+        self.metrics.written();
         self.backoff.reset();
         if self.last_error.take().is_some() {
             tracing::info!(
@@ -186,6 +198,7 @@ impl Writer {
         }
     }
 
+    /// Records a stored status, unless a newer version is already known.
     fn learn(&mut self, vip: IpAddr, observed: Arc<Observed>) {
         let known = self.observed.get(&vip);
         if known.is_none_or(|known| observed.is_newer_than(known)) {
@@ -208,15 +221,15 @@ async fn send(
     let patched = with_timeout(api.patch_status(&name, &params, &patch)).await;
     let read = match patched {
         // A CEL rule returns Invalid if the stored epoch is higher.
-        Err(trouble) if matches!(trouble.reason, Reason::Conflict | Reason::Invalid) => {
+        Err(error) if matches!(error.reason, Reason::Conflict | Reason::Invalid) => {
             with_timeout(api.get(&name)).await
         }
         other => other,
     };
     let result = match read {
         Ok(claim) => Ok(Some(Observed::of(&claim))),
-        Err(trouble) if trouble.reason == Reason::NotFound => Ok(None),
-        Err(trouble) => Err(trouble),
+        Err(error) if error.reason == Reason::NotFound => Ok(None),
+        Err(error) => Err(error),
     };
     (vip, result)
 }

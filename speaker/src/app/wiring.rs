@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrolb_core::membership::Keys;
+use ferrolb_core::net::address_set::AddressSet;
+use ferrolb_core::responder::plan::Plan;
 use ferrolb_crds::control_plane;
 use ferrolb_runtime::admin::{Pages, StateSource};
 use ferrolb_runtime::readiness::Readiness;
@@ -18,6 +20,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::announcer::{self, Announcer, Watches};
 use crate::mailbox::Mailbox;
 use crate::netlink::Interfaces;
+use crate::observations::Observations;
 use crate::protocol::address::Addresses;
 use crate::protocol::check_socket::CheckSocket;
 use crate::protocol::guards::ProtocolGuards;
@@ -36,6 +39,7 @@ const STATE_REQUESTS: usize = 4;
 
 /// Resources opened at startup.
 pub(super) struct Parts {
+    /// The local address of the gossip socket.
     pub(super) bound: SocketAddr,
     pub(super) keys: watch::Receiver<Keys>,
     pub(super) state_file: StateFile,
@@ -44,6 +48,7 @@ pub(super) struct Parts {
     pub(super) admin: TcpListener,
     pub(super) metrics: Option<TcpListener>,
     pub(super) timer: Timer,
+    /// Requested by a signal. `shutdown` follows after `handover_delay`.
     pub(super) stopping: Shutdown,
     pub(super) handover_delay: watch::Sender<Duration>,
     /// Starts the handover.
@@ -68,40 +73,27 @@ pub(super) struct ApiTask {
 
 /// Connects everything. Nothing runs yet.
 pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -> Components {
-    let (cluster, reports, observations) = (Mailbox::new(), Mailbox::new(), Mailbox::new());
-    let (pooled, pooled_watch) = watch::channel(Arc::default());
+    let cluster = Mailbox::new();
+    let reports = Mailbox::new();
+    let observations = Mailbox::new();
+    let pooled = watch::Sender::default();
     let (interfaces, interfaces_watch) = watch::channel(None);
-    let (plan, plan_watch) = watch::channel(Arc::default());
-    let announcing = announcer::Settings {
-        pacing: settings.pacing,
-        answers_pings: settings.answers_pings,
-        seed: entropy::random(),
-    };
+    let plan = watch::Sender::default();
     let watchdog = Watchdog::new(settings.detection);
     let kernel_probes = KernelProbes::new(&parts.sockets);
-    let check_socket = settings
-        .checks_addresses
-        .then_some(&parts.sockets)
-        .and_then(CheckSocket::open);
-    let watches = Watches {
-        plan: plan_watch,
-        interfaces: interfaces_watch.clone(),
-        pooled: pooled_watch,
-        dhcp: check_socket.as_ref().map(CheckSocket::dhcp),
-        observations: observations.clone(),
-    };
+    let check_socket = open_check_socket(settings, &parts.sockets);
+    let watches = announcer_watches(&plan, &interfaces, &pooled, check_socket.as_ref(), &observations);
     let router_socket = parts.sockets.reserve_one();
-    let announcer = Announcer::new(announcing, watchdog.clone(), watches, parts.sockets);
+    let announcer = Announcer::new(
+        announcer_settings(settings),
+        watchdog.clone(),
+        watches,
+        parts.sockets,
+    );
 
     let readiness = Readiness::new();
     let mut registry = Registry::default();
-    let own = match S::ROLE {
-        Role::Services => {
-            registry.register_collector(Box::new(announcer.metrics()));
-            registry.sub_registry_with_prefix("ferrolb_speaker")
-        }
-        Role::ControlPlane => registry.sub_registry_with_prefix(control_plane::METRICS_PREFIX),
-    };
+    let prefixed_registry = role_registry(&mut registry, S::ROLE, &announcer);
     let is_proxy_unhealthy = parts.is_unhealthy.subscribe();
     let (ask_api, api_asks) = mpsc::channel(STATE_REQUESTS);
     let members = watch::Sender::default();
@@ -137,7 +129,7 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         stopping: parts.stopping,
         finish: parts.finish,
     };
-    let source = source.start(ports, &readiness, own);
+    let source = source.start(ports, &readiness, prefixed_registry);
 
     let (ask_protocol, protocol_asks) = mpsc::channel(STATE_REQUESTS);
     let protocol = protocol::Ports {
@@ -147,13 +139,7 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         role: S::ROLE,
         watchdog,
         timer: parts.timer,
-        addresses: Addresses {
-            node: settings.node.clone(),
-            bound: parts.bound,
-            advertise: settings.gossip_advertise,
-            node_ip: settings.node_ip,
-            seeds: settings.seeds.clone(),
-        },
+        addresses: gossip_addresses(settings, parts.bound),
         cluster,
         interfaces: interfaces_watch,
         plan,
@@ -177,24 +163,12 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         silent_peers,
         state_requests: protocol_asks,
         guards: ProtocolGuards::new(&readiness),
-        metrics: ProtocolMetrics::register(own),
+        metrics: ProtocolMetrics::register(prefixed_registry),
         shutdown: parts.shutdown,
     };
 
-    let registry = Arc::new(registry);
-    let bare = Pages {
-        readiness: None,
-        registry: Arc::clone(&registry),
-        state: None,
-    };
-    let full = Pages {
-        readiness: Some(readiness),
-        registry,
-        state: Some(state_source(settings, ask_protocol, ask_api)),
-    };
-    let servers = std::iter::once(("admin server", parts.admin, full))
-        .chain(parts.metrics.map(|listener| ("metrics server", listener, bare)))
-        .collect();
+    let state = state_source(settings, ask_protocol, ask_api);
+    let servers = http_servers(parts.admin, parts.metrics, readiness, registry, state);
     Components {
         protocol,
         announcer,
@@ -203,11 +177,91 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
     }
 }
 
+fn gossip_addresses(settings: &Settings, bound: SocketAddr) -> Addresses {
+    Addresses {
+        node: settings.node.clone(),
+        bound,
+        advertise: settings.gossip_advertise,
+        node_ip: settings.node_ip,
+        seeds: settings.seeds.clone(),
+    }
+}
+
+fn open_check_socket(settings: &Settings, sockets: &SocketPool) -> Option<CheckSocket> {
+    if settings.checks_addresses {
+        CheckSocket::open(sockets)
+    } else {
+        None
+    }
+}
+
+fn announcer_watches(
+    plan: &watch::Sender<Arc<Plan>>,
+    interfaces: &watch::Sender<Option<Arc<Interfaces>>>,
+    pooled: &watch::Sender<Arc<AddressSet>>,
+    check_socket: Option<&CheckSocket>,
+    observations: &Mailbox<Observations>,
+) -> Watches {
+    Watches {
+        plan: plan.subscribe(),
+        interfaces: interfaces.subscribe(),
+        pooled: pooled.subscribe(),
+        dhcp: check_socket.map(CheckSocket::dhcp),
+        observations: observations.clone(),
+    }
+}
+
+fn announcer_settings(settings: &Settings) -> announcer::Settings {
+    announcer::Settings {
+        pacing: settings.pacing,
+        answers_pings: settings.answers_pings,
+        seed: entropy::random(),
+    }
+}
+
+/// Returns the sub-registry with the role's metric prefix. For Services, also registers the announcer's counters.
+fn role_registry<'a>(registry: &'a mut Registry, role: Role, announcer: &Announcer) -> &'a mut Registry {
+    match role {
+        Role::Services => {
+            registry.register_collector(Box::new(announcer.metrics()));
+            registry.sub_registry_with_prefix("ferrolb_speaker")
+        }
+        Role::ControlPlane => registry.sub_registry_with_prefix(control_plane::METRICS_PREFIX),
+    }
+}
+
+/// The admin server with all pages, and the optional server that has only the metrics.
+fn http_servers(
+    admin: TcpListener,
+    metrics: Option<TcpListener>,
+    readiness: Readiness,
+    registry: Registry,
+    state: StateSource,
+) -> Vec<(&'static str, TcpListener, Pages)> {
+    let pages = Pages {
+        readiness: Some(readiness),
+        registry: Arc::new(registry),
+        state: Some(state),
+    };
+    let metrics_only = Pages {
+        readiness: None,
+        registry: Arc::clone(&pages.registry),
+        state: None,
+    };
+    let mut servers = vec![("admin server", admin, pages)];
+    if let Some(listener) = metrics {
+        servers.push(("metrics server", listener, metrics_only));
+    }
+    servers
+}
+
 /// Builds `/debug/state` from the replies of both threads.
 fn state_source(settings: &Settings, protocol: mpsc::Sender<Ask>, api: mpsc::Sender<Ask>) -> StateSource {
     let node = settings.node.clone();
     Arc::new(move || {
-        let (node, protocol, api) = (node.clone(), protocol.clone(), api.clone());
+        let node = node.clone();
+        let protocol = protocol.clone();
+        let api = api.clone();
         Box::pin(async move {
             let (mut state, api) = tokio::join!(ask(protocol), ask(api));
             if let Some(state) = state.as_object_mut() {
@@ -220,10 +274,10 @@ fn state_source(settings: &Settings, protocol: mpsc::Sender<Ask>, api: mpsc::Sen
     })
 }
 
-async fn ask(whom: mpsc::Sender<Ask>) -> Value {
+async fn ask(thread: mpsc::Sender<Ask>) -> Value {
     let (sender, answer) = oneshot::channel();
     // A thread that has exited is shown as null.
-    if whom.send(sender).await.is_err() {
+    if thread.send(sender).await.is_err() {
         return Value::Null;
     }
     answer.await.unwrap_or_default()

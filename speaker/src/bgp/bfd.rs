@@ -1,5 +1,9 @@
 //! Runs BFD sessions on the current thread's runtime.
 //!
+//! BGP's hold timer takes seconds to notice a dead neighbor, and BFD is much faster. For example, with an interval
+//! of 100 ms and a multiplier of 3, [`BfdHandle::failed`] completes 300 ms after the router's last packet, and the
+//! peer's task closes its BGP session. The state machine is in `ferrolb_core`; this module adds sockets and timers.
+//!
 //! The sessions of one local address and port share a listener and its task, which end with the last of them. Peers
 //! with the same addresses share a session, because the router cannot tell two apart (RFC 5882, section 2).
 
@@ -48,10 +52,13 @@ pub(crate) struct BfdHandle {
     failures: watch::Receiver<u64>,
 }
 
+/// The receiving socket of one local address and port.
 #[derive(Debug)]
 struct Listener {
     socket: Receiver,
+    /// The sessions by remote address.
     links: Mutex<BTreeMap<IpAddr, Link>>,
+    /// Wakes the listener's task after a session was added, changed or removed.
     changed: Notify,
 }
 
@@ -60,9 +67,10 @@ struct Listener {
 struct Link {
     session: Session,
     socket: Sender,
-    /// The settings of each handle.
+    /// The settings that each handle asks for, by its ID. The strictest apply.
     wanted: BTreeMap<u64, config::Bfd>,
     state: watch::Sender<State>,
+    /// How often the session has failed.
     failures: watch::Sender<u64>,
 }
 
@@ -90,7 +98,8 @@ impl Bfd {
         } else {
             SINGLE_HOP_PORT
         };
-        let [remote, local] = [remote, local].map(|address| SocketAddr::new(address.to_canonical(), port));
+        let remote = SocketAddr::new(remote.to_canonical(), port);
+        let local = SocketAddr::new(local.to_canonical(), port);
         self.start_between(remote, local, is_multihop, settings)
     }
 
@@ -176,7 +185,8 @@ impl BfdHandle {
         }
     }
 
-    /// Consumes the handle, because a listener must not outlive its task: a new session would join it.
+    /// Like [`Self::leave`], but also drops the reference to the listener. The listener's task ends with its last
+    /// session, and a new session must not find a listener without a task.
     fn into_link(self) -> Option<Link> {
         self.leave()
     }
@@ -273,6 +283,7 @@ fn publish<T: Copy + PartialEq>(channel: &watch::Sender<T>, value: T) {
     channel.send_if_modified(|current| std::mem::replace(current, value) != value);
 }
 
+/// Sends a session's last packet, and repeats it in case it is lost.
 async fn send_last(socket: &Sender, datagram: Option<Datagram>) {
     let Some(datagram) = datagram else { return };
     socket.send(&datagram);

@@ -4,6 +4,13 @@
 //!  BGPPeers (, BGPAdvertisements, the Secret) --+--> floating next hops in, BGP-only VIPs out --> election
 //!  Cluster state -------------------------------+--> Snapshot --> BGP thread --> Statuses --> NodeState
 //! ```
+//!
+//! Terms:
+//! - A *BGP-only* VIP has no layer 2 advertisement, and thus no election and no owner.
+//! - A *floating next hop* is an address in a BGPPeer's `spec.nextHops`. The election gives it an owner like a
+//!   layer 2 VIP, so that the routes through it fail over by ARP or NDP.
+//! - A *diagnosis* is a claim's `Announced` condition, which says why no node serves the VIP. One speaker, the
+//!   *reporter*, writes the diagnoses of all claims.
 
 mod objects;
 mod pools;
@@ -51,16 +58,19 @@ pub(crate) struct Bgp {
     node: NodeName,
     objects: Objects,
     pools: Pools,
+    /// The endpoints that are so new that their node's proxy may not have rules for them yet.
     fresh: FreshEndpoints<Instant>,
     sessions: Sessions,
     config: Config,
-    /// Whether any VIP has only BGP.
-    has_exclusive: bool,
+    /// Whether any VIP is BGP-only.
+    has_bgp_only: bool,
+    /// The diagnoses of layer 2 VIPs that have no owner.
     unowned: Unowned,
+    /// The diagnoses of BGP-only VIPs that no speaker advertises.
     unrouted: Unrouted,
     /// The floating next hops in the election.
     next_hops: BTreeSet<IpAddr>,
-    /// Runs from the first complete cluster state.
+    /// The task that delays readiness. It is taken and spawned with the first complete cluster state.
     startup: Option<Startup>,
 }
 
@@ -74,7 +84,7 @@ impl Bgp {
             fresh: FreshEndpoints::default(),
             sessions,
             config: Config::default(),
-            has_exclusive: false,
+            has_bgp_only: false,
             unowned: Unowned::default(),
             unrouted: Unrouted::default(),
             next_hops: BTreeSet::new(),
@@ -91,7 +101,8 @@ impl Bgp {
         }
     }
 
-    /// Passes a new snapshot to the sessions, and turns it into the election's.
+    /// Passes the cluster state to the sessions, and adapts it for the election: adds the floating next hops, and
+    /// removes the BGP-only VIPs.
     pub(crate) fn apply<'a>(&mut self, cluster: &mut ClusterState, pools: impl Iterator<Item = Pool<'a>>) {
         if !cluster.complete {
             return;
@@ -104,10 +115,11 @@ impl Bgp {
             return;
         };
         self.config.clone_from(&config);
-        self.has_exclusive = !config.advertisements.is_empty()
-            && cluster.claims.values().any(|claim| self.is_exclusive(claim));
+        self.has_bgp_only =
+            !config.advertisements.is_empty() && cluster.claims.values().any(|claim| self.is_bgp_only(claim));
         self.next_hops = next_hops::add_claims(&config, cluster);
-        // A speaker without sessions may still have to diagnose the routes of the others.
+        // Copy the state if the cluster uses BGP at all. Even without sessions of its own, this speaker may be the
+        // reporter.
         let mut routed = if config.peers.is_empty() && targets.is_empty() {
             ClusterState::default()
         } else {
@@ -122,15 +134,16 @@ impl Bgp {
             cluster: routed,
             targets,
         });
-        if self.has_exclusive {
-            // An owner in the status first withdraws and clears it, as for any pool without `layer2` entries.
+        if self.has_bgp_only {
+            // A claim whose status still names an owner stays in the election, so that the owner withdraws the VIP
+            // and clears the status.
             cluster
                 .claims
-                .retain(|_, claim| claim.status_owner.is_some() || !self.is_exclusive(claim));
+                .retain(|_, claim| claim.status_owner.is_some() || !self.is_bgp_only(claim));
         }
     }
 
-    /// `None` until it is known.
+    /// The BGP configuration with the pools' labels; `None` until the objects are listed.
     fn config<'a>(&mut self, pools: impl Iterator<Item = Pool<'a>>) -> Option<Config> {
         let mut config = self.objects.config()?;
         if config.peers.is_empty() {
@@ -143,39 +156,44 @@ impl Bgp {
     }
 
     /// Whether only BGP advertises a VIP, so that it needs no owner.
-    pub(crate) fn is_exclusive(&self, claim: &ClaimInfo) -> bool {
+    pub(crate) fn is_bgp_only(&self, claim: &ClaimInfo) -> bool {
         let has_layer2 = self.pools.has_layer2(&claim.pool)
-            && claim.holders.iter().any(|it| lists_layer2(&it.advertisements));
+            && claim
+                .holders
+                .iter()
+                .any(|holder| lists_layer2(&holder.advertisements));
         !claim.holders.is_empty() && !has_layer2 && self.config.covers(claim)
     }
 
-    /// The condition that each BGP-only claim should have, or `None` if a speaker's must be removed. That falls to the
-    /// speaker that writes the diagnoses of layer 2, or an older one in that role would keep restoring those.
+    /// The condition that each BGP-only claim should have, or `None` to remove one that a speaker wrote.
+    ///
+    /// Empty unless this speaker is the reporter. If another speaker removed the layer 2 diagnoses, a reporter of
+    /// an older release would keep restoring them.
     ///
     /// `with_speaker_conditions` lists the matching claims that have no owner and a condition that a speaker wrote.
     pub(crate) fn conditions(
         &mut self,
         with_speaker_conditions: impl FnOnce(&dyn Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr>,
     ) -> BTreeMap<IpAddr, Option<Arc<Condition>>> {
+        // An early return forgets the pending diagnoses.
         let mut unrouted = std::mem::take(&mut self.unrouted);
-        let Some(speakers) = self
-            .sessions
-            .speakers_if_reporter()
-            .filter(|_| self.has_exclusive)
-        else {
+        if !self.has_bgp_only {
+            return BTreeMap::new();
+        }
+        let Some(speakers) = self.sessions.speakers_if_reporter() else {
             return BTreeMap::new();
         };
-        let outdated = with_speaker_conditions(&|claim| self.is_exclusive(claim));
+        let outdated = with_speaker_conditions(&|claim| self.is_bgp_only(claim));
         let mut conditions = outdated.into_iter().map(|vip| (vip, None)).collect();
         let snapshot = Arc::clone(&self.sessions.snapshots().borrow());
-        unrouted.update(&snapshot, &speakers, |claim| self.is_exclusive(claim));
+        unrouted.update(&snapshot, &speakers, |claim| self.is_bgp_only(claim));
         unrouted.amend(&mut conditions);
         self.unrouted = unrouted;
         conditions
     }
 
     /// Drops the reports about floating next hops, which have no status. The announcer logs their conflicts.
-    /// Also adjusts the diagnoses of the VIPs that have both modes.
+    /// Also adjusts the diagnoses of the VIPs that use both layer 2 and BGP.
     pub(crate) fn filter_reports(&mut self, reports: &mut Reports) {
         for address in &self.next_hops {
             let desired = reports.get_mut(address).and_then(Option::take);
@@ -189,7 +207,8 @@ impl Bgp {
                 );
             }
         }
-        if self.unowned.record(reports) {
+        let has_diagnosis = self.unowned.record(reports);
+        if has_diagnosis {
             reports.extend(self.revised_diagnoses());
         }
     }

@@ -16,14 +16,14 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::bfd::Bfd;
-use super::detector::Detector;
+use super::detector::{Detector, DetectorEvent};
 use super::dial::Connected;
 use super::inputs::Change;
 use super::status::{Reporter, Status};
 use super::{Credentials, Inputs, Target, now};
 
-/// One read of this size per interval is 8 MB/s. A full table then takes seconds, and a flood cannot use up a CPU limit
-/// that the protocol thread shares.
+/// The most that is read per [`READ_INTERVAL`], which makes 8 MB/s. A full table then takes seconds, and a flood
+/// cannot use up the CPU limit that the protocol thread shares.
 const READ_BYTES: usize = 16 << 10;
 const READ_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -31,7 +31,8 @@ const READ_INTERVAL: Duration = Duration::from_millis(2);
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A router may discard the UPDATEs in its queue when the connection closes, and would then keep withdrawn routes.
+/// How long a stopping speaker keeps the connection open after its last UPDATE. A router may discard the UPDATEs in
+/// its queue when the connection closes, and would then keep withdrawn routes.
 const LINGER: Duration = Duration::from_millis(200);
 
 pub(super) struct Connection<'a> {
@@ -40,17 +41,22 @@ pub(super) struct Connection<'a> {
     /// The peer's latest version, and the credentials of this connection.
     target: Target,
     router_id: Ipv4Addr,
-    /// The families that had a next hop at the start. Some routers end a session that offers IPv6 on a link without it.
+    /// The families offered in the OPEN: those that had a next hop at the start. Some routers end a session that
+    /// offers IPv6 on a link without it.
     offered: BTreeSet<Family>,
     session: Session,
+    /// The accompanying BFD session.
     detector: Detector<'a>,
     inputs: &'a mut Inputs,
     reporter: &'a mut Reporter,
     next_hops: NextHops,
+    /// The families whose routes are left out for lack of a next hop.
     without_next_hop: Vec<Family>,
+    /// Set if a route is left out because it fits no UPDATE.
     oversized: Option<Failure>,
     /// The key of a password that has gone missing. The session continues, but could not be reopened.
     missing_key: Option<String>,
+    /// The earliest time for the next read.
     read_at: Instant,
     /// A write has failed. Reading continues, because the router's NOTIFICATION may be waiting.
     is_broken: bool,
@@ -67,16 +73,18 @@ enum Wake {
 
 impl<'a> Connection<'a> {
     pub(super) fn new(
-        Connected { stream, local }: Connected,
+        connected: Connected,
         target: Target,
         inputs: &'a mut Inputs,
         reporter: &'a mut Reporter,
         bfd: &'a Bfd,
     ) -> Self {
+        let Connected { stream, local } = connected;
         let router_id = next_hops::router_id(&inputs.own_addresses(local), &inputs.node);
         let mut offered = BTreeSet::from_iter(inputs.next_hops(&target.peer, local).into_keys());
         offered.extend(target.peer.next_hops.iter().copied().map(Family::of));
         let mut peer = target.peer.clone();
+        // Offer only the families that have a next hop, unless that leaves none.
         if !peer.families.is_disjoint(&offered) {
             peer.families = &peer.families & &offered;
         }
@@ -119,6 +127,7 @@ impl<'a> Connection<'a> {
         let _unread = timeout(CLOSE_TIMEOUT, self.shut_down()).await;
     }
 
+    /// Exchanges messages until this speaker closes the session (`Ok`) or it fails (`Err`).
     async fn exchange(&mut self) -> Result<Close, Failure> {
         let mut buffer = vec![0; READ_BYTES];
         let mut wake = Wake::Input(Change::Anything);
@@ -127,7 +136,7 @@ impl<'a> Connection<'a> {
                 Wake::Readable => self.read(&mut buffer)?,
                 Wake::Writable => self.write(),
                 Wake::Input(change) => {
-                    if let Some(why) = self.follow(change) {
+                    if let Some(why) = self.apply_change(change) {
                         self.session.close(why);
                         return Ok(why);
                     }
@@ -163,7 +172,10 @@ impl<'a> Connection<'a> {
             _ = self.stream.writable(), if has_output => Wake::Writable,
             () = sleep(deadline.map_or(Duration::MAX, |at| at - now())) => Wake::Other,
             change = self.inputs.changed() => Wake::Input(change),
-            has_failed = self.detector.changed() => if has_failed { Wake::BfdDown } else { Wake::Other },
+            event = self.detector.changed() => match event {
+                DetectorEvent::RouterDown => Wake::BfdDown,
+                DetectorEvent::Other => Wake::Other,
+            },
         }
     }
 
@@ -193,7 +205,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Updates the routes, or returns why the session must end.
-    fn follow(&mut self, change: Change) -> Option<Close> {
+    fn apply_change(&mut self, change: Change) -> Option<Close> {
         let Some(Target { peer, credentials }) = self.inputs.target(&self.target.peer.name) else {
             if !self.inputs.stopping.is_requested() {
                 return Some(Close::Deconfigured);
@@ -218,7 +230,7 @@ impl<'a> Connection<'a> {
             if plan
                 .routes
                 .keys()
-                .any(|it| !self.offered.contains(&Family::of(it.addr())))
+                .any(|prefix| !self.offered.contains(&Family::of(prefix.addr())))
             {
                 // The router keeps the routes until the next session, which offers the new family.
                 return Some(Close::Restart);
@@ -227,13 +239,16 @@ impl<'a> Connection<'a> {
             self.without_next_hop = plan.without_next_hop.into_iter().collect();
             self.oversized = plan.oversized;
         }
-        (self.target.peer, self.next_hops) = (peer, next_hops);
+        self.target.peer = peer;
+        self.next_hops = next_hops;
         None
     }
 
     fn report(&mut self) {
         let negotiated = self.session.families();
-        let carried = negotiated.iter().filter(|it| self.next_hops.contains_key(*it));
+        let carried = negotiated
+            .iter()
+            .filter(|family| self.next_hops.contains_key(*family));
         self.reporter.update(Status {
             state: self.session.state(),
             families: carried.copied().collect(),
@@ -242,10 +257,11 @@ impl<'a> Connection<'a> {
             bfd: self.target.peer.bfd.map(|_| self.detector.state()),
             failure: None,
         });
+        // A missing next hop is no fault if the router has declined the family anyway.
         let unreachable = self
             .without_next_hop
             .iter()
-            .find(|it| negotiated.contains(*it) || !self.offered.contains(*it));
+            .find(|family| negotiated.contains(*family) || !self.offered.contains(*family));
         let missing = self.missing_key.clone().map(Failure::PasswordMissing);
         let fault = self.oversized.clone().or(missing);
         self.reporter
@@ -260,7 +276,8 @@ impl<'a> Connection<'a> {
         Ok(())
     }
 
-    /// Closing with unread input would reset the connection, and discard the output that is still queued.
+    /// Sends a FIN, and reads until the router closes its side. Closing with unread input would reset the
+    /// connection, and discard the output that is still queued.
     async fn shut_down(&mut self) -> io::Result<u64> {
         self.stream.shutdown().await?;
         tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await

@@ -21,6 +21,14 @@ pub(super) struct Detector<'a> {
     phase: Phase,
 }
 
+/// What ended a wait in [`Detector::changed`].
+pub(super) enum DetectorEvent {
+    /// BFD has declared the router down.
+    RouterDown,
+    /// The state changed in another way, or a failed start should be retried.
+    Other,
+}
+
 enum Phase {
     Off,
     /// The session failed to start. BGP continues without it until the next attempt.
@@ -49,7 +57,8 @@ impl<'a> Detector<'a> {
         };
         match &mut self.phase {
             Phase::Running { handle, settings, .. } => {
-                if std::mem::replace(settings, wanted) != wanted {
+                if *settings != wanted {
+                    *settings = wanted;
                     handle.set(wanted);
                 }
             }
@@ -103,18 +112,18 @@ impl<'a> Detector<'a> {
         }
     }
 
-    /// Waits for a new state or the next attempt, and returns whether BFD has declared the router down. Cancel safe.
-    pub(super) async fn changed(&mut self) -> bool {
+    /// Waits for a new state or the next attempt to start. Cancel safe.
+    pub(super) async fn changed(&mut self) -> DetectorEvent {
         match &mut self.phase {
             Phase::Off => std::future::pending().await,
             Phase::Retrying(at) => {
                 sleep_until(*at).await;
-                false
+                DetectorEvent::Other
             }
             Phase::Running { handle, state, .. } => tokio::select! {
                 biased;
-                () = handle.failed() => true,
-                () = latest::changed(state) => false,
+                () = handle.failed() => DetectorEvent::RouterDown,
+                () = latest::changed(state) => DetectorEvent::Other,
             },
         }
     }

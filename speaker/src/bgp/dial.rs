@@ -13,23 +13,31 @@ use tokio::time::timeout;
 use super::Password;
 use crate::socket::sys;
 
-/// The discard service. Any answer from it, usually a refusal, shows that the router is up.
+/// The port of the discard service. Any answer from it, usually a refusal, shows that the router is up.
 pub(crate) const PROBE_PORT: u16 = 9;
 
-/// Reaches a distant router, and satisfies one with TTL security (RFC 5082).
+/// The TTL of the session's packets. It reaches a distant router, and satisfies one with TTL security (RFC 5082).
 const TTL: u32 = 255;
 
-/// Each allows for one retransmitted SYN.
+/// Both timeouts allow for one retransmitted SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// The kernel would otherwise grow each buffer to several megabytes for a router that floods or stops reading.
+/// The size of the send and receive buffers. The kernel would otherwise grow each to several megabytes for a router
+/// that floods or stops reading.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// An open connection and its local address.
 pub(super) struct Connected {
     pub(super) stream: TcpStream,
     pub(super) local: IpAddr,
+}
+
+/// How a port of the router reacts to a connection without a TCP MD5 signature.
+enum Probed {
+    Accepted,
+    Refused,
+    NoAnswer,
 }
 
 pub(super) async fn connect(
@@ -48,30 +56,37 @@ pub(super) async fn connect(
     }
 }
 
-/// Explains a timeout. A host silently drops segments with a wrong or missing signature, and a signed connection
-/// ignores the unsigned refusal of a closed port.
+/// Explains a timeout with unsigned probes of the BGP port and of `probe_port`.
+///
+/// With TCP MD5, three faults look alike: the router is down, it silently drops a wrong or missing signature, or
+/// its port is closed and the kernel ignores the unsigned refusal.
 async fn diagnose(peer: &Peer, is_signed: bool, probe_port: u16) -> Failure {
     let unsigned = async {
-        match is_signed {
-            true => probe(peer, peer.address.port()).await,
-            false => None,
+        if is_signed {
+            probe(peer, peer.address.port()).await
+        } else {
+            // The attempt that timed out was already unsigned.
+            Probed::NoAnswer
         }
     };
     match tokio::join!(unsigned, probe(peer, probe_port)) {
-        (Some(false), _) => Failure::ConnectionRefused,
-        (None, None) => Failure::Unreachable("the connection timed out".to_owned()),
+        (Probed::Refused, _) => Failure::ConnectionRefused,
+        (Probed::NoAnswer, Probed::NoAnswer) => Failure::Unreachable("the connection timed out".to_owned()),
+        // The router is up, but ignores this session's segments.
         _ => Failure::WrongPassword,
     }
 }
 
-/// Whether a port of the router accepts an unsigned connection; `None` without an answer.
-async fn probe(peer: &Peer, port: u16) -> Option<bool> {
-    let connecting = open(peer, None)
-        .ok()?
-        .connect(SocketAddr::new(peer.address.ip(), port));
-    match timeout(PROBE_TIMEOUT, connecting).await.ok()? {
-        Ok(_) => Some(true),
-        Err(error) => (error.kind() == ErrorKind::ConnectionRefused).then_some(false),
+/// Tries an unsigned connection to a port of the router.
+async fn probe(peer: &Peer, port: u16) -> Probed {
+    let Ok(socket) = open(peer, None) else {
+        return Probed::NoAnswer;
+    };
+    let connecting = socket.connect(SocketAddr::new(peer.address.ip(), port));
+    match timeout(PROBE_TIMEOUT, connecting).await {
+        Ok(Ok(_)) => Probed::Accepted,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Probed::Refused,
+        Ok(Err(_)) | Err(_) => Probed::NoAnswer,
     }
 }
 

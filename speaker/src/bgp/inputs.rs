@@ -1,4 +1,7 @@
-//! What the other threads tell the peer tasks, and the routes that follow from it.
+//! The inputs that the BGP peer tasks get from the other threads, and the routes that follow from them.
+//!
+//! A *floating next hop* is an address in a BGPPeer's `spec.nextHops`. It moves between nodes like a layer 2 VIP,
+//! and a node uses it only while it answers ARP or NDP for it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,7 +28,7 @@ use crate::source::Members;
 #[derive(Clone, Default)]
 pub(crate) struct Snapshot {
     pub(crate) config: Config,
-    /// Unlike the election's, it includes the VIPs that only BGP advertises.
+    /// The cluster state. Unlike the election's copy, it includes the VIPs that only BGP advertises.
     pub(crate) cluster: ClusterState,
     /// The peers that select this node, by name.
     pub(crate) targets: BTreeMap<String, Target>,
@@ -49,7 +52,7 @@ pub(crate) enum Credentials {
     Missing(String),
 }
 
-/// Each clone tracks changes separately.
+/// The channels of the BGP thread. Each peer task has a clone, which tracks changes separately.
 #[derive(Clone)]
 pub(crate) struct Inputs {
     pub(crate) node: NodeName,
@@ -57,8 +60,9 @@ pub(crate) struct Inputs {
     pub(crate) members: watch::Receiver<Members>,
     pub(crate) interfaces: InterfacesWatch,
     pub(crate) answering: watch::Receiver<Answering>,
+    /// The Services that the datapath steers.
     pub(crate) protection: watch::Receiver<Arc<Protection>>,
-    /// For the protocol thread, which tells the other speakers.
+    /// A summary of the sessions for the protocol thread, which gossips it to the other speakers.
     pub(crate) routing: watch::Sender<Option<Routing>>,
     pub(crate) stopping: Shutdown,
     /// The router's port at which to check whether it is up.
@@ -81,7 +85,7 @@ impl Inputs {
             && self.members.borrow().speakers.contains_key(&self.node)
     }
 
-    /// Cancel safe. It completes at once while the speaker is stopping.
+    /// Waits until an input changes. Cancel safe. Completes at once while the speaker is stopping.
     pub(super) async fn changed(&mut self) -> Change {
         tokio::select! {
             () = self.stopping.requested() => Change::Anything,
@@ -92,13 +96,17 @@ impl Inputs {
         }
     }
 
-    /// `None` if the peer is gone or the speaker is stopping.
+    /// The current version of a peer; `None` if the peer is gone or the speaker is stopping.
     pub(super) fn target(&self, name: &str) -> Option<Target> {
         let target = self.snapshot.borrow().targets.get(name).cloned();
-        target.filter(|_| !self.stopping.is_requested())
+        if self.stopping.is_requested() {
+            None
+        } else {
+            target
+        }
     }
 
-    /// Waits until [`Self::target`] differs.
+    /// Waits until the peer or its password changes, the peer is gone, or the speaker stops.
     pub(super) async fn retargeted(&mut self, target: &Target) {
         while self.target(&target.peer.name).as_ref() == Some(target) {
             self.changed().await;
@@ -135,29 +143,31 @@ impl Inputs {
         next_hops::is_multihop(peer, local, &interfaces.usable)
     }
 
+    /// Tells the protocol thread whether this node has sessions and routes, and whether all routed VIPs are steered.
     pub(super) fn publish_routing(&self, statuses: &Statuses) {
-        let (snapshot, protection) = (
-            Arc::clone(&self.snapshot.borrow()),
-            self.protection.borrow().clone(),
-        );
+        let snapshot = Arc::clone(&self.snapshot.borrow());
+        let protection = self.protection.borrow().clone();
         let mut routing = Routing::default();
         routing.has_session = statuses.values().any(super::status::Status::is_established);
         routing.has_routes = statuses.values().any(|status| status.routes > 0);
         routing.is_protected = snapshot.cluster.claims.iter().all(|(vip, claim)| {
-            let mut holders = claim.holders.iter();
-            holders.all(|it| protection.steers(Family::of(*vip), &it.service))
-                || !snapshot.config.covers(claim)
+            let is_steered = claim
+                .holders
+                .iter()
+                .all(|holder| protection.steers(Family::of(*vip), &holder.service));
+            is_steered || !snapshot.config.covers(claim)
         });
         let routing = (!snapshot.targets.is_empty()).then_some(routing);
         self.routing
             .send_if_modified(|known| std::mem::replace(known, routing) != routing);
     }
 
+    /// The routes that this node should advertise to a peer.
     pub(super) fn plan(&self, peer: &Peer, next_hops: &NextHops) -> Plan {
         // The inputs are copied first, because a borrowed value blocks its sender.
         let snapshot = Arc::clone(&self.snapshot.borrow());
         let members = self.members.borrow().clone();
-        // A node without a session cannot stand in for this one.
+        // Plan with this node and those that have a session. A node without one cannot take over this node's routes.
         let mut speakers = members.connected();
         speakers.extend(
             members
@@ -170,11 +180,13 @@ impl Inputs {
             .plan(&self.node, peer, next_hops)
     }
 
-    /// The routes for the router to keep while this speaker restarts, in case it has no others. The floating next hops
-    /// move to other nodes.
+    /// The routes for the router to keep as a last resort while this speaker restarts. They use no floating next
+    /// hops, because those move to other nodes.
     pub(super) fn final_plan(&self, peer: &Peer, local: IpAddr) -> Plan {
         let mut next_hops = self.next_hops_from(peer, &[], local);
-        next_hops.values_mut().for_each(|it| it.is_last_resort = true);
+        for next_hop in next_hops.values_mut() {
+            next_hop.is_last_resort = true;
+        }
         self.plan(peer, &next_hops)
     }
 }

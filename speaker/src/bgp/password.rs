@@ -1,6 +1,6 @@
 //! A TCP MD5 password (RFC 2385).
 
-/// It implements neither `Debug` nor `Display`, so it cannot reach a log.
+/// A password. The type implements neither `Debug` nor `Display`, so it cannot reach a log.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Password(Vec<u8>);
 

@@ -46,11 +46,11 @@ pub(super) async fn run(name: &str, mut inputs: Inputs, mut reporter: Reporter, 
         if began.elapsed() >= STABLE_AFTER {
             backoff.reset();
         }
-        // A changed peer may have corrected the cause.
-        if timeout(backoff.next_wait(), inputs.retargeted(&target))
+        // An edit of the peer may have corrected the cause, so it ends the backoff.
+        let was_edited = timeout(backoff.next_wait(), inputs.retargeted(&target))
             .await
-            .is_ok()
-        {
+            .is_ok();
+        if was_edited {
             backoff.reset();
         }
     }

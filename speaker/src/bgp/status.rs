@@ -37,6 +37,7 @@ pub(super) struct Reporter {
     status: Status,
     /// The last warning since the session went up or down.
     logged: Option<Failure>,
+    /// The reasons that have a series in the failure counter, which must be removed with the peer.
     counted: BTreeSet<&'static str>,
     statuses: watch::Sender<Statuses>,
     metrics: BgpMetrics,
@@ -118,7 +119,8 @@ impl Reporter {
     pub(super) fn failed(&mut self, failure: Failure) {
         self.metrics.failed(&self.peer, failure.reason());
         self.counted.insert(failure.reason());
-        if self.logged.replace(failure.clone()) != self.logged {
+        if self.logged.as_ref() != Some(&failure) {
+            self.logged = Some(failure.clone());
             tracing::warn!(
                 event = "bgp_session_down",
                 peer = self.peer,
@@ -131,20 +133,22 @@ impl Reporter {
         self.record(failure);
     }
 
-    /// Reports a fault that an established session survives. Unlike other failures, it is removed when it ends.
+    /// Reports a fault that an established session survives, or with `None` its end. Unlike other failures, it then
+    /// disappears from the status.
     pub(super) fn degraded(&mut self, failure: Option<Failure>) {
         if !self.is_established() {
             return;
         }
         let Some(failure) = failure else {
-            let is_survivable = |it: &mut Failure| Failure::is_survivable(it.reason());
+            let is_survivable = |failure: &mut Failure| Failure::is_survivable(failure.reason());
             if self.status.failure.take_if(is_survivable).is_some() {
                 self.logged = None;
                 self.publish();
             }
             return;
         };
-        if self.logged.replace(failure.clone()) != self.logged {
+        if self.logged.as_ref() != Some(&failure) {
+            self.logged = Some(failure.clone());
             tracing::warn!(
                 event = "bgp_session_degraded",
                 peer = self.peer,

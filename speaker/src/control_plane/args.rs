@@ -15,7 +15,7 @@ use super::rules::Ports;
 use crate::args::Peer;
 use crate::settings::Settings;
 
-/// Ample for one VIP per family.
+/// The number of interfaces to open sockets for, which is ample for one VIP per family.
 const MAX_INTERFACES: usize = 8;
 
 /// Announces a highly available address for the Kubernetes API server. Run it on every control plane node;

@@ -1,5 +1,7 @@
-//! Finds a firewall that accepts every connection whose destination was translated, as firewalld does. Other
-//! firewalls judge the VIP's traffic like the node's own.
+//! Detects a firewall that accepts every connection whose destination was translated, as firewalld does.
+//!
+//! The VIP is delivered by DNAT, so such a firewall would expose all the node's ports at the VIP, and `rules` must
+//! work around it. Other firewalls filter the VIP's traffic like the node's own.
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io;
@@ -18,9 +20,15 @@ use netlink_packet_netfilter::nftables::{
 const STATE_MASK_OFFSET: usize = 150;
 const STATE_DNAT: u16 = 1 << 7;
 
+/// Attribute types from `linux/netfilter/nf_tables.h` and `nf_tables_compat.h`.
+const NFTA_CT_KEY: u16 = 2;
+const NFTA_MATCH_NAME: u16 = 1;
+
 /// The tables that see one VIP's traffic.
 pub(super) struct Firewall {
+    /// One socket for the `inet` tables, and one for the tables of the VIP's family.
     sockets: [Socket; 2],
+    /// The ruleset generation for which `fingerprint` was computed.
     generation: Option<u32>,
     fingerprint: Option<u64>,
 }
@@ -37,56 +45,71 @@ impl Firewall {
         })
     }
 
-    /// A hash of the rules of such a firewall, if there is one. The rules are read only after a change.
+    /// A hash of the rules of a firewall that accepts translated connections; `None` if there is no such firewall.
+    /// The rules are read only after a change.
     pub(super) fn fingerprint(&mut self) -> Option<u64> {
         let generation = self.sockets[0].generation();
-        if std::mem::replace(&mut self.generation, generation) != generation {
-            let (mut hasher, mut is_found) = (DefaultHasher::new(), false);
-            for socket in &self.sockets {
-                for (table, chain) in input_chains(socket) {
-                    let mut tests_translation = false;
-                    rules(socket, vec![table.clone(), chain], |rule| {
-                        tests_translation |= expressions(rule).any(is_translation_test);
-                    });
-                    if tests_translation {
-                        is_found = true;
-                        rules(socket, vec![table], |rule| hasher.write(&encode(rule)));
-                    }
-                }
-            }
-            self.fingerprint = is_found.then(|| hasher.finish());
+        if self.generation != generation {
+            self.generation = generation;
+            self.fingerprint = self.scan();
         }
         self.fingerprint
+    }
+
+    /// Hashes every table that has an input chain which tests for translated connections.
+    fn scan(&self) -> Option<u64> {
+        let mut hasher = DefaultHasher::new();
+        let mut is_found = false;
+        for socket in &self.sockets {
+            for (table, chain) in input_chains(socket) {
+                let mut tests_translation = false;
+                for_each_rule(socket, vec![table.clone(), chain], |rule| {
+                    tests_translation |= expressions(rule).any(is_translation_test);
+                });
+                if tests_translation {
+                    is_found = true;
+                    for_each_rule(socket, vec![table], |rule| hasher.write(&encode(rule)));
+                }
+            }
+        }
+        is_found.then(|| hasher.finish())
     }
 }
 
 /// The table and name of each chain on the input hook, except this program's.
 fn input_chains(socket: &Socket) -> Vec<(RuleAttribute, RuleAttribute)> {
-    let is_input = |hook: &Hook| matches!(hook, Hook::Number(number) if u32::from(*number) == libc::NF_INET_LOCAL_IN as u32);
+    let input_hook = libc::NF_INET_LOCAL_IN as u32;
+    let is_input = |hook: &Hook| matches!(hook, Hook::Number(number) if u32::from(*number) == input_hook);
     let mut chains = Vec::new();
     let dump = Message::GetChain(ChainMessage {
         attributes: Vec::new(),
     });
-    // An error concerns one message that the library cannot parse, or a change that causes another scan.
+    // Errors are ignored. Either the library cannot parse one message, or the rules have just changed, which causes
+    // another scan.
     let _ = socket.request(NfTables(dump), NLM_F_DUMP, |reply| {
         let NfTables(Message::NewChain(chain)) = reply else {
             return;
         };
-        let (mut table, mut name, mut is_wanted) = (None, None, false);
+        let mut table = None;
+        let mut name = None;
+        let mut is_on_input_hook = false;
         for attribute in chain.attributes {
             match attribute {
-                ChainAttribute::Table(it) if it != NAME => table = Some(RuleAttribute::Table(it)),
-                ChainAttribute::Name(it) => name = Some(RuleAttribute::Chain(it)),
-                ChainAttribute::Hook(hook) => is_wanted = hook.iter().any(is_input),
+                ChainAttribute::Table(text) if text != NAME => table = Some(RuleAttribute::Table(text)),
+                ChainAttribute::Name(text) => name = Some(RuleAttribute::Chain(text)),
+                ChainAttribute::Hook(hook) => is_on_input_hook = hook.iter().any(is_input),
                 _ => {}
             }
         }
-        chains.extend(table.zip(name).filter(|_| is_wanted));
+        if is_on_input_hook {
+            chains.extend(table.zip(name));
+        }
     });
     chains
 }
 
-fn rules(socket: &Socket, attributes: Vec<RuleAttribute>, mut visit: impl FnMut(&[RuleAttribute])) {
+/// Visits the rules of the table or chain that `attributes` name.
+fn for_each_rule(socket: &Socket, attributes: Vec<RuleAttribute>, mut visit: impl FnMut(&[RuleAttribute])) {
     let dump = Message::GetRule(RuleMessage { attributes });
     let _ = socket.request(NfTables(dump), NLM_F_DUMP, |reply| {
         if let NfTables(Message::NewRule(rule)) = reply {
@@ -106,7 +129,7 @@ fn expressions(rule: &[RuleAttribute]) -> impl Iterator<Item = &ExpressionAttrib
     })
 }
 
-/// Whether it is nftables' `ct status`, or iptables' `--ctstate DNAT`.
+/// Whether an expression is nftables' `ct status`, or iptables' `--ctstate DNAT`.
 fn is_translation_test(attribute: &ExpressionAttribute) -> bool {
     let ExpressionAttribute::Data(Expressions::Other {
         expression_type,
@@ -122,13 +145,12 @@ fn is_translation_test(attribute: &ExpressionAttribute) -> bool {
         mask.is_some_and(|mask| u16::from_ne_bytes(*mask) & STATE_DNAT != 0)
     };
     match expression_type.as_str() {
-        // NFTA_CT_KEY
-        "ct" => numbers(&[(2, libc::NFT_CT_STATUS as u32)])
+        "ct" => numbers(&[(NFTA_CT_KEY, libc::NFT_CT_STATUS as u32)])
             .iter()
             .all(|key| attributes.contains(key)),
-        // NFTA_MATCH_NAME
         "match" => {
-            attributes.contains(&DefaultNla::new(1, b"conntrack\0".into())) && attributes.iter().any(has_dnat)
+            attributes.contains(&DefaultNla::new(NFTA_MATCH_NAME, b"conntrack\0".into()))
+                && attributes.iter().any(has_dnat)
         }
         _ => false,
     }

@@ -20,7 +20,8 @@ pub(super) struct Link {
     pub(super) has_vip: bool,
 }
 
-/// Keeps the previous node address while it exists, and otherwise prefers one in the VIP's subnet.
+/// Finds the link for a VIP among the interfaces that `patterns` allow. Keeps the previous node address while it
+/// exists, and otherwise prefers one in the VIP's subnet.
 pub(super) fn locate(
     vip: IpAddr,
     patterns: &[String],
@@ -50,11 +51,12 @@ pub(super) fn has_address(interfaces: &[Interface], address: IpAddr) -> bool {
     all.any(|own| own.addr() == address)
 }
 
-/// A peer's address in the subnet of this node's, given the interfaces that it published.
+/// A peer's address in the same subnet as this node's address `own`. `interfaces` are those that the peer gossips,
+/// which list its subnets and, as host prefixes, its addresses.
 pub(super) fn neighbor(interfaces: &[Interface], own: IpAddr, vip: IpAddr) -> Option<IpAddr> {
     let all = || interfaces.iter().flat_map(|interface| &interface.addresses);
     let subnet = all().find(|subnet| subnet.contains(&own))?;
-    let hosts = all().filter(|it| it.prefix_len() == it.max_prefix_len());
+    let hosts = all().filter(|net| net.prefix_len() == net.max_prefix_len());
     hosts
         .map(IpNet::addr)
         .find(|host| *host != vip && subnet.contains(host))
@@ -86,7 +88,9 @@ pub(super) fn faults(
         return faults;
     };
     let mut subnets = addresses(&link.interfaces, interfaces).filter(|own| own.addr() != vip);
-    if !subnets.any(|own| own.contains(&vip) && subnet::keeping(own, vip).is_none()) {
+    // `keeping` finds a subnet's reserved addresses, such as its broadcast address.
+    let is_host_address = subnets.any(|own| own.contains(&vip) && subnet::keeping(own, vip).is_none());
+    if !is_host_address {
         faults.push((Fault::AddressOffLink, format!("{vip}; {}", describe(interfaces))));
     }
     faults
@@ -105,7 +109,7 @@ fn describe(interfaces: &Interfaces) -> String {
         .filter(|interface| !is_excluded(&interface.name));
     let described = lans.map(|interface| {
         let subnets: Vec<_> = subnet::of_lans(&interface.addresses)
-            .map(|it| it.to_string())
+            .map(|subnet| subnet.to_string())
             .collect();
         format!("{} ({})", interface.name, subnets.join(" "))
     });

@@ -1,4 +1,7 @@
-//! Finds the TCP ports that work only while the VIP is on an interface, such as HAProxy's beside keepalived.
+//! Finds the TCP ports on which another program listens on the VIP itself, as HAProxy does beside keepalived.
+//!
+//! Such a port works only while the VIP is on an interface, so translating the VIP to the node's address would cut
+//! it off.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -12,7 +15,10 @@ use socket2::{Domain, Socket, Type};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Checks without blocking whether another host serves such ports.
+/// The state of a listening socket in `/proc/net/tcp`.
+const TCP_LISTEN: &str = "0A";
+
+/// Checks without blocking whether another host accepts connections to given ports of the VIP.
 #[derive(Default)]
 pub(super) struct Probe {
     sockets: Vec<Socket>,
@@ -58,17 +64,25 @@ pub(super) fn only_on(vip: IpAddr, node_address: IpAddr) -> BTreeSet<u16> {
     });
     let listeners: Vec<_> = listeners.collect();
     let ports = |is_wanted: &dyn Fn(IpAddr) -> bool| {
-        let wanted = listeners.iter().filter(|it| is_wanted(it.ip()));
+        let wanted = listeners.iter().filter(|listener| is_wanted(listener.ip()));
         wanted.map(SocketAddr::port).collect::<BTreeSet<_>>()
     };
-    &ports(&|address| address == vip) - &ports(&|address| address == node_address || address.is_unspecified())
+    let on_vip = ports(&|address| address == vip);
+    let on_node = ports(&|address| address == node_address || address.is_unspecified());
+    &on_vip - &on_node
 }
 
-/// The address of a listening socket. Its 32-bit words are in host byte order.
+/// The local address in a line of `/proc/net/tcp` or `tcp6`; `None` unless the socket listens.
+///
+/// A line starts like `0: 0100007F:1F90 00000000:0000 0A`: number, local address, remote address and state.
 fn parse(line: &str) -> Option<SocketAddr> {
     let mut columns = line.split_whitespace();
     let (address, port) = columns.nth(1)?.split_once(':')?;
-    columns.nth(1).filter(|state| *state == "0A")?;
+    let state = columns.nth(1)?;
+    if state != TCP_LISTEN {
+        return None;
+    }
+    // The address is one or four 32-bit words in host byte order, each as eight hexadecimal digits.
     let words = (0..4).map_while(|word| u32::from_str_radix(address.get(word * 8..word * 8 + 8)?, 16).ok());
     let bytes: Vec<_> = words.flat_map(u32::to_ne_bytes).collect();
     let address = Family::V6

@@ -32,26 +32,30 @@ use super::rules::{
     WAITING,
 };
 
-/// Outlives the process. The kernel translates established connections only while some table has a NAT chain and
-/// some rule uses conntrack, and a node without kube-proxy may have no other.
-const KEEPER: &str = "ferrolb-control-plane-nat";
+/// The name of a second table, which outlives the process so that established connections survive a restart. The
+/// kernel translates them only while some table has a NAT chain and some rule uses conntrack, and a node without
+/// kube-proxy may have no other such table.
+const PERSISTENT_TABLE: &str = "ferrolb-control-plane-nat";
 
 /// Each base chain with its name, type, hook and priority. Conntrack runs at -200, and firewalls near 0.
 const CHAINS: [(Chain, BaseChain); 7] = [
-    (Chain::Unknown, ("unknown", "filter", PreRouting, -145)),
+    (Chain::Unknown, BaseChain::filter("unknown", PreRouting, -145)),
     // After kube-proxy's DNAT at -100, so that a Service with the same address keeps its ports.
     (Chain::Prerouting, PREROUTING),
-    (Chain::Output, ("output", "nat", LocalOut, -90)),
-    (Chain::Admit, ("admit", "filter", LocalIn, 1_000)),
-    (Chain::Local, ("reset-output", "filter", LocalOut, -10)),
-    (Chain::Forward, ("reset-forward", "filter", Forward, -10)),
+    (Chain::Output, BaseChain::nat("output", LocalOut, -90)),
+    (Chain::Admit, BaseChain::filter("admit", LocalIn, 1_000)),
+    (Chain::Local, BaseChain::filter("reset-output", LocalOut, -10)),
+    (Chain::Forward, BaseChain::filter("reset-forward", Forward, -10)),
     // After source NAT at 100, which restores the VIP in replies.
-    (Chain::Postrouting, ("postrouting", "filter", PostRouting, 110)),
+    (
+        Chain::Postrouting,
+        BaseChain::filter("postrouting", PostRouting, 110),
+    ),
 ];
-const PREROUTING: BaseChain = ("prerouting", "nat", PreRouting, -90);
+const PREROUTING: BaseChain = BaseChain::nat("prerouting", PreRouting, -90);
 
-/// Each set with its capacity and timeout. An admission also ends when the firewall's rules change.
-/// One client's quota fills less than half of a set within its timeout.
+/// Each set with its capacity and the timeout of its elements. The capacities are such that one client, at its rate
+/// limit, fills less than half of a set.
 const SETS: [(Set, u32, Duration); 6] = [
     (ADMITTED, 1 << 18, Duration::from_secs(3_600)),
     (WAITING, 1 << 14, Duration::from_secs(60)),
@@ -61,7 +65,34 @@ const SETS: [(Set, u32, Duration); 6] = [
     (SEGMENT_QUOTAS, 1 << 14, Duration::from_secs(60)),
 ];
 
-type BaseChain = (&'static str, &'static str, InetHookNumber, i32);
+/// A chain that is attached to a netfilter hook.
+#[derive(Clone, Copy)]
+struct BaseChain {
+    name: &'static str,
+    kind: &'static str,
+    hook: InetHookNumber,
+    priority: i32,
+}
+
+impl BaseChain {
+    const fn filter(name: &'static str, hook: InetHookNumber, priority: i32) -> Self {
+        Self {
+            name,
+            kind: "filter",
+            hook,
+            priority,
+        }
+    }
+
+    const fn nat(name: &'static str, hook: InetHookNumber, priority: i32) -> Self {
+        Self {
+            name,
+            kind: "nat",
+            hook,
+            priority,
+        }
+    }
+}
 
 /// A message and its flags.
 type Command = (Message, u16);
@@ -69,10 +100,12 @@ type Command = (Message, u16);
 /// The table of one VIP. There is one VIP per IP family.
 pub(super) struct Table {
     socket: Socket,
-    /// Sends resets.
+    /// A raw IP socket for sending TCP resets.
     raw: socket2::Socket,
     vip: IpAddr,
+    /// How the kernel can copy a packet to another node; `None` if it cannot.
     forwarding: Option<Forwarding>,
+    /// The state that the current rules were built from.
     installed: Option<Delivery>,
 }
 
@@ -91,6 +124,7 @@ impl Table {
             forwarding: Some(Forwarding::Dup),
             installed: None,
         };
+        // Try `nft_dup`, then `xt_TEE`, and finally do without relaying.
         for fallback in [Some(Forwarding::Tee), None] {
             if table.declare(ports).is_ok() {
                 return Ok(table);
@@ -111,47 +145,51 @@ impl Table {
         if delivery == self.installed {
             return Ok(());
         }
-        let state = |it: &Option<Delivery>| {
-            let it = it.as_ref();
-            (it.and_then(|it| it.firewall), it.and_then(|it| it.relay))
+        let old = self.installed.as_ref();
+        let new = delivery.as_ref();
+        let was_owner = old.is_some_and(|old| old.is_owner);
+        let is_owner = new.is_some_and(|new| new.is_owner);
+        let relay = new.and_then(|new| new.relay);
+        let has_relay_changed = old.and_then(|old| old.relay) != relay;
+        let has_firewall_changed = old.and_then(|old| old.firewall) != new.and_then(|new| new.firewall);
+
+        // An owner that stops relaying resets the connections that waited for the previous owner. They must be read
+        // before their set is flushed.
+        let stops_relaying = is_owner && has_relay_changed && relay.is_none();
+        let abandoned = if stops_relaying {
+            self.socket.keys(elements(WAITING), Duration::MAX)
+        } else {
+            Vec::new()
         };
-        let ((old_firewall, old_relay), (firewall, relay)) = (state(&self.installed), state(&delivery));
-        let is_abandoned =
-            old_relay.is_some() && relay.is_none() && delivery.as_ref().is_some_and(|it| it.is_owner);
-        let abandoned = is_abandoned.then(|| self.socket.keys(elements(WAITING), Duration::MAX));
-        let stale = [
-            (ADMITTED, old_firewall != firewall),
-            (WAITING, old_relay != relay),
-            (RELAYED, old_relay != relay),
-            (SEGMENT_QUOTAS, old_relay != relay),
-        ];
-        let stale = stale.into_iter().filter(|(_, is_stale)| *is_stale);
-        let mut commands = vec![flush()];
-        commands.extend(stale.map(|(set, _)| (Message::DeleteSetElement(elements(set)), 0)));
-        commands.extend(
-            delivery
-                .iter()
-                .flat_map(|it| it.rules(self.forwarding))
-                .filter_map(new_rule),
-        );
+
+        let mut commands = vec![flush_rules()];
+        if has_firewall_changed {
+            commands.push(flush_set(ADMITTED));
+        }
+        if has_relay_changed {
+            commands.extend([WAITING, RELAYED, SEGMENT_QUOTAS].map(flush_set));
+        }
+        if let Some(new) = new {
+            commands.extend(new.rules(self.forwarding).into_iter().filter_map(new_rule));
+        }
         self.commit(commands)?;
-        let is_owner = |it: &Option<Delivery>| it.as_ref().is_some_and(|it| it.is_owner);
-        // An owner that was silent may learn of its successor only as a node to relay to.
-        if is_owner(&delivery) && (!is_owner(&self.installed) || old_relay != relay) {
+
+        // Conntrack entries go stale while another node has the VIP. An owner that was paused may never have seen
+        // itself as a standby, and learns of its successor only as a node to relay to.
+        if is_owner && (!was_owner || has_relay_changed) {
             let vip = self.vip;
             spawn_blocking(move || forget_stale(vip));
         }
         self.installed = delivery;
-        abandoned
-            .into_iter()
-            .flatten()
-            .for_each(|key| _ = self.reset(&key));
+        for key in abandoned {
+            self.reset(&key);
+        }
         Ok(())
     }
 
-    /// Creates [`KEEPER`], unless it exists. Its only rule has no effect.
+    /// Creates [`PERSISTENT_TABLE`], unless it exists. Its only rule has no effect.
     pub(super) fn keep_nat(&self) -> io::Result<()> {
-        let attributes = vec![TableAttribute::Name(KEEPER.to_owned())];
+        let attributes = vec![TableAttribute::Name(PERSISTENT_TABLE.to_owned())];
         let table = TableMessage { attributes };
         if self
             .socket
@@ -163,11 +201,12 @@ impl Table {
         let rule = Program::new(Family::of(self.vip)).has_bit(Field::ConntrackState, STATE_NEW);
         self.commit(vec![
             (Message::NewTable(table), NLM_F_CREATE),
-            new_chain(KEEPER, PREROUTING),
-            append(KEEPER, PREROUTING, rule),
+            new_chain(PERSISTENT_TABLE, PREROUTING),
+            append(PERSISTENT_TABLE, PREROUTING, rule),
         ])
     }
 
+    /// Creates the table with its chains and sets, and tests the kernel with sample rules that it flushes again.
     fn declare(&self, ports: &Ports) -> io::Result<()> {
         let attributes = vec![
             TableAttribute::Name(NAME.to_owned()),
@@ -175,7 +214,7 @@ impl Table {
         ];
         let mut commands = vec![(Message::NewTable(TableMessage { attributes }), NLM_F_CREATE)];
         commands.extend(CHAINS.map(|(_, chain)| new_chain(NAME, chain)));
-        commands.extend(SETS.map(|set| new_set(Family::of(self.vip), set)));
+        commands.extend(SETS.map(|(set, size, timeout)| new_set(Family::of(self.vip), set, size, timeout)));
         for relay in [
             None,
             Some(Relay {
@@ -199,21 +238,25 @@ impl Table {
             };
             commands.extend(sample.rules(self.forwarding).into_iter().filter_map(new_rule));
         }
-        commands.push(flush());
+        commands.push(flush_rules());
         self.commit(commands)
     }
 
     /// Resets a connection in [`WAITING`], whose client may not retransmit for a long time. If the reset is lost, that
     /// retransmission causes another.
     fn reset(&self, key: &[u8]) -> Option<usize> {
-        let (client, &[a, b, _, _, c, d, _, _, w, x, y, z]) = key.split_last_chunk()?;
+        // The key is the client's address and three fields. nftables pads each field to four bytes.
+        let (rest, acknowledgment) = key.split_last_chunk::<4>()?;
+        let (rest, vip_port) = rest.split_last_chunk::<4>()?;
+        let (client, client_port) = rest.split_last_chunk::<4>()?;
+        let port = |field: &[u8; 4]| u16::from_be_bytes([field[0], field[1]]);
         let client = Family::of(self.vip).address(client)?;
         let packet = Packet {
-            source: SocketAddr::new(self.vip, u16::from_be_bytes([c, d])),
-            destination: SocketAddr::new(client, u16::from_be_bytes([a, b])),
+            source: SocketAddr::new(self.vip, port(vip_port)),
+            destination: SocketAddr::new(client, port(client_port)),
             protocol: TCP,
             ttl: 64,
-            sequence: u32::from_be_bytes([w, x, y, z]),
+            sequence: u32::from_be_bytes(*acknowledgment),
             acknowledgment: 0,
             flags: RST,
             window: 0,
@@ -234,7 +277,7 @@ impl Table {
 /// Deletes the conntrack entries of packets that arrived while this node did not deliver the VIP. Only a flow's first
 /// packet is translated, so they would misroute every retransmission, and any later connection from the same port.
 ///
-/// Also deletes those of closed connections. The client may have reused the port with another owner, and that
+/// Also deletes the entries of closed connections. The client may have reused the port with another owner, and that
 /// connection's segments would be neither relayed nor reset.
 fn forget_stale(vip: IpAddr) {
     let is_stale = |entry: &conntrack::Entry| {
@@ -260,22 +303,22 @@ fn explain(vip: IpAddr, error: &io::Error) -> anyhow::Error {
     anyhow!("cannot create the nftables table {NAME} for {vip}: {error}; {fix}")
 }
 
-fn new_chain(table: &str, (name, kind, hook, priority): BaseChain) -> Command {
+fn new_chain(table: &str, chain: BaseChain) -> Command {
     let hook = vec![
-        Hook::Number(HookNumber::Inet(hook)),
-        Hook::Priority(priority.cast_unsigned()),
+        Hook::Number(HookNumber::Inet(chain.hook)),
+        Hook::Priority(chain.priority.cast_unsigned()),
     ];
     let attributes = vec![
         ChainAttribute::Table(table.to_owned()),
-        ChainAttribute::Name(name.to_owned()),
-        ChainAttribute::Type(kind.into()),
+        ChainAttribute::Name(chain.name.to_owned()),
+        ChainAttribute::Type(chain.kind.into()),
         ChainAttribute::Hook(hook),
     ];
     (Message::NewChain(ChainMessage { attributes }), NLM_F_CREATE)
 }
 
-fn new_set(family: Family, ((name, key), size, timeout): (Set, u32, Duration)) -> Command {
-    let mut attributes = set_types::declaration(family, name.to_owned(), key, &[]);
+fn new_set(family: Family, set: Set, size: u32, timeout: Duration) -> Command {
+    let mut attributes = set_types::declaration(family, set.name.to_owned(), set.key, &[]);
     attributes.extend([
         SetAttribute::Table(NAME.to_owned()),
         SetAttribute::Flags(SetFlags::Timeout | SetFlags::Eval),
@@ -285,15 +328,16 @@ fn new_set(family: Family, ((name, key), size, timeout): (Set, u32, Duration)) -
     (Message::NewSet(SetMessage { attributes }), NLM_F_CREATE)
 }
 
-fn new_rule((wanted, rule): Rule) -> Option<Command> {
+fn new_rule(rule: Rule) -> Option<Command> {
+    let (wanted, program) = rule;
     let (_, chain) = CHAINS.into_iter().find(|(chain, _)| *chain == wanted)?;
-    Some(append(NAME, chain, rule))
+    Some(append(NAME, chain, program))
 }
 
-fn append(table: &str, (chain, ..): BaseChain, rule: Program) -> Command {
+fn append(table: &str, chain: BaseChain, rule: Program) -> Command {
     let attributes = vec![
         RuleAttribute::Table(table.to_owned()),
-        RuleAttribute::Chain(chain.to_owned()),
+        RuleAttribute::Chain(chain.name.to_owned()),
         rule.finish(),
     ];
     (
@@ -302,15 +346,20 @@ fn append(table: &str, (chain, ..): BaseChain, rule: Program) -> Command {
     )
 }
 
-fn flush() -> Command {
+fn flush_rules() -> Command {
     let attributes = vec![RuleAttribute::Table(NAME.to_owned())];
     (Message::DeleteRule(RuleMessage { attributes }), 0)
 }
 
-fn elements((name, _): Set) -> SetElementMessage {
+fn flush_set(set: Set) -> Command {
+    (Message::DeleteSetElement(elements(set)), 0)
+}
+
+/// A message that refers to all elements of a set.
+fn elements(set: Set) -> SetElementMessage {
     let attributes = vec![
         SetElementList::Table(NAME.to_owned()),
-        SetElementList::Set(name.to_owned()),
+        SetElementList::Set(set.name.to_owned()),
     ];
     SetElementMessage { attributes }
 }

@@ -45,6 +45,7 @@ pub(super) struct Policy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Ballot {
     pub(super) cluster: ClusterState,
+    /// For each VIP, whether this node would keep it, yield it to a healthier peer, or is no candidate.
     pub(super) stances: Stances,
 }
 
@@ -58,6 +59,7 @@ impl Policy {
         }
     }
 
+    /// Records the result of a check of the local API server.
     pub(super) fn record(&mut self, now: Time, check: Check) {
         self.health.record(now, check);
     }
@@ -94,33 +96,37 @@ impl Policy {
             has_successor: members.speakers.iter().any(is_successor),
         };
         self.health.update(now, situation);
-        let update = |(address, local)| {
+        let mut handlings = BTreeMap::new();
+        for (address, local) in locals {
             let vip = self
                 .vips
                 .entry(address)
                 .or_insert_with(|| Vip::new(self.node.clone(), address));
-            (address, vip.update(now, local, members, self.health.phase()))
-        };
-        locals.into_iter().map(update).collect()
+            handlings.insert(address, vip.update(now, local, members, self.health.phase()));
+        }
+        handlings
     }
 
-    /// Call it after installing the result of [`Self::update`]. A node whose rules were rejected hands over at once.
+    /// Returns the election's input. Call it after installing the result of [`Self::update`]. `has_rules` is false
+    /// if the kernel rejected those rules, and the node then hands over at once.
     pub(super) fn ballot(&mut self, now: Time, has_rules: bool) -> Ballot {
-        let stance = |vip: &Vip| match vip.can_deliver() {
-            false => Stance::Abstain,
-            true if has_rules && self.health.keeps_vips() => Stance::Keep,
-            true => Stance::Yield,
-        };
-        let vips = self.vips.iter();
-        let candidacies = vips
-            .clone()
-            .map(|(address, vip)| (*address, vip.candidacy()))
-            .collect();
+        let mut stances = Stances::new();
+        let mut candidacies = BTreeMap::new();
+        for (address, vip) in &self.vips {
+            let stance = if !vip.can_deliver() {
+                Stance::Abstain
+            } else if has_rules && self.health.keeps_vips() {
+                Stance::Keep
+            } else {
+                Stance::Yield
+            };
+            stances.insert(*address, stance);
+            candidacies.insert(*address, vip.candidacy());
+        }
+        let is_healthy = has_rules && self.health.is_healthy();
         Ballot {
-            stances: vips.map(|(address, vip)| (*address, stance(vip))).collect(),
-            cluster: self
-                .cluster
-                .update(now, &candidacies, has_rules && self.health.is_healthy()),
+            cluster: self.cluster.update(now, &candidacies, is_healthy),
+            stances,
         }
     }
 

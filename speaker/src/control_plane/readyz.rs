@@ -1,6 +1,10 @@
 //! Polls `/readyz` of the local API server, and notes which VIPs it cannot serve.
 //!
 //! Like a kubelet's probe, it accepts any certificate. The token that it may send has no permissions.
+//!
+//! A *refusal* is a 401 or 403. For example, a server with `--anonymous-auth=false` refuses the first request, so
+//! the checker repeats it with the token, and starts with the token from then on. Without a token the checker is
+//! *locked out*, and infers the server's health from its answering at all and from the local etcd member.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -28,19 +32,21 @@ use tokio_rustls::TlsConnector;
 
 use super::policy::Check;
 
-/// Short enough for a move to finish before a client retransmits the first SYN that the closed port dropped.
+/// The time between polls. It is short enough for a move to finish before a client retransmits the first SYN that
+/// the closed port dropped.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Outlasts the API server's two etcd checks of 2 s each. While one is pending, a new request would get its last result.
+/// The timeout of a poll. It outlasts the API server's two etcd checks of 2 s each, because a new request would
+/// only get the previous result of a check that is still pending.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests per connection. A new connection shows a renewed certificate.
-const REQUESTS: u32 = 120;
+const REQUESTS_PER_CONNECTION: u32 = 120;
 
 /// Requests per connection while the server listens on only one address.
-const RECHECK: u32 = 8;
+const REQUESTS_UNTIL_RECHECK: u32 = 8;
 
-/// A failing `/readyz` lists every check, in about 2 kB.
+/// The size limit of a response. A failing `/readyz` lists every check, in about 2 kB.
 const MAX_BODY: usize = 64 * 1024;
 
 /// How long a server that has never been ready may refuse the check because its authorizer is still starting.
@@ -55,7 +61,7 @@ const ETCD_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Outcome {
     pub(super) check: Check,
     pub(super) error: Option<String>,
-    /// The server's refusal, if the check had to do without its answer.
+    /// The server's refusal, if the checker is locked out and has only inferred `check`.
     pub(super) unverified: Option<String>,
     /// Set if the poll opened a connection.
     pub(super) server: Option<Server>,
@@ -74,11 +80,14 @@ pub(super) struct Checker {
     vips: Vec<IpAddr>,
     token_file: PathBuf,
     connection: Option<Connection>,
+    /// What a connection that was opened during the current poll has shown.
     server: Option<Server>,
     /// Whether the last request that was not refused had the token.
     needs_token: bool,
-    /// A refusal is a failure until this time; always, once the server has been ready.
+    /// Until this time a refusal counts as a failure, because the server may be starting. `None` once `/readyz` has
+    /// succeeded; a refusal then stays a failure.
     starting_until: Option<Instant>,
+    /// The node has an etcd member, so a failure to connect to it counts.
     has_seen_etcd: bool,
 }
 
@@ -94,7 +103,8 @@ impl Checker {
     pub(super) fn new(vips: Vec<IpAddr>, token_file: PathBuf) -> anyhow::Result<Self> {
         let _already_installed = rustls::crypto::ring::default_provider().install_default();
         let mut config = kube::Config::new(Uri::default());
-        (config.root_cert, config.accept_invalid_certs) = (Some(Vec::new()), true);
+        config.root_cert = Some(Vec::new());
+        config.accept_invalid_certs = true;
         let mut tls = config.rustls_client_config().context("configuring TLS")?;
         tls.resumption = Resumption::disabled();
         Ok(Self {
@@ -111,12 +121,14 @@ impl Checker {
 
     /// Polls the server at its latest addresses, once there are any.
     pub(super) fn follow(self, addresses: watch::Receiver<Vec<SocketAddr>>) -> BoxStream<'static, Outcome> {
-        let next = |(mut checker, mut addresses, pause): (Self, watch::Receiver<Vec<SocketAddr>>, _)| async move {
+        stream::unfold((self, addresses, Duration::ZERO), |state| async move {
+            let (mut checker, mut addresses, pause) = state;
             sleep(pause).await;
             let current = addresses.wait_for(|all| !all.is_empty()).await.ok()?.clone();
-            Some((checker.poll(&current).await, (checker, addresses, INTERVAL)))
-        };
-        stream::unfold((self, addresses, Duration::ZERO), next).boxed()
+            let outcome = checker.poll(&current).await;
+            Some((outcome, (checker, addresses, INTERVAL)))
+        })
+        .boxed()
     }
 
     async fn poll(&mut self, addresses: &[SocketAddr]) -> Outcome {
@@ -136,18 +148,22 @@ impl Checker {
                 Ok(Err(error)) => (Check::Failed, error.to_string()),
                 Err(_) => (Check::Failed, format!("no answer within {TIMEOUT:?}")),
             };
-        self.starting_until
-            .take_if(|_| check == Check::Ready && unverified.is_none());
+        if check == Check::Ready && unverified.is_none() {
+            self.starting_until = None;
+        }
         let server = self
             .connection
             .as_ref()
-            .map(|it| it.server)
+            .map(|connection| connection.server)
             .or(addresses.first().copied());
+        let error = if check == Check::Ready {
+            None
+        } else {
+            server.map(|server| format!("https://{server}/readyz: {error}"))
+        };
         Outcome {
             check,
-            error: server
-                .filter(|_| check != Check::Ready)
-                .map(|server| format!("https://{server}/readyz: {error}")),
+            error,
             unverified,
             server: self.server.take(),
         }
@@ -155,25 +171,35 @@ impl Checker {
 
     /// Whether a refusal says nothing about the server's health. A starting server also refuses valid requests.
     fn is_locked_out(&self, status: StatusCode, has_token: bool) -> bool {
+        if status == StatusCode::UNAUTHORIZED && !has_token {
+            return true;
+        }
         let has_started = self.starting_until.is_some_and(|until| until <= Instant::now());
-        status == StatusCode::UNAUTHORIZED && !has_token || is_refusal(status) && has_started
+        is_refusal(status) && has_started
     }
 
-    /// Asks as in the last poll and, if that is refused, in the other way.
+    /// Requests `/readyz` with or without the token, whichever worked last. After a refusal, tries the other way.
     async fn ask(&mut self, addresses: &[SocketAddr], token: Option<&str>) -> io::Result<Answer> {
-        let first = self.get(addresses, token.filter(|_| self.needs_token)).await?;
-        if !is_refusal(first.0) || token.is_none() {
-            return Ok(first);
+        let first_token = if self.needs_token { token } else { None };
+        let (status, body) = self.get(addresses, first_token).await?;
+        if !is_refusal(status) || token.is_none() {
+            return Ok((status, body));
         }
-        let second = self.get(addresses, token.filter(|_| !self.needs_token)).await?;
-        self.needs_token ^= !is_refusal(second.0);
-        Ok(second)
+        let second_token = if self.needs_token { None } else { token };
+        let (status, body) = self.get(addresses, second_token).await?;
+        if !is_refusal(status) {
+            self.needs_token = second_token.is_some();
+        }
+        Ok((status, body))
     }
 
     /// Uses the open connection, or a new one if that fails.
     async fn get(&mut self, addresses: &[SocketAddr], token: Option<&str>) -> io::Result<Answer> {
-        let open = self.connection.take();
-        if let Some(mut open) = open.filter(|open| addresses.contains(&open.server) && open.requests_left > 0)
+        let reusable = self
+            .connection
+            .take()
+            .filter(|open| addresses.contains(&open.server) && open.requests_left > 0);
+        if let Some(mut open) = reusable
             && let Ok(answer) = open.get("/readyz", token).await
         {
             self.connection = Some(open);
@@ -185,9 +211,10 @@ impl Checker {
         Ok(answer)
     }
 
-    /// Connects to every address, and keeps one connection.
+    /// Connects to every address to learn which are closed, and keeps the first connection that succeeds.
     async fn connect(&mut self, addresses: &[SocketAddr]) -> io::Result<Connection> {
-        let (mut server, mut result) = (Server::default(), Err(io::ErrorKind::ConnectionRefused.into()));
+        let mut server = Server::default();
+        let mut result = Err(io::ErrorKind::ConnectionRefused.into());
         for &address in addresses {
             match self.connect_to(address, &mut server).await {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -199,7 +226,7 @@ impl Checker {
         let mut connection = result?;
         if !server.refusing.is_empty() {
             // The server may have opened its port between the attempts.
-            connection.requests_left = RECHECK;
+            connection.requests_left = REQUESTS_UNTIL_RECHECK;
         }
         self.server = Some(server);
         Ok(connection)
@@ -209,7 +236,8 @@ impl Checker {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let stream = self.tls.connect(address.ip().into(), stream).await?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let (_, session) = stream.get_ref();
+        let certificate = session.peer_certificates().and_then(<[_]>::first);
         if let Some(Ok(certificate)) = certificate.map(ParsedCertificate::try_from) {
             let is_missing = |vip: &IpAddr| verify_server_name(&certificate, &(*vip).into()).is_err();
             server.missing_from_certificate = self.vips.iter().copied().filter(is_missing).collect();
@@ -217,7 +245,8 @@ impl Checker {
         Connection::open(address, Box::new(stream)).await
     }
 
-    /// A server that answers promptly is ready unless the node's etcd member, if it has one, is not.
+    /// The substitute check while locked out: the server counts as ready unless the node has an unhealthy etcd
+    /// member.
     async fn check_etcd(&mut self) -> (Check, String) {
         let request = async {
             let stream = TcpStream::connect(ETCD).await?;
@@ -235,9 +264,10 @@ impl Checker {
             Ok(Err(error)) => self.has_seen_etcd.then(|| error.to_string()),
             Err(_) => Some(format!("no answer within {ETCD_TIMEOUT:?}")),
         };
-        problem.map_or((Check::Ready, String::new()), |problem| {
-            (Check::Failed, format!("refused; http://{ETCD}/health: {problem}"))
-        })
+        match problem {
+            None => (Check::Ready, String::new()),
+            Some(problem) => (Check::Failed, format!("refused; http://{ETCD}/health: {problem}")),
+        }
     }
 }
 
@@ -254,7 +284,7 @@ impl Connection {
         Ok(Self {
             server,
             sender,
-            requests_left: REQUESTS,
+            requests_left: REQUESTS_PER_CONNECTION,
         })
     }
 
@@ -281,7 +311,7 @@ fn is_refusal(status: StatusCode) -> bool {
     matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
 }
 
-/// Returns the result, and the status with the names of the failed checks.
+/// Interprets a response of `/readyz`. Returns the result, and a message with the status and the failed checks.
 fn judge(status: StatusCode, body: &str) -> (Check, String) {
     let failed = body
         .lines()

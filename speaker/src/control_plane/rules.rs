@@ -1,7 +1,16 @@
-//! Decides how this node treats packets for a VIP.
+//! Builds the nftables rules with which this node treats packets for a control plane VIP.
 //!
 //! The VIP is translated to the node's own address rather than added to an interface. The kernel then never answers
 //! ARP for it, and neither the kubelet nor the CNI can mistake it for the node's.
+//!
+//! Besides that DNAT, the rules do two things:
+//! - They *relay*. After a move, the new owner gets segments of connections that its conntrack does not know. It
+//!   copies them to the previous owner, or resets them once that node is given up.
+//! - They *admit*. Some firewalls accept every translated connection, which would expose all the node's ports. The
+//!   rules show such a firewall each client's first packet without DNAT, and translate only what it accepts.
+//!
+//! A [`Program`] is one rule under construction. Each helper appends a match or an action, so
+//! `discard(mid_stream(self.to_vip()))` drops the VIP's TCP segments other than SYNs.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -17,8 +26,8 @@ use netlink_packet_netfilter::nftables::{DataAttribute, Verdict, VerdictAttribut
 use super::links::Link;
 use super::policy::{Phase, Relay};
 
-/// Marks a segment that the owner passed on, so that it is not passed on again. A client can set it too, so it
-/// must admit nothing.
+/// The TTL that marks a relayed segment, so that it is not relayed again. A client can set this TTL too, so it must
+/// never grant access.
 const RELAYED_TTL: u8 = 2;
 const DEFAULT_TTL: u8 = 64;
 
@@ -26,19 +35,25 @@ const DEFAULT_TTL: u8 = 64;
 const STATUS_SEEN_REPLY: u32 = 1 << 1;
 const STATUS_DNAT: u32 = 1 << 5;
 
+/// `IP_CT_DIR_ORIGINAL`: from the client to the server.
+const ORIGINAL_DIRECTION: &[u8] = &[0];
+
 const PROTOCOLS_WITH_PORTS: [u8; 3] = [TCP, libc::IPPROTO_UDP as u8, libc::IPPROTO_SCTP as u8];
 
 /// The clients and ports that the firewall has admitted.
-pub(super) const ADMITTED: Set = (
+pub(super) const ADMITTED: Set = Set::new(
     "admitted",
     &[Field::Source, Field::Protocol, Field::DestinationPort],
 );
 
-/// ICMP has its type and code in place of a source port.
-const ADMITTED_ICMP: Set = (ADMITTED.0, &[Field::Source, Field::Protocol, Field::SourcePort]);
+/// [`ADMITTED`] with the key for ICMP, whose type and code are where other protocols have the source port.
+const ADMITTED_ICMP: Set = Set::new(
+    ADMITTED.name,
+    &[Field::Source, Field::Protocol, Field::SourcePort],
+);
 
 /// The connections that wait for the previous owner, with the sequence number that resets each.
-pub(super) const WAITING: Set = (
+pub(super) const WAITING: Set = Set::new(
     "waiting",
     &[
         Field::Source,
@@ -48,21 +63,33 @@ pub(super) const WAITING: Set = (
     ],
 );
 
-/// The data segments that were passed on to a healthy node, and those of the last seconds.
-pub(super) const RELAYED: Set = ("relayed", SEGMENT);
-pub(super) const JUST_RELAYED: Set = ("just-relayed", SEGMENT);
+/// The data segments that were relayed to a healthy node.
+pub(super) const RELAYED: Set = Set::new("relayed", SEGMENT);
+/// The segments that were added to [`RELAYED`] in the last few seconds.
+pub(super) const JUST_RELAYED: Set = Set::new("just-relayed", SEGMENT);
 const SEGMENT: &[Field] = &[Field::Source, Field::SourcePort, Field::TCP_SEQUENCE];
 
 /// A token bucket per client, so that none can fill the sets above.
-pub(super) const ADMISSION_QUOTAS: Set = ("admission-quotas", &[Field::Source]);
-pub(super) const SEGMENT_QUOTAS: Set = ("segment-quotas", &[Field::Source]);
+pub(super) const ADMISSION_QUOTAS: Set = Set::new("admission-quotas", &[Field::Source]);
+pub(super) const SEGMENT_QUOTAS: Set = Set::new("segment-quotas", &[Field::Source]);
 const RECORDS_PER_MINUTE: u32 = 2_048;
 
-/// The name and key of a set that rules add to.
-pub(super) type Set = (&'static str, &'static [Field]);
+/// An nftables set that rules add to.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Set {
+    pub(super) name: &'static str,
+    pub(super) key: &'static [Field],
+}
+
+impl Set {
+    const fn new(name: &'static str, key: &'static [Field]) -> Self {
+        Self { name, key }
+    }
+}
 
 pub(super) type Rule = (Chain, Program);
 
+/// The base chains, by the packets that they handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Chain {
     /// Segments of connections that conntrack does not know.
@@ -75,8 +102,9 @@ pub(super) enum Chain {
     Admit,
     /// Packets of this node, after translation.
     Local,
-    /// Packets of its pods that were not translated.
+    /// Packets of this node's pods that were not translated.
     Forward,
+    /// Packets that leave the node, after source NAT.
     Postrouting,
 }
 
@@ -120,10 +148,12 @@ impl Ports {
 }
 
 impl Delivery {
+    /// All rules for this state. `forwarding` is how the kernel can copy a packet to another node, if at all.
     pub(super) fn rules(&self, forwarding: Option<Forwarding>) -> Vec<Rule> {
-        let mut rules = match self.link.has_vip {
-            true => self.spare_sockets(),
-            false => self.established(forwarding),
+        let mut rules = if self.link.has_vip {
+            self.spare_sockets()
+        } else {
+            self.established(forwarding)
         };
         rules.extend(self.incoming().into_iter().map(|rule| (Chain::Prerouting, rule)));
         if self.is_owner {
@@ -158,60 +188,81 @@ impl Delivery {
     /// Handles the connections that another node has accepted. A segment that these rules let pass is translated,
     /// and the kernel resets its connection.
     fn established(&self, forwarding: Option<Forwarding>) -> Vec<Rule> {
-        let unknown = |rule: Program| mid_stream(rule).has_bit(Field::ConntrackState, STATE_NEW);
         let mut rules = vec![(Chain::Unknown, accept(relayed(self.to_vip())))];
-        // Connections that this node and its pods opened before it became the owner.
-        let own = self
-            .to_vip()
-            .protocol(TCP)
-            .equals(Field::ConntrackDirection, &[0]);
-        match (self.is_owner, self.relay) {
-            // The first segments can arrive before the owner's rules.
-            (false, _) => rules.extend(self.on_lan().map(|rule| (Chain::Unknown, discard(unknown(rule))))),
-            (true, None) => {
-                // An unanswered SYN is translated at its next retransmission, when its conntrack entry has been deleted.
-                let opening = own.clone().tcp_flags(SYN).compare(Equal, &[SYN]);
-                for rule in [discard(without_status(opening, STATUS_SEEN_REPLY)), own.reset()] {
-                    rules.extend([(Chain::Forward, rule.clone()), (Chain::Local, rule)]);
-                }
-            }
-            (true, Some(relay)) => {
-                if !relay.is_in_doubt {
-                    rules.extend(give_up(unknown(self.to_vip())).map(|rule| (Chain::Unknown, rule)));
-                }
-                // Conntrack picks up no connection that is closing.
-                let closing = self.to_vip().has_bit(Field::ConntrackState, STATE_INVALID);
-                let closing = closing.tcp_flags(FIN | RST).compare(NotEqual, &[0]);
-                let segments = unknown(self.to_vip());
-                let passed = [segments.clone(), closing].map(|rule| discard(relay.copy(rule, forwarding)));
-                rules.extend(
-                    relay
-                        .record(segments)
-                        .into_iter()
-                        .chain(passed)
-                        .map(|rule| (Chain::Unknown, rule)),
-                );
-                rules.extend(
-                    relay
-                        .pass_on_own(own, forwarding)
-                        .map(|rule| (Chain::Postrouting, rule)),
-                );
-            }
+        if !self.is_owner {
+            // Drop instead of resetting: in a move to this node, segments can arrive before the owner's rules are in
+            // place.
+            rules.extend(self.on_lan().map(|rule| (Chain::Unknown, discard(unknown(rule)))));
+        } else if let Some(relay) = self.relay {
+            rules.extend(self.relay_connections(relay, forwarding));
+        } else {
+            rules.extend(self.reset_own_connections());
         }
         rules
     }
 
+    /// Matches the connections that this node and its pods opened before it became the owner. Only those still
+    /// have the VIP as their destination after DNAT.
+    fn own_connections(&self) -> Program {
+        self.to_vip()
+            .protocol(TCP)
+            .equals(Field::ConntrackDirection, ORIGINAL_DIRECTION)
+    }
+
+    fn reset_own_connections(&self) -> Vec<Rule> {
+        // An unanswered SYN is only dropped. Its retransmission is translated, once its conntrack entry has been
+        // deleted.
+        let syns = self.own_connections().tcp_flags(SYN).compare(Equal, &[SYN]);
+        let unanswered_syns = without_status(syns, STATUS_SEEN_REPLY);
+        let mut rules = Vec::new();
+        for rule in [discard(unanswered_syns), self.own_connections().reset()] {
+            rules.push((Chain::Forward, rule.clone()));
+            rules.push((Chain::Local, rule));
+        }
+        rules
+    }
+
+    /// Passes the segments of unknown connections on to the previous owner.
+    fn relay_connections(&self, relay: Relay, forwarding: Option<Forwarding>) -> Vec<Rule> {
+        let segments = unknown(self.to_vip());
+        // Conntrack marks the FIN or RST of an unknown connection as invalid rather than new.
+        let closing = self
+            .to_vip()
+            .has_bit(Field::ConntrackState, STATE_INVALID)
+            .tcp_flags(FIN | RST)
+            .compare(NotEqual, &[0]);
+
+        let mut rules = Vec::new();
+        if !relay.is_in_doubt {
+            rules.extend(give_up(segments.clone()).map(|rule| (Chain::Unknown, rule)));
+        }
+        if let Some(rule) = relay.record(segments.clone()) {
+            rules.push((Chain::Unknown, rule));
+        }
+        for packets in [segments, closing] {
+            rules.push((Chain::Unknown, discard(relay.copy(packets, forwarding))));
+        }
+        for rule in relay.pass_on_own(self.own_connections(), forwarding) {
+            rules.push((Chain::Postrouting, rule));
+        }
+        rules
+    }
+
+    /// Translates or drops the new connections from the LAN and from pods.
+    ///
     /// A healthy standby delivers what arrives from the LAN, so that its rules precede its first announcement and
     /// clients with a stale ARP entry are served. Its own traffic and that of its pods go to the owner.
     fn incoming(&self) -> Vec<Program> {
-        let mut rules = Vec::from_iter(
-            self.on_lan()
-                .filter(|_| self.phase == Phase::Holding)
-                .map(discard),
-        );
-        let delivered = match self.is_owner {
-            true => vec![self.to_vip()],
-            false => self.on_lan().filter(|_| self.phase == Phase::Serving).collect(),
+        let mut rules = Vec::new();
+        if self.phase == Phase::Holding {
+            rules.extend(self.on_lan().map(discard));
+        }
+        let delivered = if self.is_owner {
+            vec![self.to_vip()]
+        } else if self.phase == Phase::Serving {
+            self.on_lan().collect()
+        } else {
+            Vec::new()
         };
         for packets in delivered {
             for (rule, target) in self.targets(&packets, &self.ports.host) {
@@ -231,11 +282,14 @@ impl Delivery {
         let api = self.ports.of_api_server();
         let mut targets = Vec::from_iter(api.map(|port| (to_port(of(TCP), port), Target::ApiServer)));
         targets.push((of(self.icmp()), Target::Icmp));
-        // Conntrack has one entry for all of a client's packets of any other protocol.
+        // Only protocols with ports can be limited to `host_ports`. For any other protocol, conntrack has one entry
+        // for all of a client's packets.
         for port in host_ports {
             targets.extend(PROTOCOLS_WITH_PORTS.map(|protocol| (to_port(of(protocol), *port), Target::Host)));
         }
-        targets.extend(host_ports.is_empty().then(|| (packets.clone(), Target::Host)));
+        if host_ports.is_empty() {
+            targets.push((packets.clone(), Target::Host));
+        }
         targets
     }
 
@@ -252,22 +306,23 @@ impl Delivery {
     /// Shows the firewall a client's first packet as if it were sent to the node: rewritten, but not marked as
     /// translated. If the firewall accepts it, [`Self::admit`] lets the retransmission through.
     fn ask_firewall(&self, packets: Program, target: Target) -> [Program; 2] {
-        let (set, key) = if target == Target::Icmp {
+        let set = if target == Target::Icmp {
             ADMITTED_ICMP
         } else {
             ADMITTED
         };
         [
-            self.translate(packets.clone().load(key).is_in(set, true), target),
+            self.translate(in_set(packets.clone(), set), target),
             accept(with_destination(packets, self.link.node_address)),
         ]
     }
 
+    /// Adds the packets from [`Self::ask_firewall`] that the firewall has accepted to [`ADMITTED`], and drops them.
     fn admit(&self) -> [Program; 4] {
         let rule = self.packets(Field::Destination, self.link.node_address);
         let rule = rule
             .equals(Field::OriginalDestination, &octets(self.vip))
-            .equals(Field::ConntrackDirection, &[0]);
+            .equals(Field::ConntrackDirection, ORIGINAL_DIRECTION);
         let shown = without_status(rule, STATUS_DNAT);
         let record = |operator, set| {
             let rule = shown
@@ -281,13 +336,13 @@ impl Delivery {
             with_destination(mid_stream(shown.clone()), self.vip).reset(),
             record(Equal, ADMITTED_ICMP),
             record(NotEqual, ADMITTED),
-            // A rule ends early if it cannot add its record.
+            // The drop is a rule of its own, because a rule ends early if it cannot add its record.
             discard(shown),
         ]
     }
 
-    /// Resets the API connections that conntrack still translates to this node. Those of the node and its pods never
-    /// reach the new owner, which resets all others.
+    /// Resets the API connections that conntrack still translates to this node. The new owner resets those of other
+    /// hosts, but never sees the connections of this node and its pods.
     fn evict(&self) -> Program {
         let rule = mid_stream(self.packets(Field::Destination, self.link.node_address));
         to_port(rule, self.ports.api_server)
@@ -306,6 +361,7 @@ impl Delivery {
         discard(rule.equals(Field::TCP_SEQUENCE, &[0; 4]))
     }
 
+    /// Matches the VIP's packets from the LAN, with one rule per interface.
     fn on_lan(&self) -> impl Iterator<Item = Program> {
         let interfaces = self.link.interfaces.iter();
         interfaces.map(|index| self.to_vip().equals(Field::Interface, &index.0.to_ne_bytes()))
@@ -331,15 +387,20 @@ impl Delivery {
 impl Relay {
     /// Records the connections that need a reset if the previous owner does not come back.
     fn record(self, segments: Program) -> Option<Program> {
+        if !self.is_in_doubt {
+            return None;
+        }
         let acknowledgments = segments.tcp_flags(ACK).compare(Equal, &[ACK]);
-        let new = acknowledgments.load(WAITING.1).is_in(WAITING.0, false);
-        self.is_in_doubt
-            .then(|| add(within_quota(new, SEGMENT_QUOTAS), WAITING))
+        let new = not_in_set(acknowledgments, WAITING);
+        Some(add(within_quota(new, SEGMENT_QUOTAS), WAITING))
     }
 
+    /// Relays the segments that this node and its pods send to the VIP.
+    ///
     /// The kernel would send these segments to a stale neighbor entry, whose node may route them back. They would loop,
     /// and an ICMPv6 redirect would then tell the pod that the VIP is on its own link.
     fn pass_on_own(self, segments: Program, forwarding: Option<Forwarding>) -> impl Iterator<Item = Program> {
+        // A pod's segments have an input interface, and the node's own have none.
         let routed = segments
             .clone()
             .load(&[Field::Interface])
@@ -347,12 +408,13 @@ impl Relay {
         self.record(segments.clone()).into_iter().chain([
             discard(relayed(routed.clone())),
             discard(self.copy(routed, forwarding)),
-            // TCP would take a dropped segment of its own for unsent, and ignore its acknowledgment. Its TTL is restored,
-            // because a standby resets relayed segments.
+            // The node's own segments are not dropped: TCP would take them for unsent, and ignore their
+            // acknowledgments. The original gets its TTL back, because a standby resets relayed segments.
             with_ttl(self.copy(segments, forwarding), DEFAULT_TTL),
         ])
     }
 
+    /// Sends a copy with [`RELAYED_TTL`] to the previous owner, if its address is known and the kernel can.
     fn copy(self, rule: Program, forwarding: Option<Forwarding>) -> Program {
         match self.to.zip(forwarding) {
             Some((to, how)) => with_ttl(rule, RELAYED_TTL).copy_to(to, how),
@@ -361,22 +423,31 @@ impl Relay {
     }
 }
 
+/// Stops relaying a segment that the client keeps retransmitting.
+///
 /// A client that retransmits for seconds does not reach the previous owner, as behind a hypervisor's IP filter. Its
 /// segment then goes to this node's kernel, which resets the connection.
 fn give_up(segments: Program) -> [Program; 2] {
     let data = segments.tcp_flags(PSH).compare(Equal, &[PSH]);
-    let known = data.clone().load(SEGMENT).is_in(RELAYED.0, true);
-    let new = data.load(SEGMENT).is_in(RELAYED.0, false);
+    let known = in_set(data.clone(), RELAYED);
+    let new = not_in_set(data, RELAYED);
     [
-        accept(known.load(SEGMENT).is_in(JUST_RELAYED.0, false)),
+        accept(not_in_set(known, JUST_RELAYED)),
         add(add(within_quota(new, SEGMENT_QUOTAS), JUST_RELAYED), RELAYED),
     ]
 }
 
+/// Matches segments of established connections that this node's conntrack has not seen before.
+fn unknown(rule: Program) -> Program {
+    mid_stream(rule).has_bit(Field::ConntrackState, STATE_NEW)
+}
+
+/// Matches packets that an owner has already relayed.
 fn relayed(rule: Program) -> Program {
     rule.load(&[Field::Ttl]).compare(LessThanEqual, &[RELAYED_TTL])
 }
 
+/// Matches TCP segments without SYN.
 fn mid_stream(rule: Program) -> Program {
     rule.tcp_flags(SYN).compare(Equal, &[0])
 }
@@ -399,12 +470,21 @@ fn to_port(rule: Program, port: u16) -> Program {
     rule.equals(Field::DestinationPort, &port.to_be_bytes())
 }
 
-fn add(rule: Program, (name, key): Set) -> Program {
-    rule.load(key).change(name, ADD, None)
+fn in_set(rule: Program, set: Set) -> Program {
+    rule.load(set.key).is_in(set.name, true)
 }
 
-/// `update @name { key limit rate N/minute burst N packets }`
-fn within_quota(rule: Program, (name, key): Set) -> Program {
+fn not_in_set(rule: Program, set: Set) -> Program {
+    rule.load(set.key).is_in(set.name, false)
+}
+
+fn add(rule: Program, set: Set) -> Program {
+    rule.load(set.key).change(set.name, ADD, None)
+}
+
+/// Matches while the client has tokens left: `update @name { key limit rate N/minute burst N packets }`.
+fn within_quota(rule: Program, quotas: Set) -> Program {
+    let Set { name, key } = quotas;
     let nest = |kind, attributes: &[DefaultNla]| {
         let mut bytes = vec![0; attributes.buffer_len()];
         attributes.emit(&mut bytes);

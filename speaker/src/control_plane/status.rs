@@ -94,7 +94,8 @@ impl Status {
                     .get_or_create(&[("subject", subject.clone())])
                     .set(1);
             }
-            let (reason, fix) = (fault.as_str(), fault.fix());
+            let reason = fault.as_str();
+            let fix = fault.fix();
             tracing::warn!(
                 event = "control_plane_fault",
                 reason,
@@ -121,9 +122,10 @@ impl Status {
     fn update_health(&mut self, is_healthy: bool) {
         self.healthy.set(is_healthy.into());
         let is_unchecked = self.is_healthy.is_none() && !is_healthy && self.last_error.is_none();
-        if is_unchecked || self.is_healthy.replace(is_healthy) == Some(is_healthy) {
+        if is_unchecked || self.is_healthy == Some(is_healthy) {
             return;
         }
+        self.is_healthy = Some(is_healthy);
         if is_healthy {
             tracing::info!(event = "api_server_healthy", "This node's API server is healthy");
         } else {

@@ -25,11 +25,15 @@ pub(super) struct Vip {
     table: Table,
     firewall: Firewall,
     link: Option<Link>,
+    /// The ports on which another program listens on the VIP itself, and which the rules do not map to the API
+    /// server.
     unmapped: BTreeSet<u16>,
-    holder_probe: Option<listeners::Probe>,
+    /// Checks whether a silent node, on which kube-vip or keepalived had the VIP, still serves the unmapped ports.
+    legacy_owner_probe: Option<listeners::Probe>,
     /// Another host that the election found using the VIP.
     conflicting_host: Option<MacAddress>,
     is_missing_from_certificate: bool,
+    /// The API server listens, but not on this node's address on the VIP's link.
     is_refused: bool,
 }
 
@@ -41,7 +45,7 @@ impl Vip {
             firewall: Firewall::open(Family::of(address)).context("opening a netfilter socket")?,
             link: None,
             unmapped: BTreeSet::new(),
-            holder_probe: None,
+            legacy_owner_probe: None,
             conflicting_host: None,
             is_missing_from_certificate: false,
             is_refused: false,
@@ -72,31 +76,37 @@ impl Vip {
         links::faults(self.address, patterns, interfaces, self.link.as_ref())
     }
 
+    /// Collects the policy's input for this VIP. Only `--take-over` looks for unmapped ports.
     pub(super) fn observe(&mut self, now: Time, args: &Args, announcement: Option<&Announcement>) -> Local {
-        let (own, ports) = (self.node_address().filter(|_| args.take_over), args.ports());
-        self.unmapped = own
-            .map(|own| listeners::only_on(self.address, own))
-            .unwrap_or_default();
+        let ports = args.ports();
+        self.unmapped = match self.node_address() {
+            Some(own) if args.take_over => listeners::only_on(self.address, own),
+            _ => BTreeSet::new(),
+        };
         self.unmapped
             .retain(|port| ports.of_api_server().all(|mapped| mapped != *port));
-        let probe = self.holder_probe.as_mut();
-        let has_reached_holder = probe.is_some_and(|it| it.poll(now, self.address, &self.unmapped));
+        let has_reached_legacy_owner = match &mut self.legacy_owner_probe {
+            Some(probe) => probe.poll(now, self.address, &self.unmapped),
+            None => false,
+        };
         Local {
             announcement: announcement.cloned(),
             node_address: self.node_address(),
             is_refused: self.is_refused,
             is_on_interface: self.link.as_ref().is_some_and(|link| link.has_vip),
             has_unmapped_ports: !self.unmapped.is_empty(),
-            has_reached_holder,
+            has_reached_legacy_owner,
         }
     }
 
     /// Brings the rules up to date, and returns the faults that do not concern the link.
     pub(super) fn deliver(&mut self, ports: Ports, handling: &Handling) -> Faults {
         let vip = self.address;
-        self.holder_probe = handling
-            .probes_holder
-            .then(|| self.holder_probe.take().unwrap_or_default());
+        if handling.probes_legacy_owner {
+            self.legacy_owner_probe.get_or_insert_default();
+        } else {
+            self.legacy_owner_probe = None;
+        }
         if let Some(node) = &handling.abandoned {
             tracing::warn!(
                 event = "previous_owner_gone",
@@ -115,24 +125,24 @@ impl Vip {
             firewall: self.firewall.fingerprint(),
             relay: handling.relay,
         });
-        let error = self
-            .table
-            .apply(delivery)
-            .and_then(|()| self.table.keep_nat())
-            .err();
-        let faults = [
-            error.map(|error| (Fault::DeliveryFailed, format!("{vip}: {error}"))),
-            self.conflicting_host
-                .map(|mac| (Fault::AddressConflict, format!("{vip} is used by {mac}"))),
-            self.is_missing_from_certificate
-                .then(|| (Fault::CertificateMismatch, vip.to_string())),
-            self.is_refused
-                .then(|| (Fault::ApiServerNotListening, vip.to_string())),
-        ];
-        let unmapped = self
-            .unmapped
-            .iter()
-            .map(|port| (Fault::PortNotMapped, format!("{vip} port {port}")));
-        faults.into_iter().flatten().chain(unmapped).collect()
+        let installed = self.table.apply(delivery).and_then(|()| self.table.keep_nat());
+
+        let mut faults = Faults::new();
+        if let Err(error) = installed {
+            faults.insert((Fault::DeliveryFailed, format!("{vip}: {error}")));
+        }
+        if let Some(mac) = self.conflicting_host {
+            faults.insert((Fault::AddressConflict, format!("{vip} is used by {mac}")));
+        }
+        if self.is_missing_from_certificate {
+            faults.insert((Fault::CertificateMismatch, vip.to_string()));
+        }
+        if self.is_refused {
+            faults.insert((Fault::ApiServerNotListening, vip.to_string()));
+        }
+        for port in &self.unmapped {
+            faults.insert((Fault::PortNotMapped, format!("{vip} port {port}")));
+        }
+        faults
     }
 }

@@ -12,7 +12,7 @@ use rtnetlink::packet_route::link::LinkMessage;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 
 use super::Interfaces;
-use super::reduce::{is_default_route, leaves_by, reduce};
+use super::reduce::{is_default_route, outgoing_links, reduce};
 
 /// How often an expired route is read again, until the kernel renews or deletes it.
 const RECHECK: Duration = Duration::from_millis(500);
@@ -35,7 +35,7 @@ impl Cache {
         let is_uplink = |index| {
             self.routes
                 .iter()
-                .flat_map(leaves_by)
+                .flat_map(outgoing_links)
                 .any(|(link, _)| link.0 == index)
         };
         let is_source = |ip: IpAddr| {
@@ -53,7 +53,7 @@ impl Cache {
         }
     }
 
-    /// Applies an entry of a dump, or an event that needs none.
+    /// Applies an entry of a dump, or an event for which [`Self::needs_dump`] is false.
     pub(super) fn apply(&mut self, message: RouteNetlinkMessage) {
         match message {
             NewLink(link) => {
@@ -91,7 +91,7 @@ impl Cache {
     }
 }
 
-/// `None` for a permanent route. The kernel counts in signed hundredths of a second.
+/// The remaining lifetime of a route; `None` if it is permanent. The kernel counts in signed hundredths of a second.
 fn lifetime(route: &RouteMessage) -> Option<Duration> {
     route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::CacheInfo(info) if info.expires != 0 => {

@@ -19,7 +19,8 @@ use super::message::Message;
 /// How often an interrupted dump is attempted before backing off.
 const ATTEMPTS: usize = 10;
 
-/// Uses a socket of its own: the library would take an event with the same sequence number for the end of a dump.
+/// Fills a new cache. The dump has its own socket, because the library would take an event with the same sequence
+/// number for the end of a dump.
 pub(super) async fn dump() -> Result<Cache, NetlinkError> {
     tracing::debug!(event = "netlink_dump", "Reading all links, addresses and routes");
     let (mut connection, handle, _) = rtnetlink::proto::new_connection(NETLINK_ROUTE)?;
@@ -56,7 +57,8 @@ where
 {
     for _ in 0..ATTEMPTS {
         let mut replies = request()?;
-        let (mut entries, mut is_interrupted) = (Vec::new(), false);
+        let mut entries = Vec::new();
+        let mut is_interrupted = false;
         loop {
             let reply = replies.next().await.ok_or(NetlinkError::Closed)?;
             is_interrupted |= reply.header.flags & NLM_F_DUMP_INTR != 0;

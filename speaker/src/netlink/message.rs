@@ -95,7 +95,7 @@ fn decode_link(header: &NetlinkHeader, payload: &[u8]) -> Result<Option<RouteNet
     let has_mac = link
         .attributes
         .iter()
-        .any(|it| matches!(it, LinkAttribute::Address(_)));
+        .any(|attribute| matches!(attribute, LinkAttribute::Address(_)));
     let is_link_state = has_mac && link.header.interface_family == AddressFamily::Unspec;
     Ok(is_link_state.then_some(message))
 }

@@ -22,19 +22,22 @@ const TIMEOUT: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 pub(crate) struct Neighbors {
     hosts: BTreeMap<MacAddress, BTreeSet<IpAddr>>,
-    asked: Option<Instant>,
+    dumped_at: Option<Instant>,
 }
 
 impl Neighbors {
     /// The known IP addresses of a host. Uses the previous dump if a new one fails or times out.
     pub(crate) async fn addresses_of(&mut self, mac: MacAddress) -> BTreeSet<IpAddr> {
-        if self.asked.is_none_or(|asked| asked.elapsed() >= CACHE_TTL) {
+        if self
+            .dumped_at
+            .is_none_or(|dumped_at| dumped_at.elapsed() >= CACHE_TTL)
+        {
             match timeout(TIMEOUT, dump()).await {
                 Ok(Ok(hosts)) => self.hosts = hosts,
                 Ok(Err(error)) => tracing::debug!(%error, "Failed to read the neighbor table"),
                 Err(_) => tracing::debug!("Timed out reading the neighbor table"),
             }
-            self.asked = Some(Instant::now());
+            self.dumped_at = Some(Instant::now());
         }
         self.hosts.get(&mac).cloned().unwrap_or_default()
     }
@@ -56,7 +59,8 @@ async fn dump() -> Result<BTreeMap<MacAddress, BTreeSet<IpAddr>>, NetlinkError> 
 
 /// The addresses of a complete Ethernet entry.
 fn host(entry: &NeighbourMessage) -> Option<(MacAddress, IpAddr)> {
-    let (mut mac, mut ip) = (None, None);
+    let mut mac = None;
+    let mut ip = None;
     for attribute in &entry.attributes {
         match attribute {
             NeighbourAttribute::LinkLayerAddress(bytes) => {

@@ -1,4 +1,7 @@
 //! Decides which links are usable, and reduces them to what the rest of the speaker needs.
+//!
+//! A link is *away* if it leads to a LAN, but is down or has no carrier. A link's *controller* is the bridge, bond
+//! or VRF that it is a port of.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,8 +19,8 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, 
 
 use crate::netlink::Interfaces;
 
-/// `Running` is clear while a link has carrier but is dormant, as during 802.1X authentication. It can lag behind a lost
-/// carrier, which `LowerUp` shows at once.
+/// The flags that a usable link must have. `Running` is clear while a link has carrier but is dormant, as during
+/// 802.1X authentication. It can lag behind a lost carrier, which `LowerUp` shows at once.
 const OPERATIONAL: LinkFlags = LinkFlags::Up.union(LinkFlags::LowerUp).union(LinkFlags::Running);
 
 /// The list of usable interfaces from three dumps. The routes are default routes.
@@ -29,10 +32,13 @@ pub(super) fn reduce(
     let mut by_index: BTreeMap<IfIndex, Interface> = BTreeMap::new();
     let mut carrier_ups = BTreeMap::new();
     let mut links_away = BTreeSet::new();
-    let (mut controllers, mut ports) = (BTreeMap::new(), BTreeSet::new());
+    let mut controllers = BTreeMap::new();
+    let mut bond_ports = BTreeSet::new();
     for link in links {
-        controllers.extend(controller(&link).map(|controller| (IfIndex(link.header.index), controller)));
-        ports.extend(port_of_bond(&link));
+        if let Some(controller) = controller(&link) {
+            controllers.insert(IfIndex(link.header.index), controller);
+        }
+        bond_ports.extend(port_of_bond(&link));
         if let Some((interface, ups)) = usable(&link) {
             carrier_ups.insert(interface.index, ups);
             by_index.insert(interface.index, interface);
@@ -40,18 +46,22 @@ pub(super) fn reduce(
             links_away.insert(IfIndex(link.header.index));
         }
     }
-    for (bond, mac) in ports {
-        // A bond may itself be the port of a bridge.
-        let user = match by_index.contains_key(&bond) {
-            true => Some(&bond),
-            false => controllers.get(&bond),
+    for (bond, mac) in bond_ports {
+        // The port's MAC belongs to the bond or, if the bond is itself the port of a bridge, to that bridge.
+        let upper = if by_index.contains_key(&bond) {
+            Some(&bond)
+        } else {
+            controllers.get(&bond)
         };
-        let user = user.and_then(|user| by_index.get_mut(user));
-        if let Some(user) = user.filter(|user| user.mac != mac) {
-            user.port_macs.push(mac);
+        if let Some(upper) = upper
+            && let Some(interface) = by_index.get_mut(upper)
+            && interface.mac != mac
+        {
+            interface.port_macs.push(mac);
         }
     }
-    let (mut away, mut obsolete) = (BTreeSet::new(), BTreeSet::new());
+    let mut away = BTreeSet::new();
+    let mut obsolete = BTreeSet::new();
     for address in addresses {
         let index = IfIndex(address.header.index);
         let Some(subnet) = subnet(&address) else {
@@ -101,8 +111,10 @@ fn best_routes(usable: &BTreeMap<IfIndex, Interface>, routes: &[RouteMessage]) -
             RouteAttribute::Priority(metric) => Some(*metric),
             _ => None,
         });
-        for (index, family) in leaves_by(route) {
-            hops.extend(usable.get(&index).map(|link| (link, family, metric.unwrap_or(0))));
+        for (index, family) in outgoing_links(route) {
+            if let Some(link) = usable.get(&index) {
+                hops.push((link, family, metric.unwrap_or(0)));
+            }
         }
     }
     let best = hops.iter().filter(|(link, family, metric)| {
@@ -186,15 +198,19 @@ fn controller(link: &LinkMessage) -> Option<IfIndex> {
 fn port_of_bond(link: &LinkMessage) -> Option<(IfIndex, MacAddress)> {
     let is_port =
         |info: &LinkInfo| matches!(info, LinkInfo::PortKind(InfoPortKind::Bond | InfoPortKind::Team));
-    let (mut mac, mut is_of_bond) = (None, false);
+    let mut mac = None;
+    let mut is_bond_port = false;
     for attribute in &link.attributes {
         match attribute {
             LinkAttribute::Address(bytes) => mac = <[u8; 6]>::try_from(bytes.as_slice()).ok(),
-            LinkAttribute::LinkInfo(infos) => is_of_bond = infos.iter().any(is_port),
+            LinkAttribute::LinkInfo(infos) => is_bond_port = infos.iter().any(is_port),
             _ => {}
         }
     }
-    controller(link).zip(mac.map(MacAddress)).filter(|_| is_of_bond)
+    if !is_bond_port {
+        return None;
+    }
+    controller(link).zip(mac.map(MacAddress))
 }
 
 /// Whether this is a LAN link that is down, dormant or without carrier.
@@ -226,7 +242,7 @@ fn subnet(address: &AddressMessage) -> Option<IpNet> {
 }
 
 /// The outgoing interfaces of a default route, including every hop of a multipath route.
-pub(super) fn leaves_by(route: &RouteMessage) -> Vec<(IfIndex, Family)> {
+pub(super) fn outgoing_links(route: &RouteMessage) -> Vec<(IfIndex, Family)> {
     let family = match route.header.address_family {
         AddressFamily::Inet => Family::V4,
         AddressFamily::Inet6 => Family::V6,

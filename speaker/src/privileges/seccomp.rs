@@ -157,19 +157,20 @@ fn allowed() -> Result<BpfProgram, String> {
     rules.insert(libc::SYS_openat, with_flags(2, changing, 0)?);
     #[cfg(target_arch = "x86_64")]
     rules.insert(libc::SYS_open, with_flags(1, changing, 0)?);
-    // The other filter rejects it.
+    // Allowed here, so that the `ENOSYS` of the other filter applies instead of `EPERM`.
     rules.insert(libc::SYS_clone3, Vec::new());
     program(rules, errno(libc::EPERM), SeccompAction::Allow)
 }
 
-/// Matches a call if its argument at index `argument`, masked with `among`, equals `set`.
-fn with_flags(argument: u8, among: libc::c_int, set: libc::c_int) -> Result<Vec<SeccompRule>, String> {
-    let [among, set] = [among, set].map(|flags| flags.unsigned_abs().into());
+/// Matches a call if its argument at index `argument`, masked with `mask`, equals `expected`.
+fn with_flags(argument: u8, mask: libc::c_int, expected: libc::c_int) -> Result<Vec<SeccompRule>, String> {
+    let mask = mask.unsigned_abs().into();
+    let expected = expected.unsigned_abs().into();
     SeccompCondition::new(
         argument,
         SeccompCmpArgLen::Dword,
-        SeccompCmpOp::MaskedEq(among),
-        set,
+        SeccompCmpOp::MaskedEq(mask),
+        expected,
     )
     .and_then(|condition| SeccompRule::new(vec![condition]))
     .map(|rule| vec![rule])

@@ -1,7 +1,11 @@
 //! The packet socket with which the address check sends TCP segments and receives all its answers.
 //!
-//! Its filter runs for every packet, so it also receives the announcer's DHCP broadcasts. A socket for IPv4 alone would
-//! make the kernel clone each IPv4 packet, which at least doubles the cost.
+//! In the address check, speakers test each other's VIPs with ARP, NDP and TCP SYNs; see
+//! `ferrolb_core::address_check`.
+//!
+//! The socket is bound to all protocols, so its filter runs for every packet anyway. It therefore also receives the
+//! DHCP broadcasts, and passes them to the announcer. A separate IPv4 socket for them would make the kernel clone
+//! each IPv4 packet, which at least doubles the cost.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -15,7 +19,7 @@ use ferrolb_core::time::Time;
 use crate::announcer::DhcpFrames;
 use crate::entropy;
 use crate::socket::groups::SolicitedNodeGroups;
-use crate::socket::{PacketSocket, SocketPool};
+use crate::socket::{OnFailure, PacketSocket, SocketPool};
 
 /// Maximum frames read per turn, so that a flood cannot starve the timers.
 const MAX_FRAMES: usize = 1024;
@@ -23,19 +27,20 @@ const MAX_FRAMES: usize = 1024;
 /// Room for a DHCP request at an MTU of 1500.
 const BUFFER: usize = 2048;
 
-/// The DHCP broadcasts that can wait for the announcer. More replace the oldest.
+/// How many DHCP broadcasts can be queued for the announcer. Further ones replace the oldest.
 const DHCP_QUEUE: usize = 256;
 
 pub(crate) struct CheckSocket {
     socket: PacketSocket,
+    /// The random seed of the check. It determines the tag in the SYNs' sequence numbers, which the filter matches.
     seed: u64,
     dhcp: DhcpFrames,
-    /// For the VIPs that this node stands in for.
+    /// The multicast groups of the IPv6 VIPs for which this node answers a peer's check without owning them.
     groups: BTreeMap<IfIndex, SolicitedNodeGroups>,
 }
 
 impl CheckSocket {
-    /// Must be called within a runtime.
+    /// Takes a socket from the pool, or warns and returns `None`. Must be called within a runtime.
     pub(crate) fn open(pool: &SocketPool) -> Option<Self> {
         let seed = entropy::random();
         let socket = pool.take_for_check(sequence_tag(seed)).inspect_err(|error| {
@@ -57,31 +62,39 @@ impl CheckSocket {
         self.dhcp.clone()
     }
 
+    /// Enables the address check in a new speaker.
     pub(super) fn attach(&self, now: Time, speaker: &mut Speaker) {
         speaker.enable_address_check(now, self.seed);
     }
 
+    /// Passes the queued answers to the speaker, and the DHCP broadcasts to the announcer.
     pub(super) fn receive(&self, speaker: &mut Speaker) {
-        let mut buffer = [0; BUFFER];
-        for _ in 0..MAX_FRAMES {
-            let Ok(received) = self.socket.try_receive(&mut buffer) else {
-                break;
-            };
-            let frame = buffer.get(..received.length).unwrap_or_default();
-            match received.packet_type {
-                // Fails while no interface is served.
-                PacketType::Broadcast => _ = self.dhcp.send((received.interface, frame.into())),
-                _ => speaker.handle_check_answer(frame),
-            }
-        }
+        self.socket.receive_batch(
+            MAX_FRAMES,
+            OnFailure::Stop,
+            &mut [0; BUFFER],
+            |received, frame| {
+                if received.packet_type == PacketType::Broadcast {
+                    // Sending fails while the announcer serves no interface.
+                    let _unread = self.dhcp.send((received.interface, frame.into()));
+                } else {
+                    speaker.handle_check_answer(frame);
+                }
+            },
+        );
     }
 
+    /// Sends the speaker's TCP segments, and updates the multicast groups.
     pub(super) fn send(&mut self, speaker: &mut Speaker) {
         while let Some((link, frame)) = speaker.poll_check_segment() {
             if let Err(error) = self.socket.send_on(link, &frame) {
                 tracing::debug!(%error, "Segment of the address check not sent");
             }
         }
+        self.update_groups(speaker);
+    }
+
+    fn update_groups(&mut self, speaker: &Speaker) {
         let mut wanted = BTreeMap::<_, Vec<Ipv6Addr>>::new();
         for (link, vip) in speaker.stand_ins() {
             if let IpAddr::V6(vip) = vip {
@@ -94,7 +107,7 @@ impl CheckSocket {
                 .groups
                 .entry(link)
                 .or_insert_with(|| SolicitedNodeGroups::new(link));
-            // If this fails, so would announcing the VIP, and the check should show that.
+            // A failed join is ignored: announcing the VIP would fail too, and the check should show that.
             groups.join(vips.iter().copied());
             groups.leave_all_but(vips);
         }

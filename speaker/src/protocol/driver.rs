@@ -1,4 +1,8 @@
 //! Runs one boot of a [`Speaker`] on real sockets, timers and channels. The speaker decides the order of all work.
+//!
+//! A *boot* is one instance of the state machine. A *turn* is one pass of the event loop, in which the speaker
+//! reads its datagrams and runs its timers. A *stall* is a gap between turns that this process measures itself, and
+//! a *pause* is a silence of this node that its peers report afterward.
 
 use std::io;
 use std::net::SocketAddr;
@@ -38,7 +42,7 @@ use crate::watchdog::StallDetector;
 /// Minimum time between claim status reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A report covers all VIPs, which is slow with 10,000 of them. Reporting takes at most 1/N of the time.
+/// Reports are at least this many times their build time apart. Each covers all VIPs, which is slow with 10,000.
 const REPORT_SHARE: u32 = 10;
 
 /// Minimum time between repetitions of a warning. Any host that reaches the gossip port can trigger some of them.
@@ -75,10 +79,12 @@ pub(super) struct Driver<'a> {
     report_at: Option<Time>,
     /// The earliest time for the next report.
     report_after: Time,
+    /// The election's change counter when a report was last scheduled.
     revision: Option<u64>,
     /// The last pause that the speaker knows of.
     last_pause: Option<Timestamp>,
     is_draining: bool,
+    /// Why this boot ends after the current turn. The first reason stays.
     end: Option<End>,
 }
 
@@ -172,7 +178,9 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Waits for an input or the next deadline.
     async fn wait(&mut self, rare: &mut RareInputs) -> Wake {
+        // Peers send their heartbeats at the same time, and reading them in one batch saves wake-ups.
         if let Some(until) = self.speaker.membership().reads_after() {
             self.ports.timer.until(until).await;
         }
@@ -198,6 +206,7 @@ impl<'a> Driver<'a> {
             // A socket error needs no handling here: peers time out as if the network had failed.
             _ = self.transport.udp.readable() => Wake::Turn,
             _ = self.transport.ethernet.readable() => Wake::Turn,
+            // New cluster state waits while the election is between batches, because it could restart that work.
             api = cluster.take(), if !self.speaker.ownership().is_interrupted() => Wake::ClusterState(api),
             Some(wake) = rare.next() => wake,
             Some(ask) = state_requests.recv() => Wake::Ask(ask),
@@ -206,6 +215,7 @@ impl<'a> Driver<'a> {
     }
 
     async fn turn(&mut self) {
+        // The address check asks whether an unexpected ARP or NDP reply came from a Node or from a foreign host.
         while let Some(reply) = self.speaker.poll_wrong_reply() {
             let is_node = match reply.mac {
                 Some(mac) => self.node_with_mac(mac).await.is_some(),
@@ -240,7 +250,7 @@ impl<'a> Driver<'a> {
         self.store_pause();
         self.publish();
         if self.is_draining && self.speaker.ownership().is_drained() {
-            self.end = self.end.or(Some(End::Left));
+            self.end.get_or_insert(End::Left);
         }
     }
 
@@ -256,7 +266,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Leaves both the speaker and the source with the lower of their metrics.
+    /// Syncs the BGP MED with the source of cluster state, which stores it across restarts. The lower value wins.
     fn exchange_route_metric(&mut self) {
         self.ports.route_metric.send_if_modified(|shared| {
             if let Some(metric) = *shared {
@@ -267,15 +277,19 @@ impl<'a> Driver<'a> {
         });
     }
 
+    /// Tells the speaker of a pause that an earlier boot or process recorded.
     fn restore_pause(&mut self) {
         let stored = *self.ports.last_pause.borrow();
-        if let Some(at) = stored.filter(|_| stored != self.last_pause) {
+        if stored != self.last_pause
+            && let Some(at) = stored
+        {
             self.last_pause = stored;
             let age = clock::timestamp().duration_since(at).try_into();
             self.speaker.restore_pause(now(), age.unwrap_or_default());
         }
     }
 
+    /// Passes a newly reported pause to the source of cluster state, which stores it.
     fn store_pause(&mut self) {
         if let Some(age) = self.speaker.poll_pause() {
             tracing::info!(
@@ -320,7 +334,9 @@ impl<'a> Driver<'a> {
                 Output::Handover { peer, macs, vips } => {
                     self.ports.handovers.record(now(), &peer, &macs, vips);
                 }
-                Output::Superseded(known) => self.end = self.end.or(Some(End::Superseded(known))),
+                Output::Superseded(known) => {
+                    self.end.get_or_insert(End::Superseded(known));
+                }
                 Output::Event(event) => {
                     self.observer.event(&event);
                     observer::track_silence(&event, &self.ports.silent_peers);
@@ -381,7 +397,8 @@ impl<'a> Driver<'a> {
             }
             self.observer.send(sample, &self.ports.observations, now);
         }
-        let (membership, ownership) = (self.speaker.membership(), self.speaker.ownership());
+        let membership = self.speaker.membership();
+        let ownership = self.speaker.ownership();
         self.telemetry
             .membership(membership, self.ports.addresses.bound.port(), now);
         self.telemetry.state_source(ownership);
@@ -395,7 +412,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// `None` until the first netlink dump is complete.
+    /// The current state, for the NodeState; `None` until the first netlink dump is complete.
     fn sample(&self, now: Time) -> Option<Sample> {
         let membership = self.speaker.membership();
         let interfaces = self.ports.interfaces.borrow().clone()?;
@@ -417,6 +434,7 @@ impl<'a> Driver<'a> {
         self.report_at.get_or_insert(self.report_after);
     }
 
+    /// Sends the changes of the desired claim status to the source of cluster state.
     fn report(&mut self, began: Time) {
         let cluster = self.inputs.cluster_state();
         self.reporter
@@ -445,16 +463,14 @@ impl<'a> Driver<'a> {
             .set_seeds(now(), self.ports.addresses.seeds(&cluster));
         let advertised = self.ports.addresses.advertised(&cluster);
         if advertised.is_some_and(|advertised| advertised != self.advertised) {
-            self.end = self.end.or(Some(End::Readdressed));
+            self.end.get_or_insert(End::Readdressed);
             return;
         }
         if self.inputs.has_interfaces() {
             self.ports.guards.netlink();
             let stances = self.ports.stances.borrow().clone();
-            let (pods, gateways) = (
-                self.ports.pods.borrow().clone(),
-                self.ports.gateways.borrow().clone(),
-            );
+            let pods = self.ports.pods.borrow().clone();
+            let gateways = self.ports.gateways.borrow().clone();
             self.speaker
                 .handle_inputs(now(), SpeakerInputs::new(cluster, pods, stances, gateways));
         }
@@ -503,7 +519,11 @@ impl<'a> Driver<'a> {
 
     fn state(&self) -> Value {
         let answering = self.ports.answering.borrow();
-        let answering = Some(&*answering).filter(|_| !self.stalls.is_suspended());
+        let answering = if self.stalls.is_suspended() {
+            None
+        } else {
+            Some(&*answering)
+        };
         state::state(self.speaker.membership(), self.speaker.ownership(), answering)
     }
 }

@@ -36,7 +36,7 @@ impl ProtocolGuards {
         self.interfaces.ready();
     }
 
-    /// A new boot has to join and sync again.
+    /// Starts over for a new instance of the speaker, which has to join and sync again.
     pub(super) fn begin(&mut self) {
         self.is_ready = false;
     }
@@ -63,11 +63,11 @@ impl ProtocolGuards {
             let members = membership.members().count();
             let vips = ownership.cluster_state().claims.len();
             let state_peer = ownership.state_peer();
-            let own = match ownership.cluster_state().is_outdated {
-                true => "the last known state",
-                false => "the API server",
+            let facts_from = match state_peer {
+                Some(peer) => peer.as_str(),
+                None if ownership.cluster_state().is_outdated => "the last known state",
+                None => "the API server",
             };
-            let facts_from = state_peer.map_or(own, |peer| peer.as_str());
             tracing::info!(
                 event = "state_synced",
                 members,

@@ -13,19 +13,21 @@ use crate::announcer::Unserved;
 use crate::netlink::Interfaces;
 use crate::source::ApiState;
 
-/// The inputs other than gossip. They outlive a boot.
+/// The inputs other than gossip. They are kept when the speaker rejoins with a new boot ID.
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
     /// The merged result.
     cluster: Arc<ClusterState>,
-    /// From the state file, until the lists are complete.
+    /// The previous process's state from the state file. It is used until the source delivers a complete state.
     restored: Option<ClusterState>,
+    /// The owner in each claim's status.
     named_owners: BTreeMap<IpAddr, NamedOwner>,
     interfaces: Arc<Interfaces>,
     has_interfaces: bool,
     unserved: Unserved,
+    /// The result of polling `--proxy-health-url`.
     is_proxy_unhealthy: bool,
-    /// Health that arrives inside the cluster state, and so takes effect together with it.
+    /// The source of cluster state found this node unhealthy. Either flag makes it unhealthy in `cluster`.
     is_source_unhealthy: bool,
 }
 
@@ -36,10 +38,14 @@ impl Inputs {
             facts: mut cluster,
             named_owners,
         } = api;
-        (cluster.interfaces, cluster.away) = self.interfaces.without(&self.unserved);
+        let (interfaces, away) = self.interfaces.without(&self.unserved);
+        cluster.interfaces = interfaces;
+        cluster.away = away;
         self.is_source_unhealthy = cluster.is_proxy_unhealthy;
         cluster.is_proxy_unhealthy |= self.is_proxy_unhealthy;
-        self.restored.take_if(|_| cluster.complete);
+        if cluster.complete {
+            self.restored = None;
+        }
         self.cluster = Arc::new(cluster);
         self.named_owners = named_owners;
     }
@@ -66,19 +72,26 @@ impl Inputs {
         let (interfaces, away) = self.interfaces.without(&self.unserved);
         if self.cluster.interfaces != interfaces || self.cluster.away != away {
             let cluster = Arc::make_mut(&mut self.cluster);
-            (cluster.interfaces, cluster.away) = (interfaces, away);
+            cluster.interfaces = interfaces;
+            cluster.away = away;
         }
     }
 
+    /// The merged state without restored data, from which claim status must never be derived.
     pub(super) fn cluster_state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.cluster)
     }
 
+    /// Adopts the state from the state file, unless a complete state has arrived meanwhile.
     pub(super) fn restore(&mut self, cluster: ClusterState) {
-        self.restored = (!self.cluster.complete).then_some(cluster);
+        self.restored = if self.cluster.complete {
+            None
+        } else {
+            Some(cluster)
+        };
     }
 
-    /// The state for the election. Claim status is never derived from restored state.
+    /// The state for the election: the restored state if there is one, with this node's current links and health.
     pub(super) fn election_state(&self) -> Arc<ClusterState> {
         let Some(restored) = self.restored.clone() else {
             return self.cluster_state();

@@ -25,8 +25,9 @@ use crate::source::{Desired, LastMove, Owner, Reports};
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
     reported: BTreeMap<IpAddr, Arc<Desired>>,
-    /// Interned, since nearly all VIPs of a node use the same interfaces.
+    /// The distinct owner values, which the reports share, since nearly all VIPs of a node use the same interfaces.
     owners: Vec<Arc<Owner>>,
+    /// The conditions that say why VIPs have no owner.
     diagnoses: Diagnoses,
 }
 
@@ -57,6 +58,7 @@ impl Reporter {
     /// The reports that changed since the last call.
     pub(super) fn changes(&mut self, context: &Context<'_>) -> Reports {
         let plan = context.ownership.plan();
+        // The plan's `trials` are new VIPs that this node is still probing for conflicts.
         let owned = plan.announcements.keys().chain(plan.trials.keys());
         let vips: BTreeSet<IpAddr> = owned.chain(context.named_owners.keys()).copied().collect();
         let mut gone: BTreeSet<IpAddr> = self.reported.keys().copied().collect();
@@ -83,10 +85,10 @@ impl Reporter {
         for (vip, desired) in &reports {
             let before = self.reported.get(vip).and_then(|before| before.owner.as_deref());
             let owner = desired.as_ref().and_then(|desired| desired.owner.as_deref());
-            if let Some((owner, keeping)) =
-                owner.and_then(|owner| Some((owner, newly_reserved(*vip, before, owner)?)))
+            if let Some(owner) = owner
+                && let Some(role) = newly_reserved(*vip, before, owner)
             {
-                warn_of_subnet(*vip, owner, keeping, context.cluster);
+                warn_of_subnet(*vip, owner, role, context.cluster);
             }
             match desired {
                 Some(desired) => self.reported.insert(*vip, Arc::clone(desired)),
@@ -97,10 +99,11 @@ impl Reporter {
         reports
     }
 
+    /// Adds interface names, the conflict condition and timestamps to the election's status of a VIP.
     fn desired(&mut self, vip: IpAddr, status: DesiredStatus, context: &Context<'_>) -> Desired {
         let (epoch, owner, last_move, host) = match status {
             DesiredStatus::Try { host } => {
-                // The epoch is not written until the VIP is first announced.
+                // The VIP is being probed for conflicts. The epoch is not written until it is first announced.
                 let last_move = LastMove {
                     from: None,
                     reason: MoveReason::Unowned,
@@ -135,12 +138,16 @@ impl Reporter {
         let conflict_before = reported.and_then(|before| before.conflict.as_ref());
         let now = timestamp(&Time(context.wall));
         // Raising the epoch is not a move, so it keeps `since`.
-        let before = reported.filter(|before| before.last_move == last_move);
-        let since = before.filter(|before| before.owner.is_some() == owner.is_some());
+        let since = match reported {
+            Some(before) if before.last_move == last_move && before.owner.is_some() == owner.is_some() => {
+                before.since
+            }
+            _ => context.wall,
+        };
         Desired {
             epoch,
             owner,
-            since: since.map_or(context.wall, |before| before.since),
+            since,
             last_move,
             conflict: conflict.map(|conflict| conflict.begin(conflict_before, now)),
             conflicting_host: host,
@@ -150,12 +157,12 @@ impl Reporter {
 
     /// Interns an owner.
     fn shared(&mut self, owner: Owner) -> Arc<Owner> {
-        let known = self.owners.iter().find(|known| ***known == owner);
-        known.cloned().unwrap_or_else(|| {
-            let owner = Arc::new(owner);
-            self.owners.push(Arc::clone(&owner));
-            owner
-        })
+        if let Some(known) = self.owners.iter().find(|known| ***known == owner) {
+            return Arc::clone(known);
+        }
+        let owner = Arc::new(owner);
+        self.owners.push(Arc::clone(&owner));
+        owner
     }
 }
 
@@ -191,14 +198,14 @@ fn owner(vip: IpAddr, on: &SmallSet<IfIndex>, node: &NodeName, interfaces: &Inte
 
 /// The VIP's reserved role in its subnet, such as broadcast address, if the subnet changed.
 fn newly_reserved(vip: IpAddr, before: Option<&Owner>, owner: &Owner) -> Option<ReservedRole> {
-    let is_new = before.and_then(|before| before.subnet) != owner.subnet;
-    owner
-        .subnet
-        .filter(|_| is_new)
-        .and_then(|subnet| subnet::keeping(subnet, vip))
+    let subnet = owner.subnet?;
+    if before.and_then(|before| before.subnet) == Some(subnet) {
+        return None;
+    }
+    subnet::keeping(subnet, vip)
 }
 
-fn warn_of_subnet(vip: IpAddr, owner: &Owner, keeping: ReservedRole, cluster: &ClusterState) {
+fn warn_of_subnet(vip: IpAddr, owner: &Owner, role: ReservedRole, cluster: &ClusterState) {
     tracing::warn!(
         event = "vip_reserved_in_subnet",
         %vip,
@@ -206,7 +213,7 @@ fn warn_of_subnet(vip: IpAddr, owner: &Owner, keeping: ReservedRole, cluster: &C
         node = %owner.node,
         interfaces = owner.interfaces.join(", "),
         subnet = owner.subnet.map(tracing::field::display),
-        keeps = keeping.as_str(),
+        keeps = role.as_str(),
         "VIP is a reserved address of its subnet and may be unreachable; exclude it in the pool"
     );
 }

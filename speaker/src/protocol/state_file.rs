@@ -12,13 +12,14 @@ use ferrolb_core::ownership::{Ownership, decode_checkpoint};
 use ferrolb_core::placement::cluster_state::ClusterState;
 use ferrolb_core::time::Time;
 
-/// How long a starting speaker waits for newer state. It then waits up to 3 s more for its peers.
+/// How long a starting speaker waits for the API server or a peer before it uses the file. It then waits up to 3 s
+/// more for its peers.
 const RESTORE_DELAY: Duration = Duration::from_secs(1);
 
-/// Combines changes, and keeps the work out of a failover.
+/// The time from a change to saving it. The delay combines changes, and keeps the work out of a failover.
 const SAVE_DELAY: Duration = Duration::from_secs(1);
 
-/// The default stores nothing.
+/// The file of `--state-file`. The default value has no file, and stores nothing.
 #[derive(Debug, Default)]
 pub(crate) struct StateFile {
     file: Option<File>,
@@ -29,15 +30,17 @@ pub(crate) struct StateFile {
 }
 
 impl StateFile {
-    /// Needs the privileges of the start. A failure is no reason to stop announcing.
+    /// Opens and reads the file. Call it before dropping privileges. After a failure, the speaker runs without the
+    /// file.
     pub(crate) fn open(path: &Path) -> Self {
         let open = || -> io::Result<Self> {
             let mut options = File::options();
             options.read(true).write(true).create(true).truncate(false);
-            let (mut file, mut inherited) = (options.mode(0o600).open(path)?, Vec::new());
+            let mut file = options.mode(0o600).open(path)?;
             if !file.metadata()?.is_file() {
                 return Err(io::Error::other("not a regular file"));
             }
+            let mut inherited = Vec::new();
             file.read_to_end(&mut inherited)?;
             Ok(Self {
                 file: Some(file),
@@ -59,11 +62,17 @@ impl StateFile {
     pub(super) fn poll(&mut self, now: Time, ownership: &Ownership) -> Option<ClusterState> {
         let file = self.file.as_mut()?;
         if !ownership.cluster_state().complete {
-            let is_due = now >= *self.restore_at.get_or_insert(now + RESTORE_DELAY);
-            return decode_checkpoint(&is_due.then(|| std::mem::take(&mut self.inherited))?);
+            let restore_at = *self.restore_at.get_or_insert(now + RESTORE_DELAY);
+            if now < restore_at {
+                return None;
+            }
+            return decode_checkpoint(&std::mem::take(&mut self.inherited));
         }
         self.inherited = Vec::new();
-        self.save_at.take_if(|at| *at <= now)?;
+        if self.save_at.is_none_or(|at| now < at) {
+            return None;
+        }
+        self.save_at = None;
         let bytes = ownership.checkpoint()?;
         if let Err(error) = file.rewind().and_then(|()| file.write_all(&bytes)) {
             tracing::warn!(event = "state_file_failed", %error, "Failed to write --state-file; a restart will need the API server or a peer");

@@ -23,9 +23,10 @@ pub(super) enum Check {
 /// The results since the last successful check.
 #[derive(Debug, Default)]
 pub(super) struct Tracker {
-    /// False after a node boot, when there are no rules in the kernel yet.
+    /// Whether any check has passed. Until then, as after a node boot, the kernel may have no rules.
     has_passed: bool,
     failures: u32,
+    /// Until when failures are excused, because the proxy seems to be restarting.
     restart_deadline: Option<Instant>,
 }
 
@@ -39,7 +40,8 @@ impl Tracker {
             };
             return false;
         }
-        if check == Check::Closed && self.has_passed && self.failures < FAILURES {
+        let was_healthy = self.has_passed && self.failures < FAILURES;
+        if check == Check::Closed && was_healthy {
             self.restart_deadline.get_or_insert(now + RESTART_GRACE);
         }
         self.failures = self.failures.saturating_add(1);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ferrolb_core::time::Time;
 
 use super::RouterDiscovery;
-use super::routers::{MAX_REPORTED, SOLICITATION_INTERVAL};
+use super::routers::{LinkPrefixes, MAX_REPORTED, SOLICITATION_INTERVAL};
 use super::samples::{ETH0, eth0, message, prefix, sent_by};
 use super::wire::Advertisement;
 
@@ -14,24 +14,28 @@ use super::wire::Advertisement;
 /// length and an ICMPv6 message, which gets valid headers.
 pub(crate) fn check(mut bytes: &[u8]) {
     Advertisement::parse(bytes);
-    let (link, followed) = (eth0(), [Some(prefix(0xa))]);
+    let link = eth0();
+    let followed = [Some(prefix(0xa))];
     let answer = sent_by(0x100, message(1800, &[(0xa, u32::MAX)]));
-    let (mut discovery, mut now, mut solicited_at) = (RouterDiscovery::default(), Time::ZERO, Time::ZERO);
+    let mut discovery = RouterDiscovery::default();
+    let mut now = Time::ZERO;
+    let mut solicited_at = Time::ZERO;
     discovery.poll(now, &[&link], &followed);
     discovery.receive(now, ETH0, &answer);
     while let Some((&[delay, sender, length], rest)) = bytes.split_first_chunk() {
         let (message, rest) = rest.split_at(rest.len().min(length.into()));
-        (bytes, now) = (rest, now + Duration::from_secs(delay.into()));
+        bytes = rest;
+        now = now + Duration::from_secs(delay.into());
         discovery.receive(now, ETH0, &sent_by(sender.into(), message.to_vec()));
         let is_soliciting = !discovery.poll(now, &[&link], &followed).is_empty();
-        let [current, former] = discovery.prefixes(now).remove(&ETH0).unwrap_or_default();
+        let LinkPrefixes { current, former } = discovery.prefixes(now).remove(&ETH0).unwrap_or_default();
         assert!(current.contains(&prefix(0xa)), "the router was displaced");
         assert!(
             current.len().max(former.len()) <= MAX_REPORTED,
             "too many prefixes"
         );
         assert!(
-            !former.iter().any(|it| current.contains(it)),
+            !former.iter().any(|prefix| current.contains(prefix)),
             "a prefix is in both lists"
         );
         if is_soliciting {
@@ -46,7 +50,7 @@ pub(crate) fn check(mut bytes: &[u8]) {
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let record = |sender, message: Vec<u8>| [vec![1, sender, message.len() as u8], message].concat();
     let flood = (0..20).flat_map(|sender| {
-        let prefixes = [0, 1, 2, 3].map(|it| (4 * u16::from(sender) + it, 600));
+        let prefixes = [0, 1, 2, 3].map(|offset| (4 * u16::from(sender) + offset, 600));
         record(sender, message(1800, &prefixes))
     });
     let change = [
@@ -56,7 +60,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     ];
     vec![
         sent_by(1, message(1800, &[(0xb, 600)])),
-        change.map(|it| record(1, it)).concat(),
+        change.map(|message| record(1, message)).concat(),
         flood.collect(),
     ]
 }

@@ -1,11 +1,14 @@
-//! Decides when to solicit a link's routers.
+//! Decides when to send router solicitations on one link.
+//!
+//! A new link solicits until it is *settled*, which means that its routers have had time to answer. After that it
+//! solicits only to confirm a prefix that may have been replaced, or with backoff while it knows no router.
 
 use std::time::Duration;
 
 use ferrolb_core::net::prefix::Prefix;
 use ferrolb_core::time::Time;
 
-use super::routers::{MAX_SOLICITATIONS, Routers, SOLICITATION_INTERVAL};
+use super::routers::{LinkPrefixes, MAX_SOLICITATIONS, Routers, SOLICITATION_INTERVAL};
 use super::wire::Advertisement;
 
 /// The limit of the backoff on a link without a router (RFC 7559, section 2).
@@ -26,7 +29,9 @@ impl Link {
 
     /// Returns whether to solicit. The link settles after `needed` solicitations; `None` forbids sending any.
     pub(super) fn poll(&mut self, now: Time, needed: Option<u32>) -> bool {
-        self.is_settled |= needed.unwrap_or(0) == 0;
+        if matches!(needed, None | Some(0)) {
+            self.is_settled = true;
+        }
         let waited = self
             .solicited_at
             .map_or(Duration::MAX, |at| now.saturating_since(at));
@@ -35,10 +40,11 @@ impl Link {
         }
         self.routers.expire(now);
         let Some(needed) = needed else { return false };
-        self.is_settled |= self.solicitations >= needed;
-        let is_due = !self.is_settled
-            || self.routers.has_unconfirmed()
-            || self.routers.is_empty() && waited >= self.backoff();
+        if self.solicitations >= needed {
+            self.is_settled = true;
+        }
+        let is_retry_due = self.routers.is_empty() && waited >= self.backoff();
+        let is_due = !self.is_settled || self.routers.has_unconfirmed() || is_retry_due;
         if is_due {
             self.solicitations = self.solicitations.saturating_add(1);
             self.solicited_at = Some(now);
@@ -47,6 +53,7 @@ impl Link {
         is_due
     }
 
+    /// The time between solicitations without a router. It starts doubling after the first [`MAX_SOLICITATIONS`].
     fn backoff(&self) -> Duration {
         let doublings = self.solicitations.saturating_sub(MAX_SOLICITATIONS - 1);
         MAX_BACKOFF.min(SOLICITATION_INTERVAL * 2_u32.saturating_pow(doublings))
@@ -60,7 +67,7 @@ impl Link {
         self.routers.knows(prefix)
     }
 
-    pub(super) fn prefixes(&self, now: Time) -> [Vec<Prefix>; 2] {
+    pub(super) fn prefixes(&self, now: Time) -> LinkPrefixes {
         self.routers.prefixes(now)
     }
 }

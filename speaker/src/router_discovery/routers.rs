@@ -13,11 +13,12 @@ use ferrolb_core::time::Time;
 
 use super::wire::Advertisement;
 
-/// RFC 4861, section 10. A router answers within 3.5 s.
+/// The time between solicitations (RFC 4861, section 10). A router answers within 3.5 s.
 pub(super) const SOLICITATION_INTERVAL: Duration = Duration::from_secs(4);
 pub(super) const MAX_SOLICITATIONS: u32 = 3;
 
-/// Advertisements this close together may be parts of one.
+/// A router may split its prefixes over several advertisements. One that omits a prefix within this time of the
+/// prefix's last mention casts no doubt on it.
 const SPLIT_WINDOW: Duration = Duration::from_secs(10);
 
 /// The longest time between a router's advertisements (RFC 4861, section 6.2.1).
@@ -30,7 +31,16 @@ const MAX_ROUTERS: usize = 8;
 const MAX_PREFIXES_PER_ROUTER: usize = 8;
 pub(super) const MAX_REPORTED: usize = 16;
 
-/// Oldest first. Newcomers get only unused places, so a flood cannot displace a working router.
+/// The prefixes of one link, each list in ascending order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LinkPrefixes {
+    /// The prefixes that at least one router still advertises as preferred.
+    pub(crate) current: Vec<Prefix>,
+    /// The prefixes that were deprecated, have expired or stayed unconfirmed.
+    pub(crate) former: Vec<Prefix>,
+}
+
+/// The routers, oldest first. A new router gets only an unused place, so a flood cannot displace a working one.
 #[derive(Debug, Default)]
 pub(super) struct Routers(Vec<Router>);
 
@@ -38,11 +48,12 @@ pub(super) struct Routers(Vec<Router>);
 struct Router {
     address: Ipv6Addr,
     heard_at: Time,
-    /// When it stops counting as a default router, with time for a reboot.
+    /// When the router stops counting as a default router. This leaves it at least [`REBOOT_TIME`].
     expires_at: Time,
     entries: Vec<Entry>,
 }
 
+/// One prefix of one router.
 #[derive(Debug)]
 struct Entry {
     prefix: Prefix,
@@ -55,29 +66,40 @@ struct Entry {
 struct Unconfirmed {
     since: Time,
     solicitations: u32,
-    /// Its router has answered a solicitation without it.
+    /// The prefix's router has answered a solicitation without the prefix.
     is_omitted: bool,
 }
 
 impl Routers {
+    /// Records an advertisement, and marks the prefixes that it may have replaced as unconfirmed.
     pub(super) fn receive(&mut self, now: Time, advertisement: &Advertisement) {
-        let has_new_prefix = self
-            .sender(now, advertisement)
-            .map(|it| it.update(now, advertisement));
+        let sender = self.find_or_add_sender(now, advertisement);
+        let is_full = sender.is_none();
+        let has_new_prefix = match sender {
+            Some(router) => router.update(now, advertisement),
+            None => false,
+        };
         if !advertisement.is_default_router() {
             return;
         }
-        let is_full = has_new_prefix.is_none();
         for router in &mut self.0 {
             let is_sender = router.address == advertisement.router;
-            for entry in router.entries.iter_mut().filter(|it| it.is_current(now)) {
-                if is_sender && advertisement.prefixes.iter().any(|(it, _)| *it == entry.prefix) {
+            for entry in router.entries.iter_mut().filter(|entry| entry.is_current(now)) {
+                if is_sender
+                    && advertisement
+                        .prefixes
+                        .iter()
+                        .any(|(prefix, _)| *prefix == entry.prefix)
+                {
                     continue;
                 }
+                // A router that found no room in the table may be the replacement of any other.
                 let is_overdue = (is_sender || is_full) && entry.heard_at + SPLIT_WINDOW <= now;
                 if let Some(unconfirmed) = &mut entry.unconfirmed {
-                    unconfirmed.is_omitted |= is_sender && unconfirmed.solicitations > 0;
-                } else if is_overdue || router.expires_at <= now || has_new_prefix == Some(true) {
+                    if is_sender && unconfirmed.solicitations > 0 {
+                        unconfirmed.is_omitted = true;
+                    }
+                } else if is_overdue || router.expires_at <= now || has_new_prefix {
                     entry.unconfirmed = Some(Unconfirmed {
                         since: now,
                         solicitations: 0,
@@ -89,27 +111,30 @@ impl Routers {
     }
 
     /// Finds the sender, or adds it if it is a default router and there is room.
-    fn sender(&mut self, now: Time, advertisement: &Advertisement) -> Option<&mut Router> {
+    fn find_or_add_sender(&mut self, now: Time, advertisement: &Advertisement) -> Option<&mut Router> {
         let address = advertisement.router;
-        if advertisement.is_default_router() && self.0.iter().all(|it| it.address != address) {
+        if advertisement.is_default_router() && self.0.iter().all(|router| router.address != address) {
             let router = Router {
                 address,
                 heard_at: now,
                 expires_at: now,
                 entries: Vec::new(),
             };
-            push_bounded(&mut self.0, MAX_ROUTERS, router, |it| {
-                it.heard_at + REBOOT_TIME <= now && !it.entries.iter().any(|entry| entry.is_current(now))
+            push_bounded(&mut self.0, MAX_ROUTERS, router, |router| {
+                router.heard_at + REBOOT_TIME <= now
+                    && !router.entries.iter().any(|entry| entry.is_current(now))
             });
         }
-        self.0.iter_mut().find(|it| it.address == address)
+        self.0.iter_mut().find(|router| router.address == address)
     }
 
     /// Ends the prefixes that stayed unconfirmed. The routers must have had time to answer the last solicitation.
     pub(super) fn expire(&mut self, now: Time) {
-        for entry in self.0.iter_mut().flat_map(|it| &mut it.entries) {
-            let has_ended = |it: &mut Unconfirmed| {
-                it.is_omitted || it.solicitations >= MAX_SOLICITATIONS || it.since + MAX_INTERVAL <= now
+        for entry in self.0.iter_mut().flat_map(|router| &mut router.entries) {
+            let has_ended = |unconfirmed: &mut Unconfirmed| {
+                unconfirmed.is_omitted
+                    || unconfirmed.solicitations >= MAX_SOLICITATIONS
+                    || unconfirmed.since + MAX_INTERVAL <= now
             };
             if entry.unconfirmed.take_if(has_ended).is_some() {
                 entry.preferred_until = now;
@@ -118,14 +143,14 @@ impl Routers {
     }
 
     pub(super) fn count_solicitation(&mut self) {
-        let entries = self.0.iter_mut().flat_map(|it| &mut it.entries);
-        for unconfirmed in entries.filter_map(|it| it.unconfirmed.as_mut()) {
+        let entries = self.0.iter_mut().flat_map(|router| &mut router.entries);
+        for unconfirmed in entries.filter_map(|entry| entry.unconfirmed.as_mut()) {
             unconfirmed.solicitations += 1;
         }
     }
 
     pub(super) fn has_unconfirmed(&self) -> bool {
-        self.entries().any(|it| it.unconfirmed.is_some())
+        self.entries().any(|entry| entry.unconfirmed.is_some())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -134,29 +159,41 @@ impl Routers {
 
     /// Whether a router has advertised or deprecated the prefix.
     pub(super) fn knows(&self, prefix: Prefix) -> bool {
-        self.entries().any(|it| it.prefix == prefix)
+        self.entries().any(|entry| entry.prefix == prefix)
     }
 
-    /// The prefixes that are current at any router, and the others. Truncation keeps those of the oldest routers.
-    pub(super) fn prefixes(&self, now: Time) -> [Vec<Prefix>; 2] {
+    /// Up to [`MAX_REPORTED`] current and former prefixes each. The oldest routers' prefixes take precedence.
+    pub(super) fn prefixes(&self, now: Time) -> LinkPrefixes {
         let mut seen = BTreeSet::new();
-        [true, false].map(|is_current| {
-            let entries = self.entries().filter(|it| it.is_current(now) == is_current);
-            let mut prefixes = Vec::from_iter(entries.map(|it| it.prefix).filter(|it| seen.insert(*it)));
-            prefixes.truncate(MAX_REPORTED);
-            prefixes.sort_unstable();
-            prefixes
-        })
+        let mut prefixes = LinkPrefixes::default();
+        for entry in self.entries().filter(|entry| entry.is_current(now)) {
+            if seen.insert(entry.prefix) {
+                prefixes.current.push(entry.prefix);
+            }
+        }
+        // The remaining prefixes are current at no router.
+        for entry in self.entries().filter(|entry| !entry.is_current(now)) {
+            if seen.insert(entry.prefix) {
+                prefixes.former.push(entry.prefix);
+            }
+        }
+        for list in [&mut prefixes.current, &mut prefixes.former] {
+            list.truncate(MAX_REPORTED);
+            list.sort_unstable();
+        }
+        prefixes
     }
 
     fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.0.iter().flat_map(|it| &it.entries)
+        self.0.iter().flat_map(|router| &router.entries)
     }
 }
 
 impl Router {
-    /// Returns whether a prefix became current. While it reconnects, a router may stop being a default router (RFC 7084,
-    /// G-5). It can then still deprecate its current prefixes, and renew them until it expires.
+    /// Applies an advertisement of this router. Returns whether a prefix became current.
+    ///
+    /// While it reconnects to its ISP, a router may stop being a default router (RFC 7084, G-5). It can then add no
+    /// prefix, but can still deprecate its current ones, and renew them until it expires.
     fn update(&mut self, now: Time, advertisement: &Advertisement) -> bool {
         self.heard_at = now;
         if advertisement.is_default_router() {
@@ -170,14 +207,14 @@ impl Router {
                 preferred_until: now + lifetime,
                 unconfirmed: None,
             };
-            match self.entries.iter_mut().find(|it| it.prefix == prefix) {
+            match self.entries.iter_mut().find(|known| known.prefix == prefix) {
                 Some(known) if known.is_current(now) && (now < self.expires_at || lifetime.is_zero()) => {
                     *known = entry;
                 }
                 _ if advertisement.is_default_router() => {
-                    self.entries.retain(|it| it.prefix != prefix);
-                    let is_added = push_bounded(&mut self.entries, MAX_PREFIXES_PER_ROUTER, entry, |it| {
-                        !it.is_current(now)
+                    self.entries.retain(|known| known.prefix != prefix);
+                    let is_added = push_bounded(&mut self.entries, MAX_PREFIXES_PER_ROUTER, entry, |known| {
+                        !known.is_current(now)
                     });
                     has_new_prefix |= is_added && !lifetime.is_zero();
                 }

@@ -58,7 +58,7 @@ impl Lan {
     fn tick(&mut self) -> Vec<Prefix> {
         self.now = self.now + Duration::from_secs(1);
         let frames = self.discovery.poll(self.now, &[&eth0()], &self.followed);
-        let [current, _] = self
+        let routers::LinkPrefixes { current, .. } = self
             .discovery
             .prefixes(self.now)
             .remove(&ETH0)
@@ -89,7 +89,7 @@ fn deprecation_and_expiry_need_no_solicitation() {
     for _ in 0..20 {
         lan.hear(&[sent_by(1, message(1800, &[(0xa, 0), (0xb, 60)]))])
             .reports(59, &[0xb]);
-        assert_eq!(lan.discovery.prefixes(lan.now)[&ETH0][1], [prefix(0xa)]);
+        assert_eq!(lan.discovery.prefixes(lan.now)[&ETH0].former, [prefix(0xa)]);
     }
     assert!(lan.reports(60, &[]).solicited.is_empty());
 }
@@ -103,7 +103,7 @@ fn a_silent_replacement_takes_one_solicitation() {
             .reports(1, &[new]);
     }
     assert_eq!(lan.solicited.len(), 20);
-    assert_eq!(lan.discovery.prefixes(lan.now)[&ETH0][1].len(), 7);
+    assert_eq!(lan.discovery.prefixes(lan.now)[&ETH0].former.len(), 7);
 }
 
 #[test]

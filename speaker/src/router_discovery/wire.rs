@@ -33,14 +33,16 @@ impl Advertisement {
         !self.router_lifetime.is_zero()
     }
 
-    /// Also rejects VLAN tags and extension headers, and thus fragments (RFC 6980).
+    /// Parses and validates a frame. Also rejects VLAN tags and extension headers, and thus fragments (RFC 6980).
     pub(super) fn parse(frame: &[u8]) -> Option<Self> {
         let frame = EthernetFrame::parse(frame).ok()?;
         let packet = Icmpv6Datagram::parse(frame.payload).ok()?;
-        let (&[kind, code, _, _, _, _, high, low, ..], mut options) =
-            packet.message.split_first_chunk::<16>()?;
+        let (header, mut options) = packet.message.split_first_chunk::<16>()?;
+        // The checksum, the hop limit and the flags precede the router lifetime.
+        let [kind, code, _, _, _, _, lifetime_high, lifetime_low, ..] = *header;
         if frame.ether_type != ETHER_TYPE_IPV6
-            || (kind, code) != (TYPE_ADVERTISEMENT, 0)
+            || kind != TYPE_ADVERTISEMENT
+            || code != 0
             || packet.hop_limit != HOP_LIMIT
             || !packet.source.is_unicast_link_local()
             || checksum(packet.source, packet.destination, packet.message) != 0
@@ -49,6 +51,7 @@ impl Advertisement {
         }
         let mut prefixes = Vec::new();
         while !options.is_empty() {
+            // An option's second byte is its length in units of 8 bytes.
             let units = options.get(1).filter(|units| **units > 0)?;
             let (option, rest) = options.split_at_checked(8 * usize::from(*units))?;
             prefixes.extend(prefix_information(option));
@@ -56,24 +59,32 @@ impl Advertisement {
         }
         Some(Self {
             router: packet.source,
-            router_lifetime: Duration::from_secs(u16::from_be_bytes([high, low]).into()),
+            router_lifetime: Duration::from_secs(u16::from_be_bytes([lifetime_high, lifetime_low]).into()),
             prefixes,
         })
     }
 }
 
-/// `None` for other options, and for prefixes that hosts on the link do not use (RFC 4862, section 5.5.3).
+/// Parses a Prefix Information option into its prefix and preferred lifetime. Returns `None` for other options, and
+/// for prefixes that hosts on the link do not use (RFC 4862, section 5.5.3).
 fn prefix_information(option: &[u8]) -> Option<(Prefix, Duration)> {
-    let &[[OPTION_PREFIX, 4, 64, flags], valid, preferred, ..] = option.as_chunks::<4>().0 else {
+    let (words, _) = option.as_chunks::<4>();
+    // The first word has the type, the option's length in units of 8 bytes, the prefix length and the flags.
+    let &[[OPTION_PREFIX, 4, 64, flags], valid, preferred, ..] = words else {
         return None;
     };
-    let [valid, preferred] = [valid, preferred].map(u32::from_be_bytes);
-    let prefix = Prefix::of(IpAddr::from(*option.last_chunk::<16>()?))?;
-    (flags & (FLAG_ON_LINK | FLAG_AUTONOMOUS) != 0 && preferred <= valid)
-        .then_some((prefix, Duration::from_secs(preferred.into())))
+    let valid = u32::from_be_bytes(valid);
+    let preferred = u32::from_be_bytes(preferred);
+    if flags & (FLAG_ON_LINK | FLAG_AUTONOMOUS) == 0 || preferred > valid {
+        return None;
+    }
+    let address = *option.last_chunk::<16>()?;
+    let prefix = Prefix::of(IpAddr::from(address))?;
+    Some((prefix, Duration::from_secs(preferred.into())))
 }
 
-/// Uses the link-local address if there is one, so that routers can answer by unicast.
+/// Builds a router solicitation. Its source is the link-local address if there is one, so that routers can answer
+/// by unicast.
 pub(super) fn solicitation(link: &Interface) -> Vec<u8> {
     let source = link.addresses.iter().find_map(|net| match net.addr() {
         IpAddr::V6(address) if address.is_unicast_link_local() => Some(address),

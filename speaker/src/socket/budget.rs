@@ -1,6 +1,7 @@
 //! Limits the packet sockets that are opened at startup.
 
-/// One per VLAN ID. Idle sockets count toward the container's memory limit.
+/// The upper limit on interfaces, which allows one per VLAN ID. Idle sockets count toward the container's memory
+/// limit.
 const MAX_INTERFACES: usize = 4096;
 
 /// File descriptors left for API connections, admin clients, netlink and multicast groups.

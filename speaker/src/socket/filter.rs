@@ -2,6 +2,10 @@
 //!
 //! They only avoid wake-ups on a busy network. The responder validates every frame again, since a filter checks
 //! only fixed offsets and the last 32 bits of an address.
+//!
+//! Offsets count from the start of the Ethernet header. A jump gives the number of instructions to skip, so 0
+//! continues with the next one. Returning 0 drops the frame. The fragments for ARP, NDP and ping *fall through* to
+//! a lookup of the address, which `subjects` generates.
 
 use std::io;
 
@@ -32,18 +36,41 @@ const RETURN: u16 = 0x06;
 
 /// The ancillary offset of the packet type: `SKF_AD_OFF + SKF_AD_PKTTYPE`.
 const PACKET_TYPE: u32 = 0xffff_f000 + 4;
-/// Those of `SKF_AD_VLAN_TAG` and `SKF_AD_VLAN_TAG_PRESENT`.
+/// The ancillary offsets of `SKF_AD_VLAN_TAG` and `SKF_AD_VLAN_TAG_PRESENT`.
 const VLAN_TAG: u32 = 0xffff_f000 + 44;
 const HAS_VLAN_TAG: u32 = 0xffff_f000 + 48;
 /// The return value that accepts the whole frame.
 const WHOLE: u32 = 0x0004_0000;
 
+// Offsets of header fields. Those after the IP header assume no options or extension headers.
+const ETHER_TYPE: u32 = 12;
+const IP_HEADER: u32 = 14;
+const ARP_OPERATION: u32 = 20;
+const IPV4_PROTOCOL: u32 = 23;
+const IPV6_NEXT_HEADER: u32 = 20;
+const ICMP_TYPE: u32 = 34;
+const ICMPV6_TYPE: u32 = 54;
+
+// Values of those fields.
+const ARP_REQUEST: u32 = 1;
+const ARP_REPLY: u32 = 2;
+const PROTOCOL_ICMP: u32 = 1;
+const PROTOCOL_TCP: u32 = 6;
+const PROTOCOL_UDP: u32 = 17;
+const PROTOCOL_ICMPV6: u32 = 58;
+const ECHO_REQUEST_V4: u32 = 8;
+const ECHO_REQUEST_V6: u32 = 128;
+const ROUTER_ADVERTISEMENT: u32 = 134;
+const NEIGHBOR_SOLICITATION: u32 = 135;
+const NEIGHBOR_ADVERTISEMENT: u32 = 136;
+
 /// A BPF instruction: opcode, jump if true, jump if false, operand.
 #[derive(Clone, Copy, Debug)]
 struct Instruction(u16, u8, u8, u32);
 
-/// Limits on the number of address runs, tried in order. The first fits two lookups in the 4,096-instruction
-/// maximum. The kernel also limits memory per socket, tightly before Linux 6.8.
+/// Limits on the size of an address lookup, in runs (ranges of addresses; see `subjects`), tried in order. The
+/// first fits two lookups in the 4,096-instruction maximum. The kernel also limits memory per socket, tightly
+/// before Linux 6.8.
 const MAX_RUNS: [usize; 4] = [660, 330, 165, 75];
 
 /// Falls through for unicast and broadcast ARP requests and replies. A reply with a VIP as sender reveals a
@@ -52,9 +79,9 @@ const ARP: &[Instruction] = &[
     Instruction(LOAD_BYTE, 0, 0, PACKET_TYPE),
     Instruction(JUMP_EQUAL, 1, 0, 0), // PACKET_HOST
     Instruction(JUMP_EQUAL, 0, 3, 1), // PACKET_BROADCAST
-    Instruction(LOAD_HALF, 0, 0, 20), // the operation
-    Instruction(JUMP_EQUAL, 2, 0, 1),
-    Instruction(JUMP_EQUAL, 1, 0, 2),
+    Instruction(LOAD_HALF, 0, 0, ARP_OPERATION),
+    Instruction(JUMP_EQUAL, 2, 0, ARP_REQUEST),
+    Instruction(JUMP_EQUAL, 1, 0, ARP_REPLY),
     Instruction(RETURN, 0, 0, 0),
 ];
 /// Offsets of the target and sender addresses.
@@ -65,34 +92,33 @@ const NDP: &[Instruction] = &[
     Instruction(LOAD_BYTE, 0, 0, PACKET_TYPE),
     Instruction(JUMP_EQUAL, 1, 0, 0), // PACKET_HOST
     Instruction(JUMP_EQUAL, 0, 5, 2), // PACKET_MULTICAST
-    Instruction(LOAD_BYTE, 0, 0, 20), // the next header
-    Instruction(JUMP_EQUAL, 0, 3, 58),
-    Instruction(LOAD_BYTE, 0, 0, 54), // the ICMPv6 type
-    Instruction(JUMP_EQUAL, 2, 0, 135),
-    Instruction(JUMP_EQUAL, 1, 0, 136),
+    Instruction(LOAD_BYTE, 0, 0, IPV6_NEXT_HEADER),
+    Instruction(JUMP_EQUAL, 0, 3, PROTOCOL_ICMPV6),
+    Instruction(LOAD_BYTE, 0, 0, ICMPV6_TYPE),
+    Instruction(JUMP_EQUAL, 2, 0, NEIGHBOR_SOLICITATION),
+    Instruction(JUMP_EQUAL, 1, 0, NEIGHBOR_ADVERTISEMENT),
     Instruction(RETURN, 0, 0, 0),
 ];
 /// Offsets of the last 32 bits of the target and source addresses.
 const NDP_ADDRESSES: [u32; 2] = [74, 34];
 
-const PING_V4: &[Instruction] = &ping((23, 1), (34, 8));
+const PING_V4: &[Instruction] = &ping(IPV4_PROTOCOL, PROTOCOL_ICMP, ICMP_TYPE, ECHO_REQUEST_V4);
 /// Offset of the destination address.
 const PING_V4_ADDRESSES: [u32; 1] = [30];
 
-const PING_V6: &[Instruction] = &ping((20, 58), (54, 128));
+const PING_V6: &[Instruction] = &ping(IPV6_NEXT_HEADER, PROTOCOL_ICMPV6, ICMPV6_TYPE, ECHO_REQUEST_V6);
 /// Offset of the last 32 bits of the destination address.
 const PING_V6_ADDRESSES: [u32; 1] = [50];
 
-/// Falls through for echo requests to this host without IP options. The arguments are the offset and value of the
-/// protocol and of the ICMP type.
-const fn ping(protocol: (u32, u32), kind: (u32, u32)) -> [Instruction; 7] {
+/// Falls through for echo requests to this host without IP options.
+const fn ping(protocol_offset: u32, protocol: u32, type_offset: u32, echo_request: u32) -> [Instruction; 7] {
     [
         Instruction(LOAD_BYTE, 0, 0, PACKET_TYPE),
         Instruction(JUMP_EQUAL, 0, 4, 0), // PACKET_HOST
-        Instruction(LOAD_BYTE, 0, 0, protocol.0),
-        Instruction(JUMP_EQUAL, 0, 2, protocol.1),
-        Instruction(LOAD_BYTE, 0, 0, kind.0),
-        Instruction(JUMP_EQUAL, 1, 0, kind.1),
+        Instruction(LOAD_BYTE, 0, 0, protocol_offset),
+        Instruction(JUMP_EQUAL, 0, 2, protocol),
+        Instruction(LOAD_BYTE, 0, 0, type_offset),
+        Instruction(JUMP_EQUAL, 1, 0, echo_request),
         Instruction(RETURN, 0, 0, 0),
     ]
 }
@@ -101,8 +127,8 @@ const fn ping(protocol: (u32, u32), kind: (u32, u32)) -> [Instruction; 7] {
 const DHCP: &[Instruction] = &[
     Instruction(LOAD_BYTE, 0, 0, PACKET_TYPE),
     Instruction(JUMP_EQUAL, 0, 5, 1), // PACKET_BROADCAST
-    Instruction(LOAD_BYTE, 0, 0, 23), // the protocol
-    Instruction(JUMP_EQUAL, 0, 3, 17),
+    Instruction(LOAD_BYTE, 0, 0, IPV4_PROTOCOL),
+    Instruction(JUMP_EQUAL, 0, 3, PROTOCOL_UDP),
     Instruction(LOAD_HALF, 0, 0, 36), // the destination port
     Instruction(JUMP_EQUAL, 0, 1, 67),
     Instruction(RETURN, 0, 0, WHOLE),
@@ -121,10 +147,10 @@ const GOSSIP: &[Instruction] = &[
 /// Accepts router advertisements. The packet type excludes this node's own, and those of VLANs without an interface.
 pub(super) fn router_advertisements() -> Vec<SockFilter> {
     assemble(&[
-        Instruction(LOAD_BYTE, 0, 0, 20), // the next header
-        Instruction(JUMP_EQUAL, 0, 6, 58),
-        Instruction(LOAD_BYTE, 0, 0, 54), // the ICMPv6 type
-        Instruction(JUMP_EQUAL, 0, 4, 134),
+        Instruction(LOAD_BYTE, 0, 0, IPV6_NEXT_HEADER),
+        Instruction(JUMP_EQUAL, 0, 6, PROTOCOL_ICMPV6),
+        Instruction(LOAD_BYTE, 0, 0, ICMPV6_TYPE),
+        Instruction(JUMP_EQUAL, 0, 4, ROUTER_ADVERTISEMENT),
         Instruction(LOAD_BYTE, 0, 0, PACKET_TYPE),
         Instruction(JUMP_EQUAL, 1, 0, 0), // PACKET_HOST
         Instruction(JUMP_EQUAL, 0, 1, 2), // PACKET_MULTICAST
@@ -133,42 +159,54 @@ pub(super) fn router_advertisements() -> Vec<SockFilter> {
     ])
 }
 
-/// Accepts, if sent to this host, ARP replies, neighbor advertisements, and the TCP segments that answer or repeat a SYN
-/// whose sequence number starts with `tag`. Of the broadcasts, it accepts those of DHCP clients.
+/// The filter of the address check's socket. It accepts:
+/// - ARP replies and neighbor advertisements to this host;
+/// - TCP segments to this host that answer or repeat a SYN of the check, which has a source port of at least
+///   [`FIRST_PORT`] and `tag` in the upper half of its sequence number;
+/// - the broadcasts of DHCP clients.
 pub(super) fn check_answers(tag: u16) -> Vec<SockFilter> {
-    let (tag, port, dhcp) = (tag.into(), FIRST_PORT.into(), DHCP.len() as u8);
+    let tag = u32::from(tag);
+    let port = u32::from(FIRST_PORT);
+    let dhcp_length = DHCP.len() as u8;
+    // Untagged IPv4 broadcasts fall through to `DHCP`, and other broadcasts jump to its final drop. All other
+    // frames skip to `answers`, with the packet type still loaded.
     let broadcasts = [
         Instruction(LOAD_BYTE, 0, 0, PACKET_TYPE),
-        Instruction(JUMP_EQUAL, 0, 6 + dhcp, 1), // PACKET_BROADCAST
-        Instruction(LOAD_HALF, 0, 0, 12),
-        Instruction(JUMP_EQUAL, 0, 3 + dhcp, 0x0800), // IPv4
+        Instruction(JUMP_EQUAL, 0, 6 + dhcp_length, 1), // PACKET_BROADCAST
+        Instruction(LOAD_HALF, 0, 0, ETHER_TYPE),
+        Instruction(JUMP_EQUAL, 0, 3 + dhcp_length, 0x0800), // IPv4
         // A VLAN's frame is seen on the parent first. VLAN 0 only carries a priority.
         Instruction(LOAD_BYTE, 0, 0, HAS_VLAN_TAG),
         Instruction(JUMP_EQUAL, 2, 0, 0),
         Instruction(LOAD_HALF, 0, 0, VLAN_TAG),
-        Instruction(JUMP_ANY_BIT, dhcp - 1, 0, 0xfff),
+        Instruction(JUMP_ANY_BIT, dhcp_length - 1, 0, 0xfff),
     ];
     let answers = [
         Instruction(JUMP_EQUAL, 0, 24, 0), // PACKET_HOST
-        Instruction(LOAD_HALF, 0, 0, 12),
-        Instruction(JUMP_EQUAL, 0, 2, 0x0806), // ARP
-        Instruction(LOAD_HALF, 0, 0, 20),
-        Instruction(JUMP_EQUAL, 19, 20, 2),
-        Instruction(JUMP_EQUAL, 0, 3, 0x0800), // IPv4
-        Instruction(SET_INDEX_TO_HEADER_LENGTH, 0, 0, 14),
-        Instruction(LOAD_BYTE, 0, 0, 23),
-        Instruction(JUMP_EQUAL, 7, 16, 6),
-        Instruction(JUMP_EQUAL, 0, 15, 0x86dd), // IPv6
+        Instruction(LOAD_HALF, 0, 0, ETHER_TYPE),
+        // ARP: accept a reply, and drop the rest.
+        Instruction(JUMP_EQUAL, 0, 2, 0x0806),
+        Instruction(LOAD_HALF, 0, 0, ARP_OPERATION),
+        Instruction(JUMP_EQUAL, 19, 20, ARP_REPLY),
+        // IPv4: continue at TCP, or drop.
+        Instruction(JUMP_EQUAL, 0, 3, 0x0800),
+        Instruction(SET_INDEX_TO_HEADER_LENGTH, 0, 0, IP_HEADER),
+        Instruction(LOAD_BYTE, 0, 0, IPV4_PROTOCOL),
+        Instruction(JUMP_EQUAL, 7, 16, PROTOCOL_TCP),
+        // IPv6: continue at TCP, accept a neighbor advertisement, or drop.
+        Instruction(JUMP_EQUAL, 0, 15, 0x86dd),
         Instruction(SET_INDEX, 0, 0, 40),
-        Instruction(LOAD_BYTE, 0, 0, 20),
-        Instruction(JUMP_EQUAL, 3, 0, 6),
-        Instruction(JUMP_EQUAL, 0, 11, 58),
-        Instruction(LOAD_BYTE, 0, 0, 54),
-        Instruction(JUMP_EQUAL, 8, 9, 136),
-        Instruction(LOAD_HALF_INDEXED, 0, 0, 22), // TCP: the acknowledgment number
+        Instruction(LOAD_BYTE, 0, 0, IPV6_NEXT_HEADER),
+        Instruction(JUMP_EQUAL, 3, 0, PROTOCOL_TCP),
+        Instruction(JUMP_EQUAL, 0, 11, PROTOCOL_ICMPV6),
+        Instruction(LOAD_BYTE, 0, 0, ICMPV6_TYPE),
+        Instruction(JUMP_EQUAL, 8, 9, NEIGHBOR_ADVERTISEMENT),
+        // TCP, with the IP header's length in the index register: accept an answer to a SYN of the check.
+        Instruction(LOAD_HALF_INDEXED, 0, 0, 22), // the acknowledgment number
         Instruction(JUMP_EQUAL, 0, 2, tag),
         Instruction(LOAD_HALF_INDEXED, 0, 0, 16), // the destination port
         Instruction(JUMP_AT_LEAST, 4, 0, port),
+        // Also accept such a SYN itself.
         Instruction(LOAD_HALF_INDEXED, 0, 0, 18), // the sequence number
         Instruction(JUMP_EQUAL, 0, 3, tag),
         Instruction(LOAD_HALF_INDEXED, 0, 0, 14), // the source port
@@ -194,19 +232,23 @@ pub(super) fn attach(socket: &Socket, listen: Listen, subjects: &Subjects) -> io
     if is_too_long(&attach(1)) {
         socket.attach_filter(DROP_ALL)?;
     }
-    let mut tried = MAX_RUNS.into_iter().map(attach);
-    let attached = tried.find(|attached| !is_too_long(attached));
-    attached.unwrap_or_else(|| attach(1))
+    for max_runs in MAX_RUNS {
+        let attached = attach(max_runs);
+        if !is_too_long(&attached) {
+            return attached;
+        }
+    }
+    attach(1)
 }
 
-/// Builds the program for a protocol; DHCP and gossip ignore `subjects`. With more than `most` runs of addresses,
+/// Builds the program for a protocol; DHCP and gossip ignore `subjects`. With more than `max_runs` runs of addresses,
 /// it also accepts some adjacent addresses.
-fn accepting(listen: Listen, subjects: &Subjects, most: usize) -> Vec<SockFilter> {
+fn accepting(listen: Listen, subjects: &Subjects, max_runs: usize) -> Vec<SockFilter> {
     let program = match listen {
-        Listen::Arp => about(subjects, most, ARP, &ARP_ADDRESSES),
-        Listen::Ndp => about(subjects, most, NDP, &NDP_ADDRESSES),
-        Listen::Ping(Family::V4) => about(subjects, most, PING_V4, &PING_V4_ADDRESSES),
-        Listen::Ping(Family::V6) => about(subjects, most, PING_V6, &PING_V6_ADDRESSES),
+        Listen::Arp => with_lookup(subjects, max_runs, ARP, &ARP_ADDRESSES),
+        Listen::Ndp => with_lookup(subjects, max_runs, NDP, &NDP_ADDRESSES),
+        Listen::Ping(Family::V4) => with_lookup(subjects, max_runs, PING_V4, &PING_V4_ADDRESSES),
+        Listen::Ping(Family::V6) => with_lookup(subjects, max_runs, PING_V6, &PING_V6_ADDRESSES),
         Listen::Dhcp => DHCP.to_vec(),
         Listen::Gossip => GOSSIP.to_vec(),
     };
@@ -223,16 +265,23 @@ fn assemble(program: &[Instruction]) -> Vec<SockFilter> {
 }
 
 /// Accepts frames that pass `kind` and have one of the addresses at one of the offsets.
-fn about(subjects: &Subjects, most: usize, kind: &[Instruction], offsets: &[u32]) -> Vec<Instruction> {
-    let (found, missed) = (Instruction(RETURN, 0, 0, WHOLE), Instruction(RETURN, 0, 0, 0));
-    // The sockets for kernel probes mostly have none, and their filters run for every frame.
+fn with_lookup(
+    subjects: &Subjects,
+    max_runs: usize,
+    kind: &[Instruction],
+    offsets: &[u32],
+) -> Vec<Instruction> {
+    let accept = Instruction(RETURN, 0, 0, WHOLE);
+    let reject = Instruction(RETURN, 0, 0, 0);
+    // The sockets for kernel probes mostly have no addresses, and their filters run for every frame.
     if *subjects == Subjects::default() {
-        return vec![missed];
+        return vec![reject];
     }
-    let (mut program, found, mut missed) = Reversed::ending_in(found, missed);
-    let runs = subjects.runs(most);
+    let (mut program, found, mut missed) = Reversed::ending_in(accept, reject);
+    let runs = subjects.runs(max_runs);
+    // The program is built back to front. A miss at one offset continues with the lookup at the next.
     for &offset in offsets.iter().rev() {
-        missed = program.search(&runs, offset, (found, missed));
+        missed = program.search(&runs, offset, found, missed);
     }
     program.put_first(kind);
     program.into_program().collect()

@@ -26,29 +26,31 @@ const MAX_PER_SOCKET: usize = 128;
 #[derive(Debug)]
 pub struct SolicitedNodeGroups {
     index: IfIndex,
-    /// By group.
+    /// The memberships by group address.
     joined: BTreeMap<Ipv6Addr, Membership>,
     /// The number of joins so far.
     joins: u64,
-    holders: Vec<Holder>,
+    sockets: Vec<MemberSocket>,
     /// Groups to be left and joined once more.
     again: BTreeSet<Ipv6Addr>,
+    /// The time budget of one call to [`Self::join`].
     turn: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Membership {
-    /// An index into `holders`.
-    holder: usize,
+    /// The socket that has the membership, as an index into `sockets`.
+    socket_index: usize,
     /// The sequence number of the join.
     number: u64,
 }
 
 /// A socket that only holds memberships. It is unbound, so it receives nothing.
 #[derive(Debug)]
-struct Holder {
+struct MemberSocket {
     socket: Socket,
-    held: usize,
+    /// The number of groups that the socket has joined.
+    groups: usize,
 }
 
 impl SolicitedNodeGroups {
@@ -58,7 +60,7 @@ impl SolicitedNodeGroups {
             index,
             joined: BTreeMap::new(),
             joins: 0,
-            holders: Vec::new(),
+            sockets: Vec::new(),
             again: BTreeSet::new(),
             turn: TURN,
         }
@@ -79,9 +81,10 @@ impl SolicitedNodeGroups {
                 continue;
             }
             let began = Instant::now();
-            let joined = match spent <= self.turn {
-                true => self.join_group(group),
-                false => Err(io::ErrorKind::WouldBlock.into()),
+            let joined = if spent <= self.turn {
+                self.join_group(group)
+            } else {
+                Err(io::ErrorKind::WouldBlock.into())
             };
             match joined {
                 // Failures use no budget, so they cannot starve other groups.
@@ -111,7 +114,7 @@ impl SolicitedNodeGroups {
             self.leave_group(group);
         }
         if self.joined.is_empty() {
-            self.holders.clear();
+            self.sockets.clear();
         }
     }
 
@@ -138,44 +141,47 @@ impl SolicitedNodeGroups {
     fn leave_group(&mut self, group: Ipv6Addr) {
         self.again.remove(&group);
         let membership = self.joined.remove(&group);
-        if let Some(holder) = membership.and_then(|membership| self.holders.get_mut(membership.holder)) {
+        if let Some(membership) = membership
+            && let Some(member) = self.sockets.get_mut(membership.socket_index)
+        {
             // An error means that the interface was removed, along with the membership.
-            let _ = holder.socket.leave_multicast_v6(&group, self.index.0);
+            let _ = member.socket.leave_multicast_v6(&group, self.index.0);
             #[cfg(test)]
             tests::record_leave(group);
-            holder.held -= 1;
+            member.groups -= 1;
         }
     }
 
     fn join_group(&mut self, group: Ipv6Addr) -> io::Result<()> {
         self.leave_group(group);
-        let (holder, number) = (self.hold(group)?, self.joins);
+        let socket_index = self.join_on_any_socket(group)?;
+        let number = self.joins;
         self.joins += 1;
-        self.joined.insert(group, Membership { holder, number });
+        self.joined.insert(group, Membership { socket_index, number });
         Ok(())
     }
 
-    /// Joins a group on a socket with spare capacity, and returns its index in `holders`.
-    fn hold(&mut self, group: Ipv6Addr) -> io::Result<usize> {
+    /// Joins a group on a socket with spare capacity, and returns its index in `sockets`.
+    fn join_on_any_socket(&mut self, group: Ipv6Addr) -> io::Result<usize> {
         let join = |socket: &Socket| socket.join_multicast_v6(&group, self.index.0);
-        for (place, holder) in self.holders.iter_mut().enumerate().rev() {
-            // An earlier one may have room again.
-            if holder.held >= MAX_PER_SOCKET {
+        for (socket_index, member) in self.sockets.iter_mut().enumerate().rev() {
+            // Skip a full socket. An earlier one may have room again.
+            if member.groups >= MAX_PER_SOCKET {
                 continue;
             }
-            match join(&holder.socket) {
+            match join(&member.socket) {
                 Err(error) if is_full(&error) => {}
                 Err(error) => return Err(error),
                 Ok(()) => {
-                    holder.held += 1;
-                    return Ok(place);
+                    member.groups += 1;
+                    return Ok(socket_index);
                 }
             }
         }
         let socket = Socket::new(Domain::IPV6, Type::DGRAM, None)?;
         join(&socket)?;
-        self.holders.push(Holder { socket, held: 1 });
-        Ok(self.holders.len() - 1)
+        self.sockets.push(MemberSocket { socket, groups: 1 });
+        Ok(self.sockets.len() - 1)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Safe wrappers for the system calls that `nix` and `socket2` do not cover. This is the project's only `unsafe` code.
+//! Safe wrappers for the system calls that `nix` and `socket2` do not cover. This is the only `unsafe` code in this
+//! crate. The rest of the product's is in `runtime/src/memory.rs`.
 //!
 //! Each function wraps one call and holds no policy.
 
@@ -106,10 +107,8 @@ pub(super) fn enable_packet_option(socket: &Socket, name: libc::c_int) -> io::Re
 }
 
 fn set_option<T>(socket: &Socket, level: libc::c_int, name: libc::c_int, value: &T) -> io::Result<()> {
-    let (pointer, length) = (
-        std::ptr::from_ref(value).cast(),
-        mem::size_of::<T>() as libc::socklen_t,
-    );
+    let pointer = std::ptr::from_ref(value).cast();
+    let length = mem::size_of::<T>() as libc::socklen_t;
     // SAFETY: the pointer and the length are those of a whole value that outlives the call.
     check(unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, pointer, length) })
 }

@@ -70,8 +70,8 @@ fn notifies_on_a_new_epoch_but_not_on_unchanged_state() {
 #[test]
 fn withdrawal_reason_comes_from_the_plan() {
     let mut plan = Plan::default();
-    assert_eq!(withdrawn_for(&plan, &vip()), "NoClaim");
+    assert_eq!(withdrawal_reason(&plan, &vip()), "NoClaim");
     plan.silenced.insert(vip(), Withheld::OtherOwner);
-    assert_eq!(withdrawn_for(&plan, &vip()), "OtherOwner");
-    assert_eq!(withdrawn_for(&mk_plan(7), &vip()), "NoInterface");
+    assert_eq!(withdrawal_reason(&plan, &vip()), "OtherOwner");
+    assert_eq!(withdrawal_reason(&mk_plan(7), &vip()), "NoInterface");
 }

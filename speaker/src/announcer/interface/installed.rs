@@ -2,6 +2,8 @@
 //!
 //! The order matters. Lost VIPs are withdrawn first. A new VIP is added to the socket filters, its group is joined,
 //! and it is logged, all before its first frame is sent.
+//!
+//! "Group" here is the solicited-node multicast group of an IPv6 VIP, to which clients send their solicitations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,7 +35,7 @@ use crate::watchdog::Watchdog;
 mod answer;
 
 /// Delay before retrying a failed multicast join.
-const REJOIN: Duration = Duration::from_secs(1);
+const JOIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delays after link-up at which all groups are rejoined, latest first. A switch port may forward nothing until
 /// edge port detection ends (3 s in IEEE 802.1D-2004, 17.20).
 const REJOIN_DELAYS: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(1)];
@@ -55,17 +57,18 @@ pub(super) struct Installed<'a> {
     observations: Mailbox<Observations>,
     handovers: RecentHandovers,
     metrics: FrameMetrics,
-    /// The last known interface state and carrier-up count.
+    /// The last known state of the interface.
     interface: Interface,
+    /// How often the link had gained its carrier at the last update. A change reveals a flap.
     carrier_ups: Option<u32>,
     /// An interface loses its memberships when it loses IPv6, for example with an MTU below 1280.
     has_ipv6: bool,
     /// How many VIPs are not announced because their group could not be joined.
     refused: usize,
-    /// When to retry those joins.
-    rejoin_at: Option<Instant>,
+    /// When to retry the joins that failed or did not fit in the last batch.
+    retry_joins_at: Option<Instant>,
     /// When to rejoin all groups, latest first.
-    join_again_at: Vec<Instant>,
+    rejoin_all_at: Vec<Instant>,
     handle: TableHandle,
 }
 
@@ -105,9 +108,9 @@ impl<'a> Installed<'a> {
             carrier_ups: None,
             has_ipv6: true,
             refused: 0,
-            rejoin_at: None,
+            retry_joins_at: None,
             // The link may have only just come up.
-            join_again_at: REJOIN_DELAYS.map(|after| Instant::now() + after).into(),
+            rejoin_all_at: REJOIN_DELAYS.map(|after| Instant::now() + after).into(),
             handle: table.handle(index, plan.clone()),
         })
     }
@@ -121,16 +124,13 @@ impl<'a> Installed<'a> {
             .clone_into(&mut self.interface);
         let macs = interfaces.usable.iter().flat_map(Interface::macs);
         self.responder.set_node_macs(macs.collect());
-        let carrier_ups = interfaces.carrier_ups.get(&index).copied();
-        let mut has_flapped = self.carrier_ups.is_some() && self.carrier_ups != carrier_ups;
-        self.carrier_ups = carrier_ups;
-        let has_ipv6 = self.interface.has_ipv6();
-        has_flapped |= has_ipv6 && !self.has_ipv6;
-        self.has_ipv6 = has_ipv6;
+        let has_flapped = self.detect_flap(interfaces);
 
         let mut wanted = plan.announced_on(index);
-        let mut asked = plan.asked_on(index);
-        let probed = plan.probed_on(index);
+        // New VIPs, which are probed for conflicts before their first announcement.
+        let mut probed = plan.asked_on(index);
+        // VIPs that this node left to a competing owner, which is probed until it stops replying.
+        let yielded = plan.probed_on(index);
 
         if self.responder.announced().any(|vip| !wanted.contains_key(&vip)) {
             self.responder.retain(|vip| wanted.contains_key(vip));
@@ -138,38 +138,60 @@ impl<'a> Installed<'a> {
             self.handle.end_all_but(plan, |vip| wanted.contains_key(vip));
         }
 
-        let heard_of = wanted.keys().chain(asked.keys()).chain(&probed).copied();
+        let resolved = wanted.keys().chain(probed.keys()).chain(&yielded).copied();
         let pinged = wanted.keys().copied();
-        self.sockets.hear_of(&heard_of, &pinged).map_err(Stop::of)?;
+        self.sockets.set_filters(&resolved, &pinged).map_err(Stop::of)?;
 
-        // A switch forgets memberships when the link drops. Leaving and rejoining sends new MLD reports.
-        if has_flapped {
-            self.join_again_at = REJOIN_DELAYS.map(|after| Instant::now() + after).into();
-        }
-        let is_due = |at: &mut Instant| *at <= Instant::now();
-        // Restarting a rejoin in progress could starve the last of thousands of groups.
-        let is_due = !self.groups.is_joining_again() && self.join_again_at.pop_if(is_due).is_some();
-        if has_flapped || is_due {
-            self.groups.join_again();
-        }
-        let pause = self.join_groups(&mut wanted, &mut asked);
+        self.rejoin_all_if_due(has_flapped);
+        let pause = self.join_groups(&mut wanted, &mut probed);
         self.handle.begin(plan, wanted.keys().copied());
-        let joined = only_v6(wanted.keys().chain(soon_used(&asked)));
+        let joined = only_v6(wanted.keys().chain(awaiting_first_use(&probed)));
         self.groups.leave_all_but(joined);
+
         let now = self.now();
         self.responder.converge(now, self.interface.mac, wanted);
         if self.refused > 0 {
             let announced: BTreeSet<_> = self.responder.announced().collect();
             self.handle.end_all_but(plan, |vip| announced.contains(vip));
         }
-        self.responder.inquire(now, &asked);
-        self.responder.watch(now, &probed);
+        self.responder.inquire(now, &probed);
+        self.responder.watch(now, &yielded);
         if has_flapped {
             self.responder.announce_again(now);
         }
         // Measured from now: with many VIPs the work above outlasts the delay, and other tasks must get to run.
-        self.rejoin_at = pause.map(|pause| Instant::now() + pause);
+        self.retry_joins_at = pause.map(|pause| Instant::now() + pause);
         Ok(())
+    }
+
+    /// Returns whether the link has regained its carrier or IPv6 since the last call.
+    fn detect_flap(&mut self, interfaces: &Interfaces) -> bool {
+        let carrier_ups = interfaces.carrier_ups.get(&self.interface.index).copied();
+        let has_regained_carrier = self.carrier_ups.is_some() && self.carrier_ups != carrier_ups;
+        self.carrier_ups = carrier_ups;
+
+        let has_ipv6 = self.interface.has_ipv6();
+        let has_regained_ipv6 = has_ipv6 && !self.has_ipv6;
+        self.has_ipv6 = has_ipv6;
+
+        has_regained_carrier || has_regained_ipv6
+    }
+
+    /// Starts rejoining all groups after a flap, and again after each of the [`REJOIN_DELAYS`]. A switch forgets
+    /// memberships when the link drops, and rejoining sends new MLD reports.
+    fn rejoin_all_if_due(&mut self, has_flapped: bool) {
+        if has_flapped {
+            self.rejoin_all_at = REJOIN_DELAYS.map(|after| Instant::now() + after).into();
+        }
+        // Restarting a rejoin in progress could starve the last of thousands of groups.
+        let is_due = !self.groups.is_joining_again()
+            && self.rejoin_all_at.last().is_some_and(|at| *at <= Instant::now());
+        if is_due {
+            self.rejoin_all_at.pop();
+        }
+        if has_flapped || is_due {
+            self.groups.join_again();
+        }
     }
 
     /// Joins the groups of announced VIPs and of VIPs probed before first use. Removes VIPs whose join failed,
@@ -177,11 +199,11 @@ impl<'a> Installed<'a> {
     fn join_groups(
         &mut self,
         wanted: &mut BTreeMap<IpAddr, AnnounceTrigger>,
-        asked: &mut BTreeMap<IpAddr, ProbePurpose>,
+        probed: &mut BTreeMap<IpAddr, ProbePurpose>,
     ) -> Option<Duration> {
         let mut refused = self
             .groups
-            .join(only_v6(in_demand_first(wanted).chain(soon_used(asked))));
+            .join(only_v6(in_demand_first(wanted).chain(awaiting_first_use(probed))));
         let announced: BTreeSet<_> = self.responder.announced().collect();
         let is_joined = |vip: &IpAddr| match vip {
             IpAddr::V4(_) => true,
@@ -191,12 +213,17 @@ impl<'a> Installed<'a> {
             }),
         };
         wanted.retain(|vip, _| is_joined(vip));
-        asked.retain(|vip, _| is_joined(vip));
-        let waiting = refused.extract_if(.., |_, error| error.kind() == io::ErrorKind::WouldBlock);
-        let pause = match (waiting.count(), refused.len()) {
-            (0, 0) => None,
-            (0, _) => Some(REJOIN),
-            _ => Some(JOIN_PAUSE),
+        probed.retain(|vip, _| is_joined(vip));
+        // `WouldBlock` is no failure: the join only did not fit in this batch.
+        let deferred = refused
+            .extract_if(.., |_, error| error.kind() == io::ErrorKind::WouldBlock)
+            .count();
+        let pause = if deferred > 0 {
+            Some(JOIN_PAUSE)
+        } else if !refused.is_empty() {
+            Some(JOIN_RETRY_DELAY)
+        } else {
+            None
         };
         if let Some((vip, error)) = refused.first_key_value()
             && self.refused != refused.len()
@@ -217,7 +244,7 @@ impl<'a> Installed<'a> {
 
     /// When to call [`Self::converge`] to retry or repeat joins.
     pub(super) fn rejoin_at(&self) -> Option<Instant> {
-        self.rejoin_at.or_else(|| self.join_again_at.last().copied())
+        self.retry_joins_at.or_else(|| self.rejoin_all_at.last().copied())
     }
 
     fn now(&self) -> Time {
@@ -227,17 +254,15 @@ impl<'a> Installed<'a> {
 
 /// Orders recently resolved VIPs first, since thousands of groups are joined and announced in batches.
 fn in_demand_first(wanted: &BTreeMap<IpAddr, AnnounceTrigger>) -> impl Iterator<Item = &IpAddr> {
-    let those = |is_in_demand| {
-        wanted
-            .iter()
-            .filter(move |(_, trigger)| trigger.is_in_demand == is_in_demand)
-    };
-    those(true).chain(those(false)).map(|(vip, _)| vip)
+    let in_demand = wanted.iter().filter(|(_, trigger)| trigger.is_in_demand);
+    let others = wanted.iter().filter(|(_, trigger)| !trigger.is_in_demand);
+    in_demand.chain(others).map(|(vip, _)| vip)
 }
 
-fn soon_used(asked: &BTreeMap<IpAddr, ProbePurpose>) -> impl Iterator<Item = &IpAddr> {
-    let asked = asked.iter();
-    asked
+/// The probed VIPs that this node will announce unless another host replies.
+fn awaiting_first_use(probed: &BTreeMap<IpAddr, ProbePurpose>) -> impl Iterator<Item = &IpAddr> {
+    probed
+        .iter()
         .filter(|(_, purpose)| **purpose == ProbePurpose::FirstUse)
         .map(|(vip, _)| vip)
 }

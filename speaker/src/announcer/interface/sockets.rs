@@ -33,19 +33,19 @@ impl Sockets {
     }
 
     /// Sets the filters to accept ARP and NDP for `vips`, and echo requests for `pinged`.
-    pub(super) fn hear_of(
+    pub(super) fn set_filters(
         &mut self,
         vips: &(impl Iterator<Item = IpAddr> + Clone),
         pinged: &(impl Iterator<Item = IpAddr> + Clone),
     ) -> io::Result<()> {
-        fn of(family: Family, vips: impl Iterator<Item = IpAddr>) -> Subjects {
+        fn in_family(family: Family, vips: impl Iterator<Item = IpAddr>) -> Subjects {
             Subjects::new(vips.filter(|vip| Family::of(*vip) == family))
         }
         for socket in &mut self.all {
             match socket.listen() {
-                Listen::Arp => socket.hear_of(&of(Family::V4, vips.clone()))?,
-                Listen::Ndp => socket.hear_of(&of(Family::V6, vips.clone()))?,
-                Listen::Ping(family) => socket.hear_of(&of(family, pinged.clone()))?,
+                Listen::Arp => socket.hear_of(&in_family(Family::V4, vips.clone()))?,
+                Listen::Ndp => socket.hear_of(&in_family(Family::V6, vips.clone()))?,
+                Listen::Ping(family) => socket.hear_of(&in_family(family, pinged.clone()))?,
                 Listen::Dhcp | Listen::Gossip => {}
             }
         }
@@ -78,10 +78,10 @@ impl Sockets {
         self.of(listen)?.send(frame)
     }
 
-    /// Drops up to `most` queued frames per socket.
-    pub(super) fn discard(&self, most: usize, buffer: &mut [u8]) {
+    /// Drops up to `limit` queued frames per socket.
+    pub(super) fn discard(&self, limit: usize, buffer: &mut [u8]) {
         for socket in &self.all {
-            socket.discard(most, buffer);
+            socket.discard(limit, buffer);
         }
     }
 

@@ -1,8 +1,14 @@
 //! Keeps a VIP in place between an edit of its pool and the controller's rewrite of its claim.
 //!
-//! A claim lists its `layer2` entries by name. The two changes arrive in either order, and far apart if the controller
-//! is down. While a claim does not match its pool, it keeps the entries from when it last did. A Service for which the
-//! controller lists no entry never gets one here.
+//! A pool has named `layer2` *entries*, and the controller writes to each claim the *list* of entries that select
+//! its Services. After an edit, the pool and the claim arrive in either order, and far apart if the controller is
+//! down. While a claim's list does not match its pool, the claim keeps the entries from when it last did.
+//!
+//! For example, a user renames the entry `lan` to `office`. The claim still lists `lan`, which no longer exists, so
+//! its VIP would be withdrawn. This module keeps using the nodes and interfaces of `lan` until the claim lists
+//! `office`.
+//!
+//! A Service for which the controller lists no entry never gets one here.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,7 +35,7 @@ pub(super) struct PoolEdits {
 struct Match {
     claim: Arc<ClaimInfo>,
     entries: Arc<Entries>,
-    /// The first version that matched the claim's list. The controller may have seen no later one.
+    /// The first version of the pool that matched the claim's list. The controller may have seen no later version.
     evaluated: Arc<Entries>,
 }
 
@@ -42,7 +48,7 @@ impl Entries {
     }
 
     fn contains(&self, name: &str) -> bool {
-        self.advertisements.iter().any(|it| it.name == name)
+        self.advertisements.iter().any(|entry| entry.name == name)
     }
 
     /// The entries without Service selectors.
@@ -56,35 +62,44 @@ impl Entries {
 
     /// Whether the controller could have derived the claim's list from these entries.
     fn matches(&self, claim: &ClaimInfo) -> bool {
-        listed(claim).all(|name| self.contains(name)) && self.unconditional().all(|name| lists(claim, name))
+        listed_entries(claim).all(|name| self.contains(name))
+            && self.unconditional().all(|name| lists_entry(claim, name))
     }
 }
 
 impl PoolEdits {
     /// Amends the claims of a snapshot that do not match their pools.
     pub(super) fn bridge(&mut self, state: &mut ClusterState, pools: &BTreeMap<&str, &Arc<Entries>>) {
-        let is_selected = |claim: &Arc<ClaimInfo>| listed(claim).next().is_some();
+        let lists_any_entry = |claim: &Arc<ClaimInfo>| listed_entries(claim).next().is_some();
         self.matches
-            .retain(|vip, _| state.claims.get(vip).is_some_and(is_selected));
-        for (vip, claim) in state.claims.iter_mut().filter(|(_, claim)| is_selected(claim)) {
+            .retain(|vip, _| state.claims.get(vip).is_some_and(lists_any_entry));
+        for (vip, claim) in state
+            .claims
+            .iter_mut()
+            .filter(|(_, claim)| lists_any_entry(claim))
+        {
             match (pools.get(claim.pool.as_str()).copied(), self.matches.get(vip)) {
+                // The claim matches its pool: remember both.
                 (Some(entries), last) if entries.matches(claim) => {
-                    let unchanged = last.filter(|it| it.has_list_of(claim));
+                    let unchanged = last.filter(|last| last.has_list_of(claim));
                     let new = Match {
                         claim: Arc::clone(claim),
                         entries: Arc::clone(entries),
-                        evaluated: Arc::clone(unchanged.map_or(entries, |it| &it.evaluated)),
+                        evaluated: Arc::clone(unchanged.map_or(entries, |last| &last.evaluated)),
                     };
                     self.matches.insert(*vip, new);
                 }
+                // The edit only removed entries, so there is no replacement to wait for.
                 (Some(entries), Some(last)) if last.has_only_lost_entries(claim, entries) => {
                     self.matches.remove(vip);
                 }
+                // The pool was edited or deleted, and the controller has not caught up.
                 (_, Some(last)) => last.restore(claim, &mut state.pools),
                 // The speaker started after the edit, so it knows only the entries that select every Service.
                 (Some(entries), None) => {
-                    if !listed(claim).all(|name| entries.contains(name)) {
-                        let names = Vec::from_iter(listed(claim).chain(entries.unconditional()).cloned());
+                    if !listed_entries(claim).all(|name| entries.contains(name)) {
+                        let names =
+                            Vec::from_iter(listed_entries(claim).chain(entries.unconditional()).cloned());
                         set_list(claim, &names);
                     }
                 }
@@ -95,19 +110,22 @@ impl PoolEdits {
 }
 
 impl Match {
+    /// Whether the claim still has the pool and the list of this match.
     fn has_list_of(&self, claim: &ClaimInfo) -> bool {
-        self.claim.pool == claim.pool && listed(&self.claim).eq(listed(claim))
+        self.claim.pool == claim.pool && listed_entries(&self.claim).eq(listed_entries(claim))
     }
 
-    /// Whether no entry could replace the removed ones. Such an edit takes effect without the controller.
+    /// Whether the pool was edited without adding an entry or changing a Service selector. No entry can then
+    /// replace the removed ones, so the edit takes effect without the controller.
     fn has_only_lost_entries(&self, claim: &ClaimInfo, entries: &Entries) -> bool {
         self.has_list_of(claim)
             && entries
                 .selectors
                 .iter()
-                .all(|it| self.evaluated.selectors.contains(it))
+                .all(|selector| self.evaluated.selectors.contains(selector))
     }
 
+    /// Points the claim at the entries of this match, and adds them to the snapshot's pool if it lacks them.
     fn restore(&self, claim: &mut Arc<ClaimInfo>, pools: &mut BTreeMap<String, Vec<Advertisement>>) {
         if !pools.contains_key(&claim.pool) {
             Arc::make_mut(claim).pool.clone_from(&self.claim.pool);
@@ -116,17 +134,17 @@ impl Match {
             .entries
             .advertisements
             .iter()
-            .filter(|it| lists(&self.claim, &it.name));
+            .filter(|entry| lists_entry(&self.claim, &entry.name));
         let names: Vec<_> = match pools.get_mut(&claim.pool) {
             Some(pool) => former.map(|entry| find_or_add(pool, entry.clone())).collect(),
             // The election keeps the entries of a deleted pool for a while.
-            None => listed(&self.claim).cloned().collect(),
+            None => listed_entries(&self.claim).cloned().collect(),
         };
         set_list(claim, &names);
     }
 }
 
-/// Returns the name of an entry with the same nodes and interfaces.
+/// Returns the name of the pool's entry that differs from `entry` at most in name. Adds one if there is none.
 fn find_or_add(pool: &mut Vec<Advertisement>, mut entry: Advertisement) -> String {
     for existing in pool.iter() {
         entry.name.clone_from(&existing.name);
@@ -141,18 +159,19 @@ fn find_or_add(pool: &mut Vec<Advertisement>, mut entry: Advertisement) -> Strin
 }
 
 /// The `layer2` entries that a claim's holders list.
-fn listed(claim: &ClaimInfo) -> impl Iterator<Item = &String> {
+fn listed_entries(claim: &ClaimInfo) -> impl Iterator<Item = &String> {
     let all = claim.holders.iter().flat_map(|holder| &holder.advertisements);
     all.filter(|name| bgp_name(name).is_none())
 }
 
-fn lists(claim: &ClaimInfo, name: &str) -> bool {
-    listed(claim).any(|it| it == name)
+fn lists_entry(claim: &ClaimInfo, name: &str) -> bool {
+    listed_entries(claim).any(|listed_name| listed_name == name)
 }
 
+/// Replaces the `layer2` entries of each holder that lists any. BGP advertisements stay.
 fn set_list(claim: &mut Arc<ClaimInfo>, names: &[String]) {
     let holders = Arc::make_mut(claim).holders.iter_mut();
-    for holder in holders.filter(|it| lists_layer2(&it.advertisements)) {
+    for holder in holders.filter(|holder| lists_layer2(&holder.advertisements)) {
         holder.advertisements.retain(|name| bgp_name(name).is_some());
         holder.advertisements.extend_from_slice(names);
     }

@@ -1,4 +1,4 @@
-//! Reduces EndpointSlices, and finds the Services whose pods are all unready.
+//! Extracts the cached fields of EndpointSlices, and finds the Services whose pods are all unready.
 
 use std::collections::BTreeSet;
 
@@ -15,31 +15,32 @@ pub(crate) struct SliceView {
     unready_on: Option<Box<[NodeName]>>,
 }
 
-/// Reduces a slice.
+/// Extracts the cached fields of a slice.
 pub(crate) fn slice_view(slice: EndpointSlice) -> SliceView {
     let conditions = |endpoint: &Endpoint| endpoint.conditions.clone().unwrap_or_default();
     let is_unready = slice
         .endpoints
         .iter()
-        .all(|it| conditions(it).ready == Some(false));
+        .all(|endpoint| conditions(endpoint).ready == Some(false));
     let staying = slice
         .endpoints
         .iter()
-        .filter(|it| conditions(it).terminating != Some(true));
-    let nodes = staying.filter_map(|it| it.node_name.as_deref().map(NodeName::from));
+        .filter(|endpoint| conditions(endpoint).terminating != Some(true));
+    let nodes = staying.filter_map(|endpoint| endpoint.node_name.as_deref().map(NodeName::from));
     SliceView {
         unready_on: is_unready.then(|| nodes.collect()),
         info: slice_info(slice),
     }
 }
 
-/// The Services with no ready endpoint, and an unready pod on a Ready node. Kubernetes marks all pods of other nodes as
-/// unready, and those nodes have their own alert.
+/// The Services with no ready endpoint, and an unready pod on a Ready node. Pods on a NotReady node do not count:
+/// Kubernetes marks them all as unready, and the node has its own alert.
 pub(super) fn unready_services<'a>(
     slices: impl Iterator<Item = &'a SliceView>,
     is_node_ready: impl Fn(&NodeName) -> bool,
 ) -> BTreeSet<&'a ServiceKey> {
-    let (mut ready, mut unready) = (Vec::new(), BTreeSet::new());
+    let mut ready = Vec::new();
+    let mut unready = BTreeSet::new();
     for slice in slices {
         match &slice.unready_on {
             None => ready.extend(slice.info.service()),

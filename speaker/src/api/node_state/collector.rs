@@ -17,14 +17,15 @@ use crate::api::kernel::KernelView;
 use crate::observations::{Observations, Rejection, Sample};
 use crate::router_discovery::Prefixes;
 
-/// Once it knows its peers, a restarted speaker takes this long to find its faults again. Reporting earlier would remove
-/// and restore them.
+/// The delay of the first report after all peers are known. A restarted speaker takes this long to find its faults
+/// again, so an earlier report would briefly remove them.
 const WARM_UP: Duration = Duration::from_secs(2);
 
-/// A session that is down for less, as after a change of its settings, is no fault.
+/// How long a BGP session may be down, as after a change of its settings, before that is a fault.
 const BGP_GRACE: Duration = Duration::from_secs(10);
 
-/// One fault's verdicts arrive over a whole cycle, and a write for each would use up the rate limit.
+/// Minimum time between changes of the reported address checks. One fault makes the VIPs fail one after another,
+/// and a write for each would use up the rate limit.
 const CHECKS_INTERVAL: Duration = Duration::from_secs(8);
 
 /// The inputs from the API thread.
@@ -32,20 +33,23 @@ pub(in crate::api) struct Cluster<'a> {
     pub(in crate::api) nodes: BTreeMap<&'a str, &'a NodeInfo>,
     /// The `interfaces` of every advertisement.
     pub(in crate::api) patterns: BTreeSet<&'a [String]>,
+    /// The addresses of all pools.
     pub(in crate::api) pooled: &'a AddressSet,
-    /// `None` while a starting speaker waits for the routers. Its predecessor's NodeState stays meanwhile.
+    /// The IPv6 prefixes of each link. `None` while a starting speaker waits for router advertisements; the
+    /// previous speaker's NodeState stays meanwhile.
     pub(in crate::api) prefixes: Option<Prefixes>,
     pub(in crate::api) kernel: &'a KernelView,
     pub(in crate::api) bgp: &'a [BgpSession],
 }
 
-/// The history that keeps the report stable.
+/// Builds the report, and remembers enough to keep short-lived changes out of it.
 pub(super) struct Collector {
     node: NodeName,
     /// The addresses of `--seed`, which may belong to no Node.
     seeds: BTreeSet<IpAddr>,
     /// The fields that never change.
     constants: NodeReport,
+    /// The latest state of the protocol thread.
     sample: Option<Sample>,
     peers: Peers,
     faults: Faults,
@@ -53,8 +57,10 @@ pub(super) struct Collector {
     bgp_down: BTreeMap<String, Time>,
     /// When to start reporting; `None` until every peer has been heard or missed.
     warm_at: Option<Time>,
-    /// The reported checks, and when they may change again.
-    checks: (Vec<AddressCheck>, Time),
+    /// The results of the address check in the last report.
+    checks: Vec<AddressCheck>,
+    /// The earliest time at which `checks` may change again.
+    checks_frozen_until: Time,
 }
 
 impl Collector {
@@ -68,12 +74,13 @@ impl Collector {
             faults: Faults::default(),
             bgp_down: BTreeMap::new(),
             warm_at: None,
-            checks: Default::default(),
+            checks: Vec::new(),
+            checks_frozen_until: Time::default(),
         }
     }
 
-    /// Returns `None` while the state is incomplete or the Node does not exist. `forwarding` takes whether the
-    /// proxy's health check fails.
+    /// Returns the report, or `None` while the state is incomplete or the Node does not exist. `forwarding` returns
+    /// the datapath's part of the report, given whether the proxy's health check fails.
     pub(super) fn update(
         &mut self,
         now: Time,
@@ -81,7 +88,9 @@ impl Collector {
         cluster: &Cluster<'_>,
         forwarding: impl FnOnce(bool) -> Vec<Forwarding>,
     ) -> Option<NodeReport> {
-        self.sample = observations.sample.take().or(self.sample.take());
+        if let Some(sample) = observations.sample.take() {
+            self.sample = Some(sample);
+        }
         let sample = self.sample.clone()?;
         let own = *cluster.nodes.get(self.node.as_str())?;
         let others = cluster
@@ -98,7 +107,8 @@ impl Collector {
         if self.peers.with(Presence::Unknown).next().is_none() {
             self.warm_at.get_or_insert(now + WARM_UP);
         }
-        if now < self.warm_at? || cluster.prefixes.is_none() {
+        let is_warm = self.warm_at.is_some_and(|at| at <= now);
+        if !is_warm || cluster.prefixes.is_none() {
             return None;
         }
         let names = |presence| self.peers.with(presence).map(ToString::to_string).collect();
@@ -114,10 +124,11 @@ impl Collector {
         if report.settings.datapath {
             report.forwarding = forwarding(sample.is_proxy_unhealthy);
         }
-        if self.checks.0 != sample.checks && self.checks.1 <= now {
-            self.checks = (sample.checks, now + CHECKS_INTERVAL);
+        if self.checks != sample.checks && self.checks_frozen_until <= now {
+            self.checks = sample.checks;
+            self.checks_frozen_until = now + CHECKS_INTERVAL;
         }
-        report.checks.clone_from(&self.checks.0);
+        report.checks.clone_from(&self.checks);
         report.bgp = cluster.bgp.to_vec();
         report.faults = self.faults.current(now);
         Some(report.summarized())
@@ -134,7 +145,8 @@ impl Collector {
     fn record_events(&mut self, now: Time, events: &Observations, sample: &Sample, cluster: &Cluster<'_>) {
         let mut raise = |reason, subject| self.faults.raise(now, reason, Some(subject));
         for (sender, rejection) in &events.rejected {
-            // Anything can send to the gossip port, including the pods of a working peer.
+            // Only a Node or seed that is no member counts. Anything can send to the gossip port, including the
+            // pods of a working peer.
             let node = cluster
                 .nodes
                 .iter()
@@ -231,29 +243,34 @@ fn network(sample: &Sample, own: &NodeInfo, cluster: &Cluster<'_>) -> Network {
         .preferred_default_routes
         .clone_from(&cluster.kernel.preferred_default_routes);
     network.direct_replies.clone_from(&cluster.kernel.direct_replies);
-    for (index, lists) in cluster.prefixes.iter().flatten() {
+    for (index, prefixes) in cluster.prefixes.iter().flatten() {
         let name = sample.interfaces.get(*index).map(|link| &link.name);
         if let Some(link) = network
             .interfaces
             .iter_mut()
             .find(|link| Some(&link.name) == name)
         {
-            [link.prefixes, link.former_prefixes] = lists
-                .each_ref()
-                .map(|list| list.iter().map(ToString::to_string).collect());
+            link.prefixes = prefixes.current.iter().map(ToString::to_string).collect();
+            link.former_prefixes = prefixes.former.iter().map(ToString::to_string).collect();
         }
     }
     network
 }
 
-/// Whether no link has an address. The sample is more recent than the kernel check, but lacks tunnels and links that
-/// are down.
+/// Whether no link has this address. The sample is more recent than the kernel check, but lacks tunnels and links
+/// that are down, so both are consulted.
 fn is_missing(address: IpAddr, sample: &Sample, kernel: &KernelView) -> bool {
     let usable = &sample.interfaces.usable;
     let mut addresses = usable.iter().flat_map(|link| &link.addresses);
-    let is_usable = |name: &String| usable.iter().any(|link| link.name == *name);
-    let checked = kernel.node_ip.as_ref().filter(|(checked, _)| *checked == address);
-    !addresses.any(|it| it.addr() == address) && checked.is_some_and(|(_, links)| links.iter().all(is_usable))
+    if addresses.any(|net| net.addr() == address) {
+        return false;
+    }
+    let Some((checked_address, links)) = &kernel.node_ip else {
+        return false;
+    };
+    // A link that had the address at the kernel check may still have it, unless the sample covers that link.
+    let is_in_sample = |name: &String| usable.iter().any(|link| link.name == *name);
+    *checked_address == address && links.iter().all(is_in_sample)
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
 //! Keeps each fault for a while after its last symptom, so that an intermittent one causes no stream of writes.
+//!
+//! A fault's *subject* is what it concerns, such as a peer, an interface or an address.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +8,7 @@ use std::time::Duration;
 use ferrolb_core::time::Time;
 use ferrolb_crds::node_state::{Fault, FaultReason};
 
-/// Bounds the leased addresses, which any host on the LAN can add.
+/// Maximum subjects per reason. Any host on the LAN could otherwise add DHCP conflicts without limit.
 const MAX_SUBJECTS: usize = 128;
 
 /// When each subject of each reason expires. A fault without subjects has the subject `None`.
@@ -41,6 +43,7 @@ impl Faults {
     }
 }
 
+/// How long a fault is reported after its last symptom.
 const fn lifetime(reason: FaultReason) -> Duration {
     match reason {
         // The speaker sees neither renewals nor the end of a lease.

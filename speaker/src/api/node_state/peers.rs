@@ -10,10 +10,10 @@ use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::membership::Departure;
 use ferrolb_core::time::Time;
 
-/// A peer is missing after this long without being a member.
+/// A peer is missing after this long without being a gossip member.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The same for a peer that is likely to return: it announced its exit, or it is unstable.
+/// Replaces [`GRACE`] for a peer that is likely to return: it announced its exit, or it is unstable.
 const LONG_GRACE: Duration = Duration::from_secs(60);
 
 /// A peer is unstable after this many timeouts, until it has had none for [`STABLE_AFTER`].
@@ -35,15 +35,18 @@ pub(super) enum Presence {
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     presence: Presence,
-    /// When it was last a member, or else when its Node appeared.
+    /// When the peer was last a member, or else when its Node appeared.
     seen_at: Time,
+    /// The peer announced its exit, and has not returned yet.
     has_left: bool,
+    /// How often the peer has timed out since it was last stable.
     timeouts: u32,
     timed_out_at: Time,
 }
 
 impl Peers {
-    /// The departures precede the list of members.
+    /// Updates the peers in `nodes`, and forgets all others. `members` is more recent than `departures`, so a peer
+    /// that is in both has returned.
     pub(super) fn update<'a>(
         &mut self,
         now: Time,
@@ -51,13 +54,14 @@ impl Peers {
         departures: &BTreeMap<NodeName, Departure>,
         members: &BTreeSet<NodeName>,
     ) {
-        let peers = nodes.map(|name| {
-            let known = self.0.remove_entry(name);
-            let (name, mut peer) = known.unwrap_or_else(|| (name.into(), Peer::new(now)));
+        let mut previous = std::mem::take(&mut self.0);
+        for name in nodes {
+            let (name, mut peer) = previous
+                .remove_entry(name)
+                .unwrap_or_else(|| (name.into(), Peer::new(now)));
             peer.update(now, departures.get(&name).copied(), members.contains(&name));
-            (name, peer)
-        });
-        self.0 = peers.collect();
+            self.0.insert(name, peer);
+        }
     }
 
     pub(super) fn with(&self, presence: Presence) -> impl Iterator<Item = &NodeName> {
@@ -89,7 +93,8 @@ impl Peer {
         match departure {
             Some(Departure::Left) => self.has_left = true,
             Some(Departure::Silent) => {
-                (self.timeouts, self.timed_out_at) = (self.timeouts.saturating_add(1), now);
+                self.timeouts = self.timeouts.saturating_add(1);
+                self.timed_out_at = now;
             }
             None => {}
         }
@@ -99,7 +104,9 @@ impl Peer {
             GRACE
         };
         if is_member {
-            (self.presence, self.seen_at, self.has_left) = (Presence::Heard, now, false);
+            self.presence = Presence::Heard;
+            self.seen_at = now;
+            self.has_left = false;
         } else if now >= self.seen_at + grace {
             self.presence = Presence::Missing;
         }

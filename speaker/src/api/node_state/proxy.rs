@@ -1,4 +1,8 @@
-//! Follows the Lease of this node's `ferrolb-proxy`, which holds the forwarding path.
+//! Follows the Lease in which this node's `ferrolb-proxy` reports how it forwards each Service.
+//!
+//! The NodeState shows that report. The election also needs it: a Service is *steered* if the datapath rather than
+//! kube-proxy carries its connections, and its VIP can then move without breaking them. [`Protection`] is the set
+//! of steered Services.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,13 +28,13 @@ use tokio::time::{sleep, timeout};
 use super::MAX_BACKOFF;
 use crate::wait::with_timeout;
 
-/// As for the controller's `ProxyNotRunning`.
+/// The age at which the Lease counts as expired. The controller uses the same for `ProxyNotRunning`.
 const EXPIRY: Duration = RENEW_INTERVAL.saturating_mul(3);
 
 /// The relevant part of the Lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProxyReport {
-    /// By this node's clock.
+    /// When the proxy last renewed the Lease. It runs on this node, so there is no clock skew.
     renewed_at: Timestamp,
     forwarding: Vec<Forwarding>,
     faults: Vec<(FaultReason, String)>,
@@ -41,15 +45,16 @@ pub(super) struct ProxyReport {
 impl ProxyReport {
     fn of(lease: Lease) -> Self {
         let forwarding = Forwarding::from_lease(&lease);
-        let protection = protection(&lease).into();
+        let protection = steered_services(&lease).into();
         let details = Details::from_lease(&lease).unwrap_or_default();
         let steers_checks = Family::ALL
             .map(|family| details.family(family))
             .iter()
-            .any(|it| !it.interfaces.is_empty() && !it.skips_checks);
+            .any(|family| !family.interfaces.is_empty() && !family.skips_checks);
         let mut faults = Vec::new();
         for family in Family::ALL.map(|family| details.family(family)) {
-            let (pods, gateways) = (family.failing.iter(), family.unused_gateways.iter());
+            let pods = family.failing.iter();
+            let gateways = family.unused_gateways.iter();
             faults.extend(pods.map(|pod| (FaultReason::PodUnreachable, pod.to_string())));
             faults.extend(gateways.map(|text| (FaultReason::GatewayUnused, text.clone())));
         }
@@ -63,24 +68,26 @@ impl ProxyReport {
         }
     }
 
-    /// Whether the proxy is older than the address check. A pod on the checking node cannot answer a steered SYN, which
-    /// the proxies would take for an obstacle.
+    /// Whether the proxy steers the SYNs of the address check, as releases from before that check do. No SYNs may
+    /// be sent then: a pod on the checking node cannot answer a steered SYN, and the proxies would conclude that
+    /// the path is blocked.
     pub(super) const fn steers_checks(&self) -> bool {
         self.steers_checks
     }
 
-    /// Each with its subject, unless the Lease has expired.
+    /// The proxy's faults, each with the pod or gateway that it concerns. Empty once the Lease has expired.
     pub(super) fn faults(&self, now: Timestamp) -> &[(FaultReason, String)] {
-        if self.has_stopped(true, now) {
-            &[]
-        } else {
-            &self.faults
-        }
+        if self.is_expired(now) { &[] } else { &self.faults }
     }
 
-    /// The Lease also expires in an API server outage, and the health check may fail for another proxy.
+    fn is_expired(&self, now: Timestamp) -> bool {
+        now.duration_since(self.renewed_at).unsigned_abs() >= EXPIRY
+    }
+
+    /// Whether the proxy has stopped. Neither sign suffices alone: the Lease also expires in an API server outage,
+    /// and the health check may also cover another proxy, such as kube-proxy.
     fn has_stopped(&self, is_unhealthy: bool, now: Timestamp) -> bool {
-        is_unhealthy && now.duration_since(self.renewed_at).unsigned_abs() >= EXPIRY
+        is_unhealthy && self.is_expired(now)
     }
 
     pub(super) fn forwarding(&self, is_unhealthy: bool, now: Timestamp) -> Vec<Forwarding> {
@@ -93,41 +100,41 @@ impl ProxyReport {
 }
 
 /// The Services that the proxy steers directly or with masquerading, and those without connections to lose.
-fn protection(lease: &Lease) -> Protection {
-    let (report, details) = (
-        Report::from_lease(lease),
-        Details::from_lease(lease).unwrap_or_default(),
-    );
+fn steered_services(lease: &Lease) -> Protection {
+    let report = Report::from_lease(lease);
+    let details = Details::from_lease(lease).unwrap_or_default();
     let mut protection = Protection::default();
     for family in Family::ALL {
-        let Some(FamilyReport::Steering { fallbacks, .. }) = report.as_ref().map(|it| it.family(family))
+        let Some(FamilyReport::Steering { fallbacks, .. }) =
+            report.as_ref().map(|report| report.family(family))
         else {
             continue;
         };
         let details = details.family(family);
+        // The proxy falls back in steps. Every step before `KubeProxy` still steers.
         let is_steered = |service: &str| {
             matches!(fallbacks.get(service), None | Some(Fallback::NoEndpoints))
                 && details
                     .step_down(service)
                     .is_none_or(|down| down.step < Step::KubeProxy)
         };
-        let in_general = details
+        let is_steered_by_default = details
             .all
             .as_ref()
             .is_none_or(|down| down.step < Step::KubeProxy);
         let exceptions = fallbacks
             .keys()
             .chain(details.services.keys())
-            .filter(|service| is_steered(service) != in_general)
+            .filter(|service| is_steered(service) != is_steered_by_default)
             .filter_map(|service| service.split_once('/'))
             .map(|(namespace, name)| ServiceKey::new(namespace, name));
-        protection.set(family, in_general, exceptions.collect());
+        protection.set(family, is_steered_by_default, exceptions.collect());
     }
     protection
 }
 
 /// Tells the election which Services the proxy steers.
-pub(super) async fn publish_protection(
+pub(super) async fn publish_steered_services(
     mut reports: watch::Receiver<ProxyReport>,
     is_unhealthy: watch::Receiver<bool>,
     published: watch::Sender<Arc<Protection>>,
@@ -153,6 +160,7 @@ pub(super) async fn follow(
 ) {
     let selector = format!("metadata.name={}", lease_name(&node));
     wait_for_access(&leases, &selector).await;
+    // This guard belongs to a `Readiness` that nothing reads, so the watch cannot make the speaker unready.
     let optional = Readiness::new().guard("the proxy's Lease");
     let watch = Watch::new(leases, optional, &metrics).fields(selector);
     let (sink, mut changes) = mpsc::channel(1);
@@ -165,12 +173,14 @@ pub(super) async fn follow(
     }
 }
 
-/// An older chart does not grant access, and a watch would retry much faster.
+/// Waits until the Lease may be listed. An older chart does not grant that, and a watch would retry much faster.
 async fn wait_for_access(leases: &Api<Parsed<Lease>>, selector: &str) {
     let params = ListParams::default().fields(selector);
-    let (mut backoff, mut is_logged) = (Backoff::with_cap(MAX_BACKOFF), false);
+    let mut backoff = Backoff::with_cap(MAX_BACKOFF);
+    let mut is_logged = false;
     while let Err(error) = with_timeout(leases.list(&params)).await {
-        if !std::mem::replace(&mut is_logged, true) {
+        if !is_logged {
+            is_logged = true;
             tracing::warn!(
                 event = "proxy_lease_read_failed",
                 error = error.sentence,
@@ -215,7 +225,7 @@ mod tests {
                 .insert("a/masqueraded".to_owned(), down(Step::Masquerade));
             Details::new(details, FamilyDetails::default()).add_to(&mut lease);
 
-            let protection = protection(&lease);
+            let protection = steered_services(&lease);
             let steered = |family| {
                 let names = ["plain", "off", "sctp", "masqueraded"].into_iter();
                 Vec::from_iter(names.filter(|name| protection.steers(family, &ServiceKey::new("a", *name))))

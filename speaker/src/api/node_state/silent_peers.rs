@@ -1,7 +1,7 @@
-//! Reports timed-out peers at once, for the controller's endpoint withdrawal.
+//! Reports timed-out peers at once, so that the controller can mark the pods of a dead node as not ready.
 //!
-//! `gossip.missing` is dampened and shares a rate limit with the other fields, so this list is an annotation with a
-//! writer of its own.
+//! The NodeState's field `gossip.missing` is too slow for that: it is delayed, and shares a rate limit with the
+//! other fields. This list is therefore an annotation on the NodeState, with a writer of its own.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use super::writer::{RESYNC_INTERVAL, warn};
 use crate::observations::SilentPeers;
 use crate::wait::with_timeout;
 
-/// Limits the writes that a flapping peer causes.
+/// Minimum time between writes, which limits those that a flapping peer causes.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs until dropped.
+/// Keeps the annotation equal to `peers`. Runs until dropped.
 pub(super) async fn publish(api: Api<NodeState>, node: String, mut peers: watch::Receiver<SilentPeers>) {
     let mut backoff = Backoff::new();
     let mut logged = None;
@@ -35,9 +35,10 @@ pub(super) async fn publish(api: Api<NodeState>, node: String, mut peers: watch:
                 let _due = timeout(RESYNC_INTERVAL, latest::changed(&mut peers)).await;
             }
             Err(error) => {
-                // The other writer creates the object, and may have just changed it.
+                // The main writer may not have created the NodeState yet, or may have just changed it.
                 let is_expected = matches!(error.reason, Reason::NotFound | Reason::Conflict);
-                if !is_expected && logged.replace(error.reason) != Some(error.reason) {
+                if !is_expected && logged != Some(error.reason) {
+                    logged = Some(error.reason);
                     warn(&error);
                 }
                 sleep(error.wait.unwrap_or_default() + backoff.next_wait()).await;
@@ -52,7 +53,7 @@ async fn sync(
     peers: &mut watch::Receiver<SilentPeers>,
 ) -> Result<(), ApiError> {
     let mut object = with_timeout(api.get(node)).await?;
-    // Read after the request, which may have waited out the silence.
+    // The list is read only now, because a silent peer may have returned during a slow request.
     let names = Vec::from_iter(peers.borrow_and_update().iter().map(NodeName::as_str)).join(",");
     let stored = object
         .annotations_mut()

@@ -1,4 +1,6 @@
-//! Gives the election's waits their deadlines on the wall clock.
+//! Converts the deadlines of the election's waits to wall clock times, for the NodeState.
+//!
+//! A *wait* is a reason why a VIP does not move yet, such as a grace period for its silent owner.
 
 use std::net::IpAddr;
 
@@ -9,7 +11,8 @@ use k8s_openapi::jiff::Timestamp;
 
 #[derive(Debug, Default)]
 pub(super) struct Waits {
-    /// When the monotonic clock was zero. It ignores small corrections, each of which could cost a write.
+    /// The wall clock time at which the monotonic clock was zero. Corrections of under a second are ignored,
+    /// because each would shift the deadlines and cause a write.
     origin: Timestamp,
     current: Vec<AddressWait>,
 }

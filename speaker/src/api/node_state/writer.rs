@@ -1,4 +1,11 @@
 //! Makes the stored `NodeState` equal to the desired one, with one request at a time.
+//!
+//! Two token buckets limit the writes: one for changed IPv6 prefixes, and one for everything else. A bucket is
+//! stored as the time at which it is full again. Its *debt* is how far away that time is, and grows by
+//! [`WRITE_INTERVAL`] with each write.
+//!
+//! The object also carries two values across a restart of the speaker: the time of the node's last pause (as of a
+//! frozen VM), and its BGP MED. The first read restores them.
 
 use std::time::Duration;
 
@@ -21,13 +28,16 @@ use crate::wait::with_timeout;
 /// How often to read an unchanged object, to repair edits and deletions. A watch would reconnect as often.
 pub(super) const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A token bucket for changes that nothing else dampens, such as a flapping link.
+/// The size of a token bucket. The buckets limit changes that nothing else dampens, such as a flapping link.
 const WRITE_BURST: u32 = 10;
+/// The time in which a bucket regains one token.
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
+/// The highest debt at which a bucket still has a token.
 const MAX_DEBT: Duration = WRITE_INTERVAL.saturating_mul(WRITE_BURST - 1);
 
-/// The number of BGP routes changes with every new Service, and waits and inconclusive checks with every rollout. They
-/// may use only half of the bucket, so that a fault or the state of a session is not delayed.
+/// The highest debt at which a routine change is written. The number of BGP routes changes with every new Service,
+/// and waits and inconclusive checks with every rollout. Such changes may use only half of the bucket, so that a
+/// fault or the state of a session is not delayed.
 const ROUTINE_DEBT: Duration = WRITE_INTERVAL.saturating_mul(WRITE_BURST / 2 - 1);
 
 /// The object to store.
@@ -38,8 +48,24 @@ pub(super) struct Desired {
 }
 
 impl Desired {
+    fn without_routine_fields(&self) -> Self {
+        let mut rest = self.clone();
+        for session in &mut rest.report.bgp {
+            session.routes = 0;
+        }
+        rest.report.waits.clear();
+        rest.report
+            .checks
+            .retain(|check| check.reason != CheckInconclusive.as_str());
+        rest
+    }
+
     fn prefixes(&self) -> impl Iterator<Item = &String> {
-        self.report.network.interfaces.iter().flat_map(|it| &it.prefixes)
+        self.report
+            .network
+            .interfaces
+            .iter()
+            .flat_map(|link| &link.prefixes)
     }
 }
 
@@ -50,7 +76,8 @@ pub(super) struct Writer {
     /// object, and writing it again would not help.
     written: Option<(Desired, Option<String>)>,
     bucket_full_at: Instant,
-    /// Services are unreachable until a new prefix is written, so other changes must not use up its tokens.
+    /// The bucket for changed IPv6 prefixes. Services are unreachable until a new prefix is written, so other
+    /// changes must not delay it.
     prefix_bucket_full_at: Instant,
     last_pause: watch::Sender<Option<Timestamp>>,
     /// The stored object may hold a pause that an earlier speaker recorded.
@@ -76,26 +103,32 @@ impl Writer {
 
     /// Restores the node's last pause from the first read, and adds it to every write.
     pub(super) fn store_pauses(&mut self, last_pause: watch::Sender<Option<Timestamp>>) {
-        (self.last_pause, self.must_restore_pause) = (last_pause, true);
+        self.last_pause = last_pause;
+        self.must_restore_pause = true;
     }
 
     /// Restores the MED from the first read, and adds it to every write.
     pub(super) fn store_route_metric(&mut self, route_metric: watch::Sender<Option<u32>>) {
-        (self.route_metric, self.must_restore_metric) = (route_metric, true);
+        self.route_metric = route_metric;
+        self.must_restore_metric = true;
     }
 
     /// Runs until dropped. Writes nothing while the desired state is `None`.
     pub(super) async fn run(mut self, mut desired: watch::Receiver<Option<Desired>>) {
         let mut backoff = Backoff::with_cap(MAX_BACKOFF);
         let mut logged = Vec::new();
-        let (mut pauses, mut metrics) = (self.last_pause.subscribe(), self.route_metric.subscribe());
+        let mut pauses = self.last_pause.subscribe();
+        let mut metrics = self.route_metric.subscribe();
         loop {
             let current = desired.borrow_and_update().clone();
             pauses.mark_unchanged();
             metrics.mark_unchanged();
             if current.is_some() || self.must_restore_pause || self.must_restore_metric {
-                let delay = current.clone().map(|it| self.delay(&self.with_history(it)));
-                if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+                let delay = match &current {
+                    Some(current) => self.delay(&self.with_history(current.clone())),
+                    None => Duration::ZERO,
+                };
+                if !delay.is_zero() {
                     let _due = timeout(delay, latest::changed(&mut desired)).await;
                     continue;
                 }
@@ -108,7 +141,8 @@ impl Writer {
                     continue;
                 }
                 backoff.reset();
-                if !std::mem::take(&mut logged).is_empty() {
+                if !logged.is_empty() {
+                    logged.clear();
                     tracing::info!(event = "node_state_write_restored", "NodeState writes restored");
                 }
             }
@@ -121,6 +155,7 @@ impl Writer {
         }
     }
 
+    /// Adds the last pause and the MED.
     fn with_history(&self, mut desired: Desired) -> Desired {
         let last_pause = *self.last_pause.borrow();
         desired.report.pause_grace = last_pause.and_then(|at| PauseGrace::after(at, clock::timestamp()));
@@ -139,44 +174,47 @@ impl Writer {
         }
     }
 
+    /// Whether the prefixes have changed, and their bucket has a token.
     fn has_prefix_token(&self, desired: &Desired) -> bool {
         let written = self.written.as_ref();
         debt(self.prefix_bucket_full_at) <= MAX_DEBT
             && written.is_some_and(|(written, _)| written.prefixes().ne(desired.prefixes()))
     }
 
+    /// Whether the only changes since the last write are route counts, waits and inconclusive checks.
     fn is_routine_change(&self, desired: &Desired) -> bool {
-        self.written.as_ref().is_some_and(|(written, _)| {
-            let mut recounted = written.clone();
-            for (old, new) in recounted.report.bgp.iter_mut().zip(&desired.report.bgp) {
-                old.routes = new.routes;
-            }
-            recounted.report.waits.clone_from(&desired.report.waits);
-            let mut wanted = desired.clone();
-            for report in [&mut recounted.report, &mut wanted.report] {
-                report.checks.retain(|it| it.reason != CheckInconclusive.as_str());
-            }
-            written != desired && recounted == wanted
-        })
+        let Some((written, _)) = &self.written else {
+            return false;
+        };
+        written != desired && written.without_routine_fields() == desired.without_routine_fields()
     }
 
-    async fn sync(&mut self, desired: Option<Desired>) -> Result<(), ApiError> {
-        let stored = with_timeout(self.api.get_opt(&self.node)).await?;
-        if std::mem::take(&mut self.must_restore_pause)
-            && let Some(at) = stored
-                .as_ref()
-                .and_then(|it| it.spec.pause_grace.as_ref()?.paused_at())
+    /// Adopts the pause and the MED that an earlier speaker stored. The later pause and the lower MED win.
+    fn restore_history(&self, stored: &NodeReport) {
+        if self.must_restore_pause
+            && let Some(grace) = &stored.pause_grace
+            && let Some(at) = grace.paused_at()
         {
             self.last_pause.send_modify(|last| *last = Some(at).max(*last));
         }
-        if std::mem::take(&mut self.must_restore_metric)
-            && let Some(metric) = stored
-                .as_ref()
-                .and_then(|stored| u32::try_from(stored.spec.route_metric?).ok())
+        if self.must_restore_metric
+            && let Some(metric) = stored.route_metric
+            && let Ok(metric) = u32::try_from(metric)
         {
             self.route_metric
                 .send_modify(|known| *known = Some(known.unwrap_or(metric).min(metric)));
         }
+    }
+
+    /// Reads the stored object, and creates or replaces it if it differs from `desired`.
+    async fn sync(&mut self, desired: Option<Desired>) -> Result<(), ApiError> {
+        let stored = with_timeout(self.api.get_opt(&self.node)).await?;
+        if let Some(stored) = &stored {
+            self.restore_history(&stored.spec);
+        }
+        self.must_restore_pause = false;
+        self.must_restore_metric = false;
+
         let Some(desired) = desired.map(|desired| self.with_history(desired)) else {
             return Ok(());
         };
@@ -201,9 +239,10 @@ impl Writer {
             Some(_) => with_timeout(self.api.replace(&self.node, &params, &object)).await?,
             None => with_timeout(self.api.create(&params, &object)).await?,
         };
-        let full_at = match self.has_prefix_token(&desired) {
-            true => &mut self.prefix_bucket_full_at,
-            false => &mut self.bucket_full_at,
+        let full_at = if self.has_prefix_token(&desired) {
+            &mut self.prefix_bucket_full_at
+        } else {
+            &mut self.bucket_full_at
         };
         *full_at = Instant::now().max(*full_at) + WRITE_INTERVAL;
         self.written = Some((desired, result.resource_version()));

@@ -93,7 +93,8 @@ impl Receiver {
                 }
                 _ => None,
             });
-        let (address, length) = (message.address?, message.bytes);
+        let address = message.address?;
+        let length = message.bytes;
         let from = match address.as_sockaddr_in() {
             Some(&v4) => SocketAddr::V4(v4.into()),
             None => SocketAddr::V6((*address.as_sockaddr_in6()?).into()),
@@ -129,7 +130,7 @@ fn source_socket(local: IpAddr) -> io::Result<Socket> {
         socket.set_unicast_hops_v6(TTL.into())?;
     }
     qos::prioritize(&socket, local)?;
-    // The socket is never read. The kernel rounds up to its minimum.
+    // The socket is never read, so ask for the smallest receive buffer that the kernel allows.
     socket.set_recv_buffer_size(0)?;
     for _ in 0..BIND_ATTEMPTS {
         let port = FIRST_SOURCE_PORT | entropy::random() as u16;

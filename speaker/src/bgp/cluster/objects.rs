@@ -55,7 +55,8 @@ impl Objects {
         self.client.clone()
     }
 
-    /// Cancel safe. The first call starts the watch of the peers, which then runs on the caller's thread.
+    /// Waits until a watched object changes. Cancel safe. The first call starts the watch of the peers, which then
+    /// runs on the caller's thread.
     pub(super) async fn changed(&mut self) {
         if self.peers.is_none() {
             let kind = ApiResource::erase::<BGPPeer>(&());
@@ -66,13 +67,10 @@ impl Objects {
             () = changed(self.advertisements.as_mut()) => {}
             () = changed(self.secret.as_mut()) => {}
         }
-        // Every node needs them, because all must agree on which VIPs have an election.
-        if self
-            .peers
-            .as_ref()
-            .and_then(Watched::valid)
-            .is_none_or(BTreeMap::is_empty)
-        {
+        // Even a node that no peer selects needs the advertisements, because all nodes must agree on which VIPs
+        // have an election.
+        let peers = self.peers.as_ref().and_then(Watched::valid);
+        if peers.is_none_or(BTreeMap::is_empty) {
             self.advertisements = None;
         } else if self.advertisements.is_none() {
             let kind = ApiResource::erase::<BGPAdvertisement>(&());
@@ -85,7 +83,8 @@ impl Objects {
             .when_unknown(CRDS_HINT)
     }
 
-    /// It must not affect readiness, because older manifests have neither the CRDs nor the permissions.
+    /// Creates a watch that does not affect readiness, because older manifests have neither the CRDs nor the
+    /// permissions.
     fn watch(&self, api: Api<Parsed<DynamicObject>>) -> Watch<DynamicObject> {
         Watch::new(api, Readiness::new().guard("list of BGP objects"), &self.metrics)
     }
@@ -93,13 +92,11 @@ impl Objects {
     /// The peers and advertisements; `None` until they are listed.
     pub(super) fn config(&self) -> Option<Config> {
         let mut config = Config::default();
-        config
-            .peers
-            .extend(self.peers.as_ref()?.valid()?.values().cloned());
+        let peers = self.peers.as_ref()?.valid()?;
+        config.peers.extend(peers.values().cloned());
         if let Some(advertisements) = &self.advertisements {
-            config
-                .advertisements
-                .extend(advertisements.valid()?.values().cloned());
+            let advertisements = advertisements.valid()?;
+            config.advertisements.extend(advertisements.values().cloned());
         }
         Some(config)
     }
@@ -148,7 +145,8 @@ impl Objects {
         }
     }
 
-    /// Adds the mistakes in the objects. Every node lists a peer that was never valid, since its selectors are unknown.
+    /// Shows the errors of invalid objects as the sessions' `last_error`. A peer that was never valid gets an idle
+    /// session on every node, since its node selectors are unknown.
     pub(super) fn report_invalid(&self, sessions: &mut Vec<BgpSession>) {
         let error = |invalid: &String| Some(error_of(&Failure::InvalidConfig(invalid.clone())));
         if let Some((_, invalid)) = self.advertisements.iter().flat_map(Watched::invalid).next() {
@@ -190,7 +188,7 @@ fn advertisement(object: &DynamicObject) -> Result<Advertisement, String> {
     convert::advertisement(&parsed).map_err(|invalid| invalid.to_string())
 }
 
-/// Drops parse errors, which may quote a password.
+/// The usable passwords in the Secret. Parse errors are dropped, because they may quote a password.
 fn passwords(secret: &DynamicObject) -> Passwords {
     let data = secret.data.get("data").cloned().unwrap_or_default();
     let values: BTreeMap<String, ByteString> = serde_json::from_value(data).unwrap_or_default();

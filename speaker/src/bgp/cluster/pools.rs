@@ -24,6 +24,7 @@ impl Pools {
         now: Instant,
         pools: impl Iterator<Item = (&'a str, &'a Labels, bool)>,
     ) {
+        // Mark every pool as deleted. The next loop overwrites those that still exist.
         for pool in self.0.values_mut() {
             pool.expires.get_or_insert(now + Timing::default().linger);
         }

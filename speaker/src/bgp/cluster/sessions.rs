@@ -24,10 +24,12 @@ use crate::bgp::{self, BgpMetrics, Inputs, Snapshot, Statuses};
 use crate::netlink::InterfacesWatch;
 use crate::source::{Members, SourcePorts};
 
-/// At shutdown, floating next hops stay this long, until the routers have stopped using them for this node's routes.
-/// The next owner may lack the endpoints of a Service with policy Local.
+/// How long a stopping speaker keeps its floating next hops (the addresses in a BGPPeer's `spec.nextHops`). The
+/// routers must first stop using them for this node's routes, because their next owner may lack the endpoints of a
+/// Service with policy Local.
 pub(crate) const HANDOVER_DELAY: Duration = Duration::from_millis(250);
 
+/// Starts the BGP thread, and holds the channels to and from it.
 pub(crate) struct Sessions {
     node: NodeName,
     metrics: BgpMetrics,
@@ -36,11 +38,12 @@ pub(crate) struct Sessions {
     /// Resolves when the thread has ended.
     thread: Option<oneshot::Receiver<()>>,
     members: watch::Sender<Members>,
-    /// Keeps `members` current while there is a peer.
+    /// Held while there is a peer, because the protocol thread updates `members` only while it has a receiver.
     subscription: Option<watch::Receiver<Members>>,
     handover_delay: watch::Sender<Duration>,
     interfaces: InterfacesWatch,
     answering: watch::Receiver<Answering>,
+    /// The Services that the datapath steers.
     protection: watch::Receiver<Arc<Protection>>,
     routing: watch::Sender<Option<Routing>>,
     stopping: Shutdown,
@@ -66,17 +69,28 @@ impl Sessions {
     }
 
     pub(super) fn update(&mut self, snapshot: Snapshot) {
-        self.subscription = (!snapshot.config.peers.is_empty()).then(|| self.members.subscribe());
-        let floats = snapshot.targets.values().any(|it| !it.peer.next_hops.is_empty());
-        self.handover_delay
-            .send_replace(if floats { HANDOVER_DELAY } else { Duration::ZERO });
+        let has_peers = !snapshot.config.peers.is_empty();
+        self.subscription = has_peers.then(|| self.members.subscribe());
+        let has_floating_next_hops = snapshot
+            .targets
+            .values()
+            .any(|target| !target.peer.next_hops.is_empty());
+        self.handover_delay.send_replace(if has_floating_next_hops {
+            HANDOVER_DELAY
+        } else {
+            Duration::ZERO
+        });
         self.snapshot.send_replace(Arc::new(snapshot));
         self.start_if_needed();
     }
 
     pub(super) fn start_if_needed(&mut self) {
-        self.thread
-            .take_if(|thread| thread.try_recv() != Err(TryRecvError::Empty));
+        if let Some(thread) = &mut self.thread
+            && thread.try_recv() != Err(TryRecvError::Empty)
+        {
+            // The thread has ended.
+            self.thread = None;
+        }
         if self.thread.is_some() || self.stopping.is_requested() || self.snapshot.borrow().targets.is_empty()
         {
             return;
@@ -96,7 +110,7 @@ impl Sessions {
         self.thread = started.inspect_err(bgp::log_failed_start).ok();
     }
 
-    /// Call it before the first [`Self::update`].
+    /// Creates the task that delays readiness until the sessions are up. Call it before the first [`Self::update`].
     pub(super) fn startup(&self, client: Client, guard: Guard) -> Startup {
         Startup {
             node: self.node.clone(),
@@ -112,7 +126,7 @@ impl Sessions {
         self.snapshot.subscribe()
     }
 
-    /// The speakers with a session, if this one writes diagnoses.
+    /// The speakers with a session; `None` unless this is the speaker that reports why VIPs are not announced.
     pub(super) fn speakers_if_reporter(&self) -> Option<Speakers> {
         let members = self.subscription.as_ref()?.borrow();
         members.is_reporter.then(|| members.connected())
@@ -132,7 +146,9 @@ impl Sessions {
         session.address = peer.address.ip().to_string();
         if let Some(node) = snapshot.cluster.nodes.get(&self.node) {
             let advertisements = snapshot.config.advertisements_of(node, peer);
-            session.advertisements = advertisements.map(|it| it.name.clone()).collect();
+            session.advertisements = advertisements
+                .map(|advertisement| advertisement.name.clone())
+                .collect();
         }
         let answered = next_hops::answered(peer, &self.node, &snapshot.cluster, |address| {
             self.answering.borrow().contains_key(address)
@@ -144,7 +160,11 @@ impl Sessions {
             return session;
         };
         status.state.as_str().clone_into(&mut session.state);
-        session.families = status.families.iter().map(|it| it.as_str().to_owned()).collect();
+        session.families = status
+            .families
+            .iter()
+            .map(|family| family.as_str().to_owned())
+            .collect();
         session.routes = i64::try_from(status.routes).unwrap_or(i64::MAX);
         session.bfd = status.bfd.map(|state| state.as_str().to_owned());
         session.last_error = status.failure.as_ref().map(bgp::error_of);
@@ -153,7 +173,7 @@ impl Sessions {
 
     pub(super) async fn stopped(self) {
         if let Some(thread) = self.thread {
-            // An error means that it has ended too.
+            // An error means that the sender was dropped, so the thread has ended too.
             let _ended = thread.await;
         }
     }

@@ -1,4 +1,5 @@
-//! Keeps a starting speaker unready for its BGP sessions, so that a rolling upgrade does not stop the next one.
+//! Keeps a starting speaker unready until its BGP sessions are up, so that a rolling upgrade does not stop the next
+//! node's speaker too early.
 //!
 //! Every session gets a few seconds to send its routes. After that, the speaker waits only for a session that its
 //! predecessor on this node had, and only while other nodes have one to lose. So a router that is not configured yet,
@@ -25,7 +26,8 @@ use crate::wait::with_timeout;
 /// How long to wait for any session, once the speaker has the cluster state.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long to try to read the previous speaker's sessions. After that, it is assumed to have had all.
+/// How long to try to read the previous speaker's sessions. After that, it is assumed to have had one with every
+/// peer.
 const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// How often a waiting speaker reads the other nodes' sessions.
@@ -38,10 +40,10 @@ pub(super) struct Startup {
     pub(super) node: NodeName,
     pub(super) node_states: Api<NodeState>,
     pub(super) guard: Guard,
-    /// The peers are known after its first change.
+    /// Empty at first. The first change brings the list of peers.
     pub(super) snapshot: watch::Receiver<Arc<Snapshot>>,
     pub(super) statuses: watch::Receiver<Statuses>,
-    /// Not a receiver, which would make the protocol thread update it without BGP too.
+    /// Only read here. Holding a receiver would make the protocol thread update the members even without BGP.
     pub(super) members: watch::Sender<Members>,
 }
 
@@ -60,14 +62,15 @@ impl Startup {
 
     /// The peers with which this node's previous speaker had a session; `None` if that is unknown.
     ///
-    /// The NodeState is still that speaker's only until this one's first write, which limits the retries.
+    /// They are read from the NodeState. This speaker soon overwrites that object, so there is little time for
+    /// retries.
     async fn previous_peers(&self) -> Option<BTreeSet<String>> {
         let end = Instant::now() + READ_TIMEOUT;
         loop {
             match timeout_at(end, self.sessions_of(&self.node)).await.ok()? {
                 Ok(mut sessions) => {
                     sessions.retain(BgpSession::is_established);
-                    return Some(sessions.into_iter().map(|it| it.peer).collect());
+                    return Some(sessions.into_iter().map(|session| session.peer).collect());
                 }
                 Err(error) if matches!(error.reason, Reason::Forbidden | Reason::NotFound) => {
                     return Some(BTreeSet::new());
@@ -127,14 +130,18 @@ impl Startup {
 
     /// Whether a peer selects this node, and has not been sent all routes yet.
     fn is_pending(&self, peer: &str) -> bool {
-        let is_synced = self.statuses.borrow().get(peer).is_some_and(|it| it.is_synced);
+        let is_synced = self
+            .statuses
+            .borrow()
+            .get(peer)
+            .is_some_and(|status| status.is_synced);
         !is_synced && self.snapshot.borrow().targets.contains_key(peer)
     }
 
     /// The sessions of the other running speakers; `None` if they are unknown.
     async fn other_sessions(&self) -> Option<Vec<BgpSession>> {
         let mut speakers = self.members.borrow().speakers.clone();
-        // This speaker is listed once it has synced.
+        // The list is incomplete until it includes this speaker, which happens once it has synced with its peers.
         speakers.remove(&self.node)?;
         let mut sessions = Vec::new();
         for node in speakers.keys() {
@@ -151,9 +158,9 @@ impl Startup {
 
 /// Whether another node has a session with a peer. If the peer selects no other node, any session counts.
 fn works_elsewhere(peer: &str, others: &[BgpSession]) -> bool {
-    let is_shared = others.iter().any(|it| it.peer == peer);
-    let mut established = others.iter().filter(|it| it.is_established());
-    established.any(|it| it.peer == peer || !is_shared)
+    let is_shared = others.iter().any(|session| session.peer == peer);
+    let mut established = others.iter().filter(|session| session.is_established());
+    established.any(|session| session.peer == peer || !is_shared)
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
 //! Adjusts the election's diagnoses of unowned VIPs, so that they also tell whether BGP advertises the VIP.
+//!
+//! A *diagnosis* is a claim's `Announced` condition, which says why no node announces the VIP. The election knows
+//! only layer 2, but a claim that also uses BGP has one reason for both modes. The first combined reason is
+//! reported at once, and a later change only after it has lasted for [`DELAY`].
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,10 +25,11 @@ use crate::source::{Desired, Reports};
 pub(super) struct Unowned(BTreeMap<IpAddr, Entry>);
 
 struct Entry {
+    /// The election's diagnosis.
     layer2: Arc<Condition>,
     /// The reason that was last reported for this diagnosis.
     reported: Option<Unannounced>,
-    /// When to report the other reason that applies now.
+    /// When to report a changed reason; `None` while the reported one still applies.
     due: Option<Instant>,
 }
 
@@ -38,7 +43,7 @@ impl Unowned {
         let mut has_diagnosis = false;
         for (vip, desired) in reports {
             self.0.remove(vip);
-            if let Some(layer2) = desired.as_ref().and_then(|it| it.diagnosis.clone()) {
+            if let Some(layer2) = desired.as_ref().and_then(|desired| desired.diagnosis.clone()) {
                 self.0.insert(
                     *vip,
                     Entry {
@@ -55,26 +60,43 @@ impl Unowned {
 
     /// Returns the reports that replace the election's, or those of an earlier call.
     pub(super) fn revise(&mut self, planner: &Planner<'_>) -> Reports {
-        let revised = self.0.iter_mut().filter_map(|(vip, entry)| {
-            let desired = Desired::unannounced(entry.revise(*vip, planner)?.into());
-            Some((*vip, Some(desired.into())))
-        });
-        revised.collect()
+        let mut reports = Reports::new();
+        for (vip, entry) in &mut self.0 {
+            if let Some(diagnosis) = entry.revise(*vip, planner) {
+                let desired = Desired::unannounced(diagnosis.into());
+                reports.insert(*vip, Some(desired.into()));
+            }
+        }
+        reports
     }
 }
 
 impl Entry {
+    /// Returns the combined diagnosis if it is due to be reported.
     fn revise(&mut self, vip: IpAddr, planner: &Planner<'_>) -> Option<Condition> {
-        let (now, layer2) = (Instant::now(), Unannounced::from_code(&self.layer2.reason));
+        let now = Instant::now();
+        let layer2 = Unannounced::from_code(&self.layer2.reason);
         let reason = planner.combined_reason(vip, layer2);
-        self.due = (self.reported != Some(reason)).then(|| self.due.unwrap_or(now + DELAY));
-        self.due.take_if(|due| *due <= now || self.reported.is_none())?;
+        if self.reported == Some(reason) {
+            self.due = None;
+            return None;
+        }
+        let is_revision = self.reported.is_some();
+        let due = *self.due.get_or_insert(now + DELAY);
+        if is_revision && now < due {
+            return None;
+        }
+        self.due = None;
+        self.reported = Some(reason);
+
         let mut condition = Condition::clone(&self.layer2);
-        if self.reported.replace(reason).is_some() {
-            // Only a later diagnosis replaces a stored one. This one is dated when it began to apply, so that the
-            // election's next one is later still.
+        if is_revision {
+            // The writer replaces a stored diagnosis only by one with a later `since`. The revision is backdated to
+            // when its reason began to apply, so that the election's next diagnosis is later still.
             let Timestamp(wall) = timestamp(&Time(clock::timestamp()));
-            condition.since = Timestamp((wall - DELAY.as_secs().cast_signed()).max(condition.since.0 + 1));
+            let Timestamp(layer2_since) = condition.since;
+            let applies_since = wall - DELAY.as_secs().cast_signed();
+            condition.since = Timestamp(applies_since.max(layer2_since + 1));
         }
         if reason != layer2 {
             reason.as_str().clone_into(&mut condition.reason);

@@ -1,4 +1,7 @@
-//! Turns the planner's reasons into the `Announced` conditions of BGP-only claims, which have no election to do it.
+//! Explains in a claim's `Announced` condition why no speaker advertises its VIP by BGP.
+//!
+//! The election does that for layer 2 VIPs. A BGP-only VIP has no election, so its reason comes from the route
+//! planner.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,6 +26,7 @@ pub(super) const DELAY: Duration = Duration::from_secs(5);
 pub(super) struct Unrouted(BTreeMap<IpAddr, (Instant, Arc<Condition>)>);
 
 impl Unrouted {
+    /// Diagnoses the claims that match `is_wanted`. A claim whose reason is unchanged keeps its due time.
     pub(super) fn update(
         &mut self,
         snapshot: &Snapshot,
@@ -52,13 +56,15 @@ impl Unrouted {
         }
     }
 
-    /// Replaces the removal of each such claim's condition by its own, or by no write until that is due.
+    /// Adds the due conditions to the pending writes in `conditions`, where `None` means a removal. A claim whose
+    /// condition is not due yet gets no write at all.
     pub(super) fn amend(&self, conditions: &mut BTreeMap<IpAddr, Option<Arc<Condition>>>) {
         for (vip, (due, condition)) in &self.0 {
-            match *due <= Instant::now() {
-                true => conditions.insert(*vip, Some(Arc::clone(condition))),
-                false => conditions.remove(vip),
-            };
+            if *due <= Instant::now() {
+                conditions.insert(*vip, Some(Arc::clone(condition)));
+            } else {
+                conditions.remove(vip);
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A watch that the speaker can do without. It ends when it is dropped.
+//! Watches a kind of object whose CRD or permission may be missing. Dropping the [`Watched`] ends the watch.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub(super) struct Watched<T> {
 }
 
 impl<T: Clone + PartialEq + Send + Sync + 'static> Watched<T> {
-    /// Without its CRD or permission, the kind counts as having no objects.
+    /// Starts the watch. Without its CRD or permission, the kind counts as having no objects.
     pub(super) fn start(
         watch: Watch<DynamicObject>,
         kind: ApiResource,
@@ -50,6 +50,7 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Watched<T> {
         std::future::pending::<()>().await;
     }
 
+    /// Applies a watch event. Returns whether an object changed or the first list arrived.
     fn absorb(&mut self, change: Change<Result<T, String>>) -> bool {
         let was_listed = self.index.is_listed();
         let differences = self.index.absorb(change);
@@ -76,7 +77,7 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Watched<T> {
         self.index.is_listed().then_some(&self.valid)
     }
 
-    /// The names and mistakes of the objects that are invalid now.
+    /// The names and errors of the objects that are invalid now.
     pub(super) fn invalid(&self) -> impl Iterator<Item = (&str, &String)> {
         let objects = self.index.iter();
         objects.filter_map(|(key, object)| Some((key.name.as_str(), object.as_ref().err()?)))

@@ -301,7 +301,7 @@ async fn one_client_cannot_use_up_the_records_for_resets() {
             }
             site.send(site.segment(OTHER, API, ACK | PSH));
             assert!(site.admits(OTHER, 22, 64));
-            assert_eq!(site.records(set, OTHER), 1, "{}", set.0);
+            assert_eq!(site.records(set, OTHER), 1, "{}", set.name);
         }
     }
 }
@@ -346,7 +346,7 @@ async fn a_syn_with_a_stale_conntrack_entry_is_not_refused() {
         (delivery.is_owner, delivery.phase) = (true, Phase::Serving);
         let rules = delivery.rules(None).into_iter().filter_map(new_rule);
         site.table
-            .commit([flush()].into_iter().chain(rules).collect())
+            .commit([flush_rules()].into_iter().chain(rules).collect())
             .unwrap();
         assert!(!site.admits(CLIENT, 22, 64));
         assert!(!receives(&client), "the SYN was refused");

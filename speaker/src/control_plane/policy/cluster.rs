@@ -18,16 +18,19 @@ const DISCOVERY: Duration = Duration::from_secs(2);
 /// then no client has to change nodes.
 pub(super) const TAKE_OVER_DELAY: Duration = Duration::from_secs(30);
 
-/// The advertisement with this node's `--interface` patterns.
+/// The name of the only advertisement, which has this node's `--interface` patterns.
 const CONFIGURED: &str = "configured";
 
 /// What this node knows about one VIP.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Candidacy {
-    /// `None` without a link.
+    /// This node's address on the VIP's link; `None` without a link.
     pub(super) node_address: Option<IpAddr>,
+    /// Another program, such as kube-vip or keepalived, has put the VIP on an interface of this node.
     pub(super) is_on_interface: bool,
+    /// Another program listens on ports of the VIP itself, which FerroLB's rules would not serve.
     pub(super) has_unmapped_ports: bool,
+    /// The node that should get the VIP, regardless of the election's ranking.
     pub(super) move_to: Option<NodeName>,
 }
 
@@ -35,6 +38,7 @@ pub(super) struct Candidacy {
 pub(super) struct Cluster {
     node: NodeName,
     patterns: Vec<String>,
+    /// When [`TAKE_OVER_DELAY`] ends; `None` without `--take-over`.
     take_over_at: Option<Time>,
     /// Every peer since the start, so that the election remembers the MAC addresses of one that is cut off.
     peers: BTreeSet<NodeName>,
@@ -73,12 +77,12 @@ impl Cluster {
             self.discovering_until = Some(now + DISCOVERY);
         }
         self.discovering_until.take_if(|until| *until <= now);
-        // A new address makes the speaker rejoin.
+        // Keep the gossip address while the node has it, because a new one makes the speaker rejoin.
         let mut addresses = vips.values().filter_map(|candidacy| candidacy.node_address);
-        if !addresses
+        let has_gossip_address = addresses
             .clone()
-            .any(|address| Some(address) == self.gossip_address)
-        {
+            .any(|address| Some(address) == self.gossip_address);
+        if !has_gossip_address {
             self.gossip_address = addresses.next().or(self.gossip_address);
         }
         let own = NodeInfo {
@@ -104,6 +108,18 @@ impl Cluster {
         state
     }
 
+    /// Whether this node may announce the VIP although another host answers for it.
+    fn takes_over(&self, now: Time, candidacy: &Candidacy) -> bool {
+        let Some(take_over_at) = self.take_over_at else {
+            return false;
+        };
+        if candidacy.is_on_interface {
+            // The clients already use this node.
+            return true;
+        }
+        take_over_at <= now && !candidacy.has_unmapped_ports
+    }
+
     fn address(&self, now: Time, candidacy: &Candidacy) -> Address {
         let advertisement = Advertisement {
             name: CONFIGURED.to_owned(),
@@ -111,10 +127,9 @@ impl Cluster {
             interfaces: self.patterns.clone(),
             preferred_nodes: Vec::new(),
         };
-        let takes_over = |at: Time| candidacy.is_on_interface || at <= now && !candidacy.has_unmapped_ports;
         Address::ControlPlane {
             advertisements: vec![advertisement],
-            detects_conflicts: !self.take_over_at.is_some_and(takes_over),
+            detects_conflicts: !self.takes_over(now, candidacy),
             move_to: candidacy.move_to.clone(),
         }
     }

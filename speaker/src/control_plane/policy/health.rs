@@ -1,14 +1,15 @@
 //! Decides from the checks of the local API server whether this node should own a VIP, and paces a planned move.
 //!
-//! A move resets the connections of the old owner. It therefore first holds new connections back by dropping their
+//! A move resets the connections of the old owner. That node therefore first holds new connections back by dropping
+//! their
 //! SYNs, so that the requests in flight can finish. The clients retransmit after 1 s (RFC 6298 section 2.1), when the
 //! new owner answers.
 //!
 //! ```text
-//!                    a healthy peer       owner
-//!  Healthy --> Stranded <------> Overdue -------> Draining --> HandingOver --> Replaced
-//!                                   | standby                                     ^
-//!                                   +-----------> Unhealthy <----> Lagging -------+
+//!                       a healthy peer        owner
+//!  Healthy --> NoSuccessor <------> Overdue -------> Draining --> HandingOver --> Replaced
+//!                                      | standby                                     ^
+//!                                      +-----------> Unhealthy <----> Lagging -------+
 //! ```
 //!
 //! A successful check leads from every state to `Healthy`. An owner whose API server has exited drains at once.
@@ -23,7 +24,7 @@ use crate::source::Role;
 /// How long requests in flight have before a planned move.
 const DRAIN: Duration = Role::ControlPlane.handover_delay();
 
-/// How long new connections are held back after that. It covers an offer that times out.
+/// How long new connections are still held back after [`DRAIN`]. This covers a handover offer that times out.
 const HANDOVER: Duration = Duration::from_millis(300);
 
 /// How long an API server may fail its checks before its node is unhealthy.
@@ -31,13 +32,14 @@ const TOLERANCE: Duration = Duration::from_secs(1);
 
 /// How long an unhealthy owner keeps its VIPs while a peer is healthy. The peer may be about to fail too, because an
 /// API server can report a result of its etcd check that is 1 s old.
-const PATIENCE: Duration = Duration::from_millis(1_250);
+const MOVE_DELAY: Duration = Duration::from_millis(1_250);
 
-/// Replaces [`PATIENCE`] after an outage of all API servers, which recover in any order.
-const PATIENCE_AFTER_OUTAGE: Duration = Duration::from_secs(3);
+/// Replaces [`MOVE_DELAY`] after an outage of all API servers, which recover in any order.
+const MOVE_DELAY_AFTER_OUTAGE: Duration = Duration::from_secs(3);
 
-/// The shortest such outage. A shorter one may be the election by which etcd replaces the owner's own broken member.
-const OUTAGE: Duration = Duration::from_millis(2_500);
+/// How long this API server must have failed, when a peer becomes healthy, for that to count as an outage of all. A
+/// shorter failure may be the leader election by which etcd replaces the owner's own broken member.
+const MIN_OUTAGE: Duration = Duration::from_millis(2_500);
 
 /// The result of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,9 +54,11 @@ pub(crate) enum Check {
 /// How the node treats connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
+    /// The node accepts new connections.
     Serving,
-    /// A planned move is in progress.
+    /// A planned move is in progress, so the node drops the SYNs of new connections.
     Holding,
+    /// The API server is unhealthy. The node accepts new connections only at the VIPs that it owns.
     Failing,
     /// Like `Failing`, and the node resets its API connections at the VIPs that it does not own.
     Evicting,
@@ -71,29 +75,23 @@ pub(super) struct Situation {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    Healthy {
-        until: Time,
-    },
+    /// A check has succeeded within the last [`TOLERANCE`].
+    Healthy { until: Time },
     /// The checks fail, and no peer could take over. A standby waits like an owner, because it may be a former owner
     /// that is about to get its link and its VIPs back.
-    Stranded,
+    NoSuccessor,
     /// A peer could take over, but the API server may yet recover.
-    Overdue {
-        until: Time,
-    },
-    Draining {
-        until: Time,
-    },
-    HandingOver {
-        until: Time,
-    },
+    Overdue { until: Time },
+    /// The owner holds new connections back, and keeps its VIPs while the requests in flight finish.
+    Draining { until: Time },
+    /// The owner yields its VIPs, and still holds new connections back.
+    HandingOver { until: Time },
     /// Neither this node nor a peer is healthy, and this node has no reason to keep a VIP.
     #[default]
     Unhealthy,
-    /// A peer is healthy. As the owner, that peer may still be keeping this node's connections alive.
-    Lagging {
-        until: Time,
-    },
+    /// A peer is healthy, but this standby is not. It keeps its connections for now, because the owner may still be
+    /// relaying their segments to it.
+    Lagging { until: Time },
     /// This node's clients should use another API server.
     Replaced,
 }
@@ -103,7 +101,7 @@ pub(super) struct Health {
     state: State,
     /// The last successful check. `None` once the API server has exited, which leaves no connection to keep.
     ready_at: Option<Time>,
-    /// The used part of [`PATIENCE_AFTER_OUTAGE`]. Peers that keep failing and recovering must not restart that wait.
+    /// The used part of [`MOVE_DELAY_AFTER_OUTAGE`]. Peers that keep failing and recovering must not restart that wait.
     waited: Duration,
     /// The time of the last update, if that ended in [`State::Overdue`].
     overdue_at: Option<Time>,
@@ -111,11 +109,12 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Call [`Self::update`] afterward.
+    /// Records the result of a check. Call [`Self::update`] afterward.
     pub(super) fn record(&mut self, now: Time, check: Check) {
         match check {
             Check::Ready => {
-                (self.ready_at, self.waited) = (Some(now), Duration::ZERO);
+                self.ready_at = Some(now);
+                self.waited = Duration::ZERO;
                 self.state = State::Healthy {
                     until: now + TOLERANCE,
                 };
@@ -134,9 +133,12 @@ impl Health {
         self.is_stopping
     }
 
+    /// Makes all state transitions that are due.
     pub(super) fn update(&mut self, now: Time, situation: Situation) {
         if let Some((overdue_at, ready_at)) = self.overdue_at.zip(self.ready_at) {
-            self.waited += now.saturating_since(overdue_at.max(ready_at + OUTAGE));
+            // Count the time in `Overdue`, but only from when the failure became an outage.
+            let counted_from = overdue_at.max(ready_at + MIN_OUTAGE);
+            self.waited += now.saturating_since(counted_from);
         }
         while let Some(next) = self.next(now, situation) {
             self.state = next;
@@ -151,7 +153,7 @@ impl Health {
             | State::Draining { until }
             | State::HandingOver { until }
             | State::Lagging { until } => Some(until),
-            State::Stranded | State::Unhealthy | State::Replaced => None,
+            State::NoSuccessor | State::Unhealthy | State::Replaced => None,
         }
     }
 
@@ -163,7 +165,7 @@ impl Health {
     pub(super) const fn keeps_vips(&self) -> bool {
         matches!(
             self.state,
-            State::Healthy { .. } | State::Stranded | State::Overdue { .. } | State::Draining { .. }
+            State::Healthy { .. } | State::NoSuccessor | State::Overdue { .. } | State::Draining { .. }
         )
     }
 
@@ -172,30 +174,33 @@ impl Health {
             _ if self.is_stopping => Phase::Holding,
             State::Healthy { .. } | State::Overdue { .. } => Phase::Serving,
             State::Draining { .. } | State::HandingOver { .. } => Phase::Holding,
-            State::Stranded | State::Unhealthy | State::Lagging { .. } => Phase::Failing,
+            State::NoSuccessor | State::Unhealthy | State::Lagging { .. } => Phase::Failing,
             State::Replaced => Phase::Evicting,
         }
     }
 
     /// The transition that applies now, if any.
     fn next(&self, now: Time, situation: Situation) -> Option<State> {
-        use State::{Draining, HandingOver, Healthy, Lagging, Overdue, Replaced, Stranded, Unhealthy};
+        use State::{Draining, HandingOver, Healthy, Lagging, NoSuccessor, Overdue, Replaced, Unhealthy};
         let Situation {
             is_owner,
             has_successor,
         } = situation;
         let is_due = self.poll_timeout().is_some_and(|at| at <= now);
-        let is_gone = self.ready_at.is_none();
+        let has_exited = self.ready_at.is_none();
+        // A standby has nothing to drain or hand over.
         let if_owner = |state| if is_owner { state } else { Unhealthy };
         Some(match self.state {
-            Healthy { .. } | Stranded | Overdue { .. } if is_gone => {
+            Healthy { .. } | NoSuccessor | Overdue { .. } if has_exited => {
                 if_owner(Draining { until: now + DRAIN })
             }
-            Healthy { .. } if is_due => Stranded,
-            Stranded if has_successor => Overdue {
-                until: now + self.patience(now),
+            Healthy { .. } if is_due => NoSuccessor,
+            NoSuccessor if has_successor => Overdue {
+                until: now + self.move_delay(now),
             },
-            Overdue { .. } | Draining { .. } | HandingOver { .. } if !has_successor && !is_gone => Stranded,
+            Overdue { .. } | Draining { .. } | HandingOver { .. } if !has_successor && !has_exited => {
+                NoSuccessor
+            }
             Overdue { .. } if is_due => if_owner(Draining { until: now + DRAIN }),
             Draining { .. } if is_due => if_owner(HandingOver {
                 until: now + HANDOVER,
@@ -209,10 +214,13 @@ impl Health {
         })
     }
 
-    fn patience(&self, now: Time) -> Duration {
-        match self.ready_at.is_some_and(|at| at + OUTAGE <= now) {
-            true => PATIENCE_AFTER_OUTAGE.saturating_sub(self.waited),
-            false => PATIENCE,
+    /// How long to stay in [`State::Overdue`].
+    fn move_delay(&self, now: Time) -> Duration {
+        let is_after_outage = self.ready_at.is_some_and(|at| at + MIN_OUTAGE <= now);
+        if is_after_outage {
+            MOVE_DELAY_AFTER_OUTAGE.saturating_sub(self.waited)
+        } else {
+            MOVE_DELAY
         }
     }
 }

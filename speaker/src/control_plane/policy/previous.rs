@@ -3,6 +3,10 @@
 //! A VIP moves as soon as its owner is silent, so that new requests succeed. That node may only have paused or
 //! restarted its program, so the new owner passes its connections' segments on instead of resetting them. It also
 //! returns the VIP, because a hypervisor's filter may drop the segments that it passes on.
+//!
+//! For example, the VM of n1 pauses for 2 s. n2 takes the VIP, and relays the segments of connections that it does
+//! not know to n1. When n1 is healthy again, n2 returns the VIP. Had n1 stayed silent for 5 s, n2 would have reset
+//! those connections.
 
 use std::time::Duration;
 
@@ -35,10 +39,12 @@ pub(super) enum Presence {
 /// leader, and the nodes recover in any order.
 #[derive(Debug, Default)]
 pub(super) struct Previous {
+    /// The previous owner, while its connections are kept.
     node: Option<Node>,
     role: Role,
     /// The last epoch at which this node owned the VIP.
     epoch: u64,
+    /// This node has lost all peers and its API server.
     is_cut_off: bool,
 }
 
@@ -48,7 +54,7 @@ enum Role {
     #[default]
     Standby,
     /// A standby that still remembers the previous owner.
-    Witness {
+    Remembering {
         until: Time,
     },
     Owner,
@@ -79,28 +85,33 @@ enum Owed {
 /// How far the previous owner is on its way back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
+    /// The node has lost the VIP or its health, and has not been seen absent since.
     Leaving,
+    /// The node is absent from the gossip.
     Away,
-    /// Lasts through further absences, so that a program that keeps crashing does not prolong the wait.
+    /// The node is back, but not healthy yet. This state lasts through further absences, so that a program that
+    /// keeps crashing does not prolong the wait.
     Recovering,
     Healthy,
 }
 
 impl Previous {
     /// Records whether this node has lost all peers and its API server. The switch may then be down, and open the
-    /// previous owner's port last, so the wait starts over when this node hears a peer again. Call it first.
+    /// previous owner's port last, so the wait starts over when this node hears a peer again. In each update, call
+    /// this before the other methods.
     pub(super) fn set_cut_off(&mut self, now: Time, is_cut_off: bool) {
-        if std::mem::replace(&mut self.is_cut_off, is_cut_off)
-            && let Some(node) = &mut self.node
-        {
+        let was_cut_off = self.is_cut_off;
+        self.is_cut_off = is_cut_off;
+        if was_cut_off && let Some(node) = &mut self.node {
             node.until = node.until.max(now + GRACE);
             if !self.is_owner() {
-                self.become_witness(now);
+                self.remember_as_standby(now);
             }
         }
     }
 
-    /// Records this node's announcement, if it answers for the VIP. One can be interrupted, as when a partition heals.
+    /// Records whether this node, named `own`, announces the VIP. An announcement that resumes with the same epoch,
+    /// as when a partition heals, keeps its previous owner.
     pub(super) fn set_announcement(
         &mut self,
         now: Time,
@@ -109,26 +120,45 @@ impl Previous {
     ) {
         let was_owner = self.is_owner();
         match self.role {
-            Role::Witness { until } if until <= now => (self.role, self.node) = (Role::Standby, None),
+            Role::Remembering { until } if until <= now => {
+                self.role = Role::Standby;
+                self.node = None;
+            }
             Role::Contested { until } if until <= now => self.role = Role::Owner,
             _ => {}
         }
         match (was_owner, announcement) {
             (false, Some(_)) => self.role = Role::Owner,
-            (true, None) => self.become_witness(now),
+            (true, None) => self.remember_as_standby(now),
             _ => {}
         }
-        if let Some(announcement) = announcement
-            && std::mem::replace(&mut self.epoch, announcement.epoch) != announcement.epoch
-            && !was_owner
-        {
+        let Some(announcement) = announcement else {
+            return;
+        };
+        let is_new_epoch = self.epoch != announcement.epoch;
+        self.epoch = announcement.epoch;
+        if is_new_epoch && !was_owner {
             let from = announcement.from.as_ref().filter(|from| *from != own);
-            // An owner that has just gone away has the newer connections.
-            let is_away = matches!(announcement.reason, MoveReason::NodeDown | MoveReason::Leave);
-            let earlier = self.node.take().filter(|node| node.owed == Owed::Vip && !is_away);
-            let earlier = earlier.filter(|it| Some(&it.name) != from);
-            self.node = earlier.or_else(|| Node::new(now, from?.clone(), announcement.reason));
+            self.record_takeover(now, from, announcement.reason);
         }
+    }
+
+    /// Chooses the previous owner after this node has taken the VIP `from` a peer.
+    ///
+    /// An earlier owner that is still owed the VIP takes precedence, unless that peer has gone away too: the
+    /// peer then has the newer connections.
+    fn record_takeover(&mut self, now: Time, from: Option<&NodeName>, reason: MoveReason) {
+        let is_away = matches!(reason, MoveReason::NodeDown | MoveReason::Leave);
+        if !is_away && self.owes_vip_to_other_than(from) {
+            return;
+        }
+        self.node = from.and_then(|from| Node::new(now, from.clone(), reason));
+    }
+
+    fn owes_vip_to_other_than(&self, peer: Option<&NodeName>) -> bool {
+        self.node
+            .as_ref()
+            .is_some_and(|node| node.owed == Owed::Vip && Some(&node.name) != peer)
     }
 
     /// Records that a peer has disappeared, and whether it owned the VIP.
@@ -136,22 +166,21 @@ impl Previous {
         if self.is_owner() && self.node.is_none() {
             self.role = Role::Contested { until: now + GRACE };
         }
-        if was_owner
-            && !self.is_owner()
-            && self
-                .node
-                .as_ref()
-                .is_none_or(|node| node.owed != Owed::Vip || node.name == *name)
-        {
+        if was_owner && !self.is_owner() && !self.owes_vip_to_other_than(Some(name)) {
             self.node = Node::new(now, name.clone(), MoveReason::NodeDown);
-            self.become_witness(now);
+            self.remember_as_standby(now);
         }
     }
 
-    /// Returns the node once this owner should reset its connections. Call it when a presence changes, and at
-    /// [`Self::poll_timeout`].
+    /// Forgets the previous owner once its time is up. If this node is the owner, it then gets that node's name,
+    /// and should reset its connections. Call it when a presence changes, and at [`Self::poll_timeout`].
     pub(super) fn update(&mut self, now: Time, presence: impl Fn(&NodeName) -> Presence) -> Option<NodeName> {
-        let gone = self.node.take_if(|it| !it.update(now, presence(&it.name)))?;
+        let node = self.node.as_mut()?;
+        node.update(now, presence(&node.name));
+        if now < node.until {
+            return None;
+        }
+        let gone = self.node.take()?;
         self.is_owner().then_some(gone.name)
     }
 
@@ -164,7 +193,10 @@ impl Previous {
 
     /// The node to which this owner passes unknown connections, and whether it may not come back.
     pub(super) fn relay(&self) -> Option<(&NodeName, bool)> {
-        let node = self.node.as_ref().filter(|_| self.is_owner())?;
+        if !self.is_owner() {
+            return None;
+        }
+        let node = self.node.as_ref()?;
         Some((&node.name, node.progress != Progress::Healthy))
     }
 
@@ -175,14 +207,17 @@ impl Previous {
     }
 
     /// The node to which this owner should return the VIP now.
-    pub(super) fn claimant(&self) -> Option<&NodeName> {
-        let node = self.node.as_ref().filter(|_| self.is_owner())?;
+    pub(super) fn return_to(&self) -> Option<&NodeName> {
+        if !self.is_owner() {
+            return None;
+        }
+        let node = self.node.as_ref()?;
         (node.owed == Owed::Vip && node.progress == Progress::Healthy).then_some(&node.name)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         let role = match self.role {
-            Role::Witness { until } | Role::Contested { until } => Some(until),
+            Role::Remembering { until } | Role::Contested { until } => Some(until),
             Role::Standby | Role::Owner => None,
         };
         let awaited = self.node.iter().filter(|node| node.progress != Progress::Healthy);
@@ -193,15 +228,16 @@ impl Previous {
         matches!(self.role, Role::Owner | Role::Contested { .. })
     }
 
-    fn become_witness(&mut self, now: Time) {
-        self.role = Role::Witness {
+    fn remember_as_standby(&mut self, now: Time) {
+        self.role = Role::Remembering {
             until: now + GRACE + RECOVERY,
         };
     }
 }
 
 impl Node {
-    /// `None` if the node gave the VIP up because it cannot serve, so that its clients should reconnect at once.
+    /// Starts waiting for a node that lost the VIP for `reason`. Returns `None` if the node gave the VIP up because
+    /// it cannot serve, so that its clients should reconnect at once.
     fn new(now: Time, name: NodeName, reason: MoveReason) -> Option<Self> {
         let (grace, owed) = match reason {
             MoveReason::NodeDown | MoveReason::Unowned => (GRACE, Owed::Vip),
@@ -217,8 +253,8 @@ impl Node {
         })
     }
 
-    /// Returns whether the node is still awaited.
-    fn update(&mut self, now: Time, presence: Presence) -> bool {
+    /// Advances `progress`, and extends the wait as far as the new state allows.
+    fn update(&mut self, now: Time, presence: Presence) {
         let (progress, wait) = match (self.progress, presence) {
             (_, Presence::Healthy) => (Progress::Healthy, GRACE),
             (Progress::Healthy, Presence::Unready) => (Progress::Leaving, GRACE),
@@ -227,8 +263,8 @@ impl Node {
             (Progress::Away, Presence::Unready) => (Progress::Recovering, RECOVERY),
             (progress, _) => (progress, Duration::ZERO),
         };
-        (self.progress, self.until) = (progress, self.until.max(now + wait));
-        now < self.until
+        self.progress = progress;
+        self.until = self.until.max(now + wait);
     }
 }
 
@@ -256,9 +292,9 @@ mod tests {
         previous.set_announcement(at(second), &"n3".into(), announcement.as_ref());
     }
 
-    fn claimant(previous: &mut Previous, second: u64) -> Option<&str> {
+    fn return_to(previous: &mut Previous, second: u64) -> Option<&str> {
         previous.update(at(second), |_| Healthy);
-        previous.claimant().map(NodeName::as_str)
+        previous.return_to().map(NodeName::as_str)
     }
 
     #[test]
@@ -266,9 +302,9 @@ mod tests {
         let (mut previous, taken) = (Previous::default(), Some((2, "n1", MoveReason::NodeDown)));
         answer(&mut previous, 20, taken);
         answer(&mut previous, 21, None);
-        assert_eq!(claimant(&mut previous, 21), None);
+        assert_eq!(return_to(&mut previous, 21), None);
         answer(&mut previous, 22, taken);
-        assert_eq!(claimant(&mut previous, 22), Some("n1"));
+        assert_eq!(return_to(&mut previous, 22), Some("n1"));
     }
 
     #[test]
@@ -283,10 +319,10 @@ mod tests {
         ] {
             let mut previous = Previous::default();
             previous.note_lost_peer(Time::ZERO, &"n1".into(), true);
-            assert_eq!(claimant(&mut previous, 1), None);
+            assert_eq!(return_to(&mut previous, 1), None);
             answer(&mut previous, second, Some((3, from, reason)));
-            let claimant = claimant(&mut previous, second);
-            assert_eq!(claimant, expected, "{second} {from} {reason:?}");
+            let return_to = return_to(&mut previous, second);
+            assert_eq!(return_to, expected, "{second} {from} {reason:?}");
         }
     }
 
@@ -341,7 +377,7 @@ mod tests {
                 previous.update(at(*second), |_| *presence);
                 previous.relay().is_none()
             });
-            let is_returned = previous.claimant().is_some();
+            let is_returned = previous.return_to().is_some();
             assert_eq!((reset_at, is_returned), expected, "{reason:?} {changes:?}");
         }
     }

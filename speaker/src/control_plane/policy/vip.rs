@@ -1,4 +1,9 @@
 //! Decides how this node handles the traffic of one VIP, and whether it should own it.
+//!
+//! Two terms concern a migration from kube-vip or keepalived:
+//! - A *legacy owner* is a node on whose interface that program has put the VIP.
+//! - An *unmapped port* is one on which a program such as HAProxy listens on the VIP itself. It works only on a
+//!   legacy owner, so no other node may take the VIP while one is alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,16 +24,16 @@ use crate::source::Members;
 pub(crate) struct Local {
     /// Set while this node answers ARP or NDP for the VIP.
     pub(crate) announcement: Option<Announcement>,
-    /// `None` without a link.
+    /// This node's address on the VIP's link; `None` without a link.
     pub(crate) node_address: Option<IpAddr>,
-    /// The API server listens, but not on that address.
+    /// The API server listens, but not on `node_address`.
     pub(crate) is_refused: bool,
     /// Another program has put the VIP on an interface.
     pub(crate) is_on_interface: bool,
     /// Another program listens on ports of the VIP itself.
     pub(crate) has_unmapped_ports: bool,
-    /// Another host has just accepted a connection to such a port. See [`Handling::probes_holder`].
-    pub(crate) has_reached_holder: bool,
+    /// Another host has just accepted a connection to an unmapped port. See [`Handling::probes_legacy_owner`].
+    pub(crate) has_reached_legacy_owner: bool,
 }
 
 /// How this node treats the packets for a VIP.
@@ -39,8 +44,9 @@ pub(crate) struct Handling {
     pub(crate) relay: Option<Relay>,
     /// The previous owner, in the one update that stops waiting for it.
     pub(crate) abandoned: Option<NodeName>,
-    /// A holder has left the gossip, so only a connection to an unmapped port can tell whether it still serves.
-    pub(crate) probes_holder: bool,
+    /// Whether to try connecting to the unmapped ports. A legacy owner has left the gossip, and only that can tell
+    /// whether it still serves.
+    pub(crate) probes_legacy_owner: bool,
 }
 
 /// Where the owner sends the segments of connections that it does not know.
@@ -62,11 +68,12 @@ pub(super) struct Vip {
     live: BTreeMap<NodeName, bool>,
     /// The last known address of each peer on the link.
     peers: BTreeMap<NodeName, IpAddr>,
-    /// The peers that had the VIP on an interface when last heard. It stays there while their program is down.
-    holders: BTreeSet<NodeName>,
-    /// When the holders that have left the gossip count as dead.
-    holders_expire_at: Option<Time>,
-    /// The election reports the peers only once it has synced, and takes unowned VIPs in that same step.
+    /// The peers that had the VIP on an interface when last heard. The VIP stays there while their speaker is down.
+    legacy_owners: BTreeSet<NodeName>,
+    /// When the legacy owners that have left the gossip count as dead.
+    legacy_owners_expire_at: Option<Time>,
+    /// Whether the election has reported its peers yet. It takes unowned VIPs in the same step, so until then this
+    /// node must assume that there is a legacy owner.
     knows_peers: bool,
 }
 
@@ -79,8 +86,8 @@ impl Vip {
             previous: Previous::default(),
             live: BTreeMap::new(),
             peers: BTreeMap::new(),
-            holders: BTreeSet::new(),
-            holders_expire_at: None,
+            legacy_owners: BTreeSet::new(),
+            legacy_owners_expire_at: None,
             knows_peers: false,
         }
     }
@@ -96,7 +103,7 @@ impl Vip {
         self.previous
             .set_announcement(now, &self.node, self.local.announcement.as_ref());
         self.follow_peers(now, members);
-        self.expire_holders(now, is_alone && phase != Phase::Serving);
+        self.expire_legacy_owners(now, is_alone && phase != Phase::Serving);
         if self.local.is_on_interface {
             self.previous.keep_vip();
         }
@@ -107,41 +114,54 @@ impl Vip {
                 _ if members.interfaces.contains_key(node) => Presence::Unready,
                 _ => Presence::Absent,
             });
-        let relay = self.previous.relay().map(|(node, is_in_doubt)| Relay {
-            to: self.peers.get(node).copied(),
-            is_in_doubt,
-        });
-        let hold = Relay {
-            to: None,
-            is_in_doubt: true,
-        };
         Handling {
             is_owner: self.local.announcement.is_some(),
             phase,
-            relay: relay.or(self.previous.is_contested().then_some(hold)),
+            relay: self.relay(),
             abandoned,
-            probes_holder: self.holders_expire_at.is_some() && !self.local.is_on_interface,
+            probes_legacy_owner: self.legacy_owners_expire_at.is_some() && !self.local.is_on_interface,
         }
     }
 
+    fn relay(&self) -> Option<Relay> {
+        if let Some((node, is_in_doubt)) = self.previous.relay() {
+            return Some(Relay {
+                to: self.peers.get(node).copied(),
+                is_in_doubt,
+            });
+        }
+        if self.previous.is_contested() {
+            // A lost peer may have accepted connections. Drop their segments instead of resetting them.
+            return Some(Relay {
+                to: None,
+                is_in_doubt: true,
+            });
+        }
+        None
+    }
+
+    /// Whether this node could serve the VIP as its owner.
     pub(super) fn can_deliver(&self) -> bool {
         let local = &self.local;
-        let may_have_holder = !self.knows_peers || !self.holders.is_empty();
-        // A failover does not probe for other hosts, and would cut a holder's unmapped ports off.
-        let would_cut_off = !local.is_on_interface && local.has_unmapped_ports && may_have_holder;
+        let may_have_legacy_owner = !self.knows_peers || !self.legacy_owners.is_empty();
+        // A failover does not probe for other hosts, and would cut a legacy owner's unmapped ports off.
+        let would_cut_off = !local.is_on_interface && local.has_unmapped_ports && may_have_legacy_owner;
         local.node_address.is_some() && !local.is_refused && !would_cut_off
     }
 
-    /// A node whose kernel answers for the VIP is preferred, because clients would otherwise alternate between it and
-    /// the owner.
+    /// The election's input for this VIP. A legacy owner is preferred: its kernel answers for the VIP anyway, so
+    /// clients would alternate between it and any other owner.
     pub(super) fn candidacy(&self) -> Candidacy {
-        let holders = self.holders.iter().filter(|node| self.live.contains_key(*node));
-        let holders = holders.chain(self.local.is_on_interface.then_some(&self.node));
+        let legacy_owners = self
+            .legacy_owners
+            .iter()
+            .filter(|node| self.live.contains_key(*node));
+        let legacy_owners = legacy_owners.chain(self.local.is_on_interface.then_some(&self.node));
         Candidacy {
             node_address: self.local.node_address,
             is_on_interface: self.local.is_on_interface,
             has_unmapped_ports: self.local.has_unmapped_ports,
-            move_to: holders.min().or(self.previous.claimant()).cloned(),
+            move_to: legacy_owners.min().or(self.previous.return_to()).cloned(),
         }
     }
 
@@ -149,24 +169,29 @@ impl Vip {
         self.previous
             .poll_timeout()
             .into_iter()
-            .chain(self.holders_expire_at)
+            .chain(self.legacy_owners_expire_at)
             .min()
     }
 
-    /// Forgets the holders that neither gossip nor serve, or no survivor would ever take the VIP. Their silence proves
-    /// nothing while this node is cut off.
-    fn expire_holders(&mut self, now: Time, is_cut_off: bool) {
-        if is_cut_off || self.local.has_reached_holder {
-            self.holders_expire_at = None;
+    /// Forgets the legacy owners that have neither gossiped nor served for [`TAKE_OVER_DELAY`]. Otherwise no other
+    /// node would ever take the VIP. Their silence proves nothing while this node is cut off.
+    fn expire_legacy_owners(&mut self, now: Time, is_cut_off: bool) {
+        if is_cut_off || self.local.has_reached_legacy_owner {
+            self.legacy_owners_expire_at = None;
         }
-        let deadline = self.holders_expire_at.unwrap_or(now + TAKE_OVER_DELAY);
+        let deadline = self.legacy_owners_expire_at.unwrap_or(now + TAKE_OVER_DELAY);
         let is_live = |node: &NodeName| self.live.contains_key(node);
         if deadline <= now {
-            self.holders.retain(is_live);
+            self.legacy_owners.retain(is_live);
         }
-        self.holders_expire_at = (!self.holders.iter().all(is_live)).then_some(deadline);
+        self.legacy_owners_expire_at = if self.legacy_owners.iter().all(is_live) {
+            None
+        } else {
+            Some(deadline)
+        };
     }
 
+    /// Updates the peers' addresses and the legacy owners, and tells `previous` of the peers that have disappeared.
     fn follow_peers(&mut self, now: Time, members: &Members) {
         let Members {
             interfaces, owners, ..
@@ -174,20 +199,22 @@ impl Vip {
         self.knows_peers = !members.speakers.is_empty();
         // A starting peer has not listed its interfaces yet.
         for (node, interfaces) in interfaces.iter().filter(|(_, all)| !all.is_empty()) {
-            let address = self
-                .local
-                .node_address
-                .and_then(|own| links::neighbor(interfaces, own, self.address));
-            self.peers.extend(address.map(|address| (node.clone(), address)));
-            match links::has_address(interfaces, self.address) {
-                true => self.holders.insert(node.clone()),
-                false => self.holders.remove(node),
-            };
+            if let Some(own) = self.local.node_address
+                && let Some(address) = links::neighbor(interfaces, own, self.address)
+            {
+                self.peers.insert(node.clone(), address);
+            }
+            if links::has_address(interfaces, self.address) {
+                self.legacy_owners.insert(node.clone());
+            } else {
+                self.legacy_owners.remove(node);
+            }
         }
         let live = interfaces
             .keys()
             .map(|node| (node.clone(), owners.contains(&(node.clone(), self.address))));
-        for (node, was_owner) in std::mem::replace(&mut self.live, live.collect()) {
+        let previously_live = std::mem::replace(&mut self.live, live.collect());
+        for (node, was_owner) in previously_live {
             if !interfaces.contains_key(&node) {
                 self.previous.note_lost_peer(now, &node, was_owner);
             }

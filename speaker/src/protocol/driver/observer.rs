@@ -1,4 +1,5 @@
-//! Collects [`Observations`], and passes them to the source once a second and when a peer joins.
+//! Collects [`Observations`] for the NodeState, and passes them to the API thread once a second and when a peer
+//! joins.
 
 use std::mem;
 use std::time::Duration;
@@ -35,7 +36,8 @@ impl Observer {
         }
     }
 
-    /// Ignores undecryptable Ethernet frames, because other clusters on the LAN broadcast them too.
+    /// Records a rejected datagram. Ignores undecryptable Ethernet frames, because other clusters on the LAN
+    /// broadcast them too.
     pub(super) fn rejected(&mut self, rejected: Rejected, sender: Option<&NodeName>, from: Peer) {
         match (rejected, from) {
             (Rejected::Malformed, _) => self.pending.unreadable.extend(sender.cloned()),
@@ -60,7 +62,7 @@ impl Observer {
     }
 }
 
-/// Passes on a timeout or a return without waiting for the next sample.
+/// Updates the set of silent peers as soon as one times out or returns, without waiting for the next sample.
 pub(super) fn track_silence(event: &Event, peers: &watch::Sender<SilentPeers>) {
     if peers.receiver_count() > 0 {
         peers.send_if_modified(|peers| match event {

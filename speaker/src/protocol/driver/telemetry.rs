@@ -23,11 +23,14 @@ pub(super) struct Telemetry {
     unreadable: Unreadable,
     /// The peer that last supplied cluster state in place of the API server.
     state_source: Option<NodeName>,
+    /// Why this node is ineligible, while it announces VIPs as a last resort.
     last_resort: Option<Withheld>,
+    /// The links that were last logged as not reaching their network.
     cut_off: BTreeSet<IfIndex>,
     decrypt_failed: Throttle,
     udp_blocked: Throttle,
     probe_failed: Throttle,
+    /// The failed address checks that have been logged.
     checks: Vec<AddressCheck>,
 }
 
@@ -104,11 +107,12 @@ impl Telemetry {
         }
     }
 
+    /// Warns once about each newly failed address check.
     pub(super) fn checks(&mut self, checks: &[AddressCheck]) {
         let failed = checks
             .iter()
-            .filter(|it| it.reason != Reason::CheckInconclusive.as_str());
-        for check in failed.clone().filter(|it| !self.checks.contains(it)) {
+            .filter(|check| check.reason != Reason::CheckInconclusive.as_str());
+        for check in failed.clone().filter(|check| !self.checks.contains(check)) {
             tracing::warn!(
                 event = "address_check_failed",
                 vip = check.address,
@@ -121,6 +125,7 @@ impl Telemetry {
         self.checks = failed.cloned().collect();
     }
 
+    /// Logs the links that have stopped or resumed reaching their network.
     pub(super) fn cut_off(&mut self, links: BTreeSet<IfIndex>, interfaces: &Interfaces) {
         for link in links
             .symmetric_difference(&self.cut_off)

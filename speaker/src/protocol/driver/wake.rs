@@ -21,7 +21,8 @@ pub(super) enum Wake {
     Shutdown,
 }
 
-/// Polls only the inputs that are ready, whereas `select!` would register with all of them after every heartbeat.
+/// The inputs that seldom change, merged into one stream. It polls only those that are ready, whereas `select!`
+/// would register with all of them after every heartbeat.
 pub(super) type RareInputs = SelectAll<BoxStream<'static, Wake>>;
 
 pub(super) fn rare_inputs(ports: &Ports) -> RareInputs {
@@ -42,13 +43,14 @@ pub(super) fn rare_inputs(ports: &Ports) -> RareInputs {
     ])
 }
 
+/// A stream that yields `wake()` whenever a watch channel changes.
 fn changes<T: Send + Sync + 'static>(
-    of: &watch::Receiver<T>,
+    channel: &watch::Receiver<T>,
     wake: fn() -> Wake,
 ) -> BoxStream<'static, Wake> {
     let next = move |mut receiver: watch::Receiver<T>| async move {
         receiver.changed().await.ok()?;
         Some((wake(), receiver))
     };
-    stream::unfold(of.clone(), next).boxed()
+    stream::unfold(channel.clone(), next).boxed()
 }

@@ -3,6 +3,12 @@
 //! The last 32 bits of an address select a block and a bit in its bitmap. Adjacent blocks with equal bitmaps form a
 //! run, which the program finds by binary search. A range check would not do: a node's VIPs are scattered over the
 //! pool, and other nodes' VIPs should not wake it.
+//!
+//! For example, 10.0.0.33 and 10.0.0.35 are bits 1 and 3 of the block that starts at 10.0.0.32. They make three
+//! runs: the empty blocks below, that block with the bitmap `0b1010`, and the empty blocks above.
+//!
+//! If there are too many runs for one program, the *grain* is raised: each bit then stands for 2^grain addresses,
+//! and the filter accepts some that are not in the set.
 
 use std::net::IpAddr;
 
@@ -13,7 +19,7 @@ const AND: u16 = 0x54;
 const SHIFT_RIGHT: u16 = 0x74;
 const SHIFT_RIGHT_BY_INDEX: u16 = 0x7c;
 const SET_INDEX: u16 = 0x07;
-const GO: u16 = 0x05;
+const JUMP: u16 = 0x05;
 const JUMP_GREATER_OR_EQUAL: u16 = 0x35;
 const JUMP_ANY_BIT: u16 = 0x45;
 
@@ -22,7 +28,7 @@ const BLOCK: u32 = 32;
 /// The coarsest grain at which there is more than one block.
 const COARSEST: u32 = 26;
 
-/// Addresses by their last 32 bits, ascending.
+/// The addresses that a socket filter accepts, stored as their last 32 bits in ascending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subjects(Vec<u32>);
 
@@ -35,11 +41,11 @@ pub(super) struct Label(usize);
 
 /// The jump targets of a search.
 #[derive(Clone, Copy, Debug)]
-struct Ends {
+struct Targets {
     found: Label,
     missed: Label,
     /// Tests the address's bit in the loaded bitmap.
-    look: Label,
+    test_bit: Label,
 }
 
 /// Sorted runs that cover all blocks.
@@ -49,23 +55,26 @@ pub(super) struct Runs {
     all: Vec<Run>,
 }
 
-/// A run's first block and its bitmap. It ends where the next run begins.
-type Run = (u32, u32);
+/// Consecutive blocks with the same bitmap. A run ends where the next one begins.
+struct Run {
+    first_block: u32,
+    bitmap: u32,
+}
 
 impl Subjects {
     /// Creates a set of addresses.
     pub fn new(addresses: impl IntoIterator<Item = IpAddr>) -> Self {
-        let mut ends: Vec<u32> = addresses.into_iter().map(last_bits).collect();
-        ends.sort_unstable();
-        Self(ends)
+        let mut suffixes: Vec<u32> = addresses.into_iter().map(last_bits).collect();
+        suffixes.sort_unstable();
+        Self(suffixes)
     }
 
-    /// At most `most` runs, at the finest possible grain.
-    pub(super) fn runs(&self, most: usize) -> Runs {
+    /// At most `max_runs` runs, at the finest possible grain.
+    pub(super) fn runs(&self, max_runs: usize) -> Runs {
         let mut grain = 0;
         loop {
             let all = self.runs_at(grain);
-            if all.len() <= most || grain == COARSEST {
+            if all.len() <= max_runs || grain == COARSEST {
                 return Runs { grain, all };
             }
             grain += 1;
@@ -73,20 +82,26 @@ impl Subjects {
     }
 
     fn runs_at(&self, grain: u32) -> Vec<Run> {
-        let mut runs = vec![(0, 0)];
-        let mut add = |first, bits| {
-            // Drop an empty run.
-            runs.pop_if(|last| last.0 == first);
-            if runs.last().is_none_or(|last| last.1 != bits) {
-                runs.push((first, bits));
+        let mut runs = vec![Run {
+            first_block: 0,
+            bitmap: 0,
+        }];
+        let mut start_run = |first_block, bitmap| {
+            // Drop the previous run if it would have no blocks.
+            runs.pop_if(|last| last.first_block == first_block);
+            if runs.last().is_none_or(|last| last.bitmap != bitmap) {
+                runs.push(Run { first_block, bitmap });
             }
         };
-        let number = |end: &u32| (end >> grain) / BLOCK;
-        for block in self.0.chunk_by(|one, other| number(one) == number(other)) {
-            let first = block.first().map(number).unwrap_or_default();
-            let bits = block.iter().map(|end| 1 << ((end >> grain) % BLOCK));
-            add(first, bits.fold(0, |all, bit| all | bit));
-            add(first + 1, 0);
+        let block_of = |address: &u32| (address >> grain) / BLOCK;
+        for addresses in self.0.chunk_by(|one, other| block_of(one) == block_of(other)) {
+            let block = addresses.first().map(block_of).unwrap_or_default();
+            let mut bitmap = 0;
+            for address in addresses {
+                bitmap |= 1 << ((address >> grain) % BLOCK);
+            }
+            start_run(block, bitmap);
+            start_run(block + 1, 0);
         }
         runs
     }
@@ -105,19 +120,25 @@ impl Reversed {
     }
 
     /// Prepends a lookup of the word at `offset`, and returns its label.
-    pub(super) fn search(
-        &mut self,
-        Runs { grain, all }: &Runs,
-        offset: u32,
-        (found, missed): (Label, Label),
-    ) -> Label {
-        self.go(missed);
-        self.go(found);
-        let look = self.put_first(&[
+    pub(super) fn search(&mut self, runs: &Runs, offset: u32, found: Label, missed: Label) -> Label {
+        let Runs { grain, all } = runs;
+        // Step 3: test the address's bit in the loaded bitmap.
+        self.jump(missed);
+        self.jump(found);
+        let test_bit = self.put_first(&[
             Instruction(SHIFT_RIGHT_BY_INDEX, 0, 0, 0),
             Instruction(JUMP_ANY_BIT, 0, 1, 1),
         ]);
-        self.bisect(all, Ends { found, missed, look });
+        // Step 2: find the block's run, and load its bitmap.
+        self.bisect(
+            all,
+            Targets {
+                found,
+                missed,
+                test_bit,
+            },
+        );
+        // Step 1: put the address's bit number in the index register, and load its block number.
         self.put_first(&[
             Instruction(LOAD_WORD, 0, 0, offset),
             Instruction(SHIFT_RIGHT, 0, 0, *grain),
@@ -129,38 +150,49 @@ impl Reversed {
     }
 
     /// Prepends a binary search for the run that contains the loaded block.
-    fn bisect(&mut self, runs: &[Run], ends: Ends) {
+    fn bisect(&mut self, runs: &[Run], targets: Targets) {
         let (lower, upper) = runs.split_at(runs.len() / 2);
-        let Some(((first, bits), _)) = upper.split_first() else {
+        let Some(middle) = upper.first() else {
             return;
         };
         if lower.is_empty() {
-            match *bits {
-                0 => self.go(ends.missed),
-                u32::MAX => self.go(ends.found),
+            match middle.bitmap {
+                0 => self.jump(targets.missed),
+                u32::MAX => self.jump(targets.found),
                 bits => {
-                    self.go(ends.look);
+                    self.jump(targets.test_bit);
                     self.put_first(&[Instruction(LOAD_NUMBER, 0, 0, bits)]);
                 }
             }
             return;
         }
-        self.bisect(upper, ends);
+        self.bisect(upper, targets);
         let upper = Label(self.0.len());
-        self.bisect(lower, ends);
+        self.bisect(lower, targets);
         // A conditional jump reaches at most 255 instructions.
         if let Ok(distance) = u8::try_from(self.distance(upper)) {
-            self.put_first(&[Instruction(JUMP_GREATER_OR_EQUAL, distance, 0, *first)]);
+            self.put_first(&[Instruction(
+                JUMP_GREATER_OR_EQUAL,
+                distance,
+                0,
+                middle.first_block,
+            )]);
         } else {
-            self.go(upper);
-            self.put_first(&[Instruction(JUMP_GREATER_OR_EQUAL, 0, 1, *first)]);
+            self.jump(upper);
+            self.put_first(&[Instruction(JUMP_GREATER_OR_EQUAL, 0, 1, middle.first_block)]);
         }
     }
 
-    fn go(&mut self, to: Label) {
+    /// Prepends an unconditional jump.
+    fn jump(&mut self, to: Label) {
         let distance = self.distance(to);
         // No program has more than 4,096 instructions.
-        self.put_first(&[Instruction(GO, 0, 0, u32::try_from(distance).unwrap_or_default())]);
+        self.put_first(&[Instruction(
+            JUMP,
+            0,
+            0,
+            u32::try_from(distance).unwrap_or_default(),
+        )]);
     }
 
     /// The offset of a prepended jump to `to`.

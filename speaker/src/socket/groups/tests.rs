@@ -88,7 +88,7 @@ fn more_groups_than_a_socket_can_hold_are_spread() {
             left = refused.len();
         }
         assert_eq!(
-            groups.holders.len(),
+            groups.sockets.len(),
             (VIPS as usize).div_ceil(MAX_PER_SOCKET),
             "again: {again}"
         );
@@ -159,6 +159,6 @@ fn groups_are_left_newest_first_on_withdrawal_and_on_drop() {
 fn memberships_open_no_port() {
     let mut groups = SolicitedNodeGroups::new(LOOPBACK);
     assert!(groups.join([vip(0xef, 0)]).is_empty());
-    let address = groups.holders[0].socket.local_addr().expect("it is a socket");
+    let address = groups.sockets[0].socket.local_addr().expect("it is a socket");
     assert_eq!(address.as_socket().map(|address| address.port()), Some(0));
 }

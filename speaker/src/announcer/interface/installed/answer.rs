@@ -1,4 +1,7 @@
 //! Receives and sends the frames of one interface.
+//!
+//! Nothing is answered or announced while the watchdog is expired: the process has then stalled for so long that a
+//! peer may have taken its VIPs over.
 
 use std::io;
 use std::sync::Arc;
@@ -20,6 +23,12 @@ const BATCH: usize = 32;
 /// Polling interval while sending is suspended after a stall.
 const SUSPENDED_POLL: Duration = Duration::from_millis(5);
 
+/// The state of a socket's receive queue after a batch.
+enum Queue {
+    Empty,
+    MayHaveMore,
+}
+
 impl Installed<'_> {
     /// Sends due announcements and probes. Stops if the process stalls, because peers may have taken over.
     pub(in super::super) fn send_due(&mut self, buffer: &mut [u8]) -> Result<(), Stop> {
@@ -31,6 +40,7 @@ impl Installed<'_> {
         {
             sent = self.send(&frame);
         }
+        // The rate limit counts from when the frames actually left.
         self.responder.note_left(self.now());
         if self.watchdog.is_expired() {
             self.discard(buffer);
@@ -39,7 +49,7 @@ impl Installed<'_> {
                 self.reports.report_vacant(&self.interface, vip);
             }
         }
-        self.count();
+        self.publish_counters();
         sent
     }
 
@@ -60,17 +70,17 @@ impl Installed<'_> {
                 Ok(listen) => listen,
                 Err(error) => return Stop::of(error),
             };
-            let may_have_more = self.answer_batch(listen, buffer);
+            let queue = self.answer_batch(listen, buffer);
             self.responder.pace_answers(self.now());
             while let Some((vip, by)) = self.responder.poll_asked() {
                 self.reports.report_request(&self.interface, vip, by);
             }
-            self.count();
-            match may_have_more {
+            self.publish_counters();
+            match queue {
                 // Gossip shares this thread.
-                Ok(true) => yield_now().await,
+                Ok(Queue::MayHaveMore) => yield_now().await,
                 // Other tasks run at the next wait, after at most one batch per socket.
-                Ok(false) => {}
+                Ok(Queue::Empty) => {}
                 Err(stop) => return stop,
             }
         }
@@ -80,19 +90,19 @@ impl Installed<'_> {
     pub(in super::super) fn handle_dhcp(&mut self, frame: &[u8]) -> Result<(), Stop> {
         self.responder.set_pooled(Arc::clone(&self.pooled.borrow()));
         let handled = self.responder.handle_frame(frame, PacketType::Broadcast);
-        self.count();
+        self.publish_counters();
         self.act_on(handled)
     }
 
-    /// Returns whether more frames may be queued.
-    fn answer_batch(&mut self, listen: Listen, buffer: &mut [u8]) -> Result<bool, Stop> {
+    /// Reads and handles up to [`BATCH`] frames from one socket.
+    fn answer_batch(&mut self, listen: Listen, buffer: &mut [u8]) -> Result<Queue, Stop> {
         if listen == Listen::Dhcp {
             self.responder.set_pooled(Arc::clone(&self.pooled.borrow()));
         }
         for _ in 0..BATCH {
             let received = match self.sockets.try_receive(listen, buffer) {
                 Ok(received) => received,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Queue::Empty),
                 Err(error) => match Failure::of(&error) {
                     Some(_) => return Err(Stop::of(error)),
                     None => continue,
@@ -100,7 +110,7 @@ impl Installed<'_> {
             };
             if self.watchdog.is_expired() {
                 self.discard(buffer);
-                return Ok(true);
+                return Ok(Queue::MayHaveMore);
             }
             let frame = buffer.get_mut(..received.length).unwrap_or_default();
             if let Listen::Ping(_) = listen {
@@ -117,9 +127,10 @@ impl Installed<'_> {
                 self.act_on(conflict)?;
             }
         }
-        Ok(true)
+        Ok(Queue::MayHaveMore)
     }
 
+    /// Sends or reports what the responder made of a received frame.
     fn act_on(&mut self, handled: Handled) -> Result<(), Stop> {
         match handled {
             Handled::Reply(frame) => self.send(&frame)?,
@@ -130,11 +141,12 @@ impl Installed<'_> {
                 if is_handover {
                     self.responder.discount_foreign_claim();
                 }
-                if self
+                let should_probe = self
                     .reports
-                    .report(self.now(), &self.interface, claim, is_handover)
-                {
-                    self.send(&self.responder.question(claim))?;
+                    .report(self.now(), &self.interface, claim, is_handover);
+                if should_probe {
+                    let probe = self.responder.question(claim);
+                    self.send(&probe)?;
                 }
             }
             Handled::Leased { lease, is_vip } => {
@@ -167,21 +179,19 @@ impl Installed<'_> {
             Frame::Arp(_) => Listen::Arp,
             Frame::Ndp(_) | Frame::NdpProbe(_) => Listen::Ndp,
         };
-        let sent = self.sockets.send(listen, frame.as_bytes());
-        match sent.map_err(|error| (Failure::of(&error), error)) {
-            Ok(()) => Ok(()),
-            Err((None | Some(Failure::NoBuffer), _)) => {
+        let Err(error) = self.sockets.send(listen, frame.as_bytes()) else {
+            return Ok(());
+        };
+        match Failure::of(&error) {
+            None | Some(Failure::NoBuffer) => {
                 self.metrics.count(&self.interface.name, Failure::NoBuffer);
                 Ok(())
             }
-            Err((Some(Failure::InterfaceGone | Failure::NoSocket | Failure::Unexpected), error)) => {
-                Err(Stop::of(error))
-            }
+            Some(Failure::InterfaceGone | Failure::NoSocket | Failure::Unexpected) => Err(Stop::of(error)),
         }
     }
 
-    /// Publishes the responder's counters.
-    fn count(&self) {
+    fn publish_counters(&self) {
         let counters = self.responder.counters();
         self.metrics.set_frames(&self.interface.name, counters);
     }

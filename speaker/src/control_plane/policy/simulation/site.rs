@@ -316,7 +316,10 @@ impl Site {
                 is_refused: vip.is_ipv6() && self.is_ipv4_only[node],
                 is_on_interface: self.holder() == Some(node),
                 has_unmapped_ports: self.old_program.is_some_and(|old| old.has_unmapped_ports),
-                has_reached_holder: program.handlings.get(&vip).is_some_and(|it| it.probes_holder)
+                has_reached_legacy_owner: program
+                    .handlings
+                    .get(&vip)
+                    .is_some_and(|it| it.probes_legacy_owner)
                     && self
                         .holder()
                         .is_some_and(|holder| !self.net.cuts.contains(&(node, holder))),
