@@ -29,7 +29,7 @@ pub(crate) fn unreadable_pool(unreadable: &Unreadable) -> Pool {
 /// Projects the readable fields of a claim. Returns `None` if its name is not an address.
 pub(crate) fn claim(object: &Parsed<NamedClaim>) -> Option<Claim> {
     match object {
-        Parsed::Whole(NamedClaim(object)) => convert::claim::claim(object),
+        Parsed::Whole(object) => convert::claim::claim(&object.0),
         Parsed::Unreadable(unreadable) => partial_claim(unreadable),
     }
 }
