@@ -181,7 +181,7 @@ impl<'a> RunnableCheck<'a> {
                 let own_address = link_probe.probe.address;
                 comparison.loss_probe = Some(test_path.task(own_address, &[KUBELET_PORT], 2 * SAMPLE_SIZE));
             }
-            let is_steered = ownership.is_protected(self.vip);
+            let is_steered = ownership.is_steered(self.vip);
             let has_two_probers = control_path.is_some_and(|path| path.from.node == self.local.node);
             comparison.represents_clients =
                 represents_clients(target, is_steered, has_several_pods, has_two_probers);

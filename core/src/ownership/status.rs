@@ -185,7 +185,7 @@ impl Ownership {
     }
 
     /// Whether the datapath steers every Service.
-    pub(crate) fn is_fully_protected(&self) -> bool {
+    pub(crate) fn is_fully_steered(&self) -> bool {
         self.cluster.steering.steers_all()
     }
 

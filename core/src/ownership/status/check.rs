@@ -28,7 +28,7 @@ impl Ownership {
         self.peers.get(node).is_some() && !self.is_live(node)
     }
 
-    pub(crate) fn is_protected(&self, vip: IpAddr) -> bool {
+    pub(crate) fn is_steered(&self, vip: IpAddr) -> bool {
         self.candidates(vip).is_steered(vip)
     }
 

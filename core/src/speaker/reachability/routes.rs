@@ -117,7 +117,7 @@ impl MissingRoutes {
             lost: lost.len(),
             is_total_outage,
         };
-        if lost.is_empty() || !tally.suggests_router_outage(ownership.is_fully_protected()) {
+        if lost.is_empty() || !tally.suggests_router_outage(ownership.is_fully_steered()) {
             return;
         }
         for route in lost {
