@@ -81,11 +81,12 @@ pub const MAX_MESSAGE: usize = MAX_DATAGRAM - OVERHEAD - 3;
 /// stall of this process (see `clock.rs`).
 const TIMER_SLACK: Duration = Duration::from_millis(10);
 
-/// SWIM is suspended while every member has been heard within this time. The value exceeds the interval of the
-/// election's periodic digest messages, so members that send no heartbeats are heard often enough too.
+/// To save CPU, a small and stable group suspends SWIM's probes while every member has been heard within this time.
+/// Members without VIPs send no heartbeats, but the election's periodic messages arrive more often than this.
 const RECENTLY_HEARD: Duration = Duration::from_millis(420);
 
-/// While SWIM is suspended, timers other than the heartbeats' wait up to this long for another wake-up.
+/// While SWIM is suspended, its remaining timers and the discovery timers may fire this late, so that they can share
+/// a wake-up with other work. Heartbeat timers are never delayed.
 const IDLE_SLACK: Duration = Duration::from_millis(80);
 
 /// The configuration of one boot of a speaker.
@@ -157,16 +158,22 @@ pub struct Membership {
     sealer: Sealer,
     /// Decrypts incoming datagrams, and knows when each sender was last heard.
     opener: Opener,
+    /// Tracks the group's members, and slowly detects the failure of any of them.
     swim: Swim,
     /// When SWIM resumes unless the members are heard again; `None` while it runs.
     swim_suspended_until: Option<Time>,
+    /// Quickly detects the failure of members that own VIPs.
     heartbeats: Heartbeats,
+    /// Decides which seeds and former members to send `Hello` to.
     join: Join,
+    /// Decides when to also gossip in raw Ethernet frames, because UDP is blocked.
     ethernet: EthernetFallback,
+    /// [`Self::leave`] was called.
     has_left: bool,
     roster: Roster,
     /// The roster changed since it was last passed to the heartbeat detector.
     has_roster_changed: bool,
+    /// Limits the replies to datagrams that may be replays.
     reply_limiter: ReplyLimiter,
     outputs: VecDeque<Output>,
 }
@@ -262,6 +269,7 @@ impl Membership {
             return None;
         }
         let heartbeats = self.heartbeats.poll_timeout();
+        // A SWIM timer that is due just before a heartbeat timer needs no wake-up of its own.
         let can_coalesce = |due: Time| {
             heartbeats.is_some_and(|heartbeats| due < heartbeats && heartbeats <= due + TIMER_SLACK)
         };
@@ -275,7 +283,7 @@ impl Membership {
         )
     }
 
-    /// [`Self::poll_timeout`], or later if the timer can wait for the next wake-up.
+    /// [`Self::poll_timeout`], but up to [`IDLE_SLACK`] later while SWIM is suspended.
     pub(crate) fn wake_at(&self) -> Option<Time> {
         let due = self.poll_timeout()?;
         let Some(until) = self.swim_suspended_until else {
@@ -351,7 +359,7 @@ impl Membership {
 
     /// Whether joining has succeeded once or timed out. Readiness depends on it.
     pub fn has_joined(&self, now: Time) -> bool {
-        self.join.is_attempted(now)
+        self.join.has_joined_or_timed_out(now)
     }
 
     /// Converts the pending actions of SWIM and the heartbeat detector into outputs.
@@ -361,17 +369,20 @@ impl Membership {
         while let Some(notification) = self.swim.poll_notification() {
             let event = match notification {
                 OwnedNotification::MemberUp(identity) => {
-                    self.heartbeats.settle(&identity.name);
+                    self.heartbeats.note_swim_up(&identity.name);
                     self.roster.mark_up(identity)
                 }
                 OwnedNotification::MemberDown(identity) => self.handle_swim_down(&identity.name, now),
+                // The same node has a new SWIM identity, because it restarted or rejoined.
                 OwnedNotification::Rename(_, new) => self.roster.rename(new),
+                // This member has gained its first active peer.
                 OwnedNotification::Active => {
-                    self.join.set_settled(true, now);
+                    self.join.note_connected();
                     None
                 }
+                // This member has lost its last peer (`Idle`), or the peers have declared it down.
                 OwnedNotification::Idle | OwnedNotification::Defunct | OwnedNotification::Rejoin(_) => {
-                    self.join.set_settled(false, now);
+                    self.join.note_alone(now);
                     None
                 }
             };
@@ -389,7 +400,8 @@ impl Membership {
 
     /// Until when the members' other datagrams make SWIM's probes redundant. `None` if SWIM must run.
     fn all_heard_until(&self) -> Option<Time> {
-        if !self.heartbeats.is_small_group() || !self.swim.is_settled() || self.suspects().next().is_some() {
+        if !self.heartbeats.is_small_group() || !self.swim.is_converged() || self.suspects().next().is_some()
+        {
             return None;
         }
         let members = self.roster.members();
@@ -399,7 +411,8 @@ impl Membership {
         Some(oldest + RECENTLY_HEARD)
     }
 
-    /// Emits a roster change, if there is one.
+    /// Emits a roster change, if there is one. If the last peer has timed out, this node may be the one that is cut
+    /// off, so it also schedules frequent discovery broadcasts.
     fn report(&mut self, event: Option<Output>, now: Time) {
         if let Some(Output::Down { departure, .. }) = &event
             && *departure == Departure::Silent
@@ -427,6 +440,7 @@ impl Membership {
         let up = self.roster.members().count();
         match self.ethernet.poll_search(up, down, now) {
             Some(Search::AnyMember) => self.broadcast(&Packet::Hello(self.swim.identity().clone())),
+            // `Ask` is a probe, to which only the named member replies.
             Some(Search::For(name)) => self.broadcast(&Packet::Ask(self.last_seen(&name))),
             None => {}
         }

@@ -3,9 +3,15 @@
 //! The responder is given the complete set of VIPs on every change, and stops replying for a removed VIP
 //! immediately. Frames go in and out as bytes.
 //!
-//! It also probes VIPs that it does not announce: continuously to [watch](Responder::watch) a competing
-//! owner, or in rounds to [find](Responder::inquire) the host that uses an address.
-//! [`Responder::poll_vacant`] reports those that got no reply.
+//! To *announce* a VIP is to answer requests for it, starting with a *burst* of gratuitous ARP or unsolicited NAs.
+//! The responder also probes two kinds of VIP that it does not announce:
+//!
+//! - [`Responder::watch`]: this node has left the VIP to a *competing owner*, another node that also answered for it.
+//!   One probe per second shows whether that node still answers.
+//! - [`Responder::inquire`]: the VIP is about to be used for the first time. Three probes show whether another host
+//!   already has the address.
+//!
+//! [`Responder::poll_vacant`] reports when a competing owner has stopped answering, or the three probes are over.
 //!
 //! Every valid request for an announced VIP gets exactly one reply, including unicast requests, ARP probes
 //! and duplicate address detection. Replies, this node's own frames, and frames for other hosts or VLANs get
@@ -98,17 +104,19 @@ pub struct Responder {
     announced: BTreeMap<IpAddr, AnnounceTrigger>,
     /// The number of consecutive unanswered probes of each watched VIP.
     watched: BTreeMap<IpAddr, u8>,
-    /// Pending results of [`Self::poll_vacant`].
+    /// The VIPs whose probing has ended, until [`Self::poll_vacant`] returns them.
     vacant: BTreeSet<IpAddr>,
-    /// Pending results of [`Self::poll_asked`].
+    /// The VIPs that a client has requested, with its MAC, until [`Self::poll_asked`] returns them.
     asked: BTreeMap<IpAddr, MacAddress>,
     /// The VIPs that only one host has requested since their last burst or refresh, with that host's MAC.
     only_askers: BTreeMap<IpAddr, MacAddress>,
+    /// The deadlines and replies of the probes that [`Self::inquire`] started.
     probes: Probes,
     /// See [`Self::poll_sender_conflict`].
     sender_conflict: Option<Handled>,
     /// The addresses of all pools.
     pooled: Arc<AddressSet>,
+    /// When each VIP's next announcement or probe is due.
     schedule: BurstSchedule,
     counters: Counters,
     /// The number of replies already counted against the rate limit.
@@ -192,10 +200,10 @@ impl Responder {
         self.pooled = pooled;
     }
 
-    /// Replaces the interface's MAC and the VIPs announced on it.
+    /// Replaces the interface's MAC and the VIPs announced on it. Removed VIPs are withdrawn immediately.
     ///
-    /// A new VIP, a changed burst counter or a changed MAC starts a burst. A changed defense counter sends
-    /// one frame. Removed VIPs are withdrawn immediately.
+    /// A new VIP or a changed MAC starts a burst. The caller can request another burst by changing a VIP's
+    /// [`AnnounceTrigger::burst`], or one frame against a conflicting host by changing [`AnnounceTrigger::defenses`].
     pub fn converge(&mut self, now: Time, mac: MacAddress, announced: BTreeMap<IpAddr, AnnounceTrigger>) {
         let has_new_mac = self.mac != mac;
         self.mac = mac;
@@ -234,6 +242,7 @@ impl Responder {
     /// Sets the VIPs whose competing owner is probed once a second. They must not be announced.
     pub fn watch(&mut self, now: Time, watched: &BTreeSet<IpAddr>) {
         for (vip, _) in self.watched.extract_if(.., |vip, _| !watched.contains(vip)) {
+            // The schedule has one entry per VIP, which may by now be an announcement or a conflict probe.
             if !self.announced.contains_key(&vip) && self.probes.purpose(vip).is_none() {
                 self.schedule.stop(vip);
             }
@@ -261,12 +270,14 @@ impl Responder {
         }
     }
 
-    /// Returns the next VIP whose probes went unanswered, once. A first-use probe is returned on completion
-    /// even if a host replied, since [`Handled::Answered`] has already reported that.
+    /// Returns the next VIP whose probes went unanswered, once.
+    ///
+    /// A VIP that is probed before first use is returned when its probes are over, even if a host replied. The caller
+    /// has then already learned of the conflict from [`Handled::Answered`].
     pub fn poll_vacant(&mut self, now: Time) -> Option<IpAddr> {
         while let Some(result) = self.probes.poll_result(now) {
             if result.is_late {
-                // Replies may have been missed during the stall, so probe again.
+                // This process stalled past the deadline and may have missed replies, so probe again.
                 self.schedule.inquire(now, result.vip);
             } else if result.purpose == ProbePurpose::FirstUse || !result.is_answered {
                 self.vacant.insert(result.vip);
@@ -341,6 +352,7 @@ impl Responder {
         if !matches!(kind, FrameKind::Probe | FrameKind::Inquiry) {
             self.counters.announcements += 1;
         }
+        // Each probe of a competing owner counts as unanswered, until a frame from that owner resets the count.
         if let Some(unanswered) = self.watched.get_mut(&vip) {
             if *unanswered == PROBES {
                 self.vacant.insert(vip);

@@ -3,6 +3,12 @@
 //! The speakers decide that, in [`crate::placement`] and [`crate::bgp::plan`]. This module reconstructs the result
 //! for an *observer*: the controller or the kubectl plugin, which see only API objects. [`Address::node`] gives the
 //! plugin its table of nodes, and [`Address::verdict`] gives the controller the claim's `Announced` condition.
+//!
+//! For example, an address uses only BGP, and n1 has a session while n2 has none. n1's role is `Advertiser`, n2's is
+//! `Withheld(NoBGPSession)`, and the verdict is that the address is served.
+//!
+//! Three types give reasons. [`Withheld`] says why one node does not serve an address, and [`Unannounced`] why no
+//! node does. [`Reason`] is the table of all reason codes, to which both convert.
 
 use crate::reason::{Reason, Unannounced, Withheld};
 
@@ -110,6 +116,8 @@ impl Address {
     /// apart.
     pub fn verdict(&self, nodes: &[Node]) -> Verdict {
         let any_route = |route| nodes.iter().any(|node| self.node(node).route == route);
+        // Both the speakers and the controller write the claim's reason. A speaker knows more than an observer, so
+        // its reason is carried over. The controller's own reasons are derived anew.
         let speakers_reason = self.reported.filter(|reason| reason.is_from_speaker());
         let served = |reason| Verdict {
             reason,
@@ -120,6 +128,7 @@ impl Address {
             is_served: Some(false),
         };
 
+        // An owner on layer 2 decides the verdict, regardless of BGP.
         if let Some(owner) = nodes.iter().find(|node| node.is_owner) {
             if owner.outage.is_some() {
                 return unserved(Unannounced::NoSpeakerReady);
@@ -129,16 +138,19 @@ impl Address {
         if self.is_in_use {
             return unserved(Unannounced::InUse);
         }
+        // Without an owner, only a BGP route or another program can serve the address.
         let is_left_to_another_program = self.is_external && !self.has_layer2 && !self.has_bgp;
         if any_route(Ok(())) || is_left_to_another_program {
             return served(speakers_reason);
         }
+        // A node whose sessions are unknown may be advertising it, so leave the condition as it is.
         if any_route(Err(Reason::Unknown)) {
             return Verdict {
                 reason: self.reported,
                 is_served: None,
             };
         }
+        // Nothing serves the address. Unless a speaker has said why, a session or a speaker must be missing.
         if self.has_bgp && !self.has_layer2 {
             return unserved(speakers_reason.unwrap_or(Unannounced::NoBGPSession));
         }

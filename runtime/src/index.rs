@@ -52,6 +52,13 @@ pub struct Index<V> {
     is_outdated: bool,
 }
 
+impl<V> Change<V> {
+    /// The watch has been failing, so changes may be missing.
+    pub(crate) const OUTDATED: Self = Self::Following(false);
+    /// The watch works again, and has delivered the missed changes.
+    pub(crate) const CAUGHT_UP: Self = Self::Following(true);
+}
+
 impl ObjectKey {
     /// The key of an object.
     pub fn of(meta: &ObjectMeta) -> Self {

@@ -56,8 +56,10 @@ pub type Leadership = watch::Receiver<Option<Term>>;
 #[derive(Debug)]
 pub struct Elector {
     api: Api<Lease>,
+    /// Decides what to write to the Lease, and when.
     election: Election,
     term: watch::Sender<Option<Term>>,
+    /// The last logged error, until a request succeeds.
     last_error: Option<ApiError>,
 }
 
@@ -168,8 +170,9 @@ impl Elector {
             Err(error) => {
                 let error = ApiError::of(&error);
                 // The next read shows whether the write took effect.
-                self.election.forget();
+                self.election.note_write_failed();
                 match error.reason {
+                    // Losing the race against another writer is a normal outcome.
                     Reason::Conflict => Ok(()),
                     _ => Err(error),
                 }

@@ -8,6 +8,9 @@
 //! For example, n1's new pod enters standby, and Kubernetes deletes n1's old pod and creates a new one on n2. The init
 //! container on n2 waits until n1's new pod has replaced the old one and stayed ready. If that pod fails, n2 keeps
 //! its old pod.
+//!
+//! A pod's *turn* is the moment from which it may replace the old pod. The *admin port* serves a pod's readiness
+//! probe. Both pods are on the host network, so a listener on that port shows that the old pod still runs.
 
 mod turn;
 
@@ -130,6 +133,7 @@ async fn poll_until_turn(client: &Client, args: &Args) -> Option<u16> {
                 Some(error::chain(error.as_ref()))
             }
         };
+        // If no old pod serves this node, waiting would only prolong the node's outage.
         if !is_listening(old_port.unwrap_or(args.admin_port)).await {
             return old_port;
         }
@@ -202,6 +206,7 @@ pub async fn standby(admin_bind: SocketAddr) -> Result<bool> {
     let Some(path) = env::var_os(FILE_VARIABLE) else {
         return Ok(true);
     };
+    // The init container writes the file only if it found an old pod.
     let Some(port) = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()) else {
         return Ok(true);
     };
@@ -213,8 +218,9 @@ pub async fn standby(admin_bind: SocketAddr) -> Result<bool> {
             () = shutdown.requested() => return Ok(false),
         }
     }
-    // A restarted container reads the file again. If the admin port has changed, remove the file, because an unrelated
-    // program may reuse the old port. Otherwise keep it, in case another pod binds the ports before this one.
+    // If this container restarts, it reads the file again and waits for any listener on that port. If the update
+    // changed the admin port, that listener could be an unrelated program, so remove the file. If the port is the
+    // same, the listener is another pod of this DaemonSet, and waiting for it is right.
     if port != admin_bind.port()
         && let Err(error) = fs::remove_file(path)
     {

@@ -5,6 +5,10 @@
 //! 1.5 s, and the receiver is notified once failures have lasted 2 s.
 //!
 //! To *project* an object is to reduce it to the fields that the caller uses.
+//!
+//! For example, the receiver first gets [`Change::Reset`] with all objects, and then one change per event. The API
+//! server goes down, and after 2 s `Change::Following(false)` says that the receiver's copy is outdated. When the
+//! server is back, the missed changes arrive, and `Change::Following(true)` says that the copy is current again.
 
 mod connection;
 mod health;
@@ -47,9 +51,12 @@ const STABLE_AFTER: Duration = Duration::from_secs(5);
 pub struct Watch<K> {
     api: Api<Parsed<K>>,
     config: watcher::Config,
+    /// Keeps `/readyz` failing until the first list is complete.
     guard: Guard,
     metrics: WatchMetrics,
+    /// The advice to log if the API server does not serve the kind.
     hint: Option<&'static str>,
+    /// See [`Self::optional`].
     is_optional: bool,
 }
 
@@ -112,11 +119,12 @@ pub async fn follow<K, V, M>(
     follow_partly(watch, project, |_| None, wrap, sink).await;
 }
 
-/// Like [`follow`], but `partly` may recover a value from an object that fails to parse.
+/// Like [`follow`], but also uses objects that are only partly valid. `recover` gets each object that fails to parse,
+/// and returns a value built from its valid fields, or `None` to keep the last valid state.
 pub async fn follow_partly<K, V, M>(
     watch: Watch<K>,
     project: impl Fn(K) -> V,
-    partly: impl Fn(&Unreadable) -> Option<V>,
+    recover: impl Fn(&Unreadable) -> Option<V>,
     wrap: impl Fn(Change<V>) -> M,
     sink: mpsc::Sender<M>,
 ) where
@@ -124,7 +132,7 @@ pub async fn follow_partly<K, V, M>(
 {
     let project = move |object| match object {
         Parsed::Whole(object) => Some(project(*object)),
-        Parsed::Unreadable(unreadable) => partly(&unreadable),
+        Parsed::Unreadable(unreadable) => recover(&unreadable),
     };
     follow_parsed(watch, (), project, wrap, sink).await;
 }
@@ -154,7 +162,7 @@ async fn follow_parsed<K, V, M>(
 ) where
     K: Resource + DeserializeOwned + Clone + fmt::Debug + Send + 'static,
 {
-    let follower = Follower {
+    let task = WatchTask {
         health: Health::new(K::plural(&kind).into_owned(), &watch),
         connection: Connection::new(watch.api, watch.config.clone()),
         guard: watch.guard,
@@ -166,17 +174,21 @@ async fn follow_parsed<K, V, M>(
         listed_at: None,
         unreadable: BTreeSet::new(),
     };
-    let Err(_receiver_dropped) = follower.run(watch.config, kind).await;
+    let Err(_receiver_dropped) = task.run(watch.config, kind).await;
 }
 
 /// Turns the watcher's events into [`Change`]s. Its methods fail only if the receiver was dropped.
-struct Follower<K, V, M, P, W> {
+struct WatchTask<K, V, M, P, W> {
+    /// Sends the watcher's HTTP requests, with timeouts and backoff.
     connection: Connection<Parsed<K>>,
+    /// Tracks outages, and reports them in the log and metrics.
     health: Health,
     guard: Guard,
     /// Whether to send an empty list if the kind is unknown or forbidden. Cleared once a list has been sent.
     is_optional: bool,
+    /// Reduces an object to the caller's value. If it returns `None`, the receiver keeps the previous value.
     project: P,
+    /// Converts a change to the message type of `sink`.
     wrap: W,
     sink: mpsc::Sender<M>,
     /// The objects of the list in progress.
@@ -187,7 +199,7 @@ struct Follower<K, V, M, P, W> {
     unreadable: BTreeSet<ObjectKey>,
 }
 
-impl<K, V, M, P, W> Follower<K, V, M, P, W>
+impl<K, V, M, P, W> WatchTask<K, V, M, P, W>
 where
     K: Resource + DeserializeOwned + Clone + fmt::Debug + Send + 'static,
     P: Fn(Parsed<K>) -> Option<V>,
@@ -213,8 +225,8 @@ where
                     Ok(event) => self.handle_event(event).await?,
                     Err(error) => {
                         let reason = self.handle_error(error).await?;
-                        // Force a relist. The watcher itself relists only after a 410 event, and would skip an
-                        // invalid event.
+                        // Changes may have been missed, so force a relist by starting a new watcher. The old one
+                        // would relist only after a 410 event, and would skip an invalid event.
                         if matches!(reason, Reason::Stale | Reason::Unexpected) {
                             events = start();
                         }
@@ -224,7 +236,7 @@ where
                     let _ = reply.send(self.connection.forward(request).await);
                 }
                 () = sleep(quiet_period.unwrap_or_default()), if quiet_period.is_some() => {
-                    self.catch_up().await?;
+                    self.mark_caught_up().await?;
                 }
             }
         }
@@ -234,7 +246,7 @@ where
         self.connection.observe(&event);
         // A busy watch may never be quiet, so it also counts as caught up once it has stayed open for a while.
         if self.connection.age() > Some(STABLE_AFTER) {
-            self.catch_up().await?;
+            self.mark_caught_up().await?;
         }
         match event {
             Event::Init => {
@@ -290,23 +302,24 @@ where
             };
             self.send(empty_list).await?;
         }
-        // The API server is back after a restart. Relist at once, unless that could start a relist storm.
+        // `Stale` means that the API server is reachable but cannot resume from the watch's resource version, as
+        // after a restart. Relist without a delay, unless the last list was so recent that this could become a loop.
         if reason == Reason::Stale && self.listed_at.is_some_and(|at| at.elapsed() > STABLE_AFTER) {
             return Ok(reason);
         }
         let became_outdated = self.health.mark_outdated_if_due();
         if became_outdated {
-            self.send(Change::Following(false)).await?;
+            self.send(Change::OUTDATED).await?;
         }
         sleep(delay).await;
         Ok(reason)
     }
 
     /// Ends an outage, and tells the receiver if the watch had been reported as outdated.
-    async fn catch_up(&mut self) -> Result<(), SendError<M>> {
+    async fn mark_caught_up(&mut self) -> Result<(), SendError<M>> {
         let was_outdated = self.health.end_outage();
         if was_outdated {
-            self.send(Change::Following(true)).await?;
+            self.send(Change::CAUGHT_UP).await?;
         }
         Ok(())
     }

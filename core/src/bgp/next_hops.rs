@@ -6,8 +6,11 @@
 //! The speakers elect its owner as for a VIP. Each floating next hop has a *home*: a node that it requests as if by
 //! `ferrolb.io/move-to`. That spreads the next hops one per node, and returns each to its home after a failure.
 //!
-//! Homes depend only on API objects, so all speakers agree on them. A speaker that does not know a next hop
-//! refuses its offers and ignores its records, as for any unknown address.
+//! For example, n1 advertises its routes via 192.0.2.201, and n2 via 192.0.2.202. When n1 fails, n2 answers for both
+//! addresses. When n1 returns, 192.0.2.201 moves back to it.
+//!
+//! Homes depend only on API objects, so all speakers agree on them. A speaker that has not seen a new next hop yet
+//! takes no part in its election. A *peer* in this module is a router (a BGPPeer).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,9 +114,13 @@ pub fn select(peer: &Peer, floating: &[IpAddr], own: &[IpAddr]) -> NextHops {
     Family::ALL.into_iter().filter_map(select).collect()
 }
 
-/// Adds two attributes to the result of [`select`]. Families without floating next hops get `metric`, the MED that
-/// all speakers share. An IPv6 next hop that is the node's own address on the router's segment gets its link-local
-/// address.
+/// Adds the MED and the link-local next hop to the result of [`select`].
+///
+/// Families without floating next hops fail over by MED instead, and get `metric`. The surviving speakers lower that
+/// shared value after a failure, so that the router prefers their routes to the failed node's.
+///
+/// An IPv6 next hop that is the node's own address on the router's segment gets the interface's link-local address
+/// (RFC 2545, section 3).
 pub fn complete(next_hops: &mut NextHops, peer: &Peer, metric: Option<u32>, interfaces: &[Interface]) {
     for (family, attributes) in next_hops {
         let has_floating = |family| peer.next_hops.iter().any(|hop| Family::of(*hop) == family);

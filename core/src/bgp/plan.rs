@@ -3,6 +3,13 @@
 //!
 //! There is no election: every node that may serve a VIP advertises it. Eligibility is the same as for layer 2, and
 //! considers the nodes of all routers, so that a drain also works where each node has a router of its own.
+//!
+//! For example, a Service with policy Local has pods on n1 and n2, and n2 is drained. n1 advertises the VIP. n2
+//! withholds it with the reason `NodeDrained`, and n3 with `NoLocalEndpoint`. If n1's pod goes away, no node can
+//! stand in for n2, so n2 advertises the VIP despite the drain.
+//!
+//! A *peer* here is a router (a BGPPeer), and a claim's *holders* are its Services. [`Withheld`] is the reason of one
+//! node, and [`Unannounced`] is the reason of the whole cluster, which the claim's `Announced` condition shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -52,7 +59,8 @@ pub struct Plan {
     pub routes: Routes,
     /// The families whose VIPs are left out for lack of a next hop.
     pub without_next_hop: BTreeSet<Family>,
-    /// The first route that fits no UPDATE. A session leaves it out, because dropping a community could leak it.
+    /// The failure for the first route with more communities than fit in an UPDATE. The session omits the whole
+    /// route, because without a community such as `no-export`, it could spread further than intended.
     pub oversized: Option<Failure>,
 }
 
@@ -220,6 +228,7 @@ impl<'a> Planner<'a> {
     pub fn unannounced(&self, address: IpAddr) -> Option<Unannounced> {
         let vip = self.vip(address).ok()?;
         let reason = self.why_all_withhold(vip)?;
+        // All running speakers withhold the VIP, so a Node that is eligible must lack a speaker.
         let is_eligible = |node| self.check_eligible(vip, node).is_ok();
         if self.cluster.nodes.keys().any(is_eligible) {
             return Some(Unannounced::SpeakerDown);
@@ -236,18 +245,20 @@ impl<'a> Planner<'a> {
         let Ok(vip) = self.vip(address) else {
             return layer2;
         };
+        // If `layer2` is neither of those two reasons, it implies that BGP works. Replace it if that is wrong.
         if !layer2.covers_bgp() {
             return self.why_all_withhold(vip).unwrap_or(layer2);
         }
         // `layer2` would imply that BGP fails too, so replace it if any node advertises the VIP. Such a node is eligible
         // and has a speaker, so it is either not selected for layer 2 or lacks an interface.
         let rules = EligibilityRules::new(self.cluster, |node| self.speakers.contains_key(node));
-        let unknown = Links {
+        // The nodes' links are unknown here. They are not needed, because the selectors are checked first.
+        let no_links = Links {
             usable: &[],
             away: &[],
         };
         let advertisers = self.speakers.keys().filter(|node| self.check(vip, node).is_ok());
-        let reasons = advertisers.map(|node| match rules.interfaces_of(address, node, unknown) {
+        let reasons = advertisers.map(|node| match rules.interfaces_of(address, node, no_links) {
             Err(Withheld::NodeNotSelected) => Unannounced::NodeNotSelected,
             Err(Withheld::InvalidSelector) => Unannounced::InvalidSelector,
             _ => Unannounced::NoInterface,
@@ -345,6 +356,7 @@ impl<'a> Planner<'a> {
         if !self.speakers.keys().any(is_better) {
             return Ok(());
         }
+        // A better node exists. If this node is healthy, it lost because its endpoint is too new to count.
         if own.is_healthy {
             Err(Withheld::NoLocalEndpoint)
         } else {
@@ -355,7 +367,8 @@ impl<'a> Planner<'a> {
     /// Checks the node selectors, and the eligibility rules that BGP shares with layer 2.
     fn check_eligible(&self, vip: Vip<'_>, node: &NodeName) -> Result<(), Withheld> {
         let is_selected = |node: &NodeInfo| vip.exports().any(|export| export.selects(node));
-        // An endpoint on a node that does not advertise cannot replace a terminating one.
+        // A node with a terminating endpoint stays eligible until a live node has a ready one. Only selected nodes
+        // count as live, because the others would not advertise a replacement route.
         let is_live = |node: &NodeName| {
             self.speakers.contains_key(node) && self.cluster.nodes.get(node).is_some_and(is_selected)
         };

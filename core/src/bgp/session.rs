@@ -91,6 +91,7 @@ pub struct Session {
     failure: Option<Failure>,
     reader: Reader,
     encoder: Encoder,
+    /// The routes that the router has been sent, and the changes that it still needs.
     rib: AdjRibOut,
     output: Vec<u8>,
     /// How many bytes at the front of `output` belong to UPDATEs.

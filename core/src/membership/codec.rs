@@ -1,4 +1,7 @@
 //! Version 1 wire format of packets and member identities. Frozen: see `docs/contributing/gossip.md`.
+//!
+//! `wire_types!` declares each serialized type, and converts it from and to the internal type named after `for`,
+//! which documents the fields. Variants and fields are encoded by position, so their order must not change.
 
 use std::net::SocketAddr;
 

@@ -10,8 +10,11 @@ use super::profile::FailoverProfile;
 /// Members may use different values, since each heartbeat carries its interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Detection {
+    /// Sets the timeouts of SWIM, the slower protocol that also monitors members without VIPs.
     profile: FailoverProfile,
+    /// The interval between the heartbeats that this member sends while it owns a VIP.
     heartbeat: Duration,
+    /// See [`Self::has_grace`].
     has_grace: bool,
 }
 

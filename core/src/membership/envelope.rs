@@ -15,6 +15,8 @@
 //!
 //! A receiver that has just started cannot tell a replay from a new datagram. It therefore trusts a sender's counters
 //! only after a handshake, in which the sender echoes the receiver's own boot ID (see `receive.rs`).
+//!
+//! A *boot* is one run of a speaker, and later runs have higher boot IDs.
 
 use std::collections::BTreeMap;
 
@@ -255,7 +257,8 @@ fn unseal(
     let mut known = false;
     for key in keys.by_id(id) {
         known = true;
-        // The tag is checked before a byte is decrypted, so a second try finds the payload intact.
+        // The header does not say whether the datagram is bound to a receiver, so try both forms. The tag is checked
+        // before a byte is decrypted, so the second try finds the payload intact.
         for receiver in [Some(own), None] {
             let associated = associated(header, receiver);
             let payload = (&mut *payload).into();

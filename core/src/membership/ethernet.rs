@@ -3,10 +3,10 @@
 //! A firewall or a broken route can block the gossip port between nodes on the same LAN, which would then announce
 //! the same VIPs. A silent member is therefore also probed by Ethernet broadcast:
 //!
-//! - A member that gets a hello or probe over Ethernet duplicates its traffic to the sender there, for 8 s or until
-//!   the sender confirms that UDP works.
-//! - A member that hears a peer only over Ethernet keeps renewing that request.
-//! - A member that repeats an unanswered handover offer probes the receiver, which it may not be monitoring.
+//! - A hello or probe that arrives over Ethernet is a *request for frames*. Its receiver also sends its packets to
+//!   that peer over Ethernet, for 8 s or until the peer confirms that UDP works.
+//! - A member that hears a peer only over Ethernet keeps renewing its request for frames.
+//! - A peer without VIPs sends no heartbeats that could be missed. It is probed if it ignores a handover offer.
 //! - A member that is alone or misses peers periodically broadcasts for them.
 //!
 //! For example, a firewall starts to drop UDP from n1 to n2. n2 misses n1's heartbeats and broadcasts a probe. n1
@@ -25,8 +25,8 @@ use crate::k8s::node::NodeName;
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::time::Time;
 
-/// How long a peer's request for frames lasts. In a group of 100, the peer gets two of the election's periodic digest
-/// messages in this time, and either makes it renew the request.
+/// How long a peer's request for frames lasts. The peer renews the request only when it receives a frame. Even in a
+/// group of 100, the election sends each peer two periodic messages in this time, so one may be lost.
 const REQUEST_TTL: Duration = Duration::from_secs(8);
 /// The UDP and Ethernet copies of a packet arrive within this time, unless the receiver is starved of CPU.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(20);
@@ -44,8 +44,10 @@ const PEER_TTL: Duration = Duration::from_secs(10);
 /// The interval between discovery broadcasts of the whole group, and how long a new member tries only UDP.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// An isolated member (one whose last peer timed out) broadcasts at an interval of its time in isolation divided by
-/// this, up to [`DISCOVERY_INTERVAL`]. It must find its peers quickly, because its announcements misdirect clients
-/// from the moment that its switch port works again.
+/// this, up to [`DISCOVERY_INTERVAL`]. After 10 s, for example, it broadcasts every 40 ms.
+///
+/// Such a member may answer for VIPs that its peers also own. That misdirects clients from the moment that its switch
+/// port works again until it finds the peers, so it must search often.
 const REJOIN_BACKOFF_DIVISOR: u32 = 250;
 /// The shortest interval between the discovery broadcasts of an isolated member.
 const MIN_REJOIN_INTERVAL: Duration = Duration::from_millis(20);
@@ -55,7 +57,7 @@ const LOST_PEERS_PER_STEP: usize = 16;
 /// The delay before an isolated member's first discovery broadcast. If the member can send but not receive, its peers
 /// need this time to mark it down, because they count each broadcast as a sign of life.
 const REJOIN_DELAY: Duration = Duration::from_millis(600);
-/// How long a new member waits for seed addresses before it broadcasts.
+/// How long a new member waits for seeds (the UDP addresses of possible peers) before it broadcasts.
 const SEED_TIMEOUT: Duration = Duration::from_millis(25);
 
 /// The source or destination of a datagram.
@@ -110,11 +112,11 @@ struct PeerTransports {
 
 /// Feedback for a peer that sends frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum Feedback {
     /// Keep sending frames, because UDP does not arrive.
-    Frames,
+    SendFrames,
     /// Stop sending frames, because UDP arrives too.
-    Nothing,
+    StopFrames,
 }
 
 /// The target of a discovery broadcast.
@@ -160,37 +162,39 @@ impl EthernetFallback {
         from: Peer,
         may_be_broadcast: bool,
         now: Time,
-    ) -> Option<Need> {
-        let heard = self.peers.entry(of).or_default();
-        heard.awaited_since = None;
+    ) -> Option<Feedback> {
+        let peer = self.peers.entry(of).or_default();
+        peer.awaited_since = None;
         let neighbor = match from {
             Peer::Socket(_) => {
-                heard.last_udp_at = Some(now);
-                heard.only_frames_since = None;
+                peer.last_udp_at = Some(now);
+                peer.only_frames_since = None;
                 return None;
             }
             Peer::Neighbor(neighbor) => neighbor,
         };
-        heard.frame = Some((neighbor, now));
-        let (need, told) = match heard.last_udp_at {
-            // Broadcasts have no UDP copy.
+        peer.frame = Some((neighbor, now));
+        let (feedback, told_at) = match peer.last_udp_at {
+            // A broadcast has no UDP copy, so it is no evidence against UDP that worked recently.
             Some(at) if now < at + UDP_RECENT && may_be_broadcast => return None,
-            Some(at) if now < at + DUPLICATE_WINDOW => (Need::Nothing, &mut heard.told_to_stop_at),
+            // The UDP copy of this frame has just arrived, so the frame was unnecessary.
+            Some(at) if now < at + DUPLICATE_WINDOW => (Feedback::StopFrames, &mut peer.told_to_stop_at),
+            // The frame came without a UDP copy.
             _ => {
-                heard.only_frames_since.get_or_insert(now);
-                (Need::Frames, &mut heard.told_to_send_at)
+                peer.only_frames_since.get_or_insert(now);
+                (Feedback::SendFrames, &mut peer.told_to_send_at)
             }
         };
-        if told.is_some_and(|told| now < told + FEEDBACK_INTERVAL) {
+        if told_at.is_some_and(|told_at| now < told_at + FEEDBACK_INTERVAL) {
             return None;
         }
-        *told = Some(now);
-        Some(need)
+        *told_at = Some(now);
+        Some(feedback)
     }
 
     /// Records a message that a peer must reply to. Returns whether the peer is unresponsive: its reply to an earlier
     /// message is overdue, or it has not been heard for [`PEER_TTL`].
-    pub(super) fn note_request(&mut self, to: SenderId, now: Time) -> bool {
+    pub(super) fn note_awaiting_reply(&mut self, to: SenderId, now: Time) -> bool {
         let Some(peer) = self.peers.get_mut(&to) else {
             return true;
         };
@@ -208,30 +212,30 @@ impl EthernetFallback {
 
     /// Records a peer's request for frames.
     pub(super) fn start_frames(&mut self, of: SenderId, now: Time) {
-        if let Some(heard) = self.peers.get_mut(&of) {
-            heard.wants_frames_until = Some(now + REQUEST_TTL);
+        if let Some(peer) = self.peers.get_mut(&of) {
+            peer.wants_frames_until = Some(now + REQUEST_TTL);
         }
     }
 
     /// Stops frames to a peer that confirmed that UDP works.
     pub(super) fn stop_frames(&mut self, of: SenderId) {
-        if let Some(heard) = self.peers.get_mut(&of) {
-            heard.wants_frames_until = None;
+        if let Some(peer) = self.peers.get_mut(&of) {
+            peer.wants_frames_until = None;
         }
     }
 
     /// A peer's Ethernet address, if it requested frames.
     pub(super) fn neighbor(&self, of: SenderId) -> Option<Neighbor> {
-        let heard = self.peers.get(&of)?;
-        let (neighbor, _) = heard.frame?;
-        heard.wants_frames_until.is_some().then_some(neighbor)
+        let peer = self.peers.get(&of)?;
+        let (neighbor, _) = peer.frame?;
+        peer.wants_frames_until.is_some().then_some(neighbor)
     }
 
     /// Expires requests and silent peers.
     pub(super) fn expire(&mut self, now: Time) {
-        self.peers.retain(|_, heard| {
-            heard.wants_frames_until = heard.wants_frames_until.filter(|until| now < *until);
-            let last = heard.last_udp_at.max(heard.frame.map(|(_, at)| at));
+        self.peers.retain(|_, peer| {
+            peer.wants_frames_until = peer.wants_frames_until.filter(|until| now < *until);
+            let last = peer.last_udp_at.max(peer.frame.map(|(_, at)| at));
             last.is_some_and(|last| now < last + PEER_TTL)
         });
     }

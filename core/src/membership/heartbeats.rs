@@ -14,8 +14,9 @@
 //! Any datagram from the member proves that it is alive, as does a peer's report of a later datagram. A member
 //! without VIPs sends no heartbeats: its failure affects no client, and SWIM detects it.
 //!
-//! SWIM relays the verdicts of peers that may be unable to receive, and probes only over UDP. A member that SWIM
-//! declares down is therefore monitored until SWIM revives it, and probed before it is marked down.
+//! SWIM, the general membership protocol, can be wrong: it probes only over UDP, and a peer that cannot receive tells
+//! the group that all others are down. A member that SWIM declares down therefore stays up as long as it is heard or
+//! answers this module's probes. It is monitored until SWIM considers it up again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -49,6 +50,8 @@ const MIN_BATCH: usize = 4;
 pub(super) struct Heartbeats {
     me: NodeName,
     interval: Duration,
+    /// The *run clock*, on which all timers run. Unlike the clock of the caller (the driver), it leaves out stalls of
+    /// this process, so that they do not look like the silence of a peer.
     clock: RunClock,
     /// The peers that are up.
     members: BTreeSet<NodeName>,
@@ -139,15 +142,15 @@ impl Heartbeats {
         }
     }
 
-    /// Starts monitoring a member that SWIM declared down but that is still up in the roster.
-    pub(super) fn dispute(&mut self, node: &NodeName, heard_ago: Duration, now: Time) {
-        self.monitor(node, heard_ago, now).is_disputed = true;
+    /// Starts monitoring a member that SWIM declared down, to verify that verdict.
+    pub(super) fn note_swim_down(&mut self, node: &NodeName, heard_ago: Duration, now: Time) {
+        self.monitor(node, heard_ago, now).is_down_in_swim = true;
     }
 
-    /// Records that SWIM considers a member up, which undoes [`Self::dispute`].
-    pub(super) fn settle(&mut self, node: &NodeName) {
+    /// Records that SWIM considers a member up, which undoes [`Self::note_swim_down`].
+    pub(super) fn note_swim_up(&mut self, node: &NodeName) {
         if let Some(monitor) = self.monitors.get_mut(node) {
-            monitor.is_disputed = false;
+            monitor.is_down_in_swim = false;
             self.remove_idle_monitor(node);
         }
     }
@@ -172,7 +175,7 @@ impl Heartbeats {
     }
 
     /// Sends one peer a heartbeat at once, as in reply to a probe. Only a watcher is told to expect another.
-    pub(super) fn answer(&mut self, peer: NodeName) {
+    pub(super) fn send_heartbeat_to(&mut self, peer: NodeName) {
         let next = if self.watchers.contains(&peer) {
             self.interval
         } else {
@@ -269,6 +272,7 @@ impl Heartbeats {
         monitor.or_insert_with(|| Monitor::since(before(now, heard_ago), now, self.interval))
     }
 
+    /// Stops monitoring a member that owes no heartbeat and is not suspected.
     fn remove_idle_monitor(&mut self, node: &NodeName) {
         if self.monitors.get(node).is_some_and(Monitor::is_idle) {
             self.monitors.remove(node);
@@ -290,7 +294,7 @@ impl Heartbeats {
         changed.retain(|node| self.members.contains(node));
         self.watchers = watchers;
         for node in changed {
-            self.answer(node);
+            self.send_heartbeat_to(node);
         }
     }
 

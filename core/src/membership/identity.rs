@@ -20,7 +20,7 @@ const SENDER_LABEL: &[u8] = b"ferrolb gossip v1 sender\0";
 pub(super) struct Identity {
     /// The node, which is the key: one member per node.
     pub(super) name: NodeName,
-    /// The boot ID.
+    /// The boot ID, which is higher for each new run of the node's speaker.
     pub(super) boot: Boot,
     /// Incremented by foca when peers declared this boot down. It has no other meaning.
     pub(super) renewal: u32,

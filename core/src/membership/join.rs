@@ -4,7 +4,7 @@
 //! permanently. The loop sends Hello to the seeds and all former members until one is active. It then keeps
 //! contacting a few missing addresses at a time, so that separately formed groups merge.
 //!
-//! foca is the SWIM library. *Seeds* are the addresses where speakers may run, and this member is *settled* while
+//! foca is the SWIM library. *Seeds* are the addresses where speakers may run, and this member is *connected* while
 //! foca has an active peer.
 
 use std::collections::BTreeSet;
@@ -18,9 +18,9 @@ const ALONE_INTERVAL: Duration = Duration::from_millis(300);
 /// The most addresses contacted per round while this member has no peer.
 const ALONE_FANOUT: usize = 32;
 /// The time between rounds of Hellos while this member has peers.
-const SETTLED_INTERVAL: Duration = Duration::from_millis(500);
+const CONNECTED_INTERVAL: Duration = Duration::from_millis(500);
 /// The most addresses contacted per round while this member has peers.
-const SETTLED_FANOUT: usize = 3;
+const CONNECTED_FANOUT: usize = 3;
 /// Minimum time between rounds.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// After this long, peers are assumed to be absent or unreachable.
@@ -30,10 +30,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct Join {
     seeds: BTreeSet<SocketAddr>,
-    /// An active member knows us.
-    is_settled: bool,
+    /// foca has an active peer.
+    is_connected: bool,
     /// Joining has succeeded at least once.
-    has_settled: bool,
+    has_connected: bool,
     /// When the loop started.
     since: Time,
     /// When the next round is due.
@@ -48,8 +48,8 @@ impl Join {
     pub(super) const fn new(now: Time) -> Self {
         Self {
             seeds: BTreeSet::new(),
-            is_settled: false,
-            has_settled: false,
+            is_connected: false,
+            has_connected: false,
             since: now,
             next: now,
             last_round: None,
@@ -61,27 +61,30 @@ impl Join {
     pub(super) fn set_seeds(&mut self, seeds: BTreeSet<SocketAddr>, now: Time) {
         let has_new_seeds = !seeds.is_subset(&self.seeds);
         self.seeds = seeds;
-        if has_new_seeds && !self.is_settled {
+        if has_new_seeds && !self.is_connected {
             self.next = self.next.min(now);
         }
     }
 
-    /// Records whether foca has an active peer.
-    pub(super) fn set_settled(&mut self, is_settled: bool, now: Time) {
+    /// Records that foca has an active peer.
+    pub(super) const fn note_connected(&mut self) {
+        self.is_connected = true;
+        self.has_connected = true;
+    }
+
+    /// Records that foca has no active peer, or that the peers have declared this member down.
+    pub(super) fn note_alone(&mut self, now: Time) {
         // Retry at once, because a member that was wrongly declared down is isolated until it is heard.
-        if !is_settled {
-            let earliest = self
-                .last_round
-                .map_or(now, |last_round| last_round + MIN_ROUND_INTERVAL);
-            self.next = self.next.min(now.max(earliest));
-        }
-        self.is_settled = is_settled;
-        self.has_settled |= is_settled;
+        let earliest = self
+            .last_round
+            .map_or(now, |last_round| last_round + MIN_ROUND_INTERVAL);
+        self.next = self.next.min(now.max(earliest));
+        self.is_connected = false;
     }
 
     /// Whether joining has succeeded once or timed out.
-    pub(super) fn is_attempted(&self, now: Time) -> bool {
-        self.has_settled || now.saturating_since(self.since) >= JOIN_TIMEOUT
+    pub(super) fn has_joined_or_timed_out(&self, now: Time) -> bool {
+        self.has_connected || now.saturating_since(self.since) >= JOIN_TIMEOUT
     }
 
     pub(super) const fn poll_timeout(&self) -> Time {
@@ -97,8 +100,8 @@ impl Join {
         if now < self.next {
             return Vec::new();
         }
-        let (interval, fanout) = if self.is_settled {
-            (SETTLED_INTERVAL, SETTLED_FANOUT)
+        let (interval, fanout) = if self.is_connected {
+            (CONNECTED_INTERVAL, CONNECTED_FANOUT)
         } else {
             (ALONE_INTERVAL, ALONE_FANOUT)
         };
@@ -157,7 +160,7 @@ mod tests {
     #[test]
     fn rotates_through_missing_addresses_after_joining() {
         let mut join = mk_join(7);
-        join.set_settled(true, Time::ZERO);
+        join.note_connected();
         let known = || [(address(1), true), (address(9), false)].into_iter();
         let mut rounds = Vec::new();
         for round in 0..4 {
@@ -170,22 +173,25 @@ mod tests {
     #[test]
     fn retries_immediately_after_losing_all_peers() {
         let mut join = mk_join(1);
-        join.set_settled(true, Time::ZERO);
+        join.note_connected();
         join.poll_hellos(std::iter::empty(), Time::ZERO);
-        join.set_settled(false, Time::from_millis(70));
+        join.note_alone(Time::from_millis(70));
         assert_eq!(join.poll_timeout(), Time::from_millis(70));
         join.poll_hellos(std::iter::empty(), Time::from_millis(70));
-        join.set_settled(false, Time::from_millis(80));
+        join.note_alone(Time::from_millis(80));
         assert_eq!(join.poll_timeout(), Time::from_millis(120), "but not in a storm");
     }
 
     #[test]
     fn attempt_ends_on_joining_or_after_two_seconds() {
         let mut join = mk_join(1);
-        assert!(!join.is_attempted(Time::from_millis(1999)));
-        assert!(join.is_attempted(Time::from_millis(2000)));
-        join.set_settled(true, Time::from_millis(5));
-        join.set_settled(false, Time::from_millis(6));
-        assert!(join.is_attempted(Time::from_millis(6)), "joined once is joined");
+        assert!(!join.has_joined_or_timed_out(Time::from_millis(1999)));
+        assert!(join.has_joined_or_timed_out(Time::from_millis(2000)));
+        join.note_connected();
+        join.note_alone(Time::from_millis(6));
+        assert!(
+            join.has_joined_or_timed_out(Time::from_millis(6)),
+            "joined once is joined"
+        );
     }
 }

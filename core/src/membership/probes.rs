@@ -3,6 +3,9 @@
 //! A probe (`Packet::Ask`) names the latest datagram that the prober has from a member. For example, n1 has had
 //! nothing from n2 since counter 40, and asks both n2 and n3. n2 replies with a heartbeat if it can. n3 has received
 //! counter 42 from n2, and replies with `Packet::Heard`. Either reply shows n1 that n2 is alive.
+//!
+//! The *roster* lists the peers that are up, and the *opener*, which decrypts datagrams, knows each peer's latest
+//! one. SWIM (the foca crate) is the slower membership protocol that runs beside the heartbeats.
 
 use std::time::Duration;
 
@@ -34,7 +37,7 @@ impl Membership {
         if self.roster.get(from).is_none() {
             return;
         }
-        let is_unresponsive = self.ethernet.note_request(SenderId::of(from), now);
+        let is_unresponsive = self.ethernet.note_awaiting_reply(SenderId::of(from), now);
         if is_unresponsive {
             self.broadcast(&Packet::Ask(self.last_seen(from)));
         }
@@ -46,6 +49,8 @@ impl Membership {
     }
 
     /// Asks up to `count` members other than `suspects` for a reply.
+    ///
+    /// A reply shows that this node's own network works, so that the silence of the suspects is not a local fault.
     pub(crate) fn ping_others(&mut self, suspects: &[NodeName], count: usize) {
         let names = self.roster.members().map(|member| &member.name);
         let others = names.filter(|name| !suspects.contains(name)).take(count);
@@ -65,7 +70,7 @@ impl Membership {
     /// Handles a probe for this member or, indirectly, for another.
     pub(super) fn handle_ask(&mut self, from: &NodeName, asked: LastSeen, now: Time) {
         if asked.of == self.own {
-            self.heartbeats.answer(from.clone());
+            self.heartbeats.send_heartbeat_to(from.clone());
             return;
         }
         if let Some((last_seen, heard)) = self.opener.latest(asked.of)
@@ -77,7 +82,8 @@ impl Membership {
                 return;
             }
         }
-        // Forward the probe, so that the result is here when the request is repeated.
+        // This member has no recent evidence either, so it probes the target itself. The requester asks again
+        // shortly, and then gets the result.
         if let Some(about) = self.roster.name_of(asked.of).cloned() {
             self.send_to_node(&about, &Packet::Ask(asked));
         }
@@ -115,7 +121,7 @@ impl Membership {
             && self.roster.get(name).is_some()
             && !self.roster.is_leaving(name)
         {
-            self.heartbeats.dispute(name, now - heard, now);
+            self.heartbeats.note_swim_down(name, now - heard, now);
             return None;
         }
         self.roster.mark_down(name)

@@ -3,11 +3,17 @@
 //! An authentic datagram may still be a replay from before this speaker started. Each *boot* (run) of a sender is
 //! therefore *unproven* until it completes a handshake: this speaker sends `Hello` with its own boot ID, and the
 //! sender echoes that ID in `Welcome`, which no older recording can do.
+//!
+//! For example, n1 restarts and receives a heartbeat from n2. n1 drops it and sends `Hello`. Once n2's `Welcome` has
+//! arrived, n1 accepts n2's packets, and joins the group through n2.
+//!
+//! The two *transports* are UDP (`Peer::Socket`) and, where UDP is blocked, raw Ethernet frames (`Peer::Neighbor`).
+//! The *roster* lists the peers that are up, and foca is the library that implements the SWIM membership protocol.
 
 use std::time::Duration;
 
 use super::envelope::{Freshness, Opened};
-use super::ethernet::{Need, Peer};
+use super::ethernet::{Feedback, Peer};
 use super::identity::{Identity, SenderId};
 use super::packet::{LastSeen, Packet};
 use super::{Membership, Output, Rejected};
@@ -74,6 +80,7 @@ impl Membership {
         }
         let Opened { sender, boot, .. } = *opened;
         match opened.packet {
+            // A `Hello` changes no state, so it is safe to answer even a replay, within a rate limit.
             Packet::Hello(_) => {
                 if self.reply_limiter.may_answer(sender, boot, now) {
                     Ok(Handshake::Pending)
@@ -85,7 +92,8 @@ impl Membership {
                 self.opener.prove(sender, boot, opened.counter, now);
                 Ok(Handshake::Complete)
             }
-            // Peers refuse a handshake with a superseded boot, so this packet has its own echo, which `dispatch` checks.
+            // The sender knows a later boot of this node, and will therefore never complete a handshake with this
+            // one. The packet itself echoes this speaker's boot ID instead, and `dispatch` checks that.
             Packet::Superseded { .. } => Ok(Handshake::Pending),
             _ => {
                 if self.reply_limiter.may_answer(sender, boot, now) {
@@ -133,8 +141,10 @@ impl Membership {
                 }
             }
             Packet::Ask(asked) => self.handle_probe(asked, name.as_ref(), from, now),
+            // The sender reports that a third member is alive (`Heard`) or has timed out (`Silent`).
             Packet::Heard { last_seen, ago } => self.handle_heard(last_seen, ago, now),
             Packet::Silent(last_seen) => self.handle_silent(last_seen.of, now),
+            // The sender confirms that this member's UDP packets reach it.
             Packet::Reached => self.ethernet.stop_frames(sender),
         }
         Ok(())
@@ -166,7 +176,7 @@ impl Membership {
         {
             self.handle_ask(sender, asked, now);
         } else if is_about_us {
-            // Reply even though the sender is considered down here.
+            // Reply even though the sender is considered down here. `next: 0` promises no further heartbeat.
             self.send_to_addresses(&[from], &Packet::Heartbeat { next: 0 });
         }
     }
@@ -185,23 +195,25 @@ impl Membership {
     fn record_transport(&mut self, packet: &Packet<'_>, sender: SenderId, from: Peer, now: Time) {
         let may_be_broadcast = matches!(packet, Packet::Hello(_) | Packet::Ask(_));
         let feedback = match self.ethernet.note_heard(sender, from, may_be_broadcast, now) {
-            // A probe that arrives over Ethernet also serves as a request for frames.
-            Some(Need::Frames) => self
+            // Only the sender's frames arrive. Ask for more by probing it over Ethernet, which it handles as below.
+            Some(Feedback::SendFrames) => self
                 .opener
                 .latest(sender)
                 .map(|(last_seen, _)| Packet::Ask(last_seen)),
-            Some(Need::Nothing) => Some(Packet::Reached),
+            Some(Feedback::StopFrames) => Some(Packet::Reached),
             None => None,
         };
         if let Some(packet) = feedback {
             self.reply(from, sender, &packet);
         }
-        let is_for_us = match packet {
+        // A handshake or a probe of this member that arrives over Ethernet suggests that the sender gets no UDP from
+        // here. Later packets to the sender therefore go over both transports.
+        let requests_frames = match packet {
             Packet::Hello(_) | Packet::Welcome { .. } => true,
             Packet::Ask(asked) => asked.of == self.own,
             _ => false,
         };
-        if is_for_us && matches!(from, Peer::Neighbor(_)) {
+        if requests_frames && matches!(from, Peer::Neighbor(_)) {
             self.ethernet.start_frames(sender, now);
         }
     }

@@ -1,4 +1,6 @@
 //! Reason codes for rejected datagrams.
+//!
+//! A *boot* is one run of a speaker. The *envelope* is the header and authentication tag around a gossip packet.
 
 use super::SenderId;
 use crate::k8s::node::Boot;

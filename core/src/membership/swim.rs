@@ -26,8 +26,8 @@ use super::profile::FailoverProfile;
 use crate::k8s::node::NodeName;
 use crate::time::Time;
 
-/// Periodic timers fall due this long before a heartbeat and share its wake-up. A direct probe goes with every
-/// second heartbeat, and its indirect probes with the next.
+/// How much shorter SWIM's intervals are than a multiple of the heartbeat interval. The owner of a VIP wakes up for
+/// each of its heartbeats, which are separate from SWIM, and a timer that is due just before shares that wake-up.
 const HEARTBEAT_LEAD: Duration = Duration::from_millis(5);
 /// The suspicion timeout. Below 300 ms, groups of 50 have false positives.
 const SUSPICION_TIMEOUT: Duration = Duration::from_millis(300);
@@ -119,17 +119,20 @@ impl Swim {
     pub(super) fn mark_down(&mut self, member: Identity, now: Time) -> Result<(), foca::Error> {
         let now = self.clock(now);
         let down = std::iter::once(Member::down(member));
-        let result = self.foca.apply_many(down, true, &mut self.runtime);
+        let tell_peers = true;
+        let result = self.foca.apply_many(down, tell_peers, &mut self.runtime);
         self.schedule(now);
         result
     }
 
     /// Whether all known members are alive, and there is nothing to gossip about.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_converged(&self) -> bool {
         self.foca.updates_backlog() == 0 && self.members().all(|member| member.state() == State::Alive)
     }
 
     /// Stops probing and gossiping, or resumes at once. The peers' probes are still answered.
+    ///
+    /// The caller suspends SWIM to save CPU while other traffic shows that all members are alive.
     pub(super) fn set_suspended(&mut self, is_suspended: bool, now: Time) {
         if is_suspended {
             self.suspended.get_or_insert_default();

@@ -3,6 +3,9 @@
 //! Every source of cluster state enters its addresses with [`ClusterState::insert`]. Speakers send each other that
 //! state in a frozen wire format, which knows only a Service's VIP: a [`ClaimInfo`] in a pool. This module therefore
 //! represents each other kind as a synthetic claim, with a synthetic pool and holder.
+//!
+//! For example, the floating BGP next hop 192.0.2.200 of the BGPPeer `tor` becomes a claim in the pool `bgp:tor`. Its
+//! holder, which in a real claim is the Service that has the address, is also named `bgp:tor`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,13 +22,20 @@ const NEXT_HOP_POOL_PREFIX: &str = "bgp:";
 /// free, and no node has this name.
 const NODE_ADDRESS_MARKER: &str = "node:own";
 
+/// The version of a synthetic claim. The election remembers the last version of a deleted claim, to ignore stale
+/// copies of it. That would block a synthetic address that is removed and configured again, but version 0 is exempt.
+const UNVERSIONED: u64 = 0;
+
+/// The namespace of a synthetic holder. No real Service has an empty namespace.
+const NO_NAMESPACE: &str = "";
+
 /// An address that needs an owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Address {
     /// A Service's VIP. The advertisements of its pool are in [`ClusterState::pools`].
     Service(Arc<ClaimInfo>),
-    /// A floating next hop of BGP routes.
+    /// A floating next hop: a spare address that BGP routes point to, and that fails over by ARP or NDP.
     NextHop {
         /// The name of its BGPPeer.
         peer: String,
@@ -88,13 +98,11 @@ impl ClusterState {
         move_to: Option<NodeName>,
     ) {
         let claim = ClaimInfo {
-            // The election remembers the last version of a released claim, and that would block the address if it is
-            // configured again. Version 0 is exempt.
-            version: 0,
+            version: UNVERSIONED,
             pool: pool.clone(),
             // The claim needs a holder, or its address would be probed but never announced.
             holders: vec![HolderInfo {
-                service: ServiceKey::new("", &pool),
+                service: ServiceKey::new(NO_NAMESPACE, &pool),
                 traffic_policy: TrafficPolicy::Cluster,
                 advertisements: advertisements
                     .iter()
@@ -115,7 +123,8 @@ impl ClaimInfo {
     /// Marks the address as a node's own. Only a Node whose status lists the address is then eligible. If no Node
     /// lists it, it has no owner.
     pub fn set_node_address(&mut self) {
-        // The owner of a claim without holders only probes for the end of a conflict, which any node can do.
+        // A claim without holders records that another host uses the address. Its owner only probes until that host
+        // is gone. Any node can do that, so such a claim is not marked.
         if !self.holders.is_empty() {
             self.move_to = Some(NODE_ADDRESS_MARKER.into());
         }

@@ -6,6 +6,10 @@
 //! Each speaker decides its own eligibility, by calling [`EligibilityRules::interfaces_of`] with its interfaces. Its
 //! view of peers only ranks candidates and selects handover targets, and never takes a VIP from a live owner.
 //! The ownership state machine checks speaker readiness and shutdown separately.
+//!
+//! For example, a pool's advertisement selects n1, n2 and n3, and a Service with policy Local has pods on n1 and n2.
+//! If the link from n2 to the VIP's subnet is down, only n1 is a candidate. The reason ([`Withheld`]) is
+//! `NoInterface` for n2, and `NoLocalEndpoint` for n3.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,8 +29,9 @@ pub use crate::placement::eligibility::EXCLUDE_LABEL;
 #[derive(Clone, Copy, Debug)]
 pub struct EligibilityRules<'a, L> {
     cluster: &'a ClusterState,
-    /// Whether a member is live.
+    /// Whether a node's speaker is a live member of the gossip group.
     is_live: L,
+    /// See [`Self::with_substitutes`]. With `None`, every live speaker can stand in.
     substitutes: Option<&'a BTreeMap<NodeName, bool>>,
 }
 
@@ -62,7 +67,8 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         self.interfaces_given(self.cluster.node_with_address(vip), vip, node, links)
     }
 
-    /// [`Self::interfaces_of`] for callers that ask about many nodes. `host` is [`ClusterState::node_with_address`].
+    /// [`Self::interfaces_of`] for callers that ask about many nodes. `host` is the Node whose own address the VIP
+    /// is, if any. [`ClusterState::node_with_address`] scans all Nodes for it, so the caller looks it up once.
     pub(crate) fn interfaces_given(
         &self,
         host: Option<&NodeName>,
@@ -78,6 +84,7 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
                 self.allowed_interfaces(vip, claim, node, links)?;
                 Err(Withheld::NoLocalEndpoint)
             }
+            // No advertisement selects the node. Name the cause if it is a mistake in the pool.
             Err(Withheld::NodeNotSelected) if self.advertisements_of(claim).next().is_none() => {
                 Err(Withheld::NoAdvertisement)
             }
@@ -137,8 +144,8 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
             .any(|advertisement| interfaces::chooses(&advertisement.interfaces))
     }
 
-    /// The interfaces from which an ineligible node can check a VIP: those on the VIP's subnet that its
-    /// advertisements allow. Empty if the node is drained or its network is unavailable.
+    /// The interfaces from which a node that is not a candidate can probe whether a VIP works: those on the VIP's
+    /// subnet that its advertisements allow. Empty if the node is drained or its network is unavailable.
     pub fn observes_on(&self, vip: IpAddr, node: &NodeName, links: Links<'_>) -> SmallSet<IfIndex> {
         let Some(claim) = self.cluster.claims.get(&vip) else {
             return SmallSet::default();
@@ -202,6 +209,7 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         links: Links<'_>,
     ) -> Result<SmallSet<IfIndex>, Withheld> {
         let info = self.cluster.nodes.get(node).ok_or(Withheld::NodeUnknown)?;
+        // A floating BGP next hop needs an interface on its own subnet. Other addresses can use any interface.
         let is_usable = |index: &IfIndex| {
             let mut usable = links.usable.iter();
             !claim.needs_subnet()
@@ -238,6 +246,7 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
 pub fn network_link<'a>(cluster: &ClusterState, vip: IpAddr, links: Links<'a>) -> Option<&'a Interface> {
     let claim = cluster.claims.get(&vip)?;
     let advertisements = cluster.pools.get(&claim.pool)?;
+    // `chooses` means that the patterns select interfaces by name, and `admits` that they allow this name.
     let leads_to_vip = |advertisement: &Advertisement, link: &Interface| {
         let patterns = &advertisement.interfaces;
         let is_on_subnet_or_named = interfaces::contains(link, vip) || interfaces::chooses(patterns);
@@ -256,7 +265,8 @@ pub fn network_link<'a>(cluster: &ClusterState, vip: IpAddr, links: Links<'a>) -
     is_only_one.then_some(named)
 }
 
-/// Whether an advertisement applies to any holder. All apply to a conflicted address without holders.
+/// Whether an advertisement applies to any of the claim's holders (Services). A claim without holders records that
+/// another host uses the address. Its owner only probes that host, and may do so under any advertisement.
 fn applies(advertisement: &Advertisement, claim: &ClaimInfo) -> bool {
     let mut holders = claim.holders.iter();
     holders.any(|holder| holder.advertisements.contains(&advertisement.name)) || claim.holders.is_empty()

@@ -1,4 +1,7 @@
 //! What the address check may connect to behind a VIP.
+//!
+//! In the *address check*, speakers open TCP connections to a VIP to test that its owner forwards traffic. They can
+//! also connect to a pod directly, to tell a broken node from a broken application.
 
 use std::net::IpAddr;
 

@@ -2,6 +2,8 @@
 //!
 //! A snapshot is complete and immutable. The driver rebuilds it from its indexes and replaces the previous
 //! one. During an API server outage, the last one is marked as outdated.
+//!
+//! A claim's *holders* are the Services that its address is allocated to. The *driver* is the speaker's I/O code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,9 +25,9 @@ pub struct ClusterState {
     pub complete: bool,
     /// Watches have been failing for several seconds, so a peer may have newer state.
     pub is_outdated: bool,
-    /// Claims that have holders or a conflicted address, by VIP.
+    /// The claims by VIP. Each has holders, or records that another host uses its address.
     pub claims: BTreeMap<IpAddr, Arc<ClaimInfo>>,
-    /// Advertisements by pool name. A pool that is not here covers nothing.
+    /// The `layer2` advertisements by pool name. The VIPs of a pool that is not here are not announced on layer 2.
     pub pools: BTreeMap<String, Vec<Advertisement>>,
     /// Pools with the rebalance annotation.
     pub rebalanced: BTreeSet<String>,
@@ -55,7 +57,7 @@ pub struct ClaimInfo {
     pub holders: Vec<HolderInfo>,
     /// Whether to probe for conflicts before first use.
     pub detects_conflicts: bool,
-    /// `status.epoch`: a lower bound for new epochs.
+    /// `status.epoch`. An epoch is a counter that increases with each change of owner, and this is its lower bound.
     pub status_epoch: u64,
     /// `status.owner.node`, used to detect a stale owner that must be cleared.
     pub status_owner: Option<NodeName>,
@@ -159,8 +161,8 @@ impl ClusterState {
         self.nodes.get(node)?.internal_ip
     }
 
-    /// The node whose InternalIP is among `addresses`. `None` if several match, which indicates a router that
-    /// replies for them.
+    /// Identifies the Node behind a host that answers for all of `addresses`, by its InternalIP. `None` also if
+    /// several Nodes match, because the host is then a router that replies for them.
     pub fn node_at(&self, addresses: &BTreeSet<IpAddr>) -> Option<&NodeName> {
         let has_one = |ip: IpAddr| addresses.contains(&ip);
         let nodes = self.nodes.iter();

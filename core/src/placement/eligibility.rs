@@ -45,6 +45,7 @@ impl Eligibility<'_> {
         is_selected: impl Fn(&NodeInfo) -> bool,
         is_live: impl Fn(&NodeName) -> bool,
     ) -> Result<(), Withheld> {
+        // Either a Node lists the VIP as its own address now, or the claim says that a Node should.
         let is_node_address = self.host.is_some() || self.claim.is_node_address();
         let info = self.cluster.nodes.get(node).ok_or(Withheld::NodeUnknown)?;
         if is_node_address && !info.addresses.contains(&self.vip) {
@@ -71,7 +72,8 @@ impl Eligibility<'_> {
         Ok(())
     }
 
-    /// Whether a node's proxy may not have its local endpoint yet.
+    /// Whether a node's local endpoint became ready so recently that its service proxy may not have programmed it
+    /// yet.
     pub(crate) fn is_fresh(&self, node: &NodeName) -> bool {
         self.local_endpoints()
             .any(|hosts| hosts.get(node) == Some(&EndpointState::Fresh))
@@ -92,7 +94,8 @@ impl Eligibility<'_> {
                 return false;
             };
             // An unhealthy node does not replace a healthy one.
-            is_healthy || health.get(own) != Some(&true)
+            let is_own_healthy = || health.get(own) == Some(&true);
+            is_healthy || !is_own_healthy()
         };
         self.cluster.nodes.iter().any(|(node, other)| {
             let can_serve =
@@ -105,7 +108,7 @@ impl Eligibility<'_> {
         })
     }
 
-    /// The listed endpoints of each holder with traffic policy Local.
+    /// For each of the VIP's Services with traffic policy Local, the nodes that have its endpoints.
     fn local_endpoints(&self) -> impl Iterator<Item = &Hosts> {
         let holders = self.claim.holders.iter();
         holders

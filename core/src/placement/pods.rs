@@ -14,9 +14,11 @@ use crate::util::small::SmallSet;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum PodState {
-    /// The pod is terminating but still serves, or its Service publishes it before it is ready.
+    /// The pod can get traffic, but is a poor choice. Either it is terminating and still serves or, despite the
+    /// variant's name, it is not ready and its Service has `publishNotReadyAddresses`.
     Terminating,
-    /// The pod is starting or restarting, and does not serve.
+    /// The pod is starting or restarting, and does not serve. It ranks above a terminating pod, because a VIP that
+    /// moves to its node can stay there.
     Unready,
     /// The pod serves.
     Ready,
@@ -29,6 +31,7 @@ pub struct Pod {
     pub(crate) id: u32,
     /// A hash of the pod's IP address.
     pub(crate) address: u32,
+    /// `None` for an endpoint outside the cluster.
     node: Option<NodeName>,
     /// `None` if the pod is terminating and no longer serves.
     state: Option<PodState>,
@@ -48,7 +51,8 @@ impl Pod {
         terminating: bool,
     ) -> Self {
         let (id, address) = hashes;
-        // With `publishNotReadyAddresses`, every endpoint is ready.
+        // kube-proxy uses ready endpoints, and falls back to terminating ones that still serve. `ready` alone does
+        // not show that a pod is healthy, because `publishNotReadyAddresses` sets it for every endpoint.
         let is_used = ready || (serving && terminating);
         let state = if ready && serving && !terminating {
             Some(PodState::Ready)
@@ -74,7 +78,9 @@ impl Pod {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pods {
     by_vip: BTreeMap<IpAddr, SmallSet<Pod>>,
+    /// The ports and pods for the address check, in which speakers test a VIP with TCP connections.
     targets: BTreeMap<IpAddr, CheckTarget>,
+    /// The EndpointSlices are not listed yet, or their watch is failing.
     is_outdated: bool,
 }
 
@@ -92,7 +98,11 @@ impl Pods {
         let ready = state == PodState::Ready;
         let terminating = state == PodState::Terminating;
         let serving = ready || terminating;
-        self.add(vip, Pod::new((id, 0), node, ready, serving, terminating));
+        let unknown_address = 0;
+        self.add(
+            vip,
+            Pod::new((id, unknown_address), node, ready, serving, terminating),
+        );
     }
 
     /// Records what the address check may connect to.

@@ -34,7 +34,8 @@ impl Protection {
         );
     }
 
-    /// Whether a Service is steered. A floating BGP next hop is held by no Service, so no exception applies to it.
+    /// Whether a Service is steered. An address that belongs to no real Service, such as a floating BGP next hop,
+    /// matches no exception and so gets its family's default.
     pub fn steers(&self, family: Family, service: &ServiceKey) -> bool {
         match self.families.get(&family) {
             Some(rule) if rule.exceptions.contains(service) => !rule.is_steered,

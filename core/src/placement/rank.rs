@@ -3,6 +3,9 @@
 //! Candidates are ordered by preference, their pods, fewest VIPs, and a stable hash of VIP and node. Callers
 //! rank VIPs in address order and add each to its winner's load, which gives an even spread rather than a
 //! statistical one. Members with the same state compute the same ranking.
+//!
+//! For example, n1 and n2 are equally preferred, own nothing, and rank two new VIPs. The hash gives the first VIP to
+//! n2. n1 then has the lower load, and gets the second.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -92,7 +95,7 @@ impl Load {
         self.rank_by(vip, candidates, me, preference)
     }
 
-    /// [`Self::rank`] with any kind of preference.
+    /// [`Self::rank`] with any ordered type as the preference. This is how a caller includes the nodes' pods.
     pub(crate) fn rank_by<P: Ord>(
         &self,
         vip: IpAddr,

@@ -1,9 +1,10 @@
-//! A node's own decision about a VIP, called its *stance*. The control plane VIP uses it, since its group has no API
-//! server.
+//! A node's local policy for a VIP, called its *stance*: keep it, yield it to a healthier peer, or never own it.
 //!
-//! Each node of such a group has its own configuration, so a stance is neither cluster state nor gossiped. A peer may
-//! also have other interface patterns, so for a VIP with a stance, the election does not apply this node's patterns
-//! to peers.
+//! Only the control plane VIP (the address of the Kubernetes API server) has a stance. Its nodes cannot depend on the
+//! API server for shared settings, so each has its own configuration and tells only its own election what to do.
+//!
+//! Their interface settings can differ too. For a VIP with a stance, the election therefore does not use this node's
+//! interface patterns to judge whether a peer is a candidate.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,8 +1,10 @@
 //! A member's versioned table of ownership records, and its replicas on peers.
 //!
+//! A *member* is a speaker in the gossip group, and a *record* is its statement that it owns or has released a VIP.
+//!
 //! Each change to a [`Table`] gets the next version. [`Changes`] holds every entry whose latest change is in
 //! a range of versions, so a [`Replica`] that is complete up to the start of the range becomes complete up to
-//! its end. Instance ID and version therefore determine a replica's content. Lost, duplicated or reordered
+//! its end. Replicas that have caught up with the table are thus identical. Lost, duplicated or reordered
 //! datagrams only delay convergence.
 //!
 //! For example, a replica is complete up to version 3, and the datagram with version 4 is lost. The replica applies
@@ -33,7 +35,8 @@ pub enum RecordState {
     Released {
         /// The reason for the release.
         reason: MoveReason,
-        /// The last claim version with holders that the member saw, or 0 if unknown.
+        /// The last `resourceVersion` at which the member saw the claim allocated to a Service, or 0 if unknown.
+        /// Peers use it to recognize that their copy of the claim is stale.
         claim_version: u64,
     },
     /// A tombstone: the member no longer has a record for the VIP.
@@ -56,7 +59,7 @@ pub struct Entry {
     pub vip: IpAddr,
     /// The version of the table in which this entry changed last.
     pub version: Version,
-    /// The epoch of the record, or of the last one.
+    /// The VIP's epoch (its count of ownership changes) in the member's current or last record.
     pub epoch: Epoch,
     /// Whether the member owns the VIP.
     pub standing: RecordState,
@@ -89,6 +92,7 @@ pub struct Table {
 pub struct Replica {
     /// The replica is complete up to this version, and may have later entries.
     complete_up_to: Version,
+    /// The entries of the VIPs that the peer owns.
     held: BTreeMap<IpAddr, Entry>,
     /// Tombstones newer than `complete_up_to`, which stop a delayed datagram from restoring a released VIP.
     tombstones: BTreeMap<IpAddr, Version>,
@@ -280,6 +284,7 @@ impl Replica {
                 applied.push(*entry);
             }
         }
+        // The replica is complete up to the end of the range only if there is no gap before its start.
         if changes.after <= self.complete_up_to && changes.upto > self.complete_up_to {
             self.complete_up_to = changes.upto;
             self.tombstones.retain(|_, version| *version > changes.upto);

@@ -7,6 +7,12 @@
 //! clients.
 //!
 //! Replies are never delayed. They count against the rate limit of non-urgent frames.
+//!
+//! For example, a node takes over 100 IPv4 VIPs at the default limit of 50 frames per second. It sends 50 gratuitous
+//! requests at once and 50 a second later. The gratuitous replies and the repeats follow.
+//!
+//! A VIP that is not announced can be probed instead. [`FrameKind::Inquiry`] looks for a conflicting host before
+//! first use. [`FrameKind::Probe`] monitors a *competing owner*, another node to which this one has left the VIP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -52,6 +58,9 @@ const DEFAULT_REFRESH: Duration = Duration::from_secs(100);
 /// enough VIPs to reach that.
 const DEFAULT_RATE: NonZeroU32 = NonZeroU32::new(50).expect("50 is not zero");
 
+/// The due time of a frame that clients are waiting for. It sorts before all others in its priority class.
+const FRONT_OF_CLASS: Time = Time::ZERO;
+
 /// Configurable limits for announcements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pacing {
@@ -91,6 +100,7 @@ pub enum Urgency {
 /// The queue of announcements and probes for one interface.
 #[derive(Debug)]
 pub struct BurstSchedule {
+    /// The one pending frame of each VIP. Sending it schedules the next.
     by_vip: BTreeMap<IpAddr, NextFrame>,
     /// The entries of `by_vip`, ordered by priority class and then by due time.
     queue: BTreeSet<(Class, Time, IpAddr)>,
@@ -105,7 +115,7 @@ struct NextFrame {
     kind: FrameKind,
     /// How many rounds of the burst are complete; frames after the last are refreshes.
     round: u8,
-    /// When to send the frame. [`Time::ZERO`] puts it at the front of its class, because clients are waiting.
+    /// When to send the frame, or [`FRONT_OF_CLASS`].
     due: Time,
     /// The VIP has not been used before.
     is_new: bool,
@@ -119,17 +129,18 @@ struct NextFrame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     /// The first announcement of a VIP that clients have cached or are waiting for. One frame updates most neighbors.
-    First,
+    FirstAnnouncement,
     /// The first probe of a VIP that a client is asking for.
-    Requested,
-    /// The first announcement of a probed VIP. It precedes further probes, so that VIPs finish one after another.
-    New,
+    RequestedProbe,
+    /// The first announcement of a new VIP whose conflict probes are over. It precedes the probes of other new VIPs,
+    /// so that they come into service one after another rather than all at the end.
+    NewVipAnnouncement,
     /// The first probe of any other VIP.
     FirstProbe,
     /// A defense against a conflicting host, or a probe of a competing owner.
     Conflict,
     /// The reply form of the first gratuitous ARP.
-    Second,
+    FirstGratuitousReply,
     /// Repeats and refreshes.
     Repeat,
 }
@@ -161,12 +172,13 @@ impl BurstSchedule {
             Family::V4 => FrameKind::GratuitousRequest,
             Family::V6 => FrameKind::Unsolicited,
         };
+        // If clients were waiting for the frame or probe that this burst replaces, the burst inherits its priority.
         let before = self.by_vip.get(&vip);
-        let is_waited_for = before.is_some_and(|next| next.is_requested || next.due == Time::ZERO);
+        let is_waited_for = before.is_some_and(|next| next.is_requested || next.due == FRONT_OF_CLASS);
         let is_urgent = is_waited_for || urgency == Urgency::InDemand;
         let next = NextFrame {
             is_new: urgency == Urgency::FirstUse && !is_waited_for,
-            ..NextFrame::new(kind, if is_urgent { Time::ZERO } else { now })
+            ..NextFrame::new(kind, if is_urgent { FRONT_OF_CLASS } else { now })
         };
         self.schedule(vip, next);
     }
@@ -213,8 +225,8 @@ impl BurstSchedule {
         let Some(&next) = self.by_vip.get(&vip).filter(|next| !next.is_requested) else {
             return false;
         };
-        let due = if next.class() == Class::First {
-            Time::ZERO
+        let due = if next.class() == Class::FirstAnnouncement {
+            FRONT_OF_CLASS
         } else {
             next.due
         };
@@ -268,22 +280,25 @@ impl BurstSchedule {
         let urgent_at = self.rate_limit.next_urgent_at();
         let non_urgent_at = self.rate_limit.next_non_urgent_at();
         [
-            Class::First,
-            Class::Requested,
-            Class::New,
+            Class::FirstAnnouncement,
+            Class::RequestedProbe,
+            Class::NewVipAnnouncement,
             Class::FirstProbe,
             Class::Conflict,
-            Class::Second,
+            Class::FirstGratuitousReply,
             Class::Repeat,
         ]
         .into_iter()
         .filter_map(move |class| {
             let (found, due, vip) = *self.queue.range((class, Time::ZERO, FIRST_ADDRESS)..).next()?;
+            // Urgent frames correct wrong cache entries, so replies do not count against their rate limit.
             let free_at = match class {
-                Class::First | Class::Conflict => urgent_at,
-                Class::Requested | Class::New | Class::FirstProbe | Class::Second | Class::Repeat => {
-                    non_urgent_at
-                }
+                Class::FirstAnnouncement | Class::Conflict => urgent_at,
+                Class::RequestedProbe
+                | Class::NewVipAnnouncement
+                | Class::FirstProbe
+                | Class::FirstGratuitousReply
+                | Class::Repeat => non_urgent_at,
             };
             (found == class).then_some((due.max(free_at), vip))
         })
@@ -292,6 +307,7 @@ impl BurstSchedule {
     /// The frame that follows `sent` for the same VIP.
     fn frame_after(&mut self, sent: NextFrame, now: Time) -> NextFrame {
         let (rounds, interval) = match sent.kind {
+            // Within a burst, the reply of a pair follows its request at once.
             FrameKind::GratuitousRequest if sent.round < ARP_ROUNDS => {
                 return NextFrame {
                     kind: FrameKind::GratuitousReply,
@@ -373,13 +389,15 @@ impl NextFrame {
 
     const fn class(&self) -> Class {
         match (self.round, self.kind) {
-            (0, FrameKind::GratuitousRequest | FrameKind::Unsolicited) if self.is_new => Class::New,
-            (0, FrameKind::GratuitousRequest | FrameKind::Unsolicited) => Class::First,
+            (0, FrameKind::GratuitousRequest | FrameKind::Unsolicited) if self.is_new => {
+                Class::NewVipAnnouncement
+            }
+            (0, FrameKind::GratuitousRequest | FrameKind::Unsolicited) => Class::FirstAnnouncement,
             (_, FrameKind::Probe) => Class::Conflict,
             _ if self.has_conflict => Class::Conflict,
-            (0, FrameKind::Inquiry) if self.is_requested => Class::Requested,
+            (0, FrameKind::Inquiry) if self.is_requested => Class::RequestedProbe,
             (0, FrameKind::Inquiry) => Class::FirstProbe,
-            (0, FrameKind::GratuitousReply) => Class::Second,
+            (0, FrameKind::GratuitousReply) => Class::FirstGratuitousReply,
             (
                 _,
                 FrameKind::GratuitousRequest

@@ -2,6 +2,10 @@
 //!
 //! The ownership state machine produces a [`Plan`], and announcers reconcile to it. Each plan replaces the
 //! previous one, so a late interface, a restart and a lost event share one code path.
+//!
+//! An *announcer* is the task that runs the ARP and NDP responder of an interface. A *competing owner* is another
+//! node that also answers for a VIP, as when gossip between the two is broken. If this node *yields* the VIP to it,
+//! this node stops answering, and probes the VIP to notice when the other node stops too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -48,7 +52,7 @@ pub struct Announcement {
     pub interfaces: SmallSet<IfIndex>,
     /// Triggers gratuitous ARP or unsolicited NA packets.
     pub notice: AnnounceTrigger,
-    /// The epoch of this node's record. For reporting only.
+    /// The VIP's epoch, a counter that increases with each change of owner. For reporting only.
     pub epoch: u64,
     /// Why the VIP moved to this node. For reporting only.
     pub reason: MoveReason,
@@ -83,7 +87,7 @@ impl Plan {
         // Skip VIPs that this node has taken over in the meantime.
         let is_taken = |vip| self.announcements.contains_key(vip) || self.yielded.contains_key(vip);
         let mut asked = BTreeMap::new();
-        // If a VIP has both purposes, the later one wins.
+        // If a VIP is in both maps, `FirstUse` overwrites `Check`.
         for (vips, purpose) in [
             (&self.checks, ProbePurpose::Check),
             (&self.trials, ProbePurpose::FirstUse),

@@ -1,4 +1,6 @@
-//! Tracks the replies and deadlines of conflict probes and owner checks.
+//! Tracks the replies and deadlines of the ARP and NDP probes that ask whether any host answers for a VIP.
+//!
+//! `burst.rs` schedules the frames. A VIP's first frame starts a deadline here, at which its result is reported.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};

@@ -1,4 +1,10 @@
 //! Handles received frames: filters them, replies to requests and detects conflicts.
+//!
+//! For example, this node answers for 192.0.2.10. An ARP request for that address gets a reply. An ARP packet *from*
+//! that address shows that another host uses it, and yields `Handled::ForeignClaim`. If this node is still probing
+//! the address before its first use, the same packet yields `Handled::Answered`.
+//!
+//! A `ForeignClaim` is a host's use of an IP address on the wire, and is unrelated to an AddressClaim.
 
 use std::net::IpAddr;
 
@@ -27,6 +33,7 @@ impl Responder {
             ETHER_TYPE_ARP => self.receive_arp(&frame),
             ETHER_TYPE_IPV6 => self.receive_ndp(&frame),
             ETHER_TYPE_IPV4 => {
+                // A DHCP lease for a pool address shows that the DHCP server's range overlaps the pool.
                 let lease = dhcp::Lease::parse(frame.payload)?;
                 let address = lease.address.into();
                 let is_vip = self.is_announced(address);
@@ -120,6 +127,7 @@ impl Responder {
             if self.is_announced(vip)
                 && let Some(reply) = reply()
             {
+                // Only one result can be returned, so the caller fetches the conflict separately.
                 self.sender_conflict = conflict;
                 return Ok(Handled::Reply(reply));
             }
@@ -127,8 +135,8 @@ impl Responder {
         conflict.ok_or(DropReason::NotAnnounced)
     }
 
-    /// Records a client's request for an address. The first two distinct requesters are queued for
-    /// [`Self::poll_asked`].
+    /// Records a client's request for an address, which shows that the VIP is in use. The first two distinct
+    /// requesters are queued for [`Self::poll_asked`], because the first may only be a peer that checks the VIP.
     fn note_asked(&mut self, vip: IpAddr, by: MacAddress) {
         let is_first_request = self.schedule.note_asked(vip);
         if is_first_request && self.is_announced(vip) {
@@ -142,6 +150,7 @@ impl Responder {
 
     /// Handles another host's use of an address. Returns `None` if there is nothing to report.
     fn detect_conflict(&mut self, claim: ForeignClaim) -> Option<Handled> {
+        // If this node has left the VIP to a competing owner, that owner is evidently still there.
         if let Some(unanswered) = self.watched.get_mut(&claim.vip) {
             *unanswered = 0;
         }
@@ -151,6 +160,7 @@ impl Responder {
         }
         match self.probes.purpose(claim.vip)? {
             ProbePurpose::FirstUse => Some(Handled::Answered(claim)),
+            // The probe asked whether a peer answers for its VIP, and this is a unicast reply.
             ProbePurpose::Check if claim.is_answer => {
                 self.probes.note_answered(claim.vip);
                 // All other hosts received the probe too, so it need not be repeated.

@@ -1,4 +1,6 @@
 //! TCP segments without data or options (RFC 9293), for the address check.
+//!
+//! In that check, a speaker tests that a VIP's owner forwards traffic by sending it a SYN in a raw Ethernet frame.
 
 use std::net::{IpAddr, SocketAddr};
 

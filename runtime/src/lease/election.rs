@@ -1,6 +1,10 @@
 //! The leader election state machine, without I/O.
 //!
 //! Points in time are `Duration`s since boot, from `clock::boottime`.
+//!
+//! In each round, the caller reads the Lease and passes it to `observe`, makes the write that `step` returns, and
+//! reports a success to `written`. For example, a standby sees the same resource version for the Lease's duration of
+//! 4 s, so `step` returns `Replace`. After that write, the replica leads for 3 s, and renews every second.
 
 use std::time::Duration;
 
@@ -115,7 +119,7 @@ impl Election {
     }
 
     /// Records a write with an unknown outcome.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn note_write_failed(&mut self) {
         self.seen = Seen::Unknown;
     }
 
@@ -150,6 +154,7 @@ impl Election {
 
     /// Steps down and returns the update that releases the Lease, if this replica holds it.
     pub(super) fn released(&mut self) -> Option<Lease> {
+        // A standby has no deadline, and nothing to release.
         self.deadline.take()?;
         let Seen::Present(lease) = &self.seen else {
             return None;
@@ -305,7 +310,7 @@ mod tests {
         let mut election = mk_election();
         election.observe(None, at(0));
         election.written(mk_lease("me", "1"), at(0));
-        election.forget();
+        election.note_write_failed();
         election.expire(at(2999));
         assert_eq!(election.deadline(), Some(at(3000)));
         election.expire(at(3000));
@@ -317,7 +322,7 @@ mod tests {
         let mut election = mk_election();
         election.observe(None, at(0));
         election.written(mk_lease("me", "1"), at(0));
-        election.forget();
+        election.note_write_failed();
         election.observe(Some(mk_lease("other", "2")), at(500));
         assert_eq!(election.deadline(), None);
         assert_eq!(election.step(at(500)), Step::Wait);
@@ -328,7 +333,7 @@ mod tests {
         let mut election = mk_election();
         election.observe(None, at(0));
         election.written(mk_lease("me", "1"), at(0));
-        election.forget();
+        election.note_write_failed();
         election.observe(Some(mk_lease("me", "2")), at(500));
         let step = election.step(at(500));
         assert_eq!(

@@ -2,6 +2,8 @@
 //!
 //! Without them, a firewall saved with `nft list ruleset` would fail to load. The numbers are those of nft's
 //! `datatype.h`, `expression.h` and `proto.h`, and libnftnl's `udata.h`.
+//!
+//! A *concatenation* is a key or value of several fields, such as `ip saddr . th sport`.
 
 use netlink_packet_netfilter::nftables::SetAttribute;
 

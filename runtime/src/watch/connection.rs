@@ -2,6 +2,10 @@
 //!
 //! kube-runtime's `watcher` reopens a closed watch immediately and silently, and keeps its resource version
 //! private. Its requests are the only place where a reconnect can be observed or delayed.
+//!
+//! For example, the API server restarts, and a 60 s watch ends after 20 s. Before the next watch request goes out,
+//! this module fetches the most recently changed object. If that is older than the version already seen, etcd was
+//! restored from a backup. The request then fails with `Reason::Stale`, and the caller relists.
 
 use std::fmt;
 use std::time::Duration;
@@ -59,7 +63,9 @@ pub(super) struct Connection<K> {
 }
 
 enum State {
+    /// No watch is open, and the next one may start without a check.
     Closed,
+    /// A watch has been open since this time.
     Open(Instant),
     /// The connection was lost, so etcd may have been restored in the meantime.
     Interrupted,
@@ -88,11 +94,14 @@ impl<K: Resource + DeserializeOwned + Clone + fmt::Debug> Connection<K> {
     pub(super) fn observe(&mut self, event: &Event<K>) {
         match event {
             Event::Init => self.restore = RestoreDetector::default(),
-            Event::InitApply(object) => self.restore.observe(object.meta(), false),
+            Event::InitApply(object) => {
+                let is_deleted = false;
+                self.restore.observe(object.meta(), is_deleted);
+            }
             Event::InitDone => self.state = State::Closed,
             Event::Apply(object) | Event::Delete(object) => {
-                self.restore
-                    .observe(object.meta(), matches!(event, Event::Delete(_)));
+                let is_deleted = matches!(event, Event::Delete(_));
+                self.restore.observe(object.meta(), is_deleted);
                 self.backoff.reset();
             }
         }
@@ -143,9 +152,11 @@ impl<K: Resource + DeserializeOwned + Clone + fmt::Debug> Connection<K> {
     async fn prepare_watch(&mut self, version: Option<&str>) -> Result<(), ApiError> {
         if let Some(age) = self.close() {
             let expected = Duration::from_secs(WATCH_SECONDS.into());
+            // The server should have closed the watch by now, so the watcher gave up on a dead connection.
             if age >= expected + MARGIN {
                 return Err(ApiError::timed_out());
             }
+            // The watch ended early, so the server may have restarted.
             if age < expected - MARGIN {
                 self.state = State::Interrupted;
             }

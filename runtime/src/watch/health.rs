@@ -2,6 +2,9 @@
 //!
 //! Each distinct error is logged once per outage, because an unavailable API server alternates between
 //! refusing connections and timing out.
+//!
+//! An *outage* lasts from the first failed request until the watch has caught up. After 2 s of it, the watch is
+//! *outdated*, and the caller warns the users of its data.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -63,6 +66,7 @@ pub(super) struct Health {
     outage: Option<Outage>,
     /// The first list is pending, or the watch has not caught up after an outage.
     is_behind: bool,
+    /// The watch's entry in `/readyz`, which shows the latest error until the first list is complete.
     guard: Guard,
 }
 

@@ -2,6 +2,9 @@
 //!
 //! Probing starts after 2.5 of the member's heartbeat intervals, and the member is down after 3.5. By then three
 //! heartbeats are missing, and direct and indirect probes have failed for a full interval.
+//!
+//! A member is monitored for any of three reasons: it sends heartbeats to this node, the slower SWIM membership
+//! protocol has declared it down, or a peer has reported that its heartbeats stopped.
 
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ pub(super) struct Monitor {
     /// Another heartbeat is expected.
     is_sending: bool,
     /// SWIM considers the member down.
-    pub(super) is_disputed: bool,
+    pub(super) is_down_in_swim: bool,
     /// When the member was last known to be alive.
     alive: Time,
     probe: Option<Probe>,
@@ -39,7 +42,7 @@ impl Monitor {
         Self {
             interval,
             is_sending: false,
-            is_disputed: false,
+            is_down_in_swim: false,
             alive,
             probe: None,
         }
@@ -81,7 +84,7 @@ impl Monitor {
 
     /// Whether the member is monitored only because a peer reported it down.
     pub(super) const fn is_only_reported(&self) -> bool {
-        !self.is_sending && !self.is_disputed
+        !self.is_sending && !self.is_down_in_swim
     }
 
     /// Whether the monitor can be removed: no heartbeat is expected and the member is not suspected.

@@ -140,7 +140,7 @@ fn replaced_watcher_gets_a_final_heartbeat() {
 fn swim_verdict_is_verified_by_probing() {
     for (heard_ago, down_at) in [(100, 1075), (175, 1050), (10_000, 1050)] {
         let (mut heartbeats, node) = mk_heartbeats(2);
-        heartbeats.dispute(&node, Duration::from_millis(heard_ago), at(1000));
+        heartbeats.note_swim_down(&node, Duration::from_millis(heard_ago), at(1000));
         let actions = run(&mut heartbeats, at(5000));
         assert_eq!(marked_down(&actions), [(at(down_at), node)]);
     }
