@@ -304,7 +304,9 @@ impl Speaker {
 
     /// Handles an ARP, NDP or TCP frame that may answer the check. Pass all of them before a turn.
     pub fn handle_check_answer(&mut self, frame: &[u8]) {
-        if let (Some(check), Ok(frame)) = (&mut self.check, EthernetFrame::parse(frame)) {
+        if let Some(check) = &mut self.check
+            && let Ok(frame) = EthernetFrame::parse(frame)
+        {
             check.handle_answer(&frame, &self.ownership);
         }
     }
@@ -355,7 +357,9 @@ impl Speaker {
     pub fn handle_kernel_reply_on(&mut self, link: IfIndex, frame: &[u8]) {
         self.handle_kernel_reply(frame);
         self.reachability.handle_frame(link, frame, &self.ownership);
-        if let (Some(check), Ok(frame)) = (&mut self.check, EthernetFrame::parse(frame)) {
+        if let Some(check) = &mut self.check
+            && let Ok(frame) = EthernetFrame::parse(frame)
+        {
             check.handle_request(link, &frame, &self.ownership);
         }
     }

@@ -127,12 +127,12 @@ impl Grace {
         self.peers.contains_key(node)
     }
 
-    /// Updates and returns the state of each peer.
+    /// The state of each peer, which the iterator updates as it goes.
     pub(super) fn states(&mut self, now: Time) -> impl Iterator<Item = (&NodeName, PeerState)> {
-        for peer in self.peers.values_mut() {
+        self.peers.iter_mut().map(move |(node, peer)| {
             peer.update_state(now);
-        }
-        self.peers.iter().map(|(node, peer)| (node, peer.state))
+            (node, peer.state)
+        })
     }
 
     /// Records a pause of this node that began `age` ago.
