@@ -157,10 +157,13 @@ pub struct Allocator {
     services: ServiceReconciler,
     claims: ClaimReconciler,
     pools: PoolReconciler,
+    /// The search at startup for Services that are no longer of type LoadBalancer and need cleanup.
     sweep: Sweep,
     throttle: Throttle,
     in_flight: BTreeMap<CallId, (Task, Call)>,
+    /// The number in the latest [`CallId`].
     last_call: u64,
+    /// How many tasks have been reconciled.
     reconciles: u64,
 }
 
@@ -398,7 +401,8 @@ impl Allocator {
         })
     }
 
-    /// An upper bound on the work counters after one poll: each object requeues only a few others.
+    /// The value that the sum of decisions and reconciles must stay below during one poll. A debug assertion uses
+    /// it to detect endless requeuing. The bound is generous, since each object requeues only a few others.
     fn work_limit(&self) -> u64 {
         const PER_OBJECT: u64 = 16;
         let objects = self.ipam.object_count() + self.services.departed_count();

@@ -43,7 +43,9 @@ impl fmt::Display for Reason {
 }
 
 subset! {
-    /// Why a VIP's owner or epoch changed. Gossip encodes a variant as its position.
+    /// Why a VIP's owner or epoch changed. The epoch is a counter that orders the VIP's successive ownerships.
+    ///
+    /// Gossip encodes a variant as its position, so the order must not change.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     pub enum MoveReason {
         Unowned,
@@ -53,7 +55,7 @@ subset! {
         Ineligible,
         Healed,
         Gone,
-        /// The owner raised its epoch to invalidate the offer.
+        /// A handover timed out, and the owner raised its epoch to invalidate its offer of the VIP.
         OfferFailed,
         /// The owner learned of a higher epoch, and raised its own above it.
         FloorRaised,

@@ -1,4 +1,15 @@
 //! Passes queued tasks and the outcomes of API calls to the reconcilers.
+//!
+//! A task names one object to reconcile, or one timer that has expired. The IPAM (IP address management)
+//! component decides which Service gets which address, and the reconcilers write those decisions to the API
+//! server.
+//!
+//! For example, when a Service is created:
+//!
+//! 1. `decide_all` lets the IPAM pick an address, and queues a `Task::Claim` for that address.
+//! 2. `reconcile` passes the task to the claim reconciler, which returns a call that creates the claim.
+//! 3. `start_call` records the call as in flight.
+//! 4. `finish_call` stores the new claim, and queues the `Task::Service` that writes the Service's status.
 
 use std::net::IpAddr;
 
@@ -12,31 +23,37 @@ use crate::time::Now;
 impl Allocator {
     /// Runs all queued decisions, so that the reconcilers see a consistent allocation.
     pub(super) fn decide_all(&mut self, now: Now) {
+        // The layout maps addresses to pools. It is first built at startup, and rebuilt after a pool changes. Any
+        // claim and any pool status may then be out of date.
         let is_startup = !self.ipam.has_layout();
-        if self.ipam.update_layout() {
+        let have_pools_changed = self.ipam.update_layout();
+        if have_pools_changed {
             for (address, _) in self.ipam.table().iter() {
                 if is_startup {
-                    self.claims.adopt(address, self.ipam.table());
+                    self.claims.adopt_at_startup(address, self.ipam.table());
                 }
                 self.queue.push(Task::Claim(address));
             }
             self.pools.requeue_all(&mut self.queue);
         }
+        // Each step decides at most one Service. Even the last step, which finds none, can record changes.
         while self.ipam.step(now) {
-            self.route_changes();
+            self.enqueue_changes();
         }
-        self.route_changes();
+        self.enqueue_changes();
     }
 
     /// Returns the next call for one object, if it needs one.
     pub(super) fn reconcile(&mut self, task: &Task, now: Now) -> Option<Call> {
-        // Some tasks first advance a wait in the allocation, which says when to check it again.
+        // The IPAM has no timers, so these tasks tell it that time has passed. If a deadline is still ahead, the
+        // IPAM returns it, and the task runs again then.
         let recheck = match task {
+            // Moving Services off an address that an external host uses is rate-limited.
             Task::Claim(address) => self.ipam.update_conflict(*address, now.time),
-            Task::PoolGrace(name) => self.ipam.expire_pool(name, now.time),
-            Task::PoolWait(key) => self.ipam.expire_pool_wait(key, now),
-            Task::SharingGrace(key) => self.ipam.expire_sharing_grace(key, now.time),
-            Task::Service(_) | Task::Departed(_) | Task::Sweep | Task::Pool(_) => None,
+            Task::DeletedPoolTimeout(name) => self.ipam.expire_pool(name, now.time),
+            Task::RestoreTimeout(key) => self.ipam.expire_pool_wait(key, now),
+            Task::SharingConflictTimeout(key) => self.ipam.expire_sharing_grace(key, now.time),
+            Task::Service(_) | Task::DepartedService(_) | Task::CleanupSweep | Task::Pool(_) => None,
         };
         if let Some(time) = recheck {
             self.queue.schedule(task.clone(), time);
@@ -44,11 +61,13 @@ impl Allocator {
         let cx = &mut Context::new(&self.ipam, &mut self.queue, now);
         match task {
             Task::Service(key) => self.services.reconcile(cx, key, &self.claims),
-            Task::Departed(key) => self.services.reconcile_departed(cx, key, &self.claims),
+            // The Service was deleted, or changed its type or class, and may need cleanup.
+            Task::DepartedService(key) => self.services.reconcile_departed(cx, key, &self.claims),
             Task::Claim(address) => self.claims.reconcile(cx, *address, &mut self.services),
             Task::Pool(name) => self.pools.reconcile(cx, name),
-            Task::Sweep => self.sweep.reconcile(cx),
-            Task::PoolGrace(_) | Task::PoolWait(_) | Task::SharingGrace(_) => None,
+            // A new leader lists, once, the former LoadBalancer Services that still need cleanup.
+            Task::CleanupSweep => self.sweep.reconcile(cx),
+            Task::DeletedPoolTimeout(_) | Task::RestoreTimeout(_) | Task::SharingConflictTimeout(_) => None,
         }
     }
 
@@ -58,10 +77,14 @@ impl Allocator {
         let id = CallId(self.last_call);
         match &task {
             Task::Service(key) => self.services.start(key, id),
-            Task::Departed(key) => self.services.start_departed(key, id),
+            Task::DepartedService(key) => self.services.start_departed(key, id),
             // The call may create the claim, so the address must not become free before the outcome is known.
-            Task::Claim(address) => self.ipam.pin(*address, true),
-            Task::Pool(_) | Task::Sweep | Task::PoolGrace(_) | Task::PoolWait(_) | Task::SharingGrace(_) => {}
+            Task::Claim(address) => self.ipam.pin(*address),
+            Task::Pool(_)
+            | Task::CleanupSweep
+            | Task::DeletedPoolTimeout(_)
+            | Task::RestoreTimeout(_)
+            | Task::SharingConflictTimeout(_) => {}
         }
         self.in_flight.insert(id, (task, call));
         id
@@ -78,13 +101,13 @@ impl Allocator {
                     self.services.record_write(&key, write, now.time);
                 }
             }
-            (Task::Departed(key), _) => self.services.finish_departed(cx, id, &key, outcome),
+            (Task::DepartedService(key), _) => self.services.finish_departed(cx, id, &key, outcome),
             (Task::Pool(_), Call::PatchPool(patch)) => {
                 if let Some(pool) = self.pools.finish(cx, &patch, outcome) {
                     self.apply_pool(pool);
                 }
             }
-            (Task::Sweep, _) => {
+            (Task::CleanupSweep, _) => {
                 for key in self.sweep.finish(cx, outcome) {
                     self.services.track_if_departed(&key, &self.ipam, &mut self.queue);
                 }
@@ -92,9 +115,9 @@ impl Allocator {
             (
                 Task::Service(_)
                 | Task::Pool(_)
-                | Task::PoolGrace(_)
-                | Task::PoolWait(_)
-                | Task::SharingGrace(_),
+                | Task::DeletedPoolTimeout(_)
+                | Task::RestoreTimeout(_)
+                | Task::SharingConflictTimeout(_),
                 _,
             ) => {}
         }
@@ -104,11 +127,13 @@ impl Allocator {
     fn finish_claim_call(&mut self, address: IpAddr, call: &Call, outcome: Outcome, now: Now) {
         self.queue.push(Task::Claim(address));
         if let Outcome::Done(stored) = outcome {
+            // Work out what the call achieved before the response replaces the known version of the claim.
             let effect = Effect::of(call, &stored, self.ipam.claim(address));
             match (*stored, call) {
                 (Stored::Claim(claim), Call::ReadClaim(_)) => self.apply_read_claim(claim),
                 (Stored::Claim(claim), _) => self.apply_claim(claim),
                 (_, Call::DeleteClaim { uid, .. }) => self.delete_missing_claim(address, Some(uid)),
+                // A read found no claim.
                 (_, _) => self.delete_missing_claim(address, None),
             }
             self.claims.succeed(address, effect, now.time);
@@ -119,9 +144,14 @@ impl Allocator {
             let cx = &mut Context::new(&self.ipam, &mut self.queue, now);
             self.claims.fail(cx, address, call, outcome);
         }
-        // Unpin only after storing the claim, so that the address is never free in between.
-        self.ipam.pin(address, self.claims.is_uncertain(address));
-        self.route_changes();
+        // A pinned address cannot become free. It stays pinned if only a read can tell whether the claim exists.
+        // Otherwise the returned claim, if any, was stored above and now keeps the address in use.
+        if self.claims.is_uncertain(address) {
+            self.ipam.pin(address);
+        } else {
+            self.ipam.unpin(address);
+        }
+        self.enqueue_changes();
         if let Some(state) = self.ipam.table().get(address) {
             for key in state.holders.keys() {
                 self.queue.push(Task::Service(key.clone()));

@@ -1,4 +1,12 @@
 //! Passes new object versions, from watches and from API responses, to the components.
+//!
+//! The components are the IPAM (IP address management), which decides the allocation, and the reconcilers
+//! `services`, `claims` and `pools`, which write it to the API server.
+//!
+//! A response can overtake the watch. For example, the controller updates a claim and then deletes it, and only
+//! afterwards does the watch deliver the update. That event must not bring the claim back. The deletion therefore
+//! leaves a *tombstone*, the claim's UID, and versions with that UID are ignored until the watch reports the
+//! deletion too.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,9 +28,11 @@ impl Allocator {
         if self.ipam.is_synced() {
             return;
         }
-        self.queue.push(Task::Sweep);
+        // Look for Services that changed their type while no leader ran.
+        self.queue.push(Task::CleanupSweep);
+        // Claims may name pools that no longer exist. Each such pool has until `end` to be recreated.
         for (pool, end) in self.ipam.sync(now) {
-            self.queue.schedule(Task::PoolGrace(pool), end);
+            self.queue.schedule(Task::DeletedPoolTimeout(pool), end);
         }
     }
 
@@ -35,7 +45,7 @@ impl Allocator {
     pub(super) fn delete_pool(&mut self, name: PoolName, now: Time) {
         self.pools.remove(&name);
         if let Some(end) = self.ipam.remove_pool(&name, now) {
-            self.queue.schedule(Task::PoolGrace(name), end);
+            self.queue.schedule(Task::DeletedPoolTimeout(name), end);
         }
     }
 
@@ -47,6 +57,7 @@ impl Allocator {
         }) {
             return;
         }
+        // If a pool follows the LAN's IPv6 prefix, move the requested addresses into the current prefix.
         self.ipam.translate_request(&mut service);
         let table = self.ipam.table();
         let known = self.ipam.services().get(&service.key).map(|entry| &entry.service);
@@ -58,13 +69,13 @@ impl Allocator {
         }
         self.services.observe(known, &service, table, &mut self.queue);
         self.ipam.apply_service(service);
-        self.route_changes();
+        self.enqueue_changes();
     }
 
     pub(super) fn delete_service(&mut self, key: &ServiceKey) {
         self.services.remove(key, &self.ipam, &mut self.queue);
         self.ipam.remove_service(key);
-        self.route_changes();
+        self.enqueue_changes();
     }
 
     /// Stores a claim from the watch, and notes whether the watch has reached the newest known version.
@@ -98,6 +109,8 @@ impl Allocator {
         }
     }
 
+    /// Removes a claim that the watch reports as deleted, unless `uid` shows that the stored claim is a different
+    /// one.
     pub(super) fn delete_watched_claim(&mut self, address: IpAddr, uid: Option<&Uid>) {
         self.claims.remove_tombstone(address);
         if self.claim_uid(address, uid).is_some() {
@@ -137,9 +150,10 @@ impl Allocator {
         }
 
         let affected = self.ipam.set_claim(address, claim.as_ref());
-        self.route_changes();
+        self.enqueue_changes();
         self.claims.observe(address, before, self.ipam.table());
-        // If another client removed a holder, nothing else points to the Service that needs cleanup.
+        // If another client removed a holder from the claim, and the watch does not have that Service, this is
+        // the last reference to it. Queue a read to find out whether the Service needs cleanup.
         for holder in before.into_iter().flat_map(|claim| &claim.spec.holders) {
             if after.is_none_or(|claim| !claim.names(&holder.service)) {
                 self.services
@@ -164,7 +178,7 @@ impl Allocator {
 
     /// Queues work for the changes that [`Ipam`](super::Ipam) has recorded. Call this after each update of the
     /// allocation that can record a change.
-    pub(super) fn route_changes(&mut self) {
+    pub(super) fn enqueue_changes(&mut self) {
         for change in self.ipam.drain_changes() {
             match change {
                 Change::Service(key) => self.queue.push(Task::Service(key)),
@@ -174,8 +188,10 @@ impl Allocator {
                     self.services.desired_changed(&key);
                     self.queue.push(Task::Service(key));
                 }
-                Change::AwaitsPool(key) => self.queue.push(Task::PoolWait(key)),
-                Change::AwaitsSharers(key, end) => self.queue.schedule(Task::SharingGrace(key), end),
+                Change::AwaitsPool(key) => self.queue.push(Task::RestoreTimeout(key)),
+                Change::AwaitsSharers(key, end) => {
+                    self.queue.schedule(Task::SharingConflictTimeout(key), end);
+                }
                 Change::Holders(address) => self.claims.desired_changed(address),
                 Change::Freed(address) => self.claims.remove(address),
             }

@@ -13,6 +13,10 @@
 //! | terms | A Service's sharing key, ports, traffic policy and pod selector, which decide whether it can share |
 //! | hints | A Service's `spec.externalIPs`, and the annotation that records its addresses for backups |
 //! | withheld | Skipped by automatic allocation, because a Service asks for the address |
+//!
+//! For example, Service B is pending because its pool is full. Then a claim in that pool is deleted, and the
+//! table marks the pool as dirty. The next step requeues B, decides that B gets the free address, and records
+//! [`Change::Decision`] and [`Change::Address`]. The reconcilers react by writing a claim and B's status.
 
 mod advertisements;
 mod claims;
@@ -80,11 +84,17 @@ pub(crate) struct Ipam {
     namespaces: BTreeMap<String, Labels>,
     pools: Pools,
     advertisements: Advertisements,
+    /// The current IPv6 prefixes of the pools with `followPrefix`.
     prefixes: Prefixes,
+    /// Every address in use, and each pool's free list.
     table: AddressTable,
+    /// The addresses that hosts outside the cluster use.
     conflicted: ConflictedAddresses,
+    /// The claims that were recreated from a backup, and wait for their Services and pools.
     restored: RestoredClaims,
+    /// The holders that keep a shared address for a while, although an edit made their terms conflict.
     sharing_grace: SharingGrace,
+    /// The Services that wait for each other's addresses.
     swaps: Swaps,
     /// The Services that are queued for a decision.
     undecided: DecisionQueue,
@@ -154,7 +164,7 @@ impl Ipam {
         self.services.len() + self.table.len() + self.pools.len()
     }
 
-    /// Takes the changes that Service and claim updates, [`Self::pin`] and [`Self::step`] recorded.
+    /// Takes the changes that Service and claim updates, [`Self::unpin`] and [`Self::step`] recorded.
     pub(super) fn drain_changes(&mut self) -> impl Iterator<Item = Change> {
         self.changes.drain(..)
     }
@@ -164,15 +174,16 @@ impl Ipam {
         self.is_synced = true;
         self.is_layout_stale = true;
         let mut missing = BTreeMap::new();
-        // A restored claim whose address is in no status has its own wait for the pool. A grace period would let
-        // the address enter a status while the pool is still missing.
+        // During its grace period, a missing pool's addresses stay allocated. A claim that was restored from a
+        // backup, and whose address is in no Service's status yet, must not start that period: the address would
+        // be published although its pool is missing. Such a claim has a separate wait.
         let is_waiting =
             |address| self.restored.contains(address) && !self.table.in_status().contains(address);
         let allocated = self
             .table
             .iter()
             .filter(|(address, state)| !state.is_idle_reservation() && !is_waiting(*address));
-        for pool in allocated.filter_map(|(_, state)| state.recorded_pool()) {
+        for pool in allocated.filter_map(|(_, state)| state.source_pool()) {
             if !self.pools.contains(pool) {
                 missing.insert(pool.clone(), self.pools.begin_grace(pool, now));
             }
@@ -286,6 +297,8 @@ impl Ipam {
         }
         if before != after {
             self.index_status(&key, &before, &after);
+            // An address in the status protects its holder against a claim that names another Service. That
+            // protection ends when the address leaves the status.
             for address in before.addresses.difference(&after.addresses) {
                 self.drop_displaced(*address);
             }
@@ -302,6 +315,7 @@ impl Ipam {
         let Some(entry) = self.services.get_mut(key) else {
             return;
         };
+        // The recorded IPv6 address may date from an earlier prefix of its pool.
         self.prefixes.translate_record(&entry.service, &mut hints);
         if *entry.hints() == hints || entry.service.resource_version != *version {
             return;
@@ -338,8 +352,14 @@ impl Ipam {
     }
 
     /// Keeps an address from becoming free while it is uncertain whether its claim exists.
-    pub(super) fn pin(&mut self, address: IpAddr, is_pinned: bool) {
-        if self.table.pin(address, is_pinned) {
+    pub(super) fn pin(&mut self, address: IpAddr) {
+        self.table.set_pinned(address, true);
+    }
+
+    /// Undoes [`Self::pin`], which frees the address if nothing else keeps it in use.
+    pub(super) fn unpin(&mut self, address: IpAddr) {
+        let became_free = self.table.set_pinned(address, false);
+        if became_free {
             self.changes.push(Change::Freed(address));
         }
     }
@@ -419,13 +439,14 @@ impl Ipam {
             namespace_labels: self.namespaces.get(key.namespace()).unwrap_or(&no_labels),
             neighbors: Neighbors(&self.services),
             conflicted: &self.conflicted,
-            restored: self.restored.awaiting(&key, &self.table),
+            restored_claim_address: self.restored.awaiting(&key, &self.table),
             previous_terms: &previous_terms,
             swap: self.swaps.of(&key, now.time),
             now: now.wall,
         };
         let (decision, needs) = decide(&mut self.table, inputs, entry);
-        // The Service may not have taken the address that it was requeued for, so the next in line gets a turn.
+        // `needs` is what the Service still waits for. If it no longer waits for a pool, for example, it may have
+        // left a free address there untaken, so the next Service that waits for that pool is requeued.
         let dropped_needs = self.pending.insert(&key, entry.service.created, needs);
         for need in dropped_needs {
             self.requeue_next(&need);

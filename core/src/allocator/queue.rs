@@ -28,17 +28,17 @@ pub(crate) enum Task {
     /// An address and its claim.
     Claim(IpAddr),
     /// A Service that is missing from the watch and may need cleanup.
-    Departed(ServiceKey),
+    DepartedService(ServiceKey),
     /// The search for Services of other types that need cleanup.
-    Sweep,
+    CleanupSweep,
     /// A pool's status.
     Pool(PoolName),
     /// The end of a deleted pool's grace period.
-    PoolGrace(PoolName),
+    DeletedPoolTimeout(PoolName),
     /// The end of a restored Service's wait for its pool.
-    PoolWait(ServiceKey),
+    RestoreTimeout(ServiceKey),
     /// The end of an edited Service's wait for the Services that share its address to be edited too.
-    SharingGrace(ServiceKey),
+    SharingConflictTimeout(ServiceKey),
 }
 
 /// Pending work. The hash tables only serve lookups, so the order is deterministic.
@@ -58,8 +58,12 @@ impl Task {
         match self {
             Self::Service(_) => 0,
             Self::Claim(_) => 1,
-            Self::Departed(_) => 2,
-            Self::Pool(_) | Self::PoolGrace(_) | Self::PoolWait(_) | Self::SharingGrace(_) | Self::Sweep => 3,
+            Self::DepartedService(_) => 2,
+            Self::Pool(_)
+            | Self::DeletedPoolTimeout(_)
+            | Self::RestoreTimeout(_)
+            | Self::SharingConflictTimeout(_)
+            | Self::CleanupSweep => 3,
         }
     }
 }

@@ -13,7 +13,7 @@ pub struct NodeName(Arc<str>);
 
 /// A speaker's instance ID: its start time in milliseconds, raised above any ID seen for the same node.
 ///
-/// A newer instance invalidates all records of an older one.
+/// When a speaker restarts, its higher ID tells the peers that what the previous process gossiped is obsolete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Boot(pub u64);
 

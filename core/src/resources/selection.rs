@@ -2,6 +2,9 @@
 //!
 //! Speakers do not watch Services, so the controller evaluates the selectors and lists the result in each holder of a
 //! claim: `layer2` entries by name, and BGPAdvertisements that have selectors as `bgp:NAME`.
+//!
+//! An advertisement is a `layer2` entry of a pool, or a BGPAdvertisement. A holder is a claim's entry for one
+//! Service. Its list might be `["default", "bgp:edge"]`.
 
 use crate::k8s::selector::{Labels, Selector};
 use crate::k8s::service::ServiceKey;

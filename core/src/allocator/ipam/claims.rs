@@ -2,6 +2,9 @@
 //!
 //! An *intended holder* is a Service that a decision has given the address. The stored claim can disagree, for
 //! example because another leader wrote it first. An intended holder that loses the address this way is *displaced*.
+//!
+//! For example, this leader decides on 192.0.2.10 for Service A, but then the watch delivers a claim that gives
+//! the address to B. Unless the two can share, A is displaced, and is requeued to get another address.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -41,12 +44,13 @@ impl Ipam {
             for key in &displaced {
                 state.drop_holder(key);
             }
-            state.confirm();
+            state.note_listed_holders();
             affected.extend(state.related());
         });
         if !displaced.is_empty() {
             self.changes.push(Change::Holders(address));
         }
+        // In a pool with `followPrefix`, a reservation applies to the same address in the current IPv6 prefix.
         self.move_reservation(address);
         self.report_if_freed(address);
 
@@ -59,6 +63,7 @@ impl Ipam {
                 && let Some(entry) = self.services.get(key)
                 && entry.is_unaffected_by_claim(claim)
             {
+                // The claim only records what was decided, so the Service needs a reconcile but no new decision.
                 self.report_service(key);
             } else {
                 self.requeue(key);
@@ -102,15 +107,18 @@ impl Ipam {
             if claim.names(key) {
                 return false;
             }
-            let was_listed = state.confirmed.contains(key);
+            let was_listed = state.ever_listed.contains(key);
             let mut incompatible = others
                 .iter()
                 .filter(|(other, other_terms)| {
+                    // The pool's rule against sharing across namespaces applies only to a Service that joins.
                     let namespaces_fit =
                         was_listed || sharing.may_meet(key.namespace(), other.namespace()).is_ok();
                     terms.may_share(other_terms).is_err() || !namespaces_fit
                 })
                 .peekable();
+            // The claim excludes the Service if it is reserved for others, if it is being released or quarantined
+            // after another Service's use, or if it lists an incompatible holder.
             let belongs_to_others = if claim.spec.is_reserved_from(key) {
                 true
             } else if claim.is_idle_reservation() {

@@ -15,8 +15,15 @@
 //!
 //! If a request cannot be granted, the Service gets a refusal and keeps its addresses, except in a [`Swap`]. A
 //! decision depends only on the current state and does not change it, so it is idempotent.
+//!
+//! For example, a Service has 192.0.2.10 and is edited to request 192.0.2.20, which another Service holds. The
+//! decision keeps .10, has the refusal `AddressInUse`, and comes with a [`Need`] for .20. A *need* is what a
+//! Service waits for: when .20 changes, the Service is decided again.
+//!
+//! An *entitlement* is an address that the Service holds or has a prior right to, as by a reservation. A *holder* is
+//! a Service that an address is allocated to.
 
-mod candidate;
+mod entitlement;
 mod hinted;
 mod messages;
 pub(crate) mod misplaced;
@@ -47,7 +54,7 @@ use crate::resources::request::{Eligibility, Service};
 use crate::resources::sharing::SharingSpec;
 use crate::time::Timestamp;
 use crate::util::small::SmallMap;
-use candidate::{Candidate, Finder};
+use entitlement::{Entitlement, Finder};
 use pool_search::PoolOrder;
 use sharing::Neighbors;
 
@@ -56,10 +63,12 @@ use sharing::Neighbors;
 pub(crate) struct Inputs<'a> {
     pub(crate) pools: &'a Pools,
     pub(crate) namespace_labels: &'a Labels,
+    /// The other Services.
     pub(crate) neighbors: Neighbors<'a>,
+    /// The addresses that hosts outside the cluster use.
     pub(crate) conflicted: &'a ConflictedAddresses,
     /// An address whose restored claim waits for the Service.
-    pub(crate) restored: Option<IpAddr>,
+    pub(crate) restored_claim_address: Option<IpAddr>,
     /// The Service's sharing terms from before an edit, for the addresses where the new terms do not fit yet.
     pub(crate) previous_terms: &'a PreviousTerms,
     /// The Service's part in an exchange of addresses with other Services.
@@ -76,13 +85,14 @@ struct Decider<'a> {
     service: &'a Service,
     /// The Service's sharing key, ports, traffic policy and pod selector.
     terms: Arc<SharingSpec>,
+    /// The Service's namespace and labels, by which pools admit it.
     applicant: Applicant<'a>,
     /// The addresses that the Service holds or has a prior right to.
-    candidates: Vec<Candidate>,
+    entitlements: Vec<Entitlement>,
     /// The addresses in the address record, if the status has none.
-    former: &'a [IpAddr],
+    address_record: &'a [IpAddr],
     external_ips: &'a [IpAddr],
-    restored: Option<IpAddr>,
+    restored_claim_address: Option<IpAddr>,
     swap: Option<&'a Swap>,
     now: Timestamp,
     /// The minimum number of addresses that satisfies the Service.
@@ -101,14 +111,14 @@ pub(crate) fn decide(
     entry: &ServiceEntry,
 ) -> (Decision, Vec<Need>) {
     let service = &entry.service;
-    let former = entry.former_addresses();
+    let address_record = entry.recorded_addresses();
     let external_ips = entry.hints().external_ips.as_slice();
     let Inputs {
         pools,
         namespace_labels,
         neighbors,
         conflicted,
-        restored,
+        restored_claim_address,
         previous_terms,
         swap,
         now,
@@ -121,6 +131,7 @@ pub(crate) fn decide(
     }
     let requirements = match Requirements::read(&service.request) {
         Ok(Some(requirements)) => Ok(requirements),
+        // A headless Service needs no address.
         Ok(None) => return Default::default(),
         Err(refusal) => Err(Denied::from(refusal)),
     };
@@ -130,7 +141,7 @@ pub(crate) fn decide(
         labels: &service.request.labels,
     };
     let terms = Arc::new(SharingSpec::of_request(&service.request));
-    let asked = requirements
+    let requested = requirements
         .as_ref()
         .ok()
         .and_then(|requirements| requirements.requested.as_deref());
@@ -139,15 +150,15 @@ pub(crate) fn decide(
         pools,
         neighbors,
         conflicted,
-        asked: asked.unwrap_or(external_ips),
-        former,
+        requested: requested.unwrap_or(external_ips),
+        address_record,
         service,
         terms: &terms,
         previous_terms,
         swap,
         applicant,
     };
-    let candidates = finder.find();
+    let entitlements = finder.find();
     let mut decider = Decider {
         table,
         pools,
@@ -156,10 +167,10 @@ pub(crate) fn decide(
         service,
         terms: Arc::clone(&terms),
         applicant,
-        candidates,
-        former,
+        entitlements,
+        address_record,
         external_ips,
-        restored,
+        restored_claim_address,
         swap,
         now,
         min_addresses: 0,
@@ -181,6 +192,7 @@ pub(crate) fn decide(
         awaits_pool_until,
         ..
     } = decider;
+    // Remember which pools refuse the Service because of a quota, so that the refusal is updated if that changes.
     let is_over = |pool: &&PoolName| table.is_over_quota(pool, &service.key, min_addresses);
     let over_quota = needs
         .iter()
@@ -237,8 +249,8 @@ impl<'a> Decider<'a> {
         }
         let families = cluster_families(&self.service.request);
         let is_given_up = |address| self.swap.is_some_and(|swap| swap.gives.contains(&address));
-        let addresses = self.held(|candidate| {
-            families.contains(&Family::of(candidate.address)) && !is_given_up(candidate.address)
+        let addresses = self.best_held(|entitlement| {
+            families.contains(&Family::of(entitlement.address)) && !is_given_up(entitlement.address)
         });
         Verdict {
             addresses,
@@ -250,7 +262,7 @@ impl<'a> Decider<'a> {
     /// Returns the granted addresses, and what to wait for if a preferred family is missing.
     fn grant(&mut self, requirements: &Requirements) -> Result<(Granted, Vec<Need>), Denied> {
         self.min_addresses = requirements.min_addresses();
-        let held = self.held(|candidate| requirements.allows(candidate.address, &candidate.pool));
+        let held = self.best_held(|entitlement| requirements.allows(entitlement.address, &entitlement.pool));
         if let Some(requested) = &requirements.requested {
             return self.grant_requested(requested, &held, requirements);
         }
@@ -258,17 +270,19 @@ impl<'a> Decider<'a> {
         if requirements.need.is_met_by(&families) {
             return Ok(match self.leave_shrunk_pool(&held, requirements) {
                 Some(both) => (both, Vec::new()),
-                None => self.complete(held, requirements),
+                None => self.add_missing_family(held, requirements),
             });
         }
+        // Rules 4 and 5: the address record, then `spec.externalIPs`.
         if held.is_empty()
             && let Some(granted) = self.grant_hinted(requirements)?
         {
             return Ok(granted);
         }
-        let order = self.order(requirements)?;
+        // Rules 6 to 8: search the pools.
+        let order = self.pool_order(requirements)?;
         match self.take_from(&order, requirements) {
-            Some(granted) => Ok(self.complete(granted, requirements)),
+            Some(granted) => Ok(self.add_missing_family(granted, requirements)),
             None => Err(Denied {
                 refusal: self.exhausted(&order, requirements),
                 needs: self.needs(&order, requirements),
@@ -288,7 +302,7 @@ impl<'a> Decider<'a> {
         let Some(already_held) = requested.iter().map(with_pool).collect::<Option<Granted>>() else {
             // The Service lacks at least one of the requested addresses.
             let granted = self.grant_exactly(requested, requirements)?;
-            return Ok(self.complete(granted, requirements));
+            return Ok(self.add_missing_family(granted, requirements));
         };
         // A pair that is already in the status stays, even if its pool was split since.
         let ingress = &self.service.status.ingress;
@@ -298,18 +312,18 @@ impl<'a> Decider<'a> {
         } else {
             already_held
         };
-        Ok(self.complete(kept, requirements))
+        Ok(self.add_missing_family(kept, requirements))
     }
 
     /// What to wait for when no pool can serve the Service.
     fn needs(&self, order: &PoolOrder, requirements: &Requirements) -> Vec<Need> {
-        let of_pool = |pool: &PoolName| Need::Pool(pool.clone(), self.need_of(pool, requirements));
+        let of_pool = |pool: &PoolName| Need::Pool(pool.clone(), self.awaited_families(pool, requirements));
         let mut needs: Vec<Need> = order.first.iter().map(of_pool).collect();
         if order.then_open {
             needs.push(Need::Open(requirements.need));
             // `Need::Open` does not cover pools in which the Service has an address, or pools with a
             // quota.
-            let related = self.related_open(order).into_iter().map(|rank| &rank.pool);
+            let related = self.related_open_pools(order).into_iter().map(|rank| &rank.pool);
             needs.extend(related.chain(self.pools.open_with_quota()).map(of_pool));
         }
         needs.extend(self.sharing_need(order, requirements.need));
@@ -328,9 +342,9 @@ impl<'a> Decider<'a> {
             pools: order.first.clone(),
             then_open: order.then_open,
             related: self
-                .candidates
+                .entitlements
                 .iter()
-                .map(|candidate| candidate.address)
+                .map(|entitlement| entitlement.address)
                 .collect(),
         })))
     }
@@ -358,10 +372,10 @@ impl<'a> Decider<'a> {
         messages::exhausted(self.table, requirements.need, &tried, &self.service.key, notes)
     }
 
-    /// The families to wait for in a pool. A Service that needs both, and already has a candidate of one family
+    /// The families to wait for in a pool. A Service that needs both, and already has an entitlement of one family
     /// there, waits only for the other family.
-    fn need_of(&self, pool: &PoolName, requirements: &Requirements) -> FamilyNeed {
-        let is_missing = |family: &&Family| self.related(pool, **family, requirements).is_none();
+    fn awaited_families(&self, pool: &PoolName, requirements: &Requirements) -> FamilyNeed {
+        let is_missing = |family: &&Family| self.best_entitlement(pool, **family, requirements).is_none();
         let mut missing = requirements.need.families().iter().filter(is_missing);
         if requirements.need == FamilyNeed::Both
             && let Some(family) = missing.next()
@@ -374,7 +388,7 @@ impl<'a> Decider<'a> {
 
     /// Adds an address of a dual-stack Service's missing family, from the pool of the granted address. If there is
     /// none, returns `granted` unchanged, and what to wait for.
-    fn complete(&mut self, granted: Granted, requirements: &Requirements) -> (Granted, Vec<Need>) {
+    fn add_missing_family(&mut self, granted: Granted, requirements: &Requirements) -> (Granted, Vec<Need>) {
         let has = |family| {
             granted
                 .keys()
@@ -404,19 +418,19 @@ impl<'a> Decider<'a> {
     ///
     /// A pair from one pool is preferred, which matters during a move between pools. Otherwise the two
     /// may be in different pools, because a pool may have been split.
-    fn held(&self, test: impl Fn(&Candidate) -> bool) -> Granted {
+    fn best_held(&self, test: impl Fn(&Entitlement) -> bool) -> Granted {
         let best = |pool: Option<&PoolName>| -> Granted {
             let of_family = |family| {
-                let candidates = self.candidates.iter().filter(|candidate| {
-                    candidate.relation.is_held()
-                        && Family::of(candidate.address) == family
-                        && pool.is_none_or(|pool| candidate.pool == *pool)
+                let entitlements = self.entitlements.iter().filter(|entitlement| {
+                    entitlement.relation.is_held()
+                        && Family::of(entitlement.address) == family
+                        && pool.is_none_or(|pool| entitlement.pool == *pool)
                 });
-                candidates.filter(|candidate| test(candidate)).min()
+                entitlements.filter(|entitlement| test(entitlement)).min()
             };
             let found = Family::ALL.into_iter().filter_map(of_family);
             found
-                .map(|candidate| (candidate.address, candidate.pool.clone()))
+                .map(|entitlement| (entitlement.address, entitlement.pool.clone()))
                 .collect()
         };
         let held = best(None);
@@ -474,7 +488,7 @@ impl<'a> Decider<'a> {
     /// The pool of a requested address, or why the Service may not have the address even if it is free.
     fn pool_of_requested(&self, address: IpAddr, requirements: &Requirements) -> Result<&PoolName, Refusal> {
         if let Some(why) = self.table.exclusion(address)
-            && !self.is_candidate(address)
+            && !self.is_entitlement(address)
         {
             return Err(messages::excluded(why).of_requested(address));
         }
@@ -486,7 +500,7 @@ impl<'a> Decider<'a> {
         {
             return Err(messages::in_other_pool(address, pool, asked));
         }
-        if let Some(unadmitted) = self.unadmitted(pool) {
+        if let Some(unadmitted) = self.admission_error(pool) {
             let subject = format!("requested address {address}");
             return Err(messages::not_admitted(&subject, pool, unadmitted, self.applicant));
         }
@@ -495,7 +509,7 @@ impl<'a> Decider<'a> {
 
     /// Checks that the Service can take a requested address now.
     fn check_available(&self, address: IpAddr, pool: &PoolName) -> Result<(), Refusal> {
-        if self.is_candidate(address) {
+        if self.is_entitlement(address) {
             return Ok(());
         }
         match self.table.get(address) {
@@ -576,14 +590,14 @@ impl<'a> Decider<'a> {
         {
             return None;
         }
-        let order = self.order(requirements).ok()?;
+        let order = self.pool_order(requirements).ok()?;
         self.take_first(&order.first, &Family::ALL, requirements)
             .or_else(|| self.take_open(&order, &Family::ALL, requirements))
     }
 
-    fn is_candidate(&self, address: IpAddr) -> bool {
-        self.candidates
+    fn is_entitlement(&self, address: IpAddr) -> bool {
+        self.entitlements
             .iter()
-            .any(|candidate| candidate.address == address)
+            .any(|entitlement| entitlement.address == address)
     }
 }

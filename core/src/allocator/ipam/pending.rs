@@ -2,6 +2,9 @@
 //!
 //! Services with the same need share a queue, oldest first, so that freed addresses requeue only as many
 //! Services as they can serve.
+//!
+//! For example, 100 IPv4 Services wait for the full pool `lan`, all in the queue of one [`Need::Pool`]. When two
+//! addresses become free, only the two oldest Services get a new allocation decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -87,8 +90,9 @@ impl PendingServices {
         before.map(|(_, needs)| needs).unwrap_or_default()
     }
 
-    /// Removes a Service from the queues until its next decision. Keeps its needs, so that the next
-    /// Service can be requeued if this one does not take the address.
+    /// Takes a Service out of the queues while it awaits a new decision, so that further free addresses go to the
+    /// Services behind it. Its needs stay in `by_service`, so that [`Self::insert`] can report which ones the
+    /// decision dropped.
     pub(super) fn suspend(&mut self, key: &ServiceKey) {
         let Some((since, needs)) = self.by_service.get(key) else {
             return;

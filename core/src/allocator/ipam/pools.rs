@@ -2,6 +2,10 @@
 //!
 //! A deleted pool keeps its claims for a grace period, so that recreating it moves no address. It
 //! allocates nothing meanwhile.
+//!
+//! A Service that requests no pool first tries the *restricted* pools, which admit only certain Services, and
+//! then the *open* pools, which admit all. A *restore* is the recreation of pools from a backup, one after
+//! another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -113,7 +117,8 @@ impl Pools {
         Some(Timestamp(newest.saturating_add(RESTORE_GAP_SECONDS.into())))
     }
 
-    /// Extends the grace period of every deleted pool, because it may follow a pool that was just restored.
+    /// Extends the grace period of every deleted pool. Called when one pool has been restored, since the others
+    /// will probably be restored soon.
     pub(super) fn extend_graces(&mut self, now: Time) {
         for end in self.deleted.values_mut() {
             *end = now + Duration::from_secs(RESTORE_GAP_SECONDS.into());
@@ -232,7 +237,7 @@ impl Pools {
     ) -> Option<&'a PoolName> {
         table.pool_of(address).or_else(|| {
             state
-                .recorded_pool()
+                .source_pool()
                 .filter(|pool| self.deleted.contains_key(*pool))
         })
     }

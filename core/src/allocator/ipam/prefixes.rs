@@ -6,6 +6,8 @@
 //! For example, the prefix changes from 2001:db8:1::/64 to 2001:db8:2::/64. Before any decision is made, the holder
 //! of 2001:db8:1::80 is granted that address's *successor*, 2001:db8:2::80. The rest is an ordinary change of
 //! address, which a new leader resumes from the old claims.
+//!
+//! A *holder* is a Service that an address is allocated to. A *layout* maps addresses to pools.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -27,6 +29,7 @@ use crate::resources::sharing::SharingSpec;
 /// The state of prefix translation. Empty unless a pool has `followPrefix`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Prefixes {
+    /// For each pool with `followPrefix`, the prefix in its status, if there is one yet.
     modes: BTreeMap<PoolName, PrefixMode>,
     /// Each pool's current prefix, as compiled into the table's layout.
     current: BTreeMap<PoolName, Prefix>,
@@ -75,7 +78,8 @@ impl Prefixes {
             .allocated_from
             .as_ref()
             .or(service.request.pool.as_ref());
-        // A record lists IPv4 first, which identifies the pool in any prefix, and IPv6 last.
+        // If the Service names no pool, look up its first recorded address. In a dual-stack record that is the
+        // IPv4 address, which no prefix change affects. The IPv6 address comes last.
         let pool = named.or_else(|| {
             hints
                 .recorded
@@ -122,6 +126,7 @@ impl Ipam {
             }
         }
         let written = Layout::compile(self.pools.stored());
+        // No pool follows a prefix, or did until now, so there is nothing to move.
         if current.is_empty() && self.prefixes.current.is_empty() {
             self.table.set_layout(written);
             return;
@@ -141,7 +146,8 @@ impl Ipam {
                 .map(|(address, _)| address)
                 .filter(IpAddr::is_ipv6),
         );
-        // A reservation never displaces a holder, so the reservations are unlinked until the holders have moved.
+        // An alias makes a reservation apply in the current prefix, where it could keep a holder from moving in.
+        // Holders take precedence, so remove all aliases, move the holders, and only then restore the aliases.
         for address in &addresses {
             self.set_alias(*address, Alias::None);
         }
@@ -215,6 +221,7 @@ impl Ipam {
         for holder in claim.spec.holders.clone() {
             let key = &holder.service;
             let terms = SharingSpec::of_holder(&holder);
+            // These holders already share an address, so the pool's rule about namespaces is not applied again.
             let joiner = Joiner {
                 key,
                 terms: &terms,

@@ -1,6 +1,10 @@
 //! Explains why a Service's addresses change.
 //!
-//! A claim lists a Service until the address has left its status, so the cause is still visible in the table.
+//! A claim lists a Service until the address has left its status, so the cause can be derived from the
+//! current allocation state just before the new status is written.
+//!
+//! For example, after a user shrinks a pool, the `Renumbered` condition says "Changed from 192.0.2.20 to
+//! 192.0.2.10: no pool contains 192.0.2.20."
 
 use std::net::IpAddr;
 
@@ -32,6 +36,7 @@ impl Ipam {
         let before = self.published(entry);
         let lost = *before.iter().find(|address| !after.contains(address))?;
         let is_gained = |address: &IpAddr| after.contains(address) && !before.contains(address);
+        // The successor is the same host address in the pool's new IPv6 prefix.
         let successor = self.successor(lost).filter(|(address, _)| is_gained(address));
         let (reason, cause) = match (successor, self.table.reserved_for(key).find(is_gained)) {
             (Some((_, pool)), _) => (
@@ -70,6 +75,8 @@ impl Ipam {
         }
     }
 
+    /// Why the Service cannot keep an address. Decisions do not record that, so this repeats their checks and
+    /// reports the first that fails.
     fn cause_of_loss(&self, service: &Service, address: IpAddr) -> Cause {
         let Service { key, request, .. } = service;
         let Some(pool) = self.table.layout().pool_of(address) else {

@@ -2,6 +2,13 @@
 //!
 //! Only as many pending Services are requeued as can be served, oldest first. If one does not take
 //! the address, the next is requeued.
+//!
+//! A pending Service is indexed by its *needs*, the things that it waits for: a specific address, an address from
+//! a certain pool, one from any *open* pool (a pool that admits every Service), or an address to share
+//! ([`Join`]).
+//!
+//! For example, A, B and C wait for a full pool, and one address becomes free. Only A, the oldest, is requeued.
+//! If A's decision takes an address from another pool instead, `requeue_next` causes B to be requeued.
 
 use std::net::IpAddr;
 
@@ -50,7 +57,7 @@ impl Ipam {
             .any(|entry| entry.address.is_some())
         {
             Priority::InStatus
-        } else if entry.former_addresses().iter().any(is_unclaimed) {
+        } else if entry.recorded_addresses().iter().any(is_unclaimed) {
             Priority::Returning
         } else if requested.is_some() || entry.hints().external_ips.iter().any(is_unclaimed) {
             Priority::Requesting
@@ -59,11 +66,12 @@ impl Ipam {
         };
         // Services that are ahead in the queue may need a new address. They must not take one that this Service
         // requests or had before.
-        let recorded = entry.former_addresses().iter().copied();
+        let recorded = entry.recorded_addresses().iter().copied();
         let wanted = requested.into_iter().flatten().chain(recorded).collect();
         self.table.withhold(key, entry.withheld(Some(wanted)));
         self.undecided.push(key, priority, entry.service.created);
-        // A Service that is already queued must not use up another pending Service's turn.
+        // The Service gets a decision anyway. If another address becomes free meanwhile, the next pending Service
+        // must be requeued for it, rather than this one again.
         self.pending.suspend(key);
     }
 
@@ -106,6 +114,7 @@ impl Ipam {
             .layout()
             .pool_addresses(pool)
             .is_some_and(|pool| pool.quota.is_some());
+        // `Need::Open` covers only pools without a quota. Services wait for a pool with a quota by name.
         let is_open = !has_quota && self.pools.open_rank(pool).is_some();
         for need in FamilyNeed::ALL {
             let of_pool = Need::Pool(pool.clone(), need);
@@ -144,7 +153,8 @@ impl Ipam {
         }
     }
 
-    /// Requeues the pending Services whose refusal no longer matches the state of their quota.
+    /// Requeues the pending Services whose condition blames a quota that now has room, or does not mention a
+    /// quota that is now used up.
     pub(super) fn refresh_quota_refusals(&mut self, pool: &PoolName, namespace: &str) {
         let is_wrong = |key: &&ServiceKey| {
             self.services.get(key).is_some_and(|entry| {
@@ -231,15 +241,16 @@ impl Ipam {
         })
     }
 
-    /// Passes the turn to the next Service with this need, if it may be served.
+    /// Requeues the next Service with a need that another Service has just stopped waiting for. Marking a pool or
+    /// sharing key dirty does so indirectly, through the next call of [`Self::requeue_unblocked`].
     pub(super) fn requeue_next(&mut self, need: &Need) {
         match need {
             // All Services that wait for one address are requeued together.
             Need::Address(_) => {}
-            Need::Pool(pool, _) => self.table.touch_pool(pool),
+            Need::Pool(pool, _) => self.table.mark_pool_dirty(pool),
             Need::Join(join) => {
                 if let Some(key) = &join.terms.key {
-                    self.table.touch_key(key);
+                    self.table.mark_sharing_key_dirty(key);
                 }
             }
             Need::Open(families) => {

@@ -2,6 +2,10 @@
 //!
 //! A restored claim waits for its Services and its pool, and a restored Service waits for its pool. The deadlines
 //! follow from creation times, so a new leader computes the same ones.
+//!
+//! For example, a claim is restored a minute before its *holder*, the Service that it lists. A claim without its
+//! Service would normally be released. This one keeps listing the Service, which gets its old address when it
+//! arrives.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -107,13 +111,13 @@ impl Ipam {
         (is_incomplete && restored.awaited.contains(key)).then_some(restored.until)
     }
 
-    /// Extends the grace periods of all deleted pools when one deleted pool returns, because a restore is probably
-    /// under way. Call this before storing the pool `name`.
+    /// Gives all deleted pools more time to return before their addresses are released, if the pool `name` is
+    /// itself returning: a restore is then probably under way. Call this before storing that pool.
     pub(crate) fn await_other_pools(&mut self, name: &PoolName, now: Time) {
         let has_claims = || {
             self.table
                 .iter()
-                .any(|(_, state)| state.recorded_pool() == Some(name))
+                .any(|(_, state)| state.source_pool() == Some(name))
         };
         if !self.pools.is_any_in_grace() || self.pools.contains(name) {
             return;

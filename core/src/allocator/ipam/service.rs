@@ -38,7 +38,8 @@ pub(crate) struct Decision {
     pub(crate) terms: Arc<SharingSpec>,
     /// The minimum number of addresses that satisfies the Service.
     pub(crate) min_addresses: u32,
-    /// The awaited pools that the refusal reports as over quota rather than exhausted.
+    /// The pools that the Service waits for, and in which its namespace had too little quota left at the time of
+    /// the decision. If that changes, the refusal's message must be updated.
     pub(crate) over_quota: SmallSet<PoolName>,
     /// Until when a restored Service waits for the pool of its recorded addresses.
     pub(crate) awaits_pool_until: Option<Timestamp>,
@@ -72,7 +73,7 @@ impl ServiceEntry {
 
     /// The addresses in the Service's address record. Empty if its status has an address, because the record must
     /// never move a Service.
-    pub(super) fn former_addresses(&self) -> &[IpAddr] {
+    pub(super) fn recorded_addresses(&self) -> &[IpAddr] {
         let recorded = self.hints().recorded.as_slice();
         let mut ingress = self.service.status.ingress.iter();
         if recorded.is_empty() || ingress.any(|entry| entry.address.is_some()) {

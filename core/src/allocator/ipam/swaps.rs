@@ -39,6 +39,7 @@ pub(crate) struct Swap {
     pub(super) gives: SmallSet<IpAddr>,
     /// The addresses that other members of the cycle release for the Service.
     pub(super) takes: SmallSet<IpAddr>,
+    /// When the swap expires.
     until: Time,
 }
 
@@ -111,6 +112,8 @@ impl Ipam {
             return false;
         }
         self.swaps.needs_search = false;
+        // Plan a move for each blocked Service: the addresses that it would take, and the holders in its way. For
+        // a Service that requests only a pool, those addresses have to be chosen first.
         let mut chosen = self.choose_targets();
         let mut moves = BTreeMap::new();
         for key in &self.swaps.blocked {
@@ -119,11 +122,13 @@ impl Ipam {
                 moves.insert(key.clone(), planned);
             }
         }
-        // Dropping a move that might fail can block further moves, so repeat until all remaining ones are safe.
+        // A Service must not give up its address and then get none. Drop the moves that would exceed a quota, or
+        // whose target a pending Service could take first. Other moves may depend on the dropped ones, so repeat.
+        // The result lists the holders that must leave an address to make room in a quota.
         let mut leaving = loop {
             retain_deadlocked(&mut moves);
             let mut quotas = self.check_quotas(&moves);
-            quotas.refused.extend(self.with_pool_rivals(&moves));
+            quotas.refused.extend(self.services_with_rivals(&moves));
             if quotas.refused.is_empty() {
                 break quotas.leaving;
             }

@@ -5,6 +5,11 @@
 //!
 //! An address's *charge* names the pool counter that it counts toward. Its *offer* states the terms on which another
 //! Service may share it. Its *summary* holds both, and everything else that the derived data depends on.
+//!
+//! For example, an update makes a Service the first *holder* of a free address, which allocates the address to
+//! it. The table compares the summaries from before and after, takes the address off the free list, and counts it
+//! as assigned. It also marks the address and its pool *dirty*, so that the caller rechecks the objects that
+//! depend on them.
 
 pub(crate) mod address;
 mod availability;
@@ -13,10 +18,10 @@ pub(super) mod excluded;
 mod external;
 mod inventory;
 mod reindex;
-mod requested;
 pub(super) mod sharing_index;
 mod status_index;
 mod summary;
+mod withheld;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,18 +37,19 @@ use address::AddressState;
 use by_service::ByService;
 use excluded::Exclusion;
 use inventory::{Adjustment, Inventory};
-use requested::Requested;
 use sharing_index::SharingIndex;
 use status_index::StatusIndex;
+use withheld::WithheldAddresses;
 
 /// Every address in use.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AddressTable {
+    /// Which address belongs to which pool.
     layout: Layout,
     states: Registry<IpAddr, AddressState>,
     in_status: StatusIndex,
     /// The addresses that are withheld from automatic allocation.
-    requested: Requested,
+    withheld: WithheldAddresses,
     /// The Services that have each address in `spec.externalIPs`.
     external: BTreeMap<IpAddr, SmallSet<ServiceKey>>,
     /// The addresses that have a use outside Services, such as a control plane VIP.
@@ -54,6 +60,7 @@ pub(crate) struct AddressTable {
     reservations: ByService,
     /// Each pool's free list and counters.
     inventories: BTreeMap<PoolName, Inventory>,
+    /// The addresses that have an offer, by sharing key.
     sharers: SharingIndex,
     /// The steps spent searching for addresses to share, for metrics. A `Cell`, because searches take `&self`.
     steps: Cell<u64>,
@@ -100,7 +107,7 @@ impl AddressTable {
             self.index_offer(*address, self.offer_of(*address, state).as_ref(), Adjustment::Add);
         }
         self.states = states;
-        let known = self.in_status.addresses().chain(self.requested.addresses());
+        let known = self.in_status.addresses().chain(self.withheld.addresses());
         let unclaimed: BTreeSet<IpAddr> = known
             .filter(|address| !self.states.contains_key(address))
             .collect();
@@ -112,14 +119,15 @@ impl AddressTable {
 
     /// Replaces the addresses that are withheld from automatic allocation for a Service.
     pub(super) fn withhold(&mut self, service: &ServiceKey, addresses: SmallSet<IpAddr>) {
-        let added_or_removed = self.requested.replace(service, addresses);
+        let added_or_removed = self.withheld.replace(service, addresses);
         for address in added_or_removed {
             if self.states.contains_key(&address) || self.in_status.contains(address) {
                 continue;
             }
-            // Not recorded in `dirty.addresses`: that would requeue the requesting Service forever.
+            // The address is not marked dirty. That would requeue the Service that waits for it, and requeuing
+            // calls this function again, in an endless loop.
             let charge = self.charge_of_unclaimed(address);
-            if self.requested.contains(address) {
+            if self.withheld.contains(address) {
                 self.take_from_free_list(address);
                 self.charge(address, charge, Adjustment::Add);
             } else {
@@ -129,7 +137,8 @@ impl AddressTable {
         }
     }
 
-    /// Records the addresses in a Service's status, which are not allocated to other Services.
+    /// Records the addresses in a Service's status, which are not allocated to other Services. `is_foreign` means
+    /// that the Service belongs to another load balancer.
     pub(super) fn update_status(
         &mut self,
         service: &ServiceKey,
@@ -198,7 +207,7 @@ impl AddressTable {
 
     /// Pins an address in use, which keeps it in the table even without holders or a claim, or unpins it. Returns
     /// whether the address became free.
-    pub(crate) fn pin(&mut self, address: IpAddr, is_pinned: bool) -> bool {
+    pub(crate) fn set_pinned(&mut self, address: IpAddr, is_pinned: bool) -> bool {
         let Some(state) = self.states.get_mut(&address) else {
             return false;
         };
@@ -227,12 +236,12 @@ impl AddressTable {
     }
 
     /// Marks a pool dirty, to recheck its pending Services.
-    pub(super) fn touch_pool(&mut self, pool: &PoolName) {
+    pub(super) fn mark_pool_dirty(&mut self, pool: &PoolName) {
         self.dirty.pools.insert(pool.clone());
     }
 
     /// Marks a sharing key dirty, to recheck its pending Services.
-    pub(super) fn touch_key(&mut self, key: &str) {
+    pub(super) fn mark_sharing_key_dirty(&mut self, key: &str) {
         self.dirty.keys.insert(key.to_owned());
     }
 

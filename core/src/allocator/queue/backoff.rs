@@ -55,7 +55,8 @@ impl Backoff {
         });
     }
 
-    /// Like a conflict, but with a higher cap: if the read keeps finding nothing, an operator must step in.
+    /// Records a creation that failed because the name is taken. The next call reads the existing object. If such
+    /// reads keep finding nothing, only an operator can help, so the delay grows longer than after a conflict.
     pub(crate) fn on_already_exists(&mut self, now: Time) {
         self.record(Failure::Ineffective, now, |count| {
             delay_before_read(MAX_REJECTED_DELAY, count)

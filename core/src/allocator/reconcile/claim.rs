@@ -5,6 +5,13 @@
 //!
 //! A write that timed out, or one from a previous leader, may still arrive at the API server. A claim is *fenced*
 //! once a newer write of ours has been applied, because such a delayed write then fails its version check.
+//!
+//! For example, the creation of a claim times out. The next reconcile reads the claim, and finds that it exists.
+//! The one after that updates its timestamp to fence it. Only then may the address enter the Service's status.
+//!
+//! A *holder* is a Service that an address is allocated to. `state.holders` has the holders that the allocator
+//! has decided on, and this module makes `claim.spec.holders` match. The `gate` tells when a former holder may be
+//! dropped.
 
 pub(crate) mod events;
 mod held;
@@ -54,6 +61,7 @@ impl ClaimReconciler {
     ) -> Option<Call> {
         let state = cx.ipam.table().get(address)?;
         let progress = self.progress.get_or_default(&address);
+        // Warn if the claim reserves an address that is in no pool, or in the wrong one.
         events::report_misplaced(cx, address, &mut progress.is_misplaced);
         if progress.is_in_flight {
             return None;
@@ -141,7 +149,7 @@ impl ClaimReconciler {
 
     /// Takes over a claim at startup. Nothing records which Events the previous leader published, so a
     /// reservation outside its pool is assumed to have been reported.
-    pub(crate) fn adopt(&mut self, address: IpAddr, table: &AddressTable) {
+    pub(crate) fn adopt_at_startup(&mut self, address: IpAddr, table: &AddressTable) {
         if events::misplaced(table, address).is_some() {
             self.progress.get_or_default(&address).is_misplaced = true;
         }
@@ -242,8 +250,11 @@ fn next_write(
         }
         (must_fence || spec != claim.spec).then(|| Call::update_claim(claim, spec))
     } else if progress.is_ahead_of_watch {
+        // A direct read found a version that the watch has not delivered. The Service watch may lag too, so
+        // the claim may belong to a Service that this replica does not know. Release nothing yet.
         None
     } else if claim.is_vacant() {
+        // The claim lists no holders: continue from Releasing to Quarantined to deletion.
         release::advance(cx, claim, progress, gate)
     } else {
         release::remove_holders(cx, claim, &staying, gate)
@@ -276,10 +287,11 @@ fn staying_holders(
     staying
 }
 
-/// Counts a revert by another client, and returns until when to delay the repair.
+/// Checks whether another client has undone our last write. If that keeps happening, warns and returns until when
+/// to delay the next write, which avoids a write loop.
 ///
-/// The delay is safe: no Service that the claim does not list gets the address into its status, and
-/// the table does not allocate it again.
+/// The delay cannot cause a double allocation. The address stays in use in the allocator's table, and it enters a
+/// Service's status only once the claim lists that Service.
 fn check_reverts(cx: &mut Context<'_>, address: IpAddr, reverts: &mut RevertTracker) -> Option<Time> {
     let now = cx.now.time;
     reverts.expire(now);

@@ -31,12 +31,14 @@ pub(crate) struct PoolReconciler {
     progress: BTreeMap<PoolName, PoolProgress>,
     /// The addresses of each Node.
     nodes: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// The nodes' subnets, whose network and broadcast addresses a pool should not contain.
     subnets: Subnets,
 }
 
 #[derive(Clone, Debug, Default)]
 struct PoolProgress {
     is_in_flight: bool,
+    /// The earliest time for the next write.
     next_write: Option<Time>,
     backoff: Backoff,
     /// The status from before the pending write, which Events have already reported. The outer `None` means that no
@@ -45,7 +47,7 @@ struct PoolProgress {
 }
 
 impl PoolReconciler {
-    /// Handles a new version of a pool.
+    /// Handles a new version of a pool. `has_changed` is false if only its status or metadata was updated.
     pub(crate) fn observe(&mut self, name: PoolName, has_changed: bool, queue: &mut WorkQueue) {
         let progress = self.progress.entry(name.clone()).or_default();
         if has_changed {

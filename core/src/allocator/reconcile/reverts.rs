@@ -5,6 +5,10 @@
 //!
 //! A revert is another client's change to a field that we wrote, away from the desired value. At most one
 //! revert is counted per write.
+//!
+//! For example, another load balancer overwrites a Service's status after each of our writes. Each round calls
+//! `on_write`, `on_change` and `detect`. The repairs follow after 0 s, 1 s, 2 s, 4 s and so on. From the third
+//! revert, the Service counts as *contested*.
 
 pub(super) mod fields;
 
@@ -23,8 +27,8 @@ const MAX_DELAY: Duration = Duration::from_secs(300);
 const MAX_CLAIM_DELAY: Duration = Duration::from_secs(15);
 /// The number of reverts that raises a warning. One or two may be accidental.
 const CONTESTED_AFTER: u32 = 3;
-/// The length of the quiet period after which reverts are forgotten, as a multiple of the delay that two more
-/// reverts would cause.
+/// Scales the quiet period after which reverts are forgotten. The period is this multiple of the delay that two
+/// more reverts would cause, so it grows with the backoff. After three reverts it is 2 × 8 s.
 const EXPIRY_FACTOR: u32 = 2;
 
 /// The revert state of one object.

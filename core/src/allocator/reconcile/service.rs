@@ -5,6 +5,13 @@
 //!
 //! A patch that timed out, or one from a previous leader, may still arrive at the API server. To *fence* it is to
 //! write the Service again, so that the delayed patch fails its version check.
+//!
+//! For example, a Service moves from address .1 to .2. Once the claim of .2 lists the Service, `reconcile`
+//! returns the patch that replaces the address in the status, and `finish` handles the response. Meanwhile the
+//! claim reconciler asks through [`ReleaseGate`] whether it may release .1. It may once .1 has left the status,
+//! and no delayed patch can put it back.
+//!
+//! A *revert* is another client's change that undoes one of our patches.
 
 mod departed;
 mod finalizer;
@@ -48,7 +55,8 @@ pub(crate) struct ServiceReconciler {
 pub(crate) struct Written {
     /// The fields that another client changed after our patch, if the watch delivered that change before the response.
     overwritten: Fields,
-    /// The condition as we wrote it, if another client has changed it since. The inner `None` means no condition.
+    /// If another client has changed the condition since our patch, the condition that we wrote, so that
+    /// repairing it publishes no second Event. `Some(None)` means that we removed the condition.
     reported: Option<Option<Box<Condition>>>,
 }
 
@@ -123,7 +131,7 @@ impl ServiceReconciler {
             }
             Outcome::AlreadyExists | Outcome::Conflict | Outcome::NotFound => {
                 if is_version_unchanged {
-                    progress.awaits_newer = true;
+                    progress.awaits_newer_version = true;
                 }
                 progress.backoff.on_error(now);
             }
@@ -172,14 +180,15 @@ impl ServiceReconciler {
         match before {
             None => progress.is_cleanup_unconfirmed = is_cleanup_unconfirmed,
             Some(before) if before.uid != after.uid => {
+                // The Service was recreated. Start afresh, but still wait for the patch that is in flight.
                 *progress = ServiceProgress {
                     call: progress.call,
                     ..ServiceProgress::default()
                 };
             }
             Some(before) => {
-                if progress.awaits_newer {
-                    progress.awaits_newer = false;
+                if progress.awaits_newer_version {
+                    progress.awaits_newer_version = false;
                     progress.backoff.skip_delay();
                     queue.push(Task::Service(after.key.clone()));
                 }
@@ -261,6 +270,7 @@ impl ServiceReconciler {
 }
 
 impl ReleaseGate for ServiceReconciler {
+    /// Whether the claim may stop listing the Service: the address is not in its status, and cannot return there.
     fn may_begin_release(&mut self, cx: &mut Context<'_>, key: &ServiceKey, address: IpAddr) -> bool {
         // A claim that was restored from a backup waits for its Service and its pool.
         if let Some(until) = cx.ipam.awaited_until(key, address)
@@ -299,6 +309,8 @@ impl ReleaseGate for ServiceReconciler {
         }
     }
 
+    /// Whether the Service needs no more cleanup. Until then the claim must name it, so that a new leader finds
+    /// it.
     fn may_end_release(&mut self, cx: &mut Context<'_>, key: &ServiceKey, address: IpAddr) -> bool {
         match cx.ipam.services().get(key).zip(self.progress.get(key)) {
             Some((entry, progress)) if entry.service.request.eligibility != Eligibility::ForeignClass => {
@@ -342,9 +354,10 @@ fn next_patch(
     if progress.call.is_some() {
         return None;
     }
-    let finalizer = if view.is_confirmed() {
+    let finalizer = if view.are_claims_ready() {
         finalizer::edit(ipam, claims, entry, progress, uses_finalizer)
     } else if view.rejected_claim().is_some() {
+        // The API server rejects the claim. The patch only reports that in the condition.
         FinalizerEdit::Keep
     } else {
         // The claims must list the Service before its addresses enter the status.

@@ -24,7 +24,7 @@ impl Sweep {
             return None;
         }
         if let Some(time) = self.backoff.blocked_until(cx.now.time) {
-            return cx.defer(Task::Sweep, time);
+            return cx.defer(Task::CleanupSweep, time);
         }
         self.is_in_flight = true;
         Some(Call::FindLeftovers)
@@ -33,7 +33,7 @@ impl Sweep {
     /// Handles the outcome, and returns the Services found.
     pub(crate) fn finish(&mut self, cx: &mut Context<'_>, outcome: Outcome) -> Vec<ServiceKey> {
         self.is_in_flight = false;
-        cx.queue.push(Task::Sweep);
+        cx.queue.push(Task::CleanupSweep);
         match outcome {
             Outcome::Done(stored) => {
                 self.is_done = true;

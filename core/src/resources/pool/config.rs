@@ -9,19 +9,23 @@ use crate::resources::selection::ServiceSelectors;
 /// The fields are private, so that a release can add more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PoolConfig {
+    /// See [`Self::with_prefix_mode`].
     pub(crate) prefix_mode: Option<PrefixMode>,
+    /// See [`Self::with_layer2_selectors`].
     pub(crate) layer2_selectors: Option<ServiceSelectors>,
 }
 
 impl PoolConfig {
-    /// Sets the prefix of the pool's global IPv6 entries.
+    /// Sets whether the pool allocates global IPv6 addresses in the /64 that its spec lists or, with
+    /// `spec.followPrefix`, in the /64 that the LAN's routers currently advertise.
     #[must_use]
     pub const fn with_prefix_mode(mut self, mode: PrefixMode) -> Self {
         self.prefix_mode = Some(mode);
         self
     }
 
-    /// Sets all `layer2` entries of the pool, with their Service selectors.
+    /// Sets the name and `serviceSelectors` of every entry in the pool's `spec.layer2`. They decide which entries
+    /// announce which Services.
     #[must_use]
     pub fn with_layer2_selectors(mut self, entries: ServiceSelectors) -> Self {
         self.layer2_selectors = Some(entries);

@@ -3,6 +3,9 @@
 //! Where pools overlap, the older one wins, with ties broken by name. An invalid `addresses` entry is
 //! ignored. An invalid `exclude` entry stops all new allocations from its pool, because the addresses that it
 //! should protect are unknown.
+//!
+//! An *entry* is one CIDR, range or address in those lists. For example, an older pool lists .10-.20 and a newer
+//! one .15-.30. The newer pool gets only .21-.30, and both record the overlap .15-.20.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -104,6 +104,8 @@ pub fn choose(
             *votes.entry(prefix).or_default() += 1;
         }
     }
+    // If most nodes still see the current prefix on another interface, the prefix has not changed. More likely
+    // the pool's network was guessed wrongly, so ask the user to name the interface.
     let pool_names_interfaces = || layer2.iter().any(|entry| chooses(&entry.interfaces));
     if let Some((link, _)) = elsewhere.first()
         && is_majority(elsewhere.len(), voters)
@@ -164,11 +166,13 @@ fn read_entries(pool: &Pool) -> Result<(Prefix, Option<IpAddr>), String> {
 /// The pool's prefix cannot identify these links, because a node that has rebooted no longer has the old prefix.
 fn pool_links<'a>(patterns: &[String], ipv4: Option<IpAddr>, links: &'a [Link]) -> Vec<&'a Link> {
     let admitted = links.iter().filter(|(link, _)| {
-        // A NodeState gives the InternalIP as an interface's last address, and omits container interfaces by default.
+        // `admits_link` applies the pool's interface patterns, and needs the node's InternalIP to recognize its
+        // main interface. These links come from a NodeState, which lists the InternalIP last on its interface.
         let internal_ip = link.addresses.last().map(ipnet::IpNet::addr);
         admits_link(patterns, link, internal_ip)
     });
-    if chooses(patterns) {
+    let names_interfaces = chooses(patterns);
+    if names_interfaces {
         return admitted.collect();
     }
     if let Some(address) = ipv4 {

@@ -6,10 +6,14 @@
 //!
 //! A restore can bring the pools back in any order. A Service whose former pool is still missing therefore waits
 //! for a while, instead of taking an address from another pool.
+//!
+//! For example, a Service is restored with the record 192.0.2.10 from pool `lan`, while only pool `dmz` exists.
+//! The Service stays pending. It gets 192.0.2.10 if `lan` is restored within 15 minutes, and otherwise an address
+//! from `dmz`.
 
 use std::net::IpAddr;
 
-use super::candidate::Relation;
+use super::entitlement::Relation;
 use super::pool_search::PoolOrder;
 use super::{Decider, Denied, Granted, messages};
 use crate::allocator::ipam::pending::Need;
@@ -34,7 +38,10 @@ impl Decider<'_> {
         &mut self,
         requirements: &Requirements,
     ) -> Result<Option<(Granted, Vec<Need>)>, Denied> {
-        if self.former.is_empty() && self.external_ips.is_empty() && self.restored.is_none() {
+        if self.address_record.is_empty()
+            && self.external_ips.is_empty()
+            && self.restored_claim_address.is_none()
+        {
             return Ok(None);
         }
         let wait = self
@@ -45,11 +52,12 @@ impl Decider<'_> {
             return Err(wait.refusal.into());
         }
         if let Some(recorded) = self.grant_recorded(requirements) {
-            return Ok(Some(self.complete(recorded, requirements)));
+            return Ok(Some(self.add_missing_family(recorded, requirements)));
         }
         match self.grant_external(requirements) {
             Ok(granted) => Ok(granted),
-            // A Service that is being renumbered takes any address rather than none.
+            // The external IP is unavailable. A Service whose condition is still True has just lost its address,
+            // so it takes any other address rather than none.
             Err(_) if self.service.status.says_assigned() => Ok(None),
             Err(Denied { refusal, needs }) => Err(Denied {
                 refusal: messages::from_external_ips(refusal),
@@ -62,6 +70,8 @@ impl Decider<'_> {
     fn wait_after_service_restore(&self, requirements: &Requirements) -> Option<PoolWait> {
         let (address, pool) = self.before_restore()?;
         let is_missing = !self.pools.contains(pool) && self.table.layout().pool_of(address).is_none();
+        // A Service that requests a pool cannot end up in a wrong one. A Service whose condition is True was not
+        // just restored, because backups omit the status. Neither has to wait.
         if !is_missing || requirements.pool.is_some() || self.service.status.says_assigned() {
             return None;
         }
@@ -84,10 +94,12 @@ impl Decider<'_> {
     /// next pool may contain that address.
     fn wait_after_pool_loss(&self, requirements: &Requirements) -> Option<PoolWait> {
         let status = &self.service.status;
+        // The controller sets the condition to False and removes the `allocated-from-pool` annotation when a
+        // Service loses its address. Only such a Service waits here, and only if it requests no pool.
         if requirements.pool.is_some() || status.says_assigned() || status.allocated_from.is_some() {
             return None;
         }
-        let wanted = requirements.of_wanted_families(self.former.iter().copied());
+        let wanted = requirements.of_wanted_families(self.address_record.iter().copied());
         let address = wanted
             .into_iter()
             .find(|address| self.table.layout().pool_of(*address).is_none())?;
@@ -101,12 +113,12 @@ impl Decider<'_> {
     /// The `allocated-from-pool` annotation identifies a restored Service, because the controller removes that
     /// annotation from a Service that loses its address.
     fn before_restore(&self) -> Option<(IpAddr, &PoolName)> {
-        if let Some(address) = self.restored {
-            let pool = self.table.get(address)?.recorded_pool()?;
+        if let Some(address) = self.restored_claim_address {
+            let pool = self.table.get(address)?.source_pool()?;
             return Some((address, pool));
         }
         let key = &self.service.key;
-        let address = *self.former.first()?;
+        let address = *self.address_record.first()?;
         // A Service that is still releasing the address has the annotation too, but was not restored. With the
         // finalizer, the annotation stays until the release is complete.
         if let Some(state) = self.table.get(address) {
@@ -122,15 +134,16 @@ impl Decider<'_> {
     /// The recorded addresses, if they are available and satisfy the Service. Also stores in `record_needs` what
     /// to wait for if the Service is refused.
     fn grant_recorded(&mut self, requirements: &Requirements) -> Option<Granted> {
-        let candidates = self.candidates.iter();
-        let recorded: Granted = candidates
-            .filter(|candidate| {
-                candidate.relation == Relation::Recorded
-                    && requirements.allows(candidate.address, &candidate.pool)
+        // The entitlements are the addresses that the Service has a prior right to and may take now.
+        let entitlements = self.entitlements.iter();
+        let recorded: Granted = entitlements
+            .filter(|entitlement| {
+                entitlement.relation == Relation::Recorded
+                    && requirements.allows(entitlement.address, &entitlement.pool)
             })
-            .map(|candidate| (candidate.address, candidate.pool.clone()))
+            .map(|entitlement| (entitlement.address, entitlement.pool.clone()))
             .collect();
-        self.record_needs = self.former.iter().copied().map(Need::Address).collect();
+        self.record_needs = self.address_record.iter().copied().map(Need::Address).collect();
         if !is_enough(&recorded, requirements) {
             return None;
         }
@@ -169,10 +182,11 @@ impl Decider<'_> {
             return Ok(None);
         }
         let granted = self.grant_exactly(&requested, requirements)?;
-        let (granted, mut needs) = self.complete(granted, requirements);
+        let (granted, mut needs) = self.add_missing_family(granted, requirements);
         if is_enough(&granted, requirements) {
             return Ok(Some((granted, needs)));
         }
+        // The Service requires both families, and the pool of its external IP cannot supply the second.
         let order = PoolOrder {
             first: granted.values().cloned().collect(),
             then_open: false,

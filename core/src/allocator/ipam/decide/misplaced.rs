@@ -1,4 +1,7 @@
 //! Detects reservations that have no effect, because the address is in no pool or in the wrong one.
+//!
+//! A reservation is an AddressClaim with `spec.reserved`, which a user creates to set an address aside. It is
+//! *idle* while the address is neither allocated nor recently released.
 
 use std::net::IpAddr;
 

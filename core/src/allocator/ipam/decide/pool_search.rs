@@ -1,8 +1,12 @@
 //! Searches the eligible pools, in order, for addresses to allocate.
 //!
 //! A *restricted* pool admits only certain Services, which search it before the *open* pools that admit all. Within
-//! a pool, a Service prefers a *candidate* (an address that it holds or has a prior right to), then an address that
+//! a pool, a Service prefers an *entitlement* (an address that it holds or has a prior right to), then an address that
 //! it can share, then a free one. The search only picks addresses; the caller commits them to the table.
+//!
+//! For example, a new Service in namespace `shop` requests no pool. It tries the pool that is restricted to
+//! `shop`. If that pool is full, the Service gets the first free address of the open pool that ranks first, by
+//! priority and then name.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,12 +31,12 @@ pub(super) struct PoolOrder {
 
 impl<'a> Decider<'a> {
     /// The pools that may serve a request.
-    pub(super) fn order(&self, requirements: &Requirements) -> Result<PoolOrder, Denied> {
+    pub(super) fn pool_order(&self, requirements: &Requirements) -> Result<PoolOrder, Denied> {
         if let Some(asked) = &requirements.pool {
             if !self.pools.contains(asked) {
                 return Err(messages::pool_not_found(asked, self.pools).into());
             }
-            if let Some(unadmitted) = self.unadmitted(asked) {
+            if let Some(unadmitted) = self.admission_error(asked) {
                 let refusal = messages::not_admitted("the requested pool", asked, unadmitted, self.applicant);
                 return Err(refusal.into());
             }
@@ -56,25 +60,27 @@ impl<'a> Decider<'a> {
     }
 
     /// Why a pool does not admit the Service. `None` if it does, or if the pool is missing.
-    pub(super) fn unadmitted(&self, pool: &PoolName) -> Option<AdmissionError> {
+    pub(super) fn admission_error(&self, pool: &PoolName) -> Option<AdmissionError> {
         self.pools.allocation(pool)?.unadmitted(self.applicant)
     }
 
     /// Picks addresses for a Service whose current ones do not satisfy it.
     pub(super) fn take_from(&mut self, order: &PoolOrder, requirements: &Requirements) -> Option<Granted> {
-        let with_candidates = self.pools_with_candidates(order);
+        let with_entitlements = self.pools_with_entitlements(order);
         match requirements.need {
             FamilyNeed::One(_) | FamilyNeed::Both => {
                 let families = requirements.need.families();
-                self.take_first(&with_candidates, families, requirements)
+                self.take_first(&with_entitlements, families, requirements)
                     .or_else(|| self.take_first(&order.first, families, requirements))
                     .or_else(|| self.take_open(order, families, requirements))
             }
             FamilyNeed::Prefer(primary) => {
+                // With PreferDualStack, the kind of pool matters more than the number of families: one address
+                // from a restricted pool beats two from an open pool.
                 let only_primary = [primary];
                 let only_secondary = [primary.other()];
-                self.take_first(&with_candidates, &Family::ALL, requirements)
-                    .or_else(|| self.take_first(&with_candidates, &only_primary, requirements))
+                self.take_first(&with_entitlements, &Family::ALL, requirements)
+                    .or_else(|| self.take_first(&with_entitlements, &only_primary, requirements))
                     .or_else(|| self.take_first(&order.first, &Family::ALL, requirements))
                     .or_else(|| self.take_first(&order.first, &only_primary, requirements))
                     .or_else(|| self.take_first(&order.first, &only_secondary, requirements))
@@ -86,10 +92,14 @@ impl<'a> Decider<'a> {
     }
 
     /// The pools in which the Service has a current or quarantined address. These are searched first.
-    fn pools_with_candidates(&self, order: &PoolOrder) -> Vec<PoolName> {
-        let is_related = |pool: &&PoolName| self.candidates.iter().any(|candidate| candidate.pool == **pool);
+    fn pools_with_entitlements(&self, order: &PoolOrder) -> Vec<PoolName> {
+        let is_related = |pool: &&PoolName| {
+            self.entitlements
+                .iter()
+                .any(|entitlement| entitlement.pool == **pool)
+        };
         let in_first = order.first.iter().filter(is_related);
-        let in_open = self.related_open(order).into_iter().map(|rank| &rank.pool);
+        let in_open = self.related_open_pools(order).into_iter().map(|rank| &rank.pool);
         in_first.chain(in_open.filter(is_related)).cloned().collect()
     }
 
@@ -105,7 +115,8 @@ impl<'a> Decider<'a> {
             .find_map(|pool| self.pick(pool, families, requirements))
     }
 
-    /// Picks addresses from an open pool. Skips pools without a free, related or shareable address.
+    /// Picks addresses from an open pool. Visits only the pools that have a free address (`vacant`), or else a
+    /// entitlement or an address with the Service's sharing key (`related`).
     pub(super) fn take_open(
         &mut self,
         order: &PoolOrder,
@@ -116,7 +127,7 @@ impl<'a> Decider<'a> {
             return None;
         }
         let pools = self.pools;
-        let mut related = self.related_open(order).into_iter().peekable();
+        let mut related = self.related_open_pools(order).into_iter().peekable();
         let family = families.first()?;
         let mut vacant = pools.vacant(*family).peekable();
         // Both lists are sorted by rank, so merging them visits the pools in search order.
@@ -133,13 +144,13 @@ impl<'a> Decider<'a> {
         }
     }
 
-    /// The open pools that have a candidate address, or an address with the Service's sharing key.
-    pub(super) fn related_open(&self, order: &PoolOrder) -> BTreeSet<&'a Rank> {
+    /// The open pools that have an entitlement address, or an address with the Service's sharing key.
+    pub(super) fn related_open_pools(&self, order: &PoolOrder) -> BTreeSet<&'a Rank> {
         if !order.then_open {
             return BTreeSet::new();
         }
         let pools = self.pools;
-        let related = self.candidates.iter().map(|candidate| &candidate.pool);
+        let related = self.entitlements.iter().map(|entitlement| &entitlement.pool);
         let key = self.terms.key.iter();
         let of_key = key.flat_map(|key| self.table.pools_of_key(key));
         related
@@ -162,7 +173,7 @@ impl<'a> Decider<'a> {
         requirements: &Requirements,
     ) -> Option<Granted> {
         for family in families {
-            let related = self.related(pool, *family, requirements);
+            let related = self.best_entitlement(pool, *family, requirements);
             let address = match related.or_else(|| self.shared(pool, *family, requirements)) {
                 Some(address) => address,
                 None => self.table.first_free(pool, *family)?,
@@ -175,7 +186,7 @@ impl<'a> Decider<'a> {
     /// Whether these addresses fit the namespace's quota in the pool.
     pub(super) fn fits_quota(&self, pool: &PoolName, granted: &Granted, requirements: &Requirements) -> bool {
         let key = &self.service.key;
-        let Some((others, limit)) = self.table.quota(pool, key) else {
+        let Some((others, limit)) = self.table.quota_usage_of_others(pool, key) else {
             return true;
         };
         let is_held_anyway = |address: &IpAddr| {
@@ -188,19 +199,19 @@ impl<'a> Decider<'a> {
         more == 0 || u32::try_from(more).is_ok_and(|more| others.saturating_add(more) <= limit)
     }
 
-    /// The Service's best candidate in a pool and family.
-    pub(super) fn related(
+    /// The Service's best entitlement in a pool and family.
+    pub(super) fn best_entitlement(
         &self,
         pool: &PoolName,
         family: Family,
         requirements: &Requirements,
     ) -> Option<IpAddr> {
-        self.candidates
+        self.entitlements
             .iter()
-            .filter(|candidate| candidate.pool == *pool && Family::of(candidate.address) == family)
-            .filter(|candidate| requirements.allows(candidate.address, pool))
+            .filter(|entitlement| entitlement.pool == *pool && Family::of(entitlement.address) == family)
+            .filter(|entitlement| requirements.allows(entitlement.address, pool))
             .min()
-            .map(|candidate| candidate.address)
+            .map(|entitlement| entitlement.address)
     }
 
     /// The first address of a pool and family that the Service may share.

@@ -1,6 +1,9 @@
 //! Determines which requested addresses to withhold from automatic allocation.
 //!
 //! Without this, a Service that accepts any address could take the one that another Service requests and waits for.
+//!
+//! For example, Service A requests 192.0.2.10, which is in quarantine. When the quarantine ends, the address
+//! stays off the free list, so it goes to A even if an older Service is pending too.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -65,7 +68,8 @@ pub(crate) fn addresses_to_withhold(
     };
     let fits_quota = match stage {
         Stage::Queued => !table.is_over_quota(pool, key, requirements.min_addresses()),
-        // Withheld addresses do not count toward a quota, so waiting requests could tie up the whole pool.
+        // A refused request can wait indefinitely, and withheld addresses do not count toward a quota. In a pool
+        // with a quota nothing stays withheld, or one namespace could tie up the whole pool.
         Stage::Decided => pool_addresses.quota.is_none(),
     };
     // A reservation overrides the requested pool.

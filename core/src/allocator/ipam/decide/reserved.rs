@@ -2,11 +2,17 @@
 //!
 //! A reservation is an AddressClaim whose `spec.reservedFor` names the Service. It adds its address and pool to the
 //! Service's requirements. Conflicting parts of the request are overridden, and the Service's condition says so.
+//!
+//! For example, 192.0.2.10 is reserved for a Service that requests 192.0.2.20. The Service gets .10, and its
+//! condition has the reason `RequestOverridden`.
+//!
+//! An *entitlement* is an address that the Service holds, or has a prior right to and may take now. A reserved
+//! address is not an entitlement while, say, an incompatible Service still holds it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::candidate::{Candidate, Relation};
+use super::entitlement::{Entitlement, Relation};
 use super::misplaced::reservation_pool;
 use super::{Decider, Denied, Granted, Verdict, messages};
 use crate::allocator::ipam::pending::Need;
@@ -52,11 +58,12 @@ impl Decider<'_> {
             reserved,
         };
         let reserved = &merged.reserved;
-        let held = self.held(|candidate| merged.allows(candidate.address, &candidate.pool));
+        let held = self.best_held(|entitlement| merged.allows(entitlement.address, &entitlement.pool));
         // If the status has every wanted family and every reserved address, those addresses stay, even if their pool
         // has been split since. Otherwise all addresses must come from the pool of the reservation.
-        let in_status = self.held(|candidate| {
-            candidate.relation == Relation::HeldInStatus && merged.allows(candidate.address, &candidate.pool)
+        let in_status = self.best_held(|entitlement| {
+            entitlement.relation == Relation::HeldInStatus
+                && merged.allows(entitlement.address, &entitlement.pool)
         });
         let has_all = in_status.len() == requirements.need.families().len()
             && reserved.iter().all(|address| in_status.contains_key(address));
@@ -68,7 +75,7 @@ impl Decider<'_> {
         let missing: Vec<IpAddr> = reserved
             .iter()
             .copied()
-            .filter(|address| !self.is_candidate(*address))
+            .filter(|address| !self.is_entitlement(*address))
             .collect();
         if let Some(first) = missing.first() {
             let needs = missing.iter().copied().map(Need::Address).collect();
@@ -95,7 +102,8 @@ impl Decider<'_> {
         Ok((merged, overridden))
     }
 
-    /// The pool that contains all reserved addresses.
+    /// The one pool that contains all reserved addresses, or a refusal. `held` has the Service's current
+    /// addresses.
     fn common_pool(
         &self,
         requirements: &Requirements,
@@ -104,8 +112,8 @@ impl Decider<'_> {
     ) -> Result<PoolName, Denied> {
         let mut pools = BTreeSet::new();
         for address in reserved {
-            let pool = match self.held_candidate(*address) {
-                Some(candidate) => candidate.pool.clone(),
+            let pool = match self.held_entitlement(*address) {
+                Some(entitlement) => entitlement.pool.clone(),
                 None => reservation_pool(self.table, *address)
                     .map_err(|misplaced| misplaced.refusal(*address, self.pools))?,
             };
@@ -122,10 +130,10 @@ impl Decider<'_> {
         }
     }
 
-    /// The candidate for an address, if the Service already holds that address.
-    fn held_candidate(&self, address: IpAddr) -> Option<&Candidate> {
-        let mut candidates = self.candidates.iter();
-        candidates.find(|candidate| candidate.address == address && candidate.relation.is_held())
+    /// The entitlement for an address, if the Service already holds that address.
+    fn held_entitlement(&self, address: IpAddr) -> Option<&Entitlement> {
+        let mut entitlements = self.entitlements.iter();
+        entitlements.find(|entitlement| entitlement.address == address && entitlement.relation.is_held())
     }
 
     /// Why a Service cannot get its reserved address, although a pool contains it.
@@ -134,7 +142,7 @@ impl Decider<'_> {
             return messages::excluded(why).of_reserved(address);
         }
         if let Some(pool) = self.table.layout().pool_of(address) {
-            if let Some(unadmitted) = self.unadmitted(pool) {
+            if let Some(unadmitted) = self.admission_error(pool) {
                 let subject = format!("reserved address {address}");
                 return messages::not_admitted(&subject, pool, unadmitted, self.applicant);
             }

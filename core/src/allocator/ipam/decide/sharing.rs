@@ -9,6 +9,10 @@
 //!
 //! A former holder that the claim still lists may have the address in its status. A joining Service must
 //! fit both its recorded and its current terms.
+//!
+//! For example, A on port 80 and B on port 443 share an address, and B is edited to use port 80. B's new terms
+//! are checked against A's and fail. A is checked against B's accepted terms, still port 443, and keeps the
+//! address.
 
 use crate::allocator::ipam::service::ServiceEntry;
 use crate::allocator::ipam::table::address::AddressState;
@@ -75,10 +79,11 @@ impl Joiner<'_> {
 }
 
 impl AddressState {
-    /// Whether the claim still lists a former holder, and one of its entries conflicts with the Service's terms.
+    /// Whether the claim still lists a former holder, and any other Service's entry conflicts with `terms`.
     ///
-    /// The conflicting entry may stay outdated until the former holder has left, and until then the claim cannot
-    /// list the Service. If the address were granted anyway, two moving Services could wait for each other forever.
+    /// A claim never lists conflicting entries, so it may be unable to list the Service until the former holder
+    /// has left. That holder leaves only once the claim of its own new address lists it. If the address were
+    /// granted now, two Services that move to each other's address could wait forever.
     pub(super) fn is_blocked_by_release(&self, key: &ServiceKey, terms: &SharingSpec) -> bool {
         let lists_former_holder = self.other_claim_entries(key).next().is_some();
         if !lists_former_holder {
@@ -104,10 +109,12 @@ impl AddressState {
         for (holder, terms) in self.holders.iter().filter(|(holder, _)| *holder != joiner.key) {
             joiner.check(holder, terms, sharing)?;
         }
+        // An intended holder passed the remaining checks when it was given the address.
         if is_holder {
             return Ok(());
         }
-        // Recorded terms are mutually compatible, so a Service whose terms are unchanged stays.
+        // Now check the Services that only the claim lists. A claim's entries are compatible with each other, so
+        // a Service whose terms still equal its own entry needs no check against the other entries.
         let is_as_recorded = record.is_some_and(|record| SharingSpec::of_holder(record) == *joiner.terms);
         for other in self.other_claim_entries(joiner.key) {
             let recorded = SharingSpec::of_holder(other);

@@ -2,6 +2,9 @@
 //!
 //! A *blocked* Service holds addresses, and is refused the different ones that it requests or that are reserved for
 //! it. The parent module looks for cycles among these moves, such as two Services that want each other's address.
+//!
+//! For example, A holds .1 and requests .2, which B holds. A's move has the target .2, leaves .1, and has B as
+//! its blocker. A will give up .1 before it gets .2, so a move is planned only if nothing else can make it fail.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -52,6 +55,7 @@ impl Ipam {
             .requested_with(&reserved)
             .or(chosen)
             .unwrap_or_else(|| reserved.iter().copied().collect());
+        // The targets must be in a pool that the Service may use.
         let first_target = *targets.first()?;
         let pool = table.layout().pool_of(first_target)?;
         let is_right_pool =
@@ -66,6 +70,7 @@ impl Ipam {
         if !is_right_pool || !self.pools.admits(pool, applicant) {
             return None;
         }
+        // Together with the Service's current addresses in that pool, the targets must cover its IP families.
         let held_in_pool = held.keys().filter(|address| held.get(*address) == Some(pool));
         if !requirements
             .need
@@ -88,6 +93,7 @@ impl Ipam {
             let holders = self.blockers(entry, *address)?;
             blockers.extend(holders);
         }
+        // Neither a holder nor a quota is in the way, so a swap would not help.
         if blockers.is_empty() && !lacks_only_quota {
             return None;
         }
@@ -149,6 +155,7 @@ impl Ipam {
             Some(state) if state.is_idle_reservation() => {
                 is_in_status || reservation_pool(table, address).is_err()
             }
+            // Without holders, the address is being released or in quarantine.
             Some(state) => state.holders.is_empty(),
         };
         is_unavailable

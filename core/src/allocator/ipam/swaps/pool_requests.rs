@@ -65,8 +65,10 @@ impl Ipam {
         targets
     }
 
-    /// The Services whose chosen address could go to a pending Service outside the cycle.
-    pub(super) fn with_pool_rivals(&self, moves: &BTreeMap<ServiceKey, Move>) -> Vec<ServiceKey> {
+    /// The Services that must not swap, because a pending Service outside the cycle waits for the same pool and
+    /// family. That rival could take the chosen address once it is released, and leave the swapping Service
+    /// without any.
+    pub(super) fn services_with_rivals(&self, moves: &BTreeMap<ServiceKey, Move>) -> Vec<ServiceKey> {
         let is_awaited_outside_cycle = |need: Need| {
             let waiting = self.pending.first(&need, u128::MAX);
             waiting.iter().any(|key| !moves.contains_key(key))
@@ -99,6 +101,7 @@ impl Ipam {
 
     /// The addresses that all their holders want to leave, and that no Service requests.
     fn unwanted_addresses(&self) -> BTreeMap<(&PoolName, Family), BTreeSet<IpAddr>> {
+        // For each address, count the holders whose request no longer allows it.
         let mut leavers = BTreeMap::<_, usize>::new();
         for (entry, requirements) in self.blocked_requests() {
             for (address, pool) in &entry.decision.addresses {

@@ -42,10 +42,12 @@ impl Ipam {
     pub(super) fn check_quotas(&self, moves: &BTreeMap<ServiceKey, Move>) -> QuotaCheck {
         let mut check = QuotaCheck::default();
         for ((pool, namespace), mut turnover) in self.turnovers(moves) {
-            let Some((used, limit)) = self.table.usage(pool, namespace) else {
+            let Some((used, limit)) = self.table.quota_usage(pool, namespace) else {
                 continue;
             };
-            // Pending Services could use the room first, and leave a moving one without an address.
+            // Pending Services of the namespace could use the freed quota first, and leave a moving Service
+            // without an address, so they count as demand too. A moving Service that requests only a pool
+            // (`is_chosen`) is also pending, but its targets are already in `taken`.
             let needs = FamilyNeed::ALL.map(|need| Need::Pool(pool.clone(), need));
             let pending = needs
                 .iter()
@@ -86,6 +88,7 @@ impl Ipam {
             if demand > room {
                 check.refused.extend(applicants.into_iter().cloned());
             } else if is_full {
+                // The end state fits, but there is no room to start. The old addresses must be given up first.
                 for (address, keys) in vacated {
                     check
                         .leaving

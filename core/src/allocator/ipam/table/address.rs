@@ -3,6 +3,10 @@
 //! An *intended holder* is a Service that a decision has given the address. The claim on the API server follows
 //! later, so it may list other Services. A Service of either kind is a *user* of the address. A holder's *terms* are
 //! its sharing key, ports, traffic policy and pod selector.
+//!
+//! For example, a decision adds Service A to `holders`, and `claim` is set once the claim is stored. When A is
+//! deleted, `holders` is emptied at once. The claim then goes through Releasing and Quarantined, with A as its
+//! *last holder*. Once the claim is deleted too, the address is free.
 
 use std::sync::Arc;
 
@@ -21,7 +25,7 @@ pub(crate) struct AddressState {
     pub(crate) holders: SmallMap<ServiceKey, Arc<SharingSpec>>,
     /// The intended holders that the claim has listed at some time. If the claim stops listing one of them, another
     /// client edited it.
-    pub(crate) confirmed: SmallSet<ServiceKey>,
+    pub(crate) ever_listed: SmallSet<ServiceKey>,
     /// The pool of the latest decision.
     pub(crate) allocated_from: Option<PoolName>,
     /// The last known version of the claim.
@@ -68,7 +72,7 @@ impl AddressState {
     }
 
     /// The pool from the decision, else from the claim.
-    pub(crate) fn recorded_pool(&self) -> Option<&PoolName> {
+    pub(crate) fn source_pool(&self) -> Option<&PoolName> {
         let claimed = self.claim.as_ref().and_then(|claim| claim.spec.pool.as_ref());
         self.allocated_from.as_ref().or(claimed)
     }
@@ -171,22 +175,22 @@ impl AddressState {
     pub(crate) fn add_holder(&mut self, key: &ServiceKey, pool: &PoolName, terms: Arc<SharingSpec>) {
         self.holders.insert(key.clone(), terms);
         self.allocated_from = Some(pool.clone());
-        self.confirm();
+        self.note_listed_holders();
     }
 
     pub(crate) fn drop_holder(&mut self, key: &ServiceKey) {
         self.holders.remove(key);
-        self.confirmed.remove(key);
+        self.ever_listed.remove(key);
         if self.holders.is_empty() {
             self.allocated_from = None;
         }
     }
 
-    /// Marks the holders that the claim lists as confirmed.
-    pub(crate) fn confirm(&mut self) {
+    /// Adds the intended holders that the claim now lists to `ever_listed`.
+    pub(crate) fn note_listed_holders(&mut self) {
         let named = self.holders.keys().filter(|key| self.claim_lists(key));
         let named: Vec<ServiceKey> = named.cloned().collect();
-        self.confirmed.extend(named);
+        self.ever_listed.extend(named);
     }
 
     /// The holders that need no new decision when `claim` replaces the stored version.

@@ -28,6 +28,7 @@ impl AddressTable {
     ) -> Option<IpAddr> {
         let pool_addresses = self.layout.pool_addresses(pool)?;
         let order = &self.inventories.get(pool)?.order;
+        // The sharing index identifies an address by its position in the pool's allocation order.
         let mut from = 0;
         loop {
             let (found, steps) = self
@@ -49,16 +50,16 @@ impl AddressTable {
     }
 
     /// The namespace's usage and limit, or `None` without a quota.
-    pub(crate) fn usage(&self, pool: &PoolName, namespace: &str) -> Option<(u32, u32)> {
+    pub(crate) fn quota_usage(&self, pool: &PoolName, namespace: &str) -> Option<(u32, u32)> {
         let limit = self.layout.pool_addresses(pool)?.quota?;
         let used = self.inventories.get(pool)?.held_by(namespace);
         Some((used, limit))
     }
 
-    /// Like [`Self::usage`] for the namespace of the Service `except`. The usage omits the addresses that no other
-    /// Service of that namespace holds, because `except` may be about to give them up.
-    pub(crate) fn quota(&self, pool: &PoolName, except: &ServiceKey) -> Option<(u32, u32)> {
-        let (all, limit) = self.usage(pool, except.namespace())?;
+    /// Like [`Self::quota_usage`] for the namespace of the Service `except`. The usage omits the addresses that no
+    /// other Service of that namespace holds, because `except` may be about to give them up.
+    pub(crate) fn quota_usage_of_others(&self, pool: &PoolName, except: &ServiceKey) -> Option<(u32, u32)> {
+        let (all, limit) = self.quota_usage(pool, except.namespace())?;
         let own = self.by_service.of(except).filter(|address| {
             self.states.get(address).is_some_and(|state| {
                 state.users().any(|user| user == except)
@@ -72,7 +73,7 @@ impl AddressTable {
 
     /// Whether `wanted` addresses would exceed the quota of the Service's namespace.
     pub(crate) fn is_over_quota(&self, pool: &PoolName, key: &ServiceKey, wanted: u32) -> bool {
-        let quota = self.quota(pool, key);
+        let quota = self.quota_usage_of_others(pool, key);
         quota.is_some_and(|(others, limit)| others.saturating_add(wanted) > limit)
     }
 
@@ -87,6 +88,7 @@ impl AddressTable {
 
     /// The number of IPv4 and IPv6 addresses that a pool can allocate now.
     pub(crate) fn available(&self, pool: &PoolName) -> (u128, u128) {
+        // A frozen pool allocates nothing, because its spec is invalid.
         let is_frozen = self
             .layout
             .pool_addresses(pool)

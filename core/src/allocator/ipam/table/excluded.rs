@@ -1,6 +1,6 @@
 //! Records the addresses that have a use outside Services: the control plane VIPs, and BGP routers and next hops.
 //!
-//! Automatic allocation skips them, because they are entered in the index of requested addresses.
+//! Automatic allocation skips them, because they are entered in the index of withheld addresses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,13 +20,14 @@ impl AddressTable {
         if self.excluded.contains(&(address, why)) == is_excluded {
             return false;
         }
+        // Comparing the address's summary before and after shows which free list, counters and indexes to update.
         let before = self.summary(address);
         if is_excluded {
             self.excluded.insert((address, why));
-            self.requested.add(address);
+            self.withheld.add(address);
         } else {
             self.excluded.remove(&(address, why));
-            self.requested.remove(address);
+            self.withheld.remove(address);
         }
         let after = self.summary(address);
         if before != after {

@@ -27,7 +27,7 @@ pub(super) struct Charge {
     pub(super) pool: PoolName,
     pub(super) bucket: Bucket,
     /// Whether automatic allocation could use the address if it were free.
-    pub(super) is_covered: bool,
+    pub(super) is_auto_assignable: bool,
 }
 
 /// Whether an address enters or leaves a counter or an index.
@@ -127,7 +127,7 @@ impl Counts {
             Bucket::Reserved => step(&mut self.reserved),
             Bucket::Quarantined => step(&mut self.quarantined),
         }
-        if charge.is_covered {
+        if charge.is_auto_assignable {
             step(&mut self.used);
         }
     }

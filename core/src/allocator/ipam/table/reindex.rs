@@ -2,6 +2,10 @@
 //!
 //! A [`Charge`] names the pool counter that the address counts toward, and an [`Offer`] states the terms on which
 //! another Service may share it. An update removes the old value of each, and adds the new one.
+//!
+//! A [`Summary`] is a snapshot of those values for one address. For example, when a claim loses its last Service,
+//! the charge changes from "assigned" to "quarantined", and the namespace's quota usage drops by one. Each change
+//! is noted in `dirty`, so that the pending Services that it may unblock are rechecked.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -3,6 +3,12 @@
 //! An address is identified by its *number*, which is its position in the pool's allocation order. Numbers are
 //! stored as ranges. If a port is taken on a whole range, a search skips that range in one step, so its cost does not
 //! depend on the number of addresses.
+//!
+//! For example, addresses 0 to 99 have the sharing key `web`, and port 80 is taken on 0 to 89. A search for port
+//! 80 tries 0, skips the range 0 to 89, and returns 90.
+//!
+//! The *holders* of an address are the Services that it is allocated to. A Service's *terms* are its sharing key,
+//! ports, traffic policy and pod selector.
 
 use std::collections::BTreeMap;
 

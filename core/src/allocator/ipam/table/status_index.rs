@@ -1,8 +1,8 @@
 //! Indexes the addresses in Service statuses, whether or not FerroLB assigned them.
 //!
 //! Such an address is in use even without a claim: another load balancer may serve it, or the claim was
-//! deleted. Whether a status is ours to correct depends on the state of its addresses, so these Services
-//! are reconciled again when that state changes.
+//! deleted. The index also tells which Services to reconcile when an address changes. For example, once
+//! FerroLB allocates an address, it must remove that address from a pending Service's stale status.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,8 @@
 //! Summarizes an address, so that comparing two summaries reveals which derived data to update.
+//!
+//! The derived data are the address table's free lists, counters and indexes. For example, when a second Service
+//! joins an address, `services` and `offer` change but `charge` does not. The table then updates its indexes by
+//! Service and by sharing key, and leaves the pool's counters alone.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,13 +33,16 @@ pub(super) struct Summary {
     pub(super) offer: Option<Offer>,
     /// The namespaces whose quota the address counts toward.
     pub(super) namespaces: SmallSet<Arc<str>>,
+    /// Whether the claim is missing or lists no Service.
     is_vacant: bool,
     is_reserved: bool,
+    /// Whether a host outside the cluster uses the address.
     is_in_use_elsewhere: bool,
     quarantined_since: Option<Timestamp>,
     /// For an address that is only reserved or quarantined, how many Services have it in their status. Such a status
     /// blocks requests for the address.
     status_count: usize,
+    /// The pool, and its counter (assigned, reserved or quarantined), that the address counts toward.
     pub(super) charge: Option<Charge>,
 }
 
@@ -43,7 +50,7 @@ impl AddressTable {
     /// The summary of an address, or `None` if it is free.
     pub(super) fn summary(&self, address: IpAddr) -> Option<Summary> {
         let Some(state) = self.states.get(&address) else {
-            if !self.in_status.contains(address) && !self.requested.contains(address) {
+            if !self.in_status.contains(address) && !self.withheld.contains(address) {
                 return None;
             }
             return Some(Summary {
@@ -85,7 +92,7 @@ impl AddressTable {
             return Some(Charge {
                 pool: pool.clone(),
                 bucket,
-                is_covered: self.is_automatic(pool, address),
+                is_auto_assignable: self.is_automatic(pool, address),
             });
         }
         match bucket {
@@ -94,18 +101,19 @@ impl AddressTable {
                 Some(Charge {
                     pool: pool.clone(),
                     bucket,
-                    is_covered: false,
+                    is_auto_assignable: false,
                 })
             }
             Bucket::Reserved | Bucket::Quarantined => None,
         }
     }
 
-    /// An address without a claim counts as assigned if it is in a status, and as reserved if only requested.
+    /// An address without a claim counts as assigned if it is in a status, and as reserved if it is only
+    /// withheld from automatic allocation.
     pub(super) fn charge_of_unclaimed(&self, address: IpAddr) -> Option<Charge> {
         let pool = self.layout.pool_of(address)?.clone();
         Some(Charge {
-            is_covered: self.is_automatic(&pool, address),
+            is_auto_assignable: self.is_automatic(&pool, address),
             pool,
             bucket: if self.in_status.contains(address) {
                 Bucket::Assigned
@@ -148,7 +156,7 @@ impl AddressTable {
         address: IpAddr,
         state: &'a AddressState,
     ) -> Option<&'a PoolName> {
-        let pool = state.recorded_pool()?;
+        let pool = state.source_pool()?;
         let pool_addresses = self.layout.pool_addresses(pool)?;
         pool_addresses.may_have_meant(address).then_some(pool)
     }

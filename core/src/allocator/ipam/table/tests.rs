@@ -144,8 +144,8 @@ fn pinning_marks_nothing_dirty() {
     let changes = table.take_dirty();
     assert_eq!(changes.addresses, BTreeSet::from([address]));
     assert_eq!(changes.pools, BTreeSet::from([pool]));
-    table.pin(address, true);
-    table.pin(address, false);
+    table.set_pinned(address, true);
+    table.set_pinned(address, false);
     let changes = table.take_dirty();
     assert_eq!((changes.addresses.len(), changes.pools.len()), (0, 0));
 }
@@ -157,11 +157,11 @@ fn unpinning_frees_an_unused_address() {
     table.update(address, |state| {
         state.add_holder(&key("a"), &pool, Arc::default());
     });
-    table.pin(address, true);
+    table.set_pinned(address, true);
     table.update(address, |state| state.drop_holder(&key("a")));
     assert_eq!(counts(&table), (2, 0, 1, 1), "pinned");
     table.take_dirty();
-    assert!(table.pin(address, false));
+    assert!(table.set_pinned(address, false));
     assert_eq!(counts(&table), (2, 0, 0, 2));
     let changes = table.take_dirty();
     assert_eq!(changes.addresses, BTreeSet::from([address]));

@@ -1,4 +1,10 @@
 //! Builds the desired spec of a claim in the Held state.
+//!
+//! A *holder* is a Service that the address is allocated to. A former holder is *staying* while the claim must
+//! still list it, usually because the address is still in its status.
+//!
+//! For example, A on port 80 is leaving a shared address, and B changes from port 443 to 80. A claim must never
+//! list one port twice, so B's entry keeps port 443 until A's entry is gone.
 
 use std::net::IpAddr;
 
@@ -19,7 +25,7 @@ pub(super) fn spec(
 ) -> Option<ClaimSpec> {
     let ipam = cx.ipam;
     let claim = state.claim.as_deref();
-    let pool = state.recorded_pool()?;
+    let pool = state.source_pool()?;
     let holders = written_holders(ipam, state, pool, claim, staying);
     if holders.is_empty() {
         return None;

@@ -1,4 +1,8 @@
 //! The write state of one claim.
+//!
+//! For example, an update times out. It may still be applied later, so the reconciler sets `must_read` and clears
+//! `is_fenced`. A successful read clears `must_read`. The next stored write sets `is_fenced` again, because it
+//! changes the resource version that the lost update depends on.
 
 use crate::allocator::call::{Call, Stored};
 use crate::allocator::ipam::table::address::AddressState;
@@ -21,11 +25,12 @@ pub(super) struct ClaimProgress {
     pub(super) must_read: bool,
     /// An Event has reported that the claim reserves an address outside its pool.
     pub(super) is_misplaced: bool,
-    /// The deadline for the owner to stop announcing the address.
+    /// While the claim is Releasing, the deadline for the owner node to stop announcing the address.
     pub(super) withdraw_by: Option<Time>,
     /// The owner has withdrawn, or the deadline has passed.
     pub(super) is_withdrawn: bool,
     pub(super) backoff: Backoff,
+    /// Detects another client that keeps undoing our writes.
     pub(super) reverts: RevertTracker,
 }
 
@@ -33,7 +38,8 @@ pub(super) struct ClaimProgress {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Effect {
     is_read: bool,
-    /// The API server stored a new version. It does not for a repeated write within the same second.
+    /// The API server stored a new version. It stores none for an update that changes nothing, such as one that
+    /// only refreshes the timestamp within the same second.
     is_written: bool,
     /// The call had its intended result. A webhook may drop fields, and a finalizer may block a deletion.
     is_effective: bool,

@@ -2,6 +2,10 @@
 //!
 //! A reservation is never deleted; it returns to the fields that the user wrote. A claim whose
 //! address an external host uses stays quarantined until that host is gone.
+//!
+//! For example, the only *holder* (the Service that the address is allocated to) is deleted. The claim becomes
+//! Releasing, which tells the owner node to stop announcing. It is then Quarantined for the pool's period, so
+//! that old clients do not reach an unrelated Service. Deleting the claim finally frees the address.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -90,9 +94,10 @@ fn advance_releasing(
         && !gate.may_end_release(cx, last, address)
     {
         if !was_withdrawn {
-            // The Service's finalizer can be removed now that the announcements have stopped.
+            // The Service's finalizer can be removed now that the announcements have stopped. The first task
+            // does that if the watch still has the Service, and the second if it does not.
             cx.queue.push(Task::Service(last.clone()));
-            cx.queue.push(Task::Departed(last.clone()));
+            cx.queue.push(Task::DepartedService(last.clone()));
         }
         return None;
     }
@@ -134,7 +139,7 @@ fn advance_quarantined(cx: &mut Context<'_>, claim: &Claim) -> Option<Call> {
 
 /// The quarantine period of the pool that contains the address, or else of the pool that it was allocated from.
 fn quarantine(ipam: &Ipam, address: IpAddr) -> Duration {
-    let recorded = || ipam.table().get(address).and_then(AddressState::recorded_pool);
+    let recorded = || ipam.table().get(address).and_then(AddressState::source_pool);
     ipam.pools()
         .quarantine(ipam.table().pool_of(address).or_else(recorded))
 }

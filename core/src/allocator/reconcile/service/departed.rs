@@ -3,6 +3,10 @@
 //! Absence from the watch proves nothing: the Service may have changed type, or the list may be older
 //! than the claim. The Service is therefore read from the API server before its address is released,
 //! and our condition and annotation are removed before the address is reused.
+//!
+//! For example, a Service changes to type ClusterIP, which the watch reports as a deletion. Its [`Lookup`] starts
+//! as `Unread`, becomes `NeedsCleanup` after the read, and `Clean` after the patch. The entry is dropped once the
+//! claim has been released.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,7 +77,7 @@ impl DepartedServices {
     /// Returns what is known about a Service, and queues a read if it was not tracked yet.
     pub(super) fn track(&mut self, key: &ServiceKey, queue: &mut WorkQueue) -> &Lookup {
         if !self.by_key.contains_key(key) {
-            queue.push(Task::Departed(key.clone()));
+            queue.push(Task::DepartedService(key.clone()));
         }
         &self.by_key.entry(key.clone()).or_default().lookup
     }
@@ -90,7 +94,7 @@ impl DepartedServices {
             return None;
         }
         if let Some(time) = departed.backoff.blocked_until(cx.now.time) {
-            return cx.defer(Task::Departed(key.clone()), time);
+            return cx.defer(Task::DepartedService(key.clone()), time);
         }
         match &departed.lookup {
             Lookup::Unread | Lookup::Present => Some(Call::ReadService(key.clone())),
@@ -136,7 +140,7 @@ impl DepartedServices {
             return;
         };
         departed.call = None;
-        cx.queue.push(Task::Departed(key.clone()));
+        cx.queue.push(Task::DepartedService(key.clone()));
         let lookup = match outcome {
             Outcome::Done(stored) => match *stored {
                 Stored::Service(service) => Lookup::of(service, table),
@@ -179,7 +183,7 @@ impl DepartedServices {
         let Some(departed) = self.by_key.get(key) else {
             return;
         };
-        queue.push(Task::Departed(key.clone()));
+        queue.push(Task::DepartedService(key.clone()));
         let waits = |address| {
             let state = table.get(address);
             state.is_some_and(|state| state.claim_lists(key) || state.is_releasing())

@@ -63,8 +63,9 @@ pub(super) fn blocks_release(table: &AddressTable, entry: &ServiceEntry, is_enab
 
 /// Whether the Service's addresses have left its status and are no longer announced on its behalf.
 ///
-/// Announcements for remaining holders do not count. If all holders leave together, the first one waits
-/// until the announcements stop.
+/// A shared address stays announced for the other Services, so a leaving Service does not wait for that to end.
+/// If all Services leave together, the first in the claim's list becomes its `lastHolder`, and only that one
+/// waits.
 fn is_released(ipam: &Ipam, claims: &ClaimReconciler, key: &ServiceKey) -> bool {
     let table = ipam.table();
     table.addresses_of(key).all(|address| {

@@ -2,6 +2,10 @@
 //!
 //! A patch that timed out, or one from a previous leader, may still arrive at the API server. To *fence* it is to
 //! write the Service again, so that the delayed patch fails its version check.
+//!
+//! For example, the patch that publishes an address times out, which sets `must_write`. Although the status does
+//! not show the address, `has_released` is false until a newer version of the Service proves that the patch can
+//! no longer be applied.
 
 use std::net::IpAddr;
 
@@ -24,16 +28,19 @@ pub(super) struct ServiceProgress {
     pub(super) must_write: bool,
     /// One of our patches was applied, so a previous leader's delayed patch fails its version check.
     pub(super) is_fenced: bool,
-    /// A patch for this UID was accepted, so any other Service of this name in a claim is gone.
+    /// The API server accepted a patch for this UID. A claim entry with the same name and another UID therefore
+    /// refers to a deleted Service, not to a newer one.
     pub(super) is_uid_confirmed: bool,
     /// The Service returned to the watch before its cleanup was confirmed.
     pub(super) is_cleanup_unconfirmed: bool,
     /// A patch hit a version conflict, and the watch has not delivered the newer version.
-    pub(super) awaits_newer: bool,
+    pub(super) awaits_newer_version: bool,
+    /// One of our patches removed the finalizer. If it reappears, another controller added it.
     pub(super) has_removed_finalizer: bool,
     /// One of our patches wrote the address record, the annotation that lets the addresses survive a backup.
     pub(super) has_recorded: bool,
     pub(super) backoff: Backoff,
+    /// Detects another client that keeps undoing our patches.
     pub(super) reverts: RevertTracker,
     /// The condition that Events last reported, saved while the stored condition may differ from it: the watch can
     /// deliver a patch before its response, and another client can change the condition. The outer `None` means
@@ -81,7 +88,8 @@ impl ServiceProgress {
         if is_written {
             self.is_fenced = true;
         }
-        // A fencing patch changes the condition's timestamp, so without a condition a retry would change nothing.
+        // A new version completes the fence. Fencing works by changing the condition's timestamp, so a Service
+        // without our condition cannot be fenced, and retrying would loop forever.
         if is_written || response.status.condition.is_none() {
             self.must_write = false;
         }
@@ -134,7 +142,7 @@ impl ServiceProgress {
     pub(super) fn has_released(&self, entry: &ServiceEntry, address: IpAddr) -> bool {
         self.call.is_none()
             && !self.must_write
-            && !self.awaits_newer
+            && !self.awaits_newer_version
             && !entry.has_in_status(address)
             && !entry.decision.addresses.contains_key(&address)
     }

@@ -1,4 +1,12 @@
 //! Computes the desired status of a Service, and the patch that applies it.
+//!
+//! The status has three parts here: the *ingress* (`status.loadBalancer.ingress`), the `AddressAssigned`
+//! condition, and the `allocated-from-pool` annotation. For example, a Service that was granted 192.0.2.10 gets
+//! that ingress, a True condition "192.0.2.10 from pool lan", and the annotation `lan`. A refused Service gets a
+//! False condition with the cause.
+//!
+//! `must_write` forces a patch even if nothing differs. That changes the resource version, so that an earlier
+//! patch, which timed out or came from a previous leader, can no longer be applied.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -65,10 +73,11 @@ impl ServiceView<'_> {
         needs_patch.then_some(desired)
     }
 
-    /// Whether to patch only to write the address record, the annotation that lets the addresses survive a backup.
+    /// Whether to patch only to write the address record, the annotation that lets the addresses survive a
+    /// backup.
     ///
-    /// That happens at most once per leader, so that a GitOps tool which enforces an exported record causes no write
-    /// loop.
+    /// A GitOps tool may keep resetting the annotation to an old value from Git. To avoid a write loop, each
+    /// leader sends at most one such patch per Service.
     fn must_record(&self, wanted: &DesiredStatus, progress: &ServiceProgress) -> bool {
         self.entry.hints().is_record_outdated
             && !progress.has_recorded
@@ -76,7 +85,7 @@ impl ServiceView<'_> {
     }
 
     /// Whether stored claims confirm every granted address, and no delayed write can undo that.
-    pub(super) fn is_confirmed(&self) -> bool {
+    pub(super) fn are_claims_ready(&self) -> bool {
         let service = &self.entry.service;
         self.entry.decision.addresses.keys().all(|address| {
             let Some(state) = self.ipam.table().get(*address) else {
@@ -90,7 +99,9 @@ impl ServiceView<'_> {
             if !is_named || self.claims.is_uncertain(*address) {
                 return false;
             }
-            // Before the address enters the status, a write of ours must have invalidated any delayed release.
+            // An earlier write that releases the claim may still be on its way. Before the address first enters
+            // the status, we must have written ("fenced") the claim, so that such a write fails its version
+            // check.
             self.claims.is_fenced(*address) || self.entry.has_in_status(*address)
         })
     }

@@ -1,7 +1,14 @@
 //! Finds the addresses that a Service already holds or has a prior right to.
 //!
-//! These *candidates* come from claims, reservations, the Service's status, and its address record (an annotation
+//! These *entitlements* come from claims, reservations, the Service's status, and its address record (an annotation
 //! that survives a backup). A decision prefers them to free addresses, so that a Service's address stays stable.
+//!
+//! For example, a Service with 192.0.2.10 is deleted and recreated. The address is now in *quarantine*, the
+//! period after a release in which other Services cannot get it. Its claim names the Service as the last holder,
+//! so [`Finder::find`] returns the address with [`Relation::Quarantined`], and the Service gets it back.
+//!
+//! A *holder* is a Service that an address is allocated to. In a *swap*, Services that wait for each other's
+//! addresses all release theirs at once.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,7 +30,7 @@ use crate::util::small::SmallSet;
 
 /// An address that a Service may keep or take back.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Candidate {
+pub(super) struct Entitlement {
     pub(super) relation: Relation,
     pub(super) address: IpAddr,
     pub(super) pool: PoolName,
@@ -58,17 +65,19 @@ impl Relation {
     }
 }
 
-/// The inputs of the search for candidates.
+/// The inputs of the search for entitlements.
 #[derive(Clone, Copy)]
 pub(super) struct Finder<'a> {
     pub(super) table: &'a AddressTable,
     pub(super) pools: &'a Pools,
+    /// The other Services.
     pub(super) neighbors: Neighbors<'a>,
+    /// The addresses that hosts outside the cluster use.
     pub(super) conflicted: &'a ConflictedAddresses,
     /// The requested addresses, or else `spec.externalIPs`.
-    pub(super) asked: &'a [IpAddr],
+    pub(super) requested: &'a [IpAddr],
     /// The addresses in the Service's address record, if its status has none.
-    pub(super) former: &'a [IpAddr],
+    pub(super) address_record: &'a [IpAddr],
     pub(super) service: &'a Service,
     /// The Service's sharing key, ports, traffic policy and pod selector.
     pub(super) terms: &'a SharingSpec,
@@ -76,12 +85,13 @@ pub(super) struct Finder<'a> {
     pub(super) previous_terms: &'a PreviousTerms,
     /// The Service's part in an exchange of addresses with other Services.
     pub(super) swap: Option<&'a Swap>,
+    /// The Service's namespace and labels, by which pools admit it.
     pub(super) applicant: Applicant<'a>,
 }
 
 impl Finder<'_> {
     /// The related addresses that their pools allow the Service to hold.
-    pub(super) fn find(self) -> Vec<Candidate> {
+    pub(super) fn find(self) -> Vec<Entitlement> {
         let in_status: SmallSet<IpAddr> = self
             .service
             .status
@@ -90,39 +100,40 @@ impl Finder<'_> {
             .filter_map(|entry| entry.address)
             .collect();
         let mut known: SmallSet<IpAddr> = self.table.addresses_of(&self.service.key).collect();
-        known.extend(in_status.iter().chain(self.former).copied());
+        known.extend(in_status.iter().chain(self.address_record).copied());
         known.extend(self.table.reserved_for(&self.service.key));
         let swapped = self.swap.into_iter().flat_map(|swap| &swap.takes);
         known.extend(
-            self.asked
+            self.requested
                 .iter()
                 .chain(swapped)
                 .copied()
                 .filter(|address| self.skips_quarantine(*address)),
         );
-        let mut candidates: Vec<Candidate> = known
+        let mut entitlements: Vec<Entitlement> = known
             .into_iter()
-            .filter_map(|address| self.candidate(address, in_status.contains(&address)))
+            .filter_map(|address| self.entitlement(address, in_status.contains(&address)))
             .collect();
-        self.drop_over_quota(&mut candidates);
-        candidates
+        self.drop_over_quota(&mut entitlements);
+        entitlements
     }
 
-    /// Sorts the candidates, and drops those that appear only in the status and exceed the namespace's quota. Many
+    /// Sorts the entitlements, and drops those that appear only in the status and exceed the namespace's quota. Many
     /// clients can write a status, so it must not be a way around the quota.
-    fn drop_over_quota(self, candidates: &mut Vec<Candidate>) {
-        candidates.sort_unstable();
+    fn drop_over_quota(self, entitlements: &mut Vec<Entitlement>) {
+        entitlements.sort_unstable();
         let key = &self.service.key;
         let mut taken: BTreeMap<PoolName, u32> = BTreeMap::new();
-        candidates.retain(|candidate| {
-            let state = self.table.get(candidate.address);
-            if !candidate.relation.is_held() || state.is_some_and(|state| state.is_shared_in_namespace(key)) {
+        entitlements.retain(|entitlement| {
+            let state = self.table.get(entitlement.address);
+            if !entitlement.relation.is_held() || state.is_some_and(|state| state.is_shared_in_namespace(key))
+            {
                 return true;
             }
-            let own = taken.entry(candidate.pool.clone()).or_default();
-            let quota = self.table.quota(&candidate.pool, key);
+            let own = taken.entry(entitlement.pool.clone()).or_default();
+            let quota = self.table.quota_usage_of_others(&entitlement.pool, key);
             let has_room = quota.is_none_or(|(others, limit)| others + *own < limit);
-            if candidate.relation == Relation::InStatus && !has_room {
+            if entitlement.relation == Relation::InStatus && !has_room {
                 return false;
             }
             *own += 1;
@@ -131,10 +142,10 @@ impl Finder<'_> {
     }
 
     /// Checks one address that [`Self::find`] collected. `None` if the Service may not have it.
-    fn candidate(self, address: IpAddr, is_in_status: bool) -> Option<Candidate> {
+    fn entitlement(self, address: IpAddr, is_in_status: bool) -> Option<Entitlement> {
         let table = self.table;
         let pools = self.pools;
-        if self.conflicted.contains(address) && !self.requires(address) {
+        if self.conflicted.contains(address) && !self.is_requested_or_reserved(address) {
             return None;
         }
         let (relation, pool) = match table.get(address) {
@@ -158,6 +169,8 @@ impl Finder<'_> {
             return None;
         }
         let pool_addresses = table.layout().pool_addresses(pool);
+        // Taking an address has stricter rules than keeping one. An invalid or just deleted pool, for example,
+        // allocates nothing, but revokes nothing either.
         let is_allowed = match relation {
             Relation::Recorded | Relation::Quarantined | Relation::Reserved => {
                 pools.admits(pool, self.applicant)
@@ -168,7 +181,7 @@ impl Finder<'_> {
                 pools.lets_keep(pool, self.applicant)
             }
         };
-        is_allowed.then(|| Candidate {
+        is_allowed.then(|| Entitlement {
             relation,
             address,
             pool: pool.clone(),
@@ -176,16 +189,15 @@ impl Finder<'_> {
     }
 
     /// Whether the address is requested by the Service or reserved for it.
-    fn requires(self, address: IpAddr) -> bool {
+    fn is_requested_or_reserved(self, address: IpAddr) -> bool {
         let reservation = self.table.get(address).and_then(AddressState::reservation);
-        self.asked.contains(&address)
+        self.requested.contains(&address)
             || reservation.is_some_and(|spec| spec.is_reserved_for(&self.service.key))
     }
 
-    /// Whether the Service may take a quarantined address at once. The Service must want the address, and either
-    /// its namespace held the address last, as after a rename, or the address was released for it in a swap.
+    /// Whether the Service may take a quarantined address at once, although another Service held it last.
     ///
-    /// A Releasing claim does not qualify: it is still needed to clean up the last holder.
+    /// A claim that is still Releasing does not qualify, because it is needed to clean up its last holder.
     fn skips_quarantine(self, address: IpAddr) -> bool {
         let key = &self.service.key;
         let Some(state) = self.table.get(address) else {
@@ -194,10 +206,13 @@ impl Finder<'_> {
         let Some(last_holder) = state.quarantined().and_then(|spec| spec.last_holder.as_ref()) else {
             return false;
         };
+        // The quarantine keeps old clients from reaching an unrelated Service. It is waived only in a swap, or
+        // within one namespace, as when a Service is renamed.
         let is_swapped = self.swap.is_some_and(|swap| swap.takes.contains(&address));
         if !is_swapped && last_holder.namespace() != key.namespace() {
             return false;
         }
+        // Neither another Service nor a host outside the cluster may still be using the address.
         let is_in_other_status = self
             .table
             .in_status()
@@ -206,26 +221,27 @@ impl Finder<'_> {
         if is_in_other_status || state.is_in_use_elsewhere() {
             return false;
         }
-        if self.former.contains(&address) {
+        // Finally, the Service must want this particular address. Its address record shows that it used the
+        // address before, which outranks another Service's `spec.externalIPs`. A mere request does not.
+        if self.address_record.contains(&address) {
             return true;
         }
         if self.table.other_with_external_ip(address, key).is_some() {
             return false;
         }
         if is_swapped {
+            // A Service can also enter a swap by requesting a pool rather than an address.
             let is_in_requested_pool = self.service.request.pool.as_ref() == self.table.pool_of(address);
-            return self.requires(address) || is_in_requested_pool;
+            return self.is_requested_or_reserved(address) || is_in_requested_pool;
         }
-        self.asked.contains(&address)
+        self.requested.contains(&address)
     }
 
-    /// The Service's relation to an address in use, if it is compatible with the holders.
+    /// The Service's relation to an address in use, if it is compatible with the holders. The first rule that
+    /// matches decides.
     fn relation(self, address: IpAddr, state: &AddressState, is_in_status: bool) -> Option<Relation> {
         let key = &self.service.key;
-        let is_recorded = self.former.contains(&address);
-        let is_reserved = || state.reservation().is_some_and(|spec| spec.is_reserved_for(key));
-        // The pool's namespace restriction applies only in the last case below, where the Service joins others.
-        let mut sharing = Sharing::CrossNamespace;
+        let is_recorded = self.address_record.contains(&address);
         let relation = if state.claim_lists(key) && is_in_status {
             Relation::HeldInStatus
         } else if state.claim_lists(key) {
@@ -233,49 +249,70 @@ impl Finder<'_> {
         } else if state.holders.contains_key(key) {
             Relation::Granted
         } else if state.is_idle_reservation() {
+            // The address is reserved and unused. Neither a status nor an address record overrides that.
             if !is_available(self.table, address, state, key) {
                 return None;
             }
             Relation::Reserved
         } else if is_in_status && (state.is_quarantined_for(key) || self.is_adopted(address, state)) {
+            // The status counts only if no claim contradicts it.
             Relation::InStatus
         } else if state.is_quarantined_for(key) || self.skips_quarantine(address) {
+            // The address was released, and the Service may take it without waiting.
             if is_recorded {
                 Relation::Recorded
             } else {
                 Relation::Quarantined
             }
-        } else if !state.holders.is_empty() && (is_recorded || is_reserved()) {
-            // The holders are Services that shared the address before, or that it is also reserved for.
-            let pool = self.table.pool_of(address)?;
-            sharing = self.table.layout().pool_addresses(pool)?.sharing;
-            if is_recorded {
-                Relation::Recorded
-            } else {
-                Relation::Reserved
-            }
+        } else {
+            return self.relation_as_joiner(address, state);
+        };
+        // The Service already uses the address, or would be its only holder. The pool's rule against sharing
+        // across namespaces applies to neither case.
+        self.fits_holders(address, state, Sharing::CrossNamespace)
+            .then_some(relation)
+    }
+
+    /// The Service's relation to an address that only other Services hold. It has a right to join them if it
+    /// shared the address before, or if the address is reserved for it.
+    fn relation_as_joiner(self, address: IpAddr, state: &AddressState) -> Option<Relation> {
+        if state.holders.is_empty() {
+            return None;
+        }
+        let key = &self.service.key;
+        let relation = if self.address_record.contains(&address) {
+            Relation::Recorded
+        } else if state.reservation().is_some_and(|spec| spec.is_reserved_for(key)) {
+            Relation::Reserved
         } else {
             return None;
         };
+        let pool = self.table.pool_of(address)?;
+        let sharing = self.table.layout().pool_addresses(pool)?.sharing;
+        self.fits_holders(address, state, sharing).then_some(relation)
+    }
+
+    /// Whether the Service may hold the address along with its other holders, under the namespace rule `sharing`.
+    fn fits_holders(self, address: IpAddr, state: &AddressState, sharing: Sharing) -> bool {
         let joiner = Joiner {
-            key,
+            key: &self.service.key,
             terms: self
                 .previous_terms
                 .get(&address)
                 .map_or(self.terms, AsRef::as_ref),
             sharing,
         };
-        state.admits(joiner, self.neighbors).is_ok().then_some(relation)
+        state.admits(joiner, self.neighbors).is_ok()
     }
 
-    /// Whether the address never had a claim, and is in the status of all its holders.
+    /// Whether no claim has recorded the address yet, and it is in the status of all its holders.
     ///
-    /// This adopts sharing that another load balancer set up. Once a claim exists, a status proves nothing, because
-    /// a user who can edit the Service can forge it.
+    /// This adopts sharing that another load balancer set up. Once a claim exists, a status proves nothing,
+    /// because a user who can edit the Service can forge it.
     fn is_adopted(self, address: IpAddr, state: &AddressState) -> bool {
         let in_status = self.table.in_status();
         state.claim.is_none()
-            && state.confirmed.is_empty()
+            && state.ever_listed.is_empty()
             && !state.holders.is_empty()
             && state
                 .holders
@@ -284,7 +321,8 @@ impl Finder<'_> {
     }
 }
 
-/// Whether an idle reservation can be granted to the Service.
+/// Whether a reserved address without holders can be granted to the Service. It must be reserved for that
+/// Service, be in no other Service's status, and be in a pool that matches the reservation.
 fn is_available(table: &AddressTable, address: IpAddr, state: &AddressState, key: &ServiceKey) -> bool {
     let is_reserved = state.reservation().is_some_and(|spec| spec.is_reserved_for(key));
     let is_in_status = table.in_status().services_with(address).any(|other| other != key);
