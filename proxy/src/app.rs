@@ -3,6 +3,10 @@
 //! The loop drives one [`Datapath`] per IP family. It feeds watch events into the [`Cluster`], does periodic work on
 //! every [`TICK`], and *syncs* after a change: it computes and installs the nftables rules, and updates the report in
 //! the proxy's Lease.
+//!
+//! For example, n2 loses power. The [`Prober`], a thread that sends liveness probes to the other nodes, wakes the loop.
+//! The loop syncs at once, so that new connections avoid n2's pods. When Kubernetes later removes those endpoints, the
+//! watch event causes another sync.
 
 mod args;
 mod lease;
@@ -43,7 +47,9 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// Runs until a signal arrives. The rules stay in the kernel for the next process.
 pub(crate) async fn run(args: Args) -> Result<()> {
     logging::init(&args.log)?;
-    if !rollout::standby(args.admin.admin_bind).await? {
+    // In a rolling update, wait for the pod that this one replaces. A signal ends the wait early.
+    let has_old_pod_exited = rollout::standby(args.admin.admin_bind).await?;
+    if !has_old_pod_exited {
         return Ok(());
     }
     info!(
@@ -58,13 +64,13 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let readiness = Readiness::new();
     let mut registry = Registry::with_prefix("ferrolb_proxy");
     let metrics = Metrics::register(&mut registry);
-    let (reports, reported) = watch::channel(None);
+    let (reports, reports_receiver) = watch::channel(None);
     let config = args.config();
-    let is_current = watch::Sender::new(false);
+    let watches_work = watch::Sender::new(false);
     let prober =
         Prober::start(args.probe_port, args.probe_interval(), config.grace).context("starting the prober")?;
     let datapath = |family| open_datapath(family, config.clone(), metrics.clone(), &prober);
-    let replies = |family| ReplyRouting::open(family).context("cannot open a netlink socket");
+    let reply_routing = |family| ReplyRouting::open(family).context("cannot open a netlink socket");
     let mut proxy = Proxy {
         node: &args.node_name,
         events: cluster::watch::start(
@@ -72,13 +78,13 @@ pub(crate) async fn run(args: Args) -> Result<()> {
             &args.client.namespace,
             &readiness,
             &WatchMetrics::register(&mut registry),
-            is_current.subscribe(),
+            watches_work.subscribe(),
         ),
-        is_current,
+        watches_work,
         cluster: Cluster::default(),
         datapaths: [datapath(Family::V4)?, datapath(Family::V6)?],
         prober,
-        replies: [replies(Family::V4)?, replies(Family::V6)?],
+        reply_routing: [reply_routing(Family::V4)?, reply_routing(Family::V6)?],
         metrics: metrics.clone(),
         reports,
         rules_readiness: readiness.guard("first sync"),
@@ -86,25 +92,28 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     };
     let mut supervisor = serve(&args, registry, readiness).await?;
     let leases = kube::Api::namespaced(client.clone(), &args.client.namespace);
-    supervisor.spawn("report", lease::publish(leases, args.node_name.clone(), reported));
+    supervisor.spawn(
+        "report",
+        lease::publish(leases, args.node_name.clone(), reports_receiver),
+    );
     tokio::select! {
         result = supervisor.run(&shutdown) => result?,
         result = proxy.run() => result?,
     }
-    remove_routes_if_uninstalled(&mut proxy.replies, client, &args.client.namespace).await?;
+    remove_routes_if_uninstalled(&mut proxy.reply_routing, client, &args.client.namespace).await?;
     info!(event = "stopped", "Stopped");
     Ok(())
 }
 
 /// Removes the routes to the pools' gateways at an uninstall. Unlike the steering rules, they do not expire.
 async fn remove_routes_if_uninstalled(
-    replies: &mut [ReplyRouting],
+    reply_routing: &mut [ReplyRouting],
     client: kube::Client,
     namespace: &str,
 ) -> Result<()> {
-    if replies.iter().any(ReplyRouting::is_installed) {
+    if reply_routing.iter().any(ReplyRouting::is_installed) {
         if is_uninstalled(client, namespace).await {
-            return replies.iter_mut().try_for_each(ReplyRouting::remove);
+            return reply_routing.iter_mut().try_for_each(ReplyRouting::remove);
         }
         info!(
             event = "routes_kept",
@@ -125,6 +134,7 @@ fn open_datapath(
     Ok(Datapath::new(family, config, kernel, metrics, clock::boottime()))
 }
 
+/// Starts the HTTP servers for `/readyz` and `/metrics`.
 async fn serve(args: &Args, registry: Registry, readiness: Readiness) -> Result<Supervisor> {
     let mut supervisor = Supervisor::new();
     let metrics = Pages {
@@ -154,12 +164,12 @@ struct Proxy<'a> {
     events: mpsc::Receiver<Event>,
     cluster: Cluster,
     /// Publishes whether the watches work, for the task that tests the API server while they fail.
-    is_current: watch::Sender<bool>,
+    watches_work: watch::Sender<bool>,
     prober: Prober,
     /// The state machines of IPv4 and IPv6.
     datapaths: [Datapath<Kernel>; 2],
     /// The routes to the pools' gateways, for IPv4 and IPv6.
-    replies: [ReplyRouting; 2],
+    reply_routing: [ReplyRouting; 2],
     metrics: Metrics,
     /// The contents of the Lease, for the task that writes it.
     reports: watch::Sender<Option<State>>,
@@ -203,13 +213,18 @@ impl Proxy<'_> {
     /// Does the periodic work, and returns whether a sync is needed.
     fn maintain(&mut self) -> bool {
         let mut needs_sync = false;
-        for ((datapath, replies), family) in self.datapaths.iter_mut().zip(&mut self.replies).zip(Family::ALL)
+        for ((datapath, reply_routing), family) in self
+            .datapaths
+            .iter_mut()
+            .zip(&mut self.reply_routing)
+            .zip(Family::ALL)
         {
             needs_sync |= datapath.tick(&self.cluster, clock::boottime());
             if let Some(wanted) = self.cluster.gateways(family) {
-                needs_sync |= replies.update(clock::boottime(), datapath.host(), &wanted);
+                needs_sync |= reply_routing.update(clock::boottime(), datapath.host(), &wanted);
             } else {
-                replies.repair_inherited();
+                // The pools are not listed yet, so keep the routes of the previous process.
+                reply_routing.repair_inherited();
             }
         }
         self.publish_health();
@@ -225,16 +240,17 @@ impl Proxy<'_> {
             heartbeats: datapaths()
                 .filter_map(|datapath| datapath.heartbeat(cluster))
                 .collect(),
-            is_api_current: cluster.is_current(),
+            watches_work: cluster.watches_work(),
             at: clock::boottime(),
         });
-        self.is_current.send_replace(cluster.is_current());
+        self.watches_work.send_replace(cluster.watches_work());
         match datapaths().find_map(Datapath::fallback_fault) {
             Some(reason) => self.fallback_readiness.missing(reason),
             None => self.fallback_readiness.ready(),
         }
         match datapaths().find_map(Datapath::unready) {
             Some(reason) => self.rules_readiness.missing(reason),
+            // The first report shows that both IP families have synced.
             None if self.reports.borrow().is_some() => self.rules_readiness.ready(),
             None => {}
         }
@@ -269,9 +285,9 @@ impl Proxy<'_> {
         else {
             return;
         };
-        let [ipv4_replies, ipv6_replies] = &self.replies;
-        ipv4_details.unused_gateways = ipv4_replies.unused();
-        ipv6_details.unused_gateways = ipv6_replies.unused();
+        let [ipv4_routing, ipv6_routing] = &self.reply_routing;
+        ipv4_details.unused_gateways = ipv4_routing.unused();
+        ipv6_details.unused_gateways = ipv6_routing.unused();
         let state = State {
             report: Report::new(ipv4_report, ipv6_report),
             details: Details::new(ipv4_details, ipv6_details),

@@ -6,6 +6,7 @@
 //! - A *permit* is an expiring set element without which the rules do not steer. The proxy keeps renewing it, so the
 //!   rules survive a restart of the proxy, but stop after an uninstall.
 //! - A *notice* is a packet that tells a peer that a flow is on this node.
+//! - A *probe* is a packet with which the proxy tests whether a client's packet would get through.
 
 mod notices;
 pub(crate) mod probe;
@@ -33,7 +34,7 @@ pub(crate) trait Backend {
     fn was_steering(&mut self) -> bool;
 
     /// Installs the rules that return other nodes' probes and record this node's. They affect no other traffic.
-    fn listen(&mut self, host: &Host) -> Result<()>;
+    fn install_probe_rules(&mut self, host: &Host) -> Result<()>;
 
     /// Installs the steering rules atomically, and returns whether they changed. After an error, the previous rules
     /// stay in force until their permits expire.
@@ -46,7 +47,7 @@ pub(crate) trait Backend {
     fn renew_inherited(&mut self, permit: Permit) -> Result<()>;
 
     /// Returns false if another program has changed the rules. They are installed again by the next
-    /// [`Self::listen`] and [`Self::apply`].
+    /// [`Self::install_probe_rules`] and [`Self::apply`].
     fn verify(&mut self) -> bool;
 
     /// Deletes the steering and probe rules.
@@ -60,6 +61,7 @@ pub(crate) trait Backend {
     /// How far the recent probes got. `None` if results may be missing, because their set was full.
     fn results(&mut self) -> Option<Results>;
 
+    /// Whether the node has a route to `address` that is neither a blackhole nor unreachable.
     fn has_route(&self, address: IpAddr) -> bool;
 
     /// The name of each set that traffic fills, and whether it has lacked room within the last minute.
@@ -81,6 +83,7 @@ pub(crate) trait Backend {
     /// this node's own link works.
     fn has_strays(&mut self) -> bool;
 
+    /// Looks a flow up in conntrack.
     fn flow_state(&mut self, flow: Flow) -> FlowState;
 
     /// Deletes conntrack entries in the background, so that the next packet of each flow is steered as a new flow's.
@@ -176,8 +179,8 @@ pub(crate) enum Stale {
     Direct(Flow),
     /// A flow, if it is masqueraded.
     Masqueraded(Flow),
-    /// Closed TCP connections to a VIP. When the nodes search for a later connection from the same client port, this
-    /// node would mistake it for its own.
+    /// Closed TCP connections to a VIP. The client may have reused the port for a connection on another node. This node
+    /// would match that connection's packets to the closed entry, and neither forward nor reset them.
     Closed(IpAddr),
 }
 

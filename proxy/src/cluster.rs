@@ -67,7 +67,7 @@ pub(crate) struct Member<'a> {
 
 impl Member<'_> {
     /// Whether the node's default route leaves by a LAN that contains `address`.
-    pub(crate) fn has_router_for(&self, address: IpAddr) -> bool {
+    pub(crate) fn has_default_route_on_lan_of(&self, address: IpAddr) -> bool {
         let Some(details) = self.details else {
             return false;
         };
@@ -80,6 +80,11 @@ impl Member<'_> {
     pub(crate) fn reports_steering(&self) -> bool {
         self.details
             .is_some_and(|details| !details.interfaces.is_empty() && details.all.is_none())
+    }
+
+    /// Whether the node's proxy last reported that a blocked path has made all its Services fall back.
+    pub(crate) fn reports_isolation(&self) -> bool {
+        self.details.is_some_and(|details| details.all.is_some())
     }
 
     /// Whether the node's proxy last reported a peer as unreachable. The peer's own Lease cannot show that, because
@@ -96,6 +101,18 @@ impl Member<'_> {
     }
 }
 
+#[cfg(test)]
+impl<'a> Member<'a> {
+    pub(crate) const fn new(name: &'a str, address: IpAddr, details: Option<&'a FamilyDetails>) -> Self {
+        Self {
+            name,
+            address,
+            details,
+            unreachable: None,
+        }
+    }
+}
+
 impl Cluster {
     /// Returns whether the event may affect the rules.
     pub(crate) fn absorb(&mut self, event: Event) -> bool {
@@ -105,6 +122,7 @@ impl Cluster {
             Event::Service(change) => !self.services.absorb(change).is_empty(),
             Event::Report(change) => !self.reports.absorb(change).is_empty(),
             Event::Pool(change) => {
+                // Pools affect only the routes to their gateways, which every tick updates anyway.
                 self.pools.absorb(change);
                 false
             }
@@ -132,7 +150,7 @@ impl Cluster {
     }
 
     /// Whether the required lists are complete and their watches work.
-    pub(crate) fn is_current(&self) -> bool {
+    pub(crate) fn watches_work(&self) -> bool {
         self.is_listed()
             && !self.nodes.is_outdated()
             && !self.claims.is_outdated()
@@ -142,7 +160,7 @@ impl Cluster {
 
     /// Whether the watches fail although the API server is up, as with revoked credentials.
     pub(crate) fn is_locked_out(&self) -> bool {
-        self.has_answered && !self.is_current()
+        self.has_answered && !self.watches_work()
     }
 
     pub(crate) fn has_reports(&self) -> bool {

@@ -8,7 +8,9 @@
 //! publishes the obstacle so that the peers follow.
 //!
 //! The *host* is this node with its interfaces, the *members* are all Nodes, and the *peers* are the other nodes.
-//! Rules steer only while their *permits* last, which the proxy keeps renewing.
+//! Rules steer only while their *permits* last, which the proxy keeps renewing. The node's *standing* says
+//! whether it should get new flows. A node is *isolated* if firewalls between the nodes have made it leave all its
+//! Services to kube-proxy.
 //!
 //! The state machine reads no clock and opens no socket. Time is an argument, and every effect goes through [`Backend`].
 
@@ -41,7 +43,7 @@ use crate::health::clients::LocalEndpoints;
 use crate::health::clients::findings::Published;
 use crate::health::paths::Paths;
 use crate::health::peers::Target;
-use crate::health::{BEHIND, Environment, Health, RoutingFault};
+use crate::health::{Environment, Health, RoutingFault, WATCHES_FAIL};
 use crate::steering::peers::{PeerState, Peers};
 use crate::steering::{Heartbeat, Host, Standing, Steering};
 
@@ -55,6 +57,7 @@ pub(crate) struct Config {
     pub(crate) masquerade_mark: u32,
     /// How long a peer must be silent before its connections are reset.
     pub(crate) grace: Duration,
+    /// How long the rules go without a heartbeat from a proxy before they take it to have stopped.
     pub(crate) heartbeat_timeout: Duration,
 }
 
@@ -75,15 +78,20 @@ pub(crate) struct Datapath<B> {
     metrics: Metrics,
     stage: Stage,
     /// Whether the back end has accepted the rules for probes.
-    is_listening: bool,
+    has_probe_rules: bool,
     /// Why even kube-proxy cannot serve clients through this node, which then gives up its VIPs.
     fallback_fault: Option<&'static str>,
     /// The peers as the liveness probes show them.
     peers: Peers,
+    /// This node's address and interfaces.
     node: LocalNode,
+    /// The failure detectors.
     health: Health,
+    /// Which nodes may have each port's flows, and which conntrack entries to delete.
     flows: Flows,
+    /// The timers that verify the rules and renew their permits.
     upkeep: Upkeep,
+    /// This IP family's part of the Lease.
     report: Report,
 }
 
@@ -105,7 +113,7 @@ impl<B: Backend> Datapath<B> {
             stage: Stage::Starting {
                 awaits_leases_since: None,
             },
-            is_listening: false,
+            has_probe_rules: false,
             fallback_fault: None,
             peers: Peers::new(),
             node: LocalNode::default(),
@@ -129,12 +137,14 @@ impl<B: Backend> Datapath<B> {
     /// Why this node's rules are not up to date, if so. The proxy is then unready, and the node should own no VIP.
     pub(crate) fn unready(&self) -> Option<&'static str> {
         if self.health.standing() == Standing::Stale {
-            return Some(BEHIND);
+            return Some(WATCHES_FAIL);
         }
-        if !self.is_listening || self.stage == Stage::Steering {
+        // An IP family that is left to kube-proxy has no rules to wait for.
+        if !self.has_probe_rules || self.stage == Stage::Steering {
             return None;
         }
-        // Readiness covers both IP families. Warming up again after a new IPv6 prefix must not move the IPv4 VIPs.
+        // When the IPv6 prefix changes, the node takes a substitute address, and this family warms up again. The proxy
+        // stays ready meanwhile: readiness covers both IP families, so the IPv4 VIPs would move too.
         let is_renumbered = self.node.substitute().is_some() && self.report.unavailable().is_some();
         if is_renumbered {
             return None;
@@ -144,7 +154,7 @@ impl<B: Backend> Datapath<B> {
 
     /// Why even kube-proxy cannot serve clients through this node, if so. The node should then own no VIP.
     pub(crate) fn fallback_fault(&self) -> Option<&'static str> {
-        if self.is_listening {
+        if self.has_probe_rules {
             self.fallback_fault
         } else {
             None
@@ -157,7 +167,7 @@ impl<B: Backend> Datapath<B> {
         let is_serving = self.stage == Stage::Steering
             && self.health.standing() == Standing::Serving
             && self.report.unavailable().is_none();
-        let heartbeat = match (is_serving, cluster.is_current()) {
+        let heartbeat = match (is_serving, cluster.watches_work()) {
             (true, true) => Heartbeat::Current,
             (true, false) => Heartbeat::Serving,
             (false, _) => Heartbeat::Standby,
@@ -174,8 +184,9 @@ impl<B: Backend> Datapath<B> {
         let (own, others): (Vec<_>, Vec<_>) = members.partition(|member| member.address == host.address);
         let target = |peer: Member<'_>| Target {
             source: host.address,
-            // A peer that had rules and now refuses probes is taken to be booting. That holds only if both nodes
-            // were steering on one LAN, because probes are also refused behind a router or an output filter.
+            // A peer without rules refuses probes with an ICMP error. If it had rules before, it is probably booting,
+            // and its Services should not fall back yet. But a peer behind a router or a filter refuses probes
+            // permanently. So its old rules count only if both Leases show that the two nodes were steering on one LAN.
             had_rules: peer.reports_steering()
                 && own
                     .iter()
@@ -191,6 +202,7 @@ impl<B: Backend> Datapath<B> {
     /// Does the periodic work and returns whether a sync is needed.
     pub(crate) fn tick(&mut self, cluster: &Cluster, now: Duration) -> bool {
         let fault = self.routing_fault(cluster);
+        // This comes first, because the standing also decides which permits of the previous process are renewed.
         let mut needs_sync = self
             .health
             .update_standing(now, cluster, fault, &mut self.backend);
@@ -207,22 +219,24 @@ impl<B: Backend> Datapath<B> {
         needs_sync |= self.start(cluster, &members, now);
         let is_check_due = self.upkeep.is_check_due(now);
         if is_check_due {
-            needs_sync |= self.check(cluster, now);
+            needs_sync |= self.check_rules_and_host(cluster, now);
         }
         self.backend.forget(self.health.take_stale(now));
         needs_sync |= self.flows.tick(now, &mut self.backend);
-        if !self.is_listening {
+        if !self.has_probe_rules {
             return needs_sync;
         }
         let Some(host) = self.node.host() else {
             return needs_sync;
         };
-        let around = Environment {
+        let environment = Environment {
             host,
             members: &members,
             peers: &self.peers,
         };
-        needs_sync |= self.health.tick(now, around, &mut self.backend, is_check_due);
+        needs_sync |= self
+            .health
+            .tick(now, environment, &mut self.backend, is_check_due);
         self.update_fallback_fault();
         needs_sync
     }
@@ -232,37 +246,39 @@ impl<B: Backend> Datapath<B> {
         peers.retain(|node, _| Family::of(*node) == self.family);
         self.metrics.peers(self.family, &peers);
         self.peers = peers;
-        if self.stage == Stage::Steering && !self.peers.values().any(|state| state.is_searched()) {
+        if self.stage == Stage::Steering && !self.peers.values().any(|state| state.is_live()) {
             // No peer answers, perhaps because this node has lost its carrier. Look now, because the carrier may
             // return before the next check.
             self.refresh_host(cluster);
         }
         let members = cluster.members(self.family);
-        let hosting = cluster.hosting(self.family);
-        let Some(host) = self.warm_up(cluster, &members, &hosting) else {
+        let endpoint_nodes = cluster.hosting(self.family);
+        let Some(host) = self.warm_up(cluster, &members, &endpoint_nodes) else {
             self.metrics
                 .unsteered(self.family, cluster.count_services(self.family));
             return false;
         };
-        let around = Environment {
+        let environment = Environment {
             host: &host,
             members: &members,
             peers: &self.peers,
         };
         // From here on, the peers' states also reflect the path probes and this node's own link.
-        let peers = self.health.states(around, self.flows.probed());
-        let around = Environment {
+        let peers = self.health.states(environment, self.flows.probed());
+        let environment = Environment {
             host: &host,
             members: &members,
             peers: &peers,
         };
-        let (resolved, decisions) = self.decide(cluster, around, now);
-        self.flows.choose_probed(host.address, &members, &hosting);
+        let (resolved, decisions) = self.decide(cluster, environment, now);
+        // The decision may have found further nodes with flows, which need liveness probes too.
+        self.flows.choose_probed(host.address, &members, &endpoint_nodes);
         let mut ports = resolved.ports;
         let endpoints = LocalEndpoints::new(host.address, &ports);
-        self.health.choose_servers(&ports);
+        self.health.choose_probe_destinations(&ports);
         self.flows
-            .release_unreachable(&mut ports, &peers, decisions.isolated.as_ref());
+            .stop_blocked_searches(&mut ports, &peers, decisions.isolated.as_ref());
+        // The VIPs that arrive through a BGP router.
         let mut routed = cluster.routed(&host, self.node.network().default_source);
         if decisions.isolated.is_some() {
             // The filter that blocks steered packets between the nodes would also block those to the router.
@@ -274,23 +290,25 @@ impl<B: Backend> Datapath<B> {
             host: &host,
             peers: &peers,
             delegates: &delegates,
+            // Whether this node may have missed packets in which its peers said where flows are.
             lacks_notices: self.flows.lacks_notices(now, &members, &self.peers),
             standing: self.health.standing(),
             ports: &ports,
         };
         match self.backend.apply(steering) {
             Ok(has_changed) => {
-                self.follow_rules(now, steering, endpoints, &decisions);
+                self.after_apply(now, steering, endpoints, &decisions);
                 has_changed
             }
             Err(error) => {
                 self.metrics.unsteered(self.family, resolved.services.len());
-                self.rejected(&error);
+                self.report_rejection(&error);
                 false
             }
         }
     }
 
+    /// Finds out whether this node's firewall or default route also defeats kube-proxy, and logs when that begins.
     fn update_fallback_fault(&mut self) {
         self.node.observe(self.health.clients().handshakes());
         let reason = self.health.fallback_fault(self.node.doubts_default_route());
@@ -316,26 +334,26 @@ impl<B: Backend> Datapath<B> {
                 && self
                     .node
                     .host()
-                    .is_some_and(|host| peer.has_router_for(host.address))
+                    .is_some_and(|host| peer.has_default_route_on_lan_of(host.address))
         };
         let lacks_route = self.node.has_default_route() == Some(false)
-            && cluster.is_current()
+            && cluster.watches_work()
             && cluster.members(self.family).iter().any(is_better);
         lacks_route.then_some(RoutingFault::NoDefaultRoute)
     }
 
-    /// The ports to steer, each with its step and the nodes that may have its flows.
+    /// Returns the ports to steer, each with its step and the nodes that may have its flows, and the reasons to report.
     fn decide<'c>(
         &mut self,
         cluster: &'c Cluster,
-        around: Environment<'_>,
+        environment: Environment<'_>,
         now: Duration,
     ) -> (Resolved<'c>, Decisions) {
-        let Environment { host, members, peers } = around;
+        let Environment { host, members, peers } = environment;
         let mut resolved = cluster.resolve(host.address, members, peers);
         let partition = self
             .health
-            .partition(&self.config.node, around, cluster.is_current());
+            .partition(&self.config.node, environment, cluster.watches_work());
         let knowledge = Knowledge {
             host,
             members,
@@ -345,13 +363,13 @@ impl<B: Backend> Datapath<B> {
             clients: self.health.clients(),
         };
         let decisions = knowledge.decide(&mut resolved);
-        self.flows.locate(
+        self.flows.set_tracking_nodes(
             now,
             &mut resolved.ports,
-            around,
+            environment,
             self.health.standing(),
             &partition,
-            cluster.is_current(),
+            cluster.watches_work(),
         );
         (resolved, decisions)
     }
@@ -381,7 +399,7 @@ impl<B: Backend> Datapath<B> {
     }
 
     /// Checks the rules for damage, renews their permits, and rereads the interfaces. Returns whether a sync is needed.
-    fn check(&mut self, cluster: &Cluster, now: Duration) -> bool {
+    fn check_rules_and_host(&mut self, cluster: &Cluster, now: Duration) -> bool {
         let family = self.family.as_str();
         let is_rejected = matches!(self.report.unavailable(), Some(Fallback::RulesRejected(_)));
         let needs_reload = self
@@ -389,8 +407,9 @@ impl<B: Backend> Datapath<B> {
             .check(now, is_rejected, &mut self.backend, &self.metrics);
         if needs_reload {
             self.flows.note_damage();
-            self.listen();
+            self.install_probe_rules();
         }
+        // The proxy's own table of blocked clients is reported like the nftables sets.
         let clients = ("clients".to_owned(), self.health.clients().is_full());
         for (set, is_full) in self.backend.overflows().into_iter().chain([clients]) {
             if self.metrics.set_full(self.family, &set, is_full) {
@@ -405,12 +424,12 @@ impl<B: Backend> Datapath<B> {
     }
 
     /// Installs the rules for probes, unless the datapath is off.
-    fn listen(&mut self) {
-        self.is_listening = false;
+    fn install_probe_rules(&mut self) {
+        self.has_probe_rules = false;
         let Some(host) = self.node.host() else { return };
-        match self.backend.listen(host) {
-            Ok(()) => self.is_listening = true,
-            Err(error) => self.rejected(&error),
+        match self.backend.install_probe_rules(host) {
+            Ok(()) => self.has_probe_rules = true,
+            Err(error) => self.report_rejection(&error),
         }
     }
 
@@ -420,13 +439,13 @@ impl<B: Backend> Datapath<B> {
         &mut self,
         cluster: &Cluster,
         members: &[Member<'_>],
-        hosting: &BTreeSet<&str>,
+        endpoint_nodes: &BTreeSet<&str>,
     ) -> Option<Host> {
-        if !self.is_listening {
+        if !self.has_probe_rules {
             return None;
         }
         let host = self.node.host()?.clone();
-        self.flows.choose_probed(host.address, members, hosting);
+        self.flows.choose_probed(host.address, members, endpoint_nodes);
         if self.stage == Stage::Warming {
             let peers = &self.peers;
             let ports = cluster.resolve(host.address, members, peers).ports;
@@ -445,7 +464,7 @@ impl<B: Backend> Datapath<B> {
     }
 
     /// Brings conntrack, the peers and the report in line with rules that have just come into force.
-    fn follow_rules(
+    fn after_apply(
         &mut self,
         now: Duration,
         steering: Steering<'_>,
@@ -460,7 +479,7 @@ impl<B: Backend> Datapath<B> {
             taken_back: &decisions.taken_back,
             failing: self.health.clients().failing(),
         };
-        self.flows.follow(now, applied, stale, &mut self.backend);
+        self.flows.after_apply(now, applied, stale, &mut self.backend);
         let handlings = decisions.services.iter().map(|decision| &decision.handling);
         self.metrics.services(self.family, handlings);
         self.report
@@ -478,13 +497,14 @@ impl<B: Backend> Datapath<B> {
         };
         let published = self.node.substitute();
         let has_changed = match self.node.update(&self.config, network, cluster, self.family) {
-            // The node's address differs from its Node's. The Lease may already say so, but is not listed yet.
+            // The node no longer has the address that its Node lists. The previous process may have published the
+            // substitute in its Lease, so wait for the list of Leases before turning the datapath off.
             Err(_) if matches!(self.stage, Stage::Starting { .. }) && self.node.substitute().is_some() => {
                 false
             }
             Err(reason) => self.turn_off(reason),
             Ok(Change::Host) => {
-                self.listen();
+                self.install_probe_rules();
                 true
             }
             Ok(Change::Addresses) => true,
@@ -495,7 +515,7 @@ impl<B: Backend> Datapath<B> {
 
     /// Leaves this IP family to kube-proxy. Returns whether that changed the report.
     fn turn_off(&mut self, reason: Fallback) -> bool {
-        self.is_listening = false;
+        self.has_probe_rules = false;
         if self.stage == Stage::Steering {
             self.stage = Stage::Warming;
         }
@@ -520,7 +540,7 @@ impl<B: Backend> Datapath<B> {
         true
     }
 
-    fn rejected(&mut self, error: &anyhow::Error) {
+    fn report_rejection(&mut self, error: &anyhow::Error) {
         error!(
             event = "rules_rejected",
             family = self.family.as_str(),
@@ -539,8 +559,8 @@ fn delegates(members: &[Member<'_>], paths: &Paths, decisions: &Decisions) -> Ve
     if decisions.isolated.is_some() {
         return Vec::new();
     }
-    let steers = |member: &&Member<'_>| member.details.is_none_or(|details| details.all.is_none());
-    let candidates = members.iter().filter(steers).map(|member| member.address);
-    let sorted = BTreeSet::from_iter(candidates.filter(|node| paths.is_open(*node)));
+    let steers = |member: &&Member<'_>| !member.reports_isolation();
+    let steering_nodes = members.iter().filter(steers).map(|member| member.address);
+    let sorted = BTreeSet::from_iter(steering_nodes.filter(|node| paths.is_open(*node)));
     sorted.into_iter().collect()
 }

@@ -14,6 +14,9 @@
 //! For example, n2's only pod of a Service turns unready while it has open connections. n2 lists the port as retained
 //! in its Lease, so its peers keep searching and probing it. When a scan of conntrack finds those connections closed,
 //! n2 removes the port from its Lease, and stops being a tracking node.
+//!
+//! A *frontend* is a VIP with a protocol and a port. A *replay* repeats the notices of idle flows. A UDP flow is
+//! *diverted* if kube-proxy took it for lack of a live pod, and is *reclaimed* by deleting its conntrack entry.
 
 mod cleanup;
 mod replication;
@@ -46,7 +49,7 @@ pub(crate) struct Flows {
     cleanup: Cleanup,
     /// The peers to probe.
     probed: BTreeSet<IpAddr>,
-    /// Whether any connection may be on another node than its VIP's owner.
+    /// Whether this node may ever have steered a flow to a peer, in this process or the previous one.
     has_steered: bool,
 }
 
@@ -72,14 +75,16 @@ impl Flows {
         self.probed = self.tracking_nodes.probed(own, members, hosting);
     }
 
-    /// The ports whose flows this node tracks without an endpoint, as a Lease lists them.
+    /// The ports whose flows this node tracks without an endpoint, as a Lease lists them. The flag is true for UDP.
     pub(crate) fn retained(&self) -> BTreeSet<(SocketAddr, bool)> {
         self.retained.frontends().map(Frontend::published).collect()
     }
 
     /// Requests a scan of conntrack for the flows from before this process. Returns whether they are known yet.
     pub(crate) fn warm_up(&mut self, own: IpAddr, ports: &[ServicePort]) -> bool {
-        self.retained.update(own, ports, &Peers::new(), false);
+        // The first scan covers every port without a local endpoint, whatever the state of the peers and the rules.
+        let rules_had_lapsed = false;
+        self.retained.update(own, ports, &Peers::new(), rules_had_lapsed);
         self.retained.is_known()
     }
 
@@ -100,36 +105,43 @@ impl Flows {
         nodes_changed || has_caught_up || retained_changed
     }
 
-    /// Sets each port's tracking nodes and audience. `is_current` is false while the peers' Leases may be outdated.
-    pub(crate) fn locate(
+    /// Sets each port's tracking nodes and audience. `watches_work` is false while the peers' Leases may be outdated.
+    pub(crate) fn set_tracking_nodes(
         &mut self,
         now: Duration,
         ports: &mut [ServicePort],
         environment: Environment<'_>,
         standing: Standing,
         partition: &Partition,
-        is_current: bool,
+        watches_work: bool,
     ) {
         self.tracking_nodes
-            .update(now, ports, environment, partition, is_current);
-        // Without working rules for new flows, kube-proxy may have taken flows of any port.
-        let has_gap = self.cleanup.has_gap() || standing == Standing::Stale;
-        self.retained
-            .update(environment.host.address, ports, environment.peers, has_gap);
+            .update(now, ports, environment, partition, watches_work);
+        // Without working rules for new flows, kube-proxy may have taken flows of any port. That includes a `Stale`
+        // node, whose watches have failed for so long that it has stopped steering new flows.
+        let rules_had_lapsed = self.cleanup.rules_had_lapsed() || standing == Standing::Stale;
+        self.retained.update(
+            environment.host.address,
+            ports,
+            environment.peers,
+            rules_had_lapsed,
+        );
     }
 
-    /// On a node that blocked paths have `isolated` from its peers, stops the searches that could only lose packets.
-    pub(crate) fn release_unreachable(
+    /// Stops the searches that could only lose packets. `isolated` is set if a firewall between the nodes has made this
+    /// node leave its Services to kube-proxy. Otherwise this only notes whether flows can now be steered to a peer.
+    pub(crate) fn stop_blocked_searches(
         &mut self,
         ports: &mut Vec<ServicePort>,
         peers: &Peers,
         isolated: Option<&Lowered>,
     ) {
         let Some(isolation) = isolated else {
-            self.has_steered |= peers.values().any(|state| state.is_searched());
+            self.has_steered |= peers.values().any(|state| state.is_live());
             return;
         };
-        // No flow can be on a peer, so the ports that are left to kube-proxy need no rules at all.
+        // This node has been isolated from the start, so it has sent no flow to a peer. The ports that are left to
+        // kube-proxy then need no rules at all.
         if !self.has_steered {
             ports.retain(|port| port.step != Step::KubeProxy);
             return;
@@ -137,8 +149,8 @@ impl Flows {
         if paths::passes_udp(isolation.cause) {
             return;
         }
-        // A UDP session can continue through kube-proxy. A TCP connection cannot, and may work although the probes
-        // fail.
+        // The firewall drops steered datagrams, so stop searching for UDP flows, which can continue through kube-proxy.
+        // Keep searching for TCP connections: they cannot move, and the firewall may still pass established ones.
         for port in ports {
             if port.step == Step::KubeProxy && port.frontend.protocol == Protocol::Udp {
                 // The port keeps its rules, which drop the notices that peers send until they learn of the isolation.
@@ -155,7 +167,7 @@ impl Flows {
 
     /// Reacts to rules that were just applied: deletes the flows that they have made stale, along with those in
     /// `stale`, and sends the notices that are due.
-    pub(crate) fn follow(
+    pub(crate) fn after_apply(
         &mut self,
         now: Duration,
         applied: Applied<'_>,

@@ -21,6 +21,9 @@
 //! Docker sets this node's forward policy to drop. [`Health::tick`] samples a connection without a reply, and sends a
 //! trial with its client's address. The next tick reads the results: the direct probe was dropped, and the masqueraded
 //! one was answered. After four such trials, `tick` reports a change, and the datapath masquerades that client.
+//!
+//! A *path probe* goes to a peer and back. An *obstacle* is a firewall or route that blocks clients, and a *finding*
+//! describes the obstacle of one Service.
 
 pub(crate) mod clients;
 pub(crate) mod default_route;
@@ -46,7 +49,7 @@ use self::partition::Partition;
 use self::paths::{Paths, Target};
 use self::peers::Link;
 use self::standing::OwnStanding;
-pub(crate) use self::standing::{BEHIND, RoutingFault};
+pub(crate) use self::standing::{RoutingFault, WATCHES_FAIL};
 use crate::backend::probe::{Ids, Results};
 use crate::backend::{Backend, Stale};
 use crate::cluster::{Cluster, Member};
@@ -121,14 +124,14 @@ impl Health {
         None
     }
 
-    /// Which nodes exchange no steered traffic. `is_current` is false while the peers' Leases may be outdated.
+    /// Which nodes exchange no steered traffic. `watches_work` is false while the peers' Leases may be outdated.
     pub(crate) fn partition(
         &self,
         own_name: &str,
         environment: Environment<'_>,
-        is_current: bool,
+        watches_work: bool,
     ) -> Partition {
-        Partition::new(own_name, environment, &self.paths, is_current)
+        Partition::new(own_name, environment, &self.paths, watches_work)
     }
 
     /// Decides whether this node should get new flows. Returns whether that changed.
@@ -140,7 +143,7 @@ impl Health {
         backend: &mut impl Backend,
     ) -> bool {
         // Failing watches count only if the API server is up: it rejects this proxy, or a peer's watches work.
-        let is_behind = !cluster.is_current() && (cluster.is_locked_out() || backend.hears_current_proxy());
+        let is_behind = !cluster.watches_work() && (cluster.is_locked_out() || backend.hears_current_proxy());
         self.standing.update(now, is_behind, fault)
     }
 
@@ -168,7 +171,7 @@ impl Health {
     }
 
     /// Chooses the Service ports that path probes are addressed to.
-    pub(crate) fn choose_servers(&mut self, ports: &[ServicePort]) {
+    pub(crate) fn choose_probe_destinations(&mut self, ports: &[ServicePort]) {
         self.servers = ports
             .iter()
             .filter(|port| !port.endpoints.is_empty() && port.frontend.protocol == Protocol::Tcp)
@@ -191,6 +194,7 @@ impl Health {
             return has_changed;
         };
 
+        // Judge the previous round.
         let targets = environment.targets();
         has_changed |= self.paths.evaluate(now, &targets, &results);
         let failing_before = self.clients.failing();
@@ -202,6 +206,7 @@ impl Health {
             has_changed |= self.sample(now, environment, backend, route);
         }
 
+        // Start the next round.
         let probe_port = environment.host.probe_port;
         for probe in self
             .paths
@@ -218,7 +223,7 @@ impl Health {
     /// Whether every path to a live peer has been probed.
     pub(crate) fn has_probed(&self, environment: Environment<'_>) -> bool {
         let mut targets = environment.targets().into_iter();
-        targets.all(|(via, target)| !(target.is_alive && self.paths.is_new(via)))
+        targets.all(|(via, target)| !(target.is_alive && self.paths.is_untested(via)))
     }
 
     /// The peers' states to steer by: their liveness, corrected for untested paths and for this node's own link.
@@ -227,7 +232,7 @@ impl Health {
         let mut peers = environment.peers.clone();
         let has_open_path = peers.keys().any(|node| self.paths.is_open(*node));
         for member in environment.others() {
-            if !self.paths.is_new(member.address) {
+            if !self.paths.is_untested(member.address) {
                 continue;
             }
             let is_likely_open = has_open_path && member.reports_steering();
@@ -238,6 +243,7 @@ impl Health {
                 peers.insert(member.address, PeerState::Answering);
             }
         }
+        // If this node may be the one that was cut off, the silent peers do not count as dead.
         self.link
             .evaluate(&mut peers, environment.host.primary.has_carrier);
         peers
@@ -291,6 +297,7 @@ impl Health {
             .sample(now, &traffic, &peers, route, |flow| backend.flow_state(flow))
     }
 
+    /// How trials reach this node: through a peer if possible, so that they arrive like steered packets.
     fn trial_route(&self, environment: Environment<'_>) -> Route {
         Route {
             peer: environment.returning_peers(&self.paths).next(),
@@ -321,6 +328,7 @@ impl Environment<'_> {
             let Some(state) = self.peers.get(&member.address) else {
                 continue;
             };
+            // An absent peer seems to have no rules. If it has no Lease either, it has never had a proxy.
             let is_absent = *state == PeerState::Absent;
             if is_absent && member.details.is_none() {
                 continue;
@@ -331,9 +339,10 @@ impl Environment<'_> {
                 is_dead: matches!(state, PeerState::Down | PeerState::Unreachable),
             };
             let addresses = member.details.into_iter().flat_map(|details| &details.addresses);
+            // The peer's addresses on this node's other steered networks, such as VLANs.
             let secondary = addresses
                 .map(IpNet::addr)
-                .filter(|via| self.host.segment(*via).is_some());
+                .filter(|via| self.host.secondary_subnet(*via).is_some());
             targets.extend(secondary.chain([member.address]).map(|via| (via, target.clone())));
         }
         targets
@@ -342,8 +351,9 @@ impl Environment<'_> {
 
 /// Limits the state of a peer whose path has no probe result yet, so that a blocked path gets no traffic.
 ///
-/// A path `is_likely_open` if both its ends have open paths to other nodes. The peer is then the last resort for new
-/// flows, which matters when a Service's only pod moves to a node that had none.
+/// Such a peer counts as `Answering`: it gets no packets, but its flows are not reset. If both ends have open paths to
+/// other nodes, the path `is_likely_open`. The peer then counts as `Joining`, and gets new flows if no `Up` node has a
+/// pod. That matters when a Service's only pod moves to a node that had none.
 fn state_on_untested_path(liveness: PeerState, is_likely_open: bool) -> PeerState {
     if !liveness.steers_new_flows() {
         return liveness;

@@ -3,6 +3,10 @@
 //! [`Kernel`] implements [`Backend`], which documents the methods, for one IP family. Information flows both ways:
 //! the proxy installs rules, and the rules record probes, heartbeats and samples of traffic in nftables sets that the
 //! proxy reads. An *audit* compares a table with what the proxy installed, to detect changes by other programs.
+//!
+//! For example, `send` emits a probe that imitates a client. The probe rules add its ID to [`Set::Results`] at each
+//! hook that it passes, and `results` reads that set. The steering rules work only while their *permits* last, which
+//! are expiring set elements that `renew` refreshes.
 
 mod audit;
 mod changes;
@@ -46,7 +50,7 @@ use crate::rules::plan;
 use crate::rules::{Forwarding, Role, Set};
 use crate::steering::ids::node_id;
 use crate::steering::peers::{PeerState, Peers};
-use crate::steering::{Flow, Frontend, Host, Permit, Protocol, Steering, Subject, foreign_address};
+use crate::steering::{Flow, Frontend, Host, Permit, Protocol, Steering, Subject, dummy_address};
 
 /// The pause between audits, per rule and set element. It keeps the audits of a large table to a small share of time.
 const AUDIT_PAUSE: Duration = Duration::from_micros(100);
@@ -67,12 +71,16 @@ pub(crate) struct Kernel {
     /// The netdev table that lets forwarded IPv4 datagrams be fragmented.
     ingress: Table,
     conntrack: Conntrack,
+    /// The raw socket for probes.
     sender: Sender,
+    /// Detects a queueing discipline that drops forwarded packets.
     qdiscs: Qdiscs,
+    /// Tells when `network` must be read again.
     changes: Changes,
     /// The cached network configuration.
     network: Option<Network>,
     neighbors: rtnetlink::Socket,
+    /// Tells the peers about this node's idle flows, in the background.
     replayer: Replayer,
     audit_at: Duration,
     /// The peers' states. A change interrupts an audit, which would otherwise delay the removal of a dead node.
@@ -103,7 +111,7 @@ impl Kernel {
     }
 
     /// Installs the probe rules. If the kernel accepts their way of `forwarding`, the steering rules use it too.
-    fn listen_with(&mut self, host: &Host, forwarding: Forwarding) -> Result<()> {
+    fn install_probe_rules_with(&mut self, host: &Host, forwarding: Forwarding) -> Result<()> {
         self.probes.scope.forwarding = forwarding;
         self.probes
             .apply(plan::probes::ruleset(host, &self.targets.numbers()))?;
@@ -175,15 +183,15 @@ impl Backend for Kernel {
         !self.steering.keys(Set::Vips).is_empty()
     }
 
-    fn listen(&mut self, host: &Host) -> Result<()> {
+    fn install_probe_rules(&mut self, host: &Host) -> Result<()> {
         if self.host.is_some() {
-            return self.listen_with(host, self.steering.scope.forwarding);
+            return self.install_probe_rules_with(host, self.steering.scope.forwarding);
         }
         // The first call finds out which way of forwarding the kernel supports.
-        let Err(dup_error) = self.listen_with(host, Forwarding::Dup) else {
+        let Err(dup_error) = self.install_probe_rules_with(host, Forwarding::Dup) else {
             return Ok(());
         };
-        if self.listen_with(host, Forwarding::Tee).is_err() {
+        if self.install_probe_rules_with(host, Forwarding::Tee).is_err() {
             return Err(dup_error);
         }
         info!(
@@ -241,8 +249,9 @@ impl Backend for Kernel {
     }
 
     fn abandon(&mut self) {
-        // This node's rules will hear no more heartbeats, although the peers run. They would then keep every new
-        // flow of the frontends in `Set::Hosted` on this node. The flush fails harmlessly if there are no rules.
+        // The node has lost its address, so its rules will get no heartbeats from any proxy. Such rules assume that the
+        // peers may be dead, and keep all new flows of the ports with a local pod, which `Set::Hosted` lists. Emptying
+        // the set prevents that. The flush fails harmlessly if there are no rules.
         let _ = self.steering.flush(Set::Hosted);
         for table in [&mut self.steering, &mut self.probes, &mut self.ingress] {
             table.abandon();
@@ -255,6 +264,7 @@ impl Backend for Kernel {
         if self.qdiscs.is_dropping() && probe.via != node {
             return Err(SendError::Filtered);
         }
+        // A probe for a pod carries a number that selects its DNAT rule. Other probes leave that field zero.
         let mut target = 0;
         if let Some(endpoint) = probe.endpoint {
             let is_new = !self.targets.contains(endpoint);
@@ -301,8 +311,9 @@ impl Backend for Kernel {
                 .filter_map(|key| set::subject(table_family(self.family), key)),
         );
         let retried = self.flows(Set::Retries, Duration::from_secs(1));
-        // Only clients that still send can count as unresolved. A SYN-ACK is no evidence of that, because a pod also
-        // repeats it to a client that has vanished.
+        // Find the clients that still send while their replies wait for ARP or NDP. A served UDP client has just sent a
+        // request, and so has a client that repeats its SYN. A served TCP client may not have: a pod also repeats its
+        // SYN-ACK to a client that has vanished.
         let udp = served
             .iter()
             .copied()
@@ -331,7 +342,7 @@ impl Backend for Kernel {
 
     fn hears_current_proxy(&mut self) -> bool {
         // The rules record such heartbeats under the ID of an address that no node has.
-        let key = node_id(foreign_address(self.family)).to_ne_bytes();
+        let key = node_id(dummy_address(self.family)).to_ne_bytes();
         self.steering.keys(Set::Heartbeats).contains(&key.into())
     }
 

@@ -10,6 +10,9 @@
 //! | Search | Passing a packet along the *tracking nodes*, those that may have its flow's conntrack entry |
 //! | Notice | A copy of a packet that tells a peer that the flow is on the sender |
 //! | Trial | Probes with which the proxy imitates clients |
+//! | Permit | An expiring set of interfaces, without which the rules do not steer |
+//! | Path probe | A packet that a peer sends back, to test the network between the two nodes |
+//! | Bound | Tied to a pod by session affinity |
 //! | Standby | The state of rules that hear no heartbeat from their own proxy |
 
 mod chain;
@@ -116,7 +119,8 @@ impl Role {
 pub(crate) enum Phase {
     /// A path probe on its way to a peer.
     Probe = 210,
-    /// A path probe on its way back. Skipping a value shows that the peer's kernel lets rules set the TTL.
+    /// A path probe on its way back. Forwarding alone would give it 209, so 208 proves that the peer's kernel lets
+    /// rules set the TTL.
     Returned = 208,
     /// A client's packet from a node on standby. The receiver becomes its entry node.
     Delegated = 190,
@@ -231,7 +235,7 @@ pub(crate) enum Statement {
     ProbeFrom(u32),
     /// An endpoint's reply to a path probe.
     ProbeReply,
-    /// The hash, scaled to the number of values in the last field, falls into this range.
+    /// Matches a share of the flows. For example, `Share(hash, 0..1, 4)` matches the first quarter of the hash values.
     Share(FlowHash, Range<u32>, u32),
     /// The given node is the selected one.
     Selected(IpAddr),

@@ -65,7 +65,7 @@ pub(crate) struct Routed {
     pub(crate) vips: BTreeSet<IpAddr>,
     /// The shorter prefixes that the router may send to this node.
     pub(crate) aggregates: BTreeSet<IpNet>,
-    /// The router through which clients on the LAN reach them, or an address behind it.
+    /// The router through which clients on the LAN reach these VIPs, or any address that is routed through it.
     pub(crate) router: Option<IpAddr>,
 }
 
@@ -117,7 +117,7 @@ pub(crate) struct ServicePort {
     pub(crate) step: Step,
     /// The single clients that an obstacle blocks, each with the step that serves it.
     pub(crate) client_steps: BTreeMap<IpAddr, Step>,
-    /// Whether `tracking_nodes` includes the nodes behind a blocked path.
+    /// Whether `tracking_nodes` includes the nodes that probes cannot reach because of a firewall between the nodes.
     pub(crate) searches_blocked: bool,
     /// The nodes that may have conntrack entries of the port's flows, in order of address. The packet of an unknown
     /// flow visits them in turn.
@@ -200,7 +200,7 @@ pub(crate) enum Permit {
 }
 
 /// An address that no host has: the dummy address of RFC 7600, or one of the discard prefix of RFC 6666.
-pub(crate) const fn foreign_address(family: Family) -> IpAddr {
+pub(crate) const fn dummy_address(family: Family) -> IpAddr {
     match family {
         Family::V4 => IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)),
         Family::V6 => IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1)),
@@ -266,7 +266,7 @@ impl Host {
     }
 
     /// The subnet of a secondary interface that contains an address, unless the primary interface has one too.
-    pub(crate) fn segment(&self, address: IpAddr) -> Option<IpNet> {
+    pub(crate) fn secondary_subnet(&self, address: IpAddr) -> Option<IpNet> {
         if self.primary.subnet(address).is_some() {
             return None;
         }
@@ -284,7 +284,7 @@ impl Interface {
 impl Steering<'_> {
     /// Whether packets are sent to a peer.
     pub(crate) fn is_live(&self, node: IpAddr) -> bool {
-        self.peers.get(&node).is_some_and(|state| state.is_searched())
+        self.peers.get(&node).is_some_and(|state| state.is_live())
     }
 
     /// The priority of a node for new flows; `None` if it cannot take any.

@@ -36,7 +36,7 @@ pub(crate) struct Replay {
 enum Flows {
     None,
     /// The flows that have had more than one request and its reply.
-    Lasting,
+    LongLived,
     All,
 }
 
@@ -44,7 +44,7 @@ impl Replay {
     /// The reduced replay to repeat while the port's nodes stay the same. `None` if there are no flows to announce.
     pub(crate) fn reminder(&self) -> Option<Self> {
         (self.flows == Flows::All).then(|| Self {
-            flows: Flows::Lasting,
+            flows: Flows::LongLived,
             pods: Vec::new(),
             ..self.clone()
         })
@@ -52,6 +52,7 @@ impl Replay {
 
     /// `None` if there is nothing to announce, or no peer to tell.
     pub(crate) fn new(steering: Steering<'_>, port: &ServicePort) -> Option<Self> {
+        // DNS lookups are too short to need notices.
         let has_sessions = port.frontend.protocol == Protocol::Udp && !port.is_dns;
         let needs_notices = has_sessions || port.affinity.is_some();
         if port.is_fallback() || !needs_notices {
@@ -85,7 +86,7 @@ impl Replays {
     /// Adds `later` replays. Each replaces the pending replay of its port, unless it is only a reminder.
     pub(crate) fn merge(&mut self, Self(later): Self) {
         for (frontend, replay) in later {
-            let is_reminder = replay.flows == Flows::Lasting;
+            let is_reminder = replay.flows == Flows::LongLived;
             if is_reminder && self.0.contains_key(&frontend) {
                 continue;
             }
@@ -109,7 +110,7 @@ impl Replays {
             .map_or(Flows::None, |replay| replay.flows);
         match flows {
             Flows::None => false,
-            Flows::Lasting => entry.is_translated() && entry.is_assured,
+            Flows::LongLived => entry.is_translated() && entry.is_assured,
             Flows::All => entry.is_translated(),
         }
     }
@@ -118,13 +119,14 @@ impl Replays {
         self.0.values().any(|replay| !replay.pods.is_empty())
     }
 
-    /// Turns bindings, each a client's address and a pod's ID, into the made-up flows whose notices announce them.
+    /// Turns bindings, each a client's address and a pod's ID, into flows to send notices for. A notice can only name a
+    /// flow, so a binding is encoded as a flow from the client's reserved port [`BINDING_PORT`].
     pub(crate) fn clients(
         &self,
         bindings: impl Iterator<Item = (IpAddr, u32)>,
     ) -> impl Iterator<Item = Flow> {
-        // Choose one frontend for each pod ID and Service ID, because a binding covers all ports of a Service.
-        // TCP ports sort first, and are preferable because their notices leave no flow behind.
+        // By pod ID and then Service ID. One frontend is enough, because a binding covers all ports of a Service. TCP
+        // ports sort first, and are preferable: a peer would also store a UDP notice as a real flow.
         let mut ports = BTreeMap::<u32, BTreeMap<u32, Frontend>>::new();
         for (frontend, replay) in &self.0 {
             for pod in &replay.pods {

@@ -18,18 +18,20 @@ use crate::steering::peers::Peers;
 const MAX_SEARCHED: usize = 32;
 
 /// Whether a peer that may have flows runs a 0.4 proxy.
-pub(crate) fn is_needed(members: &[Member<'_>], peers: &Peers) -> bool {
+pub(crate) fn any_in_use(members: &[Member<'_>], peers: &Peers) -> bool {
+    // A proxy whose Lease lists no interface does not steer at all.
     let is_older = |details: &FamilyDetails| !details.interfaces.is_empty() && !details.has_flow_tables;
     members.iter().any(|member| {
+        // Dead peers do not count. An awaited one is silent or just returning, and may only have been paused.
         let state = peers.get(&member.address);
         member.details.is_some_and(is_older)
-            && state.is_some_and(|state| state.is_searched() || state.is_awaited())
+            && state.is_some_and(|state| state.is_live() || state.is_awaited())
     })
 }
 
 /// How many of the oldest nodes can take flows that all proxies will find.
 pub(crate) fn max_nodes(members: &[Member<'_>], peers: &Peers) -> usize {
-    if is_needed(members, peers) {
+    if any_in_use(members, peers) {
         MAX_SEARCHED
     } else {
         usize::MAX

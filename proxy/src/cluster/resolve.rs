@@ -3,6 +3,10 @@
 //! This also finds the Services that must be left to kube-proxy because of their own settings or endpoints, and gives
 //! the reason as a [`Fallback`]. Firewalls and routes are considered later, when the datapath chooses each port's
 //! [`Step`]: direct, masquerade or kube-proxy.
+//!
+//! For example, a claim allocates port 80 of a VIP to a Service, its *holder*, with pods on n1 and n2. That gives one
+//! [`ServicePort`] with two endpoints. If n2 runs no proxy (it is `Absent`), the port has only n1's endpoint, and the
+//! Service gets the fallback `ProxyUnreachable`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -48,7 +52,7 @@ pub(crate) struct Service<'a> {
 impl Service<'_> {
     /// The nearest step that the traffic policy allows. Policy Local must preserve the client's address, so it uses
     /// kube-proxy in place of masquerading.
-    pub(crate) fn nearest(&self, step: Step) -> Step {
+    pub(crate) fn allowed_step(&self, step: Step) -> Step {
         if self.is_local && step == Step::Masquerade {
             Step::KubeProxy
         } else {
@@ -126,10 +130,12 @@ struct Resolver<'a> {
 
 impl<'a> Resolver<'a> {
     fn new(cluster: &'a Cluster, host: IpAddr, members: &[Member<'a>], peers: &Peers) -> Self {
+        // Every node starts as unreachable. The loop then admits this node and the peers that have a proxy.
         let names = cluster.nodes.iter().map(|(key, _)| &key.name);
         let mut nodes: BTreeMap<_, _> = names
             .map(|name| (name.as_str(), Err(Fallback::ProxyUnreachable(name.clone()))))
             .collect();
+        // `members` is sorted by age. During an upgrade, proxies of version 0.4 find flows only on the oldest nodes.
         let max_nodes = older_proxies::max_nodes(members, peers);
         for (rank, member) in members.iter().enumerate() {
             let peer = peers.get(&member.address);
@@ -158,7 +164,8 @@ impl<'a> Resolver<'a> {
         self.slices.get(service).into_iter().flatten().copied()
     }
 
-    /// A Service's ports on one VIP, and the first reason to leave the Service to kube-proxy, if any.
+    /// A Service's ports on one VIP, and the first reason to leave the Service to kube-proxy, if any. `is_multipath`
+    /// says that a BGP router spreads the VIP's flows over several nodes.
     fn ports(
         &self,
         holder: &view::Holder,
@@ -197,6 +204,7 @@ impl<'a> Resolver<'a> {
                     port: port.number,
                 },
                 service: holder.uid.clone(),
+                // The fields from here to `audience` are initial values, which the datapath revises later.
                 step: Step::Direct,
                 client_steps: BTreeMap::new(),
                 searches_blocked: false,

@@ -11,7 +11,7 @@ use ferrolb_core::net::address::Family;
 use ipnet::IpNet;
 
 use super::Cluster;
-use crate::steering::{Host, Routed, foreign_address};
+use crate::steering::{Host, Routed, dummy_address};
 
 impl Cluster {
     /// Whether a BGP router spreads a VIP's flows over the nodes: there is a BGPPeer, and the VIP has no layer 2 owner.
@@ -26,6 +26,7 @@ impl Cluster {
         let holders = self.holders(family).filter(|holder| self.is_multipath(holder));
         let vips = BTreeSet::from_iter(holders.map(|holder| holder.vip).filter(is_routed));
         let is_on_lan = |address: IpAddr| host.primary.subnet(address).is_some();
+        // The router must be on the nodes' LAN, or be reached by a default route through that LAN.
         let router = self
             .only_router(family)
             .filter(|router| is_on_lan(*router) || default_source.is_some_and(is_on_lan));
@@ -63,7 +64,7 @@ impl Cluster {
         match (same_family.as_slice(), other_family.as_slice()) {
             ([router], [] | [_]) => Some(*router),
             // The router's address in this family is unknown. An address that no host has takes the default route.
-            ([], [_]) => Some(foreign_address(family)),
+            ([], [_]) => Some(dummy_address(family)),
             _ => None,
         }
     }

@@ -143,5 +143,8 @@ fn a_peers_default_route_counts_only_on_its_own_lan() {
         unreachable: None,
     };
     let own = [[192, 0, 2, 11], [10, 0, 30, 11], [10, 0, 40, 11]];
-    assert_eq!(own.map(|it| peer.has_router_for(it.into())), [true, false, false]);
+    assert_eq!(
+        own.map(|it| peer.has_default_route_on_lan_of(it.into())),
+        [true, false, false]
+    );
 }

@@ -23,19 +23,19 @@ const QUEUE: usize = 256;
 /// The interval between requests that test the API server while the watches fail.
 const TEST_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Starts the watches, which end when the returned receiver is dropped. The caller reports in `is_current` whether
+/// Starts the watches, which end when the returned receiver is dropped. The caller reports in `watches_work` whether
 /// they work.
 pub(crate) fn start(
     client: &Client,
     namespace: &str,
     readiness: &Readiness,
     metrics: &WatchMetrics,
-    is_current: watch::Receiver<bool>,
+    watches_work: watch::Receiver<bool>,
 ) -> mpsc::Receiver<Event> {
     let (sink, events) = mpsc::channel(QUEUE);
     tokio::spawn(test_api_server(
         Api::all(client.clone()),
-        is_current,
+        watches_work,
         sink.clone(),
     ));
     let guard = |what| readiness.guard(what);
@@ -101,18 +101,19 @@ pub(crate) fn start(
 /// kube-proxy's state is better.
 async fn test_api_server(
     slices: Api<Parsed<EndpointSlice>>,
-    mut is_current: watch::Receiver<bool>,
+    mut watches_work: watch::Receiver<bool>,
     sink: mpsc::Sender<Event>,
 ) {
     let mut has_answered = false;
     while sink.send(Event::Answered(has_answered)).await.is_ok() {
-        // Sleep until the watches fail. After a positive result, keep going until it has been reset.
-        if !has_answered && is_current.wait_for(|is_current| !is_current).await.is_err() {
+        // Sleep until the watches fail. Do not wait after sending `Answered(true)`, because that result must be
+        // withdrawn once the watches recover.
+        if !has_answered && watches_work.wait_for(|watches_work| !watches_work).await.is_err() {
             return;
         }
         sleep(TEST_INTERVAL).await;
-        let watches_work = *is_current.borrow();
-        has_answered = if watches_work {
+        let have_recovered = *watches_work.borrow();
+        has_answered = if have_recovered {
             false
         } else {
             api_server_answers(&slices).await

@@ -2,6 +2,10 @@
 //!
 //! The *primary* interface has the node's address, and carries the traffic between nodes. *Secondary* interfaces are
 //! others on which traffic for a VIP can arrive. If there is no usable host, the datapath is *off* for this IP family.
+//!
+//! For example, a node has its address on `eth0`, a VLAN `eth0.20` whose subnet contains a VIP, and `wlan0`. `eth0` is
+//! primary, and `eth0.20` secondary. `wlan0` is not steered, but like the others it is an *exit*: an interface by which
+//! a reply can reach a client. The *members* are all Nodes, with the details from their proxies' Leases.
 
 use std::mem;
 use std::net::IpAddr;
@@ -61,7 +65,8 @@ impl LocalNode {
             .is_none_or(|host| !self.network.not_forwarding.contains(&host.primary.index))
     }
 
-    /// `None` if the datapath is off, or the route leaves by another interface than the primary one.
+    /// `Some(true)` if the default route uses the primary interface, and `Some(false)` if there is no default route.
+    /// `None` if it uses another interface, or the datapath is off. The Lease has the same format.
     pub(super) fn has_default_route(&self) -> Option<bool> {
         let primary = &self.host()?.primary;
         match self.network.default_source {
@@ -101,21 +106,22 @@ impl LocalNode {
         let in_use = own.map(|own| own.address);
         let chosen = node_address::choose(&network, in_use, listed, last_link, has_vip);
         self.substitute = if chosen == listed { None } else { chosen };
-        let found = describe(config, &network, &members, has_vip);
+        let found = build_host(config, &network, &members, has_vip);
         let before = mem::replace(&mut self.network, network);
         let was_on = mem::replace(&mut self.is_on, found.is_ok());
         let mut host = found?;
+        // This removes the default route's interface from the exits if clients' handshakes stall on it.
         self.default_route.update(&mut host, &self.network, &members);
         if let Some(last) = &self.host {
-            host.away = away(last, &self.network);
+            host.away = links_without_address(last, &self.network);
         }
-        let has_moved = addresses(&host, &before) != self.addresses(&host)
+        let have_addresses_changed = addresses(&host, &before) != self.addresses(&host)
             || before.default_source != self.network.default_source;
         let is_new_host = !was_on || self.host.as_ref() != Some(&host);
         self.host = Some(host);
         Ok(if is_new_host {
             Change::Host
-        } else if has_moved {
+        } else if have_addresses_changed {
             Change::Addresses
         } else {
             Change::None
@@ -124,7 +130,7 @@ impl LocalNode {
 }
 
 /// Builds the host, or returns why this node cannot steer. `has_vip` tells whether any VIP matches a predicate.
-fn describe(
+fn build_host(
     config: &Config,
     network: &Network,
     members: &[Member<'_>],
@@ -165,6 +171,7 @@ fn describe(
     Ok(Host {
         address: own.address,
         primary: primary.clone(),
+        // The addresses from which speakers may send their test connections to VIPs.
         checkers: published.filter(is_on_link).chain(nodes.clone()).collect(),
         secondary,
         away: Vec::new(),
@@ -184,8 +191,9 @@ fn describe(
     })
 }
 
-/// The indexes of the former secondary interfaces that have no address now, as some lose it with their carrier.
-fn away(before: &Host, network: &Network) -> Vec<u32> {
+/// The indexes of the former secondary interfaces that have no address now. Some network managers remove addresses
+/// along with the carrier. Such an interface stays steered, so that its connections continue when it returns.
+fn links_without_address(before: &Host, network: &Network) -> Vec<u32> {
     let steered = before
         .secondary
         .iter()

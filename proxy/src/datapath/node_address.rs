@@ -30,6 +30,7 @@ pub(super) fn choose(
     last_link: Option<u32>,
     has_vip: impl Fn(&dyn Fn(IpAddr) -> bool) -> bool,
 ) -> Option<IpAddr> {
+    // Keep the address in use, or else take the Node's, if an interface has it and it is not deprecated.
     let mut deprecated = None;
     for address in [in_use, listed].into_iter().flatten() {
         let Some(assigned) = locate(network, address) else {
@@ -50,17 +51,19 @@ pub(super) fn choose(
         .map(|old| old.link)
         .or(last_link)
         .or_else(|| default_route_link(network));
-    let mut candidates = network
+    let mut choices = network
         .slaac
         .iter()
         .filter(|slaac| slaac.is_preferred)
         .filter_map(|slaac| locate(network, slaac.address))
         .filter(|assigned| Some(assigned.link) == link)
         .chain(deprecated);
-    let in_vip_subnet = candidates
+    // Prefer an address in a VIP's subnet. The deprecated address is last, so it wins only while no new address shares
+    // a subnet with a VIP, or if there is no new one.
+    let in_vip_subnet = choices
         .clone()
         .find(|assigned| has_vip(&|vip| assigned.net.contains(&vip)));
-    let best = in_vip_subnet.or_else(|| candidates.next());
+    let best = in_vip_subnet.or_else(|| choices.next());
     best.map(|assigned| assigned.net.addr()).or(in_use)
 }
 

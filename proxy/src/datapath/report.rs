@@ -3,6 +3,10 @@
 //! The Lease has two formats. [`FamilyReport`] lists the Services that are left to kube-proxy, with a fixed set of
 //! reasons that older controllers understand. [`FamilyDetails`] has each Service's *step* (direct, masquerade or
 //! kube-proxy) with its precise cause, and what the peers need to know about this node.
+//!
+//! For example, a firewall or route on n2, called an *obstacle*, has *lowered* a Service's step to kube-proxy. The
+//! details name the step, the cause and n2, while the report only says `ProxyUnreachable(n2)`. If this node is
+//! *isolated*, which means that it can steer to no peer, the single entry `details.all` stands for all Services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +50,9 @@ impl Report {
         flows: &Flows,
     ) {
         let (fallbacks, mut details) = describe(decisions);
+        // The local endpoints whose pod has exited.
         details.failing = health.clients().failing();
+        // The ports that still have flows on this node, but no endpoint.
         details.retained = Some(flows.retained());
         details.interfaces = host.interfaces().map(|link| link.name.clone()).collect();
         details.addresses = node.addresses(host);

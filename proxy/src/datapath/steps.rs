@@ -1,6 +1,7 @@
 //! Chooses the *step* by which each Service's new connections reach its pods: direct, masquerade or kube-proxy.
 //!
-//! Direct is the best step. These *lower* a Service to a later one, which compares as greater:
+//! Direct is the best step. `Step` sorts from best to worst, so `max` picks the worse of two. These *lower* a Service
+//! to a worse step:
 //!
 //! - A *pin*: the Service's annotation forces a step.
 //! - A *blocked path*: steered packets do not pass between this node and a pod's node. A node that exchanges them
@@ -10,6 +11,9 @@
 //!
 //! For example, a Service has pods on n1 and n2, and n2's forward policy drops all clients' packets. n2 publishes that
 //! masquerading works. Both nodes then masquerade the Service, so that all its pods see the same kind of address.
+//!
+//! A peer is on `Standby` while its proxy has stopped or cannot serve. After 30 s without a proxy it is `Expired`: its
+//! rules still serve established connections, but leave new ones to its kube-proxy.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,10 +34,14 @@ use crate::steering::{Host, Lowered, Protocol, ServicePort};
 /// What this node knows about the way to the pods.
 pub(super) struct Knowledge<'a> {
     pub(super) host: &'a Host,
+    /// All nodes, with the details from their proxies' Leases.
     pub(super) members: &'a [Member<'a>],
     pub(super) peers: &'a Peers,
+    /// Whether probes pass between this node and each peer.
     pub(super) paths: &'a Paths,
+    /// Whether this node is isolated, and otherwise which peers it must avoid because of blocked paths.
     pub(super) partition: &'a Partition,
+    /// The obstacles and exited pods that this node has found.
     pub(super) clients: &'a ClientMonitor,
 }
 
@@ -61,6 +69,7 @@ impl Knowledge<'_> {
                     .extend(lowered.map(|port| (port.frontend, port.step)));
             }
             if decision.handling.step() == Step::KubeProxy {
+                // These are the ports that `bypass_failed_pods` has taken back from kube-proxy.
                 let taken_back = ports.iter().filter(|port| port.step == Step::Masquerade);
                 decisions.taken_back.extend(taken_back.map(|port| port.frontend));
             }
@@ -72,19 +81,21 @@ impl Knowledge<'_> {
     /// Sets the steps of one Service's ports and clients, and returns what to report about the Service.
     fn decide_service(&self, service: &Service<'_>, ports: &mut [ServicePort]) -> Decision {
         let name = service.name.to_string();
-        let hosting = self.hosting(ports);
+        let endpoint_nodes = self.endpoint_nodes(ports);
+        // First, describe this node's own findings in the format of a Lease.
         let is_own = |member: &&Member<'_>| member.address == self.host.address;
-        let finding = if hosting.iter().any(is_own) {
+        let finding = if endpoint_nodes.iter().any(is_own) {
             self.clients.finding(service.uid)
         } else {
             None
         };
+        // The offer is a client that this node serves, with whose address the peers can test their obstacles.
         let clients = findings::describe(service.uid, finding, self.clients.offer(service.uid));
         let is_general = finding.is_some_and(|finding| {
-            let needs_peers = service.nearest(finding.fault.step) == Step::KubeProxy;
+            let needs_kube_proxy = service.allowed_step(finding.fault.step) == Step::KubeProxy;
             // Only the node where a packet enters can leave it to kube-proxy, and an older proxy cannot do that for
             // a single client.
-            let needs_whole_service = needs_peers && older_proxies::is_needed(self.members, self.peers);
+            let needs_whole_service = needs_kube_proxy && older_proxies::any_in_use(self.members, self.peers);
             finding.extent == Some(Extent::All) || needs_whole_service
         });
         let obstacle = clients.as_ref().and_then(|clients| clients.obstacle);
@@ -92,10 +103,11 @@ impl Knowledge<'_> {
             general: if is_general { obstacle } else { None },
             clients: clients.as_ref(),
         };
-        let mut found = Vec::new();
-        for &member in &hosting {
+        // Then collect the findings of all nodes with pods. A silent node gets no new flows, so it is left out.
+        let mut node_findings = Vec::new();
+        for &member in &endpoint_nodes {
             if is_own(&member) {
-                found.push(NodeFindings {
+                node_findings.push(NodeFindings {
                     member,
                     published: own,
                 });
@@ -104,22 +116,23 @@ impl Knowledge<'_> {
                     Some(details) => Published::read(details, &name, service.uid),
                     None => Published::default(),
                 };
-                found.push(NodeFindings { member, published });
+                node_findings.push(NodeFindings { member, published });
             }
         }
 
-        let handling = self.handling(service, &hosting, &found);
+        // Finally, choose the Service's step, and make the exceptions for single clients and failed pods.
+        let handling = self.handling(service, &endpoint_nodes, &node_findings);
         for port in ports.iter_mut() {
             port.step = handling.step();
         }
-        let for_known_clients = self.lower_clients(service, ports, &found);
-        self.bypass_failed_pods(service, &handling, ports, &found);
+        let for_known_clients = self.lower_clients(service, ports, &node_findings);
+        self.bypass_failed_pods(service, &handling, ports, &node_findings);
         for port in ports.iter_mut() {
             port.searches_blocked = self.searches_blocked(service, port);
         }
         Decision {
             service: name,
-            handling: self.reported_handling(handling, for_known_clients, &hosting),
+            handling: self.reported_handling(handling, for_known_clients, &endpoint_nodes),
             other_protocol: service.other_protocol.map(str::to_owned),
             obstacle: own.general,
             clients,
@@ -132,16 +145,18 @@ impl Knowledge<'_> {
         &self,
         handling: Handling,
         for_known_clients: Option<Lowered>,
-        hosting: &[&Member<'_>],
+        endpoint_nodes: &[&Member<'_>],
     ) -> Handling {
         if handling.step() != Step::KubeProxy
-            && let Some(gone) = self.only_gone_proxy(hosting)
+            && let Some(gone) = self.fallback_for_missing_proxy(endpoint_nodes)
         {
-            // The ports stay steered, because the node without a proxy may pass its own flows to this node.
+            // New connections end up with kube-proxy on the pods' node, so report that. The rules here keep steering,
+            // because that node's leftover rules may pass packets to this node and rely on it to steer them.
             return Handling::Unsteerable(gone);
         }
         match handling {
             Handling::Direct => for_known_clients.map_or(Handling::Direct, Handling::Lowered),
+            // Give the precise cause if the node is unreachable because it has no address of this IP family.
             Handling::Unsteerable(Fallback::ProxyUnreachable(node)) if !self.is_member(&node) => {
                 Handling::Lowered(Lowered::new(Step::KubeProxy, Cause::NoNodeAddress, Some(&node)))
             }
@@ -164,16 +179,22 @@ impl Knowledge<'_> {
         }
     }
 
-    /// Chooses the step of the Service as a whole.
+    /// Chooses the step of the Service as a whole. The first of these that applies decides:
+    ///
+    /// 1. The Service cannot be steered at all.
+    /// 2. It has a pin, which turns the automatic fallbacks off.
+    /// 3. This node is isolated.
+    /// 4. The Service has topology hints, which only kube-proxy follows.
+    /// 5. A node with its pods has a blocked path or a general obstacle.
     fn handling(
         &self,
         service: &Service<'_>,
-        hosting: &[&Member<'_>],
-        found: &[NodeFindings<'_>],
+        endpoint_nodes: &[&Member<'_>],
+        node_findings: &[NodeFindings<'_>],
     ) -> Handling {
         let isolated = self.partition.isolated.as_ref();
         let fallback = service.fallback.clone();
-        let fallback = fallback.or_else(|| self.unverified(service, hosting));
+        let fallback = fallback.or_else(|| self.untested_secondary_path(service, endpoint_nodes));
         // An output filter that isolates this node also makes its peers look unreachable. Report the isolation then.
         let is_isolated = isolated.is_some() && service.pin.is_none();
         let is_symptom = |reason: &Fallback| is_isolated && matches!(reason, Fallback::ProxyUnreachable(_));
@@ -181,16 +202,17 @@ impl Knowledge<'_> {
             return Handling::Unsteerable(fallback);
         }
         let lowered = match service.pin {
+            // An isolated node must report even a pin to direct, as an exception to the fallback of all its Services.
             Some(Step::Direct) if isolated.is_none() => None,
             Some(step) => Some(Lowered::new(step, Cause::Pinned, None)),
             None if isolated.is_some() => isolated.cloned(),
             None if service.has_hints => Some(Lowered::new(Step::KubeProxy, Cause::TopologyHints, None)),
-            // The lowest step that any node needs, so that all pods see the same kind of address.
+            // The worst step that any node needs, so that all pods see the same kind of address.
             None => {
-                let blocked = hosting
+                let blocked = endpoint_nodes
                     .iter()
                     .filter_map(|member| self.partition.blocked.get(&member.address));
-                let obstacles = found
+                let obstacles = node_findings
                     .iter()
                     .filter_map(|findings| self.obstacle(service, findings));
                 blocked.cloned().chain(obstacles).max()
@@ -201,7 +223,7 @@ impl Knowledge<'_> {
 
     /// The step that all clients need to reach the pods on one node, unless the direct step works.
     fn obstacle(&self, service: &Service<'_>, findings: &NodeFindings<'_>) -> Option<Lowered> {
-        if let Some(lowered) = self.off_segment(service.vip, findings.member) {
+        if let Some(lowered) = self.secondary_subnet_obstacle(service.vip, findings.member) {
             return Some(lowered);
         }
         let obstacle = findings.published.general?;
@@ -214,26 +236,27 @@ impl Knowledge<'_> {
         &self,
         service: &Service<'_>,
         ports: &mut [ServicePort],
-        found: &[NodeFindings<'_>],
+        node_findings: &[NodeFindings<'_>],
     ) -> Option<Lowered> {
         if service.pin.is_some() {
             return None;
         }
         let mut steps = BTreeMap::new();
         let mut reported = None;
-        for NodeFindings { member, published } in found {
+        for NodeFindings { member, published } in node_findings {
             let Some(clients) = published.clients else {
                 continue;
             };
             for (client, step) in &clients.steps {
                 // A peer's finding matters here only if it needs kube-proxy. Masquerading happens on the pod's node,
                 // and each node finds out for itself whether it must.
-                let step = service.nearest(*step);
+                let step = service.allowed_step(*step);
                 if step == Step::KubeProxy || member.address == self.host.address {
                     let known = steps.entry(*client).or_insert(step);
                     *known = step.max(*known);
                 }
             }
+            // `spares_none` says that the obstacle blocks every client that the node has tested.
             if clients.spares_none
                 && let Some(obstacle) = clients.obstacle
             {
@@ -256,24 +279,25 @@ impl Knowledge<'_> {
             if service.pin.is_some() {
                 return true;
             }
-            // An established TCP connection may work although the probes fail.
+            // An established TCP connection may work although the probes fail. For UDP, that depends on the filter.
             let may_pass = port.frontend.protocol == Protocol::Tcp || paths::passes_udp(blocked.cause);
             port.step == Step::KubeProxy && may_pass
         })
     }
 
     /// For a VIP in the subnet of a secondary interface: why a peer cannot serve it there, if so.
-    fn off_segment(&self, vip: IpAddr, member: &Member<'_>) -> Option<Lowered> {
-        if self.host.segment(vip).is_none() || member.address == self.host.address {
+    fn secondary_subnet_obstacle(&self, vip: IpAddr, member: &Member<'_>) -> Option<Lowered> {
+        if self.host.secondary_subnet(vip).is_none() || member.address == self.host.address {
             return None;
         }
         let cause = match member.address_on(vip) {
             Some(via) => self.paths.blocked(via)?.cause,
             None => Cause::NotOnSegment,
         };
+        // Name this node in the report if the cause is here, as an output filter is. Otherwise name the peer.
         let own = self.members.iter().find(|own| own.address == self.host.address);
         let node = match own {
-            Some(own) if paths::is_local(cause) => own,
+            Some(own) if paths::is_on_this_node(cause) => own,
             _ => member,
         };
         Some(Lowered::new(Step::KubeProxy, cause, Some(node.name)))
@@ -281,22 +305,28 @@ impl Knowledge<'_> {
 
     /// For a VIP in the subnet of a secondary interface: falls back until the path through that subnet to each node
     /// with endpoints has been probed.
-    fn unverified(&self, service: &Service<'_>, hosting: &[&Member<'_>]) -> Option<Fallback> {
-        self.host.segment(service.vip)?;
-        let member = hosting.iter().find(|member| {
+    fn untested_secondary_path(
+        &self,
+        service: &Service<'_>,
+        endpoint_nodes: &[&Member<'_>],
+    ) -> Option<Fallback> {
+        // Return early for a VIP in any other subnet.
+        self.host.secondary_subnet(service.vip)?;
+        let member = endpoint_nodes.iter().find(|member| {
             let via = member.address_on(service.vip);
-            self.paths.is_open(member.address) && via.is_some_and(|via| self.paths.is_new(via))
+            self.paths.is_open(member.address) && via.is_some_and(|via| self.paths.is_untested(via))
         })?;
         Some(Fallback::ProxyUnreachable(member.name.to_owned()))
     }
 
     /// Returns a fallback if the only nodes that can serve have lost their proxy. kube-proxy there gets the new flows.
-    fn only_gone_proxy(&self, hosting: &[&Member<'_>]) -> Option<Fallback> {
+    fn fallback_for_missing_proxy(&self, endpoint_nodes: &[&Member<'_>]) -> Option<Fallback> {
         let priority = |member: &Member<'_>| match self.state(member.address) {
             Some(state) => state.priority(),
+            // This node itself has no peer state.
             None => Some(Priority::Up),
         };
-        let best = hosting.iter().max_by_key(|member| priority(member))?;
+        let best = endpoint_nodes.iter().max_by_key(|member| priority(member))?;
         if priority(best) != Some(Priority::Expired) {
             return None;
         }
@@ -327,7 +357,7 @@ impl Knowledge<'_> {
         service: &Service<'_>,
         handling: &Handling,
         ports: &mut [ServicePort],
-        found: &[NodeFindings<'_>],
+        node_findings: &[NodeFindings<'_>],
     ) {
         let is_isolated = self.partition.isolated.is_some();
         let may_take_back = match handling {
@@ -339,13 +369,13 @@ impl Knowledge<'_> {
             ),
             // A cause on this node, such as an output filter, also hides whether the peers are alive.
             Handling::Lowered(Lowered { step, cause, .. }) => {
-                *step == Step::KubeProxy && !paths::is_local(*cause)
+                *step == Step::KubeProxy && !paths::is_on_this_node(*cause)
             }
         };
         if !may_take_back || service.pin.is_some() || !self.has_failed_pod(service, ports) {
             return;
         }
-        let reachable: Vec<IpAddr> = found
+        let reachable: Vec<IpAddr> = node_findings
             .iter()
             .filter(|findings| self.can_masquerade_to(service, findings))
             .map(|findings| findings.member.address)
@@ -360,6 +390,8 @@ impl Knowledge<'_> {
             }
             port.step = Step::Masquerade;
             port.client_steps.clear();
+            // Keep new flows off the other pods. Marking them as failing does that, and preserves their existing
+            // flows. An isolated node cannot forward to them at all, so it removes them.
             if is_isolated {
                 port.endpoints.retain(|pod| reachable.contains(&pod.node));
             }
@@ -395,8 +427,8 @@ impl Knowledge<'_> {
         self.peers.get(&node).copied()
     }
 
-    /// The nodes that have an endpoint.
-    fn hosting(&self, ports: &[ServicePort]) -> Vec<&Member<'_>> {
+    /// The nodes that have an endpoint. At this stage, each port's `tracking_nodes` lists exactly those.
+    fn endpoint_nodes(&self, ports: &[ServicePort]) -> Vec<&Member<'_>> {
         let has_endpoint = |member: &&Member<'_>| {
             ports
                 .iter()
@@ -421,5 +453,5 @@ fn lowered_by(obstacle: Obstacle, service: &Service<'_>, member: &Member<'_>) ->
     } else {
         obstacle.cause
     };
-    Lowered::new(service.nearest(obstacle.step), cause, Some(member.name))
+    Lowered::new(service.allowed_step(obstacle.step), cause, Some(member.name))
 }

@@ -5,6 +5,12 @@
 //!
 //! A UDP flow is *diverted* if kube-proxy took it while its port had no endpoint on a live node. It works, but hides
 //! its client's address from the pod. It is therefore *reclaimed*, by deleting its entry, when an endpoint is back.
+//!
+//! For example, a UDP Service's only pod is replaced, and kube-proxy learns of the new pod first. It takes a client's
+//! flow and masquerades it. [`Cleanup::update`] then sees the new endpoint, and [`Cleanup::reclaim`] returns that flow.
+//!
+//! A *frontend* is a VIP with a protocol and a port. Its *step* is the way of its new flows: direct, masquerade or
+//! kube-proxy. Each [`Stale`] value selects conntrack entries to delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -24,10 +30,10 @@ const RECLAIM_AFTER: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Du
 /// The rules that have just come into force.
 pub(crate) struct Applied<'a> {
     pub(crate) steering: Steering<'a>,
-    /// The frontends that are masqueraded or left to kube-proxy, because of an obstacle or their annotation.
+    /// The frontends that are masqueraded or left to kube-proxy, because of a firewall, route or annotation.
     pub(crate) lowered: BTreeSet<(Frontend, Step)>,
-    /// The frontends that are steered only because kube-proxy would use a failed pod. They list only some of their
-    /// endpoints.
+    /// The frontends that are normally left to kube-proxy, but are steered for now because kube-proxy would use a dead
+    /// node's pod. Their ports may list only the reachable endpoints.
     pub(crate) taken_back: &'a BTreeSet<Frontend>,
     /// The local endpoints that the rules avoid.
     pub(crate) failing: BTreeSet<SocketAddr>,
@@ -64,7 +70,7 @@ impl Cleanup {
     }
 
     /// Whether kube-proxy may have taken flows of any port.
-    pub(super) fn has_gap(&self) -> bool {
+    pub(super) fn rules_had_lapsed(&self) -> bool {
         self.rules != Rules::Own
     }
 
@@ -89,8 +95,8 @@ impl Cleanup {
         self.lowered = applied.lowered;
         self.failing = applied.failing;
 
-        // The entry of a closed connection from the same client port would keep a dead node's connection from being
-        // reset.
+        // A dead node's connection is reset only if no live node has a conntrack entry for it. This node may still have
+        // the entry of an earlier, closed connection from the same client port, so delete those when a peer dies.
         let dead: BTreeSet<IpAddr> = steering
             .peers
             .iter()

@@ -5,8 +5,8 @@
 //! client sends, so the proxy covers the silent ones with a *replay*: a notice for each flow and client of a port.
 //!
 //! For example, a Service scales up to n3, which changes the hash that places new flows. n1 and n2 replay the port at
-//! once, and twice more, so n3 passes their flows on to them. If n3 has only just started, it has a *gap*, and asks its
-//! peers about every unknown flow for 2 s.
+//! once, and twice more, so n3 passes their flows on to them. If n3 has just started, it has a *gap* (it has missed
+//! notices), and asks its peers about every unknown flow for 2 s.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -22,8 +22,8 @@ use crate::steering::{Frontend, Steering};
 /// How long after a gap the peers need to replay their notices.
 const CATCH_UP: Duration = Duration::from_secs(2);
 
-/// The pauses before the replays that follow a change, in reverse order. There are several, because notices can be
-/// lost.
+/// The pauses before the replays that follow a change, which are popped from the end. There are several replays,
+/// because notices can be lost.
 const PAUSES: [Duration; 3] = [Duration::from_secs(1), Duration::from_millis(100), Duration::ZERO];
 
 /// The interval between notices of long-lived UDP flows while nothing changes. The peers forget a session after 60 s.
@@ -49,7 +49,8 @@ enum State {
 
 struct Port {
     replay: Replay,
-    /// The node of each usable endpoint. These decide where a flow without a notice is expected.
+    /// The node of each usable endpoint, with its priority for new flows. These are the inputs of the hash that places
+    /// unknown flows, so a change needs a replay.
     nodes: Vec<(IpAddr, Option<Priority>)>,
     /// What is left of [`PAUSES`].
     pauses: Vec<Duration>,
@@ -68,7 +69,8 @@ impl Replication {
             self.state = State::Gap;
         } else if self.state == State::Gap {
             self.state = State::CatchingUp(now + CATCH_UP);
-            // Replay all ports, because the peers may have had the same gap, or ran a version that records no clients.
+            // The next update then takes every port as changed, and replays it. The peers need that too: they may have
+            // missed this node's notices, or have run a version that ignores those about clients.
             self.ports.clear();
         }
         self.state != State::Complete
@@ -137,6 +139,7 @@ impl Replication {
     }
 }
 
+/// Whether this node's own link may be down or only just back: no peer has been answering for some seconds.
 fn may_be_cut_off(peers: &Peers) -> bool {
     !peers.values().any(|state| state.is_steady())
 }
@@ -144,12 +147,9 @@ fn may_be_cut_off(peers: &Peers) -> bool {
 /// Whether this node may be cut off, or a live peer runs a version that is unknown or too old to send all notices.
 fn may_miss_notices(members: &[Member<'_>], peers: &Peers) -> bool {
     let is_live_without_lease = |member: &Member<'_>| {
-        member.details.is_none()
-            && peers
-                .get(&member.address)
-                .is_some_and(|state| state.is_searched())
+        member.details.is_none() && peers.get(&member.address).is_some_and(|state| state.is_live())
     };
     may_be_cut_off(peers)
         || members.iter().any(is_live_without_lease)
-        || older_proxies::is_needed(members, peers)
+        || older_proxies::any_in_use(members, peers)
 }

@@ -3,6 +3,9 @@
 //! Such flows are connections to a pod that is no longer ready, and flows that kube-proxy set up. The node lists their
 //! ports in its Lease, so that its peers keep looking for flows here. A scan of conntrack is expensive, so it runs only
 //! while there may be such flows.
+//!
+//! For example, this node's only pod of a TCP port turns unready. The port counts as retained at once, and is scanned
+//! every 5 s or more. When a scan finds no open connection, the port is no longer retained, and the scans stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -31,22 +34,22 @@ pub(super) struct Retained {
 
 #[derive(Clone, Copy)]
 struct Port {
-    source: Source,
+    new_flows: NewFlows,
     is_retained: bool,
     scan: Scan,
 }
 
-/// What gives this node new flows of a port.
+/// Where a port's new flows go. That decides whether this node can gain conntrack entries for the port.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
+enum NewFlows {
     /// The port has an endpoint on this node.
-    Endpoint,
+    ToLocalPod,
     /// This node's kube-proxy may take new flows.
-    KubeProxy,
-    /// The port has no endpoint on a live node, and kube-proxy may be the first to learn of one.
-    Pending,
+    ToKubeProxy,
+    /// The port has no endpoint on a live node. If kube-proxy learns of a new one first, it takes some flows.
+    NoLivePod,
     /// All new flows are steered to other nodes.
-    None,
+    ToPeers,
 }
 
 /// Whether conntrack must be read to know if a port is retained.
@@ -68,15 +71,21 @@ impl Retained {
         retained.map(|(frontend, _)| *frontend)
     }
 
-    /// Takes the current ports. `has_gap` says that the rules were not in force, so that kube-proxy may have taken
+    /// Takes the current ports. `rules_had_lapsed` says that the rules were not in force, so kube-proxy may have taken
     /// flows of any port.
-    pub(super) fn update(&mut self, own: IpAddr, ports: &[ServicePort], peers: &Peers, has_gap: bool) {
+    pub(super) fn update(
+        &mut self,
+        own: IpAddr,
+        ports: &[ServicePort],
+        peers: &Peers,
+        rules_had_lapsed: bool,
+    ) {
         let before = mem::take(&mut self.ports);
         for port in ports {
-            let source = Source::of(port, own, peers, has_gap);
+            let new_flows = NewFlows::of(port, own, peers, rules_had_lapsed);
             let state = match before.get(&port.frontend) {
-                Some(previous) => previous.with_source(source, port.frontend.protocol),
-                None => Port::new(source),
+                Some(previous) => previous.after_change(new_flows, port.frontend.protocol),
+                None => Port::new(new_flows),
             };
             self.ports.insert(port.frontend, state);
         }
@@ -90,7 +99,7 @@ impl Retained {
             };
             self.scan_started = None;
             self.due = now + SCAN_INTERVAL.max((now - started) * PAUSE_FACTOR);
-            return self.record(&found);
+            return self.finish_scan(&found);
         }
         if now >= self.due {
             let mut frontends = BTreeSet::new();
@@ -112,16 +121,17 @@ impl Retained {
 
     /// Takes the ports for which a scan has found flows. Returns whether that changed anything, as the first scan
     /// always does.
-    fn record(&mut self, found: &BTreeSet<Frontend>) -> bool {
+    fn finish_scan(&mut self, found: &BTreeSet<Frontend>) -> bool {
         let mut has_changed = !self.has_scanned;
         self.has_scanned = true;
         for (frontend, port) in &mut self.ports {
             let was_retained = port.is_retained;
             if port.scan == Scan::Running {
                 port.is_retained = found.contains(frontend);
-                let may_change = port.is_retained || port.source == Source::KubeProxy;
+                // Scan again while the existing flows may end, or kube-proxy may add new ones.
+                let may_change = port.is_retained || port.new_flows == NewFlows::ToKubeProxy;
                 port.scan = if may_change { Scan::Needed } else { Scan::Done };
-            } else if port.source != Source::Endpoint && found.contains(frontend) {
+            } else if port.new_flows != NewFlows::ToLocalPod && found.contains(frontend) {
                 // The port has changed during the scan, so the result can show that it has flows, but not that it has
                 // none.
                 port.is_retained = true;
@@ -132,54 +142,56 @@ impl Retained {
     }
 }
 
-impl Source {
-    fn of(port: &ServicePort, own: IpAddr, peers: &Peers, has_gap: bool) -> Self {
+impl NewFlows {
+    fn of(port: &ServicePort, own: IpAddr, peers: &Peers, rules_had_lapsed: bool) -> Self {
         if port.has_endpoint_on(own) {
-            return Self::Endpoint;
+            return Self::ToLocalPod;
         }
         if port.endpoints.is_empty() {
-            return Self::Pending;
+            return Self::NoLivePod;
         }
-        if has_gap || port.uses_kube_proxy() {
-            return Self::KubeProxy;
+        if rules_had_lapsed || port.uses_kube_proxy() {
+            return Self::ToKubeProxy;
         }
-        let is_unreachable = |pod: &Endpoint| peers.get(&pod.node).is_some_and(|state| !state.is_searched());
+        let is_unreachable = |pod: &Endpoint| peers.get(&pod.node).is_some_and(|state| !state.is_live());
         if port.endpoints.iter().all(is_unreachable) {
-            return Self::Pending;
+            return Self::NoLivePod;
         }
-        Self::None
+        Self::ToPeers
     }
 }
 
 impl Port {
     /// A port with a local endpoint needs no scan, because the peers look for its flows here anyway.
-    fn new(source: Source) -> Self {
-        let scan = if source == Source::Endpoint {
+    fn new(new_flows: NewFlows) -> Self {
+        let scan = if new_flows == NewFlows::ToLocalPod {
             Scan::Done
         } else {
             Scan::Needed
         };
         Self {
-            source,
+            new_flows,
             is_retained: false,
             scan,
         }
     }
 
-    fn with_source(self, source: Source, protocol: Protocol) -> Self {
-        match (self.source, source) {
-            (_, Source::Endpoint) => Self::new(source),
+    /// The port's next state. Most changes need a scan, because flows from before the change may remain.
+    fn after_change(self, new_flows: NewFlows, protocol: Protocol) -> Self {
+        match (self.new_flows, new_flows) {
+            (_, NewFlows::ToLocalPod) => Self::new(new_flows),
             (old, new) if old == new => self,
             // TCP connections outlive their endpoint, so assume that there are some until a scan finds none.
-            (Source::Endpoint, _) => Self {
-                source,
+            (NewFlows::ToLocalPod, _) => Self {
+                new_flows,
                 is_retained: protocol == Protocol::Tcp,
                 scan: Scan::Needed,
             },
-            // No flow can start before a pod answers, and a scan now would delay the one that is needed then.
-            (Source::None, Source::Pending) => Self { source, ..self },
+            // Without a live pod, no flow can start, so there is nothing new to find. Scans are rate limited, so
+            // scanning now would also delay the scan that is needed when a pod appears.
+            (NewFlows::ToPeers, NewFlows::NoLivePod) => Self { new_flows, ..self },
             _ => Self {
-                source,
+                new_flows,
                 scan: Scan::Needed,
                 ..self
             },

@@ -6,6 +6,9 @@
 //!
 //! Two more lists follow from that: the peers that get liveness probes, and each port's *audience*, the peers that get
 //! this node's *notices* about where flows are.
+//!
+//! For example, a TCP Service's pod moves from n2 to n3. n3 is [`Stage::New`] for 500 ms, and then `Current`. n2 is
+//! `Former` for 10 s. After that, it remains a tracking node only while its Lease lists the port as retained.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -31,8 +34,8 @@ pub(super) struct TrackingNodes {
     ports: BTreeMap<Frontend, Vec<(IpAddr, Stage)>>,
     /// The tracking nodes and audiences of all ports.
     involved: BTreeSet<IpAddr>,
-    /// Pairs of a port and a peer whose proxy has not served since the port appeared. The peer's rules may not know the
-    /// port, and would deliver a notice to a pod like a client's packet.
+    /// Pairs of a port and a peer that has not been `Up` since the port appeared. That peer's proxy may not have added
+    /// the port to its rules. A notice looks like a client's packet, so those rules would let it through to a pod.
     unaware: BTreeSet<(Frontend, IpAddr)>,
     /// False until the first update, whose ports are new only to this process.
     has_run: bool,
@@ -80,14 +83,14 @@ impl TrackingNodes {
     }
 
     /// Completes each port's tracking nodes, which start as the nodes of its endpoints. Also sets its audience, and
-    /// marks the endpoints on new nodes. `is_current` is false while the peers' Leases may be outdated.
+    /// marks the endpoints on new nodes. `watches_work` is false while the peers' Leases may be outdated.
     pub(super) fn update(
         &mut self,
         now: Duration,
         ports: &mut [ServicePort],
         environment: Environment<'_>,
         partition: &Partition,
-        is_current: bool,
+        watches_work: bool,
     ) {
         let Environment { host, members, peers } = environment;
         self.find_unaware(ports, peers);
@@ -96,7 +99,7 @@ impl TrackingNodes {
         self.due = None;
         let members_by_address = BTreeMap::from_iter(members.iter().map(|member| (member.address, member)));
         let retaining = Vec::from_iter(members.iter().filter(|member| may_retain(member)));
-        let trusts_lease = |node| is_current && !may_have_unreported_flows(peers.get(&node).copied());
+        let trusts_lease = |node| watches_work && !may_have_unreported_flows(peers.get(&node).copied());
         for port in ports {
             if let Some(owner) = owner_with_kube_proxy_flows(port) {
                 port.tracking_nodes.push(owner);
@@ -110,6 +113,7 @@ impl TrackingNodes {
             // The nodes that are filtered out below are still probed, so that their recovery is noticed.
             self.involved.extend(nodes.iter().chain(&audience));
 
+            // Skip the nodes that a firewall separates from this one, unless this port's packets may pass anyway.
             if !port.searches_blocked {
                 nodes.retain(|node| !partition.blocked.contains_key(node));
             }
@@ -139,8 +143,9 @@ impl TrackingNodes {
 
     /// Whether a peer's rules would recognize a notice for this port, instead of delivering it to a pod.
     fn takes_notices(&self, member: &Member<'_>, port: &ServicePort) -> bool {
-        // A node that blocked paths have isolated may have rules only for the ports that are steered regardless.
-        let is_isolated = member.details.is_some_and(|details| details.all.is_some());
+        // An isolated peer has left its Services to kube-proxy because of a firewall between the nodes, and may have
+        // removed their rules. It is only sure to have rules for a port whose annotation forces steering.
+        let is_isolated = member.reports_isolation();
         let is_steered_regardless = port.searches_blocked && !port.is_fallback();
         if is_isolated && !is_steered_regardless {
             return false;
@@ -151,6 +156,7 @@ impl TrackingNodes {
         older_proxies::takes_notices(member, port.frontend.protocol)
     }
 
+    /// Updates `unaware`. This must run while `self.ports` still has the ports of the previous update.
     fn find_unaware(&mut self, ports: &[ServicePort], peers: &Peers) {
         self.unaware.retain(|(frontend, node)| {
             self.ports.contains_key(frontend) && peers.get(node) != Some(&PeerState::Up)
@@ -187,7 +193,8 @@ fn owner_with_kube_proxy_flows(port: &ServicePort) -> Option<IpAddr> {
 
 /// The peers that need this node's notices for a port: the other tracking nodes, and the VIP's owner.
 fn audience(own: IpAddr, port: &ServicePort, tracking_nodes: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
-    // Even a node without flows reports the traffic of the single clients that it leaves to kube-proxy.
+    // `client_steps` lists single clients that have fallen back, as to kube-proxy. The pods' nodes may no longer see
+    // such a client, so even a node without flows sends them notices to show that it is still active.
     let sends_notices = tracking_nodes.contains(&own) || !port.client_steps.is_empty();
     let mut audience = BTreeSet::new();
     if sends_notices {
@@ -201,7 +208,8 @@ fn audience(own: IpAddr, port: &ServicePort, tracking_nodes: &BTreeSet<IpAddr>) 
     audience
 }
 
-/// Whether a peer may have flows while its proxy cannot update its Lease.
+/// Whether a peer may have flows while its proxy cannot update its Lease. An `Up` peer keeps its Lease current, and one
+/// that is dead (`Down`) or has no rules (`Absent`) is not searched anyway.
 fn may_have_unreported_flows(state: Option<PeerState>) -> bool {
     state.is_some_and(|state| !matches!(state, PeerState::Up | PeerState::Down | PeerState::Absent))
 }
@@ -235,6 +243,8 @@ fn next_stages(
     if port.frontend.protocol == Protocol::Udp {
         return stages;
     }
+    // The nodes that remain in `before` get no new flows any more. Each stays for the timeout, which starts over for as
+    // long as its Lease cannot be trusted.
     for (node, stage) in before {
         let until = match stage {
             Stage::Former { until } if now < until => until,

@@ -16,6 +16,8 @@
 //! [`ClientMonitor::probe`] starts trials, and [`ClientMonitor::evaluate`] concludes that it needs kube-proxy. The next
 //! sample turns that into a finding, which changes the rules and reaches the peers through this node's Lease.
 //! [`ClientMonitor::take_stale`] then returns the client's flows, so that its next packet takes the new path.
+//!
+//! A [`Subject`] is a client's address together with the *frontend* (VIP, protocol and port) that it uses.
 
 mod endpoints;
 pub(crate) mod findings;
@@ -45,7 +47,7 @@ use self::unresolved::UnresolvedClients;
 use super::default_route::Handshakes;
 use crate::backend::probe::{Ids, Probe, Results};
 use crate::backend::{Backend, FlowState, Stale, Traffic};
-use crate::steering::{Flow, Protocol, Subject, foreign_address};
+use crate::steering::{Flow, Protocol, Subject, dummy_address};
 
 /// The most flows of one list that a sample looks up in conntrack.
 const MAX_LOOKUPS: usize = 256;
@@ -60,10 +62,13 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct ClientMonitor {
     endpoints: LocalEndpoints,
+    /// Clients that have had replies, to compare a failing client with.
     served: ServedClients,
     obstacles: Obstacles,
     pods: PodChecks,
+    /// The served clients that this node publishes for its peers' trials.
     offers: Offers,
+    /// Clients that do not answer ARP or NDP. They only cause a warning.
     unresolved: UnresolvedClients,
     /// The findings by Service UID. Only a sample updates them, which limits the nftables transactions that clients
     /// can cause.
@@ -108,13 +113,15 @@ impl ClientMonitor {
             .find(|finding| finding.fault.step == Step::KubeProxy && finding.fault.cause == cause)?;
         let mut subject = finding.subject;
         if finding.is_idle {
-            subject.client = foreign_address(Family::of(subject.client));
+            subject.client = dummy_address(Family::of(subject.client));
         }
         Some(subject)
     }
 
-    /// The evidence about the default route. A `NodeRoute` finding counts as stalled handshakes, because those that led
-    /// to it are no longer sampled, and may date from before a restart.
+    /// Whether TCP handshakes finish when the reply leaves by a doubtful interface, as with a second default route.
+    ///
+    /// A finding with the cause `NodeRoute` (replies leave by a wrong interface) counts as stalled handshakes. Its
+    /// clients have fallen back to kube-proxy, perhaps before a restart, so the samples no longer show their stalls.
     pub(crate) fn handshakes(&self) -> Handshakes {
         match self.blocked_by(Cause::NodeRoute) {
             Some(_) => self.handshakes.max(Handshakes::Stalled),
@@ -174,7 +181,8 @@ impl ClientMonitor {
         for flow in flows_to_look_up(&traffic.unanswered, self.sample_number) {
             let state = flow_state(flow);
             self.examine_unanswered(now, flow, state);
-            // Trials without a peer arrive by loopback, and so miss filters that depend on the interface.
+            // Trials normally come back from a peer. Without one they arrive by loopback, and miss the filters that
+            // depend on the interface. No trial may then explain this failure, so it deserves a warning.
             if route.peer.is_none()
                 && flow.frontend.protocol == Protocol::Tcp
                 && state == FlowState::Unanswered
@@ -209,7 +217,8 @@ impl ClientMonitor {
         let mut probes = self
             .obstacles
             .probe(now, route, &self.endpoints, &self.served, ids);
-        // A trial without a peer can fail a reverse path filter that clients pass.
+        // Check pods only through a peer. A reverse path filter can drop a trial that arrives by loopback, although
+        // real clients pass.
         if route.peer.is_some() && !self.endpoints.is_empty() {
             self.pods
                 .suspect(now, &backend.failed_connections(), &self.endpoints);
@@ -256,7 +265,8 @@ impl ClientMonitor {
         if !is_blocked {
             return None;
         }
-        // A filter may pass a session that has had replies, and that session may only be sending keepalives.
+        // Keep a flow that has had replies, because a firewall may still pass established flows. It may look unanswered
+        // only because the client now sends keepalives that need no reply.
         if finding.fault.cause == Cause::ForwardFilter && state != FlowState::Unanswered {
             return None;
         }
@@ -266,6 +276,7 @@ impl ClientMonitor {
         }
         // A wrong route also breaks the masqueraded flows that this node's kube-proxy took during the change of step.
         if finding.fault.cause == Cause::NodeRoute && self.endpoints.is_fallback_client(flow.into()) {
+            // Delete all the client's UDP flows and unfinished handshakes.
             return Some(Stale::Client(flow.frontend, flow.client.ip()));
         }
         Some(Stale::Direct(flow))
@@ -307,7 +318,8 @@ impl ClientMonitor {
     fn learn_from_peers(&mut self, now: Duration, peers: &[&FamilyDetails]) {
         let reports = || peers.iter().flat_map(|details| details.clients.values());
 
-        // A peer's fallback hides the same obstacle on this node, which clients would meet when the peer recovers.
+        // Test the peers' blocked clients here too. While a peer makes them fall back, their traffic cannot reveal the
+        // same obstacle on this node, and they would fail again as soon as that peer recovers.
         let for_all_clients = peers.iter().flat_map(|details| details.obstacles.values());
         let for_some_clients = reports().filter_map(|report| report.obstacle.as_ref());
         for obstacle in for_all_clients.chain(for_some_clients) {
@@ -344,7 +356,7 @@ impl ClientMonitor {
 
 fn log_changed_steps(previous: Option<&Finding>, finding: &Finding) {
     for (client, step) in &finding.clients {
-        let is_real_client = *client != foreign_address(Family::of(*client));
+        let is_real_client = *client != dummy_address(Family::of(*client));
         let previous_step = previous.and_then(|previous| previous.clients.get(client));
         if is_real_client && previous_step != Some(step) {
             info!(

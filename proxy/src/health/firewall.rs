@@ -1,8 +1,9 @@
 //! Finds out whether a filter that keeps a client from this node's pods is a firewall that only this node has.
 //!
 //! Such a firewall also defeats kube-proxy here, so the node should give up its VIPs. Unlike a NetworkPolicy, it also
-//! drops packets that are not for a pod. The probes therefore come back from a peer like a client's packets, and are
-//! then translated to that peer's address. They are datagrams, which the rules drop once they have passed the filters.
+//! drops packets that are not for a pod. So this node sends UDP probes to a peer, which returns them like a client's
+//! packets. This node then forwards them toward that peer's address instead of a pod's. Its rules record and drop the
+//! probes that have passed the filters. A *control* is a probe that must pass for a round's failure to count.
 //!
 //! For example, n1 forwards only packets from the cluster's own addresses. It drops the probes from the client's
 //! address and from an arbitrary one, and passes the probe from n2's address. n2 does forward a datagram from the
@@ -18,7 +19,7 @@ use super::clients::Route;
 use super::evidence::{Evidence, Outcome, Scope};
 use crate::backend::probe::Checkpoint::{Delivered, Returned};
 use crate::backend::probe::{Ids, Probe, ProbeKind, Results};
-use crate::steering::{Protocol, Subject, foreign_address};
+use crate::steering::{Protocol, Subject, dummy_address};
 
 /// The interval between rounds, unless a fault is being confirmed.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -27,6 +28,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const MAX_PEERS: usize = 4;
 
 pub(super) struct Firewall {
+    /// Counts the failed rounds. It has a verdict while this node's firewall is held to be at fault.
     evidence: Evidence<()>,
     round: Option<Round>,
     /// When to start the next round.
@@ -122,7 +124,7 @@ impl Firewall {
             from_node: ids.next(),
             through_peers: ids.next(),
         };
-        let arbitrary = foreign_address(Family::of(client));
+        let arbitrary = dummy_address(Family::of(client));
         let through_this_node = |source, id| Probe {
             kind: ProbeKind::Masqueraded,
             protocol: Protocol::Udp,

@@ -18,7 +18,7 @@ use ferrolb_crds::datapath::Cause;
 use super::evidence::{Evidence, MAX_DELAY, Outcome, Scope};
 use crate::backend::SendError;
 use crate::backend::probe::{Checkpoint, Ids, Probe, ProbeKind, Results};
-use crate::steering::{Protocol, foreign_address};
+use crate::steering::{Protocol, dummy_address};
 
 /// The interval between rounds on a path whose state is not in doubt. Other paths are probed at every tick.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -34,9 +34,9 @@ pub(super) struct Target {
     /// Whether the peer has been silent for the whole grace period. It then gets no traffic, so its path does not
     /// matter.
     pub(super) is_dead: bool,
-    /// This node's address, set only if the peer seems to have no rules. Probes then test only this node's output
-    /// filter, which could be hiding the peer's answers too. They use this source so that the peer's resets go to no
-    /// other host.
+    /// This node's address, set only if the peer seems to have no FerroLB rules. An output filter on this node would
+    /// give the same impression, so probes are still sent, to see whether sending fails. Such a peer answers them with
+    /// resets, so they use this source instead of the dummy address.
     pub(super) own_source: Option<IpAddr>,
 }
 
@@ -66,6 +66,7 @@ struct Path {
     /// The latest value of [`Target::is_dead`].
     is_dead: bool,
     state: State,
+    /// Counts the rounds' outcomes. It has a *verdict*, the cause, once enough rounds in a row have failed.
     evidence: Evidence<Cause>,
     /// When the path was last seen without a verdict.
     last_unblocked: Duration,
@@ -168,7 +169,7 @@ impl Paths {
             };
             let id = ids.next();
             path.start_round(now, id, target);
-            let source = target.own_source.unwrap_or(foreign_address(Family::of(*via)));
+            let source = target.own_source.unwrap_or(dummy_address(Family::of(*via)));
             let destination = match servers.get(path.server_index % servers.len().max(1)) {
                 Some(server) if target.has_rules() => *server,
                 _ => SocketAddr::new(*via, probe_port),
@@ -193,7 +194,7 @@ impl Paths {
     }
 
     /// Whether no round has decided about the path yet.
-    pub(crate) fn is_new(&self, via: IpAddr) -> bool {
+    pub(crate) fn is_untested(&self, via: IpAddr) -> bool {
         self.paths.get(&via).is_none_or(|path| path.state == State::New)
     }
 
@@ -205,7 +206,7 @@ impl Paths {
     pub(crate) fn blocked(&self, via: IpAddr) -> Option<Blocked> {
         let path = self.paths.get(&via)?;
         match path.state {
-            State::Blocked(blocked) if is_local(blocked.cause) || !path.is_dead => Some(blocked),
+            State::Blocked(blocked) if is_on_this_node(blocked.cause) || !path.is_dead => Some(blocked),
             _ => None,
         }
     }
@@ -290,7 +291,7 @@ impl Path {
             return Outcome::Passed;
         }
         // A silent peer returns nothing, but a successful send shows that a fault on this node is gone.
-        let had_local_fault = self.evidence.verdict().is_some_and(is_local);
+        let had_local_fault = self.evidence.verdict().is_some_and(is_on_this_node);
         if had_local_fault && latest.error.is_none() && !target.is_alive {
             return Outcome::Passed;
         }
@@ -312,9 +313,11 @@ impl Path {
         target: &Target,
     ) -> State {
         if let Some(cause) = self.evidence.verdict()
-            && (target.has_rules() || is_local(cause))
+            && (target.has_rules() || is_on_this_node(cause))
         {
-            // On a recovering path, the peer may end its isolation first. This node must not take that over.
+            // One end of a settled path must stop steering (see `partition`). When the firewall is removed, the peer
+            // may resume before this node's verdict ends. A passed round therefore unsettles the path, or this node
+            // would stop steering in the peer's place.
             let is_settled = now >= self.last_unblocked + REPORTED_WITHIN && outcome != Outcome::Passed;
             return State::Blocked(Blocked { cause, is_settled });
         }
@@ -329,13 +332,23 @@ impl Path {
 }
 
 /// Whether a cause lies on this node rather than on the way to the peer.
-pub(crate) const fn is_local(cause: Cause) -> bool {
+pub(crate) const fn is_on_this_node(cause: Cause) -> bool {
     matches!(cause, Cause::OutputFilter | Cause::ProbesUnavailable)
 }
 
 /// Whether steered datagrams cross a path that is blocked for this cause.
 pub(crate) const fn passes_udp(cause: Cause) -> bool {
     matches!(cause, Cause::StatefulFirewall | Cause::ProbesUnavailable)
+}
+
+#[cfg(test)]
+impl Paths {
+    /// Makes a path blocked, or else open, without probing it.
+    pub(super) fn set(&mut self, via: IpAddr, blocked: Option<Blocked>) {
+        let mut path = Path::new(Duration::ZERO);
+        path.state = blocked.map_or(State::Open, State::Blocked);
+        self.paths.insert(via, path);
+    }
 }
 
 #[cfg(test)]

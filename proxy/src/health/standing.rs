@@ -3,6 +3,9 @@
 //! A node goes on standby if it cannot route, or if its proxy is *behind*: its watches fail although the API server is
 //! up, so it misses changes that its peers know of. An API server outage does not count, because every proxy and
 //! kube-proxy is then equally outdated.
+//!
+//! A node on *standby* gets new flows only if no other node can serve them. For example, a proxy whose credentials are
+//! revoked goes on standby after 2 s. After 70 s it is *stale*, and its rules leave new flows to kube-proxy.
 
 use std::time::Duration;
 
@@ -20,7 +23,7 @@ const STANDBY_AFTER: Duration = Duration::from_secs(2);
 const STALE_AFTER: Duration = Duration::from_secs(70);
 
 /// The reason that logs and the readiness check give while the proxy is behind.
-pub(crate) const BEHIND: &str = "the watches fail, although the API server is up";
+pub(crate) const WATCHES_FAIL: &str = "the watches fail, although the API server is up";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RoutingFault {
@@ -81,10 +84,10 @@ impl OwnStanding {
     fn decide(&self, now: Duration, fault: Option<RoutingFault>) -> (Standing, Option<&'static str>) {
         let has_lasted = |since: Option<Duration>, limit| since.is_some_and(|since| now >= since + limit);
         if has_lasted(self.behind_since, STALE_AFTER) {
-            return (Standing::Stale, Some(BEHIND));
+            return (Standing::Stale, Some(WATCHES_FAIL));
         }
         if has_lasted(self.behind_since, STANDBY_AFTER) {
-            return (Standing::Standby, Some(BEHIND));
+            return (Standing::Standby, Some(WATCHES_FAIL));
         }
         if fault == Some(RoutingFault::ForwardingOff) {
             return (Standing::Standby, Some("IP forwarding is off"));

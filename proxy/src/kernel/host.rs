@@ -12,7 +12,7 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 
 use crate::backend::{Network, SlaacAddress};
-use crate::steering::{Interface, foreign_address};
+use crate::steering::{Interface, dummy_address};
 
 /// The interfaces that reveal Cilium, and Calico in eBPF mode.
 const EBPF_INTERFACES: [&str; 2] = ["cilium_host", "bpfin.cali"];
@@ -80,7 +80,7 @@ pub(super) fn discover(family: Family) -> io::Result<Network> {
 /// Rereads what can change without a netlink notification. That includes the default route, which can expire in IPv6.
 pub(super) fn refresh(family: Family, known: Network) -> Network {
     Network {
-        default_source: source_for(foreign_address(family)).ok(),
+        default_source: source_for(dummy_address(family)).ok(),
         is_tracking_loose: !fs::read_to_string(TCP_LOOSE).is_ok_and(|value| value.trim() == "0"),
         has_ipvs: fs::exists(IPVS).unwrap_or(true),
         ..known

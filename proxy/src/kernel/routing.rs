@@ -97,6 +97,7 @@ impl Routing {
     /// Adds the missing `entries`, and deletes all others of FerroLB.
     pub(super) fn apply(&mut self, socket: &Socket, entries: &BTreeSet<Entry>) -> io::Result<()> {
         self.inherited.clear();
+        // Turn off the sysctls that are no longer wanted, before the rules that record them are deleted.
         for link in self.marked_links.clone() {
             if !entries.contains(&Entry::SourceMarks(link.clone())) {
                 if has_source_marks(&link) {
@@ -105,6 +106,7 @@ impl Routing {
                 self.marked_links.remove(&link);
             }
         }
+        // Delete the unwanted routes and rules. The wanted ones that the kernel lacks remain in `missing`.
         let mut missing = BTreeMap::from_iter(
             entries
                 .iter()
@@ -118,6 +120,7 @@ impl Routing {
                 present.delete(socket)?;
             }
         }
+        // Add those in order. A sysctl is turned on only after the rule that records it exists.
         for entry in entries {
             let needs_marks = match entry {
                 Entry::SourceMarks(link) if !has_source_marks(link) => Some(link),

@@ -6,6 +6,9 @@
 //!
 //! nftables has no variables, so the rules keep the ID of the *selected node* in the packet's priority. Expressions
 //! that the netlink library lacks are built from numbered attributes, which a comment names as in `nf_tables.h`.
+//!
+//! A packet's TTL encodes its [`Phase`], the reason why a peer forwarded it. A *permit* is an expiring set of the
+//! interfaces on which the rules may steer.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Range, RangeInclusive};

@@ -40,7 +40,8 @@ pub(super) struct Table {
     socket: Socket,
     /// The installed ruleset, or `None` if the kernel's state is unknown.
     applied: Option<Ruleset>,
-    /// The generation at the last audit, minus [`RENEWALS`].
+    /// The generation at the last audit, minus [`RENEWALS`]. A renewal raises both numbers, so the difference changes
+    /// only with other transactions.
     audited_generation: Option<u32>,
 }
 

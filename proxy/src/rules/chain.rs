@@ -1,4 +1,7 @@
 //! The kinds of chain, and their names in the kernel.
+//!
+//! A *search* passes a packet from node to node to find its flow's conntrack entry. To *sample* a flow is to list it in
+//! a set that the proxy's failure detectors read.
 
 use std::fmt;
 use std::net::IpAddr;

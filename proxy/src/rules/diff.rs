@@ -60,7 +60,8 @@ pub(crate) fn update<'a>(old: &'a Ruleset, new: &'a Ruleset) -> Vec<Command<'a>>
         if old == new {
             continue;
         }
-        // The elements of the other sets expire, and deleting one that is gone would fail the transaction.
+        // Delete only from planned sets, which the proxy alone fills. The elements of the other sets expire, and
+        // deleting one that is gone would fail the transaction.
         if set.is_planned() {
             for chunk in difference(old, new).chunks(ELEMENTS_PER_COMMAND) {
                 commands.push(Command::DeleteElements(set, chunk.to_vec()));

@@ -61,7 +61,8 @@ pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
     ruleset
 }
 
-/// Enables steering on the host's interfaces. A stale node leaves new flows to kube-proxy.
+/// Adds the *permits*: expiring elements that enable steering on an interface, also on one that is `away` because it
+/// has lost its address. A stale node, whose watches have failed for long, leaves new flows to kube-proxy.
 fn grant_permits(ruleset: &mut Ruleset, steering: Steering<'_>) {
     let host = steering.host;
     for permit in Permit::ALL {
@@ -77,12 +78,14 @@ fn grant_permits(ruleset: &mut Ruleset, steering: Steering<'_>) {
 fn add_host_elements(ruleset: &mut Ruleset, steering: Steering<'_>) {
     let host = steering.host;
     if steering.standing == Standing::Serving {
-        // New rules would otherwise be on standby until the next heartbeat.
+        // Add a first heartbeat. New rules would otherwise take their proxy for stopped until it sends one.
         ruleset.insert(Set::Heartbeats, Key::Number(node_id(host.address)), Value::None);
     }
+    // The sources of the speakers' test connections, which the rules leave to kube-proxy.
     for address in &host.checkers {
         ruleset.insert(Set::Checkers, Key::Address(*address), Value::None);
     }
+    // The interfaces by which a reply is known to reach its client.
     for &index in &host.exits {
         if host.unproven_exit != Some(index) {
             ruleset.insert(Set::Exits, Key::Number(index), Value::None);

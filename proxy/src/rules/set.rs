@@ -30,7 +30,7 @@ pub(crate) enum Set {
     /// The VIPs that arrive through a router.
     Routed,
     Frontends,
-    /// Frontends whose UDP flows never become sessions.
+    /// Frontends of DNS over UDP, whose flows are never added to [`Self::Sessions`].
     Dns,
     /// Frontends whose new flows can go to an endpoint on this node.
     Hosted,
@@ -94,7 +94,7 @@ pub(crate) enum Set {
     /// The positions in [`Self::BOUNDED`] of the sets that have lately lacked room.
     Overflows,
     /// The IDs of the nodes whose proxies have lately said that they serve. One more ID, derived from
-    /// [`crate::steering::foreign_address`], is present while any peer says that its watches work.
+    /// [`crate::steering::dummy_address`], is present while any peer says that its watches work.
     Heartbeats,
     /// The interfaces on which segments of unknown connections arrive while no peer answers.
     Strays,

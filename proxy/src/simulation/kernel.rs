@@ -26,7 +26,7 @@ use crate::rules::{Forwarding, Key, Phase, Ruleset, Set};
 use crate::steering::ids::node_id;
 use crate::steering::peers::Peers;
 use crate::steering::{
-    Flow, Frontend, Host, Interface, Permit, Protocol, ServicePort, Standing, Steering, foreign_address,
+    Flow, Frontend, Host, Interface, Permit, Protocol, ServicePort, Standing, Steering, dummy_address,
 };
 
 /// What a node's proxy and its packets share. It lasts until the node loses power.
@@ -192,7 +192,7 @@ impl Backend for Kernel {
             .is_some_and(|rules| !rules.elements(Set::Vips).is_empty())
     }
 
-    fn listen(&mut self, host: &Host) -> Result<()> {
+    fn install_probe_rules(&mut self, host: &Host) -> Result<()> {
         self.host = Some(host.clone());
         let ruleset = plan::probes::ruleset(host, &self.targets);
         self.machine.borrow_mut().netfilter.probes = Some(ruleset.into());
@@ -267,7 +267,7 @@ impl Backend for Kernel {
             .endpoint
             .map_or(0, |endpoint| *self.targets.entry(endpoint).or_insert(next));
         if let Some(host) = self.host.clone().filter(|_| target == next) {
-            self.listen(&host).unwrap();
+            self.install_probe_rules(&host).unwrap();
         }
         let packet = Packet {
             source: probe.source,
@@ -337,7 +337,7 @@ impl Backend for Kernel {
     }
 
     fn hears_current_proxy(&mut self) -> bool {
-        let any = Element::Number(node_id(foreign_address(Family::V4)));
+        let any = Element::Number(node_id(dummy_address(Family::V4)));
         self.elements(Set::Heartbeats, Duration::ZERO).contains(&any)
     }
 

@@ -112,7 +112,7 @@ impl Proxy {
     pub(super) fn work(&mut self, now: Duration) -> bool {
         let mut peers = Peers::new();
         for (peer, (liveness, replies)) in &mut self.sessions {
-            liveness.record(&mem::take(replies), self.round, self.cluster.is_current());
+            liveness.record(&mem::take(replies), self.round, self.cluster.watches_work());
             peers.extend(liveness.state().map(|state| (*peer, state)));
         }
         let mut needs_sync = peers != self.peers;

@@ -21,7 +21,7 @@ use super::stack::Stack;
 use crate::backend::TrackedFlow;
 use crate::rules::plan::fixtures;
 use crate::rules::{Forwarding, Phase};
-use crate::steering::{Flow, Protocol, foreign_address};
+use crate::steering::{Flow, Protocol, dummy_address};
 
 /// The default of the most time that an update takes to reach a proxy.
 pub(super) const WATCH_DELAY: Duration = Duration::from_millis(400);
@@ -272,7 +272,7 @@ impl World {
                 packet.ttl != Phase::Notice as u8 || journey.deliveries.is_empty(),
                 "D2: {packet:?}"
             );
-            let is_leaked = packet.source.ip() != foreign_address(Family::V4)
+            let is_leaked = packet.source.ip() != dummy_address(Family::V4)
                 && (journey.has_reply(Kind::SynAck) || journey.has_reply(Kind::Datagram));
             assert!(journey.is_untracked && !is_leaked, "D14: {packet:?}: {journey:?}");
         }

@@ -2,6 +2,9 @@
 //!
 //! This is independent of the steering, so it also holds for Services that kube-proxy serves. A gateway is used only
 //! while it answers ARP or NDP, so a wrong one leaves the replies on the node's own routes.
+//!
+//! For example, a pool on VLAN 20 has the gateway 10.0.20.1. Once that address resolves on `eth0.20`, it becomes an
+//! *exit* for the pool's VIPs. If it then stays unresolved for 4 s, the exit is removed and reported as a problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -55,7 +58,7 @@ enum Neighbor {
 }
 
 /// A gateway that this node would use if it works.
-struct Candidate<'h, 'w> {
+struct PossibleExit<'h, 'w> {
     exit: Exit<'h>,
     /// The first VIP that wants the gateway. Messages name its pool.
     wanted: Wanted<'w>,
@@ -96,11 +99,11 @@ impl Gateways {
         wanted: &[Wanted<'_>],
         mut resolve: impl FnMut(u32, IpAddr) -> bool,
     ) -> (Exits<'h>, BTreeSet<String>) {
-        let candidates = candidates(host, wanted);
-        self.neighbors.retain(|key, _| candidates.contains_key(key));
+        let possible_exits = possible_exits(host, wanted);
+        self.neighbors.retain(|key, _| possible_exits.contains_key(key));
         let mut exits = Exits::new();
         let mut problems = BTreeSet::new();
-        for (key, Candidate { exit, wanted }) in candidates {
+        for (key, PossibleExit { exit, wanted }) in possible_exits {
             let describe = |problem| wanted.describe(&format!("{problem} {}", exit.link.name));
             if let Some(problem) = wanted.misconfiguration(exit.link) {
                 problems.insert(describe(problem));
@@ -121,6 +124,7 @@ impl Gateways {
                 problems.insert(describe("exceeds the node's limit of 32 gateways, on"));
                 continue;
             };
+            // A new gateway that has not answered yet is neither used nor reported.
             if matches!(neighbor, Neighbor::Resolved { .. }) {
                 exits.insert(number, exit);
             }
@@ -130,8 +134,11 @@ impl Gateways {
 }
 
 /// Groups the VIPs in this node's subnets by their interface and gateway.
-fn candidates<'h, 'w>(host: &'h Host, wanted: &[Wanted<'w>]) -> BTreeMap<NeighborKey, Candidate<'h, 'w>> {
-    let mut candidates = BTreeMap::new();
+fn possible_exits<'h, 'w>(
+    host: &'h Host,
+    wanted: &[Wanted<'w>],
+) -> BTreeMap<NeighborKey, PossibleExit<'h, 'w>> {
+    let mut possible_exits = BTreeMap::new();
     for &wanted in wanted {
         let Wanted { vip, gateway, .. } = wanted;
         // A VIP that is the node's own address is left out, because it also has connections that are not a Service's.
@@ -141,17 +148,19 @@ fn candidates<'h, 'w>(host: &'h Host, wanted: &[Wanted<'w>]) -> BTreeMap<Neighbo
         let Some(link) = link else {
             continue;
         };
-        let candidate = candidates.entry((link.index, gateway)).or_insert(Candidate {
-            exit: Exit {
-                gateway,
-                link,
-                vips: Vec::new(),
-            },
-            wanted,
-        });
-        candidate.exit.vips.push(vip);
+        let possible = possible_exits
+            .entry((link.index, gateway))
+            .or_insert(PossibleExit {
+                exit: Exit {
+                    gateway,
+                    link,
+                    vips: Vec::new(),
+                },
+                wanted,
+            });
+        possible.exit.vips.push(vip);
     }
-    candidates
+    possible_exits
 }
 
 /// An unused number for an exit. It starts from a checksum of the gateway, so that a restarted proxy derives the same

@@ -46,7 +46,7 @@ impl PeerState {
     pub(crate) const LABELS: [&str; 5] = ["up", "joining", "standby", "down", "absent"];
 
     /// Whether packets are forwarded to the peer, and searches visit it.
-    pub(crate) const fn is_searched(self) -> bool {
+    pub(crate) const fn is_live(self) -> bool {
         matches!(self, Self::Joining | Self::Up | Self::Standby | Self::Expired)
     }
 
@@ -93,8 +93,8 @@ impl PeerState {
     }
 }
 
-/// Whether a failed search proves that a connection is gone. It does not if a peer that may be alive was left
-/// out, or if the others may still be looking for a returning node's connections.
+/// Whether a failed search proves that a connection is gone. It does not if the search skips a peer that may be alive.
+/// Nor does it while a peer is joining, because other nodes may not have noticed its return, and still skip it.
 pub(crate) fn is_settled(peers: &Peers) -> bool {
     !is_changing(peers) && !peers.values().any(|state| *state == PeerState::Unreachable)
 }

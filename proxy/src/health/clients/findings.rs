@@ -2,6 +2,9 @@
 //!
 //! A finding says which clients of a Service an obstacle, such as a firewall or a route, keeps from this node's pods.
 //! The peers read it to apply the same fallback. A restarted proxy reads its own, so that the fallback stays in force.
+//!
+//! The Lease names one blocked client as the example, with the cause and the *step* that serves it: masquerade or
+//! kube-proxy. A [`Subject`] is a client's address together with the *frontend* (VIP, protocol and port) that it uses.
 
 use std::net::SocketAddr;
 
@@ -58,6 +61,7 @@ impl<'a> Published<'a> {
         })
     }
 
+    /// Whether the obstacle blocks all clients, or all that were tested (`spares_none`). `None` if some may be served.
     fn extent(self) -> Option<Extent> {
         if self.general.is_some() {
             return Some(Extent::All);
@@ -80,7 +84,8 @@ pub(crate) fn describe(uid: &str, finding: Option<&Finding>, served: Option<Subj
         report.served = Some(ServedClient::new(subject.client, server, is_udp));
     }
     if let Some(finding) = finding {
-        // The peers imitate the obstacle's client, so an idle one is left out unless the whole Service falls back.
+        // The peers send probes from the example client's address, which should stop once that client is idle. A
+        // fallback of the whole Service depends on this entry, however, so then it stays.
         if !finding.is_idle || finding.extent == Some(Extent::All) {
             let Fault { step, cause } = finding.fault;
             let (server, is_udp) = finding.subject.frontend.published();

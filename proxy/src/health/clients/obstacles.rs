@@ -12,6 +12,9 @@
 //!
 //! This file sorts events by Service, and limits the rate of probes. [`service`] decides about one Service, [`case`]
 //! about one client, and [`experiment`] about one trial.
+//!
+//! A *case* is the state of one suspicion or verdict, and a [`Finding`] sums up a Service's verdicts. A [`Subject`] is
+//! a client's address together with the *frontend* (VIP, protocol and port) that it uses.
 
 mod case;
 mod experiment;
@@ -176,6 +179,7 @@ impl Obstacles {
             let Some(endpoint) = due.case.endpoint(endpoints.of(due.subject.frontend)) else {
                 continue;
             };
+            // Probes normally go to a peer and back. If those were lost lately, this node sends them to itself.
             let route = if due.case.uses_peer() {
                 route
             } else {

@@ -66,6 +66,7 @@ struct Check {
     /// The client whose failure started the check.
     subject: Subject,
     started: Duration,
+    /// The trials' conclusion. It has a verdict while the pod counts as exited.
     evidence: Evidence<Fault>,
     state: State,
     /// The earliest time for the pod's next trial.
@@ -239,6 +240,7 @@ fn attempts(
     }
     tcp_ports.sort_by_key(|(frontend, _)| served_client(*frontend).is_none());
 
+    // The control goes to FerroLB's probe port, on which no application listens.
     let control = Attempt {
         purpose: Purpose::ClosedPort,
         kind: Masqueraded,
@@ -258,7 +260,7 @@ fn attempts(
         attempts.extend([
             attempt(Direct, client),
             attempt(Masqueraded, client),
-            attempt(Direct, route.foreign_node()),
+            attempt(Direct, route.other_node_address()),
         ]);
     }
     attempts

@@ -2,6 +2,9 @@
 //!
 //! When another client fails, the detectors also send probes from these addresses. That tells a fault that affects
 //! everyone from a policy that denies only some clients.
+//!
+//! The *direct path* delivers a client's packets without masquerading. A [`Subject`] is a client's address together
+//! with the *frontend* (VIP, protocol and port) that it uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};

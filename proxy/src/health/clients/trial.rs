@@ -145,7 +145,7 @@ impl<P: Copy> Trial<P> {
 
 impl Route {
     /// The source of a flow that kube-proxy has masqueraded on another node.
-    pub(super) fn foreign_node(self) -> IpAddr {
+    pub(super) fn other_node_address(self) -> IpAddr {
         self.other.unwrap_or(self.node)
     }
 }

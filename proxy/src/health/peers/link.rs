@@ -5,6 +5,9 @@
 //!
 //! In a two-node cluster, no third node can settle the question, so *strays* do: TCP segments of connections that this
 //! node does not know. They show that the silent peer's clients reach this node.
+//!
+//! For example, n2 loses power, and its VIP moves to n1. n2's clients now send their segments to n1. One grace period
+//! after the first of them, n1 accepts that n2 is `Down`. Had n1 been cut off instead, no stray would have arrived.
 
 use std::time::Duration;
 
@@ -47,7 +50,7 @@ impl Link {
 
     /// Changes the `Down` peers to `Unreachable` if this node may be the one that was cut off.
     pub(crate) fn evaluate(&mut self, peers: &mut Peers, has_carrier: bool) {
-        let hears_peer = peers.values().any(|state| state.is_searched());
+        let hears_peer = peers.values().any(|state| state.is_live());
         if !has_carrier {
             self.is_proven = false;
         } else if hears_peer {

@@ -1,5 +1,6 @@
 //! Derives one peer's [`PeerState`] from rounds of liveness probes.
 //!
+//! A *permit* is an expiring nftables element that lets a node's rules steer new flows, or established ones.
 //! Each probe asks about one [`Permit`], and the peer's rules answer only while they have it. The peer's proxy keeps
 //! renewing both permits. Without a proxy, `New` expires after 30 s, and `Established` ten minutes later.
 //!
@@ -13,6 +14,10 @@
 //! | Has no rules | `Absent` |
 //!
 //! Time is the sum of the rounds' planned lengths, so a stall of the local process does not count against a peer.
+//!
+//! For example, with the default settings, a peer reboots. It is `Suspect` within 200 ms, and `Down` after 5 s. Its new
+//! kernel has no rules, and *refuses* probes with an ICMP error. If its proxy starts within two minutes, the peer
+//! returns through `Answering`. Otherwise it is `Absent`, and the Services with pods on it fall back to kube-proxy.
 
 use std::time::Duration;
 
@@ -93,7 +98,8 @@ pub(crate) struct Liveness {
     presence: Presence,
     proxy: PeerProxy,
     since_answer: Duration,
-    /// Like `since_answer`, but it stops growing while a removed peer must not become absent.
+    /// The silence that counts against the peer: first toward its removal, and then toward [`ABSENT_AFTER`]. After the
+    /// removal, it grows only while [`Self::may_become_absent`] holds.
     missed: Duration,
     /// The time since the peer last answered for [`Permit::New`], or since it returned if that was later.
     since_new_permit: Duration,
@@ -155,17 +161,18 @@ impl Liveness {
         !self.missed.is_zero() && !self.is_removed()
     }
 
-    /// Ends a round of this length. `is_api_current` tells whether this proxy's watches work.
-    pub(crate) fn record(&mut self, replies: &Replies, length: Duration, is_api_current: bool) {
+    /// Ends a round of this length. `watches_work` tells whether this proxy's watches work.
+    pub(crate) fn record(&mut self, replies: &Replies, length: Duration, watches_work: bool) {
         let is_answered = !replies.permits.is_empty();
         if is_answered {
             self.record_answer();
         } else {
-            self.record_miss(replies.is_refused, length, is_api_current);
+            self.record_miss(replies.is_refused, length, watches_work);
         }
         self.advance_timers(replies, length);
 
         if is_answered {
+            // Set this first, because `state` returns `None` while the proxy is unknown.
             self.proxy = PeerProxy::Running;
             if self.state() == Some(PeerState::Expired) {
                 self.proxy = PeerProxy::Missing;
@@ -177,18 +184,20 @@ impl Liveness {
 
     fn record_answer(&mut self) {
         if self.state() == Some(PeerState::Suspect) {
-            // The peer's own grace period has not ended either, so it resets no connection and can skip `Answering`.
+            // The outage was shorter than the grace period, so the peer cannot have declared the other nodes down. It
+            // will reset none of their connections, and can skip `Answering`.
             self.presence = Presence::AliveFor(JOINING_AFTER);
         }
         self.since_answer = Duration::ZERO;
         self.missed = Duration::ZERO;
     }
 
-    fn record_miss(&mut self, is_refused: bool, length: Duration, is_api_current: bool) {
+    fn record_miss(&mut self, is_refused: bool, length: Duration, watches_work: bool) {
         self.since_answer = self.since_answer.saturating_add(length);
         if is_refused && self.is_absent_on_refusal() {
+            // This exceeds `ABSENT_AFTER`, so the peer is absent at once.
             self.missed = Duration::MAX;
-        } else if !self.is_removed() || self.may_become_absent(is_api_current) {
+        } else if !self.is_removed() || self.may_become_absent(watches_work) {
             self.missed = self.missed.saturating_add(length);
         }
     }
@@ -199,10 +208,13 @@ impl Liveness {
         self.state().is_none() && self.proxy == PeerProxy::Unknown { had_rules: false }
     }
 
-    /// Whether a removed peer's silence counts toward [`ABSENT_AFTER`]. During an API server outage, a dead node keeps
-    /// its endpoints, so kube-proxy would send connections to it.
-    fn may_become_absent(&self, is_api_current: bool) -> bool {
-        self.proxy != PeerProxy::Running && is_api_current
+    /// Whether a removed peer's silence counts toward [`ABSENT_AFTER`].
+    ///
+    /// An absent peer's Services fall back to kube-proxy, which is harmful if the node is dead and still has endpoints.
+    /// So silence does not count if the proxy ran until the end, which indicates a dead node. Nor does it count during
+    /// an API server outage, when Kubernetes cannot remove endpoints.
+    fn may_become_absent(&self, watches_work: bool) -> bool {
+        self.proxy != PeerProxy::Running && watches_work
     }
 
     fn advance_timers(&mut self, replies: &Replies, length: Duration) {
@@ -269,7 +281,7 @@ mod tests {
         peer: &mut Liveness,
         rounds: u32,
         permits: Option<&[Permit]>,
-        is_api_current: bool,
+        watches_work: bool,
     ) -> Vec<PeerState> {
         let mut states = Vec::from_iter(peer.state());
         for _ in 0..rounds {
@@ -281,7 +293,7 @@ mod tests {
                 is_refused: permits.is_none(),
                 is_standby: false,
             };
-            peer.record(&replies, peer.interval, is_api_current);
+            peer.record(&replies, peer.interval, watches_work);
             states.extend(peer.state());
         }
         states.dedup();

@@ -6,6 +6,10 @@
 //!
 //! Every packet is a UDP datagram with one byte: a [`Permit`] for a probe, or a [`Heartbeat`]. The peer's nftables
 //! rules answer by sending it back.
+//!
+//! A probe asks whether the peer's rules still have that *permit*, an expiring permission to steer. A heartbeat tells
+//! rules, including this node's own, that this proxy runs. Rules that hear none from their own proxy are on *standby*,
+//! and only then answer the peers' heartbeats, so that new flows avoid their node.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -38,7 +42,7 @@ pub(crate) struct Targets {
     /// What to send from each of this node's addresses.
     pub(crate) heartbeats: BTreeMap<IpAddr, Heartbeat>,
     /// Whether this proxy's watches work.
-    pub(crate) is_api_current: bool,
+    pub(crate) watches_work: bool,
     /// When the main thread last confirmed these targets.
     pub(crate) at: Duration,
 }
@@ -88,7 +92,7 @@ fn run(
         let current = targets.borrow();
         update_sessions(&mut sessions, &current, port, interval, grace);
         let due_heartbeats = heartbeats.poll(&current);
-        let is_api_current = current.is_api_current;
+        let watches_work = current.watches_work;
         // The borrow is a lock, which would block the main thread.
         drop(current);
 
@@ -106,7 +110,7 @@ fn run(
             reply_timeout
         };
         for session in sessions.values_mut() {
-            session.end_round(length, is_api_current);
+            session.end_round(length, watches_work);
         }
         publish_states(&sessions, peers);
         sleep(length - reply_timeout);
@@ -240,9 +244,9 @@ impl Session {
         !self.replies.permits.is_empty() || self.liveness.is_removed()
     }
 
-    fn end_round(&mut self, length: Duration, is_api_current: bool) {
+    fn end_round(&mut self, length: Duration, watches_work: bool) {
         let before = self.liveness.state().map(PeerState::label);
-        self.liveness.record(&self.replies, length, is_api_current);
+        self.liveness.record(&self.replies, length, watches_work);
         self.replies.permits.clear();
         self.replies.is_refused = false;
         self.replies.is_standby = false;

@@ -12,6 +12,9 @@
 //!
 //! Each rule runs from left to right until a statement does not match or finds a set full. `IS_LIVE`, `In(Awaited)` and
 //! `In(Bindable)` test the node that was last selected. A node is *bindable* while it has a usable pod of the port.
+//!
+//! `phase` matches the reason why a peer sent the packet, and `Select(Senders)` selects that peer. A *search* passes
+//! the packet from node to node until one knows the client. `NoteFull` reports a full set to the proxy.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -44,8 +47,8 @@ pub(super) struct Affinity<'a> {
 impl Affinity<'_> {
     /// Records a notice, or selects the node of a new flow's client. `group` is the chain that selects a node by hash.
     ///
-    /// The caller forwards the packet. This chain jumps to none with a verdict map, because many kernels validate every
-    /// path through the chains.
+    /// The caller forwards the packet. Forwarding from here would put the verdict map of all nodes behind every port's
+    /// chain, which is slow to load, because many kernels validate every path through the chains.
     pub(super) fn find_node(&self, steering: Steering<'_>, group: Chain) -> Vec<Rule> {
         let service = service_id(self.port);
         let record = || RefreshClient(service, self.timeout);
@@ -89,8 +92,8 @@ impl Affinity<'_> {
         for (index, pod) in pods() {
             rules.push(vec![In(Awaited), hash_selects(index), Deselect, dnat(pod)]);
         }
-        // Otherwise the client belongs to this node. A brief binding to the Service's own ID limits the rate of
-        // notices.
+        // Otherwise the client belongs to this node, so remove its record and notify the peers. To send at most one
+        // notice per interval, the rule stores a short-lived binding with the Service's ID in place of a pod's.
         rules.push(vec![Deselect, RemoveClient(service)]);
         rules.push(vec![
             NotBound(service),

@@ -3,6 +3,13 @@
 //! The main chains handle such fallbacks only for whole Service ports, by the sets `Masqueraded` and `Fallbacks`. While
 //! there are blocked clients, this file rewrites those chains to look at `MasqueradedClients` and `FallbackClients`
 //! too. Other clusters do not pay for the extra lookups.
+//!
+//! For example, the rule `[In(Fallbacks), goto(Decline)]` gets the twin `[In(FallbackClients), goto(Decline)]`. A rule
+//! runs from left to right until a statement does not match.
+//!
+//! The *entry node* is where a client's packets arrive. A *notice* is a copy of a packet that it sends to its peers.
+//! The proxy reads the active clients from the set `Served`, and the flows that await a reply from `Attempts`. A
+//! *permit* is an expiring set that the proxy renews; without it, the rules stop steering.
 
 use std::mem;
 
@@ -48,7 +55,8 @@ fn watch_fallback_clients(ruleset: &mut Ruleset) {
             .rules_mut(chain)
             .insert(0, for_fallback_client(&[goto(Chain::FallbackClient)]));
     }
-    // The pod's node gets the notice. Those about the client's older TCP connections must still be recorded first.
+    // On the pod's node, the chain `Learn` gets the notice, and marks the client as active. The new rule drops the
+    // notice, so it must follow the rules that learn where established (`MidStream`) connections are.
     let learn = ruleset.rules_mut(Chain::Learn);
     let after_connections = learn
         .iter()

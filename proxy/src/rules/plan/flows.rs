@@ -9,11 +9,14 @@
 //!
 //! For example, a client's first datagram enters on n1, which records n3 and forwards it there ([`assign`]). n3 takes
 //! the flow ([`keep`]), and n1 forwards further datagrams by its record ([`follow`]). Once a second, n3 sends its peers
-//! a copy of a datagram, called a *notice* ([`announce`]). n2 records the sender ([`learn`]), so it can record_selected
-//! n1.
+//! a copy of a datagram, called a *notice* ([`announce`]). n2 records the sender ([`learn`]), so it can replace n1.
 //!
 //! Each rule runs from left to right until a statement does not match or finds a table full. `Select` looks a node up,
 //! and later statements test, record or forward to that selected node. `ACCEPT` passes the packet on within this node.
+//!
+//! The *entry node* is where a client's packet arrives. `Enter` writes a *phase* into the TTL, and `phase` matches it:
+//! `Direct` on the hop from the entry node, and `Final` if the packet must not be forwarded again. `NoteFull` reports a
+//! full table to the proxy. A *permit* is an expiring set that the proxy renews; without it, the rules stop steering.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -41,8 +44,8 @@ const IDLE_TCP_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long [`Recent`] has a TCP connection.
 const RECENT_TCP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a new UDP flow counts as a session. An outage can begin just before its first renewal, and last for the
-/// default grace period.
+/// How long a new UDP flow stays in `Sessions`. Its node may go silent just before the first refresh, which is due
+/// after 1 s. The flow must then still wait for the default grace period of 5 s.
 const NEW_SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The shortest time between two notices about one flow or client.
@@ -71,7 +74,8 @@ pub(super) fn notify(audience: &[IpAddr]) -> Vec<Rule> {
     copies.chain([vec![Enter(Final)]]).collect()
 }
 
-/// Forwards to the selected node. Rules that do not hear their own proxy may be outdated, and try to delegate first.
+/// Forwards to the selected node. Rules that get no heartbeats from their own proxy may be outdated, so they first try
+/// to delegate: to pass the packet to a peer whose proxy runs.
 fn first_hop(host: &Host) -> Vec<Rule> {
     vec![
         vec![NotHeard(host.address), jump(Chain::Delegate)],
@@ -159,8 +163,8 @@ fn keep() -> Vec<Rule> {
         vec![Deselect, Remove(Recent)],
         vec![TCP, Remove(Connections), ACCEPT],
         vec![In(Dns), ACCEPT],
-        // An entry node that sent the flow here has recorded it, so the first notice can wait until the flow has
-        // lasted.
+        // If an entry node sent the flow here, that node has already recorded it. Throttling then postpones the first
+        // notice by a second, so a short flow needs none.
         vec![Remove(Sessions), phase(Direct), THROTTLE],
         // Without a local endpoint, kube-proxy takes the flow.
         vec![NotIn(Set::Hosted), ACCEPT],
@@ -194,12 +198,13 @@ fn learn() -> Vec<Rule> {
         vec![Dispatch(Set::Affinities)],
         vec![TCP, DROP],
         vec![In(Dns), DROP],
-        // A UDP flow is a session: for the full timeout if it was known before, and otherwise briefly.
+        // The rest handles UDP. A flow that either table already has gets the full timeout of `Sessions`. An unknown
+        // flow gets a short one, so that brief flows do not fill the set.
         vec![In(Sessions), Refresh(Sessions)],
         vec![Select(Recent), Refresh(Sessions)],
         begin_session(),
         vec![NotIn(Sessions), NoteFull(Sessions)],
-        // Its node is likewise recorded for the full timeout only if the flow was known before.
+        // Record the sender in `Recent`: with the full timeout if the flow was there before, and otherwise briefly.
         vec![Select(Recent), Select(Senders), Remove(Recent), Add(Recent), DROP],
         [record_sender(Recent, NEW_FLOW_TIMEOUT), vec![DROP]].concat(),
         vec![Select(Senders), NoteFull(Recent)],

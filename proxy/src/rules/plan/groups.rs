@@ -19,6 +19,10 @@ use crate::steering::{Endpoint, Protocol, ServicePort, Steering};
 /// The sum to which fractional weights are scaled.
 const PARTS: u32 = 4096;
 
+/// The seeds of the two independent hashes.
+const FIRST_SEED: u8 = 0;
+const SECOND_SEED: u8 = 1;
+
 /// Each node's share of the flows.
 type Weights = BTreeMap<IpAddr, u32>;
 
@@ -63,6 +67,8 @@ impl Group {
 
     /// The rules of the group's chain. When a node goes down, only its own share of the flows moves.
     pub(super) fn rules(&self, steering: Steering<'_>) -> Vec<Rule> {
+        // Only the healthiest nodes are eligible. A dead node has no priority, and one without a working proxy a low
+        // one.
         let Some(best) = self
             .weights
             .keys()
@@ -74,10 +80,11 @@ impl Group {
         let mut eligible = self.weights.clone();
         eligible.retain(|node, _| steering.priority(*node) == Some(best));
         if eligible.len() == 1 || eligible.len() == self.weights.len() {
-            return self.select_by_hash(0, &eligible, &eligible);
+            return self.select_by_hash(FIRST_SEED, &eligible, &eligible);
         }
-        let mut rules = self.select_by_hash(0, &self.weights, &eligible);
-        rules.extend(self.select_by_hash(1, &eligible, &eligible));
+        // The first hash keeps the eligible nodes' usual shares. The second spreads the other nodes' flows over them.
+        let mut rules = self.select_by_hash(FIRST_SEED, &self.weights, &eligible);
+        rules.extend(self.select_by_hash(SECOND_SEED, &eligible, &eligible));
         rules
     }
 
@@ -101,10 +108,12 @@ impl Group {
     }
 }
 
-/// Whether a node should keep the flows that it gets, because a router has already spread them over the pods' nodes.
+/// Whether a node should keep the flows that it gets, because a BGP router has already spread them over the pods'
+/// nodes.
 ///
-/// Each node then has different weights. That rules out UDP and session affinity, where only the common hash finds a
-/// flow or client that was not announced yet.
+/// Each node then has its own weights, so two nodes may choose differently for the same packet. That is safe for TCP,
+/// where only a SYN starts a flow. A UDP flow or a client with session affinity could move to another pod, if the
+/// router switches it to a node that has not yet been told where it is.
 fn prefers_local_pods(port: &ServicePort) -> bool {
     port.arrives_at_endpoints && port.frontend.protocol == Protocol::Tcp && port.affinity.is_none()
 }

@@ -10,6 +10,14 @@
 //!
 //! Each rule runs from left to right until a statement does not match. `Sample` is a rate limit, and `In(Set::Hosted)`
 //! matches the Service ports that have a usable pod on this node.
+//!
+//! For example, [`translate`] adds a SYN to `Attempts` and picks a pod. [`reply`] sees the SYN-ACK, removes the
+//! attempt, and adds the client to `Served`. If a firewall drops the SYN, the attempt remains, and the proxy
+//! investigates.
+//!
+//! To *announce* a flow is to tell the peers that it is on this node. `THROTTLE` puts it in `Throttled` for a second.
+//! The *checkers* are the node addresses from which speakers test the VIPs. A *permit* is an expiring set that the
+//! proxy renews; without it, the rules stop steering.
 
 use ferrolb_crds::datapath::Step;
 
@@ -77,10 +85,11 @@ fn known(host: &Host, masquerades: bool) -> Vec<Rule> {
     rules
 }
 
-/// Samples a UDP flow, because an obstacle can appear in the middle of it, and tells the peers that it is on this node.
+/// Samples a UDP flow, because a firewall can appear in the middle of it, and tells the peers that it is on this node.
 fn known_datagram() -> Vec<Rule> {
     vec![
-        // Each flow is handled once a second, because the kernel is slow to collect many deleted copies of one element.
+        // Handle each flow only once a second. Otherwise every request and reply would add and delete an element of
+        // `Attempts`, and the kernel is slow to free those.
         vec![UDP, In(Set::Throttled), ACCEPT],
         // Announcing a flow throttles it. DNS flows are not announced, so this rule throttles them.
         vec![
@@ -130,7 +139,8 @@ fn reply() -> Vec<Rule> {
         |condition: &[_]| [condition, &[Sample, LeavesWith(Permit::New), AddServed]].concat();
     vec![
         vec![Tcp(TcpFlags::Reset), RepliesToFlowIn(Set::Attempts), AddRefusal],
-        // A reply that leaves by another interface, such as a tunnel, may not reach the client.
+        // `Exits` has the interfaces that lead to clients. A reply that leaves by another, such as a tunnel, may be
+        // lost.
         vec![NotIn(Set::Exits), RETURN],
         // A datagram must answer a recent request, because a pod may keep sending to a client that has vanished.
         record_served_if(&[UDP, RepliesToFlowIn(Set::Attempts)]),

@@ -6,6 +6,12 @@
 //!
 //! Each rule runs from left to right until a statement does not match. `Select(Set::Ids)` matches only a packet from a
 //! peer's address, and selects that peer as the target of `SEND`.
+//!
+//! For example, n1's proxy crashes. Its rules still answer liveness probes, so its connections stay open. They now also
+//! answer heartbeats, which tells n2 to avoid n1's pods, and they delegate new flows to n2.
+//!
+//! The rules forward with nftables' `dup`, or with xtables' TEE on kernels without it. A *permit* is an expiring set
+//! that the proxy renews; without it, the rules stop steering.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -19,7 +25,7 @@ use crate::rules::Statement::{
 };
 use crate::rules::{Action, Chain, Forwarding, Key, Phase, Rule, Ruleset, Set, Value};
 use crate::steering::ids::node_id;
-use crate::steering::{Heartbeat, Permit, Steering, foreign_address};
+use crate::steering::{Heartbeat, Permit, Steering, dummy_address};
 
 /// Adds the chains and set elements for every other node.
 pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>, forwarding: Forwarding) {
@@ -31,8 +37,9 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>, forwarding: For
         ruleset.insert(Set::Ids, Key::Address(node), Value::Node(node));
         ruleset.insert(Set::Nodes, id, Value::Action(Action::Goto(chain)));
         ruleset.chains.insert(chain, forward_to(node, forwarding));
+        // Live peers get packets. Awaited ones get none, but may only be paused, so their flows are not reset.
         match peers.get(&node) {
-            Some(state) if state.is_searched() => ruleset.insert(Set::Live, id, Value::None),
+            Some(state) if state.is_live() => ruleset.insert(Set::Live, id, Value::None),
             Some(state) if state.is_awaited() => ruleset.insert(Set::Awaited, id, Value::None),
             _ => {}
         }
@@ -59,10 +66,12 @@ fn probe_port(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
     let own = SocketAddr::new(host.address, host.probe_port);
     let mut rules = vec![
         [is_own_trial(host), vec![RETURN]].concat(),
-        // A trial leaves a conntrack entry to a pod, which the client that it imitated must not use.
+        // Drop all other TCP packets to a VIP's probe port. A trial leaves a conntrack entry from a real client's
+        // address to a pod, through which that client could otherwise connect.
         vec![TCP, In(Set::Vips), In(ESTABLISHED_PERMIT), DROP],
         // Liveness probes and heartbeats have a TTL of 255, which no routed packet has (RFC 5082).
         vec![NotTtl(u8::MAX..=u8::MAX), RETURN],
+        // Remember the peer's MAC address, which identifies the packets that it forwards.
         [vec![UDP], LEARN_SENDER.into()].concat(),
     ];
     rules.extend(liveness_probes(own, forwarding));
@@ -99,7 +108,7 @@ fn heartbeats(steering: Steering<'_>, own: SocketAddr, forwarding: Forwarding) -
         ]);
     }
     // One element, for an address that no host has, stands for any peer whose watches work.
-    let any_current_peer = foreign_address(Family::of(host.address));
+    let any_current_peer = dummy_address(Family::of(host.address));
     rules.extend([
         vec![
             HeartbeatTo(own, Heartbeat::Current),

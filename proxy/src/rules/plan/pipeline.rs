@@ -12,6 +12,16 @@
 //! node, `IS_LIVE` and `In(Awaited)` test that node, and `SEND` forwards to it. `ACCEPT` leaves the packet on this
 //! node.
 //!
+//! For example, a VIP moves to n1, which becomes the *entry node* of a connection that is on n3. n1's hash selects n2,
+//! so n1 sends the segment there as `Direct`. n2 does not track it, and starts a `Search`. n3 accepts it and sends a
+//! notice, from which n1 makes a *record* in its flow tables (`Connections`, `Recent`). Had no node tracked the
+//! segment, the last one would have reset the connection, or in a `QuietSearch` only dropped the segment.
+//!
+//! An *awaited* peer gets no packets, but may only be paused. Rules are on *standby* while they get no heartbeats from
+//! their own proxy (`NotHeard`). A *permit* is an expiring set that the proxy renews; without it, the rules stop
+//! steering. `Hosted` has the ports with a local pod, `Fallbacks` those left to kube-proxy, and `Firewalls` their
+//! source ranges. `OnlyPods` maps a port to the node of its only pod.
+//!
 //! A stale ESTABLISHED conntrack entry ends a search without a reset. It is not deleted, because it looks like the
 //! entry of an idle connection.
 
@@ -157,7 +167,8 @@ fn admit_new_flow(steering: Steering<'_>) -> Vec<Rule> {
         vec![NotIn(NEW_PERMIT), NotIn(NEW_PERMIT), goto(Chain::Decline)],
         vec![Dispatch(Set::Firewalls)],
     ];
-    // This condition always holds while a peer runs version 0.4.
+    // Only peers of version 0.4 send this TTL. `lacks_notices` is always true while there is such a peer, so the rules
+    // can be left out otherwise.
     if steering.lacks_notices {
         rules.extend([
             vec![Ttl(UNASSIGNED..=UNASSIGNED), Dispatch(Set::Groups)],
@@ -190,7 +201,8 @@ fn place_new_flow(steering: Steering<'_>) -> Vec<Rule> {
     }
     // The entry node has chosen this node, which does have an endpoint.
     rules.push(vec![phase(Direct), In(Set::Hosted), goto(Chain::Keep)]);
-    // If the proxy has stopped and no peer was heard to delegate to, any peer may have died meanwhile.
+    // These rules are on standby, and have found no peer to delegate to. Without a proxy they cannot learn of a peer's
+    // death, so a local pod is the safest choice. A proxy that has chosen standby still updates them, and omits this.
     if steering.standing == Standing::Serving {
         rules.push(vec![
             ENTERS_HERE,
@@ -209,7 +221,7 @@ fn segment(steering: Steering<'_>) -> Vec<Rule> {
     let Steering { host, peers, .. } = steering;
     let mut rules = vec![vec![Dispatch(Set::Firewalls)]];
     // While no peer answers, such a segment shows the proxy that this node's own link works.
-    if !peers.values().any(|state| state.is_searched()) {
+    if !peers.values().any(|state| state.is_live()) {
         rules.push(vec![Refresh(Set::Strays)]);
     }
     // The entry node guessed wrong, but this node has had a notice, and relays the segment. Using a search phase makes
@@ -226,7 +238,8 @@ fn segment(steering: Steering<'_>) -> Vec<Rule> {
         rules.push(vec![OutOfWindow, goto(Chain::Search)]);
     }
     rules.extend([
-        // The recorded node is silent. Keep the record in case it is only paused, but search in case it was a relay.
+        // The recorded node may only be paused, so its record must not be overwritten below. Search anyway, because
+        // that node may only have relayed the connection to another.
         vec![
             ENTERS_HERE,
             Select(Set::Connections),

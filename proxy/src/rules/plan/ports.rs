@@ -6,6 +6,10 @@
 //!
 //! A port's *tracking nodes* are those that may have conntrack entries of its flows. A *search* passes the packet of an
 //! unknown flow along them. The port's *audience* are the peers that this node tells about its own flows.
+//!
+//! For example, take a port with two pods here and one on n2. `Frontends` and `Hosted` (ports with a local pod) list
+//! it. `Groups` maps it to a chain that selects this node for two thirds of the new flows, and `Pickers` to a chain
+//! that translates to one of the two local pods. `Searches` and `Audiences` map it to chains that lead to n2.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -76,7 +80,8 @@ impl<'a> Planner<'a> {
         if port.is_dns {
             self.include(Set::Dns, frontend);
         }
-        // For these ports, the rules follow a flow's record only while it names a tracking node.
+        // The rules cache each flow's node. For UDP, and for VIPs behind a BGP router, they use a cached node only
+        // while it is still a tracking node, so they need the list.
         if frontend.protocol == Protocol::Udp || self.steering.routed.vips.contains(&frontend.vip) {
             self.include_nodes(Set::TrackingNodes, frontend, port.tracking_nodes.iter().copied());
         }
@@ -86,8 +91,9 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The node that gets the segments of unknown connections, which would otherwise be reset: the node of a port's
-    /// only endpoint, or a silent node that has all its endpoints.
+    /// The node that gets the segments of unknown connections, which would otherwise be reset. A reset helps only if
+    /// the client can reconnect to another pod. So this is the node of a port's only endpoint, unless it has no rules
+    /// (`Absent`), or a silent node that has all the endpoints.
     fn only_node(&self, port: &ServicePort) -> Option<IpAddr> {
         let (first, others) = port.endpoints.split_first()?;
         let state = self.steering.peers.get(&first.node).copied();
@@ -139,7 +145,8 @@ impl<'a> Planner<'a> {
     fn add_affinity(&mut self, affinity: &Affinity<'_>, usable: &[&Endpoint], select_node: Chain) {
         let steering = self.steering;
         let frontend = affinity.port.frontend;
-        // A node that has only just got a pod may have outdated bindings, and one with expired rules applies none.
+        // The nodes that clients may return to. A node that has only just got a pod may remember clients that have
+        // moved on since. An `Expired` node has lost its proxy, and leaves new flows to kube-proxy.
         let bindable = usable
             .iter()
             .filter(|pod| !pod.is_new && steering.priority(pod.node) != Some(Priority::Expired))

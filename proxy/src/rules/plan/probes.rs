@@ -16,6 +16,8 @@
 //! Any client can copy a probe's headers, and have a peer return the copy. A packet with this node's ID is therefore
 //! dropped, unless it has a source that no client has, or is the first to return of a flow that this node has just
 //! sent.
+//!
+//! Each rule runs from left to right until a statement does not match. `phase` matches a TTL, and `Enter` sets it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,7 +34,7 @@ use crate::rules::Statement::{
 };
 use crate::rules::{Chain, NOTICE_TAG, Phase, Rule, Ruleset, Set, TcpFlags};
 use crate::steering::ids::node_id;
-use crate::steering::{Heartbeat, Host, Protocol, foreign_address};
+use crate::steering::{Heartbeat, Host, Protocol, dummy_address};
 
 // `PathProbe` matches an inclusive range of kinds.
 const TRIAL: Statement = PathProbe(Direct, Masqueraded);
@@ -109,7 +111,7 @@ fn probed(host: &Host) -> Vec<Rule> {
         vec![
             is_kind(Routed),
             sent_by(host),
-            has_foreign_source(host),
+            has_dummy_source(host),
             Pass(Returned),
             DROP,
         ],
@@ -126,17 +128,17 @@ fn probed(host: &Host) -> Vec<Rule> {
         ]);
     }
     // Drop the path probes of unknown nodes. Anything else may be a real client's packet, and goes on.
-    rules.push(vec![has_foreign_source(host), DROP]);
+    rules.push(vec![has_dummy_source(host), DROP]);
     rules
 }
 
 /// Records this node's probes. Only genuine trials go on, so the later chains can trust the node's ID.
 fn returned(host: &Host, has_trials: bool) -> Vec<Rule> {
     let mut rules = vec![vec![NotTtl(Phase::Returned.only()), DROP]];
-    // A path probe from the node's own address does not count, because kube-proxy masquerades clients with that
-    // address.
-    rules.push(vec![has_foreign_source(host), is_kind(Syn), Pass(Returned)]);
-    rules.push(vec![has_foreign_source(host), is_kind(Ack), Pass(AckReturned)]);
+    // Count only path probes from the dummy address. A client could forge one from this node's own address, by having
+    // kube-proxy masquerade its packet.
+    rules.push(vec![has_dummy_source(host), is_kind(Syn), Pass(Returned)]);
+    rules.push(vec![has_dummy_source(host), is_kind(Ack), Pass(AckReturned)]);
     if has_trials {
         rules.extend([
             // Only the first packet with a probe's ID may go on.
@@ -200,8 +202,8 @@ fn replied(host: &Host) -> Vec<Rule> {
 }
 
 /// Matches the source address of path probes, which no host has.
-fn has_foreign_source(host: &Host) -> Statement {
-    SourceIn(foreign_address(Family::of(host.address)).into())
+fn has_dummy_source(host: &Host) -> Statement {
+    SourceIn(dummy_address(Family::of(host.address)).into())
 }
 
 fn sent_by(host: &Host) -> Statement {

@@ -6,6 +6,13 @@
 //!
 //! Pods on the host network are exempt, and their traffic takes the same way as with kube-proxy. Forwarding sends a
 //! copy and drops the original, which the node's own TCP stack would take as a failure to send.
+//!
+//! For example, 192.168.1.50 connects to the VIP 10.9.0.1. A request that arrives with the TTL 64 has bypassed the
+//! router, so the node sends it there, and steers it when it comes back with a lower TTL. The pod's reply goes to the
+//! router too.
+//!
+//! Each rule runs from left to right until a statement does not match. A *permit* is an expiring set that the proxy
+//! renews; without it, the rules stop steering.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -44,9 +51,10 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>) {
     }
 }
 
-/// Removes a connection from the flow tables if its recorded node no longer has flows of the port.
+/// Removes a connection from the maps that cache its node, if that node no longer has flows of the port.
 ///
-/// An entry node without a pod is not told where connections are, so it may have recorded a node that only relayed one.
+/// The router may send packets to a node without a pod, which the peers do not tell where connections are. That node
+/// caches its own guess, which may be a peer that only relays the connection, and can do so only while it has flows.
 fn forget_outdated_record() -> [Rule; 2] {
     [
         vec![
@@ -63,7 +71,8 @@ fn forget_outdated_record() -> [Rule; 2] {
 /// Sends the requests and replies of clients on the node's own subnets through the router.
 fn keep_lan_clients_on_router(ruleset: &mut Ruleset, steering: Steering<'_>, router: IpAddr) {
     let lan = &steering.host.primary;
-    // An IPv4 router drops packets with its own source address, so its LAN address must be known to exempt them.
+    // The router may itself be a client, and in IPv4 it would drop its own requests if they were sent back to it.
+    // Exempting them needs its address on the LAN. If that is unknown, only replies are redirected.
     let redirects_requests = router.is_ipv6() || lan.subnet(router).is_some();
     let rules = if redirects_requests {
         from_lan(router, steering.ports)

@@ -17,7 +17,7 @@ use crate::simulation::proxy::{PROBE_PORT, PROBER_PORT};
 use crate::steering::ids::node_id;
 use crate::steering::peers::PeerState::{Suspect, Up};
 use crate::steering::{
-    BINDING_PORT, Heartbeat, Permit, Protocol, Routed, ServicePort, Standing, Steering, foreign_address,
+    BINDING_PORT, Heartbeat, Permit, Protocol, Routed, ServicePort, Standing, Steering, dummy_address,
 };
 
 const INBOUND: [Chain; 4] = [
@@ -315,7 +315,7 @@ fn a_peers_own_packets_reach_neither_kube_proxy_nor_a_closed_port() {
     // The rules know neither this port nor this node yet.
     notice.destination.set_port(81);
     notice.payload = Payload::Notice;
-    probe.source.set_ip(foreign_address(V4));
+    probe.source.set_ip(dummy_address(V4));
     probe.payload = Payload::Probe(ProbeKind::Syn, node_id(address(3)), 0);
     for packet in [notice, heartbeat, probe] {
         assert_eq!(Node::new().receive(address(1), packet), Dropped, "{packet:?}");
@@ -326,7 +326,7 @@ fn a_peers_own_packets_reach_neither_kube_proxy_nor_a_closed_port() {
 fn a_path_probe_fails_if_the_peer_cannot_set_its_ttl() {
     for (ttl, results) in [(Phase::Returned as u8, 1), (Phase::Probe as u8 - 1, 0)] {
         let (mut node, mut probe) = (Node::new(), request(Syn));
-        probe.source.set_ip(foreign_address(V4));
+        probe.source.set_ip(dummy_address(V4));
         (probe.ttl, probe.payload) = (ttl, Payload::Probe(ProbeKind::Syn, node_id(address(0)), 0));
         node.receive(address(1), probe);
         assert_eq!(node.netfilter.list(Set::Results, node.now).count(), results);

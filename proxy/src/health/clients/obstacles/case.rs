@@ -4,6 +4,11 @@
 //! address, then try the local endpoints in turn. If none fails, the client is *cleared*. If four trials in a row fail
 //! in the same way, the case has a *verdict*, and the client falls back. The verdict is rechecked at intervals until
 //! the trials pass or the client goes idle.
+//!
+//! For example, with two local pods, the first trial passes, so the second tries the other pod. That trial fails, and
+//! so do three more of the same pod, which makes the verdict. [`Evidence`] does the counting.
+//!
+//! A trial's probes go to a peer, which sends them back, so that they arrive like a client's steered packets.
 
 use std::mem;
 use std::net::SocketAddr;
@@ -109,7 +114,8 @@ impl Case {
 
     /// Records that the real client has had traffic.
     pub(super) fn note_active(&mut self, now: Duration) {
-        // No trial has confirmed the verdict while the client was idle, so it would otherwise expire at once.
+        // Restart the verdict's lifetime. No trial has confirmed it while the client was idle, so it would otherwise
+        // expire at once.
         if self.is_idle()
             && let Some(fault) = self.verdict()
         {

@@ -17,7 +17,7 @@ use crate::backend::probe::ProbeKind::{Direct, Masqueraded};
 use crate::backend::probe::Results;
 use crate::health::clients::trial::{Attempt, Route, Trial};
 use crate::health::evidence::Outcome;
-use crate::steering::{Subject, foreign_address};
+use crate::steering::{Subject, dummy_address};
 
 /// How often each tested probe is sent before the controls, and again after them, while a fault is being confirmed. A
 /// busy pod drops probes at random, but is unlikely to drop all of these and answer the control between them.
@@ -81,7 +81,7 @@ pub(super) fn attempts(
     };
     let mut tested = vec![attempt(Purpose::Client, Direct, subject.client)];
     if let Some(others) = others {
-        let arbitrary = foreign_address(Family::of(subject.client));
+        let arbitrary = dummy_address(Family::of(subject.client));
         tested.push(attempt(Purpose::Arbitrary, Direct, arbitrary));
         tested.extend(others.into_iter().map(|Imitation { subject, endpoint }| Attempt {
             purpose: Purpose::Served(subject),
@@ -92,7 +92,7 @@ pub(super) fn attempts(
     }
     let controls = vec![
         attempt(Purpose::Masqueraded, Masqueraded, subject.client),
-        attempt(Purpose::FromNode, Direct, route.foreign_node()),
+        attempt(Purpose::FromNode, Direct, route.other_node_address()),
     ];
     if !is_confirming {
         return [tested, controls].concat();
@@ -121,6 +121,7 @@ pub(super) fn fault(trial: &Trial<Purpose>, results: &Results) -> Outcome<Fault>
             cause,
         });
     }
+    // Choose kube-proxy only if every masqueraded probe failed. If a repetition passed, the loss was random.
     if has_passed(Purpose::FromNode) && !has_passed(Purpose::MasqueradedAgain) {
         return Outcome::Failed(Fault {
             step: Step::KubeProxy,
@@ -146,7 +147,8 @@ pub(super) fn extent(trial: &Trial<Purpose>, results: &Results) -> Option<Outcom
     if unaffected_client(trial, results).is_some() {
         return Some(Outcome::Passed);
     }
-    // If the suspected client recovers, the end of its own verdict also ends the verdict about the extent.
+    // The other clients' failures prove nothing unless the suspected client fails while a control passes. A recovery
+    // need not be reported here: the caller discards the extent when that client's fallback ends.
     if !matches!(fault(trial, results), Outcome::Failed(_)) {
         return Some(Outcome::Inconclusive);
     }

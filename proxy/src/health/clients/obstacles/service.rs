@@ -4,7 +4,13 @@
 //! keep failing has a *verdict*, which names the step that the client needs: masquerade, or further down, kube-proxy.
 //!
 //! One verdict is the *main* one, and stands for the Service. Its trials also imitate other clients, which shows the
-//! obstacle's [`Extent`].
+//! [`Extent`] of the firewall or route: whether it blocks all known clients, or even an arbitrary address.
+//!
+//! For example, Docker's forward policy drops client A. A gets the first verdict, and is masqueraded. A's next three
+//! trials also fail for client B, which a peer serves, and for an arbitrary address. The extent is then `All`, so the
+//! whole Service is masqueraded, and further clients need no verdict.
+//!
+//! A [`Subject`] is a client's address together with the *frontend* (VIP, protocol and port) that it uses.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +26,7 @@ use crate::backend::Stale;
 use crate::backend::probe::Results;
 use crate::health::clients::endpoints::LocalEndpoints;
 use crate::health::evidence::{Evidence, Outcome, Scope};
-use crate::steering::{Frontend, Subject, foreign_address};
+use crate::steering::{Frontend, Subject, dummy_address};
 
 /// The most cases of a Service. This bounds the work that a port scan or a one-way protocol causes.
 const MAX_CASES: usize = 256;
@@ -60,6 +66,7 @@ pub(super) struct ServiceCases {
     cases: BTreeMap<Subject, Case>,
     /// What the main verdict's trials have shown about other clients.
     extent_evidence: Evidence<Extent>,
+    /// The working clients that the peers have published in their Leases.
     served_by_peers: Vec<Subject>,
 }
 
@@ -167,7 +174,8 @@ impl ServiceCases {
     /// Records that a real client has connected on the direct path, which shows that not all clients are blocked.
     pub(super) fn note_direct_connection(&mut self, now: Duration, subject: Subject) {
         self.extent_evidence.observe(now, Outcome::Passed);
-        // The case is removed rather than cleared, so that a failure on another pod can reopen it at once.
+        // The real connection outweighs this client's failed trials. Remove the case: a cleared one would block a new
+        // suspicion for some seconds, although the client may still fail on another pod.
         if self.cases.get(&subject).is_some_and(Case::is_confirming) {
             self.cases.remove(&subject);
         }
@@ -281,7 +289,8 @@ impl ServiceCases {
         if !self.is_full() {
             return tested;
         }
-        // Further blocked clients get no verdict, so only a fallback of the whole Service can help them.
+        // The table is full, so only a fallback of the whole Service can help further blocked clients. Do that if no
+        // known client works, or if the cause is a wrong route on this node, which is not an access policy.
         let is_wrong_route = self
             .main_verdict()
             .is_some_and(|main| main.fault.cause == Cause::NodeRoute);
@@ -327,6 +336,7 @@ impl ServiceCases {
         endpoint_count: usize,
     ) -> Option<Fault> {
         let before = self.cases.get(&subject).and_then(Case::verdict);
+        // Do not confirm a new fault if its verdict would not be accepted.
         let is_unwanted = match outcome {
             Outcome::Failed(fault) if before.is_none() => !self.accepts_verdict(now, fault.step),
             _ => false,
@@ -339,6 +349,7 @@ impl ServiceCases {
         }
         case.observe(now, outcome, endpoint_count);
         let after = case.verdict();
+        // The extent came from the main verdict's trials, and ends with that verdict.
         if was_main && after.is_none() {
             self.extent_evidence = Evidence::new(Scope::Service);
         }
@@ -387,8 +398,9 @@ impl ServiceCases {
         }
     }
 
-    /// Keeps the trials going although all blocked clients are idle, because the whole Service's fallback depends on
-    /// them. If an arbitrary address is known to fail too, it replaces the real client's.
+    /// Keeps the main verdict's trials going although all blocked clients are idle. Without trials, the whole Service's
+    /// fallback would expire. If an arbitrary address is known to fail too, the trials switch to that address, so that
+    /// they stop imitating a client that has left.
     fn keep_main_case_active(&mut self, now: Duration) {
         let Some(main) = self.main_verdict().filter(|main| !main.is_active) else {
             return;
@@ -398,7 +410,7 @@ impl ServiceCases {
             return;
         };
         if self.extent_evidence.verdict() == Some(Extent::All) {
-            subject.client = foreign_address(Family::of(subject.client));
+            subject.client = dummy_address(Family::of(subject.client));
         }
         case.note_active(now);
         self.cases.insert(subject, case);
